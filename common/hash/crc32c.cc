@@ -156,6 +156,35 @@ PARAMO_CRC_TARGET uint32_t Crc32c(const void* data, size_t size,
   return ~static_cast<uint32_t>(crc);
 }
 
+// Three blocks are the three streams. They are too short for the processor to
+// see what is read next, so it is told.
+PARAMO_CRC_TARGET void Crc32cRunning(const void* data, size_t block_bytes,
+                                     size_t count, uint32_t init,
+                                     uint32_t* sums) {
+  const uint8_t* p = static_cast<const uint8_t*>(data);
+  uint32_t crc = ~init;
+  for (; count >= 3; count -= 3, p += 3 * block_bytes) {
+    const uint8_t* next = count >= 6 ? p + 3 * block_bytes : p;
+    uint64_t own[3] = {};
+    for (size_t line = 0; line < block_bytes; line += 64) {
+      for (size_t k = 0; k < 3; ++k)
+        __builtin_prefetch(next + 3 * line + 64 * k);
+      for (size_t word = 0; word < 8; ++word) {
+        for (size_t k = 0; k < 3; ++k) {
+          own[k] = Step8(own[k], Load8(p + k * block_bytes + line + 8 * word));
+        }
+      }
+    }
+    for (const uint64_t of_block : own) {
+      crc = Advance(crc, block_bytes) ^ static_cast<uint32_t>(of_block);
+      *sums++ = ~crc;
+    }
+  }
+  for (crc = ~crc; count > 0; --count, p += block_bytes) {
+    *sums++ = crc = Crc32c(p, block_bytes, crc);
+  }
+}
+
 PARAMO_CRC_TARGET uint32_t Crc32cCombine(uint32_t crc_a, uint32_t crc_b,
                                          size_t size_b) {
   return Advance(crc_a, size_b) ^ crc_b;

@@ -12,6 +12,13 @@ namespace paramo {
 // Threads: any. Cost: 6 to 8 bytes per cycle from 512 bytes on, 2.7 below 256.
 uint32_t Crc32c(const void* data, size_t size, uint32_t init = 0);
 
+// Running sums over `count` blocks of `block_bytes` each, a multiple of 64:
+// sums[i] is Crc32c(data, (i + 1) * block_bytes, init).
+//
+// Threads: any. Cost: as one Crc32c of all of it.
+void Crc32cRunning(const void* data, size_t block_bytes, size_t count,
+                   uint32_t init, uint32_t* sums);
+
 // Of A followed by B, from the CRC of each by itself. It undoes itself: of A
 // and of A followed by B it makes that of B.
 //

@@ -48,23 +48,29 @@ uint32_t CrcOfRange(const Rope& rope, ByteRange range, uint32_t crc) {
 uint32_t SumUp(Rope& rope, size_t size) {
   constexpr size_t kEvery = Rope::kSumEvery;
   if (size < 2 * kEvery) return Read(rope, {0, size}, 0);
-  auto sums = std::make_shared<std::vector<uint32_t>>();
-  sums->reserve(size / kEvery + 1);
+  auto sums = std::make_shared<std::vector<uint32_t>>(size / kEvery + 1);
   uint32_t crc = 0;
   size_t at = 0;
   for (const Piece& piece : rope.pieces()) {
-    for (size_t done = 0; done < piece.size && at < size;) {
-      if (at % kEvery == 0) sums->push_back(crc);
-      const size_t take =
-          std::min({kEvery - at % kEvery, piece.size - done, size - at});
-      // Each from 0, so that the processor need not finish one to begin the
-      // next.
-      crc = Crc32cCombine(crc, Crc32c(piece.data + done, take), take);
-      done += take;
+    const uint8_t* bytes = piece.data;
+    const size_t end = std::min(at + piece.size, size);
+    while (at < end) {
+      // Whole blocks, or what this piece has of one.
+      const size_t blocks = at % kEvery == 0 ? (end - at) / kEvery : 0;
+      const size_t take = blocks > 0 ? blocks * kEvery
+                                     : std::min(kEvery - at % kEvery, end - at);
+      uint32_t* next_sum = sums->data() + at / kEvery + 1;
+      if (blocks > 0) {
+        Crc32cRunning(bytes, kEvery, blocks, crc, next_sum);
+        crc = next_sum[blocks - 1];
+      } else {
+        crc = Crc32c(bytes, take, crc);
+        if ((at + take) % kEvery == 0) *next_sum = crc;
+      }
+      bytes += take;
       at += take;
     }
   }
-  if (at % kEvery == 0) sums->push_back(crc);
   rope.set_sums(std::move(sums));
   return crc;
 }

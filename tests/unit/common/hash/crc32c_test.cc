@@ -104,5 +104,21 @@ TEST(Crc32c, CombinesTheSumsOfTwoParts) {
   }
 }
 
+TEST(Crc32c, RunningSumsAreThoseOfEveryPrefix) {
+  constexpr size_t kBefore = 3;
+  for (const size_t block : {64, 512, 576}) {
+    for (size_t count = 0; count <= 10; ++count) {
+      const auto bytes = RandomBytes(kBefore + count * block, count);
+      std::vector<uint32_t> sums(count);
+      Crc32cRunning(bytes.data() + kBefore, block, count,
+                    Crc32c(bytes.data(), kBefore), sums.data());
+      for (size_t i = 0; i < count; ++i) {
+        ASSERT_EQ(sums[i], SlowCrc32c(bytes.data(), kBefore + (i + 1) * block))
+            << i << " of " << count << " x " << block;
+      }
+    }
+  }
+}
+
 }  // namespace
 }  // namespace paramo
