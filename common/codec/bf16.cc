@@ -15,6 +15,8 @@ constexpr uint32_t kLargest = 0x7f7fffff;
 constexpr uint32_t kQuiet = 0x00400000;  // bit of a NaN that raises nothing
 
 struct Bf16 {
+  static constexpr int16_t kInfinityBits = kInfinity >> 16;
+
   static uint16_t Encode(float value) {
     const uint32_t bits = std::bit_cast<uint32_t>(value);
     const uint32_t magnitude = bits & 0x7fffffff;
@@ -34,19 +36,27 @@ struct Bf16 {
     const auto bits = hn::BitCast(di, values);
     const auto magnitude = hn::And(bits, hn::Set(di, 0x7fffffff));
     const auto odd = hn::And(hn::ShiftRight<16>(magnitude), hn::Set(di, 1));
+    const hn::RebindToUnsigned<D> du;
+    const auto upper_halves = [&](auto words) {
+      return hn::DemoteTo(
+          hn::Rebind<uint16_t, D>(),
+          hn::BitCast(di, hn::ShiftRight<16>(hn::BitCast(du, words))));
+    };
+    const auto half_unit = hn::Add(hn::Set(di, 0x7fff), odd);
+    // Nearly always nothing rounds beyond kLargest, and the sign can stay.
+    if (hn::AllFalse(di, hn::Gt(magnitude, hn::Set(di, kLargest - 0x8000))))
+        [[likely]] {
+      return upper_halves(hn::Add(bits, half_unit));
+    }
     const auto infinity = hn::Set(di, kInfinity);
     // Those above kLargest are handled as that: the sum does not overflow.
-    auto rounded = hn::Min(hn::Add(hn::Min(magnitude, hn::Set(di, kLargest)),
-                                   hn::Add(hn::Set(di, 0x7fff), odd)),
-                           hn::Set(di, kLargest));
+    auto rounded =
+        hn::Min(hn::Add(hn::Min(magnitude, hn::Set(di, kLargest)), half_unit),
+                hn::Set(di, kLargest));
     rounded = hn::IfThenElse(hn::Eq(magnitude, infinity), infinity, rounded);
     rounded = hn::IfThenElse(hn::Gt(magnitude, infinity),
                              hn::Or(magnitude, hn::Set(di, kQuiet)), rounded);
-    const hn::RebindToUnsigned<D> du;
-    const auto sign = hn::And(hn::BitCast(du, values), hn::Set(du, 0x80000000));
-    const auto word = hn::Or(hn::BitCast(du, rounded), sign);
-    const hn::Rebind<uint16_t, D> d16;
-    return hn::DemoteTo(d16, hn::BitCast(di, hn::ShiftRight<16>(word)));
+    return upper_halves(hn::Or(rounded, /*the sign*/ hn::Xor(bits, magnitude)));
   }
   template <class D, class V>
   static auto Decode(D d, V halves) {

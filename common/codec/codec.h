@@ -64,6 +64,8 @@ struct Codec {
 
   // Whether the bytes are a row that encode may have made. Null: all are.
   bool (*valid)(const uint8_t* row, uint32_t dim);
+  // Whether any bytes decode to no NaN and no infinity, without decoding them.
+  bool (*finite)(const uint8_t* row, uint32_t dim);
 
   // The floats of `count` rows, one behind the other, that begin at `rows`:
   // there, or decoded to `scratch` [count, dim]. `rows` is an address, and not

@@ -14,6 +14,8 @@ namespace {
 constexpr float kLargest = 65504;
 
 struct F16 {
+  static constexpr int16_t kInfinityBits = 0x7c00;
+
   static uint16_t Encode(float value) {
     const uint32_t bits = std::bit_cast<uint32_t>(value);
     const uint32_t sign = (bits >> 16) & 0x8000;

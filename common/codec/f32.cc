@@ -2,6 +2,7 @@
 #include <cstring>
 #include <limits>
 
+#include "common/codec/magnitudes.h"
 #include "common/codec/registry.h"
 
 namespace paramo {
@@ -30,7 +31,8 @@ Codec F32Entry() {
           .decode = Decode,
           .encode_scalar = Encode,
           .decode_scalar = Decode,
-          .valid = nullptr};
+          .valid = nullptr,
+          .finite = MagnitudesBelow<int32_t, 0x7f800000>};
 }
 
 }  // namespace paramo

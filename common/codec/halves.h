@@ -2,6 +2,7 @@
 // supplies, for one value and for a vector of them:
 //
 //   struct Format {
+//     static constexpr int16_t kInfinityBits;
 //     static uint16_t Encode(float);                 // defines the answer
 //     static float Decode(uint16_t);
 //     static auto Encode(D d, V values);             // the same bits
@@ -13,6 +14,7 @@
 
 #include "common/base/simd.h"
 #include "common/codec/codec.h"
+#include "common/codec/magnitudes.h"
 
 namespace paramo {
 
@@ -22,18 +24,18 @@ using HalvesTag = hn::Rebind<uint16_t, ValuesTag>;
 using HalvesBytesTag = hn::Repartition<uint8_t, HalvesTag>;
 
 template <class Format>
-void EncodeHalvesFrom(uint32_t begin, const float* row, uint32_t dim,
+void EncodeHalvesFrom(size_t begin, const float* row, uint32_t dim,
                       uint8_t* out) {
-  for (uint32_t i = begin; i < dim; ++i) {
+  for (size_t i = begin; i < dim; ++i) {
     const uint16_t half = Format::Encode(LoadFloat(row, i));
     std::memcpy(out + 2 * i, &half, 2);
   }
 }
 
 template <class Format>
-void DecodeHalvesFrom(uint32_t begin, const uint8_t* row, uint32_t dim,
+void DecodeHalvesFrom(size_t begin, const uint8_t* row, uint32_t dim,
                       float* out) {
-  for (uint32_t i = begin; i < dim; ++i) {
+  for (size_t i = begin; i < dim; ++i) {
     uint16_t half;
     std::memcpy(&half, row + 2 * i, 2);
     const float value = Format::Decode(half);
@@ -45,8 +47,8 @@ template <class Format>
 void EncodeHalves(const float* row, uint32_t dim, uint64_t, uint8_t* out) {
   const ValuesTag d;
   const HalvesBytesTag bytes;
-  const uint32_t lanes = hn::Lanes(d);
-  uint32_t i = 0;
+  const size_t lanes = hn::Lanes(d);
+  size_t i = 0;
   for (; i + lanes <= dim; i += lanes) {
     const auto halves = Format::Encode(d, hn::LoadU(d, row + i));
     hn::StoreU(hn::BitCast(bytes, halves), bytes, out + 2 * i);
@@ -57,8 +59,8 @@ void EncodeHalves(const float* row, uint32_t dim, uint64_t, uint8_t* out) {
 template <class Format>
 void DecodeHalves(const uint8_t* row, uint32_t dim, float* out) {
   const ValuesTag d;
-  const uint32_t lanes = hn::Lanes(d);
-  uint32_t i = 0;
+  const size_t lanes = hn::Lanes(d);
+  size_t i = 0;
   for (; i + lanes <= dim; i += lanes) {
     const auto bytes = hn::LoadU(HalvesBytesTag(), row + 2 * i);
     const auto halves = hn::BitCast(HalvesTag(), bytes);
@@ -87,7 +89,8 @@ Codec HalvesEntry(uint32_t id, const char* name, const CodecError& error) {
               [](const uint8_t* row, uint32_t dim, float* out) {
                 DecodeHalvesFrom<Format>(0, row, dim, out);
               },
-          .valid = nullptr};
+          .valid = nullptr,
+          .finite = MagnitudesBelow<int16_t, Format::kInfinityBits>};
 }
 
 }  // namespace paramo

@@ -194,6 +194,15 @@ bool Valid(const uint8_t* row, uint32_t dim) {
   return std::all_of(q, q + dim, [](uint8_t step) { return step == 0; });
 }
 
+bool Finite(const uint8_t* row, uint32_t dim) {
+  const float scale = ScaleAt(row);
+  if (std::fabs(scale) <= kMax / 128) return true;  // whatever the steps
+  const auto* q = reinterpret_cast<const int8_t*>(row + kScaleBytes);
+  return std::all_of(q, q + dim, [scale](int8_t step) {
+    return std::isfinite(scale * static_cast<float>(step));
+  });
+}
+
 }  // namespace
 
 Codec Int8Entry() {
@@ -211,7 +220,8 @@ Codec Int8Entry() {
       .decode = Decode,
       .encode_scalar = EncodeScalar,
       .decode_scalar = DecodeScalar,
-      .valid = Valid};
+      .valid = Valid,
+      .finite = Finite};
 }
 
 }  // namespace paramo

@@ -1,5 +1,7 @@
+#include <bit>
 #include <cmath>
 #include <limits>
+#include <vector>
 
 #include <gtest/gtest.h>
 
@@ -24,6 +26,19 @@ TEST(Bf16, HandWorkedValues) {
   EXPECT_EQ(Encode(-std::numeric_limits<float>::max()), 0xff7f);
   EXPECT_EQ(Encode(-INFINITY), 0xff80);
   EXPECT_EQ(Encode(NAN) & 0x7fc0, 0x7fc0);
+}
+
+TEST(Bf16, VectorsRoundAsSingleValuesDoAroundEveryHalf) {
+  const Codec& codec = **FindCodec("bf16");
+  for (uint32_t upper = 0; upper <= 0xffff; ++upper) {
+    for (const uint32_t lower : {0, 0x7fff, 0x8000, 0x8001, 0xffff}) {
+      const std::vector<float> row(16,
+                                   std::bit_cast<float>(upper << 16 | lower));
+      uint16_t halves[16];
+      codec.encode(row.data(), 16, 0, reinterpret_cast<uint8_t*>(halves));
+      ASSERT_EQ(halves[0], Encode(row[0])) << upper << " " << lower;
+    }
+  }
 }
 
 }  // namespace

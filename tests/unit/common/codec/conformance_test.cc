@@ -115,6 +115,28 @@ TEST_P(CodecConformance, DecodeEqualsItsScalarTwinForAnyBytes) {
   }
 }
 
+TEST_P(CodecConformance, FiniteTellsWhatDecodingWouldForAnyBytes) {
+  BitGen gen(kSeed);
+  // Of these the exponents at the end of each format's range are made.
+  const uint8_t edges[] = {0x00, 0x7b, 0x7c, 0x7f, 0x80, 0xfc, 0xff};
+  int seen[2] = {};
+  for (const uint32_t dim : Dims()) {
+    for (int i = 0; i < 500; ++i) {
+      std::vector<uint8_t> bytes(codec_.row_bytes(dim));
+      const size_t at = i % 2 == 0 ? 0 : gen.Below(bytes.size());
+      for (size_t k = at; k < std::min(at + 6, bytes.size()); ++k) {
+        bytes[k] = edges[gen.Below(std::size(edges))];
+      }
+      bool finite = true;
+      for (const float value : Decode(bytes, dim))
+        finite &= std::isfinite(value);
+      ASSERT_EQ(codec_.finite(bytes.data(), dim), finite) << "dim " << dim;
+      ++seen[finite];
+    }
+  }
+  EXPECT_GT(std::min(seen[0], seen[1]), 100);
+}
+
 TEST_P(CodecConformance, ErrorIsWithinItsBound) {
   BitGen gen(kSeed);
   for (int i = 0; i < 20000; ++i) {
