@@ -10,12 +10,17 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "common/mem/prefetch.h"
 #include "common/wire/request.h"
 
 namespace paramo::client {
 namespace {
 
 using wire::Reason;
+
+// Rows travel in another order than they lie in the caller's memory, so each is
+// asked for this many before it is needed.
+constexpr uint32_t kRowsAhead = 8;
 
 // ---- Writing ----------------------------------------------------------------
 
@@ -38,13 +43,15 @@ KeyList ListKeys(const Outgoing& out) {
     const Parcel& parcel = call.parcels[section.parcel];
     count += parcel.end - parcel.begin;
   }
-  KeyList keys;
-  keys.reserve(count);
+  KeyList keys(count);
+  Key* next = keys.data();
   for (const Outgoing::Section& section : out.sections) {
     const Parcel& parcel = call.parcels[section.parcel];
+    if (parcel.begin == parcel.end) continue;
+    const Part& part = call.parts[parcel.part];
+    const Split& split = part.split();
     for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
-      const Part& part = call.parts[parcel.part];
-      keys.push_back(part.KeyAt(part.split().First(u)));
+      *next++ = part.KeyAt(split.First(u));
     }
   }
   return keys;
@@ -63,13 +70,14 @@ std::optional<Hash128> HashToSend(std::span<const Key> list, bool again,
 // end, those of equal keys summed.
 class RowWriter {
  public:
-  RowWriter(const Codec& codec, uint32_t dim) : codec_(codec), dim_(dim) {}
+  RowWriter(const Codec& codec, uint32_t dim)
+      : codec_(codec), dim_(dim), row_bytes_(codec.row_bytes(dim)) {}
 
   uint8_t* Write(std::span<const float> rows,
                  std::span<const uint32_t> positions, uint64_t seed,
                  uint8_t* out) {
     codec_.encode(RowOf(rows, positions), dim_, seed, out);
-    return out + codec_.row_bytes(dim_);
+    return out + row_bytes_;
   }
 
  private:
@@ -89,14 +97,20 @@ class RowWriter {
 
   const Codec& codec_;
   const uint32_t dim_;
+  const size_t row_bytes_;
   std::vector<float> row_;
 };
 
 void WriteValues(const Part& part, const Parcel& parcel,
                  const wire::SectionHeader& header, uint8_t* out) {
+  const size_t dim = part.dim();
+  const Split& split = part.split();
   RowWriter writer(*part.codec, part.dim());
   for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
-    const std::span<const uint32_t> positions = part.split().Positions(u);
+    if (u + kRowsAhead < parcel.end) {
+      Prefetch(&part.grads[split.First(u + kRowsAhead) * dim], 4 * dim);
+    }
+    const std::span<const uint32_t> positions = split.Positions(u);
     // What is sent as it is needs none.
     const uint64_t seed =
         part.codec->in_place
@@ -110,63 +124,48 @@ void WriteValues(const Part& part, const Parcel& parcel,
 
 // ---- Reading ----------------------------------------------------------------
 
-// Copies consecutive bytes out of a rope.
+// Gives consecutive runs of a rope's bytes, each in one piece.
 class RopeReader {
  public:
-  RopeReader(const Rope& rope, size_t offset) : rope_(rope) {
-    while (piece_ < rope_.pieces().size() &&
-           offset >= rope_.pieces()[piece_].size) {
-      offset -= rope_.pieces()[piece_++].size;
-    }
-    offset_ = offset;
+  RopeReader(const Rope& rope, size_t offset)
+      : rope_(rope),
+        piece_(rope.pieces().data()),
+        at_(offset),
+        within_(offset) {}
+
+  // The next bytes, which the rope must have: where they lie, or a copy of
+  // those that straddle a seam. Valid until the next call.
+  const uint8_t* Take(size_t size) {
+    if (const uint8_t* bytes = Pass(size)) return bytes;
+    seam_.resize(size);
+    rope_.Copy(at_ - size, size, seam_.data());
+    return seam_.data();
   }
 
-  void Read(void* out, size_t size) {
-    auto* to = static_cast<uint8_t*>(out);
-    while (size > 0) {
-      const Piece piece = rope_.pieces()[piece_];
-      const size_t take = std::min(size, piece.size - offset_);
-      std::memcpy(to, piece.data + offset_, take);
-      to += take;
-      size -= take;
-      offset_ += take;
-      if (offset_ == piece.size) {
-        ++piece_;
-        offset_ = 0;
-      }
-    }
-  }
-
-  // The next bytes: where they lie, or, from several pieces, copied to
-  // `scratch`.
-  const uint8_t* Take(size_t size, std::vector<uint8_t>& scratch) {
-    const Piece piece = rope_.pieces()[piece_];
-    const uint8_t* bytes = piece.data + offset_;
-    if (piece.size - offset_ >= size) {
-      Skip(size);
-      return bytes;
-    }
-    scratch.resize(size);
-    Read(scratch.data(), size);
-    return scratch.data();
-  }
-
-  void Skip(size_t size) {
-    while (size > 0) {
-      const size_t take = std::min(size, rope_.pieces()[piece_].size - offset_);
-      size -= take;
-      offset_ += take;
-      if (offset_ == rope_.pieces()[piece_].size) {
-        ++piece_;
-        offset_ = 0;
-      }
+  // The same, of which the first `wanted` are copied to `out`.
+  void Read(size_t size, size_t wanted, void* out) {
+    if (const uint8_t* bytes = Pass(size)) {
+      std::memcpy(out, bytes, wanted);
+    } else {
+      rope_.Copy(at_ - size, wanted, out);
     }
   }
 
  private:
+  // Where the next bytes lie; null: in several pieces.
+  const uint8_t* Pass(size_t size) {
+    while (within_ >= piece_->size) within_ -= piece_++->size;
+    const uint8_t* bytes = piece_->data + within_;
+    at_ += size;
+    within_ += size;
+    return within_ <= piece_->size ? bytes : nullptr;
+  }
+
   const Rope& rope_;
-  size_t piece_ = 0;
-  size_t offset_ = 0;
+  const Piece* piece_;
+  size_t at_;      // from the rope's beginning
+  size_t within_;  // from that of piece_; may be beyond its end
+  std::vector<uint8_t> seam_;
 };
 
 // Rows in `codec` are decoded into the caller's, whole or cut at a tensor's
@@ -175,17 +174,20 @@ void TakeRows(const Rope& rope, wire::ByteRange values, const Codec& codec,
               const Part& part, const Parcel& parcel) {
   RopeReader reader(rope, values.offset);
   const uint32_t dim = part.dim();
-  std::vector<uint8_t> encoded;
+  const size_t row_bytes = codec.row_bytes(dim);
+  const Split& split = part.split();
   std::vector<float> decoded;
   for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
-    const std::span<const uint32_t> positions = part.split().Positions(u);
+    if (u + kRowsAhead < parcel.end) {
+      Prefetch(&part.rows[size_t{split.First(u + kRowsAhead)} * dim], 4 * dim);
+    }
+    const std::span<const uint32_t> positions = split.Positions(u);
     float* row = part.rows.data() + size_t{positions[0]} * dim;
     const size_t floats = RowFloats(part.rows.size(), dim, positions[0]);
     if (codec.in_place) {
-      reader.Read(row, 4 * floats);
-      if (floats < dim) reader.Skip(4 * (dim - floats));
+      reader.Read(row_bytes, 4 * floats, row);
     } else {
-      const uint8_t* bytes = reader.Take(codec.row_bytes(dim), encoded);
+      const uint8_t* bytes = reader.Take(row_bytes);
       if (floats < dim) decoded.resize(dim);
       codec.decode(bytes, dim, floats == dim ? row : decoded.data());
       if (floats < dim) std::copy_n(decoded.data(), floats, row);
