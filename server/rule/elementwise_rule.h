@@ -77,25 +77,25 @@ class ElementwiseRule final : public Rule {
     return kArrays * dim + kRowSlots;
   }
 
-  // The next state of a row is computed beside it and copied over it only when
-  // all of it is finite. 2048 floats = 8 KiB stay in L1 and cover Adam at dim
-  // 682; wider rows pay one allocation per batch.
-  static constexpr size_t kStackFloats = 2048;
+  // A row is changed in place; what it was is kept beside it, and put back if
+  // some of it is not finite. Room for Adam on a tensor's block of 4,096
+  // values; wider rows pay one allocation per call.
+  static constexpr size_t kStackFloats = 3 * 4096;
 
   // `Lanes` is ScalarLanes or a Highway tag of f32.
   template <class Lanes>
   uint32_t ForEachRow(const RuleBatch& batch) const;
 
-  // Each computes a row's next state and returns whether it is finite.
+  // Each takes `state` one step on, leaves what it was in `before`, and returns
+  // whether it is finite.
   template <class Lanes>
-  bool Row(const Step& step, const float* state, const float* grad,
-           uint32_t dim, float* next) const;
+  bool Row(const Step& step, float* state, const float* grad, uint32_t dim,
+           float* before) const;
   template <class D>
-  static bool VectorRange(const Step& step, const float* state,
-                          const float* grad, uint32_t dim, float* next);
-  static bool ScalarRange(const Step& step, const float* state,
-                          const float* grad, uint32_t dim, size_t begin,
-                          float* next);
+  static bool VectorRange(const Step step, float* state, const float* grad,
+                          uint32_t dim, float* before);
+  static bool ScalarRange(const Step& step, float* state, const float* grad,
+                          uint32_t dim, size_t begin, float* before);
 
   const RuleInfo info_;
   const Kernel kernel_;
@@ -107,10 +107,10 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
   const size_t floats = StateFloats(batch.dim);
   alignas(64) float on_stack[kStackFloats];
   std::unique_ptr<float[]> on_heap;
-  float* next = on_stack;
+  float* before = on_stack;
   if (floats > kStackFloats) {
     on_heap.reset(new float[floats]);
-    next = on_heap.get();
+    before = on_heap.get();
   }
 
   uint32_t skipped = 0;
@@ -130,10 +130,10 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
         step = kernel_.AtStep(number, batch.lr_scale);
       }
     }
-    if (Row<Lanes>(step, state, batch.grads[i], batch.dim, next)) {
-      std::memcpy(state, next, floats * sizeof(float));
+    if (Row<Lanes>(step, state, batch.grads[i], batch.dim, before)) {
       if (Kernel::kCountsSteps) header->step = step_number;
     } else {
+      std::memcpy(state, before, floats * sizeof(float));
       ++skipped;
     }
   }
@@ -142,14 +142,14 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
 
 template <class Kernel>
 template <class Lanes>
-bool ElementwiseRule<Kernel>::Row(const Step& step, const float* state,
+bool ElementwiseRule<Kernel>::Row(const Step& step, float* state,
                                   const float* grad, uint32_t dim,
-                                  float* next) const {
+                                  float* before) const {
   Step of_row = step;
   bool finite = true;
   if constexpr (kRowSlots > 0) {
-    float* row_slots = next + kArrays * dim;
-    std::memcpy(row_slots, state + kArrays * dim, kRowSlots * sizeof(float));
+    float* row_slots = state + kArrays * dim;
+    std::memcpy(before + kArrays * dim, row_slots, kRowSlots * sizeof(float));
     of_row =
         kernel_.AtRow(step, SumOfSquares<Lanes>(grad, dim), dim, row_slots);
     for (size_t k = 0; k < kRowSlots; ++k) {
@@ -157,25 +157,27 @@ bool ElementwiseRule<Kernel>::Row(const Step& step, const float* state,
     }
   }
   if constexpr (std::is_same_v<Lanes, ScalarLanes>) {
-    return ScalarRange(of_row, state, grad, dim, /*begin=*/0, next) && finite;
+    return ScalarRange(of_row, state, grad, dim, /*begin=*/0, before) && finite;
   } else {
-    return VectorRange<Lanes>(of_row, state, grad, dim, next) && finite;
+    return VectorRange<Lanes>(of_row, state, grad, dim, before) && finite;
   }
 }
 
 // Elements [begin, dim): the whole row of the scalar twin, the tail of the
 // vector loop.
 template <class Kernel>
-bool ElementwiseRule<Kernel>::ScalarRange(const Step& step, const float* state,
+bool ElementwiseRule<Kernel>::ScalarRange(const Step& step, float* state,
                                           const float* grad, uint32_t dim,
-                                          size_t begin, float* next) {
+                                          size_t begin, float* before) {
   bool finite = true;
   for (size_t i = begin; i < dim; ++i) {
     float element[kArrays];
-    for (size_t k = 0; k < kArrays; ++k) element[k] = state[k * dim + i];
+    for (size_t k = 0; k < kArrays; ++k) {
+      element[k] = before[k * dim + i] = state[k * dim + i];
+    }
     step.Scalar(LoadFloat(grad, i), element);
     for (size_t k = 0; k < kArrays; ++k) {
-      next[k * dim + i] = element[k];
+      state[k * dim + i] = element[k];
       finite = finite && std::isfinite(element[k]);
     }
   }
@@ -184,28 +186,29 @@ bool ElementwiseRule<Kernel>::ScalarRange(const Step& step, const float* state,
 
 template <class Kernel>
 template <class D>
-bool ElementwiseRule<Kernel>::VectorRange(const Step& step, const float* state,
+bool ElementwiseRule<Kernel>::VectorRange(const Step step, float* state,
                                           const float* grad, uint32_t dim,
-                                          float* next) {
+                                          float* before) {
   const D d;
   using V = hn::Vec<decltype(d)>;
   const size_t lanes = hn::Lanes(d);
   const V zero = hn::Zero(d);
-  V poison = zero;  // 0 x NaN and 0 x inf are NaN, and a sum keeps a NaN
+  V poison = zero;  // x - x is 0 or, unless x is finite, NaN; an Or keeps that
   size_t i = 0;
   for (; i + lanes <= dim; i += lanes) {
     V element[kArrays];
     for (size_t k = 0; k < kArrays; ++k) {
       element[k] = hn::LoadU(d, state + k * dim + i);
+      hn::StoreU(element[k], d, before + k * dim + i);
     }
     step.Vector(d, LoadFloats(d, grad + i), element);
     for (size_t k = 0; k < kArrays; ++k) {
-      hn::StoreU(element[k], d, next + k * dim + i);
-      poison = hn::MulAdd(element[k], zero, poison);
+      hn::StoreU(element[k], d, state + k * dim + i);
+      poison = hn::Or(poison, hn::Sub(element[k], element[k]));
     }
   }
   const bool finite = hn::AllTrue(d, hn::Eq(poison, zero));
-  return ScalarRange(step, state, grad, dim, i, next) && finite;
+  return ScalarRange(step, state, grad, dim, i, before) && finite;
 }
 
 }  // namespace paramo

@@ -30,13 +30,6 @@ bool AllFinite(const float* values, size_t n) {
   return hn::AllTrue(d, hn::Eq(poison, zero)) && rest == 0;
 }
 
-size_t FirstNonFiniteRow(const float* const* grads, size_t n, uint32_t dim) {
-  for (size_t i = 0; i < n; ++i) {
-    if (!AllFinite(grads[i], dim)) return i;
-  }
-  return n;
-}
-
 bool ClipGradient(const float* in, float clip, uint32_t dim, float* out) {
   const hn::ScalableTag<float> d;
   const size_t lanes = hn::Lanes(d);

@@ -10,10 +10,6 @@ namespace paramo {
 // Cost: one pass, 8 floats per step and more.
 bool AllFinite(const float* values, size_t n);
 
-// Index of the first of `n` gradient rows of `dim` f32 (any alignment) that
-// holds a NaN or an infinity; `n` when there is none.
-size_t FirstNonFiniteRow(const float* const* grads, size_t n, uint32_t dim);
-
 // out[i] = in[i] clipped to [-clip, clip]; NaN becomes 0. `clip` > 0 and
 // finite. `in` at any alignment; `out` may be `in`. Returns whether all of `in`
 // was finite.

@@ -358,7 +358,8 @@ void Shard::KeepBudgets() {
     more = more || evicted > 0;
     over = over || (evicted == 0 && table->dirty_rows() > 0);
   }
-  wants_flush_.store(over, std::memory_order_relaxed);
+  wants_flush_.store(over && !installing_ && !wiping_,
+                     std::memory_order_relaxed);
   CountResident();
   if (!more || evicting_) return;
   evicting_ = true;

@@ -1,7 +1,7 @@
 // A shard and the store. Rows reach it in sweeps:
 //
 //   begin   the non-row state is saved, as of lsn L
-//   collect every row that is dirty now, a few thousand at a time, each as it
+//   collect every row that is dirty now, a thousand at a time, each as it
 //           is by then: at L or later
 //   end     the state goes with the last rows
 //
@@ -86,9 +86,15 @@ void Shard::CollectLeaving(size_t rows_max,
     for (TableShard* table : budgeted_) {
       const uint64_t over = BytesOverBudget(*table);
       if (over == 0 || installing_ || wiping_) continue;
-      const size_t left = rows_max - flush.rows.size();
-      table->CollectLeaving(over / table->layout().stride() + 1,
-                            MakeRoom(*table, left, flush),
+      // A little more than has to go, or a trickle of pushes makes a file each.
+      // Much more would be rows that are changed again before they leave.
+      const uint64_t spare =
+          BudgetOf(table->config(), options_.shard_count) / 16;
+      const size_t wanted = (over + spare) / table->layout().stride() + 1;
+      if (wanted <= table->rows_in_flush()) continue;
+      const size_t rows = std::min(wanted - table->rows_in_flush(),
+                                   rows_max - flush.rows.size());
+      table->CollectLeaving(MakeRoom(*table, rows, flush),
                             AddTo(flush, table->config().id));
     }
     Give(std::move(flush), done);

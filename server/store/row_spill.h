@@ -27,8 +27,8 @@
 
 namespace paramo {
 
-// Where a record is, and 29 bits of its hash: who holds a place gets back the
-// bytes that it was given for, or nothing. A last bit is for who holds it.
+// Where a record is, and 30 bits of its hash: who holds a place gets back the
+// bytes that it was given for, or nothing.
 class SpillPlace {
  public:
   SpillPlace() = default;  // nowhere
@@ -40,20 +40,12 @@ class SpillPlace {
   bool Matches(uint64_t hash) const {
     return (hash & kHashMask) == (bits_ & kHashMask);
   }
-  // But for the mark.
-  bool IsSame(SpillPlace other) const {
-    return ((bits_ ^ other.bits_) & ~kMark) == 0;
-  }
-  bool marked() const { return (bits_ & kMark) != 0; }
-  void SetMarked(bool marked) {
-    bits_ = marked ? bits_ | kMark : bits_ & ~kMark;
-  }
+  friend bool operator==(SpillPlace, SpillPlace) = default;
 
  private:
   static constexpr uint64_t kUnit = 4;  // records are headers and floats
   static constexpr int kLowBits = 30;
-  static constexpr uint64_t kMark = 1;
-  static constexpr uint64_t kHashMask = (uint64_t{1} << kLowBits) - 1 - kMark;
+  static constexpr uint64_t kHashMask = (uint64_t{1} << kLowBits) - 1;
   static_assert(kSpillBytesMax <= kUnit << (64 - kLowBits));
 
   uint64_t bits_ = 0;

@@ -29,10 +29,7 @@ class ColdKeys {
     const auto found = part.find(key);
     return found == part.end() ? nullptr : &found->second;
   }
-  SpillPlace* Find(Key key) {
-    return const_cast<SpillPlace*>(std::as_const(*this).Find(key));
-  }
-  void Prefetch(Key key) const {
+  [[gnu::always_inline]] void Prefetch(Key key) const {
     if (!parts_.empty()) PartOf(key).prefetch(key);
   }
   void Insert(Key key, SpillPlace place) {

@@ -28,9 +28,7 @@ namespace paramo {
 // free in a full group, which searches went past, is marked instead of emptied.
 // Threads: one at a time.
 //
-// Lookups of a batch run in three passes that overlap the cache misses of
-// different keys: Prefetch for all, Candidate for all (and prefetch of that
-// row), Find for those whose candidate has another key.
+// Many keys are looked up through a RowFinder, which overlaps their misses.
 class RowIndex {
  public:
   RowIndex();
@@ -39,10 +37,12 @@ class RowIndex {
   // that hash's top bits, and would crowd into a few groups here.
   static uint64_t HashOf(Key key) { return Mix64(key ^ 0x1d8af0a5c6a3b94full); }
 
-  void Prefetch(uint64_t hash) const {
+  // The cache line where a search for `hash` begins.
+  const void* HomeOf(uint64_t hash) const {
     const Part& part = parts_[PartOf(hash)];
-    __builtin_prefetch(part.groups() + part.HomeOf(hash));
+    return part.groups() + part.HomeOf(hash);
   }
+  void Prefetch(uint64_t hash) const { __builtin_prefetch(HomeOf(hash)); }
 
   // The row that `hash` most likely names (a wrong one in about 4 % of cases,
   // by an equal tag), or kNoRow: then no key of this hash is here.

@@ -5,8 +5,8 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
-#include "server/rule/finite.h"
 #include "server/table/gradient.h"
+#include "server/table/row_finder.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -15,11 +15,12 @@ namespace {
 // Index of the first key of whose `per_key` rows one is not finite; n: none.
 size_t FirstNonFinite(const float* const* grads, size_t n, uint32_t dim,
                       uint32_t per_key, const Codec& codec) {
-  if (codec.in_place) return FirstNonFiniteRow(grads, n, per_key * dim);
-  std::vector<float> row(size_t{per_key} * dim);
+  const size_t row_bytes = codec.row_bytes(dim);
   for (size_t i = 0; i < n; ++i) {
-    codec.Floats(grads[i], dim, per_key, row.data());
-    if (!AllFinite(row.data(), row.size())) return i;
+    const auto* rows = reinterpret_cast<const uint8_t*>(grads[i]);
+    for (uint32_t k = 0; k < per_key; ++k) {
+      if (!codec.finite(rows + k * row_bytes, dim)) return i;
+    }
   }
   return n;
 }
@@ -83,52 +84,31 @@ ApplyResult TableShard::Apply(absl::Span<const Key> keys,
   // A sum of duplicates has no pulled values behind it, and is no first value.
   PARAMO_CHECK((!stamp.with_pulled && !stamp.initial) ||
                distinct_.keys().size() == keys.size());
-  keys = distinct_.keys();
-  grads = distinct_.grads();
-  const float* decoded[kBatchRows];
-  for (size_t at = 0; at < keys.size(); at += batch_rows_) {
-    const absl::Span<const Key> batch = keys.subspan(at, batch_rows_);
-    ApplyBatch(batch, Decode(grads + at, batch.size(), stamp, decoded), update);
-  }
+  ApplyDistinct(update);
   distinct_.Trim();
   return result;
 }
 
-const float* const* TableShard::Decode(const float* const* grads, size_t n,
-                                       const PushStamp& stamp,
-                                       const float** decoded) {
-  if (distinct_.codec().in_place) return grads;
-  const uint32_t per_key = stamp.with_pulled ? 2 : 1;
-  const size_t width = size_t{per_key} * layout_.dim();
-  decoded_.resize(batch_rows_ * width);
-  for (size_t i = 0; i < n; ++i) {
-    decoded[i] = stamp.codec->Floats(grads[i], layout_.dim(), per_key,
-                                     decoded_.data() + i * width);
-  }
-  return decoded;
-}
-
-void TableShard::ApplyBatch(absl::Span<const Key> keys,
-                            const float* const* grads, const Update& update) {
-  // One row's hashes and arithmetic take as long as the memory needs for two.
-  constexpr size_t kRowsAhead = 2;
+void TableShard::ApplyDistinct(const Update& update) {
+  const absl::Span<const Key> keys = distinct_.keys();
+  const Codec& codec = distinct_.codec();
+  const uint32_t per_key = update.stamp.with_pulled ? 2 : 1;
+  if (!codec.in_place) decoded_.resize(size_t{per_key} * layout_.dim());
   ApplyResult& result = update.result;
-  uint32_t rows[kBatchRows];
-  FindBatch(keys, rows);
-  const auto prefetch = [&](size_t i) {
-    if (i >= keys.size() || rows[i] == kNoRow) return;
-    PrefetchRow(rows[i], layout_.record_bytes());
-    __builtin_prefetch(&dirty_[rows[i] / 64], /*rw=*/1);
-  };
-  for (size_t i = 0; i < kRowsAhead; ++i) prefetch(i);
+  RowFinder finder(index_, arena_, keys, layout_.record_bytes());
   for (size_t i = 0; i < keys.size(); ++i) {
-    prefetch(i + kRowsAhead);
-    if (rows[i] == kNoRow) {
-      const bool created = CreateRow(keys[i], grads[i], update);
+    const uint32_t row = finder.Next();
+    for (const uint32_t soon : finder.begun()) {
+      if (soon != kNoRow) __builtin_prefetch(&dirty_[soon / 64], /*rw=*/1);
+    }
+    const float* grad = codec.Floats(distinct_.grads()[i], layout_.dim(),
+                                     per_key, decoded_.data());
+    if (row == kNoRow) {
+      const bool created = CreateRow(keys[i], grad, update);
       result.rows_created += created ? 1 : 0;
       ++(created ? result.rows_updated : result.rows_skipped);
-    } else if (IsNewTo(rows[i], update.stamp)) {
-      const bool updated = UpdateRow(rows[i], grads[i], update);
+    } else if (IsNewTo(row, update.stamp)) {
+      const bool updated = UpdateRow(row, grad, update);
       ++(updated ? result.rows_updated : result.rows_skipped);
     }
   }

@@ -5,6 +5,8 @@
 
 #include "common/base/check.h"
 #include "common/base/status.h"
+#include "common/mem/prefetch.h"
+#include "server/table/row_finder.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -21,6 +23,12 @@ constexpr uint8_t kUsesMax = 3;
 
 constexpr size_t kEvictedTogether = 32;
 
+// A cold row comes back when it is pulled twice within so many pulls of cold
+// rows: a quarter as many as there are in memory.
+size_t RecentPulls(uint64_t resident_rows) {
+  return std::max<size_t>(resident_rows / 4, 1024);
+}
+
 }  // namespace
 
 RowPins TableShard::Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
@@ -30,25 +38,23 @@ RowPins TableShard::Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
   if (uses_.size() < rows_max) uses_.resize(rows_max);
   std::vector<uint32_t> held;
   held.reserve(keys.size());
-  uint32_t rows[kBatchRows];
-  for (size_t at = 0; at < keys.size(); at += kBatchRows) {
-    const absl::Span<const Key> batch = keys.subspan(at, kBatchRows);
-    FindBatch(batch, rows);
-    for (size_t i = 0; i < batch.size(); ++i) {
-      if (rows[i] == kNoRow) cold_.Prefetch(batch[i]);
+  absent_.clear();
+  RowFinder finder(index_, arena_, keys, sizeof(RowHeader));
+  for (uint32_t i = 0; i < keys.size(); ++i) {
+    const uint32_t row = finder.Next();
+    if (row == kNoRow) {
+      absent_.push_back(i);
+      continue;
     }
-    for (size_t i = 0; i < batch.size(); ++i) {
-      const bool was_here = rows[i] != kNoRow;
-      if (!was_here) rows[i] = Recall(batch[i]);
-      if (rows[i] == kNoRow) {
-        missing.push_back(batch[i]);
-        continue;
-      }
-      if (was_here && look == Look::kFirst) CountUse(rows[i]);
-      ++(*pins_)[rows[i]];
-      held.push_back(rows[i]);
-    }
+    if (look == Look::kFirst) CountUse(row);
+    held.push_back(row);
   }
+  for (const uint32_t i : absent_) cold_.Prefetch(keys[i]);
+  for (const uint32_t i : absent_) {
+    const uint32_t row = Recall(keys[i]);
+    row == kNoRow ? missing.push_back(keys[i]) : held.push_back(row);
+  }
+  for (const uint32_t row : held) ++(*pins_)[row];
   return RowPins(pins_, std::move(held));
 }
 
@@ -59,43 +65,45 @@ void TableShard::CountUse(uint32_t row) {
 
 bool TableShard::TryGather(absl::Span<const Key> keys, const Codec& codec,
                            absl::FunctionRef<uint8_t*(size_t)> out_of) {
-  uint32_t rows[kBatchRows];
-  std::vector<float> computed(layout_.dim());
-  for (size_t at = 0; at < keys.size(); at += kBatchRows) {
-    const absl::Span<const Key> batch = keys.subspan(at, kBatchRows);
-    FindBatch(batch, rows);
-    for (size_t i = 0; i < batch.size(); ++i) {
-      if (rows[i] == kNoRow) cold_.Prefetch(batch[i]);
-      PrefetchRow(rows[i], layout_.slots_offset());
+  absent_.clear();
+  RowFinder finder(index_, arena_, keys, layout_.slots_offset());
+  for (uint32_t i = 0; i < keys.size(); ++i) {
+    const uint32_t row = finder.Next();
+    if (row == kNoRow) {
+      absent_.push_back(i);
+      continue;
     }
-    for (size_t i = 0; i < batch.size(); ++i) {
-      const float* value = nullptr;
-      SpillPlace* cold = rows[i] == kNoRow ? cold_.Find(batch[i]) : nullptr;
-      if (rows[i] == kNoRow && cold == nullptr) {
-        // Never made, or named before in this batch and back since.
-        rows[i] = index_.Find(batch[i], RowIndex::HashOf(batch[i]), arena_);
-      }
-      if (rows[i] != kNoRow) {
-        CountUse(rows[i]);
-        value = ValueOf(arena_.Row(rows[i]));
-      } else if (cold != nullptr) {
-        value = Glance(batch[i], *cold);
-        if (value == nullptr) return false;
-      } else {
-        config_.initializer.Fill(config_.seed, batch[i], computed.data(),
-                                 layout_.dim());
-        value = computed.data();
-      }
-      codec.encode(value, layout_.dim(), 0, out_of(at + i));
-    }
+    CountUse(row);
+    codec.encode(ValueOf(arena_.Row(row)), layout_.dim(), 0, out_of(i));
   }
+  for (const uint32_t i : absent_) cold_.Prefetch(keys[i]);
+  return std::all_of(absent_.begin(), absent_.end(), [&](uint32_t i) {
+    return GatherAbsent(keys[i], codec, out_of(i));
+  });
+}
+
+// A row that was not in memory when the pull began: it is cold, or was never
+// made, or was named before and is back since. False: it has to be waited for.
+bool TableShard::GatherAbsent(Key key, const Codec& codec, uint8_t* out) {
+  const float* value = nullptr;
+  if (const SpillPlace* place = cold_.Find(key)) {
+    value = Glance(key, *place);
+    if (value == nullptr) return false;
+  } else if (const std::byte* row = Find(key)) {
+    value = ValueOf(row);
+  } else {
+    WriteInitial(key, codec, decoded_, out);
+    return true;
+  }
+  codec.encode(value, layout_.dim(), 0, out);
   return true;
 }
 
 // The value of a cold row, until the next call; null: the spill file does not
 // give it without waiting.
-const float* TableShard::Glance(Key key, SpillPlace& place) {
-  if (place.marked()) {
+const float* TableShard::Glance(Key key, SpillPlace place) {
+  pulled_cold_.Reserve(RecentPulls(resident_rows()));
+  if (pulled_cold_.SeenAgain(key)) {
     const uint32_t row = Recall(key);
     return row == kNoRow ? nullptr : ValueOf(arena_.Row(row));
   }
@@ -105,7 +113,6 @@ const float* TableShard::Glance(Key key, SpillPlace& place) {
     return nullptr;
   }
   auto* row = reinterpret_cast<std::byte*>(glanced_.data());
-  place.SetMarked(true);
   return HeaderOf(row).key == key ? ValueOf(row) : nullptr;
 }
 
@@ -137,8 +144,7 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max) {
       continue;
     }
     flushing_[word] |= uint64_t{1} << (row % 64);  // so it is chosen once
-    __builtin_prefetch(arena_.Row(row));
-    PrefetchRow(row, layout_.record_bytes());
+    Prefetch(arena_.Row(row), layout_.record_bytes());
     chosen[n++] = row;
     if (n < kEvictedTogether) continue;
     evicted += EvictRows({chosen, n});
@@ -148,14 +154,13 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max) {
 }
 
 size_t TableShard::CollectLeaving(
-    size_t rows_wanted, size_t rows_max,
+    size_t rows_max,
     absl::FunctionRef<void(absl::Span<const uint8_t> record)> take) {
   const size_t looks =
       std::min<size_t>(kUsesMax * arena_.rows() + 1, rows_max * kLooksPerRow);
   size_t taken = 0;
   size_t passed = 0;
-  while (taken < rows_max && passed < looks &&
-         (passed < arena_.rows() || taken < rows_wanted)) {
+  while (taken < rows_max && passed < looks) {
     if (leaving_hand_ >= arena_.rows()) leaving_hand_ = 0;
     const size_t word = leaving_hand_ / 64;
     // One that is in flush already would be taken for stored when its older
@@ -228,7 +233,6 @@ void TableShard::TakeBack(Key key, uint32_t row, SpillPlace place) {
   if (IsSummed(row)) checksum_ += hash;
   if (places_.size() < arena_.rows()) places_.resize(arena_.rows());
   places_[row] = place;
-  places_[row].SetMarked(false);
   Link(key, row);
 }
 
@@ -238,7 +242,7 @@ absl::Status TableShard::FetchBack(absl::Span<const uint8_t> record,
   RowHeader header;
   std::memcpy(&header, record.data(), sizeof(header));
   const SpillPlace* cold = FindCold(header.key);
-  if (cold == nullptr || !cold->IsSame(asked)) return absl::OkStatus();
+  if (cold == nullptr || *cold != asked) return absl::OkStatus();
   const uint32_t row = TakeRow();
   std::memcpy(arena_.Row(row), record.data(), record.size());
   TakeBack(header.key, row, place);

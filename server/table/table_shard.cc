@@ -13,20 +13,12 @@
 #include "server/rule/finite.h"
 
 namespace paramo {
-namespace {
-
-// Prepared gradients of one batch stay within 1 MiB, or are one row.
-constexpr size_t kBatchBytes = size_t{1} << 20;
-
-}  // namespace
 
 TableShard::TableShard(TableConfig config, ShardId shard, uint64_t rows_max)
     : config_(std::move(config)),
       shard_(shard),
       rows_max_(rows_max),
       layout_(config_.dim, config_.rule->info().SlotFloats(config_.dim)),
-      batch_rows_(std::clamp<size_t>(kBatchBytes / layout_.record_bytes(), 1,
-                                     kBatchRows)),
       arena_(layout_.stride()) {
   PARAMO_CHECK(config_.dim > 0 && config_.dim <= kDimMax);
   PARAMO_CHECK(rows_max_ <= kRowsPerShardTableMax);
@@ -247,6 +239,7 @@ size_t TableShard::bytes() const {
   return arena_.bytes() + index_.bytes() + cold_.bytes() +
          2 * dirty_.capacity() * 8 + uses_.capacity() +
          places_.capacity() * sizeof(SpillPlace) + glanced_.capacity() +
+         pulled_cold_.bytes() + absent_.capacity() * sizeof(uint32_t) +
          pins_->capacity() * sizeof(uint32_t) + distinct_.bytes() +
          (decoded_.capacity() + prepared_.capacity()) * sizeof(float);
 }

@@ -18,6 +18,7 @@
 #include "server/table/cold_keys.h"
 #include "server/table/distinct.h"
 #include "server/table/index.h"
+#include "server/table/recent_keys.h"
 #include "server/table/row.h"
 #include "server/table/row_arena.h"
 #include "server/table/row_pins.h"
@@ -146,11 +147,10 @@ class TableShard {
       absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
 
   // The same, of rows that are to make room: it goes round as Evict does, past
-  // a dirty row once for each use that it had. All that one time round gives,
-  // and more if that is less than `rows_wanted`; between sweeps or during one.
+  // a dirty row once for each use that it had. Between sweeps or during one.
   // Cost: as Evict, it may look at 64 rows for each of `rows_max`.
   size_t CollectLeaving(
-      size_t rows_wanted, size_t rows_max,
+      size_t rows_max,
       absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
 
   // What became of what the two have handed out, the oldest of it first, as
@@ -188,8 +188,8 @@ class TableShard {
 
   // Gather for a request that holds no rows. False, and anything in the outs:
   // some of them have to be waited for. A cold row is only looked at in the
-  // spill file; it comes back to memory when it is pulled a second time, so
-  // that rows that are pulled once push out nobody.
+  // spill file; it comes back to memory when it is pulled again soon, so that
+  // rows that are pulled seldom push out nobody.
   bool TryGather(absl::Span<const Key> keys, const Codec& codec,
                  absl::FunctionRef<uint8_t*(size_t)> out_of);
 
@@ -253,10 +253,6 @@ class TableShard {
   size_t bytes() const;  // memory held: rows, index, cold keys, bits, scratch
 
  private:
-  // Rows that are found together: 128 misses are more than a core can have in
-  // flight.
-  static constexpr size_t kBatchRows = 128;
-
   // A stamp, with the learning rate's factor worked out once per push.
   struct Update {
     const PushStamp& stamp;
@@ -265,14 +261,7 @@ class TableShard {
     ApplyResult& result;
   };
 
-  // rows[i] = row number of keys[i] or kNoRow, for up to kBatchRows keys.
-  void FindBatch(absl::Span<const Key> keys, uint32_t* rows) const;
-  void PrefetchRow(uint32_t row, size_t bytes) const;
-  // The floats of n gradients; `decoded` [n] where they have to be told.
-  const float* const* Decode(const float* const* grads, size_t n,
-                             const PushStamp& stamp, const float** decoded);
-  void ApplyBatch(absl::Span<const Key> keys, const float* const* grads,
-                  const Update& update);
+  void ApplyDistinct(const Update& update);  // what distinct_ holds
   bool IsNewTo(uint32_t row, const PushStamp& stamp) const;
   bool UpdateRow(uint32_t number, const float* grad, const Update& update);
   bool ApplyRule(std::byte* row, const float* grad, const Update& update) const;
@@ -289,11 +278,14 @@ class TableShard {
   template <typename OutOf>
   void GatherRows(absl::Span<const Key> keys, const Codec& codec,
                   OutOf out_of) const;
+  void WriteInitial(Key key, const Codec& codec, std::vector<float>& scratch,
+                    uint8_t* out) const;
   absl::Span<const uint8_t> RecordOf(uint32_t row) const;
   uint64_t HashOf(std::byte* row) const;
   size_t EvictRows(absl::Span<const uint32_t> rows);
   uint32_t Recall(Key key);
-  const float* Glance(Key key, SpillPlace& place);
+  bool GatherAbsent(Key key, const Codec& codec, uint8_t* out);
+  const float* Glance(Key key, SpillPlace place);
   void CountUse(uint32_t row);
   void TakeBack(Key key, uint32_t row, SpillPlace place);
   bool IsSummed(uint32_t row) const { return row < summed_; }
@@ -306,7 +298,6 @@ class TableShard {
   const ShardId shard_;
   const uint64_t rows_max_;
   const RowLayout layout_;
-  const size_t batch_rows_;  // up to kBatchRows; fewer of very wide rows
 
   RowArena arena_;
   RowIndex index_;
@@ -324,6 +315,7 @@ class TableShard {
   std::vector<uint32_t> in_flush_;  // their numbers
 
   ColdKeys cold_;
+  RecentKeys pulled_cold_;
   uint64_t cold_checksum_ = 0;
   const RowSpill* spill_ = nullptr;
   // Of clean rows, by row number: where the spill file has them as they are.
@@ -335,10 +327,12 @@ class TableShard {
 
   // Scratch of Apply.
   DistinctKeys distinct_;
-  std::vector<float> decoded_;   // gradients of one batch
-  std::vector<float> prepared_;  // one, as the rule is to see it
+  std::vector<float> decoded_;   // one gradient
+  std::vector<float> prepared_;  // the same, as the rule is to see it
 
-  std::vector<uint8_t> glanced_;  // scratch of TryGather: a cold row's record
+  // Scratch of Pin and TryGather.
+  std::vector<uint32_t> absent_;  // which of the keys are not in memory
+  std::vector<uint8_t> glanced_;  // a cold row's record
 };
 
 }  // namespace paramo

@@ -41,15 +41,6 @@ TEST(AllFinite, TakesAnyAlignment) {
   }
 }
 
-TEST(FirstNonFiniteRow, NamesTheFirst) {
-  const float good[3] = {1, 2, 3};
-  const float bad[3] = {1, 2, kInfinity};
-  const float* rows[] = {good, good, bad, bad};
-  EXPECT_EQ(FirstNonFiniteRow(rows, 4, 3), 2u);
-  EXPECT_EQ(FirstNonFiniteRow(rows, 2, 3), 2u);
-  EXPECT_EQ(FirstNonFiniteRow(rows, 4, 2), 4u);
-}
-
 TEST(ClipGradient, NaNBecomesZeroAndTheRestStaysWithin) {
   const float in[] = {kNaN, kInfinity, -kInfinity, 3, -3, 0.5f, -2};
   const float clipped[] = {0, 2, -2, 2, -2, 0.5f, -2};

@@ -21,21 +21,30 @@ namespace {
 std::atomic<size_t> allocations{0};
 }  // namespace
 
-void* operator new(size_t size) {
+// Not inlined, or GCC takes malloc and free for the wrong partners.
+[[gnu::noinline]] void* operator new(size_t size) {
   ++allocations;
   if (void* memory = std::malloc(size)) return memory;
   throw std::bad_alloc();
 }
-void operator delete(void* memory) noexcept { std::free(memory); }
-void operator delete(void* memory, size_t) noexcept { std::free(memory); }
+[[gnu::noinline]] void operator delete(void* memory) noexcept {
+  std::free(memory);
+}
+[[gnu::noinline]] void operator delete(void* memory, size_t) noexcept {
+  std::free(memory);
+}
 
 namespace paramo {
 namespace {
 
 constexpr uint32_t kShards = 64;
 constexpr TableId kTable = 1;
-constexpr uint32_t kDim = 64;
-constexpr size_t kRows = 16;  // of a section
+
+struct Shape {
+  const char* codec;
+  uint32_t dim;
+  size_t rows;  // of a section
+};
 
 // A log that keeps everything at once, and no peers.
 class QuietPort final : public ShardPort {
@@ -81,17 +90,17 @@ struct Taken : ReplySink {
   int replies = 0;
 };
 
-class AllocationsTest : public ::testing::Test,
+class AllocationsTest : public ::testing::TestWithParam<Shape>,
                         protected ServedShards<QuietPort> {
  protected:
   AllocationsTest() : ServedShards(size_t{1} << 30) {
     v1::TableSpec spec;
     spec.set_name("t");
-    spec.set_dim(kDim);
+    spec.set_dim(GetParam().dim);
     spec.mutable_rule()->set_name("adagrad");
     Serve(MakeView(kShards, spec));
     for (ShardId id = 0; id < kShards; ++id) {
-      for (Key key = 0; keys_[id].size() < kRows; ++key) {
+      for (Key key = 0; keys_[id].size() < rows_; ++key) {
         if (ShardOf(kTable, key, kShards) == id) keys_[id].push_back(key);
       }
     }
@@ -99,6 +108,8 @@ class AllocationsTest : public ::testing::Test,
 
   // One request to the first `sections` shards.
   Rope Request(size_t sections, SeqNo seq) {
+    const Codec& codec = **FindCodec(GetParam().codec);
+    const size_t value_bytes = rows_ * codec.row_bytes(GetParam().dim);
     wire::RequestWriter writer(/*id=*/3, 0, 0);
     for (ShardId shard = 0; shard < sections; ++shard) {
       wire::SectionHeader header;
@@ -109,16 +120,17 @@ class AllocationsTest : public ::testing::Test,
       header.session = seq == 0 ? kNoSession : 9;
       header.session_epoch = 1;
       header.seq = seq;
+      header.codec = codec.id;
       if (seq == 0) {
-        writer.AddPull(header, kRows);
+        writer.AddPull(header, rows_);
       } else {
-        writer.AddPush(header, kRows, kRows * kDim * 4);
+        writer.AddPush(header, rows_, value_bytes);
       }
     }
     writer.Allocate();
     for (ShardId shard = 0; shard < sections; ++shard) {
-      memcpy(writer.keys(shard), keys_[shard].data(), kRows * 8);
-      if (seq != 0) memset(writer.values(shard), 0, kRows * kDim * 4);
+      memcpy(writer.keys(shard), keys_[shard].data(), rows_ * 8);
+      if (seq != 0) memset(writer.values(shard), 0, value_bytes);
       writer.Seal(shard);
     }
     Message message = writer.Take();
@@ -145,16 +157,24 @@ class AllocationsTest : public ::testing::Test,
     return static_cast<double>(counted) / kCounted;
   }
 
+  const size_t rows_ = GetParam().rows;
   std::vector<Key> keys_[kShards];
   SeqNo seq_ = 0;
 };
 
-TEST_F(AllocationsTest, AreNoneHoweverManyShardsARequestHas) {
+TEST_P(AllocationsTest, AreNoneHoweverManyShardsARequestHas) {
   for (const size_t sections : {size_t{kShards}, size_t{1}}) {
     EXPECT_EQ(PerRequest(sections, /*push=*/true), 0) << sections;
     EXPECT_EQ(PerRequest(sections, /*push=*/false), 0) << sections;
   }
 }
+
+// Embeddings, and blocks of a tensor.
+INSTANTIATE_TEST_SUITE_P(Shapes, AllocationsTest,
+                         ::testing::Values(Shape{"f32", 64, 16},
+                                           Shape{"bf16", 64, 16},
+                                           Shape{"int8", 64, 16},
+                                           Shape{"f32", 4096, 1}));
 
 }  // namespace
 }  // namespace paramo

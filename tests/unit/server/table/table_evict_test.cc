@@ -131,12 +131,12 @@ TEST_F(EvictTest, TheStoreGetsFirstWhatIsToLeave) {
   Apply(*table_, Ones({1, 2, 3, 4}), 1);
   Fetch({2, 4});
   Fetch({4});
-  EXPECT_EQ(table_->CollectLeaving(1, 1000, Store()), 2u);
+  EXPECT_EQ(table_->CollectLeaving(2, Store()), 2u);
   Settled(/*stored=*/true);
   EXPECT_EQ(EvictAll(), 2u);
   EXPECT_THAT(Resident(), ElementsAre(2, 4));  // dirty, and used since
   // Once round is not enough for two: 4 was used twice.
-  EXPECT_EQ(table_->CollectLeaving(2, 1000, Store()), 2u);
+  EXPECT_EQ(table_->CollectLeaving(2, Store()), 2u);
   Settled(/*stored=*/true);
   EXPECT_EQ(EvictAll(), 2u);
 }
@@ -151,7 +151,7 @@ TEST_F(EvictTest, WhatIsToLeaveGoesOnWhereItStopped) {
     given.push_back(key);
   };
   for (const size_t expected : {2u, 2u, 1u, 0u})
-    EXPECT_EQ(table_->CollectLeaving(5, 2, note), expected);
+    EXPECT_EQ(table_->CollectLeaving(2, note), expected);
   EXPECT_THAT(given, ElementsAre(1, 2, 3, 4, 5));
   Settled(/*stored=*/false);
   EXPECT_EQ(table_->dirty_rows(), 5u);
@@ -282,6 +282,20 @@ TEST_F(EvictTest, ARowThatIsPulledOnceStaysWhereItIs) {
   EXPECT_FALSE(gather({3}));
 }
 
+TEST_F(EvictTest, RepeatedScansBringHardlyAnyRowBack) {
+  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
+  std::vector<Key> keys;
+  for (Key key = 0; key < 10'000; ++key) keys.push_back(key);
+  Apply(*table_, Ones(keys), 1);
+  while (table_->dirty_rows() > 0) Flush();
+  while (table_->resident_rows() > 0) EvictAll();
+  uint8_t row[3 * sizeof(float)];
+  for (int scan = 0; scan < 3; ++scan) {
+    ASSERT_TRUE(table_->TryGather(keys, F32(), [&](size_t) { return row; }));
+  }
+  EXPECT_LT(table_->resident_rows(), 10u);
+}
+
 TEST_F(EvictTest, WhatTheSpillFileDoesNotHaveIsMissing) {
   if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
   Apply(*table_, Ones({1, 2}), 1);
@@ -324,10 +338,10 @@ TEST_F(EvictTest, AnAnswerThatIsOlderThanTheColdRowIsLeftAlone) {
 TEST_F(EvictTest, ARowInFlushIsNotHandedOutOnceMore) {
   if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
   Apply(*table_, Ones({1}), 1);
-  EXPECT_EQ(table_->CollectLeaving(1, 1000, Store()), 1u);
+  EXPECT_EQ(table_->CollectLeaving(1000, Store()), 1u);
   const ShardFlush first = std::exchange(flushed_, {});
   Apply(*table_, Ones({1}), 2);
-  EXPECT_EQ(table_->CollectLeaving(1, 1000, Store()), 0u);
+  EXPECT_EQ(table_->CollectLeaving(1000, Store()), 0u);
   table_->FlushSettled(/*stored=*/true, spill_->Add(first));
   EXPECT_EQ(EvictAll(), 0u);  // dirty
   Flush();
