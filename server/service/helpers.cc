@@ -22,16 +22,28 @@ Helpers::~Helpers() {
   for (std::thread& thread : threads_) thread.join();
 }
 
-bool Helpers::Call(std::function<void()> help) {
+bool Helpers::Call(std::function<void()> help, const void* caller) {
   MutexLock lock(mu_);
   if (idle_ == 0) return false;
   --idle_;
-  calls_.push_back(std::move(help));
+  calls_.push_back({std::move(help), caller});
   wake_.NotifyOne();
   return true;
 }
 
+bool Helpers::Withdraw(const void* caller) {
+  MutexLock lock(mu_);
+  const size_t withdrawn = std::erase_if(
+      calls_, [caller](const Wanted& call) { return call.caller == caller; });
+  idle_ += withdrawn;
+  return withdrawn > 0;
+}
+
 void Helpers::Run() {
+  // Help is for cores that have nothing to do: a thread of this class takes
+  // none from another when it is woken. A refusal costs speed, nothing else.
+  const sched_param none = {};
+  pthread_setschedparam(pthread_self(), SCHED_BATCH, &none);
   for (;;) {
     std::function<void()> help;
     {
@@ -39,7 +51,7 @@ void Helpers::Run() {
       ++idle_;
       while (calls_.empty() && !stopping_) wake_.Wait(mu_);
       if (calls_.empty()) return;
-      help = std::move(calls_.back());
+      help = std::move(calls_.back().help);
       calls_.pop_back();
     }
     help();

@@ -19,15 +19,23 @@ class Helpers {
   Helpers& operator=(const Helpers&) = delete;
 
   // Has an idle thread call `help`. False: none is idle, and nobody does.
-  bool Call(std::function<void()> help);
+  // `caller` is a name for Withdraw.
+  bool Call(std::function<void()> help, const void* caller = nullptr);
+  // True: no thread had begun with that call, and none will.
+  bool Withdraw(const void* caller);
 
  private:
+  struct Wanted {
+    std::function<void()> help;
+    const void* caller;
+  };
+
   void Run();
 
   Mutex mu_;
   CondVar wake_;
   size_t idle_ ABSL_GUARDED_BY(mu_) = 0;  // that nobody has called
-  std::vector<std::function<void()>> calls_ ABSL_GUARDED_BY(mu_);
+  std::vector<Wanted> calls_ ABSL_GUARDED_BY(mu_);
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   std::vector<std::thread> threads_;
 };

@@ -85,9 +85,17 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
   const bool helped =
       helpers != nullptr &&
       bytes >= (may_be_cold ? kHelpedColdBytesMin : kHelpedBytesMin) &&
-      shared && helpers->Call([this] { Submit(); });
-  if (!helped) TaskDone();
+      shared &&
+      helpers->Call(
+          [this] {
+            Submit();
+            TaskDone();
+          },
+          this);
   Submit();
+  // The reply does not wait for a helper that has found no core yet.
+  if (!helped || helpers->Withdraw(this)) TaskDone();
+  TaskDone();
 }
 
 // The tasks are shared out by shard, so that those of one shard keep their
@@ -102,7 +110,6 @@ void ServedRequest::Submit() {
       if (task.shard->id() % kParts == part) task.shard->Submit(&task);
     }
   }
-  TaskDone();
 }
 
 void ServedRequest::TaskDone() {

@@ -39,6 +39,22 @@ TEST(HelpersTest, CallsAnIdleThreadOrNobody) {
   EXPECT_EQ(calls, 1);
 }
 
+TEST(HelpersTest, ACallIsEitherWithdrawnOrMade) {
+  std::atomic<int> made{0};
+  int asked = 0;
+  int withdrawn = 0;
+  {
+    Helpers one(1);
+    // Each needs the thread to count as idle again.
+    for (; asked < 2000 || withdrawn == 0; ++asked) {
+      while (!one.Call([&] { ++made; }, &asked)) std::this_thread::yield();
+      EXPECT_FALSE(one.Withdraw(&made));  // another caller
+      withdrawn += one.Withdraw(&asked) ? 1 : 0;
+    }
+  }
+  EXPECT_EQ(made + withdrawn, asked);
+}
+
 constexpr uint32_t kShards = 16;
 constexpr TableId kTable = 1;
 constexpr size_t kKeys = 1024;  // to each shard, of one float
