@@ -158,6 +158,9 @@ absl::Status Server::Parts::OpenStores() {
   flush.log_bytes_hurry = kHurriedLogFactor * options.flush_log_bytes;
   flush.interval = options.flush_interval;
   flush.before_ingest = [this] { return log->Sync(); };
+  flush.activity = [this] {
+    return counters.push_rows.Value() + counters.pull_rows.Value();
+  };
   flush.between_rounds = [this] { shards->DropVanishedTables(); };
   write_behind = std::make_unique<WriteBehind>(*rows, clock, flush);
   // A new server has no identity to put into its log yet.

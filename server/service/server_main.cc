@@ -93,7 +93,7 @@ void Declare(Config& config, Options& options) {
             "than in the store, and as much for what open rounds hold")
       .Rare();
   config.Duration("flush-interval", server.flush_interval, {},
-                  "longest time that a dirty row waits for the store");
+                  "storing begins when a changed row has waited this long");
   config
       .Duration("register-timeout", server.register_timeout, {},
                 "how long to look for the coordinator at the start")

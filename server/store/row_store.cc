@@ -16,6 +16,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "server/store/huge_writes_internal.h"
 #include "server/store/record.h"
 #include "server/store/rocks_internal.h"
 #include "server/store/row_store_internal.h"
@@ -32,11 +33,12 @@ constexpr char kStateFamily[] = "state";
 // megabytes.
 constexpr size_t kMultiGetKeys = 256;
 
-// A row is read by itself: the rest of its block is copied and checked for
-// nothing. No smaller, for the index keeps some 35 bytes per block in memory.
-// Nor is a cache of blocks worth its time: a row that is read goes to the
+// A row is read by itself, and the rest of its block is copied and checked for
+// nothing; but up to here that is lost in what a read costs anyway, and blocks
+// of 2 KiB take a third more CPU to write.
+// A cache of blocks is not worth its time: a row that is read goes to the
 // memory of its table, and the kernel has the pages.
-constexpr size_t kBlockBytes = 2 << 10;
+constexpr size_t kBlockBytes = 8 << 10;
 
 template <typename Int>
 void StoreBigEndian(Int value, char* to) {
@@ -55,7 +57,7 @@ rocksdb::Options MakeOptions(const RowStoreOptions& options) {
   // copies of a row cost only disk.
   rocks.compaction_options_universal.max_size_amplification_percent = 400;
   rocks.compaction_options_universal.allow_trivial_move = true;
-  // Not a read of the file for each block of 2 KiB.
+  // Not a read of the file for each block.
   rocks.compaction_readahead_size = size_t{2} << 20;
   return rocks;
 }
@@ -174,7 +176,9 @@ absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
   PARAMO_RETURN_IF_ERROR(CheckOurs(*impl->db, dir));
   // Only now, when RocksDB's lock shows that nobody else is writing there.
   PARAMO_RETURN_IF_ERROR(EmptyDirectory(impl->sst_dir));
+  impl->sst_env = MakeHugeWritesEnv();
   impl->sst_options = rocks;
+  impl->sst_options.env = impl->sst_env.get();
   impl->sst_options.use_direct_io_for_flush_and_compaction =
       TakesDirectWrites(impl->sst_dir);
   return std::unique_ptr<RowStore>(new RowStore(std::move(impl)));

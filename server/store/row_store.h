@@ -30,8 +30,9 @@ struct RowStoreOptions {
   // before: its rows would be taken for gone.
   bool create = true;
 
-  // An ingest waits while a column family has this many level-0 files. More
-  // means fewer waits and slower cold reads, each of which asks every file.
+  // An ingest waits while a column family has this many level-0 files, and is
+  // slowed down from half as many on. More means fewer waits and slower cold
+  // reads, each of which asks every file.
   size_t l0_files_max = 32;
 
   // How long an ingest waits for compaction before it gives up.
@@ -79,9 +80,11 @@ class RowStore {
   RowStore(const RowStore&) = delete;
   RowStore& operator=(const RowStore&) = delete;
 
-  // Whether what else writes to the disk comes first, or the batch takes as
-  // much of it as it can.
-  enum class Pace { kPolite, kHurried };
+  enum class Pace {
+    kPolite,   // what else writes to the disk comes first
+    kHurried,  // the batch takes as much of the disk as it can
+    kAlone,    // and a second core: the server has nothing else to do
+  };
 
   // Stores the batch durably. Blocks: on the disk, and on compaction while
   // level 0 is full.

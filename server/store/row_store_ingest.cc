@@ -1,7 +1,8 @@
-// How rows reach the disk: sort, write one SST file per column family, wait
-// until level 0 has room, take both files in at once.
+// How rows reach the disk: sort, write SST files of rows and one of states,
+// wait until level 0 has room, take all of them in at once.
 #include <algorithm>
 #include <cstdio>
+#include <future>
 #include <map>
 #include <memory>
 #include <string>
@@ -18,6 +19,8 @@
 #include "common/base/check.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/mem/prefetch.h"
+#include "server/store/huge_writes_internal.h"
 #include "server/store/record.h"
 #include "server/store/rocks_internal.h"
 #include "server/store/row_store_internal.h"
@@ -50,7 +53,6 @@ std::vector<SortedRow> SortRows(const FlushBatch& batch) {
   for (const ShardFlush& flush : batch) {
     for (const RowRecord& row : flush.rows) {
       const absl::string_view record = flush.Record(row);
-      PARAMO_CHECK(RecordKey(record) == row.key);
       rows.push_back(SortedRow{uint64_t{row.table} << 32 | flush.shard, row.key,
                                record.data(), record.size()});
     }
@@ -73,7 +75,7 @@ std::vector<SortedRow> SortRows(const FlushBatch& batch) {
 
 // What goes to the disk at a time. The log's writes get larger the longer they
 // wait, so small ones here leave most of the disk to it.
-constexpr size_t kHurriedWriteBytes = size_t{4} << 20;
+constexpr size_t kHurriedWriteBytes = kHugeWriteBytes;
 
 // Writes one SST file; the file is durable, but part of nothing, when `fill`
 // and Finish have succeeded.
@@ -90,9 +92,9 @@ absl::Status WriteSst(const rocksdb::Options& options, const std::string& path,
 }
 
 absl::Status WriteRowsFile(rocksdb::Options options, const std::string& path,
-                           const std::vector<SortedRow>& rows,
+                           absl::Span<const SortedRow> rows,
                            RowStore::Pace pace) {
-  if (pace == RowStore::Pace::kHurried) {
+  if (pace != RowStore::Pace::kPolite) {
     options.writable_file_max_buffer_size = kHurriedWriteBytes;
   }
   // The sort leaves records scattered over the arenas; asking for one this
@@ -101,9 +103,10 @@ absl::Status WriteRowsFile(rocksdb::Options options, const std::string& path,
   return WriteSst(options, path, [&](rocksdb::SstFileWriter& writer) {
     for (size_t i = 0; i < rows.size(); ++i) {
       if (i + kAhead < rows.size()) {
-        __builtin_prefetch(rows[i + kAhead].record);
+        Prefetch(rows[i + kAhead].record, rows[i + kAhead].bytes);
       }
       const SortedRow& row = rows[i];
+      PARAMO_CHECK(RecordKey({row.record, row.bytes}) == row.key);
       const RowKey key =
           MakeRowKey(static_cast<TableId>(row.table_shard >> 32),
                      static_cast<ShardId>(row.table_shard), row.key);
@@ -113,6 +116,34 @@ absl::Status WriteRowsFile(rocksdb::Options options, const std::string& path,
     }
     return rocksdb::Status::OK();
   });
+}
+
+// A writer takes turns at making blocks and at waiting for the disk, so a large
+// batch has two, each with a half of the keys. Not while more keeps coming:
+// twice the files cost compaction more than that saves.
+size_t RowsFileCount(size_t rows, uint64_t bytes, RowStore::Pace pace) {
+  constexpr uint64_t kHalvedBytesMin = uint64_t{32} << 20;
+  const bool halved =
+      pace == RowStore::Pace::kAlone && bytes >= kHalvedBytesMin;
+  return std::min<size_t>(rows, halved ? 2 : 1);
+}
+
+absl::Status WriteRowsFiles(const rocksdb::Options& options,
+                            const std::vector<std::string>& paths,
+                            absl::Span<const SortedRow> rows,
+                            RowStore::Pace pace) {
+  std::vector<std::future<absl::Status>> written;
+  for (size_t i = 0; i < paths.size(); ++i) {
+    const auto part = rows.first(rows.size() / (paths.size() - i));
+    rows.remove_prefix(part.size());
+    written.push_back(
+        std::async(i == 0 ? std::launch::deferred
+                          : std::launch::async | std::launch::deferred,
+                   WriteRowsFile, options, paths[i], part, pace));
+  }
+  absl::Status status;
+  for (auto& file : written) status.Update(file.get());
+  return status;
 }
 
 absl::Status WriteStateFile(
@@ -133,16 +164,12 @@ rocksdb::Slice AsSlice(const RowKey& key) {
   return rocksdb::Slice(key.data(), key.size());
 }
 
-// Deletes a file, if it is still there, when the scope ends however it ends:
-// an ingest moves it away, a failure leaves it.
-struct FileRemover {
-  const std::string& path;
-  ~FileRemover() {
-    if (!path.empty()) std::remove(path.c_str());
-  }
-};
-
 }  // namespace
+
+NewFiles::~NewFiles() {
+  for (const std::string& path : rows) std::remove(path.c_str());
+  for (const std::string& path : states) std::remove(path.c_str());
+}
 
 void CompactionBell::Wait(uint64_t seen, absl::Duration timeout) {
   const absl::Time deadline = absl::Now() + timeout;
@@ -161,22 +188,21 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
   }
   if (rows.empty() && states.empty()) return absl::OkStatus();
 
-  std::string rows_file, state_file;
-  FileRemover remove_rows{rows_file}, remove_state{state_file};
-  if (!rows.empty()) {
-    rows_file = impl_->NextFileName();
-    PARAMO_RETURN_IF_ERROR(
-        WriteRowsFile(impl_->sst_options, rows_file, rows, pace));
-  }
-  if (!states.empty()) {
-    state_file = impl_->NextFileName();
-    PARAMO_RETURN_IF_ERROR(
-        WriteStateFile(impl_->sst_options, state_file, states));
-  }
-  PARAMO_RETURN_IF_ERROR(impl_->IngestFiles(rows_file, state_file));
-
+  if (pace != Pace::kAlone) impl_->SlowDown();
   uint64_t bytes = 0;
   for (const SortedRow& row : rows) bytes += row.bytes;
+  NewFiles files;
+  files.rows.resize(RowsFileCount(rows.size(), bytes, pace));
+  for (std::string& path : files.rows) path = impl_->NextFileName();
+  PARAMO_RETURN_IF_ERROR(
+      WriteRowsFiles(impl_->sst_options, files.rows, rows, pace));
+  if (!states.empty()) {
+    files.states = {impl_->NextFileName()};
+    PARAMO_RETURN_IF_ERROR(
+        WriteStateFile(impl_->sst_options, files.states[0], states));
+  }
+  PARAMO_RETURN_IF_ERROR(impl_->IngestFiles(files));
+
   impl_->rows_ingested.fetch_add(rows.size(), std::memory_order_relaxed);
   impl_->bytes_ingested.fetch_add(bytes, std::memory_order_relaxed);
   return absl::OkStatus();
@@ -187,9 +213,10 @@ absl::Status RowStore::DropTable(TableId table) {
   // No table has the last id (the coordinator counts up from 1), so the next
   // one is always there as the end of the range.
   PARAMO_CHECK(table != UINT32_MAX);
+  NewFiles files;
   return Annotate(
       impl_->DropRows({{MakeRowKey(table, 0, 0), MakeRowKey(table + 1, 0, 0)}},
-                      /*state_file=*/""),
+                      files),
       absl::StrCat("dropping table ", table));
 }
 
@@ -202,14 +229,14 @@ absl::Status RowStore::DropShard(ShardId shard,
         {MakeRowKey(table, shard, 0), MakeRowKey(table, shard + 1, 0)});
   }
   std::sort(ranges.begin(), ranges.end());
-  const std::string state = impl_->NextFileName();
-  FileRemover remove{state};
-  PARAMO_RETURN_IF_ERROR(
-      WriteSst(impl_->sst_options, state, [&](rocksdb::SstFileWriter& writer) {
+  NewFiles files;
+  files.states = {impl_->NextFileName()};
+  PARAMO_RETURN_IF_ERROR(WriteSst(
+      impl_->sst_options, files.states[0], [&](rocksdb::SstFileWriter& writer) {
         const StateKey key = MakeStateKey(shard);
         return writer.Delete(rocksdb::Slice(key.data(), key.size()));
       }));
-  return Annotate(impl_->DropRows(ranges, state),
+  return Annotate(impl_->DropRows(ranges, files),
                   absl::StrCat("dropping shard ", shard));
 }
 
@@ -217,7 +244,7 @@ absl::Status RowStore::DropShard(ShardId shard,
 // deleted row by row: at some range tombstones the distribution's RocksDB ends
 // the process (an assertion of 7.8, facebook/rocksdb#11040).
 absl::Status RowStore::Impl::DropRows(const std::vector<RowRange>& ranges,
-                                      const std::string& state_file) {
+                                      NewFiles& files) {
   for (const auto& [first, end] : ranges) {
     const rocksdb::Slice begin_slice = AsSlice(first);
     const rocksdb::Slice end_slice = AsSlice(end);
@@ -239,12 +266,11 @@ absl::Status RowStore::Impl::DropRows(const std::vector<RowRange>& ranges,
       });
   PARAMO_RETURN_IF_ERROR(FromRocks(rows->status(), "looking for rows"));
   if (is_empty) {
-    return state_file.empty() ? absl::OkStatus() : IngestFiles("", state_file);
+    return files.states.empty() ? absl::OkStatus() : IngestFiles(files);
   }
-  const std::string file = NextFileName();
-  FileRemover remove{file};
+  files.rows = {NextFileName()};
   PARAMO_RETURN_IF_ERROR(
-      WriteSst(sst_options, file, [&](rocksdb::SstFileWriter& writer) {
+      WriteSst(sst_options, files.rows[0], [&](rocksdb::SstFileWriter& writer) {
         for (const auto& [first, end] : ranges) {
           for (rows->Seek(AsSlice(first)); is_before(end); rows->Next()) {
             auto status = writer.Delete(rows->key());
@@ -253,15 +279,14 @@ absl::Status RowStore::Impl::DropRows(const std::vector<RowRange>& ranges,
         }
         return rows->status();
       }));
-  return IngestFiles(file, state_file);
+  return IngestFiles(files);
 }
 
 std::string RowStore::Impl::NextFileName() {
   return absl::StrCat(sst_dir, "/", next_file++, ".sst");
 }
 
-absl::Status RowStore::Impl::IngestFiles(const std::string& rows_file,
-                                         const std::string& state_file) {
+absl::Status RowStore::Impl::IngestFiles(const NewFiles& written) {
   PARAMO_RETURN_IF_ERROR(WaitForL0());
   // Whether this helps shows in the ingest: an error that needs no resuming, or
   // is being recovered from at this moment, makes Resume fail as well.
@@ -273,13 +298,12 @@ absl::Status RowStore::Impl::IngestFiles(const std::string& rows_file,
   // it into the file as well, after the file was synced.
   how.write_global_seqno = false;
   std::vector<rocksdb::IngestExternalFileArg> files;
-  const std::pair<rocksdb::ColumnFamilyHandle*, const std::string*> parts[] = {
-      {rows_cf, &rows_file}, {state_cf, &state_file}};
-  for (const auto& [family, path] : parts) {
-    if (path->empty()) continue;
+  for (const auto& [family, paths] : {std::pair(rows_cf, &written.rows),
+                                      std::pair(state_cf, &written.states)}) {
+    if (paths->empty()) continue;
     files.emplace_back();
     files.back().column_family = family;
-    files.back().external_files = {*path};
+    files.back().external_files = *paths;
     files.back().options = how;
   }
   // While there is a snapshot, files go to level 0 and no other is looked at.
@@ -305,6 +329,16 @@ size_t RowStore::Impl::L0Files() const {
     most = std::max<size_t>(most, files);
   }
   return most;
+}
+
+// Many short waits, during which batches grow, instead of one of many seconds
+// at the limit: pushes to a table above its budget wait as long.
+void RowStore::Impl::SlowDown() {
+  constexpr absl::Duration kPerFile = absl::Milliseconds(50);
+  const uint64_t rings = bell->rings();
+  const size_t files = L0Files();
+  const size_t half = options.l0_files_max / 2;
+  if (files > half) bell->Wait(rings, kPerFile * (files - half));
 }
 
 absl::Status RowStore::Impl::WaitForL0() {

@@ -51,22 +51,32 @@ class CompactionBell final : public rocksdb::EventListener {
   uint64_t rings_ ABSL_GUARDED_BY(mu_) = 0;
 };
 
+// Paths of the SST files of one ingest. What is still there when the scope ends
+// is deleted: an ingest moves them away, a failure leaves them.
+struct NewFiles {
+  NewFiles() = default;
+  NewFiles(const NewFiles&) = delete;
+  ~NewFiles();
+
+  std::vector<std::string> rows;  // no two overlap
+  std::vector<std::string> states;
+};
+
 struct RowStore::Impl {
   ~Impl();
 
   // Level-0 files of the column family that has more.
   size_t L0Files() const;
+  // Waits the longer, the more level 0 is beyond half full.
+  void SlowDown();
   // Waits until both column families have room on level 0.
   absl::Status WaitForL0();
   // Removes the rows in `ranges`, which are in order, and takes in
-  // `state_file`, if there is one, with that.
-  absl::Status DropRows(const std::vector<RowRange>& ranges,
-                        const std::string& state_file)
+  // the states of `files`, if there are any, with that.
+  absl::Status DropRows(const std::vector<RowRange>& ranges, NewFiles& files)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(ingest_mu);
-  // Takes the SST files in `rows_file` and `state_file` (either may be empty)
-  // into the database, both or neither. They are gone afterwards.
-  absl::Status IngestFiles(const std::string& rows_file,
-                           const std::string& state_file)
+  // Takes the files into the database, all or none.
+  absl::Status IngestFiles(const NewFiles& written)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(ingest_mu);
   std::string NextFileName() ABSL_EXCLUSIVE_LOCKS_REQUIRED(ingest_mu);
 
@@ -74,6 +84,7 @@ struct RowStore::Impl {
   RowStoreOptions options;
   std::string sst_dir;  // where files wait for their ingest; same file system
   // Of files that wait for their ingest.
+  std::unique_ptr<rocksdb::Env> sst_env;
   rocksdb::Options sst_options;
   std::shared_ptr<CompactionBell> bell;  // RocksDB is the other owner
   rocksdb::DB* db = nullptr;

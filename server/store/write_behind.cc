@@ -19,6 +19,9 @@ namespace {
 // How often the triggers are looked at: one atomic read per shard.
 constexpr absl::Duration kLookInterval = absl::Milliseconds(50);
 
+// Without activity for so long a server is idle, and not between two steps.
+constexpr absl::Duration kIdleAfter = absl::Milliseconds(500);
+
 using Collecting = void (FlushSource::*)(size_t rows_max,
                                          std::function<void(ShardFlush)> done);
 
@@ -40,8 +43,8 @@ WriteBehind::WriteBehind(RowStore& store, const Clock& clock,
     : store_(store),
       clock_(clock),
       options_(options),
-      round_started_(clock.Now()),
-      clean_at_(round_started_),
+      stored_until_(clock.Now()),
+      active_at_(stored_until_),
       backoff_(absl::ZeroDuration()),
       not_before_(absl::ZeroDuration()),
       thread_([this] { Run(); }) {}
@@ -55,8 +58,8 @@ void WriteBehind::Add(FlushSource* source) {
 
 void WriteBehind::Remove(FlushSource* source) {
   MutexLock lock(mu_);
-  sources_.erase(std::remove(sources_.begin(), sources_.end(), source),
-                 sources_.end());
+  std::erase(sources_, source);
+  std::erase(pass_, source);
   // The round under way may hold it; no later one can.
   const uint64_t round = stats_.rounds;
   while (round_running_ && stats_.rounds == round) settled_.Wait(mu_);
@@ -113,32 +116,43 @@ void WriteBehind::Run() {
     {
       MutexLock lock(mu_);
       if (stopping_) return;
-      due = WhatIsDue();
+      const absl::Duration now = clock_.Now();
+      NoteActivity(now);
+      due = WhatIsDue(now);
       if (due == Due::kNothing) {
-        if (DirtyRows() == 0) clean_at_ = clock_.Now();
+        if (DirtyRows() == 0) {
+          stored_until_ = now;
+          pass_.clear();
+        }
         wake_.WaitFor(mu_, kLookInterval);
         continue;
       }
       sources = NextSources(due);
       if (sources.empty()) continue;  // told Flushed, they just became clean
-      if (due == Due::kAll) round_started_ = clock_.Now();
+      last_due_ = due;
       round_running_ = true;
-      pace = NextPace(due);
+      pace = NextPace(now);
+      stats_.hurried += pace == RowStore::Pace::kPolite ? 0 : 1;
     }
     Round(sources, due, pace);
   }
 }
 
-WriteBehind::Due WriteBehind::WhatIsDue() const {
-  const absl::Duration now = clock_.Now();
+WriteBehind::Due WriteBehind::WhatIsDue(absl::Duration now) const {
   if (DirtyRows() == 0 || now < not_before_) return Due::kNothing;
   // The first round after a failure does not wait for its trigger again.
-  const bool all =
-      flush_all_waiters_ > 0 || backoff_ > absl::ZeroDuration() ||
-      UnstoredLogBytes() >= options_.log_bytes_high ||
-      now - std::max(round_started_, clean_at_) >= options_.interval;
-  if (all) return Due::kAll;
-  return SomeWantFlush() ? Due::kLeaving : Due::kNothing;
+  if (backoff_ > absl::ZeroDuration()) return Due::kAll;
+  const bool all = flush_all_waiters_ > 0 ||
+                   UnstoredLogBytes() >= options_.log_bytes_high ||
+                   now - stored_until_ >= options_.interval;
+  if (SomeWantFlush() && (!all || last_due_ == Due::kAll)) return Due::kLeaving;
+  return all ? Due::kAll : Due::kNothing;
+}
+
+void WriteBehind::NoteActivity(absl::Duration now) {
+  const uint64_t activity =
+      options_.activity ? options_.activity() : activity_ + 1;
+  if (std::exchange(activity_, activity) != activity) active_at_ = now;
 }
 
 bool WriteBehind::SomeWantFlush() const {
@@ -161,26 +175,32 @@ uint64_t WriteBehind::UnstoredLogBytes() const {
   return bytes;
 }
 
-// Who pushes to a table that is above its budget waits for the rows that leave.
-RowStore::Pace WriteBehind::NextPace(Due due) {
-  if (due == Due::kAll && flush_all_waiters_ == 0 &&
-      UnstoredLogBytes() < options_.log_bytes_hurry) {
-    return RowStore::Pace::kPolite;
+// Who pushes to a table that is above its budget waits for the rows that leave,
+// and with too much log everybody may: that only looks like an idle server.
+RowStore::Pace WriteBehind::NextPace(absl::Duration now) const {
+  if (SomeWantFlush() || UnstoredLogBytes() >= options_.log_bytes_hurry) {
+    return RowStore::Pace::kHurried;
   }
-  ++stats_.hurried;
-  return RowStore::Pace::kHurried;
+  const bool alone = flush_all_waiters_ > 0 || now - active_at_ >= kIdleAfter;
+  return alone ? RowStore::Pace::kAlone : RowStore::Pace::kPolite;
 }
 
-// Those that have something, from where the last round ended (invariant 1).
+// Those that have something, from where the last round of the kind ended.
 std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
-  std::vector<FlushSource*> dirty;
-  for (size_t i = 0; i < sources_.size(); ++i) {
-    FlushSource* source = sources_[(next_source_ + i) % sources_.size()];
-    const bool asked =
-        due == Due::kAll ? source->DirtyRows() > 0 : source->WantsFlush();
-    if (asked) dirty.push_back(source);
+  if (due == Due::kAll) {
+    if (!pass_.empty()) return pass_;
+    pass_began_ = clock_.Now();
+    for (FlushSource* source : sources_) {
+      if (source->DirtyRows() > 0) pass_.push_back(source);
+    }
+    return pass_;
   }
-  return dirty;
+  std::vector<FlushSource*> leaving;
+  for (size_t i = 0; i < sources_.size(); ++i) {
+    FlushSource* source = sources_[(next_leaving_ + i) % sources_.size()];
+    if (source->WantsFlush()) leaving.push_back(source);
+  }
+  return leaving;
 }
 
 // One source after the other, so that the rows of a batch are next to each
@@ -212,11 +232,24 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
   for (size_t i = 0; i < batch.size(); ++i) {
     given_by[i]->Flushed(batch[i], status);
   }
-  NoteOutcome(sources[swept % sources.size()], rows, bytes, status);
+  if (status.ok()) NoteSwept(absl::MakeConstSpan(sources).first(swept), due);
+  NoteOutcome(rows, bytes, status);
 }
 
-void WriteBehind::NoteOutcome(const FlushSource* next, uint64_t rows,
-                              size_t bytes, const absl::Status& status) {
+void WriteBehind::NoteSwept(absl::Span<FlushSource* const> swept, Due due) {
+  if (swept.empty()) return;
+  MutexLock lock(mu_);
+  if (due == Due::kLeaving) {
+    const auto last = std::find(sources_.begin(), sources_.end(), swept.back());
+    next_leaving_ = static_cast<size_t>(last - sources_.begin()) + 1;
+    return;
+  }
+  for (FlushSource* source : swept) std::erase(pass_, source);
+  if (pass_.empty()) stored_until_ = pass_began_;
+}
+
+void WriteBehind::NoteOutcome(uint64_t rows, size_t bytes,
+                              const absl::Status& status) {
   if (!status.ok()) {
     LogError("write-behind: %d rows could not be stored and stay in memory: %s",
              rows, ToString(status));
@@ -236,8 +269,6 @@ void WriteBehind::NoteOutcome(const FlushSource* next, uint64_t rows,
         std::clamp(2 * backoff_, options_.backoff_min, options_.backoff_max);
     not_before_ = clock_.Now() + backoff_;
   }
-  const auto found = std::find(sources_.begin(), sources_.end(), next);
-  next_source_ = found == sources_.end() ? 0 : found - sources_.begin();
   round_running_ = false;
   settled_.NotifyAll();
 }

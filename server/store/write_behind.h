@@ -66,13 +66,13 @@ struct WriteBehindOptions {
   // that come as fast as they can are faster, and a restart behind them slower.
   uint64_t log_bytes_hurry = kHurriedLogFactor * kUnstoredLogBytesDefault;
 
-  // A round starts when something has been dirty, and the last one has begun,
-  // this long ago.
+  // Rounds also follow each other while a change that is this old may not be
+  // stored.
   absl::Duration interval = absl::Seconds(10);
 
   // Rows asked of one shard at a time, and so how long its strand is held:
-  // 4096 rows of 272 bytes are copied in about 0.4 ms.
-  size_t rows_per_collect = 4096;
+  // 1024 rows of 544 bytes are copied in about 0.2 ms.
+  size_t rows_per_collect = 1024;
 
   // One ingest's worth: collecting stops at this.
   size_t bytes_per_ingest = size_t{64} << 20;
@@ -80,6 +80,10 @@ struct WriteBehindOptions {
   // Called before every ingest, may block: what the rows were made of must be
   // on disk before they are, or a crash leaves rows that no log explains.
   std::function<absl::Status()> before_ingest;
+
+  // A number that grows while requests are served: when it stands still, nobody
+  // has to be let go first. Must not block. Unset: always busy.
+  std::function<uint64_t()> activity;
 
   // Called when no round is under way, at least every 50 ms; may block.
   std::function<void()> between_rounds;
@@ -102,10 +106,10 @@ struct WriteBehindStats {
 // and the store go. The store and the clock are borrowed.
 //
 // Invariants
-//   1. A round asks one source after the other, each until its sweep is over,
-//      and starts where the last one ended: no shard waits for more than one
-//      sweep of each other one. Between such rounds there are others, of
-//      rows only that are to leave memory.
+//   1. A pass sweeps each source that is dirty when it begins, one after the
+//      other, in as many rounds as that takes: no shard waits for more than one
+//      sweep of each other one. Rounds of rows only that are to leave memory
+//      take turns with those.
 //   2. Ingests are serial; sources are told the outcome of one before they are
 //      asked for the next.
 //   3. A failed round loses nothing and is tried again until it succeeds.
@@ -137,17 +141,19 @@ class WriteBehind {
  private:
   void Run();
   enum class Due { kNothing, kLeaving, kAll };
-  Due WhatIsDue() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  Due WhatIsDue(absl::Duration now) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   size_t DirtyRows() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   uint64_t UnstoredLogBytes() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void NoteActivity(absl::Duration now) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool SomeWantFlush() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   std::vector<FlushSource*> NextSources(Due due)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  RowStore::Pace NextPace(Due due) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  RowStore::Pace NextPace(absl::Duration now) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Round(const std::vector<FlushSource*>& sources, Due due,
              RowStore::Pace pace);
-  void NoteOutcome(const FlushSource* next, uint64_t rows, size_t bytes,
-                   const absl::Status& status);
+  void NoteSwept(absl::Span<FlushSource* const> swept, Due due);
+  void NoteOutcome(uint64_t rows, size_t bytes, const absl::Status& status);
 
   RowStore& store_;
   const Clock& clock_;
@@ -157,13 +163,18 @@ class WriteBehind {
   CondVar wake_;     // the thread's: work, a wish to flush all, or stop
   CondVar settled_;  // the callers': a round has ended
   std::vector<FlushSource*> sources_ ABSL_GUARDED_BY(mu_);
-  size_t next_source_ ABSL_GUARDED_BY(mu_) = 0;
+  std::vector<FlushSource*> pass_ ABSL_GUARDED_BY(mu_);  // yet to be swept
+  absl::Duration pass_began_ ABSL_GUARDED_BY(mu_);
+  // Every change from before then is stored.
+  absl::Duration stored_until_ ABSL_GUARDED_BY(mu_);
+  size_t next_leaving_ ABSL_GUARDED_BY(mu_) = 0;  // of sources_: is asked first
+  Due last_due_ ABSL_GUARDED_BY(mu_) = Due::kNothing;  // of the last round
+  uint64_t activity_ ABSL_GUARDED_BY(mu_) = 0;     // when it was looked at last
+  absl::Duration active_at_ ABSL_GUARDED_BY(mu_);  // when it had grown last
   bool round_running_ ABSL_GUARDED_BY(mu_) = false;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   int flush_all_waiters_ ABSL_GUARDED_BY(mu_) = 0;
-  absl::Duration round_started_ ABSL_GUARDED_BY(mu_);
-  absl::Duration clean_at_ ABSL_GUARDED_BY(mu_);  // when nothing was dirty last
-  absl::Duration backoff_ ABSL_GUARDED_BY(mu_);   // zero after a success
+  absl::Duration backoff_ ABSL_GUARDED_BY(mu_);     // zero after a success
   absl::Duration not_before_ ABSL_GUARDED_BY(mu_);  // of the next round
   WriteBehindStats stats_ ABSL_GUARDED_BY(mu_);
 

@@ -76,7 +76,7 @@ TEST_F(RowStoreDamage, AFlippedBitCostsAFetchTheRowsOfItsBlock) {
   const FetchedRows fetched = FetchRows(*store, /*spill=*/nullptr, {asked})[0];
   EXPECT_EQ(fetched.rows.rows.size() + fetched.failed.size(), 2001u);
   EXPECT_GT(fetched.failed.size(), 1u);
-  EXPECT_LT(fetched.failed.size(), 20u);  // of 272 bytes, in 2 KiB
+  EXPECT_LT(fetched.failed.size(), 35u);  // of 272 bytes, in 8 KiB
   for (const auto& [key, status] : fetched.failed) {
     EXPECT_EQ(status.code(), absl::StatusCode::kDataLoss);
   }

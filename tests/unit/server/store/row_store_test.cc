@@ -37,6 +37,24 @@ TEST(RowStore, ReopensWithIdenticalRowsAndStates) {
   EXPECT_EQ(*store->LoadState(1), std::nullopt);
 }
 
+TEST(RowStore, ALargeBatchOfAnIdleServerIsTwoFilesAndAllOfItsRows) {
+  constexpr size_t kRows = 130'001;  // 35 MB
+  TempDir dir;
+  auto store = MustOpen(dir.path());
+  // Those in the middle come twice.
+  ASSERT_TRUE(store
+                  ->Ingest({MakeFlush(1, 0, 0, kRows, 7),
+                            MakeFlush(1, 0, 64'000, 2000, 8, "state")},
+                           RowStore::Pace::kAlone)
+                  .ok());
+  EXPECT_EQ(store->Stats().l0_files, 2u);
+  const auto rows = ReadShard(*store, 1, 0);
+  ASSERT_EQ(rows.size(), kRows);
+  for (const auto& [key, record] : rows) {
+    ASSERT_EQ(record, MakeRecord(key, key >= 64'000 && key < 66'000 ? 8 : 7));
+  }
+}
+
 TEST(RowStore, TakesRowsInAnyOrderAndOrdersKeysAsNumbers) {
   TempDir dir;
   auto store = MustOpen(dir.path());

@@ -259,6 +259,71 @@ TEST_F(WriteBehindTest, OldDirtyRowsStartARound) {
   EXPECT_EQ(shards_[0]->collects(), 0);  // a clean shard is left alone
 }
 
+TEST_F(WriteBehindTest, OneIntervalStoresAllOldRowsHoweverManyRoundsTheyTake) {
+  MakeShards(3);
+  auto store = MustOpen(dir_.path());
+  WriteBehindOptions options;
+  options.rows_per_collect = 1;
+  options.bytes_per_ingest = 1;  // a round ends after one row
+  Lsn lsn = 1;
+  options.before_ingest = [&] {  // the first shard is never clean
+    shards_[0]->Write(0, ++lsn);
+    return absl::OkStatus();
+  };
+  std::atomic<int> looks{0};
+  options.between_rounds = [&] { ++looks; };
+  for (auto& shard : shards_) {
+    for (Key key = 0; key < 3; ++key) shard->Write(key, 1);
+  }
+  auto behind = Start(*store, clock_, options);
+  clock_.Advance(options.interval);
+  ASSERT_TRUE(WaitUntil([&] { return shards_[2]->DirtyRows() == 0; }));
+  EXPECT_EQ(shards_[1]->DirtyRows(), 0u);
+  // What has changed since the pass began is not old yet.
+  const int seen = looks;
+  ASSERT_TRUE(WaitUntil([&] { return looks >= seen + 3; }));
+  EXPECT_EQ(behind->Stats().rounds, 9u);
+}
+
+TEST_F(WriteBehindTest, RowsThatAreToLeaveDoNotWaitForTheEndOfAPass) {
+  MakeShards(2);
+  auto store = MustOpen(dir_.path());
+  WriteBehindOptions options;
+  options.rows_per_collect = 1;
+  options.bytes_per_ingest = 1;
+  std::vector<size_t> dirty;  // of the second shard, in each round
+  options.before_ingest = [&] {
+    shards_[1]->SetRowsMax(4);
+    dirty.push_back(shards_[1]->DirtyRows());
+    return absl::OkStatus();
+  };
+  for (auto& shard : shards_) {
+    for (Key key = 0; key < 5; ++key) shard->Write(key, 1);
+  }
+  auto behind = Start(*store, clock_, options);
+  clock_.Advance(options.interval);
+  ASSERT_TRUE(WaitUntil([&] { return behind->Stats().dirty_rows == 0; }));
+  behind->Stop();
+  dirty.resize(3);
+  EXPECT_EQ(dirty, (std::vector<size_t>{5, 5, 4}));
+}
+
+TEST_F(WriteBehindTest, HurriesWhenTheServerIsIdle) {
+  MakeShards(1);
+  auto store = MustOpen(dir_.path());
+  for (const uint64_t requests : {0, 1}) {  // between any two looks
+    WriteBehindOptions options;
+    options.activity = [requests, sum = uint64_t{0}]() mutable {
+      return sum += requests;
+    };
+    shards_[0]->Write(0, requests + 1);
+    auto behind = Start(*store, clock_, options);
+    clock_.Advance(options.interval);
+    ASSERT_TRUE(WaitUntil([&] { return behind->Stats().rounds == 1; }));
+    EXPECT_EQ(behind->Stats().hurried, 1 - requests);
+  }
+}
+
 TEST_F(WriteBehindTest, Rule4_2_RowsChangedMeanwhileStayDirtyUntilStored) {
   MakeShards(4);
   auto store = MustOpen(dir_.path());
