@@ -1,5 +1,6 @@
 #include "tests/bench/lab.h"
 
+#include <signal.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -15,9 +16,10 @@ namespace {
 constexpr absl::Duration kReadyWithin = absl::Seconds(30);
 constexpr absl::Duration kPollEvery = absl::Milliseconds(10);
 constexpr absl::Duration kStopGrace = absl::Seconds(5);
-// By then a server has begun to write what was pushed.
-constexpr absl::Duration kDirtyAtMost = absl::Seconds(2);
-constexpr char kFlushInterval[] = "2s";  // the same, of every server
+// Of servers that are told no other: what storing rows costs has cases of its
+// own, and is not to fall into whatever runs ten seconds after a push. Rows are
+// still stored when the log has grown, or a budget asks for it.
+constexpr char kFlushInterval[] = "1h";
 constexpr absl::Duration kSettleWithin = absl::Seconds(20);
 constexpr absl::Duration kSettleWindow = absl::Milliseconds(200);
 // Of one core, by each of our processes: heartbeats of idle servers are less.
@@ -53,6 +55,13 @@ absl::StatusOr<std::unique_ptr<BenchCluster>> BenchCluster::Start(
   return cluster;
 }
 
+// An orderly stop would store rows that nobody wants.
+BenchCluster::~BenchCluster() {
+  client_.reset();
+  if (servers_ == nullptr) return;
+  for (pid_t pid : servers_->Pids()) ::kill(pid, SIGKILL);
+}
+
 absl::StatusOr<std::unique_ptr<Cluster>> BenchCluster::Connect() const {
   ConnectOptions connect;
   connect.addresses = servers_->address();
@@ -68,6 +77,15 @@ absl::StatusOr<BenchCluster*> Lab::StartCluster(
                           BenchCluster::Start(options, lane, interrupt_));
   clusters_.push_back(std::move(cluster));
   return clusters_.back().get();
+}
+
+absl::StatusOr<BenchCluster*> Lab::StartStoring(absl::Duration flush_interval) {
+  cli::LocalClusterOptions options;
+  options.servers = 1;
+  options.server_args = {"--flush-interval",
+                         absl::FormatDuration(flush_interval)};
+  stores_after_ = std::max(stores_after_, flush_interval);
+  return StartCluster(options);
 }
 
 absl::StatusOr<BenchCluster*> Lab::StartCluster(uint32_t servers,
@@ -152,7 +170,7 @@ absl::StatusOr<Sample> Lab::Run(const Subject& subject, absl::Duration time) {
 
 void Lab::Settle() {
   if (!settles_ || clusters_.empty()) return;
-  absl::SleepFor(kDirtyAtMost);
+  absl::SleepFor(stores_after_);
   const std::vector<pid_t> children = Children();
   const absl::Time deadline = absl::Now() + kSettleWithin;
   std::vector<double> before = CpuSecondsOfEach(children);

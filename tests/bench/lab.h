@@ -23,12 +23,14 @@ namespace paramo::bench {
 // How a client's big messages go.
 enum class Lane { kGrpc, kShm };
 
-// Servers, and this process as their client. Stops them when destroyed.
+// Servers, and this process as their client. Kills them when destroyed.
 class BenchCluster {
  public:
   static absl::StatusOr<std::unique_ptr<BenchCluster>> Start(
       cli::LocalClusterOptions options, Lane lane, cli::Interrupt& interrupt);
+  ~BenchCluster();
 
+  const std::string& address() const { return servers_->address(); }
   Cluster& client() { return *client_; }
   // One more client, with connections and a session of its own.
   absl::StatusOr<std::unique_ptr<Cluster>> Connect() const;
@@ -59,6 +61,8 @@ class Lab {
                                              Lane lane = Lane::kGrpc);
   absl::StatusOr<BenchCluster*> StartCluster(
       const cli::LocalClusterOptions& options, Lane lane = Lane::kGrpc);
+  // One server that stores rows when they have been dirty for so long.
+  absl::StatusOr<BenchCluster*> StartStoring(absl::Duration flush_interval);
 
   // A floor: `load.in_flight` requests of these sizes through an echo server
   // that all floors share.
@@ -82,7 +86,8 @@ class Lab {
   absl::Status StartEcho();
   std::vector<pid_t> Children() const;
 
-  absl::Duration wait_;  // left
+  absl::Duration wait_;          // left
+  absl::Duration stores_after_;  // the longest flush interval of StartStoring
   const bool settles_;
   cli::Interrupt& interrupt_;
   std::unique_ptr<cli::Workplace> workplace_;

@@ -66,7 +66,7 @@ class Latency final : public Bench {
     never.servers = 1;
     never.server_args = {"--flush-interval", "1h", "--flush-log-bytes", "1TiB"};
     PARAMO_ASSIGN_OR_RETURN(BenchCluster * storing,
-                            lab.StartCluster(/*servers=*/1));
+                            lab.StartStoring(absl::Seconds(2)));
     PARAMO_ASSIGN_OR_RETURN(BenchCluster * keeping, lab.StartCluster(never));
 
     auto per_second = std::make_shared<double>(1);

@@ -25,6 +25,7 @@ struct Options {
   std::string lane = "grpc";
   bool memory_budget = false;
   bool backup = false;
+  absl::Duration flush_interval = absl::Hours(1);
 };
 
 class Rows final : public Bench {
@@ -67,6 +68,10 @@ class Rows final : public Bench {
                   "all of them there");
     config.Switch("backup", options_.backup,
                   "instead: only what a backup costs");
+    config
+        .Duration("flush-interval", options_.flush_interval, {},
+                  "of the servers; below --time, storing rows is measured too")
+        .Rare();
     config.Check([this] { return options_.cluster.Check(); });
   }
 
@@ -82,6 +87,8 @@ class Rows final : public Bench {
         : options_.durability == "replicated" ? Durability::kReplicated
                                               : Durability::kLogged;
     if (options_.backup) return AddBackup(lab, plan);
+    options_.cluster.server_args = {
+        "--flush-interval", absl::FormatDuration(options_.flush_interval)};
     PARAMO_ASSIGN_OR_RETURN(BenchCluster * cluster,
                             lab.StartCluster(options_.cluster));
     if (options_.memory_budget) return AddBudget(lab, plan, *cluster, smoke);
@@ -105,7 +112,7 @@ class Rows final : public Bench {
   // has none.
   absl::Status AddBudget(Lab& lab, Plan& plan, BenchCluster& cluster,
                          bool smoke) {
-    // Rows that leave have to be stored first, which begins after two seconds.
+    // At first there is room above the budget, and no compaction.
     if (!smoke) plan.SetTimeMin(absl::Seconds(3));
     RowsSpec spec = options_.spec;
     if (options_.rows != 0) spec.rows = options_.rows;

@@ -1,6 +1,6 @@
-// store: what a server does to its disk, on a thread of this process. Floors:
-// the same bytes appended to a file, synced as often; the same files read; rows
-// read at random places.
+// store: what a server does to its disk; but for write-behind, on a thread of
+// this process. Floors: the same bytes appended to a file, synced as often; the
+// same files read; rows read at random places.
 #include "common/base/status.h"
 #include "tests/bench/bench.h"
 #include "tests/bench/local_floors.h"
@@ -9,7 +9,8 @@
 namespace paramo::bench {
 namespace {
 
-constexpr size_t kAppendBytes = 1 << 20;  // a block of the log
+constexpr size_t kAppendBytes = 1 << 20;   // a block of the log
+constexpr size_t kIngestBytes = 64 << 20;  // a round of write-behind
 
 class Store final : public Bench {
  public:
@@ -18,7 +19,7 @@ class Store final : public Bench {
                 "payload of a log record");
     config.Size("log-bytes", log_.bytes, {1 << 20}, "of the log, each run");
     config.Int("store-rows", rows_, {1, 1 << 24},
-               "rows that are written behind at once");
+               "dirty rows of an idle server, which it writes behind");
     config.Int("cold-rows", cold_rows_, {1, 1 << 24},
                "evicted rows, of which some are fetched back");
   }
@@ -31,17 +32,9 @@ class Store final : public Bench {
     AddAppend(plan, Level::kWritten);  // last: recovery reads what it left
     const size_t recover = plan.Add(LogRecover(log_));
     plan.Compare(recover, plan.Add(ReadFloor(log_)), Unit::kGigabytes);
-    PARAMO_ASSIGN_OR_RETURN(Subject behind,
-                            WriteBehindCase(log_.directory, rows_));
-    const size_t write_behind = plan.Add(std::move(behind));
-    plan.Compare(write_behind, AddFloor(plan, rows_ * kStoredRowBytes),
-                 Unit::kGigabytes);
-    Line line;
-    line.unit = Unit::kRows;
-    line.subject = write_behind;
-    line.target = AtLeast(1.5e6);
-    line.explained_in = "What storing rows costs";
-    plan.Show(std::move(line));
+    for (const char* rule : {"sgd", "adagrad"}) {
+      PARAMO_RETURN_IF_ERROR(AddWriteBehind(lab, plan, rule));
+    }
 
     PARAMO_ASSIGN_OR_RETURN(FetchBack fetch,
                             FetchBackCases(log_.directory, cold_rows_));
@@ -64,6 +57,21 @@ class Store final : public Bench {
     if (level == Level::kSynced) floor.name = "append + fdatasync";
     plan.Compare(append, plan.Add(std::move(floor)), Unit::kGigabytes);
   }
+  absl::Status AddWriteBehind(Lab& lab, Plan& plan, const char* rule) {
+    // All rows have been pushed to by then.
+    const absl::Duration interval =
+        absl::Seconds(1) + absl::Microseconds(rows_);
+    PARAMO_ASSIGN_OR_RETURN(Subject behind,
+                            WriteBehindCase(lab, rule, rows_, interval));
+    Line line;
+    line.unit = Unit::kRows;
+    line.subject = plan.Add(std::move(behind));
+    line.target = AtLeast(1.5e6);
+    line.explained_in = "What storing rows costs";
+    plan.Compare(line.subject, AddFloor(plan, kIngestBytes), Unit::kGigabytes);
+    plan.Show(std::move(line));
+    return absl::OkStatus();
+  }
   size_t AddFloor(Plan& plan, size_t sync_bytes) {
     Subject floor =
         AppendFloor(log_.directory, kAppendBytes, [=] { return sync_bytes; });
@@ -72,7 +80,7 @@ class Store final : public Bench {
   }
 
   LogSpec log_;
-  size_t rows_ = 65536;
+  size_t rows_ = 1'000'000;
   size_t cold_rows_ = 1'000'000;
 };
 

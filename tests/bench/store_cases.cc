@@ -14,17 +14,12 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/descriptor.h"
-#include "common/base/random.h"
 #include "common/base/status.h"
 #include "server/log/log.h"
-#include "server/store/row_store.h"
 #include "tests/bench/local_floors.h"
 
 namespace paramo::bench {
 namespace {
-
-constexpr uint32_t kStoreShards = 16;
-constexpr uint64_t kStoredRows = 1'000'000;
 
 std::string LogPath(const LogSpec& spec) {
   return absl::StrCat(spec.directory, "/log");
@@ -119,18 +114,6 @@ absl::Status AppendAll(Log& log, const Records& records, Durability level,
   return window.WaitFor(records.size());
 }
 
-FlushBatch MakeBatch(size_t rows, BitGen& gen, Lsn lsn) {
-  FlushBatch batch(kStoreShards);
-  for (uint32_t shard = 0; shard < kStoreShards; ++shard) {
-    batch[shard].shard = shard;
-  }
-  for (size_t i = 0; i < rows; ++i) {
-    const Key key = Mix64(gen.Below(kStoredRows));
-    batch[key % kStoreShards].AddRow(/*table=*/1, MakeStoredRow(key, lsn));
-  }
-  return batch;
-}
-
 absl::Status ReadFile(const std::string& path) {
   const Descriptor fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   std::string chunk(1 << 20, '\0');
@@ -204,24 +187,6 @@ std::string MakeStoredRow(Key key, Lsn lsn) {
   std::memcpy(record.data(), &key, sizeof key);
   std::memcpy(record.data() + sizeof key, &lsn, sizeof lsn);
   return record;
-}
-
-absl::StatusOr<Subject> WriteBehindCase(const std::string& directory,
-                                        size_t rows) {
-  const std::string path = absl::StrCat(directory, "/store");
-  std::filesystem::create_directories(path);
-  PARAMO_ASSIGN_OR_RETURN(auto opened, RowStore::Open(path, {}));
-  std::shared_ptr<RowStore> store = std::move(opened);
-  auto run = [=, gen = BitGen(/*seed=*/9),
-              lsn = Lsn{0}](absl::Duration) mutable -> absl::StatusOr<Sample> {
-    const FlushBatch batch = MakeBatch(rows, gen, ++lsn);
-    auto sample = Once(static_cast<double>(rows * kStoredRowBytes),
-                       [&] { return store->Ingest(batch); });
-    if (sample.ok()) sample->rows = static_cast<double>(rows);
-    return sample;
-  };
-  return Subject{.name = absl::StrCat("write-behind, ", rows, " rows"),
-                 .run = std::move(run)};
 }
 
 }  // namespace paramo::bench

@@ -1,5 +1,5 @@
-// What a server does to its disk, as subjects within this process: the log, its
-// recovery, the rows written behind. Each run does a fixed amount.
+// What a server does to its disk, as subjects: the log, its recovery, the rows
+// written behind and fetched back. Each run does a fixed amount.
 #pragma once
 
 #include <cstddef>
@@ -11,6 +11,8 @@
 #include "tests/bench/plan.h"
 
 namespace paramo::bench {
+
+class Lab;
 
 struct LogSpec {
   std::string directory;
@@ -29,13 +31,17 @@ Subject LogAppend(const LogSpec& spec, Level level,
 Subject LogRecover(const LogSpec& spec);
 Subject ReadFloor(const LogSpec& spec);
 
-// Takes rows into RocksDB, `rows` of a million random ones at a time, as a
-// server does behind the pushes.
 constexpr size_t kStoredRowBytes = 32 + 2 * 64 * 4;  // 64 floats and adagrad's
-absl::StatusOr<Subject> WriteBehindCase(const std::string& directory,
-                                        size_t rows);
 // One of those rows.
 std::string MakeStoredRow(Key key, Lsn lsn);
+
+// ---- store_behind.cc ----
+
+// A server of its own has every row of a table changed and is then left alone:
+// from when it begins to store them until it has all. `rule`: of the table.
+absl::StatusOr<Subject> WriteBehindCase(Lab& lab, const std::string& rule,
+                                        size_t rows,
+                                        absl::Duration flush_interval);
 
 // ---- store_fetch.cc ----
 

@@ -308,9 +308,7 @@ std::string NameOf(const RowsSpec& spec) {
 
 }  // namespace
 
-absl::StatusOr<std::shared_ptr<Asked>> MakeRows(BenchCluster& cluster,
-                                                const RowsSpec& spec,
-                                                int in_flight) {
+absl::Status PushToEveryRow(BenchCluster& cluster, const RowsSpec& spec) {
   TableSpec table_spec;
   table_spec.name = NameOf(spec);
   table_spec.dim = spec.dim;
@@ -321,10 +319,16 @@ absl::StatusOr<std::shared_ptr<Asked>> MakeRows(BenchCluster& cluster,
         spec.budget_part *
         static_cast<double>(spec.table_rows * RowBytes(spec)));
   }
-  if (!cluster.client().OpenTable(table_spec.name).ok()) {
-    auto table = cluster.client().CreateTable(table_spec);
-    PARAMO_RETURN_IF_ERROR(ToAbsl(table.status()));
-    PARAMO_RETURN_IF_ERROR(Fill(*table, spec.table_rows));
+  auto table = cluster.client().CreateTable(table_spec);
+  PARAMO_RETURN_IF_ERROR(ToAbsl(table.status()));
+  return Fill(*table, spec.table_rows);
+}
+
+absl::StatusOr<std::shared_ptr<Asked>> MakeRows(BenchCluster& cluster,
+                                                const RowsSpec& spec,
+                                                int in_flight) {
+  if (!cluster.client().OpenTable(NameOf(spec)).ok()) {
+    PARAMO_RETURN_IF_ERROR(PushToEveryRow(cluster, spec));
   }
   return OpenRows(cluster.client(), spec, in_flight);
 }

@@ -41,6 +41,8 @@ class Asked;
 absl::StatusOr<std::shared_ptr<Asked>> MakeRows(BenchCluster& cluster,
                                                 const RowsSpec& spec,
                                                 int in_flight);
+// That once more; the table is made if it is not there.
+absl::Status PushToEveryRow(BenchCluster& cluster, const RowsSpec& spec);
 // The same table from another client, which must outlive what is returned.
 absl::StatusOr<std::shared_ptr<Asked>> OpenRows(Cluster& client,
                                                 const RowsSpec& spec,
