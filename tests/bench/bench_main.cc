@@ -88,6 +88,7 @@ constexpr const char* kAll[] = {
     "overload",
     "store",
     "scale --rows-max 1000000",
+    "scale --large",
 };
 // Less than of a single bench.
 constexpr int kRoundsOfAll = 3;

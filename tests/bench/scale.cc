@@ -39,6 +39,8 @@ class Scale final : public Bench {
         .Int("table-rows", table_rows_, {1000, 1'000'000'000},
              "rows of the table without a server; 10^8 take 14 GB and minutes")
         .Default("10^8; a tenth where 16 GiB are not free");
+    config.Switch("large", large_,
+                  "instead: that table on a server, against one of 10^6 rows");
   }
 
   absl::Status Prepare(Lab& lab, Plan& plan, bool smoke) override {
@@ -46,6 +48,12 @@ class Scale final : public Bench {
     spec_.table_rows = smoke ? 1000 : 100'000;
     if (smoke) rows_max_ = 10'000;
     if (smoke) servers_max_ = 2;
+    if (table_rows_ == 0) {
+      table_rows_ = smoke                              ? 10'000
+                    : cli::AvailableGiB() >= kLargeGiB ? kLargeRows
+                                                       : kLargeRows / 10;
+    }
+    if (large_) return AddServed(lab, plan, smoke);
     PARAMO_RETURN_IF_ERROR(AddStrands(lab, plan));
     PARAMO_RETURN_IF_ERROR(AddServers(lab, plan));
     PARAMO_RETURN_IF_ERROR(AddRows(plan));
@@ -56,11 +64,6 @@ class Scale final : public Bench {
  private:
   // What a row costs on one thread, where it lies in much memory and in little.
   void AddTable(Plan& plan, bool smoke) {
-    if (table_rows_ == 0) {
-      table_rows_ = smoke                              ? 10'000
-                    : cli::AvailableGiB() >= kLargeGiB ? kLargeRows
-                                                       : kLargeRows / 10;
-    }
     const auto add = [&](uint64_t rows) {
       Subject push = RuleFloor("sgd", spec_.dim, /*rows=*/1024, rows);
       push.name = absl::StrCat("push, ", rows, " rows, no server");
@@ -68,8 +71,40 @@ class Scale final : public Bench {
     };
     const size_t large = add(table_rows_);
     plan.Compare(large, add(smoke ? 1000 : kSmallRows), Unit::kCpuPerRow,
-                 table_rows_ == kLargeRows ? AtMost(1.6) : Target(),
-                 "Table alone");
+                 LargeTarget(), "Table alone");
+  }
+
+  // The same through the whole path. Both would not fit in memory together.
+  absl::Status AddServed(Lab& lab, Plan& plan, bool smoke) {
+    PARAMO_ASSIGN_OR_RETURN(BenchCluster * cluster,
+                            lab.StartCluster(/*servers=*/1));
+    RowsSpec spec = spec_;
+    spec.rule = "sgd";
+    spec.durability = Durability::kReplicated;
+    spec.batches = smoke ? 64 : 4096;  // on more pages than any cache knows of
+    for (Call call : {Call::kPush, Call::kPull}) {
+      const auto add = [&](uint64_t rows) -> absl::StatusOr<size_t> {
+        spec.table_rows = rows;
+        PARAMO_ASSIGN_OR_RETURN(auto asked,
+                                MakeRows(*cluster, spec, kInFlight));
+        const std::string name = absl::StrCat(
+            call == Call::kPush ? "push, " : "pull, ", rows, " rows");
+        Load load;
+        load.in_flight = kInFlight;
+        PARAMO_ASSIGN_OR_RETURN(Case c,
+                                MakeCase(name, *cluster, asked, call, load));
+        return plan.Add(std::move(c.subject));
+      };
+      PARAMO_ASSIGN_OR_RETURN(const size_t large, add(table_rows_));
+      PARAMO_ASSIGN_OR_RETURN(const size_t small,
+                              add(smoke ? 1000 : kSmallRows));
+      plan.Compare(large, small, Unit::kCpuPerRow, LargeTarget(),
+                   "Table alone");
+    }
+    return absl::OkStatus();
+  }
+  Target LargeTarget() const {
+    return table_rows_ == kLargeRows ? AtMost(1.6) : Target();
   }
 
   absl::Status AddStrands(Lab& lab, Plan& plan) {
@@ -137,6 +172,7 @@ class Scale final : public Bench {
 
   RowsSpec spec_;
   BenchCluster* one_server_ = nullptr;  // the lab's
+  bool large_ = false;
   uint32_t servers_max_ = 3;
   uint64_t rows_max_ = 10'000'000;
   uint64_t table_rows_ = 0;  // 0: what there is memory for
