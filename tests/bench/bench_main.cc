@@ -90,8 +90,7 @@ constexpr const char* kAll[] = {
     "scale --rows-max 1000000",
     "scale --large",
 };
-// Less than of a single bench.
-constexpr int kRoundsOfAll = 3;
+// Runs are shorter than those of a single bench.
 constexpr absl::Duration kTimeOfAll = absl::Milliseconds(500);
 
 struct Flags {
@@ -220,7 +219,6 @@ int RunBench(const Entry& entry, const Args& args) {
 
 int RunAll(const Args& args) {
   Flags flags;
-  flags.rounds = kRoundsOfAll;
   flags.time = kTimeOfAll;
   std::vector<Chosen> benches;
   for (const char* line : kAll) {
