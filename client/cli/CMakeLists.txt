@@ -1,13 +1,19 @@
 # Everything of `paramo` but main, so that its parts can be tested.
 paramo_library(client/cli COLD
-  SOURCES bench.cc commands.cc config_show.cc demo.cc demo_graph.cc demo_job.cc demo_run.cc describe.cc
-          dev.cc doctor.cc doctor_etcd.cc drain.cc gradient_spec.cc interrupt.cc janitor.cc json_lines.cc local_cluster.cc npz.cc
-          output.cc process.cc progress.cc server.cc shard.cc shard_promote.cc staleness.cc status.cc table.cc table_export.cc
-          table_neighbours.cc table_rows.cc neighbours.cc
-          table_spec.cc witness.cc
+  SOURCES
+    commands.cc describe.cc interrupt.cc output.cc
+    commands/bench.cc commands/config_show.cc commands/dev.cc commands/doctor.cc
+    commands/doctor_etcd.cc commands/drain.cc commands/gradient_spec.cc
+    commands/neighbours.cc commands/server.cc commands/shard.cc
+    commands/shard_promote.cc commands/status.cc commands/table.cc
+    commands/table_export.cc commands/table_neighbours.cc commands/table_rows.cc
+    commands/table_spec.cc
+    demo/demo.cc demo/demo_graph.cc demo/demo_job.cc demo/demo_run.cc
+    demo/json_lines.cc demo/progress.cc demo/staleness.cc demo/witness.cc
+    local/janitor.cc local/local_cluster.cc local/process.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash
        paramo::client_core
        paramo::client_include
   PRIVATE_DEPS paramo::proto paramo::proto_etcd nlohmann_json::nlohmann_json absl::cleanup
-               ZLIB::ZLIB)
+               paramo::common_tensor_file ZLIB::ZLIB)
 paramo_binary(paramo SOURCES paramo_main.cc DEPS paramo::client_cli)

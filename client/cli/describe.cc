@@ -12,7 +12,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
-#include "client/cli/gradient_spec.h"
+#include "client/cli/commands/gradient_spec.h"
 #include "common/codec/codec.h"
 #include "common/config/value.h"
 #include "paramo/job.h"

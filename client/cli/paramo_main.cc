@@ -6,7 +6,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
 #include "client/cli/commands.h"
-#include "client/cli/janitor.h"
+#include "client/cli/local/janitor.h"
 #include "common/base/build.h"
 #include "common/base/cpu.h"
 #include "common/base/log.h"

@@ -10,10 +10,10 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/core/tried.h"
-#include "common/transport/data_client.h"
+#include "common/transport/client/data_client.h"
+#include "common/transport/client/state_reader.h"
 #include "common/transport/not_leading.h"
 #include "common/transport/settings.h"
-#include "common/transport/state_reader.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "paramo/v1/control.grpc.pb.h"
 

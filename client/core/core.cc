@@ -10,7 +10,7 @@
 #include "client/core/wire_request.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "common/transport/data_client.h"
+#include "common/transport/client/data_client.h"
 #include "common/wire/reply.h"
 
 namespace paramo::client {

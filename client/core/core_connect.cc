@@ -10,7 +10,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/transport/address.h"
-#include "common/transport/data_client.h"
+#include "common/transport/client/data_client.h"
 #include "common/transport/tune.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"

@@ -7,8 +7,8 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "common/metrics/metrics.h"
-#include "common/transport/live_calls.h"
-#include "common/transport/side_call.h"
+#include "common/transport/server/live_calls.h"
+#include "common/transport/server/side_call.h"
 #include "server/shard/shard.h"
 
 namespace paramo {

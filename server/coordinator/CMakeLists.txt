@@ -1,12 +1,16 @@
 paramo_library(server/coordinator COLD
-  SOURCES balance.cc barrier.cc catalogue.cc changes.cc coordinator.cc core.cc
-          core_requests.cc data_shards.cc election.cc embedded_kv.cc
-          embedded_kv_lease.cc etcd_client.cc etcd_kv.cc etcd_watch.cc
-          gradient_options.cc job.cc job_members.cc job_report.cc job_spec.cc
-          jobs.cc kv_history.cc kv_store.cc leader_loop.cc leadership.cc
-          liveness.cc loop.cc membership.cc placement.cc prober.cc replica_sets.cc
-          replica_sets_move.cc replica_sets_promote.cc service.cc state_store.cc
-          stats_service.cc table_spec.cc validate.cc
+  SOURCES
+    changes.cc coordinator.cc core.cc core_requests.cc loop.cc membership.cc
+    service.cc state_store.cc stats_service.cc validate.cc
+    jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
+    jobs/job_report.cc jobs/job_spec.cc jobs/jobs.cc
+    kv/embedded_kv.cc kv/embedded_kv_lease.cc kv/etcd_client.cc kv/etcd_kv.cc
+    kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc
+    leader/election.cc leader/leader_loop.cc leader/leadership.cc
+    placement/balance.cc placement/liveness.cc placement/placement.cc
+    placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
+    placement/replica_sets_promote.cc
+    tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::proto_etcd paramo::proto_grpc

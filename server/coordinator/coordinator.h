@@ -14,7 +14,7 @@
 #include "common/base/limits.h"
 #include "common/etcd/security.h"
 #include "common/metrics/metrics.h"
-#include "server/coordinator/table_spec.h"
+#include "server/coordinator/tables/table_spec.h"
 
 namespace paramo {
 

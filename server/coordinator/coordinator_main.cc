@@ -13,7 +13,7 @@
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
 #include "common/config/config.h"
-#include "common/transport/insecure.h"
+#include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "server/coordinator/coordinator.h"
 #include "server/rule/rule.h"

@@ -24,12 +24,12 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "server/coordinator/catalogue.h"
 #include "server/coordinator/changes.h"
-#include "server/coordinator/jobs.h"
-#include "server/coordinator/liveness.h"
+#include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/membership.h"
+#include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/state_store.h"
+#include "server/coordinator/tables/catalogue.h"
 
 namespace paramo {
 namespace v1 {

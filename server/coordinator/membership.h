@@ -15,7 +15,7 @@
 #include "absl/strings/string_view.h"
 #include "absl/time/time.h"
 #include "server/coordinator/changes.h"
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 
 namespace paramo {
 namespace v1 {

@@ -8,9 +8,9 @@
 
 #include "absl/time/time.h"
 #include "common/metrics/metrics.h"
-#include "common/transport/state_watch.h"
+#include "common/transport/client/state_watch.h"
 #include "server/coordinator/awake_time.h"
-#include "server/coordinator/leadership.h"
+#include "server/coordinator/leader/leadership.h"
 
 namespace grpc {
 class Service;

@@ -10,7 +10,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "server/coordinator/changes.h"
-#include "server/coordinator/kv_store.h"
+#include "server/coordinator/kv/kv_store.h"
 
 namespace paramo {
 

@@ -9,9 +9,9 @@
 #include "common/base/build.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/transport/data_client.h"
+#include "common/transport/client/data_client.h"
+#include "common/transport/client/state_reader.h"
 #include "common/transport/settings.h"
-#include "common/transport/state_reader.h"
 #include "paramo/v1/control.grpc.pb.h"
 
 namespace paramo {

@@ -15,7 +15,7 @@
 #include "common/mem/budget.h"
 #include "common/mem/pool.h"
 #include "common/metrics/metrics.h"
-#include "common/transport/incoming_call.h"
+#include "common/transport/server/incoming_call.h"
 #include "common/wire/request.h"
 #include "server/service/key_lists.h"
 #include "server/service/queue_age.h"

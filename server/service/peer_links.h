@@ -14,7 +14,7 @@
 #include "absl/functional/function_ref.h"
 #include "absl/types/span.h"
 #include "common/base/mutex.h"
-#include "common/transport/data_client.h"
+#include "common/transport/client/data_client.h"
 #include "server/replication/message.h"
 #include "server/service/data_service.h"
 

@@ -9,7 +9,7 @@
 
 #include "common/base/mutex.h"
 #include "common/metrics/metrics.h"
-#include "common/transport/incoming_call.h"
+#include "common/transport/server/incoming_call.h"
 #include "server/replication/replica.h"
 #include "server/service/data_service.h"
 #include "server/service/peer_links.h"

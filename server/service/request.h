@@ -8,7 +8,7 @@
 #include <memory>
 #include <vector>
 
-#include "common/transport/incoming_call.h"
+#include "common/transport/server/incoming_call.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
 #include "server/shard/section_task.h"

@@ -12,7 +12,7 @@
 #include "common/config/config.h"
 #include "common/config/value.h"
 #include "common/transport/address.h"
-#include "common/transport/insecure.h"
+#include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "server/service/server.h"
 

@@ -14,7 +14,7 @@
 #include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "common/transport/completion.h"
-#include "common/transport/live_calls.h"
+#include "common/transport/server/live_calls.h"
 #include "common/transport/settings.h"
 #include "tests/bench/echo.h"
 

@@ -2,7 +2,7 @@
 // (open loop) a request counts from when it was due, so that waiting behind a
 // slow one is seen. Floor: gRPC echo, asked in the same way.
 #include "absl/strings/str_cat.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 #include "common/base/status.h"
 #include "tests/bench/bench.h"
 #include "tests/bench/peak.h"

@@ -3,7 +3,7 @@
 // pushes without one; for what a codec or shared memory brings, the same rows
 // in f32, or by gRPC.
 #include "absl/strings/str_cat.h"
-#include "client/cli/table_spec.h"
+#include "client/cli/commands/table_spec.h"
 #include "common/base/status.h"
 #include "tests/bench/bench.h"
 #include "tests/bench/local_floors.h"

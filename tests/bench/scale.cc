@@ -7,7 +7,7 @@
 #include <thread>
 
 #include "absl/strings/str_cat.h"
-#include "client/cli/doctor.h"
+#include "client/cli/commands/doctor.h"
 #include "common/base/status.h"
 #include "tests/bench/bench.h"
 #include "tests/bench/local_floors.h"

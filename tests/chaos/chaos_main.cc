@@ -13,7 +13,7 @@
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/interrupt.h"
-#include "client/cli/janitor.h"
+#include "client/cli/local/janitor.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/config.h"

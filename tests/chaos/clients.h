@@ -11,8 +11,8 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "client/cli/janitor.h"
-#include "client/cli/process.h"
+#include "client/cli/local/janitor.h"
+#include "client/cli/local/process.h"
 #include "tests/chaos/ledger.h"
 
 namespace paramo::chaos {

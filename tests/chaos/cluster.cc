@@ -8,7 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 #include "common/base/status.h"
 #include "tests/chaos/socket_owner.h"
 

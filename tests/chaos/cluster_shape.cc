@@ -6,7 +6,7 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
 #include "tests/chaos/cluster.h"

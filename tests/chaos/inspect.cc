@@ -5,7 +5,7 @@
 #include "absl/container/flat_hash_set.h"
 #include "absl/strings/str_split.h"
 #include "absl/time/time.h"
-#include "client/cli/table_rows.h"
+#include "client/cli/commands/table_rows.h"
 #include "common/base/status.h"
 #include "common/routing/routing.h"
 #include "paramo/cluster.h"

@@ -13,7 +13,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/time.h"
-#include "client/cli/process.h"
+#include "client/cli/local/process.h"
 #include "common/base/status.h"
 
 namespace paramo::chaos {

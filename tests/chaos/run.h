@@ -13,7 +13,7 @@
 #include <vector>
 
 #include "client/cli/interrupt.h"
-#include "client/cli/janitor.h"
+#include "client/cli/local/janitor.h"
 #include "tests/chaos/faults.h"
 #include "tests/chaos/isolation.h"
 #include "tests/chaos/report.h"

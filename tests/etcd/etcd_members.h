@@ -8,7 +8,7 @@
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
-#include "client/cli/process.h"
+#include "client/cli/local/process.h"
 
 namespace paramo::test {
 

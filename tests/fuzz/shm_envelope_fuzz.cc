@@ -13,10 +13,10 @@
 #include <optional>
 
 #include "common/hash/crc32c.h"
-#include "common/transport/incoming_call.h"
-#include "common/transport/shm_client.h"
-#include "common/transport/shm_lanes.h"
-#include "common/transport/shm_receiver.h"
+#include "common/transport/server/incoming_call.h"
+#include "common/transport/shm/shm_client.h"
+#include "common/transport/shm/shm_lanes.h"
+#include "common/transport/shm/shm_receiver.h"
 #include "common/wire/layout.h"
 #include "common/wire/reply.h"
 #include "common/wire/seal.h"

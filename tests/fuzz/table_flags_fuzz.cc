@@ -2,8 +2,8 @@
 // what a server can serve or says it cannot, and schedules read back as they
 // are shown.
 #include "absl/strings/str_split.h"
-#include "client/cli/gradient_spec.h"
-#include "client/cli/table_spec.h"
+#include "client/cli/commands/gradient_spec.h"
+#include "client/cli/commands/table_spec.h"
 #include "paramo/v1/cluster.pb.h"
 #include "tests/fuzz/fuzz_input.h"
 

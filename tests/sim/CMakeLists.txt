@@ -4,7 +4,7 @@ file(GLOB protocol CONFIGURE_DEPENDS
      ${PROJECT_SOURCE_DIR}/server/replication/*.cc)
 foreach(source balance placement replica_sets replica_sets_move
                replica_sets_promote)
-  list(APPEND protocol ${PROJECT_SOURCE_DIR}/server/coordinator/${source}.cc)
+  list(APPEND protocol ${PROJECT_SOURCE_DIR}/server/coordinator/placement/${source}.cc)
 endforeach()
 set(world checker.cc client.cc coordinator.cc disk.cc faults.cc
           hosted_shard.cc network.cc server.cc world.cc)

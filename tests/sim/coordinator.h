@@ -8,7 +8,7 @@
 #include <set>
 #include <vector>
 
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 #include "server/replication/config.h"
 #include "tests/sim/loop.h"
 

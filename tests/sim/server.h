@@ -9,7 +9,7 @@
 #include <optional>
 #include <vector>
 
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 #include "tests/sim/disk.h"
 #include "tests/sim/hosted_shard.h"
 #include "tests/sim/network.h"

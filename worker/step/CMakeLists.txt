@@ -6,4 +6,4 @@ paramo_library(worker/step
           weights_file.cc workload.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_model
-  PRIVATE_DEPS paramo::client_cli paramo::client_core paramo::common_config)
+  PRIVATE_DEPS paramo::common_tensor_file paramo::client_core paramo::common_config)

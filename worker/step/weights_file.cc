@@ -1,8 +1,8 @@
 #include "worker/step/weights_file.h"
 
-#include "client/cli/npz.h"
 #include "common/base/check.h"
 #include "common/base/status.h"
+#include "common/tensor_file/npz.h"
 
 namespace paramo {
 
@@ -10,7 +10,7 @@ absl::Status SaveWeights(const std::string& file, const Model& model,
                          ConstTensors weights) {
   const std::vector<TensorInfo>& tensors = model.tensors();
   PARAMO_CHECK(weights.size() == tensors.size());
-  PARAMO_ASSIGN_OR_RETURN(auto npz, cli::NpzWriter::Create(file));
+  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
   for (size_t t = 0; t < tensors.size(); ++t) {
     PARAMO_RETURN_IF_ERROR(
         npz->Begin(tensors[t].name, "<f4", tensors[t].shape));
@@ -21,7 +21,7 @@ absl::Status SaveWeights(const std::string& file, const Model& model,
 
 absl::Status SaveRows(const std::string& file, const SparseModel& model,
                       ConstRows rows) {
-  PARAMO_ASSIGN_OR_RETURN(auto npz, cli::NpzWriter::Create(file));
+  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
   for (size_t t = 0; t < model.tables().size(); ++t) {
     const SparseTable& table = model.tables()[t];
     PARAMO_CHECK(rows[t].size() == table.keys.size() * table.dim);

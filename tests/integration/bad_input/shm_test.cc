@@ -8,7 +8,7 @@
 #include "common/base/limits.h"
 #include "common/base/random.h"
 #include "common/hash/crc32c.h"
-#include "common/transport/shm_client.h"
+#include "common/transport/shm/shm_client.h"
 #include "common/wire/envelope.h"
 #include "common/wire/seal.h"
 #include "tests/integration/bad_input/bad_input_testing.h"

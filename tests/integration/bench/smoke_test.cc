@@ -9,7 +9,7 @@
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
-#include "client/cli/process.h"
+#include "client/cli/local/process.h"
 #include "nlohmann/json.hpp"
 
 namespace paramo::bench {

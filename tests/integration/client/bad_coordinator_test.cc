@@ -12,7 +12,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
-#include "common/transport/listen.h"
+#include "common/transport/server/listen.h"
 #include "paramo/cluster.h"
 #include "paramo/v1/control.grpc.pb.h"
 

@@ -12,7 +12,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/data.pb.h"

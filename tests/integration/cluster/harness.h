@@ -14,7 +14,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "client/cli/process.h"
+#include "client/cli/local/process.h"
 #include "paramo/cluster.h"
 
 namespace paramo::v1 {

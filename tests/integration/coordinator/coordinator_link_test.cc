@@ -7,8 +7,8 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 
-#include "common/transport/data_server.h"
-#include "common/transport/state_watch.h"
+#include "common/transport/client/state_watch.h"
+#include "common/transport/server/data_server.h"
 #include "common/transport/tune.h"
 #include "paramo/v1/control.pb.h"
 #include "tests/integration/coordinator/coordinator_testing.h"

@@ -1,10 +1,10 @@
 // Probes to a server behind a proxy that holds what passes.
-#include "server/coordinator/prober.h"
+#include "server/coordinator/placement/prober.h"
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/clock/clock.h"
-#include "common/transport/data_server.h"
+#include "common/transport/server/data_server.h"
 #include "common/wire/reply.h"
 #include "paramo/v1/cluster.pb.h"
 #include "tests/chaos/proxy.h"

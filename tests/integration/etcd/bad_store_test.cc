@@ -15,7 +15,7 @@
 #include "gmock/gmock.h"
 #include "paramo/v1/control.grpc.pb.h"
 #include "server/coordinator/coordinator.h"
-#include "server/coordinator/etcd_kv.h"
+#include "server/coordinator/kv/etcd_kv.h"
 #include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
 #include "tests/integration/etcd/etcd_proxy.h"

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "client/cli/process.h"
+#include "client/cli/local/process.h"
 #include "tests/etcd/etcd_members.h"
 
 namespace paramo::test {

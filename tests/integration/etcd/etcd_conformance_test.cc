@@ -1,6 +1,6 @@
 // The store over a real etcd cluster, held to what every store must do.
 #include "absl/time/clock.h"
-#include "server/coordinator/etcd_kv.h"
+#include "server/coordinator/kv/etcd_kv.h"
 #include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
 #include "tests/unit/server/coordinator/kv_store_conformance.h"

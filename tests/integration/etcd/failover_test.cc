@@ -14,7 +14,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 #include "paramo/job.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"

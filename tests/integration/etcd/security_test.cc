@@ -11,7 +11,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 #include "etcd/etcd.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "tests/integration/cluster/harness.h"

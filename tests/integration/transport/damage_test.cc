@@ -9,9 +9,9 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
-#include "common/transport/data_client.h"
-#include "common/transport/state_reader.h"
-#include "common/transport/state_watch.h"
+#include "common/transport/client/data_client.h"
+#include "common/transport/client/state_reader.h"
+#include "common/transport/client/state_watch.h"
 #include "paramo/v1/control.grpc.pb.h"
 #include "paramo/v1/data.grpc.pb.h"
 #include "tests/integration/transport/answering_server.h"

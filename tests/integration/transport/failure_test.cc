@@ -12,7 +12,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/time/clock.h"
-#include "common/transport/listen.h"
+#include "common/transport/server/listen.h"
 #include "tests/integration/transport/transport_testing.h"
 
 namespace paramo {

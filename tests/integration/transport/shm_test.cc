@@ -13,7 +13,7 @@
 #include <vector>
 
 #include "common/base/limits.h"
-#include "common/transport/shm_lanes.h"
+#include "common/transport/shm/shm_lanes.h"
 #include "common/wire/reply.h"
 #include "paramo/v1/data.grpc.pb.h"
 #include "tests/integration/transport/answering_server.h"

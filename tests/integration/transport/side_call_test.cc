@@ -1,5 +1,5 @@
 // Services beside the data plane, over a real connection.
-#include "common/transport/side_call.h"
+#include "common/transport/server/side_call.h"
 
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>

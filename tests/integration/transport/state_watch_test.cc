@@ -1,5 +1,5 @@
 // The state of the cluster, watched: as many calls at once as the limit.
-#include "common/transport/state_watch.h"
+#include "common/transport/client/state_watch.h"
 
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>

@@ -6,8 +6,8 @@
 #include <utility>
 #include <vector>
 
-#include "common/transport/channel_core.h"
-#include "common/transport/client_loop.h"
+#include "common/transport/client/channel_core.h"
+#include "common/transport/client/client_loop.h"
 #include "tests/integration/transport/transport_testing.h"
 
 namespace paramo {

@@ -10,8 +10,8 @@
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
 #include "common/metrics/metrics.h"
-#include "common/transport/data_client.h"
-#include "common/transport/data_server.h"
+#include "common/transport/client/data_client.h"
+#include "common/transport/server/data_server.h"
 
 namespace paramo {
 

@@ -61,6 +61,8 @@ def allowed_for(path, allowed):
     """What a file may include; None when its directory has no line."""
     directory, name = os.path.split(path)
     if not is_root(name):
+        while directory not in allowed and directory.count("/") > 1:
+            directory = os.path.dirname(directory)
         if directory not in allowed:
             return None
         return allowed[directory] | {directory}
@@ -196,6 +198,12 @@ class MadeUpTrees(unittest.TestCase):
                             "server/table may not include server/shard")
         self.expect_refused("common/base/a.h", '#include "server/table/b.h"',
                             "common/base may not include server/table")
+
+    def test_subfolders_follow_their_parent(self):
+        path = "server/table/cold/a.cc"
+        self.expect_allowed(path, '#include "server/table/b.h"')
+        self.expect_refused(path, '#include "server/shard/b.h"',
+                            "may not include server/shard")
 
     def test_server_never_includes_worker_or_client(self):
         for line in ('#include "worker/step/a.h"', '#include "paramo/a.h"'):

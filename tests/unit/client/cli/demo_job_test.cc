@@ -1,4 +1,4 @@
-#include "client/cli/demo_job.h"
+#include "client/cli/demo/demo_job.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

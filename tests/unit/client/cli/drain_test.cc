@@ -1,4 +1,4 @@
-#include "client/cli/drain.h"
+#include "client/cli/commands/drain.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

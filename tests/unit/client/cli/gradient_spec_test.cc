@@ -1,4 +1,4 @@
-#include "client/cli/gradient_spec.h"
+#include "client/cli/commands/gradient_spec.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

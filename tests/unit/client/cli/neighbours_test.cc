@@ -1,4 +1,4 @@
-#include "client/cli/neighbours.h"
+#include "client/cli/commands/neighbours.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "client/cli/process.h"
+#include "client/cli/local/process.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -11,7 +11,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
-#include "client/cli/local_cluster.h"
+#include "client/cli/local/local_cluster.h"
 
 namespace paramo::cli {
 namespace {

@@ -1,4 +1,4 @@
-#include "client/cli/table_spec.h"
+#include "client/cli/commands/table_spec.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "common/transport/broadcast.h"
+#include "common/transport/server/broadcast.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

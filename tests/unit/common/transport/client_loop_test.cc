@@ -1,4 +1,4 @@
-#include "common/transport/client_loop.h"
+#include "common/transport/client/client_loop.h"
 
 #include <gtest/gtest.h>
 

@@ -1,6 +1,6 @@
 // Who may come in: limits per peer and in all, closed connections that make
 // room, and descriptors whose number was used again.
-#include "common/transport/connections.h"
+#include "common/transport/server/connections.h"
 
 #include <arpa/inet.h>
 #include <gtest/gtest.h>

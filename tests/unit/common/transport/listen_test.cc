@@ -1,5 +1,5 @@
 // What is listened on, and what an accepted connection inherits.
-#include "common/transport/listen.h"
+#include "common/transport/server/listen.h"
 
 #include <arpa/inet.h>
 #include <gmock/gmock.h>

@@ -2,7 +2,7 @@
 #include <gtest/gtest.h>
 
 #include "common/base/limits.h"
-#include "common/transport/channel_core.h"
+#include "common/transport/client/channel_core.h"
 
 namespace paramo {
 namespace {

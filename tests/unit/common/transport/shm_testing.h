@@ -16,8 +16,8 @@
 
 #include "absl/time/clock.h"
 #include "common/base/descriptor.h"
-#include "common/transport/shm_client.h"
-#include "common/transport/shm_lanes.h"
+#include "common/transport/shm/shm_client.h"
+#include "common/transport/shm/shm_lanes.h"
 #include "common/wire/envelope.h"
 
 namespace paramo {

@@ -10,7 +10,7 @@
 
 #include "absl/status/status.h"
 #include "common/base/mutex.h"
-#include "common/transport/side_call.h"
+#include "common/transport/server/side_call.h"
 
 namespace paramo {
 

@@ -19,8 +19,8 @@
 
 #include "common/base/random.h"
 #include "paramo/v1/control.pb.h"
-#include "server/coordinator/jobs.h"
-#include "server/coordinator/liveness.h"
+#include "server/coordinator/jobs/jobs.h"
+#include "server/coordinator/placement/liveness.h"
 #include "tests/unit/server/shard/shard_harness.h"
 
 namespace paramo {

@@ -1,4 +1,4 @@
-#include "server/coordinator/balance.h"
+#include "server/coordinator/placement/balance.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "server/coordinator/barrier.h"
+#include "server/coordinator/jobs/barrier.h"
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"

@@ -1,4 +1,4 @@
-#include "server/coordinator/catalogue.h"
+#include "server/coordinator/tables/catalogue.h"
 
 #include <cmath>
 #include <limits>

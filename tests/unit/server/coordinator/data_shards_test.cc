@@ -1,4 +1,4 @@
-#include "server/coordinator/data_shards.h"
+#include "server/coordinator/jobs/data_shards.h"
 
 #include <algorithm>
 #include <map>

@@ -1,4 +1,4 @@
-#include "server/coordinator/election.h"
+#include "server/coordinator/leader/election.h"
 
 #include "gmock/gmock.h"
 #include "tests/unit/server/coordinator/failing_kv.h"

@@ -1,5 +1,5 @@
 // The embedded store: the conformance suite, and its own oddities.
-#include "server/coordinator/embedded_kv.h"
+#include "server/coordinator/kv/embedded_kv.h"
 
 #include <sys/syscall.h>
 #include <unistd.h>

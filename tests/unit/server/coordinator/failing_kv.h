@@ -7,7 +7,7 @@
 #include <string>
 
 #include "common/clock/clock.h"
-#include "server/coordinator/embedded_kv.h"
+#include "server/coordinator/kv/embedded_kv.h"
 #include "tests/unit/server/coordinator/test_util.h"
 
 namespace paramo {

@@ -5,7 +5,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/core.h"
-#include "server/coordinator/election.h"
+#include "server/coordinator/leader/election.h"
 #include "tests/unit/server/coordinator/failing_kv.h"
 
 namespace paramo {

@@ -1,8 +1,8 @@
-#include "server/coordinator/job.h"
+#include "server/coordinator/jobs/job.h"
 
 #include "common/base/limits.h"
 #include "gmock/gmock.h"
-#include "server/coordinator/job_spec.h"
+#include "server/coordinator/jobs/job_spec.h"
 #include "tests/unit/server/coordinator/job_test_util.h"
 #include "tests/unit/server/coordinator/test_util.h"
 

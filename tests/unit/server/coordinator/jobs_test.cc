@@ -1,10 +1,10 @@
-#include "server/coordinator/jobs.h"
+#include "server/coordinator/jobs/jobs.h"
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "gmock/gmock.h"
 #include "paramo/v1/cluster.pb.h"
-#include "server/coordinator/job_spec.h"
+#include "server/coordinator/jobs/job_spec.h"
 #include "tests/unit/server/coordinator/job_test_util.h"
 #include "tests/unit/server/coordinator/test_util.h"
 

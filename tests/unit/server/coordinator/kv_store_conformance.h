@@ -14,7 +14,7 @@
 #include "common/clock/clock.h"
 #include "gmock/gmock.h"
 #include "gtest/gtest.h"
-#include "server/coordinator/kv_store.h"
+#include "server/coordinator/kv/kv_store.h"
 #include "tests/unit/server/coordinator/test_util.h"
 
 namespace paramo {

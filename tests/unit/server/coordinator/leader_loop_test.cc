@@ -1,6 +1,6 @@
 // One coordinator's thread over a real store that misbehaves when told. Leases
 // and deadlines run on a clock that stands still unless a test moves it.
-#include "server/coordinator/leader_loop.h"
+#include "server/coordinator/leader/leader_loop.h"
 
 #include <atomic>
 #include <chrono>
@@ -12,7 +12,7 @@
 
 #include "absl/time/clock.h"
 #include "gmock/gmock.h"
-#include "server/coordinator/embedded_kv.h"
+#include "server/coordinator/kv/embedded_kv.h"
 #include "tests/unit/server/coordinator/test_util.h"
 
 namespace paramo {

@@ -1,4 +1,4 @@
-#include "server/coordinator/liveness.h"
+#include "server/coordinator/placement/liveness.h"
 
 #include "gmock/gmock.h"
 #include "tests/unit/server/coordinator/test_util.h"

@@ -1,5 +1,5 @@
 // Transfers, drains, and what moves by itself.
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

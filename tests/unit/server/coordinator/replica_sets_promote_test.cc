@@ -1,5 +1,5 @@
 // What an operator may decide about a lost shard.
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

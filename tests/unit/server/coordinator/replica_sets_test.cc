@@ -1,4 +1,4 @@
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

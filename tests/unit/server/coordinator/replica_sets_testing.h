@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-#include "server/coordinator/replica_sets.h"
+#include "server/coordinator/placement/replica_sets.h"
 
 namespace paramo {
 

@@ -9,7 +9,7 @@
 
 #include "absl/status/statusor.h"
 #include "gtest/gtest.h"
-#include "server/coordinator/table_spec.h"
+#include "server/coordinator/tables/table_spec.h"
 
 namespace paramo {
 

@@ -8,7 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/together.h"
-#include "common/transport/data_server.h"
+#include "common/transport/server/data_server.h"
 #include "common/wire/reply.h"
 #include "paramo/v1/data.pb.h"
 #include "tests/unit/server/store/store_test_util.h"

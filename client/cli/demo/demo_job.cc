@@ -1,0 +1,196 @@
+#include "client/cli/demo/demo_job.h"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <cmath>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_format.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/config/json.h"
+#include "common/config/value.h"
+#include "paramo/job.h"
+
+namespace paramo::cli {
+namespace {
+
+constexpr char kFashionDir[] = "/usr/share/datasets/fashion-mnist";
+
+// Examples of a round, all workers together.
+constexpr uint32_t kFashionBatch = 128;
+constexpr uint32_t kGraphBatch = 1024;
+
+// The nearest multiple above, so that every worker gets the same share.
+uint32_t BatchFor(const DemoJob& job, uint32_t batch) {
+  return (batch + job.workers - 1) / job.workers * job.workers;
+}
+
+// The optimizer below was chosen for a steady end: adagrad's falling steps and
+// short data shards (few rounds in which only some workers still have data)
+// give a test accuracy of 0.877 to 0.879 after 5 epochs over three seeds;
+// momentum and adam at rates that learn as fast end anywhere from 0.84 to 0.88.
+
+absl::Status CheckImages(const std::string& dir) {
+  for (const char* file :
+       {"train-images-idx3-ubyte", "train-labels-idx1-ubyte",
+        "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte"}) {
+    const std::string path = absl::StrCat(dir, "/", file);
+    if (::access(path.c_str(), R_OK) != 0 &&
+        ::access((path + ".gz").c_str(), R_OK) != 0) {
+      return absl::NotFoundError(absl::StrCat(
+          Printable(path),
+          "[.gz] is missing; install the data (apt-get install "
+          "dataset-fashion-mnist) or name its folder with --data"));
+    }
+  }
+  return absl::OkStatus();
+}
+
+// What both jobs have in common.
+std::string Head(const DemoJob& job) {
+  return absl::StrFormat(
+      "version: 1\n"
+      "job: %s\n"
+      "sync: %s\n"
+      "epochs: %d\n"
+      "seed: 1\n"
+      "workers: %d\n",
+      job.name, job.sync, job.epochs, job.workers);
+}
+
+constexpr char kFashionOptimizer[] =
+    "optimizer:\n"
+    "  rule: adagrad\n"
+    "  lr: 0.01\n";
+
+// A step of sgd learns as fast here as one of adagrad above. The outer step of
+// nesterov is as large in the long run, lr / (1 - momentum) = 1, as that of
+// sgd.
+std::string FashionAveraging(const DemoJob& job) {
+  return absl::StrFormat(
+      "optimizer:\n"
+      "  rule: sgd\n"
+      "  lr: 0.1\n"
+      "averaging:\n"
+      "  local_steps: %d\n"
+      "  rule: %s\n",
+      job.local_steps,
+      job.outer == "nesterov" ? "nesterov\n  lr: 0.5\n  momentum: 0.5"
+                              : job.outer);
+}
+
+// Paths are JSON strings, which are YAML strings.
+absl::StatusOr<std::string> FashionFile(const DemoJob& job) {
+  const std::string dir = job.data.empty() ? kFashionDir : job.data;
+  PARAMO_RETURN_IF_ERROR(CheckImages(dir));
+  // Steps as large as without averaging, and data shards too.
+  const uint32_t steps = std::max<uint32_t>(1, job.local_steps);
+  return absl::StrFormat(
+      "%s"
+      "data:\n"
+      "  format: idx\n"
+      "  dir: %s\n"
+      "  global_batch: %d\n"
+      "  batches_per_data_shard: %d\n"
+      "model:\n"
+      "  kind: mlp\n"
+      "  layers: [784, 256, 128, 10]\n"
+      "%s",
+      Head(job), JsonString(dir), BatchFor(job, kFashionBatch) * steps,
+      std::max<uint32_t>(1, 4 / steps),
+      job.local_steps > 0 ? FashionAveraging(job) : kFashionOptimizer);
+}
+
+absl::StatusOr<std::string> GraphFile(const DemoJob& job) {
+  if (::access(job.data.c_str(), R_OK) != 0) {
+    return ErrnoStatus(errno,
+                       absl::StrCat("cannot read ", Printable(job.data)));
+  }
+  return absl::StrFormat(
+      "%s"
+      "data:\n"
+      "  format: debgraph\n"
+      "  file: %s\n"
+      "  global_batch: %d\n"
+      "  batches_per_data_shard: 4\n"
+      "model:\n"
+      "  kind: link\n"
+      "  dim: 32\n"
+      "  negatives: 5\n"
+      "optimizer:\n"
+      "  rule: adagrad\n"
+      "  lr: 0.1\n",
+      Head(job), JsonString(job.data), BatchFor(job, kGraphBatch));
+}
+
+}  // namespace
+
+absl::StatusOr<DemoJob> FindDemoJob(const std::string& name) {
+  DemoJob job;
+  job.name = name;
+  if (name == "fashion") return job;
+  if (name == "debgraph") {
+    // Few rows are touched twice at the same time: nothing is won by waiting.
+    job.sync = "async";
+    job.epochs = 10;
+    return job;
+  }
+  const std::string suggestion = Suggest(name, {"fashion", "debgraph"});
+  return absl::InvalidArgumentError(absl::StrCat(
+      "there is no demo `", Printable(name, 64), "`",
+      suggestion.empty() ? "; there are: fashion, debgraph" : suggestion));
+}
+
+absl::Status CheckDemoJob(const DemoJob& job) {
+  const Result<Sync> sync = Sync::Parse(job.sync);
+  if (!sync.ok()) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("--sync: ", sync.status().message()));
+  }
+  // The coordinator refuses these too, but only once all is started.
+  if (sync->backup_workers >= job.workers || sync->quorum > job.workers) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("--sync: ", job.sync,
+                     " needs more workers than --workers ", job.workers));
+  }
+  if (job.local_steps == 0) {
+    return job.outer == "sgd" ? absl::OkStatus()
+                              : absl::InvalidArgumentError(
+                                    "--outer acts on the average of models: "
+                                    "it goes with --local-steps");
+  }
+  if (job.name == "debgraph") {
+    return absl::InvalidArgumentError(
+        "--local-steps: debgraph pulls the rows of one step only; it goes "
+        "with `paramo demo fashion`");
+  }
+  if (!sync->has_rounds()) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "--local-steps: models are averaged in rounds, which --sync ", job.sync,
+        " does not have; use bsp, bsp+1 or round:2"));
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::string> DemoJobFile(const DemoJob& job) {
+  PARAMO_RETURN_IF_ERROR(FindDemoJob(job.name).status());
+  return job.name == "debgraph" ? GraphFile(job) : FashionFile(job);
+}
+
+std::string Allowed(const DemoJob& job) {
+  const std::string most = absl::StrFormat("%.4f", job.tolerance);
+  return job.sync == "bsp" ? absl::StrCat("allowed ", most)
+                           : absl::StrCat("allowed: at most ", most, " worse");
+}
+
+bool Passes(const DemoJob& job, double metric, double reference) {
+  const double difference = metric - reference;
+  if (!std::isfinite(difference)) return false;
+  return job.sync == "bsp" ? std::abs(difference) <= job.tolerance
+                           : difference >= -job.tolerance;
+}
+
+}  // namespace paramo::cli

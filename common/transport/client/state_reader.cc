@@ -1,0 +1,114 @@
+#include "common/transport/client/state_reader.h"
+
+#include <grpcpp/generic/generic_stub.h>
+#include <grpcpp/grpcpp.h>
+
+#include <string>
+#include <utility>
+
+#include "common/base/mutex.h"
+#include "common/transport/byte_buffer.h"
+#include "common/transport/client/client_loop.h"
+#include "common/transport/client/data_client.h"
+#include "common/wire/seal.h"
+#include "paramo/v1/control.pb.h"
+
+namespace paramo {
+namespace {
+
+// What a thread has asked of gRPC and waits for, one at a time.
+class Step final : public Completion {
+ public:
+  void* tag() { return static_cast<Completion*>(this); }
+
+  void Complete(bool ok) override {
+    MutexLock lock(mu_);
+    ok_ = ok;
+    over_ = true;
+    changed_.NotifyOne();
+  }
+  // How it ended.
+  bool Wait() {
+    MutexLock lock(mu_);
+    while (!over_) changed_.Wait(mu_);
+    over_ = false;
+    return ok_;
+  }
+
+ private:
+  Mutex mu_;
+  CondVar changed_;
+  bool over_ ABSL_GUARDED_BY(mu_) = false;
+  bool ok_ ABSL_GUARDED_BY(mu_) = false;
+};
+
+grpc::ByteBuffer ToBytes(const v1::WatchRequest& request) {
+  const grpc::Slice slice(request.SerializeAsString());
+  return grpc::ByteBuffer(&slice, 1);
+}
+
+}  // namespace
+
+// The bytes of a state are looked at before a state is made of them. (A client
+// that took a damaged version for a newer one would not believe a later state
+// any more.)
+struct StateReader::Impl {
+  Impl(ClientLoop& loop, std::shared_ptr<grpc::Channel> channel,
+       grpc::ClientContext& context, const v1::WatchRequest& request)
+      : live(loop.live()),
+        context(context),
+        request(ToBytes(request)),
+        stub(std::move(channel)),
+        stream(stub.PrepareCall(&context, "/paramo.v1.Cluster/Watch",
+                                loop.queue())) {}
+
+  bool Start() {
+    started = true;
+    stream->StartCall(step.tag());
+    if (!step.Wait()) return false;
+    stream->WriteLast(request, grpc::WriteOptions(), step.tag());
+    return step.Wait();
+  }
+
+  const LiveCalls::Token live;  // first, so that it goes last
+  grpc::ClientContext& context;
+  const grpc::ByteBuffer request;
+  grpc::GenericStub stub;
+  const std::unique_ptr<grpc::GenericClientAsyncReaderWriter> stream;
+  Step step;
+  bool started = false;
+  bool damaged = false;
+};
+
+StateReader::StateReader(ClientExecutor& executor,
+                         std::shared_ptr<grpc::Channel> channel,
+                         grpc::ClientContext& context,
+                         const v1::WatchRequest& request)
+    : impl_(new Impl(executor.loop(), std::move(channel), context, request)) {}
+
+StateReader::~StateReader() = default;
+
+bool StateReader::Read(v1::ClusterState& state) {
+  if (!impl_->started && !impl_->Start()) return false;
+  grpc::ByteBuffer bytes;
+  impl_->stream->Read(&bytes, impl_->step.tag());
+  if (!impl_->step.Wait()) return false;
+  Rope rope = ToRope(bytes);
+  impl_->damaged = wire::TakeSeal(rope) == wire::SealState::kBroken ||
+                   !state.ParseFromString(rope.Flatten());
+  if (impl_->damaged) impl_->context.TryCancel();
+  return !impl_->damaged;
+}
+
+absl::Status StateReader::Finish() {
+  grpc::Status status;
+  impl_->stream->Finish(&status, impl_->step.tag());
+  (void)impl_->step.Wait();
+  if (impl_->damaged) {
+    return absl::DataLossError("the cluster's state was damaged on the way");
+  }
+  return absl::Status(static_cast<absl::StatusCode>(status.error_code()),
+                      status.error_message());
+}
+
+}  // namespace paramo
