@@ -1,4 +1,4 @@
 paramo_library(common/rocks
-  SOURCES logger.cc
+  SOURCES high_water_mark.cc logger.cc
   DEPS paramo::common_base
-  PRIVATE_DEPS RocksDB::rocksdb-shared)
+  PRIVATE_DEPS paramo::common_hash RocksDB::rocksdb-shared)

@@ -1,0 +1,143 @@
+#include "common/rocks/high_water_mark.h"
+
+#include <fcntl.h>
+#include <rocksdb/write_batch.h>
+
+#include <cerrno>
+#include <cstddef>
+#include <cstring>
+#include <map>
+#include <memory>
+#include <optional>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "common/hash/hash128.h"
+
+namespace paramo {
+namespace {
+
+// The content of the file, little-endian.
+struct Mark {
+  uint64_t sequence = 0;
+  uint64_t digest = 0;
+  uint64_t checksum = 0;
+};
+
+uint64_t ChecksumOf(const Mark& mark) {
+  return HashBytes64(&mark, offsetof(Mark, checksum));
+}
+
+std::optional<Mark> ReadMark(const std::string& path) {
+  const Descriptor file(open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  if (!file.valid()) return std::nullopt;
+  Mark mark;
+  if (read(file.get(), &mark, sizeof(mark)) == sizeof(mark) &&
+      mark.checksum == ChecksumOf(mark)) {
+    return mark;
+  }
+  LogWarning("%s is damaged; the database is not checked for lost writes",
+             path);
+  return std::nullopt;
+}
+
+uint64_t HashEntry(const rocksdb::Slice& key, const rocksdb::Slice& value) {
+  return Mix64(Mix64(HashBytes64(key.data(), key.size())) +
+               HashBytes64(value.data(), value.size()));
+}
+
+rocksdb::Status ComputeDigest(rocksdb::DB& db, uint64_t& digest) {
+  const std::unique_ptr<rocksdb::Iterator> entries(
+      db.NewIterator(rocksdb::ReadOptions()));
+  digest = 0;
+  for (entries->SeekToFirst(); entries->Valid(); entries->Next()) {
+    digest += HashEntry(entries->key(), entries->value());
+  }
+  return entries->status();
+}
+
+// Collects what each key of a batch adds to the digest once it is written.
+struct BatchHashes final : rocksdb::WriteBatch::Handler {
+  void Put(const rocksdb::Slice& key, const rocksdb::Slice& value) override {
+    by_key[key.ToString()] = HashEntry(key, value);
+  }
+  void Delete(const rocksdb::Slice& key) override {
+    by_key[key.ToString()] = 0;
+  }
+
+  std::map<std::string, uint64_t> by_key;
+};
+
+}  // namespace
+
+rocksdb::Status HighWaterMark::Verify(
+    const std::string& dir, const rocksdb::DBOptions& options,
+    const std::vector<rocksdb::ColumnFamilyDescriptor>& families) const {
+  const std::optional<Mark> mark = ReadMark(path_);
+  if (!mark.has_value()) return rocksdb::Status::OK();
+  rocksdb::DBOptions existing = options;
+  existing.create_if_missing = false;
+  std::vector<rocksdb::ColumnFamilyHandle*> handles;
+  rocksdb::DB* opened = nullptr;
+  const rocksdb::Status status =
+      rocksdb::DB::OpenForReadOnly(existing, dir, families, &handles, &opened);
+  if (!status.ok()) return status.IsCorruption() ? status : rocksdb::Status();
+  const std::unique_ptr<rocksdb::DB> db(opened);
+  for (auto* handle : handles) db->DestroyColumnFamilyHandle(handle);
+
+  const uint64_t sequence = db->GetLatestSequenceNumber();
+  uint64_t digest = 0;
+  PARAMO_RETURN_IF_ERROR(ComputeDigest(*db, digest));
+  if (sequence > mark->sequence ||
+      (sequence == mark->sequence && digest == mark->digest)) {
+    return rocksdb::Status::OK();
+  }
+  return rocksdb::Status::Corruption(absl::StrCat(
+      "the database has lost writes: at sequence number ", sequence,
+      " it does not have the content that ", path_, " recorded at ",
+      mark->sequence, " (check the data directory for replaced files)"));
+}
+
+rocksdb::Status HighWaterMark::Attach(rocksdb::DB& db) {
+  PARAMO_RETURN_IF_ERROR(ComputeDigest(db, digest_));
+  file_ = Descriptor(open(path_.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0644));
+  if (!file_.valid()) {
+    return rocksdb::Status::IOError(path_, std::strerror(errno));
+  }
+  db_ = &db;
+  Advance();
+  // A mark left by a deleted database must not come back after a power loss.
+  if (fdatasync(file_.get()) == 0) return rocksdb::Status::OK();
+  return rocksdb::Status::IOError(path_, std::strerror(errno));
+}
+
+rocksdb::Status HighWaterMark::Write(rocksdb::WriteBatch& batch) {
+  BatchHashes hashes;
+  PARAMO_RETURN_IF_ERROR(batch.Iterate(&hashes));
+  uint64_t digest = digest_;
+  for (const auto& [key, hash] : hashes.by_key) {
+    rocksdb::PinnableSlice old;
+    rocksdb::Status found =
+        db_->Get(rocksdb::ReadOptions(), db_->DefaultColumnFamily(), key, &old);
+    if (!found.ok() && !found.IsNotFound()) return found;
+    digest += hash - (found.ok() ? HashEntry(key, old) : 0);
+  }
+  rocksdb::WriteOptions synced;
+  synced.sync = true;
+  PARAMO_RETURN_IF_ERROR(db_->Write(synced, &batch));
+  digest_ = digest;
+  Advance();
+  return rocksdb::Status::OK();
+}
+
+void HighWaterMark::Advance() {
+  Mark mark = {.sequence = db_->GetLatestSequenceNumber(), .digest = digest_};
+  mark.checksum = ChecksumOf(mark);
+  if (pwrite(file_.get(), &mark, sizeof(mark), 0) != sizeof(mark)) {
+    LogWarning("%s", ToString(ErrnoStatus(errno, "writing " + path_)));
+  }
+}
+
+}  // namespace paramo
