@@ -220,6 +220,12 @@ absl::Status DataDir::EndIncarnation(uint64_t continues) {
   return WriteFile(file);
 }
 
+absl::Status DataDir::KeepIncarnation() {
+  DataDirFile file = file_;
+  file.boot_id = KernelBootId();
+  return WriteFile(file);
+}
+
 absl::Status DataDir::MarkClean() {
   DataDirFile file = file_;
   file.clean = true;

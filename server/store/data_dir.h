@@ -68,6 +68,10 @@ class DataDir {
   // DataDirFile.
   absl::Status EndIncarnation(uint64_t continues);
 
+  // Keeps the incarnation across a reboot, when nothing acknowledged can be
+  // missing, and records the boot id of the running kernel.
+  absl::Status KeepIncarnation();
+
   // Writes down the identity that the coordinator gave, which now knows this
   // incarnation. FAILED_PRECONDITION when the directory has another one.
   absl::Status Adopt(uint64_t cluster_id, uint32_t server_id);
