@@ -7,7 +7,7 @@ import pathlib
 import re
 import sys
 
-DOCUMENTS = ("docs/protocol.md", "docs/replication.md")
+DOCUMENTS = ("docs/internals/protocol.md", "docs/internals/replication.md")
 RULE = re.compile(r"^- (\d\.\d+) ", re.MULTILINE)
 TEST = re.compile(r"^TEST(?:_[FP])?\(\s*\w+,\s*Rule(\d)_(\d+)_\w+", re.MULTILINE)
 TABLE_ROW = re.compile(r"^\| [^|]+ \| ((?:`\w+`(?:, )?)+) \|$", re.MULTILINE)
