@@ -41,6 +41,10 @@ function(_paramo_make_pch_owner name)
     target_link_libraries(${name} PRIVATE Threads::Threads)
     if(NOT name STREQUAL paramo_pch)
       target_compile_options(${name} PRIVATE ${PARAMO_QUICK_OPTIONS})
+      # Most control-plane code and tests include generated messages.
+      list(APPEND ARGN <deque> <filesystem> <fstream> <future> <map> <random>
+        <set> <google/protobuf/extension_set.h> <google/protobuf/map_entry.h>
+        <google/protobuf/map_field_inl.h> <google/protobuf/message.h>)
     endif()
     if(name STREQUAL paramo_test_pch)
       target_link_libraries(${name} PRIVATE GTest::gtest)  # its definitions
