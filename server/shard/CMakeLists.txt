@@ -1,8 +1,11 @@
 paramo_library(server/shard
-  SOURCES cluster_view.cc counters.cc decode.cc push_record.cc refusal.cc round.cc round_memory.cc
-    session.cc shard.cc shard_apply.cc shard_async.cc shard_checkpoint.cc shard_cold.cc shard_flush.cc
-    shard_history.cc
-    shard_lifecycle.cc shard_pull.cc shard_push.cc shard_round.cc shard_state.cc
+  SOURCES
+    bootstrap.cc cluster_view.cc cold_row_loader.cc counters.cc decode.cc
+    flush_progress.cc job_table.cc push_record.cc refusal.cc round.cc
+    round_memory.cc row_evictor.cc session.cc session_table.cc shard.cc
+    shard_apply.cc shard_checkpoint.cc shard_cold.cc shard_flush.cc shard_job.cc
+    shard_lifecycle.cc shard_pull.cc shard_push.cc shard_state.cc
+    shard_tables.cc waiting.cc
   DEPS paramo::common_wire paramo::common_strand paramo::common_metrics
     paramo::common_clock paramo::common_mem paramo::common_routing
     paramo::server_replication paramo::server_sync paramo::server_table

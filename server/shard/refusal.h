@@ -1,11 +1,25 @@
 // What the reply to a section says when it is refused.
 #pragma once
 
+#include <functional>
+
 #include "absl/status/status.h"
 #include "common/wire/reply.h"
 #include "server/shard/counters.h"
 
 namespace paramo {
+
+struct SectionTask;
+
+// Why a section is refused. An OK status means that it is not.
+struct Refusal {
+  absl::Status status;
+  wire::Reason reason = wire::Reason::kNone;
+  bool refused() const { return !status.ok(); }
+};
+
+// Completes a task with a refusal.
+using RefuseTask = std::function<void(SectionTask*, const Refusal&)>;
 
 // Writes it to `reply`, the message cut at kErrorBytesMax, and counts it.
 void WriteRefusal(const absl::Status& status, wire::Reason reason,

@@ -11,7 +11,26 @@
 namespace paramo {
 
 Shard::Shard(const Options& options)
-    : options_(options), replica_(MakeReplica()) {}
+    : options_(options),
+      parking_(*options.parked, *options.clock, *options.counters),
+      tables_(options.id, *options.counters),
+      sessions_(
+          {.shard = options.id,
+           .refuse = std::bind_front(&Shard::Refuse, this),
+           .is_member =
+               [this](SessionId session) {
+                 const JobMember* member = jobs_.MemberOf(session);
+                 return member != nullptr && !member->left;
+               },
+           .ended_by_promotion = [this] { return config().ended_sessions; }},
+          *options.counters),
+      jobs_(options.id, {*options.clock, *options.counters, *options.rounds,
+                         *options.round_memory, tables_, parking_}),
+      replica_(MakeReplica()),
+      behind_(options.counters->waiting_for_commit),
+      cold_(tables_, parking_, *options.clock, *options.counters,
+            std::bind_front(&Shard::StartFetch, this)),
+      evictor_(options.shard_count, options.spill, *options.counters) {}
 
 Shard::~Shard() = default;
 
@@ -19,9 +38,9 @@ void Shard::RunTask(StrandTask* strand_task) {
   SectionTask* task = static_cast<SectionTask*>(strand_task);
   Shard* shard = task->shard;
   if (shard->serving_ == Serving::kNothing && shard->IsNamedPrimary()) {
-    shard->WaitBehind(kUntilServing, task);
+    shard->behind_.Add(LsnWaiters::kUntilServing, task);
   } else if (shard->applied_ < shard->proposed_) {
-    shard->WaitBehind(shard->proposed_, task);
+    shard->behind_.Add(shard->proposed_, task);
   } else {
     shard->Handle(task);
   }
@@ -36,14 +55,9 @@ void Shard::Handle(SectionTask* task) {
   }
 }
 
-const TableShard* Shard::table(TableId id) const {
-  auto table = tables_.find(id);
-  return table == tables_.end() ? nullptr : table->second.get();
-}
-
 // A table that this server has yet to hear of, or that its log has yet to
 // have, is worth another try.
-Shard::Refusal Shard::NoTable(const wire::SectionHeader& header) const {
+Refusal Shard::NoTable(const wire::SectionHeader& header) const {
   const bool seen = header.table_version > 0;  // by who sent this
   if (view_ != nullptr && (view_->FindTable(header.table) != nullptr ||
                            (seen && header.table > view_->newest_table))) {
@@ -55,11 +69,6 @@ Shard::Refusal Shard::NoTable(const wire::SectionHeader& header) const {
               absl::StrCat("no table with id ", header.table,
                            "; it may have been dropped: list the tables")),
           wire::Reason::kUnknownTable};
-}
-
-uint32_t Shard::DimOf(TableId id) const {
-  const TableShard* table = this->table(id);
-  return table == nullptr ? 0 : table->config().dim;
 }
 
 ShardReport Shard::Report() const {
@@ -78,22 +87,12 @@ ShardReport Shard::Report() const {
     report.dirty_rows += table->dirty_rows();
     report.bytes += table->bytes();
   }
-  for (const auto& [id, job] : jobs_) report.parked += job->parked.size();
+  for (const auto& [id, job] : jobs_) report.parked += job->parked();
   return report;
 }
 
-void Shard::WaitBehind(Lsn lsn, SectionTask* task) {
-  behind_.emplace(lsn, task);
-  options_.counters->waiting_for_commit.Add(1);
-}
-
 void Shard::RunBehind() {
-  while (!behind_.empty() && behind_.begin()->first <= applied_) {
-    SectionTask* task = behind_.begin()->second;
-    behind_.erase(behind_.begin());
-    options_.counters->waiting_for_commit.Add(-1);
-    Handle(task);
-  }
+  while (SectionTask* task = behind_.TakeReady(applied_)) Handle(task);
 }
 
 // The record may be applied before the replica returns from Append, and that
@@ -116,7 +115,7 @@ SectionTask* Shard::TakeWaiting(Lsn lsn) {
   return task;
 }
 
-Shard::Refusal Shard::Fence(const SectionTask& task) const {
+Refusal Shard::Fence(const SectionTask& task) const {
   const wire::SectionHeader& header = task.header();
   if (stopping_) {
     return {absl::UnavailableError("the server is shutting down"),
@@ -157,12 +156,12 @@ void Shard::Finish(SectionTask* task) {
   reply.epoch = config().epoch;
   reply.history = config().history;
   reply.replicas = replica_->replicas();
-  if (Membership* member = FindMembership(task->header().session)) {
-    reply.clock = member->job->policy->VisibleClock();
+  if (const JobMember* member = jobs_.MemberOf(task->header().session)) {
+    reply.clock = member->job->policy().VisibleClock();
   }
-  auto table = tables_.find(task->header().table);
-  if (table != tables_.end()) {
-    reply.table_version = table->second->config().version;
+  TableShard* table = tables_.Find(task->header().table);
+  if (table != nullptr) {
+    reply.table_version = table->config().version;
   }
   task->pins.Release();
   RunFollowers(std::exchange(task->followers, {}));
@@ -182,16 +181,9 @@ void Shard::Refuse(SectionTask* task, const Refusal& refusal) {
   Finish(task);
 }
 
-// Whoever waits at a session's gate, which goes or starts anew.
-void Shard::RefuseWaiting(SessionGate& gate, const Refusal& refusal) {
-  options_.counters->held_pushes.Add(-static_cast<int64_t>(gate.held().size()));
-  for (SectionTask* task : gate.TakeWaiting()) Refuse(task, refusal);
-}
-
-Shard::Membership* Shard::FindMembership(SessionId session) {
-  if (session == kNoSession) return nullptr;
-  auto found = memberships_.find(session);
-  return found == memberships_.end() ? nullptr : &found->second;
+void Shard::RefuseAll(const std::vector<SectionTask*>& tasks,
+                      const Refusal& refusal) {
+  for (SectionTask* task : tasks) Refuse(task, refusal);
 }
 
 }  // namespace paramo

@@ -1,15 +1,13 @@
-// One shard on this server: the class in the middle of the data path. Split by
-// verb:
+// One shard on this server: the class in the middle of the data path. It owns
+// the strand and the order of the steps; its members own the state.
 //   shard_push.cc       fence, exactly-once, validate, append
 //   shard_apply.cc      what a committed record does: the same on every replica
-//   shard_async.cc      staleness and pulled values of a push
-//   shard_pull.cc       fence, sync gate, gather; parked pulls
+//   shard_pull.cc       fence, sync gate, gather
 //   shard_lifecycle.cc  configuration; catalogue and members become records
-//   shard_round.cc      closing rounds
 //   shard_state.cc      non-row state, saved and restored
 //   shard_flush.cc      dirty rows and non-row state to the store
-//   shard_cold.cc       rows that only the store has: eviction, fetching back
-//   shard_history.cc    another history: the end of sessions, beginning anew
+//   shard_cold.cc       requests and records that need evicted rows
+//   shard_checkpoint.cc replacing or deleting this replica's data
 //
 //   push:  Submit -> [strand] fence -> session -> validate -> rows -> append
 //                                     committed -> rows -> apply -> answer
@@ -20,38 +18,39 @@
 
 #include <atomic>
 #include <cstdint>
-#include <deque>
 #include <functional>
-#include <map>
 #include <memory>
 #include <optional>
 #include <string>
 #include <vector>
 
-#include "absl/container/flat_hash_map.h"
 #include "absl/status/status.h"
 #include "common/base/ids.h"
 #include "common/base/ring.h"
 #include "common/clock/clock.h"
 #include "common/strand/strand.h"
 #include "server/replication/replica.h"
+#include "server/shard/bootstrap.h"
 #include "server/shard/cluster_view.h"
+#include "server/shard/cold_row_loader.h"
 #include "server/shard/counters.h"
-#include "server/shard/round.h"
+#include "server/shard/flush_progress.h"
+#include "server/shard/job_table.h"
 #include "server/shard/round_board.h"
 #include "server/shard/round_memory.h"
+#include "server/shard/row_evictor.h"
 #include "server/shard/section_task.h"
-#include "server/shard/session.h"
+#include "server/shard/session_table.h"
 #include "server/shard/shard_port.h"
+#include "server/shard/shard_tables.h"
+#include "server/shard/waiting.h"
 #include "server/store/row_spill.h"
 #include "server/store/write_behind.h"
-#include "server/sync/policy.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
 
 namespace v1 {
-class JobSyncState;
 class ShardState;
 }  // namespace v1
 
@@ -182,33 +181,24 @@ class Shard final : public ReplicaListener, public FlushSource {
 
   // ---- Checkpoints for learners (strand; shard_checkpoint.cc) ---------------
 
-  struct Checkpoint {
-    Lsn lsn = 0;
-    std::string state;            // as of lsn
-    std::vector<TableId> tables;  // whose rows are to come
-    uint64_t next_row = 0;        // of the last of them
-    // Of a table with a budget, whose rows change their numbers: its keys.
-    std::vector<Key> keys;
-    bool by_key = false;
-  };
-  struct CheckpointRows {
-    TableId table = 0;
-    std::string bytes;      // whole records
-    std::vector<Key> cold;  // others, which the store has; ascending
-  };
+  using Checkpoint = CheckpointCursor;
+  using CheckpointRows = paramo::CheckpointRows;
   Checkpoint BeginCheckpoint() const;
   // The next rows, of one table; none are left when checkpoint.tables is empty.
   // Errors: ABORTED  the table got a budget meanwhile: begin anew
   absl::Status NextRows(Checkpoint& checkpoint, size_t bytes_max,
-                        CheckpointRows& rows) const;
+                        CheckpointRows& rows) const {
+    return ReadCheckpointRows(tables_, checkpoint, bytes_max, rows);
+  }
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);
   void AbortInstall();
   absl::Status Install(const v1::ShardState& state,
                        std::vector<std::unique_ptr<TableShard>> tables);
 
-  ShardReport Report() const;                 // strand
-  const TableShard* table(TableId id) const;  // strand; null when not there
+  ShardReport Report() const;  // strand
+  // Strand; null when not there.
+  const TableShard* table(TableId id) const { return tables_.Find(id); }
 
   // ReplicaListener.
   void Apply(const Record& record) override;
@@ -219,47 +209,13 @@ class Shard final : public ReplicaListener, public FlushSource {
   std::optional<uint64_t> Checksum() override;
   void OnStopped(const absl::Status& status) override;
   void OnVoid() override;
-  Lsn NewestChange() override { return rows_newest_; }
+  Lsn NewestChange() override { return tables_.newest_stored(); }
 
  private:
-  // In behind_: waits for the takeover to be complete.
-  static constexpr Lsn kUntilServing = ~Lsn{0};
-
   // A push between append and apply, on the server that appended it.
   struct Waiting {
     Lsn lsn = 0;
     SectionTask* task = nullptr;
-  };
-
-  // One job as this shard sees it.
-  struct Job {
-    uint32_t id = 0;
-    std::string name;
-    SyncSpec sync;
-    std::unique_ptr<SyncPolicy> policy;
-    RoundBuffer rounds;
-    Histogram* staleness = nullptr;  // of the pushes that end a step
-    bool closing = false;            // a round's close record is under way
-    // Somebody's coming or going is being decided, or not all of its first
-    // workers have joined: no round closes.
-    bool frozen = false;
-    // When the open round closes with what it has; infinite: no deadline runs.
-    absl::Duration deadline = absl::InfiniteDuration();
-    std::vector<SectionTask*> parked;         // pulls that wait for a round
-    std::map<SessionId, MemberView> members;  // left ones included
-  };
-
-  struct Membership {
-    Job* job = nullptr;
-    WorkerId worker = 0;
-    bool left = false;
-  };
-
-  // A refusal: code, reason and words. Code OK means none.
-  struct Refusal {
-    absl::Status status;
-    wire::Reason reason = wire::Reason::kNone;
-    bool refused() const { return !status.ok(); }
   };
 
   void Handle(SectionTask* task);
@@ -270,13 +226,10 @@ class Shard final : public ReplicaListener, public FlushSource {
   void AnswerDuplicate(SectionTask* task, const Session& session);
   Refusal CheckSession(const wire::SectionHeader& header) const;
   Refusal NoTable(const wire::SectionHeader& header) const;  // shard.cc
-  Refusal SessionExpired(SessionId session) const;
-  SessionGate& GateOf(const wire::SectionHeader& header);
-  void Hold(SectionTask* task, SessionGate& gate);
   void TakeHeld(SessionId session);
   Refusal Validate(SectionTask& task) const;
+  Refusal CheckExtras(const SectionTask& task, const TableShard& table) const;
   Refusal CheckLogRoom(const SectionTask& task) const;
-  Refusal CheckRound(const SectionTask& task, const Job& job) const;
 
   // shard_apply.cc
   absl::Status ApplyRecord(const Record& record, SectionTask* task);
@@ -285,26 +238,12 @@ class Shard final : public ReplicaListener, public FlushSource {
   absl::Status ApplyCatalogue(const Record& record);
   absl::Status ApplyMembership(const Record& record);
   absl::Status ApplyRoundClose(const Record& record);
-  absl::Status ApplySession(const Record& record);  // shard_history.cc
-  void ExpireSessions();
+  absl::Status ApplySession(const Record& record);
+  absl::Status Decode(const Record& record, SectionTask& push) const;
   absl::StatusOr<Session*> SessionOf(const wire::SectionHeader& header);
-  wire::Outcome ApplyGradient(SectionTask& task, Membership* membership,
+  wire::Outcome ApplyGradient(SectionTask& task, const JobMember* membership,
                               Lsn lsn);
-  void ApplyRows(TableShard& table, absl::Span<const Key> keys,
-                 const float* const* grads, PushStamp stamp,
-                 uint32_t* rows_skipped);
-  void EndStep(Membership& membership, const wire::SectionHeader& header,
-               wire::Outcome outcome);
   void Settle(const wire::SectionHeader& header);
-  void NoteDurability();
-  void ApplyMember(Job& job, const MemberView& member);
-  void FenceMember(const MemberView& member);
-  void LeaveJob(Job& job, const MemberView& member);
-
-  // shard_async.cc
-  PushStamp StampOf(const SectionTask& task, const Membership* membership,
-                    Lsn lsn) const;
-  Refusal CheckExtras(const SectionTask& task, const TableShard& table) const;
 
   // shard_pull.cc
   void Pull(SectionTask* task);
@@ -312,89 +251,49 @@ class Shard final : public ReplicaListener, public FlushSource {
   Lsn NeededLsn(const SectionTask& task) const;
   SectionTask* PushBefore(const SectionTask& pull);
   void Gather(SectionTask* task);
-  void Park(SectionTask* task, Job& job);
-  void Unpark();
-  void AnswerParked(Job& job);
-  void ExpirePulls(absl::Duration now);
-  bool CountParked(SectionTask* task);
-  void KeepKeys(SectionTask* task);
-  std::string WaitingFor(const Job& job) const;
+  void AnswerParked(ShardJob& job);
 
   // shard_lifecycle.cc
   Refusal Fence(const SectionTask& task) const;
   bool IsNamedPrimary() const;
   void ProposeChanges();
   void StepDown();
+  void ProposeEndOfSessions(const ShardConfig& config);
   void ProposeTables(const ClusterView& view);
   void ProposeMembers(const JobView& view);
-  bool Changes(const JobView& view) const;
   bool IsInForce() const;
   void Propose(RecordKind kind, std::string payload);
-  void WaitBehind(Lsn lsn, SectionTask* task);
+  void CloseCompleteRounds(ShardJob& job);
+  void AppendClose(const ShardJob& job);
   void RunBehind();
-  void ExpireHeld(absl::Duration now);
   void FailWaiting(const Refusal& refusal);
-  Membership* FindMembership(SessionId session);
-
-  // shard_round.cc
-  void CloseCompleteRounds(Job& job);
-  void AppendClose(Job& job, WorkerClock round);
-  void StartDeadline(Job& job);
-  void StopDeadline(Job& job);
-  void ExpireRounds(absl::Duration now);
 
   // shard_state.cc
-  void SumMoreRows();  // until Checksum has all
   std::string SaveState() const;
   std::string SaveTail() const;
-  void SaveJob(const Job& job, v1::JobSyncState& proto) const;
-  absl::Status RestoreState(const v1::ShardState& state);
-  absl::Status RestoreJob(const v1::JobSyncState& proto);
-  Job& JobOf(uint32_t id, const std::string& name, const SyncSpec& sync);
+  absl::Status ReplaceState(const v1::ShardState* state,
+                            std::vector<std::unique_ptr<TableShard>> tables);
 
   // shard_flush.cc
-  void BeginSweep();
-  void CollectSweep(size_t rows_max, ShardFlush& flush);
   void Give(ShardFlush flush, const std::function<void(ShardFlush)>& done);
   void ReleaseLog();
   bool StoresTail() const;
   bool TailIsDue() const;
   void LeaveLog();
-  uint64_t StateBytes() const;
   void UpdateDirty();  // after anything that may have changed dirty_
 
   // shard_cold.cc
-
-  // Rows that are held in memory from now on, and whether they are all.
-  struct HeldRows {
-    RowPins pins;
-    std::vector<Key> missing;  // evicted, or never made
-    uint64_t fetch = 0;        // which brings the evicted ones; 0: none are
-    absl::Status failed;       // the store cannot give one of them
-  };
-  HeldRows HoldRows(TableShard& table, absl::Span<const Key> keys,
-                    TableShard::Look look = TableShard::Look::kFirst);
+  using HeldRows = ColdRowLoader::HeldRows;
   Refusal HoldRowsOf(SectionTask* task);
-  bool GatherAtOnce(TableShard& table, const SectionTask& task);
   void WaitForRows(SectionTask* task);
-  bool NeedsRows(const wire::SectionHeader& header) const;
   bool ReadyForPush(const Record& record);
   bool ReadyForRound(const Record& record);
   bool AreReady(std::vector<HeldRows> rows);
-  uint64_t Want(const TableShard& table, absl::Span<const Key> cold);
-  void StartFetch();
+  void StartFetch(uint64_t fetch, const ColdTables& rows);
   void OnFetched(uint64_t fetch, FetchedRows fetched);
-  void TakeFetched(FetchedRows& fetched);
-  void ForgetFetches();
-  void ExpireWaitingForRows(absl::Duration now);
-  Refusal CheckMemory(const TableShard& table) const;
-  void NoteBudgets();
   void KeepBudgets();
-  uint64_t BytesOverBudget(const TableShard& table) const;
-  void CountResident();
 
-  // shard_history.cc
-  void ProposeEndOfSessions(const ShardConfig& config);
+  // shard_checkpoint.cc
   void WipeWhenQuiet();
   std::unique_ptr<Replica> MakeReplica();
 
@@ -404,89 +303,43 @@ class Shard final : public ReplicaListener, public FlushSource {
   const ShardConfig& config() const { return replica_->config(); }
   Lsn appended() const { return replica_->last(); }
   SectionTask* TakeWaiting(Lsn lsn);
-  uint32_t DimOf(TableId table) const;  // 0: no such table
 
   // Ends a task: fills the reply's common fields and calls done.
   void Finish(SectionTask* task);
   void RunFollowers(const std::vector<SectionTask*>& pulls);
   void Refuse(SectionTask* task, const Refusal& refusal);
+  void RefuseAll(const std::vector<SectionTask*>& tasks,
+                 const Refusal& refusal);
   void NoteRefusal(wire::SectionReply& reply, const Refusal& refusal);
-  void RefuseWaiting(SessionGate& gate, const Refusal& refusal);
 
   // Fixed at construction.
   const Options options_;
   Strand strand_;
+  PullParking parking_;
 
   // Touched on the strand only. First what every replica has, as of applied_.
   Lsn applied_ = 0;
   RecordHeader applied_header_;  // of record applied_
-  std::map<TableId, std::unique_ptr<TableShard>> tables_;
-  bool summing_ = false;  // SumMoreRows is on its way
-  absl::flat_hash_map<SessionId, Session> sessions_;
-  // A session up to here that is not there has expired, or comes too late.
-  SessionId expired_ = kNoSession;
-  std::map<uint32_t, std::unique_ptr<Job>> jobs_;
-  absl::flat_hash_map<SessionId, Membership> memberships_;
-  // Of records that are no push: the strongest of a table's.
-  Durability control_level_ = Durability::kWritten;
+  ShardTables tables_;
+  SessionTable sessions_;
+  JobTable jobs_;
 
   // Then this server's own.
   Serving serving_ = Serving::kNothing;
   bool stopping_ = false;  // the server is
-  // Rows may be of lsns up to this one when the records are applied again.
-  Lsn rows_newest_ = 0;
+  Bootstrap bootstrap_;
   std::shared_ptr<const ClusterView> view_;
   std::unique_ptr<Replica> replica_;
   Ring<Waiting> waiting_;  // in lsn order
   // Tables and members that a view brought are there when record proposed_ is
   // applied; requests that come meanwhile wait for it.
   Lsn proposed_ = 0;
-  // Rows that are asked of the store: one fetch is under way at a time, and
-  // what is missed meanwhile is in the next.
-  ColdTables wanted_;
-  ColdTables fetching_;
-  uint64_t fetch_ = 0;  // the one under way, or the last
-  bool fetch_under_way_ = false;
-  absl::Duration fetch_started_;
-  // While what a fetch has brought is handed out: what it could not bring.
-  std::map<std::pair<TableId, Key>, absl::Status> lost_;
-  std::deque<SectionTask*> waiting_for_rows_;
-  std::vector<HeldRows> next_rows_;  // of the next record to be applied
-  std::vector<TableShard*> budgeted_;
-  bool evicting_ = false;      // more is to be evicted, in a task of its own
-  int64_t resident_rows_ = 0;  // as counted last
-  int64_t resident_bytes_ = 0;
-
-  // Requests that wait for a record to be applied, by its lsn, in order.
-  std::multimap<Lsn, SectionTask*> behind_;
-  absl::flat_hash_map<SessionId, SessionGate> gates_;
-
-  // A sweep hands every row that was dirty when it began to the store, and
-  // last the non-row state as of then.
-  bool sweeping_ = false;
-  bool installing_ = false;      // a checkpoint comes: nothing may be flushed
-  bool half_installed_ = false;  // rows of one that was broken off are stored
-  bool wiping_ = false;          // all goes: likewise
-  bool wipe_asked_ = false;
-  bool rows_lost_ = false;  // nothing can go on from what is here
-  Lsn sweep_lsn_ = 0;
-  std::string sweep_state_;
-  std::vector<TableId> sweep_tables_;  // not gone through yet
-  LogPosition sweep_tail_;    // last record that goes with the state; or none
-  Lsn flushed_lsn_ = 0;       // of the non-row state that the store has
-  LogPosition stored_tail_;   // likewise, of the records stored with it
-  size_t dirty_rows_ = 0;     // over all tables
-  size_t rows_in_flush_ = 0;  // collected, outcome not known
-  size_t flushes_ = 0;        // likewise
-  // Of the records behind flushed_lsn_, and how many of them a sweep stores.
-  uint64_t log_bytes_ = 0;
-  uint64_t sweep_log_bytes_ = 0;
-  // Sweeps that are stored and whose records a peer may lack still.
-  struct Swept {
-    Lsn lsn;
-    uint64_t log_bytes;
-  };
-  std::deque<Swept> swept_;
+  LsnWaiters behind_;
+  ColdRowLoader cold_;
+  RowEvictor evictor_;
+  FlushProgress flush_{tables_};
+  bool summing_ = false;   // a task that continues the checksum is posted
+  bool evicting_ = false;  // a task that continues eviction is posted
 
   // Written on the strand, read by write-behind; relaxed, a hint.
   std::atomic<size_t> dirty_{0};

@@ -16,17 +16,17 @@ namespace paramo {
 void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
   view_ = std::move(view);
   // What is being deleted is nobody's base any more, not even if it is named.
-  if (wiping_) return;  // Wiped looks again
+  if (bootstrap_.wiping()) return;  // Wiped looks again
   const ShardConfig& next = view_->shards[options_.id].config;
-  if (half_installed_ && next.base == options_.self &&
+  if (bootstrap_.has_partial_copy() && next.base == options_.self &&
       next.history != config().history) {
     replica_->Stop(absl::FailedPreconditionError(
         "it was to go on from here while a copy was coming in; start the "
         "server again, then promote it once more"));
   }
   // Promoted unsafely all the same, it begins empty.
-  if (rows_lost_ && next.base == options_.self &&
-      next.history != replica_->history()) {
+  if (bootstrap_.state() == Bootstrap::State::kRowsLost &&
+      next.base == options_.self && next.history != replica_->history()) {
     return OnVoid();
   }
   // Nobody will send the rest of a copy that is coming in, and the store has
@@ -34,8 +34,8 @@ void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
   // with. Nor will anybody where the copy was given up because this replica was
   // dropped. What an operator may go on from stays.
   const Role role = replica_->role();
-  const bool is_half = (role == Role::kLearner && installing_) ||
-                       (role == Role::kNone && half_installed_);
+  const bool is_half = (role == Role::kLearner && bootstrap_.installing()) ||
+                       (role == Role::kNone && bootstrap_.has_partial_copy());
   if (is_half && next.term != config().term &&
       next.history == config().history) {
     return OnVoid();
@@ -74,15 +74,10 @@ void Shard::OnServing(Serving serving) {
   if (before != Serving::kNothing) return;
   ProposeChanges();
   for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
-  auto early = behind_.equal_range(kUntilServing);
-  std::vector<SectionTask*> tasks;
-  for (auto it = early.first; it != early.second; ++it) {
-    tasks.push_back(it->second);
-  }
-  behind_.erase(early.first, early.second);
-  options_.counters->waiting_for_commit.Add(
-      -static_cast<int64_t>(tasks.size()));
-  for (SectionTask* task : tasks) strand_.Post(task);
+  const auto is_early = [](Lsn lsn, const SectionTask&) {
+    return lsn == LsnWaiters::kUntilServing;
+  };
+  for (SectionTask* task : behind_.TakeIf(is_early)) strand_.Post(task);
 }
 
 // Whoever waits must ask the next primary. What became of appended pushes is
@@ -99,12 +94,9 @@ void Shard::StepDown() {
                                    "applied is unknown: send it again"),
             wire::Reason::kWrongEpoch});
   }
-  gates_.clear();
+  sessions_.DropGates();
   proposed_ = 0;
-  for (auto& [id, job] : jobs_) {
-    job->closing = false;
-    StopDeadline(*job);
-  }
+  for (auto& [id, job] : jobs_) job->StepDown();
 }
 
 // Only appended records are void, and nothing here knows of those.
@@ -123,8 +115,16 @@ void Shard::OnStopped(const absl::Status& status) {
 // A record may be proposed twice when views follow each other quickly; the
 // second changes nothing.
 void Shard::Propose(RecordKind kind, std::string payload) {
-  Append(kind, Rope::FromString(std::move(payload)), control_level_);
+  Append(kind, Rope::FromString(std::move(payload)), tables_.control_level());
   proposed_ = appended();
+}
+
+// The bound is of a session that nobody has: below it, all are of before.
+void Shard::ProposeEndOfSessions(const ShardConfig& config) {
+  if (config.ended_sessions <= sessions_.expired()) return;
+  v1::SessionRecord record;
+  record.set_ended(config.ended_sessions);
+  Propose(RecordKind::kSession, record.SerializeAsString());
 }
 
 void Shard::ProposeTables(const ClusterView& view) {
@@ -149,7 +149,7 @@ void Shard::ProposeTables(const ClusterView& view) {
 }
 
 void Shard::ProposeMembers(const JobView& view) {
-  if (!Changes(view)) return;
+  if (!jobs_.DiffersFrom(view)) return;
   v1::MembershipRecord record;
   record.set_job(view.id);
   record.set_job_name(view.name);
@@ -161,22 +161,6 @@ void Shard::ProposeMembers(const JobView& view) {
   Propose(RecordKind::kMembership, record.SerializeAsString());
 }
 
-bool Shard::Changes(const JobView& view) const {
-  auto job = jobs_.find(view.id);
-  if (job == jobs_.end()) return !view.members.empty();
-  bool frozen = view.gathering;
-  for (const MemberView& member : view.members) {
-    frozen = frozen || member.undecided();
-    auto known = job->second->members.find(member.session);
-    if (known == job->second->members.end() ||
-        known->second.live() != member.live() ||
-        known->second.gone() != member.gone()) {
-      return true;
-    }
-  }
-  return frozen != job->second->frozen;
-}
-
 // Whether all that the view says of tables and members has taken effect. Where
 // another server is the primary, it is the one to say so.
 bool Shard::IsInForce() const {
@@ -185,55 +169,52 @@ bool Shard::IsInForce() const {
   return serving_ != Serving::kNothing && applied_ >= proposed_;
 }
 
-void Shard::Expire(absl::Duration now) {
-  ExpireRounds(now);
-  ExpirePulls(now);
-  ExpireWaitingForRows(now);
-  ExpireHeld(now);
+// The serving replica decides, by a record, when a round takes no more
+// contributions.
+void Shard::CloseCompleteRounds(ShardJob& job) {
+  if (serving_ == Serving::kNothing) return;
+  if (job.BeginCloseIfComplete()) AppendClose(job);
 }
 
-void Shard::ExpireHeld(absl::Duration now) {
-  std::vector<SectionTask*> expired;
-  for (auto& [id, gate] : gates_) {
-    auto& held = gate.held();
-    for (auto task = held.begin(); task != held.end();) {
-      if (task->second->held_until > now) {
-        ++task;
-        continue;
-      }
-      options_.counters->held_pushes.Add(-1);
-      task->second->reply.header.expected_seq = gate.appended() + 1;
-      expired.push_back(task->second);
-      task = held.erase(task);
+void Shard::AppendClose(const ShardJob& job) {
+  v1::RoundCloseRecord proto;
+  proto.set_job(job.id());
+  proto.set_round(job.policy().open_round());
+  Append(RecordKind::kRoundClose, Rope::FromString(proto.SerializeAsString()),
+         tables_.control_level());
+}
+
+void Shard::Expire(absl::Duration now) {
+  const auto is_late = [now](const SectionTask& task) {
+    return task.deadline <= now;
+  };
+  const auto time_out = [this](SectionTask* task, absl::string_view why) {
+    Refuse(task, {absl::DeadlineExceededError(why), wire::Reason::kDeadline});
+  };
+  for (auto& [id, job] : jobs_) {
+    if (serving_ != Serving::kNothing && job->BeginCloseIfOverdue(now)) {
+      AppendClose(*job);
+    }
+    for (SectionTask* task : job->Unpark(is_late)) {
+      time_out(task, job->WaitingFor());
     }
   }
-  for (SectionTask* task : expired) {
-    Refuse(task, {absl::AbortedError(absl::StrCat(
-                      "number ", task->reply.header.expected_seq,
-                      " of the session has not come; send this one after it")),
-                  wire::Reason::kSeqGap});
+  for (SectionTask* task : behind_.TakeIf(
+           [&](Lsn, const SectionTask& task) { return is_late(task); })) {
+    time_out(task, "what the request waits for has not been committed");
   }
+  for (SectionTask* task : cold_.TakeWaiting(is_late)) {
+    time_out(task, "rows of the request are still being read from the store");
+  }
+  sessions_.ExpireHeld(now);
 }
 
 void Shard::FailWaiting(const Refusal& refusal) {
-  for (auto& [id, job] : jobs_) {
-    std::vector<SectionTask*> parked = std::move(job->parked);
-    job->parked.clear();
-    for (SectionTask* task : parked) {
-      Unpark();
-      Refuse(task, refusal);
-    }
-  }
-  for (auto& [id, gate] : gates_) RefuseWaiting(gate, refusal);
-  options_.counters->waiting_for_commit.Add(
-      -static_cast<int64_t>(behind_.size()));
-  for (auto& [lsn, task] : std::exchange(behind_, {})) Refuse(task, refusal);
-  options_.counters->waiting_for_rows.Add(
-      -static_cast<int64_t>(waiting_for_rows_.size()));
-  for (SectionTask* task : std::exchange(waiting_for_rows_, {})) {
-    if (task->is_pull) Unpark();
-    Refuse(task, refusal);
-  }
+  const auto all = [](const auto&...) { return true; };
+  for (auto& [id, job] : jobs_) RefuseAll(job->Unpark(all), refusal);
+  sessions_.RefuseAllWaiting(refusal);
+  RefuseAll(behind_.TakeIf(all), refusal);
+  RefuseAll(cold_.TakeWaiting(all), refusal);
 }
 
 void Shard::StopServing() {

@@ -16,7 +16,6 @@ namespace paramo {
 namespace {
 
 // Not those after which the client sends the same number again.
-template <typename Refusal>
 bool ConsumesNumber(const Refusal& refusal) {
   const absl::Status& status = refusal.status;
   return !absl::IsAborted(status) && !absl::IsResourceExhausted(status) &&
@@ -53,12 +52,8 @@ void Shard::Push(SectionTask* task) {
   if (!IsNumbered(header)) return HandleFresh(task, nullptr);
   refusal = CheckSession(header);
   if (refusal.refused()) return Refuse(task, refusal);
-  SessionGate& gate = GateOf(header);
-  auto found = sessions_.find(header.session);
-  const Session* session =
-      found == sessions_.end() || found->second.epoch() != gate.epoch()
-          ? nullptr
-          : &found->second;
+  SessionGate& gate = sessions_.GateOf(header);
+  const Session* session = sessions_.Find(header);
 
   switch (gate.Check(header.seq, session)) {
     case SeqVerdict::kFresh: {
@@ -75,7 +70,7 @@ void Shard::Push(SectionTask* task) {
     case SeqVerdict::kDuplicate:
       return AnswerDuplicate(task, *session);
     case SeqVerdict::kHold:
-      return Hold(task, gate);
+      return sessions_.Hold(task, gate, options_.clock->Now());
     case SeqVerdict::kGap:
       task->reply.header.expected_seq = gate.appended() + 1;
       return Refuse(
@@ -92,106 +87,32 @@ void Shard::Push(SectionTask* task) {
   }
 }
 
-Shard::Refusal Shard::CheckSession(const wire::SectionHeader& header) const {
-  auto member = memberships_.find(header.session);
-  if (member != memberships_.end() && member->second.left) {
+Refusal Shard::CheckSession(const wire::SectionHeader& header) const {
+  const JobMember* member = jobs_.MemberOf(header.session);
+  if (member != nullptr && member->left) {
     return {absl::FailedPreconditionError(
                 "the worker left its job or was declared dead; join again"),
             wire::Reason::kNotAMember};
   }
-  auto session = sessions_.find(header.session);
-  auto gate = gates_.find(header.session);
-  std::optional<uint32_t> newest;
-  if (session != sessions_.end()) newest = session->second.epoch();
-  if (gate != gates_.end()) {
-    newest = std::max(newest.value_or(0), gate->second.epoch());
-  }
-  if (newest.has_value() && header.session_epoch < *newest) {
-    return {absl::FailedPreconditionError(
-                "a newer incarnation of this session is active"),
-            wire::Reason::kSessionFenced};
-  }
-  if (newest == header.session_epoch) return {};
-  if (header.seq > kSessionWindow ||
-      (!newest.has_value() && header.session <= expired_)) {
-    return SessionExpired(header.session);
-  }
-  // More than the limit: members of jobs, which do not expire.
-  if (!newest.has_value() &&
-      std::max(sessions_.size(), gates_.size()) >=
-          kSessionsPerShardMax + kSessionsExpiredAtOnce) {
-    return {absl::ResourceExhaustedError(absl::StrCat(
-                "the shard has ", kSessionsPerShardMax, " sessions in use")),
-            wire::Reason::kOverloaded};
-  }
-  return {};
-}
-
-Shard::Refusal Shard::SessionExpired(SessionId session) const {
-  if (session <= config().ended_sessions) {
-    return {absl::FailedPreconditionError(absl::StrCat(
-                "session ", session, " has ended: shard ", options_.id,
-                " was promoted unsafely and may have lost pushes of it; open a "
-                "new one")),
-            wire::Reason::kSessionExpired};
-  }
-  return {absl::FailedPreconditionError(absl::StrCat(
-              "session ", session, " has expired: ", kSessionsPerShardMax,
-              " others were used since; open a new one")),
-          wire::Reason::kSessionExpired};
-}
-
-SessionGate& Shard::GateOf(const wire::SectionHeader& header) {
-  auto gate = gates_.find(header.session);
-  if (gate != gates_.end() && gate->second.epoch() == header.session_epoch) {
-    return gate->second;
-  }
-  if (gate != gates_.end()) {  // a newer incarnation: the older is fenced
-    RefuseWaiting(gate->second,
-                  {absl::FailedPreconditionError("session fenced"),
-                   wire::Reason::kSessionFenced});
-    gates_.erase(gate);
-  }
-  auto session = sessions_.find(header.session);
-  const bool goes_on = session != sessions_.end() &&
-                       session->second.epoch() == header.session_epoch;
-  return gates_
-      .emplace(header.session,
-               SessionGate(header.session_epoch,
-                           goes_on ? session->second.last() : 0))
-      .first->second;
-}
-
-void Shard::Hold(SectionTask* task, SessionGate& gate) {
-  options_.counters->held_pushes.Add(1);
-  task->held_until = std::min(
-      task->deadline, options_.clock->Now() + absl::Milliseconds(kHeldPushMs));
-  if (SectionTask* replaced = gate.Hold(task->header().seq, task)) {
-    options_.counters->held_pushes.Add(-1);
-    Refuse(replaced,
-           {absl::AbortedError("sent again meanwhile"), wire::Reason::kSeqGap});
-  }
+  return sessions_.Check(header);
 }
 
 // The pushes that waited for the number before them. Handling one may end the
 // session, and its gate with it.
 void Shard::TakeHeld(SessionId session) {
-  for (;;) {
-    auto gate = gates_.find(session);
-    if (gate == gates_.end()) return;
-    SectionTask* next = gate->second.TakeNext();
+  while (SessionGate* gate = sessions_.FindGate(session)) {
+    SectionTask* next = sessions_.TakeHeld(*gate);
     if (next == nullptr) return;
-    options_.counters->held_pushes.Add(-1);
-    HandleFresh(next, &gate->second);
+    HandleFresh(next, gate);
   }
 }
 
 // Clock, shape, dimensions, values. Fills task.keys and task.rows.
-Shard::Refusal Shard::Validate(SectionTask& task) const {
+Refusal Shard::Validate(SectionTask& task) const {
   const wire::SectionHeader& header = task.header();
-  auto member = memberships_.find(header.session);
-  if (member != memberships_.end()) {
-    const Refusal round = CheckRound(task, *member->second.job);
+  const JobMember* member = jobs_.MemberOf(header.session);
+  if (member != nullptr) {
+    const Refusal round = jobs_.CheckRound(task, *member->job);
     if (round.refused()) return round;
   }
   if (task.keys.empty() && task.section.keys.size == 0) {
@@ -227,52 +148,27 @@ Shard::Refusal Shard::Validate(SectionTask& task) const {
   if (!values.ok()) return {values, wire::Reason::kNonFinite};
   absl::Status room = table->CheckRoom(task.keys);
   if (!room.ok()) return {room, wire::Reason::kRows};
-  Refusal memory = CheckMemory(*table);
+  Refusal memory = evictor_.CheckMemory(*table);
   if (memory.refused()) return memory;
   return CheckLogRoom(task);
 }
 
-// Whether the job's rounds can take a contribution.
-Shard::Refusal Shard::CheckRound(const SectionTask& task,
-                                 const Job& job) const {
-  if (job.sync.kind != SyncKind::kBsp && job.sync.kind != SyncKind::kRound) {
-    return {};
-  }
-  // The last member to end a step closes the rounds before it, one by one.
-  const WorkerClock clock = task.header().clock;
-  const WorkerClock open = job.policy->open_round();
-  if (clock >= open && clock - open >= kRoundsAheadMax) {
-    return {
-        absl::ResourceExhaustedError(absl::StrCat(
-            "step ", clock, " is ", kRoundsAheadMax, " or more ahead of round ",
-            open, ", which is open: wait for the slower workers")),
-        wire::Reason::kOverloaded};
-  }
-  const size_t bytes = task.section.keys.size + task.section.values.size;
-  size_t held = 0;  // of all jobs, whose rounds are stored together
-  for (const auto& [id, one] : jobs_) held += one->rounds.bytes();
-  if (held + bytes > kShardRoundBytesMax) {
-    // Else it waits for other jobs.
-    const bool alone = job.rounds.bytes() + bytes > kShardRoundBytesMax;
-    return {
-        absl::ResourceExhaustedError(absl::StrCat(
-            "shard ", options_.id, " holds ", held,
-            " bytes of contributions to open rounds, of ", kShardRoundBytesMax,
-            ": a cluster with more shards has room for more")),
-        alone ? wire::Reason::kTooLarge : wire::Reason::kOverloaded};
-  }
-  if (!options_.round_memory->HasRoom(bytes)) {
-    return {
-        absl::ResourceExhaustedError(
-            "contributions to open rounds take half of --held-bytes and all "
-            "of --spill-bytes here (or of the disk): give the servers more "
-            "of either, or the cluster more servers"),
-        wire::Reason::kOverloaded};
-  }
-  return {};
+// In a round every contribution is computed at the same values: nothing to
+// compensate. And a mean of first values is none.
+Refusal Shard::CheckExtras(const SectionTask& task,
+                           const TableShard& table) const {
+  if (!task.header().with_pulled() && !task.header().initial()) return {};
+  const DecodeError error = paramo::CheckExtras(task, table.config());
+  if (!error.status.ok()) return {error.status, error.reason};
+  if (jobs_.Admit(task.header()) != Admission::kAccumulate) return {};
+  return {absl::InvalidArgumentError(
+              "contributions to this job wait for a round, where nothing is "
+              "delayed: push gradients without pulled values, and first values "
+              "outside of the job"),
+          wire::Reason::kUnsupported};
 }
 
-Shard::Refusal Shard::CheckLogRoom(const SectionTask& task) const {
+Refusal Shard::CheckLogRoom(const SectionTask& task) const {
   const size_t bytes = task.section.keys.size + task.section.values.size;
   if (replica_->HasRoom(bytes) && options_.port->HasRoom(bytes)) return {};
   return {absl::ResourceExhaustedError(
@@ -300,13 +196,15 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
     NoteRefusal(task->reply, refusal);
     return Append(RecordKind::kRefusal,
                   Rope::FromString(EncodeRefusal(header, task->reply.header)),
-                  control_level_, task);
+                  tables_.control_level(), task);
   }
   header.shard = options_.id;
   if (!header.has(wire::kExamples)) header.examples = 1;
   const TableShard* table = this->table(header.table);
-  Append(RecordKind::kPush, EncodePush(*task, DimOf(header.table)),
-         table == nullptr ? control_level_ : table->config().durability, task);
+  Append(
+      RecordKind::kPush, EncodePush(*task, tables_.DimOf(header.table)),
+      table == nullptr ? tables_.control_level() : table->config().durability,
+      task);
 }
 
 void Shard::AnswerDuplicate(SectionTask* task, const Session& session) {

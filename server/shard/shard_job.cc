@@ -1,0 +1,283 @@
+#include "server/shard/shard_job.h"
+
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "paramo/v1/shard_state.pb.h"
+
+namespace paramo {
+namespace {
+
+// The policy counts a member until its departure is decided.
+bool TakesPart(const MemberView& member) {
+  return member.live() || (member.left && member.undecided());
+}
+
+void SaveContribution(const Contribution& part, uint32_t dim,
+                      v1::Contribution& out) {
+  out.set_table(part.table);
+  out.set_examples(part.examples);
+  out.set_keys(reinterpret_cast<const char*>(part.keys.data()),
+               part.keys.size() * sizeof(Key));
+  std::string& values = *out.mutable_values();
+  for (const float* row : part.rows) {
+    values.append(reinterpret_cast<const char*>(row),
+                  part.codec->row_bytes(dim));
+  }
+  out.set_codec(part.codec->id);
+}
+
+// The row width follows from the sizes: the table may have been dropped.
+absl::StatusOr<Contribution> RestoreContribution(const v1::Contribution& in) {
+  size_t n = in.keys().size() / sizeof(Key);
+  if (n == 0 || in.values().size() % n != 0) {
+    return absl::DataLossError("saved contribution has impossible sizes");
+  }
+  auto data = std::make_shared<RequestData>();
+  data->keys.resize(n);
+  data->rope = Rope::FromString(in.keys() + in.values());
+  data->rope.Copy(0, in.keys().size(), data->keys.data());
+  const uint8_t* values = data->rope.pieces()[0].data + in.keys().size();
+  size_t row_bytes = in.values().size() / n;
+  for (size_t i = 0; i < n; ++i) {
+    data->rows.push_back(
+        reinterpret_cast<const float*>(values + i * row_bytes));
+  }
+  Contribution part;
+  part.table = in.table();
+  part.examples = in.examples();
+  part.keys = data->keys;
+  part.rows = data->rows;
+  PARAMO_ASSIGN_OR_RETURN(part.codec, FindCodec(in.codec()));
+  part.data = std::move(data);
+  return part;
+}
+
+}  // namespace
+
+ShardJob::ShardJob(const JobView& view, const JobContext& context)
+    : context_(context),
+      id_(view.id),
+      name_(view.name),
+      sync_(view.sync),
+      staleness_(context.counters.StalenessOf(view.name)),
+      policy_(MakeSyncPolicy(view.sync)) {}
+
+bool ShardJob::DiffersFrom(const JobView& view) const {
+  bool frozen = view.gathering;
+  for (const MemberView& member : view.members) {
+    frozen = frozen || member.undecided();
+    auto known = members_.find(member.session);
+    if (known == members_.end() || known->second.live() != member.live() ||
+        known->second.gone() != member.gone()) {
+      return true;
+    }
+  }
+  return frozen != frozen_;
+}
+
+// A member goes through joining, live, fenced and gone, and a shard may miss
+// any of these states. Earlier holders of a rank come first.
+void ShardJob::ApplyMembers(const JobView& view) {
+  policy_->SetGathering(view.gathering);
+  frozen_ = view.gathering;
+  for (const MemberView& member : view.members) {
+    frozen_ = frozen_ || member.undecided();
+    MemberView& before = members_[member.session];
+    const bool took_part = before.session != kNoSession && TakesPart(before);
+    if (member.gone() && took_part) {
+      policy_->Leave(member.worker);
+      context_.counters.contributions_dead.Add(
+          rounds_.DropWorker(member.worker, member.left_clock));
+    }
+    if (member.live() && !took_part) {
+      policy_->Join(member.worker, member.first_clock);
+    }
+    before = member;
+  }
+}
+
+void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
+  Contribution part;
+  part.table = push.header().table;
+  part.examples = push.header().examples;
+  part.keys = push.keys;
+  part.rows = push.rows;
+  part.codec = push.codec;
+  part.data = push.data;
+  part.seams = push.seams;
+  context_.memory.Keep(
+      part, part.codec->row_bytes(context_.tables.DimOf(part.table)));
+  rounds_.Add(push.header().clock, worker, std::move(part));
+}
+
+void ShardJob::EndStep(WorkerId worker, const wire::SectionHeader& header,
+                       wire::Outcome outcome) {
+  if (outcome == wire::Outcome::kAccumulated) {
+    rounds_.End(header.clock, worker, header.examples);
+  }
+  staleness_.Record(policy_->StalenessOf(header.clock));
+  policy_->EndClock(worker, header.clock);
+}
+
+absl::Status ShardJob::CloseRound(Lsn lsn) {
+  closing_ = false;
+  // The membership changed after the primary decided; it will decide again.
+  if (frozen_) return absl::OkStatus();
+  const WorkerClock round = policy_->open_round();
+  PARAMO_RETURN_IF_ERROR(RoundMemory::Check(rounds_, round));
+  ShardTables& tables = context_.tables;
+  rounds_.Close(
+      round, [&](TableId id) { return tables.DimOf(id); },
+      [&](const MeanGradient& mean) {
+        tables.Apply(*tables.Find(mean.table), mean.keys, mean.rows.data(),
+                     {.lsn = lsn, .clock = round});
+      });
+  policy_->CloseRound(round);
+  policy_->PassEmptyRounds(rounds_.first());
+  context_.board.Note(id_, policy_->open_round());
+  context_.counters.rounds.Add();
+  return absl::OkStatus();
+}
+
+bool ShardJob::BeginCloseIfComplete() {
+  if (closing_ || frozen_) return false;
+  if (policy_->CompleteRound().has_value()) return BeginClose();
+  if (sync_.deadline_ms > 0 && deadline_ == absl::InfiniteDuration() &&
+      policy_->RoundHasContributor()) {
+    deadline_ = context_.clock.Now() + absl::Milliseconds(sync_.deadline_ms);
+    context_.counters.round_deadlines.Add(1);
+  }
+  return false;
+}
+
+bool ShardJob::BeginCloseIfOverdue(absl::Duration now) {
+  return deadline_ <= now && !closing_ && !frozen_ && BeginClose();
+}
+
+bool ShardJob::BeginClose() {
+  closing_ = true;
+  StopDeadline();
+  return true;
+}
+
+void ShardJob::StepDown() {
+  closing_ = false;
+  StopDeadline();
+}
+
+void ShardJob::StopDeadline() {
+  if (deadline_ == absl::InfiniteDuration()) return;
+  deadline_ = absl::InfiniteDuration();
+  context_.counters.round_deadlines.Add(-1);
+}
+
+Refusal ShardJob::Park(SectionTask* pull) {
+  Refusal refusal = context_.parking.Park(*pull);
+  if (!refusal.refused()) parked_.push_back(pull);
+  return refusal;
+}
+
+std::vector<SectionTask*> ShardJob::Unpark(
+    absl::FunctionRef<bool(const SectionTask&)> matches) {
+  std::vector<SectionTask*> pulls = TakeTasks(parked_, matches);
+  for (size_t i = 0; i < pulls.size(); ++i) context_.parking.Unpark();
+  return pulls;
+}
+
+std::string ShardJob::WaitingFor() const {
+  if (policy_->gathering()) {
+    return absl::StrCat("job ", name_,
+                        " waits at clock 0 for all its workers to join");
+  }
+  WorkerClock slowest = policy_->SlowestClock();
+  std::string behind;
+  for (const auto& [worker, member] : policy_->members()) {
+    if (member.next > slowest) continue;
+    absl::StrAppend(&behind, behind.empty() ? "" : ", ", worker);
+  }
+  return absl::StrCat("job ", name_, " waits at clock ", slowest,
+                      " for workers ", behind);
+}
+
+uint64_t ShardJob::Checksum() const {
+  uint64_t sum = Mix64(Mix64(id_) ^ policy_->open_round());
+  for (const auto& [worker, member] : policy_->members()) {
+    sum += Mix64(Mix64(worker) ^ member.next);
+  }
+  return sum;
+}
+
+void ShardJob::Save(v1::JobSyncState& proto) const {
+  proto.set_job(id_);
+  proto.set_name(name_);
+  ToProto(sync_, *proto.mutable_sync());
+  proto.set_open_round(policy_->open_round());
+  proto.set_finished(policy_->finished());
+  proto.set_gathering(policy_->gathering());
+  for (const auto& [session, member] : members_) {
+    v1::MemberState& out = *proto.add_members();
+    out.set_worker(member.worker);
+    out.set_session(session);
+    out.set_session_epoch(member.session_epoch);
+    out.set_left(member.left);
+    out.set_left_clock(member.left_clock);
+    out.set_first_clock(member.first_clock);
+    auto live = policy_->members().find(member.worker);
+    if (!TakesPart(member) || live == policy_->members().end()) continue;
+    out.set_first(live->second.first);
+    out.set_next(live->second.next);
+  }
+  for (const auto& [clock, steps] : rounds_.rounds()) {
+    for (const auto& [worker, step] : steps) {
+      for (const Contribution& part : step.parts) {
+        const TableShard* table = context_.tables.Find(part.table);
+        if (table == nullptr) continue;
+        v1::Contribution& out = *proto.add_contributions();
+        SaveContribution(part, table->config().dim, out);
+        out.set_clock(clock);
+        out.set_worker(worker);
+      }
+      if (step.ended) {
+        v1::Contribution& end = *proto.add_contributions();
+        end.set_clock(clock);
+        end.set_worker(worker);
+        end.set_examples(step.examples);
+        end.set_ended(true);
+      }
+    }
+  }
+}
+
+absl::Status ShardJob::Restore(const v1::JobSyncState& proto) {
+  policy_->SetGathering(proto.gathering());
+  frozen_ = proto.gathering();
+  std::map<WorkerId, SyncPolicy::Member> live;
+  for (const v1::MemberState& saved : proto.members()) {
+    MemberView& member = members_[saved.session()];
+    member.worker = saved.worker();
+    member.session = saved.session();
+    member.session_epoch = saved.session_epoch();
+    member.first_clock = saved.first_clock();
+    member.left = saved.left();
+    member.left_clock = saved.left_clock();
+    frozen_ = frozen_ || member.undecided();
+    if (TakesPart(member)) live[saved.worker()] = {saved.first(), saved.next()};
+  }
+  policy_->Restore(live, proto.open_round(), proto.finished());
+  if (proto.open_round() > 0) context_.board.Note(id_, proto.open_round());
+  for (const v1::Contribution& saved : proto.contributions()) {
+    if (saved.ended()) {
+      rounds_.End(saved.clock(), saved.worker(), saved.examples());
+      continue;
+    }
+    PARAMO_ASSIGN_OR_RETURN(Contribution part, RestoreContribution(saved));
+    context_.memory.Keep(part, saved.values().size() / part.rows.size());
+    rounds_.Add(saved.clock(), saved.worker(), std::move(part));
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

@@ -1,0 +1,108 @@
+// One job as a shard sees it: members, open rounds and parked pulls.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "common/clock/clock.h"
+#include "server/shard/cluster_view.h"
+#include "server/shard/round.h"
+#include "server/shard/round_board.h"
+#include "server/shard/round_memory.h"
+#include "server/shard/shard_tables.h"
+#include "server/shard/waiting.h"
+#include "server/sync/policy.h"
+
+namespace paramo {
+
+namespace v1 {
+class JobSyncState;
+}
+
+// The parts of the shard and server that jobs use; all outlive the jobs.
+struct JobContext {
+  const Clock& clock;
+  ShardCounters& counters;
+  RoundBoard& board;
+  RoundMemory& memory;
+  ShardTables& tables;
+  PullParking& parking;
+};
+
+// Members, clocks and contributions are replicated: only applied records change
+// them. Deadlines and parked pulls exist on the primary alone. Threads: the
+// shard's strand.
+class ShardJob {
+ public:
+  ShardJob(const JobView& view, const JobContext& context);
+
+  uint32_t id() const { return id_; }
+  const std::string& name() const { return name_; }
+  const SyncPolicy& policy() const { return *policy_; }
+  const RoundBuffer& rounds() const { return rounds_; }
+  // Includes the members that have left.
+  const std::map<SessionId, MemberView>& members() const { return members_; }
+  bool has_rounds() const {
+    return sync_.kind == SyncKind::kBsp || sync_.kind == SyncKind::kRound;
+  }
+
+  // Whether ApplyMembers(view) would change the job.
+  bool DiffersFrom(const JobView& view) const;
+  void ApplyMembers(const JobView& view);
+
+  // Keeps the rows of a push until its round closes.
+  void Accumulate(WorkerId worker, const SectionTask& push);
+  void EndStep(WorkerId worker, const wire::SectionHeader& header,
+               wire::Outcome outcome);
+  // Applies the mean gradient of the open round as record `lsn`.
+  // Errors: DATA_LOSS  a contribution kept in a file is damaged
+  absl::Status CloseRound(Lsn lsn);
+
+  // The primary's decisions. After true, the caller appends the record that
+  // closes the open round. An incomplete round starts its deadline.
+  bool BeginCloseIfComplete();
+  bool BeginCloseIfOverdue(absl::Duration now);
+  // This server is no longer the primary.
+  void StepDown();
+
+  Refusal Park(SectionTask* pull);
+  size_t parked() const { return parked_.size(); }
+  // Removes and returns the parked pulls that match.
+  std::vector<SectionTask*> Unpark(
+      absl::FunctionRef<bool(const SectionTask&)> matches);
+  // Names the workers that parked pulls are waiting for.
+  std::string WaitingFor() const;
+
+  uint64_t Checksum() const;
+  void Save(v1::JobSyncState& proto) const;
+  // Errors: DATA_LOSS  a saved contribution is malformed
+  absl::Status Restore(const v1::JobSyncState& proto);
+
+ private:
+  bool BeginClose();
+  void StopDeadline();
+
+  const JobContext context_;
+  const uint32_t id_;
+  const std::string name_;
+  const SyncSpec sync_;
+  Histogram& staleness_;  // of the pushes that end a step
+
+  std::unique_ptr<SyncPolicy> policy_;
+  RoundBuffer rounds_;
+  std::map<SessionId, MemberView> members_;
+  // No round closes while a join or leave is undecided, or before the job's
+  // first workers have all joined.
+  bool frozen_ = false;
+
+  bool closing_ = false;  // a close record is appended and not yet applied
+  absl::Duration deadline_ = absl::InfiniteDuration();  // of the open round
+  std::vector<SectionTask*> parked_;
+};
+
+}  // namespace paramo
