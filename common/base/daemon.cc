@@ -49,6 +49,11 @@ absl::Status StopSignal::Wait() {
   return reason_->why.value_or(absl::OkStatus());
 }
 
+bool StopSignal::requested() const {
+  pollfd fds[2] = {{signals_, POLLIN, 0}, {asked_, POLLIN, 0}};
+  return poll(fds, 2, /*timeout=*/0) > 0;
+}
+
 void StopSignal::Request(absl::Status why) {
   {
     MutexLock lock(reason_->mu);

@@ -32,6 +32,9 @@ class StopSignal {
   // that came first.
   absl::Status Wait();
 
+  // Whether Wait would return at once. Threads: any.
+  bool requested() const;
+
   // Ends Wait. Threads: any; more than once is harmless.
   void Request(absl::Status why = absl::OkStatus());
 

@@ -1,10 +1,10 @@
 paramo_library(common/transport
   SOURCES
-    address.cc byte_buffer.cc settings.cc tune.cc
+    address.cc byte_buffer.cc resolver.cc settings.cc tune.cc
     client/channel_connect.cc client/channel_core.cc client/client_loop.cc
-    client/client_stream.cc client/data_client.cc client/state_reader.cc
-    client/state_watch.cc
-    server/acceptor.cc server/broadcast.cc server/connections.cc
+    client/client_stream.cc client/control_channel.cc client/data_client.cc
+    client/state_reader.cc client/state_watch.cc
+    server/acceptor.cc server/advertise.cc server/broadcast.cc server/connections.cc
     server/data_server.cc server/health.cc server/insecure.cc server/listen.cc
     server/server_side.cc server/server_stream.cc server/server_unary.cc
     shm/shm_client.cc shm/shm_lanes.cc shm/shm_memory.cc shm/shm_receiver.cc

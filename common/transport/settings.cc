@@ -12,6 +12,7 @@
 #include <utility>
 
 #include "common/base/limits.h"
+#include "common/transport/resolver.h"
 
 namespace paramo {
 namespace {
@@ -27,6 +28,10 @@ constexpr int kKeepaliveTimeoutMs = 20'000;
 // The least time between two pings of a client that the server tolerates; well
 // below kKeepaliveTimeMs, or it would answer too_many_pings and hang up.
 constexpr int kPingIntervalMinMs = 10'000;
+
+// The minimum time between two lookups of a name. With gRPC's default of 30 s,
+// a peer that restarts at another IP address is lost for that long.
+constexpr int kLookupIntervalMinMs = 1'000;
 
 // Settings of both ends, as name and value, so that they cannot differ.
 // Frames of 16 MB (the most HTTP/2 allows) and reads of 256 KB save CPU time
@@ -94,6 +99,8 @@ void ApplyClientSettings(grpc::ChannelArguments& arguments,
   // Retries are ours: only we know which requests may be sent twice.
   arguments.SetInt(GRPC_ARG_ENABLE_RETRIES, 0);
   arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);
+  arguments.SetInt(GRPC_ARG_DNS_MIN_TIME_BETWEEN_RESOLUTIONS_MS,
+                   kLookupIntervalMinMs);
 }
 
 std::shared_ptr<grpc::Channel> MakeControlChannel(const std::string& address) {
@@ -103,8 +110,8 @@ std::shared_ptr<grpc::Channel> MakeControlChannel(const std::string& address) {
                       absl::Milliseconds(kHandshakeTimeoutMs));
   arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, kReconnectMinMs);
   arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, kReconnectMaxMs);
-  return grpc::CreateCustomChannel(address, grpc::InsecureChannelCredentials(),
-                                   arguments);
+  return grpc::CreateCustomChannel(
+      GrpcTarget(address), grpc::InsecureChannelCredentials(), arguments);
 }
 
 }  // namespace paramo

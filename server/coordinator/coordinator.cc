@@ -18,6 +18,7 @@
 #include "common/metrics/metrics_http.h"
 #include "common/transport/address.h"
 #include "common/transport/client/state_watch.h"
+#include "common/transport/server/advertise.h"
 #include "common/transport/server/data_server.h"
 #include "common/transport/server/insecure.h"
 #include "paramo/v1/cluster.pb.h"
@@ -144,6 +145,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   DataServer::Options server_options;
   server_options.listen = {options.listen};
   server_options.threads = 1;
+  server_options.serving = false;
   server_options.side = {watch.Service()};
   server_options.services = {coordinator_service.get(), stats_service.get()};
   server_options.reflection = options.reflection;
@@ -153,7 +155,14 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.metrics = &metrics;
   PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(server_options));
   bound.port = server->port();
-  address = options.advertise.empty() ? bound.ToString() : options.advertise;
+  const absl::StatusOr<Address> advertised =
+      ChooseAdvertisedAddress(options.advertise, bound, options.etcd);
+  if (!options.advertise.empty()) PARAMO_RETURN_IF_ERROR(advertised.status());
+  // Standbys only print the leader's address, so an ambiguous one is no error.
+  if (!advertised.ok() && !options.etcd.empty()) {
+    LogWarning("%s", advertised.status().message());
+  }
+  address = advertised.value_or(bound).ToString();
   return bound.ToString();
 }
 
@@ -279,6 +288,7 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
     parts.Campaign();
   }
   PARAMO_ASSIGN_OR_RETURN(coordinator->metrics_address_, parts.ServeMetrics());
+  parts.server->SetServing(true);
   return coordinator;
 }
 
@@ -288,6 +298,7 @@ Coordinator::Coordinator(std::unique_ptr<Parts> parts)
 // Watches and waiting calls end first; the server then has nothing left to
 // wait for.
 Coordinator::~Coordinator() {
+  if (parts_->server != nullptr) parts_->server->SetServing(false);
   parts_->watch.Stop();
   if (parts_->leader_loop != nullptr) parts_->leader_loop->Stop();
   parts_->leadership.End();

@@ -15,6 +15,7 @@
 #include "common/metrics/metrics.h"
 #include "common/metrics/metrics_http.h"
 #include "common/transport/client/state_watch.h"
+#include "common/transport/server/advertise.h"
 #include "common/transport/server/data_server.h"
 #include "common/transport/shm/shm_lanes.h"
 #include "paramo/v1/cluster.pb.h"
@@ -126,13 +127,15 @@ struct Server::Parts {
   uint64_t continues = 0;  // as in CoordinatorLink::Options
   // The log was read, and the incarnation is one of which nothing is missing.
   bool incarnation_proven = false;
-  std::string address;
+  std::string address;          // as advertised
+  std::string metrics_address;  // as advertised
 
   Mutex mu;
   CondVar changed;
   // Set when the coordinator has taken this server; a peer may speak first.
   ServerIdentity identity ABSL_GUARDED_BY(mu);
   bool ready ABSL_GUARDED_BY(mu) = false;
+  bool stopping ABSL_GUARDED_BY(mu) = false;
 };
 
 absl::Status Server::Parts::OpenStores() {
@@ -270,6 +273,7 @@ absl::Status Server::Parts::Listen() {
   OfferShm();
   DataServer::Options listening;
   listening.listen = {options.listen};
+  listening.serving = false;  // until the first cluster state
   listening.threads = options.threads;
   listening.handler = [this](std::unique_ptr<IncomingCall> call) {
     if (call->method() == DataMethod::kReplicate && !call->first()) {
@@ -286,22 +290,28 @@ absl::Status Server::Parts::Listen() {
   listening.tcp_congestion = options.tcp_congestion;
   listening.metrics = &metrics;
   PARAMO_ASSIGN_OR_RETURN(data_server, DataServer::Start(std::move(listening)));
-  PARAMO_ASSIGN_OR_RETURN(HostPort host, ParseHostPort(options.listen));
-  address = options.advertise.empty()
-                ? absl::StrCat(host.host, ":", data_server->port())
-                : options.advertise;
+  PARAMO_ASSIGN_OR_RETURN(Address bound, ParseAddress(options.listen));
+  bound.port = data_server->port();
+  PARAMO_ASSIGN_OR_RETURN(
+      const Address advertised,
+      ChooseAdvertisedAddress(options.advertise, bound, options.coordinators));
+  address = advertised.ToString();
 
-  PARAMO_ASSIGN_OR_RETURN(HostPort page, ParseHostPort(options.metrics_listen));
+  PARAMO_ASSIGN_OR_RETURN(Address page, ParseAddress(options.metrics_listen));
   MetricsHttp::Options http;
   http.host = page.host;
   http.port = page.port;
   http.registry = &metrics;
   http.health = [this] {
     MutexLock lock(mu);
+    if (stopping) return absl::UnavailableError("stopping");
     return ready ? absl::OkStatus()
                  : absl::UnavailableError("no cluster state yet");
   };
   PARAMO_ASSIGN_OR_RETURN(metrics_http, MetricsHttp::Start(std::move(http)));
+  page.port = metrics_http->port();
+  if (IsWildcard(page)) page.host = advertised.host;
+  metrics_address = page.ToString();
   ExportGauges();
   return absl::OkStatus();
 }
@@ -340,7 +350,7 @@ absl::Status Server::Parts::Join() {
   CoordinatorLink::Options joining;
   joining.coordinators = options.coordinators;
   joining.address = address;
-  joining.metrics_address = absl::StrCat("127.0.0.1:", metrics_http->port());
+  joining.metrics_address = metrics_address;
   joining.incarnation = data_dir->incarnation();
   joining.cluster_id = data_dir->cluster_id();
   joining.server_id = data_dir->server_id();
@@ -432,6 +442,7 @@ void Server::Parts::OnState(std::shared_ptr<const v1::ClusterState> state) {
   state_watch.Publish(std::move(state));
   {
     MutexLock lock(mu);
+    if (!ready && !stopping) data_server->SetServing(true);
     ready = true;
     changed.NotifyAll();
   }
@@ -462,11 +473,7 @@ absl::StatusOr<std::unique_ptr<Server>> Server::Start(
 
 std::string Server::address() const { return parts_->address; }
 
-std::string Server::metrics_address() const {
-  auto host = ParseHostPort(parts_->options.metrics_listen);
-  return absl::StrCat(host.ok() ? host->host : "", ":",
-                      parts_->metrics_http->port());
-}
+std::string Server::metrics_address() const { return parts_->metrics_address; }
 
 bool Server::WaitUntilReady(absl::Duration timeout) {
   absl::Duration deadline = parts_->clock.Now() + timeout;
@@ -482,6 +489,10 @@ bool Server::WaitUntilReady(absl::Duration timeout) {
 absl::Status Server::Stop() {
   std::unique_ptr<Parts> parts = std::move(parts_);
   if (parts == nullptr) return absl::OkStatus();
+  {
+    MutexLock lock(parts->mu);
+    parts->stopping = true;
+  }
   if (parts->data_server != nullptr) parts->data_server->SetServing(false);
   if (parts->link != nullptr) parts->link->Stop(/*leaving=*/true);
   if (parts->shards != nullptr) parts->shards->StopServing();

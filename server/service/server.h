@@ -16,7 +16,7 @@ namespace paramo {
 
 struct ServerOptions {
   std::string listen = "127.0.0.1:0";
-  std::string advertise;  // host:port told to others; empty: what listens
+  std::string advertise;  // host:port told to others; empty: derived
   std::string metrics_listen = "127.0.0.1:0";
   std::string data_dir;
   std::vector<std::string> coordinators;
@@ -33,6 +33,8 @@ struct ServerOptions {
   uint64_t spill_bytes = kSpillBytesDefault;  // 0: no such file
   absl::Duration flush_interval = absl::Seconds(10);
   absl::Duration register_timeout = absl::Seconds(30);
+  // Polled during registration; if true, Start returns CANCELLED. May be null.
+  std::function<bool()> cancelled;
   bool reflection = false;
   bool keep_log = false;  // never cut: whole logs, for proofs
 };

@@ -138,6 +138,18 @@ void Declare(Config& config, Options& options) {
       "paramo-server --coordinator 127.0.0.1:7700 --data-dir /tmp/server-1");
 }
 
+// Waits up to `timeout` for the first cluster state. Returns false if the
+// process is told to stop first.
+bool AwaitFirstState(Server& server, absl::Duration timeout,
+                     const StopSignal& stop) {
+  constexpr absl::Duration kStep = absl::Milliseconds(100);
+  while (timeout > absl::ZeroDuration() && !server.WaitUntilReady(kStep)) {
+    if (stop.requested()) return false;
+    timeout -= kStep;
+  }
+  return true;
+}
+
 int Main(int argc, char** argv) {
   Options options;
   Config config("paramo-server",
@@ -160,9 +172,16 @@ int Main(int argc, char** argv) {
                      [&stop] { stop.Request(); });
   InsecureWarning warning(
       {options.server.listen, options.server.metrics_listen});
+  options.server.cancelled = [&stop] { return stop.requested(); };
   auto server = Server::Start(options.server, [&stop](absl::Status why) {
     stop.Request(std::move(why));
   });
+  if (absl::IsCancelled(server.status()) && stop.requested()) {
+    const absl::Status why = stop.Wait();
+    if (!why.ok()) LogError("%s", ToString(why));
+    LogInfo("stopped before registering with the coordinator");
+    return why.ok() ? kExitOk : kExitFailure;
+  }
   if (!server.ok()) {
     LogError("cannot start: %s", ToString(server.status()));
     return kExitFailure;
@@ -171,8 +190,8 @@ int Main(int argc, char** argv) {
           (*server)->metrics_address(), options.server.data_dir);
   std::printf("listening on %s\n", (*server)->address().c_str());
   std::fflush(stdout);
-  if (!options.ready_file.empty()) {
-    (*server)->WaitUntilReady(options.server.register_timeout);
+  if (!options.ready_file.empty() &&
+      AwaitFirstState(**server, options.server.register_timeout, stop)) {
     absl::Status ready = WriteReadyFile(
         options.ready_file, {{"address", (*server)->address()},
                              {"metrics", (*server)->metrics_address()}});

@@ -8,6 +8,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/transport/resolver.h"
 #include "common/wire/envelope.h"
 #include "common/wire/reply.h"
 #include "common/wire/seal.h"
@@ -314,9 +315,11 @@ void ChannelCore::OnTimer(absl::Duration now) {
     if (stuck && write_by_ <= now) cancelled = stream_;
     if (state_ == State::kConnecting && connect_by_ <= now && refusal_.ok()) {
       refusal_ = absl::UnavailableError(
-          absl::StrCat(options_.address,
-                       " did not answer the Hello in time; is it a "
-                       "Paramo server?"));
+          IsResolving(stream_->channel(), options_.address)
+              ? absl::StrCat(options_.address, ": ", kNameNotResolved)
+              : absl::StrCat(options_.address,
+                             " did not answer the Hello in time; is it a "
+                             "Paramo server?"));
       cancelled = stream_;
     }
     if (ProbeAt() <= now) {

@@ -13,6 +13,7 @@
 #include "common/transport/byte_buffer.h"
 #include "common/transport/client/client_loop.h"
 #include "common/transport/completion.h"
+#include "common/transport/resolver.h"
 #include "common/transport/settings.h"
 #include "common/wire/seal.h"
 
@@ -26,8 +27,8 @@ std::shared_ptr<grpc::Channel> MakeChannel(const std::string& address,
                                            absl::Duration connect_timeout) {
   grpc::ChannelArguments arguments;
   ApplyClientSettings(arguments, kMessageBytesMax, connect_timeout);
-  return grpc::CreateCustomChannel(address, grpc::InsecureChannelCredentials(),
-                                   arguments);
+  return grpc::CreateCustomChannel(
+      GrpcTarget(address), grpc::InsecureChannelCredentials(), arguments);
 }
 
 class GrpcClientStream final
@@ -40,7 +41,8 @@ class GrpcClientStream final
       : loop_(loop),
         live_(loop.live()),
         events_(std::move(events)),
-        stub_(std::move(channel)),
+        channel_(std::move(channel)),
+        stub_(channel_),
         stream_(stub_.PrepareCall(&context_, method, loop.queue())) {}
 
   void Start() override {
@@ -52,6 +54,7 @@ class GrpcClientStream final
                    write_op_.Start(shared_from_this()));
   }
   void Cancel() override { context_.TryCancel(); }
+  const grpc::Channel& channel() const override { return *channel_; }
 
  private:
   void OnStarted(bool ok) {
@@ -87,6 +90,7 @@ class GrpcClientStream final
   const LiveCalls::Token live_;  // first, so that it goes last
   std::shared_ptr<ClientStreamEvents> events_;
   grpc::ClientContext context_;
+  const std::shared_ptr<grpc::Channel> channel_;  // shared with stub_
   grpc::GenericStub stub_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> stream_;
   grpc::ByteBuffer incoming_;

@@ -10,6 +10,10 @@
 #include "common/mem/buffer.h"
 #include "common/mem/rope.h"
 
+namespace grpc {
+class Channel;
+}
+
 namespace paramo {
 
 class ClientLoop;
@@ -34,6 +38,8 @@ class ClientStream {
   virtual void Write(Message message) = 0;
   // Ends the stream, soon, with CANCELLED. Threads: any, any time.
   virtual void Cancel() = 0;
+  // The channel that carries the stream. Threads: any.
+  virtual const grpc::Channel& channel() const = 0;
 };
 
 // Keeps `events` alive until OnEnded.

@@ -96,6 +96,7 @@ absl::StatusOr<std::unique_ptr<DataServer>> DataServer::Start(Options options) {
   KeepGrpcInitialised();
   auto impl = std::make_unique<Impl>();
   impl->options = std::move(options);
+  impl->health.SetServing(impl->options.serving);
   PARAMO_ASSIGN_OR_RETURN(std::vector<int> ports, impl->OpenPorts());
   PARAMO_RETURN_IF_ERROR(impl->Build());
   auto server = std::unique_ptr<DataServer>(new DataServer(std::move(impl)));

@@ -49,6 +49,8 @@ class DataServer {
     // Not beside a Data service: side_call.h says why.
     std::vector<grpc::Service*> services;
     bool reflection = false;
+    // What grpc.health.v1 reports until the first SetServing.
+    bool serving = true;
     size_t in_flight_max = kStreamInFlightMax;
     size_t unsent_bytes_soft = kStreamUnsentBytesSoft;
     size_t unsent_bytes_max = kStreamUnsentBytesMax;
@@ -68,7 +70,7 @@ class DataServer {
     MetricsRegistry* metrics = nullptr;
   };
 
-  // Serves at once; grpc.health.v1 included, SERVING.
+  // Serves at once; grpc.health.v1 included.
   // Errors: UNAVAILABLE       an address cannot be listened on
   //         INVALID_ARGUMENT  an address is not host:port, or the kernel has
   //                           no such congestion control

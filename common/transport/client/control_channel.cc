@@ -1,0 +1,74 @@
+#include "common/transport/client/control_channel.h"
+
+#include <grpcpp/channel.h>
+
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "common/transport/resolver.h"
+#include "common/transport/settings.h"
+
+namespace paramo {
+namespace {
+
+// How long a candidate may take to connect before the name is dialled again.
+constexpr absl::Duration kRedialPeriod = absl::Seconds(2);
+// A connection attempt advances only while some thread polls for it.
+constexpr absl::Duration kPollTime = absl::Milliseconds(10);
+
+bool IsReady(grpc::Channel& channel) {
+  return channel.GetState(/*try_to_connect=*/false) == GRPC_CHANNEL_READY;
+}
+
+}  // namespace
+
+ControlChannel::ControlChannel(std::string address)
+    : address_(std::move(address)),
+      has_host_name_(HasHostName(address_)),
+      channel_(MakeControlChannel(address_)) {}
+
+std::shared_ptr<grpc::Channel> ControlChannel::Get() {
+  MutexLock lock(mu_);
+  if (candidate_ != nullptr && IsReady(*candidate_)) {
+    channel_ = std::exchange(candidate_, nullptr);
+  }
+  return channel_;
+}
+
+absl::Status ControlChannel::Report(absl::Status result) {
+  if (result.ok()) {
+    MutexLock lock(mu_);
+    candidate_ = nullptr;
+    return result;
+  }
+  const bool timed_out = absl::IsDeadlineExceeded(result);
+  if (!timed_out && !absl::IsUnavailable(result)) return result;
+  const std::shared_ptr<grpc::Channel> channel = Get();
+  const bool connected = IsReady(*channel);
+  const bool resolving = IsResolving(*channel, address_);
+  // The connection to a host that vanished still looks ready.
+  if (has_host_name_ && !resolving && (timed_out || !connected)) Redial();
+  if (!timed_out || connected) return result;
+  return absl::DeadlineExceededError(absl::StrCat(
+      address_, ": ", resolving ? kNameNotResolved : result.message()));
+}
+
+void ControlChannel::Redial() {
+  const absl::Time now = absl::Now();
+  std::shared_ptr<grpc::Channel> candidate;
+  {
+    MutexLock lock(mu_);
+    if (candidate_ != nullptr && IsResolving(*candidate_, address_)) {
+      redial_at_ = now + kRedialPeriod;
+    } else if (now >= redial_at_) {
+      candidate_ = MakeControlChannel(address_);
+      redial_at_ = now + kRedialPeriod;
+    }
+    candidate = candidate_;
+  }
+  if (candidate == nullptr) return;
+  candidate->WaitForConnected(absl::ToChronoTime(now + kPollTime));
+}
+
+}  // namespace paramo
