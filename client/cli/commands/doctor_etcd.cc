@@ -10,6 +10,7 @@
 #include "client/cli/output.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/transport/resolver.h"
 #include "common/transport/settings.h"
 #include "etcd/etcd.grpc.pb.h"
 
@@ -63,8 +64,13 @@ Finding AskMember(const std::string& endpoint, const EtcdSecurity& security,
   KeepGrpcInitialised();
   grpc::ChannelArguments arguments;
   ApplyClientSettings(arguments, kMessageBytesMax, timeout);
-  const auto channel =
-      grpc::CreateCustomChannel(endpoint, EtcdCredentials(security), arguments);
+  const auto channel = grpc::CreateCustomChannel(
+      GrpcTarget(endpoint), EtcdCredentials(security), arguments);
+  const auto no_answer = [&](const grpc::Status& status) {
+    if (!IsResolving(*channel, endpoint))
+      return NoAnswer(what, security, status);
+    return Finding{what, Verdict::kBad, "no answer", kNameNotResolved};
+  };
   const auto deadline = absl::ToChronoTime(absl::Now() + timeout);
   grpc::ClientContext context;
   context.set_deadline(deadline);
@@ -78,8 +84,9 @@ Finding AskMember(const std::string& endpoint, const EtcdSecurity& security,
     const grpc::Status known =
         etcdserverpb::Auth::NewStub(channel)->Authenticate(&first, request,
                                                            &response);
-    if (known.error_code() == grpc::StatusCode::UNAVAILABLE) {
-      return NoAnswer(what, security, known);
+    if (known.error_code() == grpc::StatusCode::UNAVAILABLE ||
+        known.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED) {
+      return no_answer(known);
     }
     if (!known.ok()) {
       return {
@@ -94,7 +101,16 @@ Finding AskMember(const std::string& endpoint, const EtcdSecurity& security,
   const grpc::Status asked =
       etcdserverpb::Maintenance::NewStub(channel)->Status(&context, {},
                                                           &status);
-  return asked.ok() ? Judge(what, status) : NoAnswer(what, security, asked);
+  // Recent releases allow Status only to root. Coordinators do not need it.
+  if (absl::StrContains(asked.error_message(), "permission denied")) {
+    return {what, Verdict::kCare, "accepts the login",
+            "only etcd's root user can read its version, size and alarms"};
+  }
+  if (absl::StrContains(asked.error_message(), "user name is empty")) {
+    return {what, Verdict::kBad, "requires a login",
+            "give --etcd-user and --etcd-password-file"};
+  }
+  return asked.ok() ? Judge(what, status) : no_answer(asked);
 }
 
 }  // namespace

@@ -8,6 +8,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/transport/resolver.h"
 #include "common/transport/settings.h"
 #include "server/coordinator/kv/etcd_client_internal.h"
 
@@ -26,8 +27,8 @@ std::shared_ptr<grpc::Channel> MakeChannel(const EtcdKvOptions& options,
   ApplyClientSettings(arguments, kMessageBytesMax, options.connect_timeout);
   arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, kReconnectMinMs);
   arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, kReconnectMaxMsOfEtcd);
-  return grpc::CreateCustomChannel(address, EtcdCredentials(options.security),
-                                   arguments);
+  return grpc::CreateCustomChannel(
+      GrpcTarget(address), EtcdCredentials(options.security), arguments);
 }
 
 // Whether another endpoint, or the same one later, may answer.
@@ -47,6 +48,20 @@ bool WantsNewToken(const grpc::Status& status) {
 bool NothingHappened(const grpc::Status& status) {
   return WantsNewToken(status) ||
          absl::StrContains(status.error_message(), "etcdserver: no leader");
+}
+
+// Converts the result of the first call on a connection. In TLS 1.3, only that
+// call tells a client that its certificate was refused.
+absl::Status FromFirstCall(const grpc::Status& status,
+                           const EtcdEndpoint& endpoint,
+                           const EtcdSecurity& security) {
+  if (!IsPassing(status) ||
+      absl::StartsWith(status.error_message(), "etcdserver:")) {
+    return FromEtcd(status, endpoint);
+  }
+  return absl::UnavailableError(
+      absl::StrCat(FromEtcd(status, endpoint).message(),
+                   EtcdConnectAdvice(security, status.error_message())));
 }
 
 }  // namespace
@@ -164,12 +179,16 @@ absl::Status EtcdClient::ConnectTo(EtcdEndpoint& endpoint,
       return CannotConnect(endpoint);
     }
   }
-  PARAMO_RETURN_IF_ERROR(Check(endpoint));
-  return Authenticate(endpoint);
+  PARAMO_RETURN_IF_ERROR(Authenticate(endpoint));
+  return Check(endpoint);
 }
 
 // A call over a connection that has failed is told what it failed of.
 absl::Status EtcdClient::CannotConnect(EtcdEndpoint& endpoint) const {
+  if (IsResolving(*endpoint.channel, endpoint.address)) {
+    return absl::UnavailableError(
+        absl::StrCat("etcd ", endpoint.address, ": ", kNameNotResolved));
+  }
   grpc::ClientContext context;
   context.set_deadline(absl::ToChronoTime(absl::Now() + kPause));
   etcdserverpb::StatusResponse unused;
@@ -194,28 +213,37 @@ absl::Status EtcdClient::Authenticate(EtcdEndpoint& endpoint) {
   request.set_name(security.user);
   request.set_password(security.password);
   etcdserverpb::AuthenticateResponse response;
-  PARAMO_RETURN_IF_ERROR(FromEtcd(
-      endpoint.auth->Authenticate(&context, request, &response), endpoint));
+  PARAMO_RETURN_IF_ERROR(
+      FromFirstCall(endpoint.auth->Authenticate(&context, request, &response),
+                    endpoint, security));
   MutexLock lock(mu_);
   token_ = response.token();
   return absl::OkStatus();
 }
 
+// The cluster id comes from a read below our prefix, because recent releases of
+// etcd allow Status only to root.
 absl::Status EtcdClient::Check(EtcdEndpoint& endpoint) {
   if (endpoint.checked.load(std::memory_order_relaxed)) return absl::OkStatus();
-  grpc::ClientContext context;
-  context.set_deadline(absl::ToChronoTime(absl::Now() + options_.try_timeout));
-  etcdserverpb::StatusResponse status;
-  const grpc::Status asked =
-      endpoint.maintenance->Status(&context, {}, &status);
-  if (IsPassing(asked)) {
-    // In TLS 1.3 a client whose certificate is refused is connected already.
-    return absl::UnavailableError(absl::StrCat(
-        FromEtcd(asked, endpoint).message(),
-        EtcdConnectAdvice(options_.security, asked.error_message())));
+  etcdserverpb::RangeRequest request;
+  request.set_key(options_.prefix);
+  request.set_serializable(true);
+  etcdserverpb::RangeResponse response;
+  const auto read = [&] {
+    grpc::ClientContext context;
+    Prepare(context);
+    context.set_deadline(
+        absl::ToChronoTime(absl::Now() + options_.try_timeout));
+    return endpoint.kv->Range(&context, request, &response);
+  };
+  grpc::Status status = read();
+  if (WantsNewToken(status)) {
+    ForgetToken();
+    PARAMO_RETURN_IF_ERROR(Authenticate(endpoint));
+    status = read();
   }
-  PARAMO_RETURN_IF_ERROR(FromEtcd(asked, endpoint));
-  PARAMO_RETURN_IF_ERROR(CheckHeader(endpoint, status.header()));
+  PARAMO_RETURN_IF_ERROR(FromFirstCall(status, endpoint, options_.security));
+  PARAMO_RETURN_IF_ERROR(CheckHeader(endpoint, response.header()));
   endpoint.checked.store(true, std::memory_order_relaxed);
   return absl::OkStatus();
 }

@@ -138,6 +138,12 @@ absl::Status EtcdKv::Compact(int64_t revision) {
       Repeat::kYes, [&](EtcdEndpoint& endpoint, grpc::ClientContext& context) {
         return endpoint.kv->Compact(&context, request, &response);
       });
+  if (absl::StrContains(status.message(), "permission denied")) {
+    return absl::FailedPreconditionError(
+        "etcd allows compaction only to root, so its history grows until it "
+        "reaches its quota; run etcd with --auto-compaction-retention=5m and "
+        "the coordinators with --etcd-history 0s");
+  }
   // "required revision has been compacted" and "is a future revision" share a
   // code; the first is what was wanted.
   bool done = absl::IsOutOfRange(status) &&

@@ -203,7 +203,7 @@ void LeaderLoop::CompactSometimes() {
   absl::StatusOr<Election::Leader> look = election_.Look();
   if (look.ok() && compact_revision_ > 0) {
     const absl::Status compacted = kv_.Compact(compact_revision_);
-    if (!compacted.ok()) LogInfo("compacting: %s", ToString(compacted));
+    if (!compacted.ok()) LogWarning("compacting: %s", ToString(compacted));
   }
   compact_at_ = now + options_.history;
   compact_revision_ = look.ok() ? look->revision : 0;
