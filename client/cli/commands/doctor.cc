@@ -8,14 +8,18 @@
 
 #include <cstdlib>
 #include <fstream>
+#include <future>
+#include <map>
 #include <thread>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/doctor.h"
 #include "client/cli/demo/demo_job.h"
+#include "client/cli/describe.h"
 #include "client/cli/local/process.h"
 #include "client/cli/output.h"
 #include "client/core/control.h"
@@ -123,17 +127,77 @@ Finding WallClock() {
           "no harm to training; run chrony so that logs of machines line up"};
 }
 
-Finding ClusterAnswer(const ClusterFlags& flags) {
+Finding Shards(const v1::ClusterState& state) {
+  int offline = 0;
+  int without_primary = 0;
+  int read_only = 0;
+  for (const v1::Shard& shard : state.shards()) {
+    if (IsOffline(state, shard)) {
+      ++offline;
+    } else if (shard.fencing() || shard.primary() == 0) {
+      ++without_primary;
+    } else if (shard.in_sync_size() < static_cast<int>(shard.min_insync())) {
+      ++read_only;
+    }
+  }
+  const int total = static_cast<int>(state.shard_count());
+  const int serving =
+      state.shards_size() - offline - without_primary - read_only;
+  std::string found = absl::StrCat(serving, " of ", total, " serving");
+  if (serving == total) return {"shards", Verdict::kGood, found, ""};
+  if (offline > 0) absl::StrAppend(&found, ", ", offline, " offline");
+  if (without_primary > 0) {
+    absl::StrAppend(&found, ", ", without_primary, " without a primary");
+  }
+  if (read_only > 0) absl::StrAppend(&found, ", ", read_only, " read-only");
+  return {"shards", Verdict::kBad, found,
+          "start the missing servers; see `paramo shard list` and `paramo "
+          "shard describe`"};
+}
+
+// Calls every server that is up, because a heartbeat does not show that clients
+// can reach the address that the server advertises.
+Finding Servers(const v1::ClusterState& state, absl::Duration timeout) {
+  std::vector<std::string> down;
+  std::map<std::string, std::future<bool>> probes;
+  for (const v1::Server& server : state.servers()) {
+    if (server.status() == v1::SERVER_STATUS_UP) {
+      probes[server.address()] = std::async(std::launch::async, [&] {
+        return client::Control({server.address()}).State(timeout).ok();
+      });
+    } else if (!server.drained()) {
+      down.push_back(server.address());
+    }
+  }
+  std::vector<std::string> unreachable;
+  for (auto& [address, responds] : probes) {
+    if (!responds.get()) unreachable.push_back(address);
+  }
+  if (!unreachable.empty()) {
+    return {"servers", Verdict::kBad,
+            "up but unreachable: " + absl::StrJoin(unreachable, ", "),
+            "check their --listen and --advertise, and any firewall"};
+  }
+  if (!down.empty()) {
+    return {"servers", Verdict::kCare, "down: " + absl::StrJoin(down, ", "),
+            "restart them, or retire them with `paramo server drain`"};
+  }
+  return {"servers", Verdict::kGood, absl::StrCat(probes.size(), " up"), ""};
+}
+
+std::vector<Finding> AskCluster(const ClusterFlags& flags) {
   if (flags.address.empty()) {
-    return {"cluster", Verdict::kGood, "none named (PARAMO_ADDRESS)", ""};
+    return {{"cluster", Verdict::kGood, "none named (PARAMO_ADDRESS)", ""}};
   }
   client::Control control(flags.address);
   auto state = control.State(flags.timeout);
   if (!state.ok()) {
-    return {"cluster", Verdict::kBad, "no answer from " + flags.Addresses(),
-            std::string(state.status().message())};
+    return {{"cluster", Verdict::kBad, "no answer from " + flags.Addresses(),
+             std::string(state.status().message())}};
   }
-  return {"cluster", Verdict::kGood, flags.Addresses() + " answers", ""};
+  return {{"cluster", Verdict::kGood, flags.Addresses() + " answers", ""},
+          Servers(**state, flags.timeout),
+          Shards(**state)};
 }
 
 const char* Name(Verdict verdict) {
@@ -187,9 +251,12 @@ int RunDoctor(const Args& args) {
   if (!security.ok()) return Fail(security.status());
   bool bad = false;
   Records records({"check", "verdict", "found", "advice"});
-  std::vector<Finding> findings = {
-      Processor(), Memory(),  Disk(),      OpenFiles(),         Ports(),
-      Binaries(),  DataSet(), WallClock(), ClusterAnswer(flags)};
+  std::vector<Finding> findings = {Processor(), Memory(),   Disk(),
+                                   OpenFiles(), Ports(),    Binaries(),
+                                   DataSet(),   WallClock()};
+  for (Finding& finding : AskCluster(flags)) {
+    findings.push_back(std::move(finding));
+  }
   for (Finding& finding : AskEtcd(etcd, *security, flags.timeout)) {
     findings.push_back(std::move(finding));
   }
