@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/algorithm/container.h"
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
@@ -20,6 +21,10 @@ namespace paramo {
 namespace {
 
 constexpr absl::string_view kPrefix = "PARAMO_";
+
+// The client libraries read these, so they are never misspelled settings.
+constexpr absl::string_view kLibraryVariables[] = {"PARAMO_ADDRESS",
+                                                   "PARAMO_BIN", "PARAMO_SHM"};
 
 // The text of a YAML value: a scalar, or a list of scalars where the setting
 // takes several.
@@ -118,7 +123,8 @@ absl::Status Config::ApplyEnvironment(const Environment& environment) {
   }
   for (const auto& entry : environment) {
     // Two letters at most: other components' variables are no misspellings.
-    if (std::find(known.begin(), known.end(), entry.first) != known.end()) {
+    if (std::find(known.begin(), known.end(), entry.first) != known.end() ||
+        absl::c_linear_search(kLibraryVariables, entry.first)) {
       continue;
     }
     const std::string suggestion = Suggest(entry.first, known, /*edits_max=*/2);
