@@ -132,11 +132,12 @@ class MetricsRegistry {
                                        std::function<double()> read);
 
   // Every value, families in order of name. A histogram: its _count and _sum,
-  // quantiles 0.5, 0.9, 0.99, 0.999, and _bucket as on the page but for +Inf.
+  // quantiles 0.5, 0.9, 0.99, 0.999, and _bucket up to the largest value.
   std::vector<MetricSample> Collect() const;
 
   // The Prometheus text page, version 0.0.4. A histogram comes as cumulative
-  // buckets with a power-of-two bound each, so that scrapes can be subtracted.
+  // buckets with fixed power-of-two bounds, so that scrapes can be subtracted
+  // and summed across processes.
   std::string PrometheusText() const;
 
  private:

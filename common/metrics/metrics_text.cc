@@ -13,6 +13,10 @@ namespace {
 
 constexpr double kQuantiles[] = {0.5, 0.9, 0.99, 0.999};
 
+// The last finite bucket ends at 2^40 recorded units: 18 minutes in
+// nanoseconds, or 1 TiB.
+constexpr int kBucketPowerMax = 40;
+
 // Text after # HELP may not hold a newline or a lone backslash; a label value
 // may hold no quote either.
 std::string Escape(absl::string_view text, bool quotes) {
@@ -55,14 +59,14 @@ struct Bucket {
   uint64_t count = 0;  // of that and lower ones
 };
 
-// Cumulative buckets at powers of two, up to the first that holds everything.
+// Cumulative buckets at powers of two. Every process must expose the same
+// bounds, or their sums by `le` are not cumulative.
 std::vector<Bucket> BucketsOf(const Histogram& histogram, uint64_t count,
                               double unit) {
   std::vector<Bucket> buckets;
-  uint64_t below = 0;
-  for (int power = 0; power < 63 && below < count; ++power) {
+  for (int power = 0; power <= kBucketPowerMax; ++power) {
     const uint64_t bound = uint64_t{1} << power;
-    below = std::min(histogram.CountBelow(bound), count);
+    const uint64_t below = std::min(histogram.CountBelow(bound), count);
     // Values are whole: below `bound` is the same as at most bound - 1.
     buckets.push_back({Number(static_cast<double>(bound - 1) * unit), below});
   }
@@ -123,11 +127,13 @@ std::vector<MetricSample> MetricsRegistry::Collect() const {
       samples.push_back(sample);
     }
     sample.name = entry.family->name + "_bucket";
-    for (const Bucket& bucket :
-         BucketsOf(*histogram, histogram->Count(), unit)) {
+    const uint64_t count = histogram->Count();
+    for (const Bucket& bucket : BucketsOf(*histogram, count, unit)) {
       sample.labels = WithLabel(entry.metric->labels, "le", bucket.le);
       sample.value = static_cast<double>(bucket.count);
       samples.push_back(sample);
+      // A Stats response has a histogram per job and a size limit.
+      if (bucket.count == count) break;
     }
   }
   return samples;

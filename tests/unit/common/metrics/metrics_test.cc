@@ -7,6 +7,8 @@
 #include <thread>
 #include <vector>
 
+#include "absl/strings/str_split.h"
+
 namespace paramo {
 namespace {
 
@@ -156,15 +158,34 @@ TEST(MetricsRegistry, TextOfAHistogramIsCumulative) {
   MetricsRegistry registry;
   Histogram& histogram = registry.AddHistogram("paramo_b_bytes", "B.", 1);
   for (const uint64_t value : {0, 1, 3}) histogram.Record(value);
-  EXPECT_EQ(registry.PrometheusText(),
-            "# HELP paramo_b_bytes B.\n"
-            "# TYPE paramo_b_bytes histogram\n"
-            "paramo_b_bytes_bucket{le=\"0\"} 1\n"
-            "paramo_b_bytes_bucket{le=\"1\"} 2\n"
-            "paramo_b_bytes_bucket{le=\"3\"} 3\n"
-            "paramo_b_bytes_bucket{le=\"+Inf\"} 3\n"
-            "paramo_b_bytes_sum 4\n"
-            "paramo_b_bytes_count 3\n");
+  const std::string text = registry.PrometheusText();
+  EXPECT_THAT(text, testing::StartsWith("# HELP paramo_b_bytes B.\n"
+                                        "# TYPE paramo_b_bytes histogram\n"
+                                        "paramo_b_bytes_bucket{le=\"0\"} 1\n"
+                                        "paramo_b_bytes_bucket{le=\"1\"} 2\n"
+                                        "paramo_b_bytes_bucket{le=\"3\"} 3\n"
+                                        "paramo_b_bytes_bucket{le=\"7\"} 3\n"));
+  EXPECT_THAT(
+      text, testing::EndsWith("paramo_b_bytes_bucket{le=\"1099511627775\"} 3\n"
+                              "paramo_b_bytes_bucket{le=\"+Inf\"} 3\n"
+                              "paramo_b_bytes_sum 4\n"
+                              "paramo_b_bytes_count 3\n"));
+}
+
+TEST(MetricsRegistry, BucketBoundsDoNotDependOnTheValues) {
+  MetricsRegistry registry;
+  Histogram& histogram = registry.AddHistogram("paramo_t_seconds", "T.", 1e-9);
+  const auto series = [&] {
+    std::vector<std::string> lines =
+        absl::StrSplit(registry.PrometheusText(), '\n');
+    for (std::string& line : lines) line = line.substr(0, line.find(' '));
+    return lines;
+  };
+  const std::vector<std::string> when_empty = series();
+  for (const uint64_t value : {1'600'000ULL, 1'000'000'000ULL, 1ULL << 62}) {
+    histogram.Record(value);
+    EXPECT_EQ(series(), when_empty) << value;
+  }
 }
 
 TEST(MetricsRegistry, EscapesWhatComesFromOutside) {
