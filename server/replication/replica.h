@@ -62,6 +62,9 @@ class ReplicaListener {
   // Apply may come with it soon, or never: it was received from a primary, or
   // is behind one that is not ready.
   virtual void Prefetch(const Record& /*record*/) {}
+  // Whether committed records are waiting for memory. A follower takes no more
+  // records until they are applied.
+  virtual bool IsBacklogged() const { return false; }
   // What this server may do changed. Not kNothing: the takeover is complete
   // and the whole tail is applied. May call Append.
   virtual void OnServing(Serving serving) = 0;
