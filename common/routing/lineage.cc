@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <map>
+#include <set>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
@@ -66,6 +67,22 @@ bool IsTableDropped(const v1::ClusterState& state, TableId table) {
   if (!state.runs().empty()) return ContainsId(state.dropped_tables(), table);
   return std::none_of(state.tables().begin(), state.tables().end(),
                       [&](const v1::Table& one) { return one.id() == table; });
+}
+
+v1::IdRanges InferDroppedTables(const v1::ClusterState& state) {
+  std::set<TableId> kept = {state.newest_table() + 1};
+  for (const v1::Table& table : state.tables()) kept.insert(table.id());
+  v1::IdRanges dropped;
+  TableId next = 1;
+  for (const TableId id : kept) {
+    if (next < id && next <= state.newest_table()) {
+      v1::IdRanges::Range& range = *dropped.add_ranges();
+      range.set_first(next);
+      range.set_last(id - 1);
+    }
+    next = id + 1;
+  }
+  return dropped;
 }
 
 bool ContainsId(const v1::IdRanges& ids, uint32_t id) {

@@ -37,6 +37,9 @@ absl::Status CheckSuccessor(const v1::ClusterState& state,
 // runs has no drop records; there every absent table counts as dropped.
 bool IsTableDropped(const v1::ClusterState& state, TableId table);
 
+// For a state without drop records: the ids up to newest_table that it lacks.
+v1::IdRanges InferDroppedTables(const v1::ClusterState& state);
+
 bool ContainsId(const v1::IdRanges& ids, uint32_t id);
 void InsertId(v1::IdRanges& ids, uint32_t id);
 

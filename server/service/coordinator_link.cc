@@ -2,6 +2,7 @@
 
 #include <grpcpp/grpcpp.h>
 
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -9,6 +10,7 @@
 #include "common/base/build.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/routing/lineage.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
 #include "common/transport/settings.h"
@@ -51,6 +53,15 @@ bool IsPassing(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status) ||
          absl::IsAborted(status) || absl::IsResourceExhausted(status) ||
          absl::IsAlreadyExists(status);
+}
+
+// Jobs are not recovered, and their members could exceed the message limit.
+void ReportState(const v1::ClusterState& state, v1::ClusterState& report) {
+  report = state;
+  for (const v1::JobState& job : state.jobs()) {
+    report.set_newest_job(std::max(report.newest_job(), job.id()));
+  }
+  report.clear_jobs();
 }
 
 }  // namespace
@@ -97,7 +108,9 @@ struct CoordinatorLink::Rpc {
 };
 
 CoordinatorLink::CoordinatorLink(Options options)
-    : options_(std::move(options)), rpc_(std::make_unique<Rpc>()) {
+    : options_(std::move(options)),
+      rpc_(std::make_unique<Rpc>()),
+      last_state_(options_.last_state) {
   for (const std::string& address : options_.coordinators) {
     Rpc::Stubs stubs;
     stubs.channel = MakeControlChannel(address);
@@ -123,6 +136,7 @@ void CoordinatorLink::NextCoordinator(size_t coordinator) {
 absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     absl::Duration timeout) {
   absl::Time deadline = absl::Now() + timeout;
+  bool awaits_recovery = false;
   for (;;) {
     v1::RegisterServerRequest request;
     request.set_cluster_id(registration_.cluster_id);
@@ -135,6 +149,9 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
       request.add_damaged_shards(shard);
     }
     request.set_continues(options_.continues);
+    if (const auto last = LastState()) {
+      ReportState(*last, *request.mutable_last_state());
+    }
     v1::RegisterServerReply reply;
     grpc::ClientContext context;
     SetDeadline(context, absl::Seconds(2));
@@ -156,6 +173,12 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
           " answers, but is no coordinator; --coordinator takes the address "
           "that paramo-coordinator serves at"));
     }
+    if (absl::IsAborted(status)) {
+      if (!std::exchange(awaits_recovery, true)) {
+        LogError("waiting to register: %s", status.message());
+      }
+      deadline = absl::Now() + timeout;
+    }
     if (!IsPassing(status)) return Annotate(status, "registering");
     if (absl::Now() >= deadline && absl::IsAlreadyExists(status)) {
       return Annotate(status, "registering");
@@ -165,7 +188,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
           "registering with the coordinator: ", ToString(status),
           " (is paramo-coordinator running, and is --coordinator right?)"));
     }
-    NextCoordinator(coordinator);
+    if (!absl::IsAborted(status)) NextCoordinator(coordinator);
     if (!WaitUnlessStopping(absl::Milliseconds(100))) {
       return absl::CancelledError("stopping");
     }
@@ -224,6 +247,11 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
   request.set_incarnation(options_.incarnation);
   request.set_leaving(leaving);
   fill_beat_(request);
+  if (const auto last = LastState()) {
+    const StateStamp seen = StampOf(*last);
+    request.set_seen_version(seen.version);
+    request.set_seen_run(seen.run);
+  }
   v1::HeartbeatReply reply;
   grpc::ClientContext context;
   SetDeadline(context,
@@ -243,7 +271,8 @@ void CoordinatorLink::Beat() {
     const absl::StatusOr<uint64_t> newest =
         SendHeartbeat(coordinator, /*leaving=*/false);
     const absl::Status& status = newest.status();
-    if (status.ok()) {
+    const bool refused = refused_.exchange(false, std::memory_order_relaxed);
+    if (status.ok() && !refused) {
       // A watch damaged on the way may wait for ever for the rest of a message.
       const uint64_t seen = applied_version_.load(std::memory_order_relaxed);
       behind = seen < *newest && seen == seen_before ? behind + 1 : 0;
@@ -257,7 +286,7 @@ void CoordinatorLink::Beat() {
         LogInfo("the coordinator answers again");
       }
       rpc_->EndWatchUnlessOf(coordinator);
-    } else if (absl::IsNotFound(status)) {
+    } else if (status.ok() || absl::IsNotFound(status)) {
       LogWarning("the coordinator does not know this server; registering");
       auto registered = Register(absl::Seconds(5));
       if (!registered.ok()) {
@@ -334,10 +363,23 @@ absl::Status CoordinatorLink::Rpc::Follow(
   return status;
 }
 
+std::shared_ptr<const v1::ClusterState> CoordinatorLink::LastState() {
+  MutexLock lock(mu_);
+  return last_state_;
+}
+
 void CoordinatorLink::Take(v1::ClusterState state) {
   const uint64_t version = state.version();
   if (version <= applied_version_.load(std::memory_order_relaxed)) {
     return;  // never back
+  }
+  if (const auto last = LastState()) {
+    const absl::Status successor = CheckSuccessor(state, *last);
+    if (!successor.ok()) {
+      LogError("refusing a stale cluster state: %s", successor.message());
+      refused_.store(true, std::memory_order_relaxed);
+      return;
+    }
   }
   peers_.clear();
   for (const v1::Server& server : state.servers()) {
@@ -346,7 +388,12 @@ void CoordinatorLink::Take(v1::ClusterState state) {
       peers_.push_back(server.address());
     }
   }
-  on_state_(std::make_shared<const v1::ClusterState>(std::move(state)));
+  auto accepted = std::make_shared<const v1::ClusterState>(std::move(state));
+  {
+    MutexLock lock(mu_);
+    last_state_ = accepted;
+  }
+  on_state_(std::move(accepted));
   applied_version_.store(version, std::memory_order_relaxed);
 }
 

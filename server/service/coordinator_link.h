@@ -39,6 +39,8 @@ class CoordinatorLink {
     // The incarnation before this one, of which nothing but damaged_shards can
     // be missing; 0 where that is not known.
     uint64_t continues = 0;
+    // The newest state accepted in an earlier run; null if there is none.
+    std::shared_ptr<const v1::ClusterState> last_state = nullptr;
   };
 
   struct Registration {
@@ -56,7 +58,8 @@ class CoordinatorLink {
   CoordinatorLink(const CoordinatorLink&) = delete;
   CoordinatorLink& operator=(const CoordinatorLink&) = delete;
 
-  // Registers, trying until `timeout`.
+  // Registers, trying until `timeout`. Time during which the coordinator waits
+  // for `paramo cluster recover` does not count.
   // Errors: those of RegisterServer that are final (another cluster, id taken);
   //         FAILED_PRECONDITION  who answers is no coordinator
   //         UNAVAILABLE  no coordinator answered in time
@@ -82,6 +85,7 @@ class CoordinatorLink {
   absl::Status WatchCoordinator(size_t coordinator);
   absl::Status WatchPeer(const std::string& address);
   void Take(v1::ClusterState state);
+  std::shared_ptr<const v1::ClusterState> LastState();
   // The newest version of the cluster's state.
   absl::StatusOr<uint64_t> SendHeartbeat(size_t coordinator, bool leaving);
   bool WaitUnlessStopping(absl::Duration time);
@@ -102,6 +106,8 @@ class CoordinatorLink {
   std::atomic<uint64_t> applied_version_{0};
   // No coordinator answers beats. Relaxed: whom to watch, not what is there.
   std::atomic<bool> lost_{false};
+  // A state was refused; registering again tells the coordinator. Relaxed.
+  std::atomic<bool> refused_{false};
   // Data planes of the other servers that are up, in the newest state. Of the
   // watching thread.
   std::vector<std::string> peers_;
@@ -110,6 +116,8 @@ class CoordinatorLink {
   CondVar wake_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   bool beat_now_ ABSL_GUARDED_BY(mu_) = false;
+  // Only successors of this state are accepted. Shared with the shards' view.
+  std::shared_ptr<const v1::ClusterState> last_state_ ABSL_GUARDED_BY(mu_);
 
   std::thread beating_;
   std::thread watching_;
