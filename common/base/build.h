@@ -3,6 +3,6 @@
 
 namespace paramo {
 
-inline constexpr char kBuild[] = "paramo 0.1.0";
+inline constexpr char kBuild[] = "paramo 0.2.0";
 
 }  // namespace paramo

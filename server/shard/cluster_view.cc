@@ -63,6 +63,18 @@ ShardConfig ConfigOf(const v1::Shard& shard) {
   return config;
 }
 
+bool HasOldReplica(const v1::ClusterState& state, const v1::Shard& shard) {
+  for (const v1::Server& server : state.servers()) {
+    if (server.build() != "paramo 0.1.0") continue;
+    for (const auto* replicas : {&shard.in_sync(), &shard.learners()}) {
+      for (const v1::Replica& replica : *replicas) {
+        if (replica.server() == server.id()) return true;
+      }
+    }
+  }
+  return false;
+}
+
 // One entry per shard, in order: keys are routed by their number.
 absl::Status CheckShards(const v1::ClusterState& state) {
   const bool counted =
@@ -202,7 +214,8 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
   }
   PARAMO_RETURN_IF_ERROR(CheckShards(*state));
   for (const v1::Shard& shard : state->shards()) {
-    view->shards.push_back({ConfigOf(shard), addresses[shard.primary()]});
+    view->shards.push_back({ConfigOf(shard), addresses[shard.primary()],
+                            HasOldReplica(*state, shard)});
   }
   for (const v1::Table& table : state->tables()) {
     auto config = MakeTableConfig(table);

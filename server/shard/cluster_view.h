@@ -2,6 +2,7 @@
 // sync policies. Made once per version, then immutable and shared.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <memory>
@@ -27,6 +28,8 @@ class Table;
 struct ShardView {
   ShardConfig config;
   std::string address;  // of the primary
+  // A replica runs release 0.1.0, which would misread newer log records.
+  bool has_old_replica = false;
 };
 
 // One incarnation of a worker. A rank that changed hands has several, in order
@@ -54,6 +57,13 @@ struct JobView {
   bool gathering = false;  // some of its first workers have yet to join
   bool over = false;
   std::vector<MemberView> members;
+
+  // The job is over and every member's departure is decided.
+  bool ended() const {
+    return over &&
+           std::all_of(members.begin(), members.end(),
+                       [](const MemberView& one) { return one.gone(); });
+  }
 };
 
 struct ClusterView {

@@ -63,7 +63,8 @@ size_t JobTable::round_bytes() const {
 
 bool JobTable::DiffersFrom(const JobView& view) const {
   const ShardJob* job = Find(view.id);
-  return job == nullptr ? !view.members.empty() : job->DiffersFrom(view);
+  return job == nullptr ? !view.members.empty() && !view.ended()
+                        : job->DiffersFrom(view);
 }
 
 ShardJob& JobTable::ApplyMembers(const JobView& view) {
@@ -71,6 +72,19 @@ ShardJob& JobTable::ApplyMembers(const JobView& view) {
   job.ApplyMembers(view);
   IndexMembers(job);
   return job;
+}
+
+void JobTable::Forget(ShardJob& job) {
+  job.StepDown();
+  for (const auto& [session, member] : job.members()) members_.erase(session);
+  jobs_.erase(job.id());
+}
+
+bool JobTable::draining() const {
+  for (const auto& [id, job] : jobs_) {
+    if (job->draining()) return true;
+  }
+  return false;
 }
 
 uint64_t JobTable::Checksum() const {

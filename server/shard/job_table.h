@@ -47,6 +47,10 @@ class JobTable {
   bool DiffersFrom(const JobView& view) const;
   // Creates the job if it is new.
   ShardJob& ApplyMembers(const JobView& view);
+  // Removes a job that has no parked pulls, and its members.
+  void Forget(ShardJob& job);
+  // Whether any job is still applying the steps of workers that have left.
+  bool draining() const;
 
   uint64_t Checksum() const;
   void Save(v1::ShardState& state) const;

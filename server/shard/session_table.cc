@@ -12,6 +12,9 @@
 namespace paramo {
 namespace {
 
+// Fences every real session epoch.
+constexpr uint32_t kRetiredEpoch = ~uint32_t{0};
+
 v1::SessionState SaveSession(SessionId id, const Session& session) {
   v1::SessionState proto;
   proto.set_session(id);
@@ -217,6 +220,17 @@ void SessionTable::EndUpTo(SessionId last) {
     const SessionId id = (gate++)->first;
     if (id <= last) End(id, ExpiredRefusal(id));
   }
+}
+
+void SessionTable::Retire(SessionId session) {
+  if (sessions_.size() >= kSessionsPerShardMax) ExpireIdle();
+  sessions_.insert_or_assign(session, Session(kRetiredEpoch));
+}
+
+bool SessionTable::IsRetired(SessionId session) const {
+  const auto found = sessions_.find(session);
+  return found != sessions_.end() && found->second.epoch() == kRetiredEpoch &&
+         found->second.last() == 0;
 }
 
 uint64_t SessionTable::Checksum() const {

@@ -68,6 +68,10 @@ class SessionTable {
   // Removes the session and refuses its waiting pushes.
   void End(SessionId session, const Refusal& refusal);
   void EndUpTo(SessionId last);
+  // Fences the session of a forgotten job's worker, so that a late push is not
+  // taken for the first one of a new session.
+  void Retire(SessionId session);
+  bool IsRetired(SessionId session) const;
 
   uint64_t Checksum() const;
   void Save(v1::ShardState& state) const;

@@ -224,7 +224,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void Push(SectionTask* task);
   void HandleFresh(SectionTask* task, SessionGate* gate);
   void AnswerDuplicate(SectionTask* task, const Session& session);
-  Refusal CheckSession(const wire::SectionHeader& header) const;
+  Refusal CheckMember(SessionId session) const;
   Refusal NoTable(const wire::SectionHeader& header) const;  // shard.cc
   void TakeHeld(SessionId session);
   Refusal Validate(SectionTask& task) const;
@@ -261,6 +261,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void ProposeEndOfSessions(const ShardConfig& config);
   void ProposeTables(const ClusterView& view);
   void ProposeMembers(const JobView& view);
+  void RetireJobs();
   bool IsInForce() const;
   void Propose(RecordKind kind, std::string payload);
   void CloseCompleteRounds(ShardJob& job);

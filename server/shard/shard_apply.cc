@@ -222,6 +222,15 @@ absl::Status Shard::ApplyCatalogue(const Record& record) {
 absl::Status Shard::ApplyMembership(const Record& record) {
   v1::MembershipRecord proto;
   PARAMO_RETURN_IF_ERROR(Parse(record, proto));
+  if (proto.forget()) {
+    if (ShardJob* job = jobs_.Find(proto.job())) {
+      for (const auto& [session, member] : job->members()) {
+        sessions_.Retire(session);
+      }
+      jobs_.Forget(*job);
+    }
+    return absl::OkStatus();
+  }
   JobView view;
   view.id = proto.job();
   view.name = proto.job_name();

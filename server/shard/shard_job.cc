@@ -99,6 +99,17 @@ void ShardJob::ApplyMembers(const JobView& view) {
   }
 }
 
+JobView ShardJob::WithoutMembers() const {
+  JobView view{
+      .id = id_, .name = name_, .sync = sync_, .over = true, .members = {}};
+  for (auto [session, member] : members_) {
+    if (!member.gone()) member.left_clock = ~WorkerClock{0};
+    member.left = true;
+    view.members.push_back(member);
+  }
+  return view;
+}
+
 void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
   Contribution part;
   part.table = push.header().table;
@@ -144,7 +155,7 @@ absl::Status ShardJob::CloseRound(Lsn lsn) {
 
 bool ShardJob::BeginCloseIfComplete() {
   if (closing_ || frozen_) return false;
-  if (policy_->CompleteRound().has_value()) return BeginClose();
+  if (draining() || policy_->CompleteRound().has_value()) return BeginClose();
   if (sync_.deadline_ms > 0 && deadline_ == absl::InfiniteDuration() &&
       policy_->RoundHasContributor()) {
     deadline_ = context_.clock.Now() + absl::Milliseconds(sync_.deadline_ms);

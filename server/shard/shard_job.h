@@ -54,6 +54,12 @@ class ShardJob {
   // Whether ApplyMembers(view) would change the job.
   bool DiffersFrom(const JobView& view) const;
   void ApplyMembers(const JobView& view);
+  // The membership after all members have left, keeping their complete steps.
+  JobView WithoutMembers() const;
+  // No worker takes part or is expected, so no contribution can arrive.
+  bool deserted() const { return !frozen_ && policy_->members().empty(); }
+  // The workers have left, and their last steps are not yet applied.
+  bool draining() const { return deserted() && !rounds_.rounds().empty(); }
 
   // Keeps the rows of a push until its round closes.
   void Accumulate(WorkerId worker, const SectionTask& push);

@@ -2,12 +2,14 @@
 // members, deadlines, the end. Everything that rows depend on becomes a record
 // first, and takes effect when that record is applied (shard_apply.cc).
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/routing/lineage.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/shard.h"
 
@@ -25,7 +27,7 @@ void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
         "server again, then promote it once more"));
   }
   // Promoted unsafely all the same, it begins empty.
-  if (bootstrap_.state() == Bootstrap::State::kRowsLost &&
+  if (bootstrap_.state() == Bootstrap::State::kRowsLost && applied_ == 0 &&
       next.base == options_.self && next.history != replica_->history()) {
     return OnVoid();
   }
@@ -65,6 +67,7 @@ void Shard::ProposeChanges() {
   ProposeEndOfSessions(view_->shards[options_.id].config);
   ProposeTables(*view_);
   for (const JobView& job : view_->jobs) ProposeMembers(job);
+  RetireJobs();
 }
 
 // A takeover is complete: everything in the log is applied.
@@ -115,7 +118,11 @@ void Shard::OnStopped(const absl::Status& status) {
 // A record may be proposed twice when views follow each other quickly; the
 // second changes nothing.
 void Shard::Propose(RecordKind kind, std::string payload) {
-  Append(kind, Rope::FromString(std::move(payload)), tables_.control_level());
+  // The first `synced` table must survive a power loss from its creation on.
+  const Durability level = kind == RecordKind::kCatalogue
+                               ? Durability::kSynced
+                               : tables_.control_level();
+  Append(kind, Rope::FromString(std::move(payload)), level);
   proposed_ = appended();
 }
 
@@ -139,7 +146,10 @@ void Shard::ProposeTables(const ClusterView& view) {
   }
   std::vector<TableId> dropped;
   for (const auto& [id, table] : tables_) {
-    if (!view.tables.contains(id)) dropped.push_back(id);
+    if (view.tables.contains(id)) continue;
+    if (view.state == nullptr || IsTableDropped(*view.state, id)) {
+      dropped.push_back(id);
+    }
   }
   for (TableId id : dropped) {
     v1::CatalogueRecord record;
@@ -161,19 +171,52 @@ void Shard::ProposeMembers(const JobView& view) {
   Propose(RecordKind::kMembership, record.SerializeAsString());
 }
 
+// A job that has ended or was deleted goes in three logged steps: its members
+// leave, their complete steps are applied, and the shard forgets it.
+void Shard::RetireJobs() {
+  if (serving_ == Serving::kNothing || stopping_ || view_ == nullptr) return;
+  std::set<uint32_t> ended;
+  for (const auto& [id, job] : jobs_) ended.insert(id);
+  for (const JobView& job : view_->jobs) {
+    const ShardJob* known = jobs_.Find(job.id);
+    if (known == nullptr || !job.ended() || known->DiffersFrom(job))
+      ended.erase(job.id);
+  }
+  for (const uint32_t id : ended) {
+    const ShardJob* job = jobs_.Find(id);
+    if (job == nullptr || job->draining()) continue;
+    if (!job->deserted()) {
+      ProposeMembers(job->WithoutMembers());
+    } else if (!view_->shards[options_.id].has_old_replica) {
+      v1::MembershipRecord record;
+      record.set_job(id);
+      record.set_forget(true);
+      Propose(RecordKind::kMembership, record.SerializeAsString());
+    }
+  }
+}
+
 // Whether all that the view says of tables and members has taken effect. Where
 // another server is the primary, it is the one to say so.
 bool Shard::IsInForce() const {
   if (view_ == nullptr) return false;
   if (!IsNamedPrimary()) return true;
-  return serving_ != Serving::kNothing && applied_ >= proposed_;
+  return serving_ != Serving::kNothing && applied_ >= proposed_ &&
+         !jobs_.draining();
 }
 
 // The serving replica decides, by a record, when a round takes no more
 // contributions.
 void Shard::CloseCompleteRounds(ShardJob& job) {
   if (serving_ == Serving::kNothing) return;
-  if (job.BeginCloseIfComplete()) AppendClose(job);
+  if (job.BeginCloseIfComplete()) return AppendClose(job);
+  if (!job.deserted() || job.draining()) return;
+  // In a task of its own, because the caller still uses the job.
+  Post([this] {
+    RetireJobs();
+    RunBehind();
+    UpdateDirty();
+  });
 }
 
 void Shard::AppendClose(const ShardJob& job) {

@@ -21,14 +21,10 @@ void Shard::Pull(SectionTask* task) {
   const Lsn needed = NeededLsn(*task);
   task->follows_push = false;  // that push is what it waits for, if it has to
   if (needed > applied_) return behind_.Add(needed, task);
+  refusal = CheckMember(task->header().session);
+  if (refusal.refused()) return Refuse(task, refusal);
   const JobMember* membership = jobs_.MemberOf(task->header().session);
   if (membership == nullptr) return Gather(task);
-  if (membership->left) {
-    return Refuse(task, {absl::FailedPreconditionError(
-                             "the worker left its job or was declared dead; "
-                             "join again"),
-                         wire::Reason::kNotAMember});
-  }
   ShardJob& job = *membership->job;
   if (job.policy().PullReady(task->header().clock)) return Gather(task);
   refusal = job.Park(task);

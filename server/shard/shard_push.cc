@@ -50,7 +50,8 @@ void Shard::Push(SectionTask* task) {
 
   const wire::SectionHeader& header = task->header();
   if (!IsNumbered(header)) return HandleFresh(task, nullptr);
-  refusal = CheckSession(header);
+  refusal = CheckMember(header.session);
+  if (!refusal.refused()) refusal = sessions_.Check(header);
   if (refusal.refused()) return Refuse(task, refusal);
   SessionGate& gate = sessions_.GateOf(header);
   const Session* session = sessions_.Find(header);
@@ -87,14 +88,14 @@ void Shard::Push(SectionTask* task) {
   }
 }
 
-Refusal Shard::CheckSession(const wire::SectionHeader& header) const {
-  const JobMember* member = jobs_.MemberOf(header.session);
-  if (member != nullptr && member->left) {
+Refusal Shard::CheckMember(SessionId session) const {
+  const JobMember* member = jobs_.MemberOf(session);
+  if (member != nullptr ? member->left : sessions_.IsRetired(session)) {
     return {absl::FailedPreconditionError(
                 "the worker left its job or was declared dead; join again"),
             wire::Reason::kNotAMember};
   }
-  return sessions_.Check(header);
+  return {};
 }
 
 // The pushes that waited for the number before them. Handling one may end the

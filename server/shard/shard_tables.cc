@@ -84,8 +84,7 @@ std::optional<uint64_t> ShardTables::Checksum() {
 }
 
 void ShardTables::UpdateControlLevel() {
-  if (tables_.empty()) return;
-  control_level_ = Durability::kMemory;
+  control_level_ = tables_.empty() ? Durability::kSynced : Durability::kMemory;
   for (const auto& [id, table] : tables_) {
     control_level_ = std::max(control_level_, table->config().durability);
   }

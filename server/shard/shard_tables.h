@@ -64,7 +64,7 @@ class ShardTables {
   const ShardId shard_;
   ShardCounters& counters_;
   std::map<TableId, std::unique_ptr<TableShard>> tables_;
-  Durability control_level_ = Durability::kWritten;
+  Durability control_level_ = Durability::kSynced;
   Lsn newest_stored_ = 0;
   size_t dirty_rows_ = 0;
 };

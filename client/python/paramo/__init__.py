@@ -24,7 +24,7 @@ from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Xavier, Zeros)
 from paramo.table import Ack, Table
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 
 def torchrec_library() -> str:
