@@ -3,6 +3,7 @@
 #include <grpcpp/grpcpp.h>
 
 #include <algorithm>
+#include <deque>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -11,6 +12,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/lineage.h"
+#include "common/transport/client/control_channel.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
 #include "common/transport/settings.h"
@@ -67,15 +69,10 @@ void ReportState(const v1::ClusterState& state, v1::ClusterState& report) {
 }  // namespace
 
 struct CoordinatorLink::Rpc {
-  struct Stubs {
-    std::shared_ptr<grpc::Channel> channel;
-    std::unique_ptr<v1::Coordinator::Stub> coordinator;
-  };
-
   ClientExecutor executor{/*threads=*/1};  // of watches
 
   // Written before threads start, but for `current`.
-  std::vector<Stubs> stubs;
+  std::deque<ControlChannel> channels;
   std::atomic<size_t> current{0};  // relaxed: any of them will do
 
   Mutex mu;
@@ -88,8 +85,8 @@ struct CoordinatorLink::Rpc {
                       size_t coordinator, grpc::ClientContext& context);
 
   void Reconnect() {
-    for (const Stubs& one : stubs) {
-      grpc::experimental::ChannelResetConnectionBackoff(one.channel.get());
+    for (ControlChannel& one : channels) {
+      grpc::experimental::ChannelResetConnectionBackoff(one.Get().get());
     }
   }
 
@@ -112,10 +109,7 @@ CoordinatorLink::CoordinatorLink(Options options)
       rpc_(std::make_unique<Rpc>()),
       last_state_(options_.last_state) {
   for (const std::string& address : options_.coordinators) {
-    Rpc::Stubs stubs;
-    stubs.channel = MakeControlChannel(address);
-    stubs.coordinator = v1::Coordinator::NewStub(stubs.channel);
-    rpc_->stubs.push_back(std::move(stubs));
+    rpc_->channels.emplace_back(address);
   }
   registration_.cluster_id = options_.cluster_id;
   registration_.server_id = options_.server_id;
@@ -128,7 +122,7 @@ size_t CoordinatorLink::ThisCoordinator() const {
 }
 
 void CoordinatorLink::NextCoordinator(size_t coordinator) {
-  const size_t next = (coordinator + 1) % rpc_->stubs.size();
+  const size_t next = (coordinator + 1) % rpc_->channels.size();
   rpc_->current.compare_exchange_strong(coordinator, next,
                                         std::memory_order_relaxed);
 }
@@ -156,9 +150,10 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     grpc::ClientContext context;
     SetDeadline(context, absl::Seconds(2));
     const size_t coordinator = ThisCoordinator();
-    absl::Status status =
-        FromGrpc(rpc_->stubs[coordinator].coordinator->RegisterServer(
-            &context, request, &reply));
+    ControlChannel& channel = rpc_->channels[coordinator];
+    absl::Status status = channel.Report(
+        FromGrpc(v1::Coordinator::NewStub(channel.Get())
+                     ->RegisterServer(&context, request, &reply)));
     if (status.ok()) {
       registration_ = {reply.cluster_id(), reply.cluster_incarnation(),
                        reply.server_id()};
@@ -189,7 +184,8 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
           " (is paramo-coordinator running, and is --coordinator right?)"));
     }
     if (!absl::IsAborted(status)) NextCoordinator(coordinator);
-    if (!WaitUnlessStopping(absl::Milliseconds(100))) {
+    if (!WaitUnlessStopping(absl::Milliseconds(100)) ||
+        (options_.cancelled && options_.cancelled())) {
       return absl::CancelledError("stopping");
     }
   }
@@ -255,10 +251,11 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
   v1::HeartbeatReply reply;
   grpc::ClientContext context;
   SetDeadline(context,
-              rpc_->stubs.size() == 1 ? kBeatTime : kBeatTimeOfSeveral);
+              rpc_->channels.size() == 1 ? kBeatTime : kBeatTimeOfSeveral);
+  ControlChannel& channel = rpc_->channels[coordinator];
   PARAMO_RETURN_IF_ERROR(
-      FromGrpc(rpc_->stubs[coordinator].coordinator->Heartbeat(
-          &context, request, &reply)));
+      channel.Report(FromGrpc(v1::Coordinator::NewStub(channel.Get())
+                                  ->Heartbeat(&context, request, &reply))));
   return reply.version();
 }
 
@@ -326,7 +323,7 @@ void CoordinatorLink::Watch() {
 
 absl::Status CoordinatorLink::WatchCoordinator(size_t coordinator) {
   grpc::ClientContext context;
-  return rpc_->Follow(*this, rpc_->stubs[coordinator].channel, coordinator,
+  return rpc_->Follow(*this, rpc_->channels[coordinator].Get(), coordinator,
                       context);
 }
 

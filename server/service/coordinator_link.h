@@ -39,6 +39,8 @@ class CoordinatorLink {
     // The incarnation before this one, of which nothing but damaged_shards can
     // be missing; 0 where that is not known.
     uint64_t continues = 0;
+    // Polled between attempts to register. May be null.
+    std::function<bool()> cancelled = nullptr;
     // The newest state accepted in an earlier run; null if there is none.
     std::shared_ptr<const v1::ClusterState> last_state = nullptr;
   };
@@ -63,6 +65,7 @@ class CoordinatorLink {
   // Errors: those of RegisterServer that are final (another cluster, id taken);
   //         FAILED_PRECONDITION  who answers is no coordinator
   //         UNAVAILABLE  no coordinator answered in time
+  //         CANCELLED    by Options::cancelled or Stop
   absl::StatusOr<Registration> Register(absl::Duration timeout);
 
   // Adds what shards have to tell. On the beating thread; must not block.

@@ -355,6 +355,7 @@ absl::Status Server::Parts::Join() {
   joining.cluster_id = data_dir->cluster_id();
   joining.server_id = data_dir->server_id();
   joining.continues = continues;
+  joining.cancelled = options.cancelled;
   if (log != nullptr) {
     PARAMO_ASSIGN_OR_RETURN(joining.damaged_shards,
                             shards->Damaged(log->recovery()));
