@@ -48,6 +48,13 @@ std::map<uint32_t, std::string> AddressesOf(const v1::ClusterState& state) {
   return addresses;
 }
 
+bool AllTablesAreSynced(const v1::ClusterState& state) {
+  return std::all_of(
+      state.tables().begin(), state.tables().end(), [](const v1::Table& table) {
+        return table.spec().durability() == v1::DURABILITY_SYNCED;
+      });
+}
+
 // How long open calls may take to end by themselves.
 constexpr absl::Duration kDrainTime = absl::Milliseconds(500);
 
@@ -225,14 +232,16 @@ absl::Status Server::Parts::ProveIncarnation(const LogRecovery& recovery) {
   for (const std::string& corruption : recovery.corruptions()) {
     LogError("log: %s", corruption);
   }
-  const bool kept_by_kernel =
-      data_dir->same_boot() && shards->LogHoldsEverything();
+  // After a reboot the log holds only what was synced.
+  PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(*meta));
+  const bool kept_in_log = data_dir->same_boot() ? shards->LogHoldsEverything()
+                                                 : AllTablesAreSynced(last);
   PARAMO_ASSIGN_OR_RETURN(const std::vector<ShardId> damaged,
                           shards->Damaged(recovery));
-  const bool proven = (data_dir->last_stop_was_clean() || kept_by_kernel) &&
+  const bool proven = (data_dir->last_stop_was_clean() || kept_in_log) &&
                       shards->IsLoggedInFull(recovery);
   if (proven && recovery.corruptions().empty() && damaged.empty()) {
-    return absl::OkStatus();
+    return data_dir->KeepIncarnation();
   }
   // Of the last one the coordinator may never have heard.
   const uint64_t known = data_dir->continues();
@@ -355,6 +364,10 @@ absl::Status Server::Parts::Join() {
   joining.cluster_id = data_dir->cluster_id();
   joining.server_id = data_dir->server_id();
   joining.continues = continues;
+  PARAMO_ASSIGN_OR_RETURN(v1::ClusterState last, LastClusterState(*meta));
+  if (last.version() > 0) {
+    joining.last_state = std::make_shared<v1::ClusterState>(std::move(last));
+  }
   joining.cancelled = options.cancelled;
   if (log != nullptr) {
     PARAMO_ASSIGN_OR_RETURN(joining.damaged_shards,
