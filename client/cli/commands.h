@@ -37,6 +37,7 @@ int RunServerUndrain(const Args& args);
 int RunJobList(const Args& args);
 int RunJobDescribe(const Args& args);
 int RunJobStop(const Args& args);
+int RunJobDelete(const Args& args);
 
 // Settings that several commands share.
 struct ClusterFlags {

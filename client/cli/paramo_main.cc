@@ -62,6 +62,7 @@ constexpr Command kCommands[] = {
     {"job", "list", "list jobs", RunJobList},
     {"job", "describe", "show one job and its workers", RunJobDescribe},
     {"job", "stop", "stop a job after the current step", RunJobStop},
+    {"job", "delete", "remove a job and its progress", RunJobDelete},
     {"config", "show", "settings in force, and where they come from",
      RunConfigShow},
     {"", "doctor", "what this machine lacks, and how to mend it", RunDoctor},

@@ -347,6 +347,14 @@ absl::Status Control::StopJob(const std::string& name, absl::Duration timeout) {
       .status();
 }
 
+absl::Status Control::DeleteJob(const std::string& name,
+                                absl::Duration timeout) {
+  v1::DeleteJobRequest request;
+  request.set_name(name);
+  return Ask<v1::DeleteJobReply>(&Coordinator::DeleteJob, request, timeout)
+      .status();
+}
+
 absl::Status Control::TransferShard(uint32_t shard, uint32_t server,
                                     absl::Duration timeout) {
   v1::TransferShardRequest request;

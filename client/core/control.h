@@ -124,6 +124,7 @@ class Control {
                                     absl::Duration timeout);
   Answer<v1::ListJobsReply> ListJobs(absl::Duration timeout);
   absl::Status StopJob(const std::string& name, absl::Duration timeout);
+  absl::Status DeleteJob(const std::string& name, absl::Duration timeout);
   // Returns once `server` serves the shard.
   absl::Status TransferShard(uint32_t shard, uint32_t server,
                              absl::Duration timeout);

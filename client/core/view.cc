@@ -10,6 +10,7 @@
 #include "client/core/convert.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/transport/resolver.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::client {
@@ -169,6 +170,12 @@ absl::Status View::WaitComplete(absl::Duration timeout) {
       return absl::UnavailableError(
           "the cluster has shards without a server: it is starting, or "
           "servers are down");
+    }
+    const std::string& watched = watchers_[0].address;
+    if (last_failure_.ok() && !watched.empty() &&
+        control_.IsResolving(watched)) {
+      return absl::UnavailableError(
+          absl::StrCat(watched, ": ", kNameNotResolved));
     }
     return absl::UnavailableError(
         absl::StrCat("nobody answered at ", control_.addresses()[0],

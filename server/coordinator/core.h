@@ -36,6 +36,8 @@ namespace v1 {
 class CreateJobRequest;
 class CreateTableReply;
 class CreateTableRequest;
+class DeleteJobReply;
+class DeleteJobRequest;
 class DescribeJobRequest;
 class DescribeTableRequest;
 class DrainServerReply;
@@ -128,6 +130,8 @@ class Core {
                 absl::Duration now, Done done);
   void StopJob(const v1::StopJobRequest& request, v1::StopJobReply* reply,
                absl::Duration now, Done done);
+  void DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply* reply,
+                 absl::Duration now, Done done);
   void TransferShard(const v1::TransferShardRequest& request,
                      v1::TransferShardReply* reply, absl::Duration now,
                      Done done);

@@ -124,7 +124,13 @@ void Core::LeaveJob(const v1::LeaveJobRequest& request, v1::LeaveJobReply*,
                     absl::Duration now, Done done) {
   absl::StatusOr<Job*> job = jobs_.Find(request.job());
   if (job.ok()) (*job)->NoteOpenRound(liveness_.OpenRound((*job)->id()));
-  Reply(std::move(done), job.ok() ? (*job)->Leave(request, now) : job.status());
+  Answer answer;
+  answer.done = std::move(done);
+  answer.status = job.ok() ? (*job)->Leave(request, now) : job.status();
+  // A pull that follows the last member's leave must see the last round.
+  answer.when_applied =
+      job.ok() && request.has_clock() && !(*job)->HasLiveMembers();
+  answers_.push_back(std::move(answer));
 }
 
 void Core::WorkerHeartbeat(const v1::WorkerHeartbeatRequest& request,
@@ -166,6 +172,11 @@ void Core::StopJob(const v1::StopJobRequest& request, v1::StopJobReply*,
                    absl::Duration now, Done done) {
   absl::StatusOr<Job*> job = jobs_.Find(request.name());
   Reply(std::move(done), job.ok() ? (*job)->Stop(now) : job.status());
+}
+
+void Core::DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply*,
+                     absl::Duration, Done done) {
+  Reply(std::move(done), jobs_.Delete(request.name()));
 }
 
 // ---- Moving -----------------------------------------------------------------

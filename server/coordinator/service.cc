@@ -133,6 +133,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
   PARAMO_FORWARD(DescribeJob, DescribeJobRequest, JobReport)
   PARAMO_FORWARD(ListJobs, ListJobsRequest, ListJobsReply)
   PARAMO_FORWARD(StopJob, StopJobRequest, StopJobReply)
+  PARAMO_FORWARD(DeleteJob, DeleteJobRequest, DeleteJobReply)
   PARAMO_FORWARD(TransferShard, TransferShardRequest, TransferShardReply)
   PARAMO_FORWARD(UnsafePromote, UnsafePromoteRequest, UnsafePromoteReply)
   PARAMO_FORWARD(DrainServer, DrainServerRequest, DrainServerReply)

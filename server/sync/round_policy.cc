@@ -36,7 +36,8 @@ std::optional<WorkerClock> RoundPolicy::CompleteRound() const {
   if (count.expected == 0) return open_;
   size_t needed = count.expected;
   if (spec_.kind == SyncKind::kRound) {
-    needed = spec_.quorum;
+    // With fewer members than the quorum the round would never close.
+    needed = std::min<size_t>(needed, spec_.quorum);
   } else if (spec_.backup_workers > 0) {
     // At least one: a round of backups alone would be empty.
     needed -= std::min<size_t>(spec_.backup_workers, needed - 1);

@@ -1,11 +1,11 @@
 // `paramo status`, `paramo job ...`: what a cluster is doing.
+#include "common/base/status.h"
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands.h"
 #include "client/cli/demo/staleness.h"
 #include "client/cli/describe.h"
 #include "client/core/control.h"
 #include "common/base/log.h"
-#include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -40,11 +40,26 @@ Records CoordinatorRecords(client::Control& control) {
   return records;
 }
 
+// Removes all but the newest finished jobs; returns how many it removed.
+int DropOldJobs(v1::ListJobsReply& list) {
+  constexpr int kFinishedShown = 5;
+  const int before = list.jobs_size();
+  int finished = 0;
+  for (int i = before - 1; i >= 0; --i) {
+    if (list.jobs(i).state().phase() >= v1::JOB_PHASE_DONE &&
+        ++finished > kFinishedShown) {
+      list.mutable_jobs()->DeleteSubrange(i, 1);
+    }
+  }
+  return before - list.jobs_size();
+}
+
 absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   client::Control control(flags.address);
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(flags.timeout));
   // Any server has the rest, when the coordinator is away or is not named.
   const auto jobs = control.ListJobs(flags.timeout);
+  const int old_jobs = jobs.ok() ? DropOldJobs(**jobs) : 0;
   const Records coordinators = CoordinatorRecords(control);
   const std::string id =
       absl::StrCat(absl::Hex(state->cluster_id(), absl::kZeroPad16));
@@ -81,7 +96,10 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       Section("tables", TableRecords(*state)),
       jobs.ok()
           ? Section("jobs", JobRecords(**jobs))
-          : absl::StrCat("\njobs unknown: ", jobs.status().message(), "\n"));
+          : absl::StrCat("\njobs unknown: ", jobs.status().message(), "\n"),
+      old_jobs == 0 ? ""
+                    : absl::StrCat("older finished jobs: ", old_jobs,
+                                   "; see `paramo job list`\n"));
 }
 
 absl::StatusOr<std::string> JobListText(const ClusterFlags& flags) {
@@ -175,6 +193,22 @@ int RunJobStop(const Args& args) {
   return ShowDone(
       flags, absl::StrCat("job ", name, " will stop after its current step"),
       {{"job", name}, {"stopping", true}});
+}
+
+int RunJobDelete(const Args& args) {
+  ClusterFlags flags;
+  std::string name;
+  Config config("paramo job delete",
+                "removes a job's clock and data position; its tables stay");
+  config.Positional("job", name, "the job's name");
+  flags.AddTo(config);
+  config.Example("paramo job delete fashion");
+  if (auto status = config.ParseMain(args)) return *status;
+  client::Control control(flags.address);
+  const absl::Status deleted = control.DeleteJob(name, flags.timeout);
+  if (!deleted.ok()) return Fail(deleted);
+  return ShowDone(flags, absl::StrCat("deleted job ", name),
+                  {{"job", name}, {"deleted", true}});
 }
 
 }  // namespace paramo::cli

@@ -10,8 +10,10 @@ namespace paramo {
 
 void Barriers::Arrive(WorkerId worker, const std::string& name,
                       absl::Duration deadline, Done done,
-                      std::vector<Answer>& answers) {
-  if (std::find(passed_.begin(), passed_.end(), name) != passed_.end()) {
+                      std::vector<Answer>& answers, uint64_t generation) {
+  if (std::any_of(passed_.begin(), passed_.end(), [&](const Passed& passed) {
+        return passed.name == name && passed.count > generation;
+      })) {
     answers.push_back({std::move(done), absl::OkStatus()});
     return;
   }
@@ -28,7 +30,7 @@ void Barriers::Arrive(WorkerId worker, const std::string& name,
     answers.push_back({std::move(earlier->second.done),
                        absl::AbortedError("the same worker asked again")});
   }
-  arrivals[worker] = {deadline, std::move(done)};
+  arrivals[worker] = {deadline, std::move(done), generation};
 }
 
 void Barriers::Leave(WorkerId worker, const absl::Status& status,
@@ -60,7 +62,9 @@ bool Barriers::Settle(const std::set<WorkerId>& live, bool everybody_joined,
       if (arrivals.count(worker) == 0) missing.push_back(worker);
     }
     bool passed = missing.empty() && everybody_joined && !arrivals.empty();
+    uint64_t generation = 0;
     for (auto arrival = arrivals.begin(); arrival != arrivals.end();) {
+      generation = std::max(generation, arrival->second.generation);
       bool late = arrival->second.deadline <= now;
       if (!passed && !late) {
         ++arrival;
@@ -79,7 +83,9 @@ bool Barriers::Settle(const std::set<WorkerId>& live, bool everybody_joined,
     }
     if (passed) {
       passed_any = true;
-      passed_.push_back(it->first);
+      std::erase_if(passed_,
+                    [&](const Passed& old) { return old.name == it->first; });
+      passed_.push_back({it->first, generation + 1});
       if (passed_.size() > kBarriersPassedMax) passed_.pop_front();
     }
     it = arrivals.empty() ? open_.erase(it) : std::next(it);

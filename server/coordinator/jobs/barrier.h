@@ -1,7 +1,7 @@
 // The barriers of one job. A pure state machine; who waits is a callback.
 //
-// A name is used once: a barrier that has been passed stays open, so that a
-// worker whose answer was lost can ask again without the others.
+// Each use of a name is a generation. A generation that has been passed stays
+// open, so that a worker whose response was lost can retry without the others.
 #pragma once
 
 #include <cstdint>
@@ -27,11 +27,16 @@ class Barriers {
     absl::Status status;
   };
 
+  struct Passed {
+    std::string name;
+    uint64_t count = 0;  // of generations
+  };
+
   // `worker` has come to `name` and waits until `deadline` at most. A second
   // arrival of the same worker replaces the first (which is ABORTED).
   // Errors (to `done`): RESOURCE_EXHAUSTED  kBarriersOpenMax
   void Arrive(WorkerId worker, const std::string& name, absl::Duration deadline,
-              Done done, std::vector<Answer>& answers);
+              Done done, std::vector<Answer>& answers, uint64_t generation = 0);
 
   // The worker is gone: nobody waits for it, and it gets `status`.
   void Leave(WorkerId worker, const absl::Status& status,
@@ -47,18 +52,19 @@ class Barriers {
   void Close(const absl::Status& status, std::vector<Answer>& answers);
 
   // Names passed, oldest first; for the store.
-  const std::deque<std::string>& passed() const { return passed_; }
-  void LoadPassed(const std::string& name) { passed_.push_back(name); }
+  const std::deque<Passed>& passed() const { return passed_; }
+  void LoadPassed(Passed passed) { passed_.push_back(std::move(passed)); }
 
  private:
   struct Arrival {
     absl::Duration deadline;
     Done done;
+    uint64_t generation = 0;
   };
   using Arrivals = std::map<WorkerId, Arrival>;
 
   std::map<std::string, Arrivals> open_;
-  std::deque<std::string> passed_;  // newest kBarriersPassedMax
+  std::deque<Passed> passed_;  // newest kBarriersPassedMax
 };
 
 }  // namespace paramo

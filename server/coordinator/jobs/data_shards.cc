@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 #include "paramo/v1/stored.pb.h"
 
 namespace paramo {
@@ -12,7 +13,9 @@ uint64_t DivideUp(uint64_t a, uint64_t b) { return a / b + (a % b != 0); }
 
 }  // namespace
 
-uint64_t DataPlan::BatchesPerEpoch() const { return DivideUp(examples, batch); }
+uint64_t DataPlan::BatchesPerEpoch() const {
+  return examples == 0 ? 0 : DivideUp(examples, batch);
+}
 
 uint64_t DataPlan::ShardsPerEpoch() const {
   return DivideUp(BatchesPerEpoch(), batches_per_shard);
@@ -49,7 +52,9 @@ absl::Status DataShards::Report(WorkerId worker,
   for (const DataPlace& place : places) {
     auto held = leased_.find(place.shard);
     if (held == leased_.end() || held->second.worker != worker) continue;
-    if (place.finished) {
+    held->second.end_clock = std::max(held->second.end_clock, place.end_clock);
+    held->second.finished |= place.finished;
+    if (place.finished && held->second.end_clock == 0) {
       leased_.erase(held);
       ++finished_;
     } else {
@@ -57,7 +62,30 @@ absl::Status DataShards::Report(WorkerId worker,
           std::max(held->second.batches_done, place.batches_done);
     }
   }
+  LimitUnconfirmed(worker);
   return absl::OkStatus();
+}
+
+// A worker may read any number of shards within one step. Beyond the limit the
+// oldest count as finished, which bounds the stored entry.
+void DataShards::LimitUnconfirmed(WorkerId worker) {
+  size_t held = HeldBy(worker);
+  for (auto it = leased_.begin();
+       it != leased_.end() && held > 2 * kRoundsAheadMax;) {
+    if (it->second.worker != worker || !it->second.finished) {
+      ++it;
+      continue;
+    }
+    it = leased_.erase(it);
+    ++finished_;
+    --held;
+  }
+}
+
+void DataShards::Confirm(WorkerClock open_round) {
+  finished_ += std::erase_if(leased_, [open_round](const auto& lease) {
+    return lease.second.finished && lease.second.end_clock <= open_round;
+  });
 }
 
 std::vector<DataPlace> DataShards::Lease(WorkerId worker,
@@ -66,7 +94,7 @@ std::vector<DataPlace> DataShards::Lease(WorkerId worker,
   std::vector<DataPlace> leases;
   size_t held_count = 0;
   for (const auto& [shard, held] : leased_) {
-    if (held.worker != worker) continue;
+    if (held.worker != worker || held.finished) continue;
     ++held_count;
     uint64_t wanted = shard;
     bool known = std::any_of(
@@ -105,14 +133,14 @@ bool DataShards::TakeLowest(WorkerId worker, const IsGone& is_gone,
   }
   if (lowest == plan_.Shards()) return false;
   if (returned_.erase(lowest) == 0) next_[OwnerOf(lowest)] += next_.size();
-  leased_[lowest] = {worker, batches_done};
+  leased_[lowest] = {worker, batches_done, batches_done};
   taken = {lowest, batches_done, false};
   return true;
 }
 
 void DataShards::Return(WorkerId worker) {
   for (auto it = leased_.begin(); it != leased_.end();) {
-    if (it->second.worker != worker) {
+    if (it->second.worker != worker || it->second.end_clock != 0) {
       ++it;
       continue;
     }
@@ -121,6 +149,38 @@ void DataShards::Return(WorkerId worker) {
     returned_[it->first] = done;
     it = leased_.erase(it);
   }
+}
+
+void DataShards::Rewind(WorkerId worker, WorkerClock first_without) {
+  for (auto it = leased_.begin(); it != leased_.end();) {
+    const Held& held = it->second;
+    if (held.worker != worker || held.end_clock == 0) {
+      ++it;
+      continue;
+    }
+    const uint32_t batches = plan_.BatchesOf(it->first);
+    const uint64_t unapplied =
+        held.end_clock - std::min(held.end_clock, first_without);
+    uint32_t done = batches - static_cast<uint32_t>(std::min<uint64_t>(
+                                  unapplied, batches - held.first_batch));
+    // Only under an owned plan does every closed round include every member.
+    if (!plan_.owned) {
+      done = std::min(done, held.batches_done);
+      batches_repeated_ += batches - done;
+    }
+    if (done == batches) {
+      ++finished_;
+    } else {
+      returned_[it->first] = done;
+    }
+    it = leased_.erase(it);
+  }
+}
+
+std::set<WorkerId> DataShards::Holders() const {
+  std::set<WorkerId> holders;
+  for (const auto& [shard, held] : leased_) holders.insert(held.worker);
+  return holders;
 }
 
 size_t DataShards::HeldBy(WorkerId worker) const {
@@ -141,6 +201,9 @@ std::string DataShards::Serialise() const {
     lease->set_worker(held.worker);
     lease->mutable_position()->set_data_shard(shard);
     lease->mutable_position()->set_batches_done(held.batches_done);
+    lease->mutable_position()->set_end_clock(held.end_clock);
+    lease->mutable_position()->set_finished(held.finished);
+    lease->set_first_batch(held.first_batch);
   }
   for (const auto& [shard, done] : returned_) {
     v1::DataPosition* position = stored.add_returned();
@@ -148,6 +211,7 @@ std::string DataShards::Serialise() const {
     position->set_batches_done(done);
   }
   stored.set_finished(finished_);
+  stored.set_clock(clock_);
   stored.set_batches_repeated(batches_repeated_);
   return stored.SerializeAsString();
 }
@@ -162,13 +226,15 @@ absl::Status DataShards::Load(absl::string_view bytes) {
   leased_.clear();
   returned_.clear();
   for (const v1::StoredDataShards::Lease& lease : stored.leases()) {
-    leased_[lease.position().data_shard()] = {lease.worker(),
-                                              lease.position().batches_done()};
+    leased_[lease.position().data_shard()] = {
+        lease.worker(), lease.position().batches_done(), lease.first_batch(),
+        lease.position().end_clock(), lease.position().finished()};
   }
   for (const v1::DataPosition& position : stored.returned()) {
     returned_[position.data_shard()] = position.batches_done();
   }
   finished_ = stored.finished();
+  clock_ = stored.clock();
   batches_repeated_ = stored.batches_repeated();
   return absl::OkStatus();
 }

@@ -7,12 +7,18 @@
 // A free plan hands shards out in order, first come, first served. An owned
 // plan gives shard g to rank g mod workers, and to another rank only while
 // that owner is gone, so that an undisturbed run reads the same every time.
+//
+// In a job with rounds a batch counts only once its round has closed. Readers
+// report the step of a lease's batches before they end that step, so the
+// position at any round boundary is known even if a reader is killed.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -45,6 +51,7 @@ struct DataPlace {
   uint64_t shard = 0;
   uint32_t batches_done = 0;  // resumed after this many
   bool finished = false;
+  WorkerClock end_clock = 0;  // after the step of its last batch; 0 = unknown
 };
 
 // Invariant: every shard is in exactly one place: not handed out yet, leased
@@ -69,13 +76,31 @@ class DataShards {
                                const IsGone& is_gone);
 
   // The worker is gone: what it held goes back, at the last place reported.
+  // Leases with an end clock stay until Rewind.
   void Return(WorkerId worker);
+
+  // Returns the worker's leases that have an end clock, each at the first batch
+  // that is not part of a round below `first_without`.
+  void Rewind(WorkerId worker, WorkerClock first_without);
+
+  // Releases the finished leases whose rounds are all below `open_round`.
+  void Confirm(WorkerClock open_round);
+
+  // The clock that workers without data must reach; it only grows.
+  WorkerClock clock() const { return clock_; }
+  void RaiseClock(WorkerClock clock) { clock_ = std::max(clock_, clock); }
+
+  // The workers that hold a lease.
+  std::set<WorkerId> Holders() const;
 
   // Nothing is left for `worker` to ask for: every unfinished shard is leased
   // to itself. What others hold may still come back, should they die.
   bool Exhausted(WorkerId worker) const;
 
-  bool AllFinished() const { return finished_ == plan_.Shards(); }
+  // False for a job without data.
+  bool AllFinished() const {
+    return finished_ > 0 && finished_ == plan_.Shards();
+  }
   uint64_t finished() const { return finished_; }
   // Batches that may have been read twice because their reader died: those of
   // its leases beyond the last place reported. An upper bound, since what the
@@ -89,6 +114,9 @@ class DataShards {
   struct Held {
     WorkerId worker;
     uint32_t batches_done;
+    uint32_t first_batch;  // batches_done when it was leased
+    WorkerClock end_clock = 0;
+    bool finished = false;  // read, but its last round may still be open
   };
 
   WorkerId OwnerOf(uint64_t shard) const;
@@ -96,13 +124,15 @@ class DataShards {
   // The lowest shard that `worker` may take; false when there is none.
   bool TakeLowest(WorkerId worker, const IsGone& is_gone, DataPlace& taken);
   size_t HeldBy(WorkerId worker) const;
+  void LimitUnconfirmed(WorkerId worker);
 
-  const DataPlan plan_;
+  DataPlan plan_;
   std::vector<uint64_t> next_;  // per owner: first shard never handed out
   std::map<uint64_t, Held> leased_;
   std::map<uint64_t, uint32_t> returned_;  // shard -> batches done
   uint64_t finished_ = 0;
   uint64_t batches_repeated_ = 0;
+  WorkerClock clock_ = 0;
 };
 
 }  // namespace paramo

@@ -15,8 +15,11 @@
 namespace paramo {
 namespace {
 
-// How many leases a running job waits for somebody to come back.
-constexpr int kDesertedLeases = 10;
+// How many leases a resuming job waits for its remaining workers.
+constexpr int kResumeLeases = 10;
+
+// How long servers can still read the final members of a job that is over.
+constexpr absl::Duration kRetireAfter = absl::Minutes(1);
 
 }  // namespace
 
@@ -51,31 +54,55 @@ std::set<WorkerId> Job::Live() const {
   return live;
 }
 
+std::vector<const Job::Worker*> Job::Active() const {
+  std::vector<const Worker*> active;
+  for (const auto& [rank, worker] : workers_) {
+    if (!worker->left && !worker->undecided()) active.push_back(worker.get());
+  }
+  return active;
+}
+
+bool Job::IsFinishing() const {
+  return !over() && stored_->left_cleanly() && data_.AllFinished();
+}
+
+bool Job::IsAbandoned() const {
+  return stored_->phase() == v1::JOB_PHASE_WAITING && !stored_->resuming() &&
+         stored_->start_clock() == 0 && stored_->early_ranks().empty() &&
+         !workers_.empty() && !HasLiveMembers();
+}
+
+void Job::SetData(const v1::JobSpec& spec) {
+  *spec_ = spec;
+  data_ = DataShards(PlanOf(spec));
+  StoreAll();
+}
+
 // ---- Phases -----------------------------------------------------------------
 
 void Job::Settle(absl::Duration now) {
   std::set<WorkerId> live = Live();
   if (stored_->phase() == v1::JOB_PHASE_WAITING &&
-      live.size() == spec_->workers()) {
+      HasGathered(live.size(), now)) {
+    stored_->clear_early_ranks();
+    gathering_since_ = absl::InfiniteDuration();
     SetPhase(v1::JOB_PHASE_RUNNING);
   }
-  if (stored_->phase() == v1::JOB_PHASE_RUNNING && live.empty()) {
-    deserted_since_ = std::min(deserted_since_, now);
-    if (data_.AllFinished()) {
-      SetPhase(v1::JOB_PHASE_DONE);
-    } else if (now - deserted_since_ >= kDesertedLeases * Lease()) {
-      stored_->set_error(WhyDeserted());
-      SetPhase(v1::JOB_PHASE_FAILED);
-    }
-  } else {
-    deserted_since_ = absl::InfiniteDuration();
+  if (stored_->phase() == v1::JOB_PHASE_RUNNING && live.empty() &&
+      !undecided_ && (stored_->left_cleanly() || data_.AllFinished())) {
+    SetPhase(v1::JOB_PHASE_DONE);
   }
   bool everybody_joined = stored_->phase() != v1::JOB_PHASE_WAITING;
-  if (barriers_.Settle(live, everybody_joined, now, answers_)) {
-    stored_->mutable_passed_barriers()->Assign(barriers_.passed().begin(),
-                                               barriers_.passed().end());
-    StoreState();
-  }
+  if (barriers_.Settle(live, everybody_joined, now, answers_)) StoreBarriers();
+}
+
+bool Job::HasGathered(size_t live, absl::Duration now) {
+  const size_t joined = live + stored_->early_ranks().size();
+  gathering_since_ =
+      joined == 0 ? absl::InfiniteDuration() : std::min(gathering_since_, now);
+  return joined >= spec_->workers() ||
+         (stored_->resuming() &&
+          now - gathering_since_ >= kResumeLeases * Lease());
 }
 
 void Job::SetPhase(int phase) {
@@ -84,15 +111,6 @@ void Job::SetPhase(int phase) {
   changes_.MarkStateChanged();
   LogInfo("job %s is %s", spec_->name(),
           v1::JobPhase_Name(static_cast<v1::JobPhase>(phase)));
-}
-
-std::string Job::WhyDeserted() const {
-  std::string text = "no live worker for 10 leases, and data left to read";
-  for (const auto& [rank, worker] : workers_) {
-    absl::StrAppend(&text, "; rank ", rank, ": ", worker->left_because);
-    if (text.size() > kErrorBytesMax) break;
-  }
-  return text.substr(0, kErrorBytesMax);
 }
 
 absl::Status Job::Stop(absl::Duration now) {
@@ -107,15 +125,27 @@ absl::Status Job::Stop(absl::Duration now) {
 }
 
 void Job::Tick(absl::Duration now) {
+  if (over() && !HasLiveMembers()) {
+    over_since_ = std::min(over_since_, now);
+    retired_ = !undecided_ && now - over_since_ >= kRetireAfter;
+    return;
+  }
+  data_.Confirm(open_round_);
   for (const auto& [rank, worker] : workers_) {
     if (worker->left || now - worker->last_heard <= Lease()) continue;
     stored_->set_deaths(stored_->deaths() + 1);
-    StoreState();
+    stored_->set_left_cleanly(false);
     LogWarning("job %s: rank %d (%s, pid %d) is dead: silent for %s",
                spec_->name(), rank, worker->host, worker->pid,
                absl::FormatDuration(now - worker->last_heard));
     Part(*worker, "dead", FirstRoundWithout(*worker));
   }
+  const std::vector<const Worker*> active = Active();
+  all_silent_ =
+      !active.empty() &&
+      std::all_of(active.begin(), active.end(), [&](const Worker* worker) {
+        return now - worker->last_heard > Lease() / 2;
+      });
   Settle(now);
 }
 
@@ -151,6 +181,16 @@ void Job::StoreState() {
 }
 
 void Job::StoreData() { changes_.Put(Key("data"), data_.Serialise()); }
+
+void Job::StoreBarriers() {
+  stored_->clear_passed_barriers();
+  stored_->clear_barrier_counts();
+  for (const Barriers::Passed& passed : barriers_.passed()) {
+    stored_->add_passed_barriers(passed.name);
+    stored_->add_barrier_counts(passed.count);
+  }
+  StoreState();
+}
 
 void Job::StoreWorker(const Worker& worker) {
   v1::StoredWorker stored;
@@ -198,8 +238,10 @@ absl::Status Job::LoadState(absl::string_view value) {
   if (!stored_->ParseFromArray(value.data(), static_cast<int>(value.size()))) {
     return absl::DataLossError("unreadable job entry");
   }
-  for (const std::string& name : stored_->passed_barriers()) {
-    barriers_.LoadPassed(name);
+  for (int i = 0; i < stored_->passed_barriers_size(); ++i) {
+    barriers_.LoadPassed(
+        {stored_->passed_barriers(i),
+         i < stored_->barrier_counts_size() ? stored_->barrier_counts(i) : 1});
   }
   return absl::OkStatus();
 }

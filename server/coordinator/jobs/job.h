@@ -2,10 +2,15 @@
 // machine: requests and time in, answers and changes out; no threads, clock or
 // disk. Time is the coordinator's waking time (awake_time.h).
 //
-//   WAITING --all `workers` ranks live--> RUNNING --all data read and every
-//      |                                     |      member gone--> DONE
-//      +--Stop--> STOPPED <--Stop------------+
-//                     FAILED <--data left, and no live member for 10 leases
+//   WAITING -> RUNNING  all `workers` ranks have joined
+//   RUNNING -> DONE     no member is left, and the last one left without an
+//                       error or all data is read
+//   RUNNING -> WAITING  plain bsp only: a worker joins after all were lost; the
+//                       job waits up to 10 leases for the other ranks
+//   either  -> STOPPED  Stop
+//
+// A job that has lost all its workers stays RUNNING for the servers, so that
+// they close the rounds that are complete. Reports show it as WAITING.
 #pragma once
 
 #include <algorithm>
@@ -76,10 +81,16 @@ class Job {
 
   // ---- Requests -------------------------------------------------------------
 
+  // Gives a job without data the data of `spec`, which is otherwise equal.
+  void SetData(const v1::JobSpec& spec);
+
   // Errors: FAILED_PRECONDITION  the job is over, or has all its workers
   absl::Status Join(const v1::JoinJobRequest& request, IdCounter& sessions,
                     absl::Duration now, v1::JoinJobReply* reply);
-  // Leaving twice is OK. Errors: NOT_FOUND  never was a member
+  // Leaving twice is OK.
+  // Errors: NOT_FOUND            never was a member
+  //         FAILED_PRECONDITION  it has left, and steps below request.clock may
+  //                              have been discarded
   absl::Status Leave(const v1::LeaveJobRequest& request, absl::Duration now);
   // Errors: NOT_FOUND  no longer a member
   absl::Status Heartbeat(const v1::WorkerHeartbeatRequest& request,
@@ -106,7 +117,8 @@ class Job {
   }
   // What every server must have applied before Decide; 0 = not asked yet.
   uint64_t asked_version() const { return asked_version_; }
-  // Nothing happens while the clocks of the members are not known.
+  // Nothing happens while the clocks of the members are not known, or while
+  // all remaining members are silent.
   void Decide();
   // The first step of a live member; nothing while it is undecided.
   std::optional<WorkerClock> FirstClockOf(WorkerId rank,
@@ -129,6 +141,12 @@ class Job {
   const v1::JobSpec& spec() const { return *spec_; }
   bool over() const;
   bool HasLiveMembers() const;
+  // All data is read and the workers have begun to leave.
+  bool IsFinishing() const;
+  // Its workers left before it ever ran, so it has no progress to lose.
+  bool IsAbandoned() const;
+  // It has been over for so long that the cluster state omits it.
+  bool retired() const { return retired_; }
   size_t member_count() const { return workers_.size() + gone_.size(); }
   void FillState(v1::JobState* state) const;
   void FillReport(absl::Duration now, v1::JobReport* report) const;
@@ -153,6 +171,7 @@ class Job {
     std::string left_because;
     std::unique_ptr<v1::WorkerProgress> progress;  // never null
     absl::Duration last_heard;
+    WorkerClock ended_clock = 0;  // by heartbeat; not stored
   };
 
   // An earlier holder of a rank: a shard that was away may meet its pushes, or
@@ -173,6 +192,12 @@ class Job {
   WorkerClock FirstClock() const;
   WorkerClock FirstRoundWithout(const Worker& worker) const;
   void MarkUndecided();
+  // The live members whose first round is decided.
+  std::vector<const Worker*> Active() const;
+  void PrepareToResume();
+  bool HasGathered(size_t live, absl::Duration now);
+  // For messages: `ranks`, or the workers that have yet to join.
+  std::string NameAwaited(const std::set<WorkerId>& ranks) const;
   void Part(Worker& worker, const std::string& because,
             WorkerClock first_without);
   void AddToTotals(const v1::WorkerProgress& progress);
@@ -183,13 +208,13 @@ class Job {
   // Follows the picture above as far as it goes now.
   void Settle(absl::Duration now);
   void SetPhase(int phase);
-  std::string WhyDeserted() const;
   absl::Duration Lease() const;
   std::string Key(absl::string_view part) const;
   void StoreState();
   void StoreWorker(const Worker& worker);
   void StoreGone(SessionId session);
   void StoreData();
+  void StoreBarriers();
 
   const uint32_t id_;
   const std::unique_ptr<v1::JobSpec> spec_;
@@ -204,8 +229,11 @@ class Job {
   bool undecided_ = false;
   uint64_t asked_version_ = 0;
   bool heard_clock_ = true;  // since the restart
-  // Since when nobody is live although the job runs; infinite = somebody is.
-  absl::Duration deserted_since_ = absl::InfiniteDuration();
+  bool all_silent_ = false;  // every active member, for over half a lease
+  bool retired_ = false;
+  // Infinite while the condition does not hold.
+  absl::Duration gathering_since_ = absl::InfiniteDuration();
+  absl::Duration over_since_ = absl::InfiniteDuration();
 };
 
 }  // namespace paramo

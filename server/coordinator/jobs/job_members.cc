@@ -8,6 +8,7 @@
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/jobs/job.h"
+#include "server/coordinator/jobs/job_spec.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -68,7 +69,7 @@ bool Job::ClocksAreOld() const {
 // costs the newcomer nothing but a few clocks of delay. Whoever came so itself
 // may have reported none yet.
 WorkerClock Job::FirstClock() const {
-  if (stored_->phase() == v1::JOB_PHASE_WAITING) return 0;
+  if (stored_->phase() == v1::JOB_PHASE_WAITING) return stored_->start_clock();
   WorkerClock highest = open_round_;
   for (const auto& [rank, worker] : workers_) {
     highest = std::max<WorkerClock>(highest, worker->progress->clock());
@@ -76,7 +77,9 @@ WorkerClock Job::FirstClock() const {
       highest = std::max(highest, worker->first_clock - 2);
     }
   }
-  return highest + 2;
+  // Shards keep steps by rank, so a successor must not repeat a step of a
+  // member that left.
+  return std::max<WorkerClock>(highest + 2, stored_->left_clock());
 }
 
 absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
@@ -84,9 +87,14 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
   PARAMO_RETURN_IF_ERROR(
       ValidateText("host", request.host(), kWorkerHostBytesMax));
   PARAMO_RETURN_IF_ERROR(CheckMayJoin());
-  std::set<WorkerId> live = Live();
+  std::set<WorkerId> taken = Live();
+  if (taken.empty()) {  // the workers start their program from the top
+    barriers_ = Barriers();
+    StoreBarriers();
+  }
+  taken.insert(stored_->early_ranks().begin(), stored_->early_ranks().end());
   WorkerId rank = 0;
-  while (live.count(rank) > 0) ++rank;
+  while (taken.contains(rank)) ++rank;
 
   auto worker = std::make_unique<Worker>();
   worker->rank = rank;
@@ -116,6 +124,11 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
   reply->set_session_epoch(slot->session_epoch);
   reply->set_first_clock(slot->first_clock);
   *reply->mutable_spec() = *spec_;
+  for (const Barriers::Passed& passed : barriers_.passed()) {
+    v1::PassedBarrier* barrier = reply->add_barriers();
+    barrier->set_name(passed.name);
+    barrier->set_count(passed.count);
+  }
   Settle(now);
   return absl::OkStatus();
 }
@@ -127,15 +140,37 @@ absl::Status Job::Leave(const v1::LeaveJobRequest& request,
     return absl::NotFoundError(absl::StrCat(
         "rank ", request.worker(), " is not a member of job ", spec_->name()));
   }
-  if (it->second->left) return absl::OkStatus();
-  if (request.error().empty()) {
-    Part(*it->second, "done", kNoRound);
-  } else {
-    Part(*it->second, Printable(request.error(), kErrorBytesMax),
-         FirstRoundWithout(*it->second));
+  Worker& worker = *it->second;
+  PARAMO_RETURN_IF_ERROR(
+      ValidateRange("clock", request.clock(), 0, kUndecidedRound - 1));
+  const bool stepped = request.clock() > worker.first_clock;
+  if (!worker.left) {
+    const bool clean = request.error().empty();
+    const bool waiting = stored_->phase() == v1::JOB_PHASE_WAITING;
+    // The replacement of a worker that fails before the start repeats its
+    // steps.
+    const bool keeps_steps =
+        clean || (request.has_clock() && !waiting && !worker.undecided());
+    if (keeps_steps && HasRounds()) {
+      const WorkerClock ended =
+          request.has_clock() ? request.clock() : worker.progress->clock() + 1;
+      stored_->set_left_clock(
+          std::max<WorkerClock>(stored_->left_clock(), ended));
+      data_.Rewind(worker.rank, request.has_clock() ? ended : open_round_);
+    }
+    if (clean && waiting && stepped) stored_->add_early_ranks(worker.rank);
+    stored_->set_left_cleanly(clean);
+    Part(worker, clean ? "done" : Printable(request.error(), kErrorBytesMax),
+         keeps_steps ? kNoRound : FirstRoundWithout(worker));
+    Settle(now);
   }
-  Settle(now);
-  return absl::OkStatus();
+  const bool discarded =
+      worker.undecided() || worker.left_clock < request.clock();
+  if (!HasRounds() || !stepped || !discarded) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      "rank ", worker.rank, " was removed from job ", spec_->name(), " (",
+      worker.left_because,
+      "); its steps in rounds that had not closed were discarded"));
 }
 
 // What a worker that failed gave to that round and later ones is dropped on
@@ -143,6 +178,8 @@ absl::Status Job::Leave(const v1::LeaveJobRequest& request,
 // needs every server (Decide): a shard that had all but one contribution to a
 // round may close it, the dead worker's included, while this is decided.
 WorkerClock Job::FirstRoundWithout(const Worker& worker) const {
+  // No round closes while the job waits, so there is nothing to decide.
+  if (stored_->phase() == v1::JOB_PHASE_WAITING) return stored_->start_clock();
   const bool never_began = worker.first_clock == kUndecidedRound;
   return HasRounds() && !never_began ? kUndecidedRound : open_round_;
 }
@@ -154,17 +191,32 @@ void Job::MarkUndecided() {
 
 // No shard closes a round now, and the servers have told which ones are open:
 // the highest of these is on no shard closed yet, with whomever.
+//
+// Workers that were killed together expire a heartbeat apart. Deciding between
+// two of these deaths would close a round with only some of their steps.
 void Job::Decide() {
-  if (ClocksAreOld()) return;
+  if (ClocksAreOld() || (all_silent_ && !over())) return;
+  const auto decide_leave = [this](WorkerId rank, WorkerClock first_clock) {
+    const WorkerClock first_without = std::max(open_round_, first_clock);
+    data_.Rewind(rank, first_without);
+    StoreData();
+    return first_without;
+  };
   for (auto& [session, gone] : gone_) {
     if (gone.left_clock != kUndecidedRound) continue;
-    gone.left_clock = open_round_;
+    gone.left_clock = decide_leave(gone.rank, gone.first_clock);
     StoreGone(session);
   }
+  const bool resumes =
+      HasRounds() && !over() && HasLiveMembers() && Active().empty();
+  if (resumes) PrepareToResume();
   for (const auto& [rank, worker] : workers_) {
     if (!worker->undecided()) continue;
-    (worker->left ? worker->left_clock : worker->first_clock) =
-        worker->left ? open_round_ : FirstClock();
+    if (worker->left) {
+      worker->left_clock = decide_leave(rank, worker->first_clock);
+    } else {
+      worker->first_clock = resumes ? stored_->start_clock() : FirstClock();
+    }
     LogInfo("job %s: rank %d %s round %d", spec_->name(), rank,
             worker->left ? "is out from" : "begins with",
             worker->left ? worker->left_clock : worker->first_clock);
@@ -172,6 +224,18 @@ void Job::Decide() {
   }
   undecided_ = false;
   asked_version_ = 0;
+}
+
+// The job continues with the first round that holds no step. Plain bsp also
+// waits for all ranks, so that its rounds are those of an undisturbed run.
+void Job::PrepareToResume() {
+  stored_->set_start_clock(std::max<WorkerClock>(
+      {stored_->start_clock(), stored_->left_clock(), open_round_}));
+  stored_->set_resuming(true);
+  StoreState();
+  if (PlanOf(*spec_).owned && Live().size() < spec_->workers()) {
+    SetPhase(v1::JOB_PHASE_WAITING);
+  }
 }
 
 std::optional<WorkerClock> Job::FirstClockOf(WorkerId rank,
@@ -213,7 +277,17 @@ absl::Status Job::Heartbeat(const v1::WorkerHeartbeatRequest& request,
   heard_clock_ |= !worker->undecided();
   TakeMetric(request.progress());
   reply->set_phase(stored_->phase());
-  for (WorkerId live : Live()) reply->add_live_workers(live);
+  worker->ended_clock = request.ended_clock();
+  std::set<WorkerId> behind;
+  for (const auto& [rank, peer] : workers_) {
+    if (peer->left) continue;
+    reply->add_live_workers(rank);
+    if (rank != worker->rank && std::max(peer->first_clock, peer->ended_clock) <
+                                    request.awaited_clock()) {
+      behind.insert(rank);
+    }
+  }
+  if (request.awaited_clock() > 0) reply->set_awaited(NameAwaited(behind));
   return absl::OkStatus();
 }
 
@@ -227,12 +301,19 @@ absl::Status Job::LeaseData(const v1::LeaseDataRequest& request,
                           Hear(request.worker(), request.session(), now));
   std::vector<DataPlace> places;
   for (const v1::DataPosition& position : request.positions()) {
-    places.push_back(
-        {position.data_shard(), position.batches_done(), position.finished()});
+    places.push_back({position.data_shard(), position.batches_done(),
+                      position.finished(),
+                      HasRounds() ? position.end_clock() : 0});
   }
   PARAMO_RETURN_IF_ERROR(data_.Report(worker->rank, places));
 
-  bool running = stored_->phase() == v1::JOB_PHASE_RUNNING;
+  const bool clock_grew = request.clock() > data_.clock();
+  data_.RaiseClock(request.clock());
+
+  // A dead member's position is known only once its last round is decided.
+  const bool running = stored_->phase() == v1::JOB_PHASE_RUNNING &&
+                       !(undecided_ && request.has_clock());
+  if (running) reply->set_clock(data_.clock());
   if (running && request.want() > 0) {
     std::set<WorkerId> live = Live();
     size_t want = std::max<size_t>(request.want(), kDataShardLeasesAhead);
@@ -244,11 +325,17 @@ absl::Status Job::LeaseData(const v1::LeaseDataRequest& request,
       position->set_batches_done(lease.batches_done);
     }
   }
-  reply->set_exhausted(over() || data_.Exhausted(worker->rank));
+  reply->set_exhausted(over() || (running && data_.Exhausted(worker->rank)));
   if (reply->leases().empty() && !reply->exhausted()) {
     reply->set_retry_after_ms(kDataRetryMs);
+    std::set<WorkerId> holders = data_.Holders();
+    holders.erase(worker->rank);
+    if (holders.empty())
+      holders = Live();  // they have yet to lease their shards
+    holders.erase(worker->rank);
+    reply->set_awaited(NameAwaited(holders));
   }
-  if (!places.empty() || !reply->leases().empty()) StoreData();
+  if (clock_grew || !places.empty() || !reply->leases().empty()) StoreData();
   Settle(now);
   return absl::OkStatus();
 }
@@ -264,7 +351,7 @@ void Job::Arrive(const v1::BarrierRequest& request, absl::Duration deadline,
     return;
   }
   barriers_.Arrive(request.worker(), request.name(), deadline, std::move(done),
-                   answers_);
+                   answers_, request.generation());
   Settle(now);
 }
 

@@ -1,4 +1,5 @@
 // What a job shows: to servers (JobState) and to people (JobReport).
+#include "absl/strings/str_cat.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/jobs/job.h"
@@ -62,6 +63,9 @@ void Job::FillState(v1::JobState* state) const {
 
 void Job::FillReport(absl::Duration now, v1::JobReport* report) const {
   FillState(report->mutable_state());
+  if (!over() && !HasLiveMembers()) {
+    report->mutable_state()->set_phase(v1::JOB_PHASE_WAITING);
+  }
   *report->mutable_spec() = *spec_;
   report->set_data_shards(PlanOf(*spec_).Shards());
   report->set_data_shards_finished(data_.finished());
@@ -80,6 +84,25 @@ void Job::FillReport(absl::Duration now, v1::JobReport* report) const {
     AddCounters(*worker->progress, report);
     FillWorker(*worker, now, report->add_workers());
   }
+}
+
+std::string Job::NameAwaited(const std::set<WorkerId>& ranks) const {
+  if (stored_->phase() == v1::JOB_PHASE_WAITING) {
+    return absl::StrCat(
+        spec_->workers() - Live().size() - stored_->early_ranks().size(),
+        " of ", spec_->workers(), " workers to join");
+  }
+  constexpr size_t kNamedMax = 4;
+  std::string text;
+  size_t named = 0;
+  for (const auto& [rank, worker] : workers_) {
+    if (!ranks.contains(rank)) continue;
+    if (named == kNamedMax)
+      return absl::StrCat(text, " and ", ranks.size() - named, " more");
+    absl::StrAppend(&text, named++ == 0 ? "" : ", ", "rank ", rank, " (",
+                    worker->host, ", pid ", worker->pid, ")");
+  }
+  return text;
 }
 
 void Job::FillWorker(const Worker& worker, absl::Duration now,

@@ -45,10 +45,12 @@ absl::Status NormaliseJobSpec(v1::JobSpec* spec) {
   spec->mutable_sync();
   PARAMO_RETURN_IF_ERROR(
       ValidateRange("epochs", spec->epochs(), 1, kEpochsMax));
-  PARAMO_RETURN_IF_ERROR(
-      ValidateRange("examples", spec->examples(), 1, kEpochExamplesMax));
-  PARAMO_RETURN_IF_ERROR(
-      ValidateRange("batch", spec->batch(), 1, kBatchExamplesMax));
+  if (HasData(*spec)) {
+    PARAMO_RETURN_IF_ERROR(
+        ValidateRange("examples", spec->examples(), 1, kEpochExamplesMax));
+    PARAMO_RETURN_IF_ERROR(
+        ValidateRange("batch", spec->batch(), 1, kBatchExamplesMax));
+  }
   PARAMO_RETURN_IF_ERROR(ValidateRange("batches_per_data_shard",
                                        spec->batches_per_data_shard(), 1,
                                        kDataShardBatchesMax));
@@ -64,6 +66,10 @@ absl::Status NormaliseJobSpec(v1::JobSpec* spec) {
                      " data shards; raise batch or batches_per_data_shard"));
   }
   return absl::OkStatus();
+}
+
+bool HasData(const v1::JobSpec& spec) {
+  return spec.examples() != 0 || spec.batch() != 0;
 }
 
 DataPlan PlanOf(const v1::JobSpec& spec) {
@@ -97,11 +103,13 @@ std::string DescribeDifference(const v1::JobSpec& there,
   compare("sync.deadline_ms", there.sync().deadline_ms(),
           asked.sync().deadline_ms());
   compare("workers", there.workers(), asked.workers());
-  compare("epochs", there.epochs(), asked.epochs());
-  compare("examples", there.examples(), asked.examples());
-  compare("batch", there.batch(), asked.batch());
-  compare("batches_per_data_shard", there.batches_per_data_shard(),
-          asked.batches_per_data_shard());
+  if (HasData(there) && HasData(asked)) {
+    compare("epochs", there.epochs(), asked.epochs());
+    compare("examples", there.examples(), asked.examples());
+    compare("batch", there.batch(), asked.batch());
+    compare("batches_per_data_shard", there.batches_per_data_shard(),
+            asked.batches_per_data_shard());
+  }
   compare("lease_ms", there.lease_ms(), asked.lease_ms());
   if (there.definition() != asked.definition()) {
     found.push_back(absl::StrCat("definition", ": the two differ"));

@@ -15,10 +15,14 @@ class JobSpec;
 // Errors: INVALID_ARGUMENT, with the field and its range
 absl::Status NormaliseJobSpec(v1::JobSpec* spec);
 
+// False if the spec leaves the job's data unspecified.
+bool HasData(const v1::JobSpec& spec);
+
 // How the job's data is cut; bsp owns its data shards, async does not.
 DataPlan PlanOf(const v1::JobSpec& spec);
 
 // "epochs: 3 there, 5 asked"; empty when they are equal. Both normalised.
+// The data is compared only if both specify it.
 std::string DescribeDifference(const v1::JobSpec& there,
                                const v1::JobSpec& asked);
 

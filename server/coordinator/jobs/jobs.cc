@@ -1,6 +1,7 @@
 #include "server/coordinator/jobs/jobs.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
@@ -19,6 +20,25 @@ namespace {
 
 // A session costs one write per this many; a restart skips what was left.
 constexpr uint64_t kSessionBlock = 1024;
+
+// Whether a worker whose spec has `difference` may take part in `job`.
+absl::Status CheckMayOpen(const Job& job, const std::string& difference) {
+  const std::string& name = job.spec().name();
+  if (job.over()) {
+    return absl::AlreadyExistsError(absl::StrCat(
+        "job ", name, " is over, but some of its workers are still running"));
+  }
+  if (job.IsFinishing()) {
+    return absl::UnavailableError(absl::StrCat(
+        "the previous run of job ", name,
+        " has read all its data, but some of its workers are still running"));
+  }
+  if (difference.empty()) return absl::OkStatus();
+  return absl::AlreadyExistsError(absl::StrCat(
+      "job ", name, " differs: ", difference,
+      "; choose another name, or discard its progress with `paramo job delete ",
+      name, "`"));
+}
 
 }  // namespace
 
@@ -71,14 +91,16 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   if (there.ok()) {
     Job& job = **there;
     std::string difference = DescribeDifference(job.spec(), wanted);
-    if (job.over() || !difference.empty()) {
-      return absl::AlreadyExistsError(absl::StrCat(
-          "job ", wanted.name(), job.over() ? " is over" : " differs: ",
-          job.over() ? "" : difference, "; choose another name"));
+    const bool replaced = job.over() ? !job.HasLiveMembers()
+                                     : job.IsAbandoned() && !difference.empty();
+    if (!replaced) {
+      PARAMO_RETURN_IF_ERROR(CheckMayOpen(job, difference));
+      if (HasData(wanted) && !HasData(job.spec())) job.SetData(wanted);
+      reply->set_job(job.id());
+      reply->set_created(false);
+      return absl::OkStatus();
     }
-    reply->set_job(job.id());
-    reply->set_created(false);
-    return absl::OkStatus();
+    Forget(job);
   }
   if (jobs_.size() >= kJobsMax && !ForgetOldest()) {
     return absl::ResourceExhaustedError(absl::StrCat(
@@ -92,12 +114,30 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   return absl::OkStatus();
 }
 
+absl::Status Jobs::Delete(absl::string_view name) {
+  PARAMO_ASSIGN_OR_RETURN(Job * job, Find(name));
+  if (job->HasLiveMembers()) {
+    return absl::FailedPreconditionError(
+        absl::StrCat("job ", name, " has live workers; run `paramo job stop ",
+                     name, "` and wait for them to leave"));
+  }
+  Forget(*job);
+  return absl::OkStatus();
+}
+
+void Jobs::Forget(Job& job) {
+  for (Barriers::Answer& answer : job.TakeAnswers()) {
+    answers_.push_back(std::move(answer));
+  }
+  job.Erase();
+  jobs_.erase(job.id());
+}
+
 bool Jobs::ForgetOldest() {
   for (auto it = jobs_.begin(); it != jobs_.end(); ++it) {
     if (!it->second->over() || it->second->HasLiveMembers()) continue;
     LogInfo("forgetting job %s, which is over", it->second->spec().name());
-    it->second->Erase();
-    jobs_.erase(it);
+    Forget(*it->second);
     return true;
   }
   return false;
@@ -133,7 +173,7 @@ absl::StatusOr<Job*> Jobs::Find(uint32_t id) const {
 
 void Jobs::Tick(absl::Duration now, const OpenRoundOf& open_round) {
   for (auto& [id, job] : jobs_) {
-    if (job->over() && !job->HasLiveMembers()) continue;
+    if (job->retired()) continue;
     job->NoteOpenRound(open_round(id));
     job->Tick(now);
   }
@@ -162,7 +202,7 @@ void Jobs::Close() {
 }
 
 std::vector<Barriers::Answer> Jobs::TakeAnswers() {
-  std::vector<Barriers::Answer> all;
+  std::vector<Barriers::Answer> all = std::exchange(answers_, {});
   for (const auto& [id, job] : jobs_) {
     for (Barriers::Answer& answer : job->TakeAnswers()) {
       all.push_back(std::move(answer));
@@ -173,7 +213,8 @@ std::vector<Barriers::Answer> Jobs::TakeAnswers() {
 
 void Jobs::FillState(v1::ClusterState* state) const {
   for (const auto& [id, job] : jobs_) {
-    if (job->member_count() > 0) job->FillState(state->add_jobs());
+    if (job->member_count() > 0 && !job->retired())
+      job->FillState(state->add_jobs());
   }
 }
 

@@ -35,12 +35,20 @@ class Jobs {
   IdCounter& ids() { return ids_; }
   IdCounter& sessions() { return sessions_; }
 
-  // Creates it, or opens one of the same name and spec that is not over. With
-  // kJobsMax jobs, the oldest one that is over is forgotten.
+  // Creates it, or opens one of the same name and spec that is not over. One
+  // that is over or abandoned is replaced. With kJobsMax jobs, the oldest one
+  // that is over is forgotten.
   // Errors: INVALID_ARGUMENT    the field and its range
-  //         ALREADY_EXISTS      same name, other spec, or it is over
+  //         ALREADY_EXISTS      same name, other spec; or stopped with members
+  //         UNAVAILABLE         the workers of the previous run are leaving
   //         RESOURCE_EXHAUSTED  kJobsMax jobs, none over
   absl::Status Create(const v1::JobSpec& spec, v1::CreateJobReply* reply);
+
+  // Errors: NOT_FOUND; FAILED_PRECONDITION  it has live members
+  absl::Status Delete(absl::string_view name);
+
+  // Forgets every job without writing to the store; after Close.
+  void Clear() { jobs_.clear(); }
 
   // Errors: RESOURCE_EXHAUSTED  kMembersMax
   absl::Status CheckRoomForMember();
@@ -68,11 +76,13 @@ class Jobs {
  private:
   // Forgets the oldest job that is over and deserted; false when none is.
   bool ForgetOldest();
+  void Forget(Job& job);
 
   Changes& changes_;
   IdCounter ids_;
   IdCounter sessions_;
   std::map<uint32_t, std::unique_ptr<Job>> jobs_;  // ids grow: oldest first
+  std::vector<Barriers::Answer> answers_;  // of jobs that were forgotten
 };
 
 }  // namespace paramo
