@@ -67,9 +67,11 @@ std::optional<ReplicaMove> NextReplicaMove(
   int best_gap = 1;
   for (ShardId shard = 0; shard < shards.size(); ++shard) {
     const std::vector<uint32_t>& backups = shards[shard].backups;
+    const std::vector<uint32_t> movable =
+        backups.empty() ? std::vector{shards[shard].primary} : backups;
     for (const uint32_t to : takers) {
       if (to == shards[shard].primary || Contains(backups, to)) continue;
-      for (const uint32_t from : backups) {
+      for (const uint32_t from : movable) {
         const int gap = held.at(from) - held.at(to);
         if (gap <= best_gap) continue;
         best = ReplicaMove{shard, from, to};

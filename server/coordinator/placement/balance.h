@@ -33,7 +33,7 @@ std::optional<PrimaryMove> NextPrimaryMove(
 
 struct ReplicaMove {
   ShardId shard = 0;
-  uint32_t from = 0;  // a backup of it
+  uint32_t from = 0;  // a backup of it, or its only replica
   uint32_t to = 0;    // has no replica of it
 };
 

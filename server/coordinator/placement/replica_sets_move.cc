@@ -139,6 +139,12 @@ bool ReplicaSets::DropSurplus() {
         surplus = it;
       }
     }
+    // A shard's only replica moves by handing over first; the next step drops
+    // the former primary.
+    if (options_.replicas == 1 && held[set.primary] > held[surplus->server]) {
+      HandOver(shard, *surplus);
+      return true;
+    }
     set.in_sync.erase(surplus);
     Change(shard, std::move(set));
     return true;
