@@ -82,6 +82,7 @@ class EmbeddedWatch final : public KvWatch {
 
 absl::Status EmbeddedKv::Load() {
   MutexLock lock(mu_);
+  PARAMO_RETURN_IF_ERROR(FromRocks(mark_.Attach(*db_), "reading the store"));
   std::unique_ptr<rocksdb::Iterator> it(
       db_->NewIterator(rocksdb::ReadOptions()));
   std::string format;
@@ -129,9 +130,7 @@ absl::Status EmbeddedKv::Load() {
 
 absl::Status EmbeddedKv::Write(rocksdb::WriteBatch& batch,
                                absl::string_view what) {
-  rocksdb::WriteOptions options;
-  options.sync = true;
-  return FromRocks(db_->Write(options, &batch), what);
+  return FromRocks(mark_.Write(batch), what);
 }
 
 absl::StatusOr<KvRange> EmbeddedKv::Range(absl::string_view prefix) {
@@ -246,17 +245,24 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenEmbeddedKv(
   std::error_code error;  // RocksDB would complain; it says what is wrong, too
   std::filesystem::create_directories(options.path, error);
   rocksdb::DB* raw = nullptr;
-  rocksdb::Status opened = rocksdb::DB::Open(rocks, options.path, &raw);
+  // A damaged record length also looks like a torn write; the mark tells them
+  // apart. It is in the same directory so that a backup has its own.
+  HighWaterMark mark(options.path + "/HIGH_WATER_MARK");
+  rocksdb::Status opened = mark.Verify(
+      options.path, rocks, {{rocksdb::kDefaultColumnFamilyName, rocks}});
+  if (opened.ok()) opened = rocksdb::DB::Open(rocks, options.path, &raw);
   std::unique_ptr<rocksdb::DB> db(raw);
   if (!opened.ok()) {
     absl::Status status =
         FromRocks(opened, absl::StrCat("opening ", options.path));
-    bool locked = absl::StrContains(opened.ToString(), "lock");
+    bool locked =
+        opened.IsIOError() && absl::StrContains(opened.ToString(), "lock");
     return locked ? absl::FailedPreconditionError(absl::StrCat(
                         status.message(), "; another coordinator uses it"))
                   : status;
   }
-  auto store = std::make_unique<EmbeddedKv>(options, std::move(db));
+  auto store =
+      std::make_unique<EmbeddedKv>(options, std::move(db), std::move(mark));
   PARAMO_RETURN_IF_ERROR(Annotate(store->Load(), options.path));
   return std::unique_ptr<KvStore>(std::move(store));
 }

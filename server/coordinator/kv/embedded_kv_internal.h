@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "common/base/mutex.h"
+#include "common/rocks/high_water_mark.h"
 #include "rocksdb/db.h"
 #include "rocksdb/write_batch.h"
 #include "server/coordinator/kv/embedded_kv.h"
@@ -17,10 +18,12 @@ namespace paramo {
 
 class EmbeddedKv final : public KvStore {
  public:
-  EmbeddedKv(const EmbeddedKvOptions& options, std::unique_ptr<rocksdb::DB> db)
+  EmbeddedKv(const EmbeddedKvOptions& options, std::unique_ptr<rocksdb::DB> db,
+             HighWaterMark mark)
       : clock_(*options.clock),
         db_(std::move(db)),
-        history_(options.history_events) {}
+        history_(options.history_events),
+        mark_(std::move(mark)) {}
 
   absl::Status Load();
 
@@ -56,13 +59,15 @@ class EmbeddedKv final : public KvStore {
   absl::Status EndLease(std::map<int64_t, Lease>::iterator lease)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   absl::Status ExpireLeases() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  absl::Status Write(rocksdb::WriteBatch& batch, absl::string_view what);
+  absl::Status Write(rocksdb::WriteBatch& batch, absl::string_view what)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Clock& clock_;
   const std::unique_ptr<rocksdb::DB> db_;
   KvHistory history_;  // has its own lock
 
   Mutex mu_;
+  HighWaterMark mark_ ABSL_GUARDED_BY(mu_);
   // The whole content. It is small by design (no parameters, no positions of
   // rows), so reads never touch the disk.
   Entries entries_ ABSL_GUARDED_BY(mu_);
