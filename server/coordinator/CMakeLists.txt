@@ -10,10 +10,11 @@ paramo_library(server/coordinator COLD
     placement/balance.cc placement/liveness.cc placement/placement.cc
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
     placement/replica_sets_promote.cc
+    recovery/rebuild.cc recovery/recovery.cc state_version.cc
     tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_transport paramo::common_wire
-  PRIVATE_DEPS paramo::common_rocks paramo::proto_etcd paramo::proto_grpc
+  PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::proto_etcd paramo::proto_grpc
                RocksDB::rocksdb-shared)
 
 # The main also links the update rules, to check tables against them.

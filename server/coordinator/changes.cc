@@ -1,5 +1,7 @@
 #include "server/coordinator/changes.h"
 
+#include <algorithm>
+
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 
@@ -13,6 +15,12 @@ bool IdCounter::Load(absl::string_view value) {
 }
 
 void IdCounter::Store() { changes_.Reserve(key_, absl::StrCat(reserved_)); }
+
+void IdCounter::SkipPast(uint64_t id) {
+  next_ = std::max(next_, id + 1);
+  reserved_ = std::max(reserved_, next_);
+  Store();
+}
 
 uint64_t IdCounter::Take() {
   if (next_ == reserved_) {

@@ -65,6 +65,9 @@ class IdCounter {
 
   uint64_t Take();
 
+  // Ensures that every later number is greater than `id`.
+  void SkipPast(uint64_t id);
+
   // No higher number was handed out; those of a block that a restart cut short
   // count as if they were.
   uint64_t last() const { return next_ - 1; }

@@ -5,12 +5,14 @@
 #include <grpcpp/impl/service_type.h>
 
 #include <algorithm>
+#include <atomic>
 #include <filesystem>
 #include <system_error>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
+#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -86,6 +88,14 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenStore(
   return OpenEmbeddedKv(embedded);
 }
 
+absl::Status WithRecoveryHint(const absl::Status& status) {
+  if (!absl::IsDataLoss(status)) return status;
+  return absl::DataLossError(absl::StrCat(
+      status.message(),
+      ". To rebuild the store from the servers, start the coordinator on an "
+      "empty one and run `paramo cluster recover`"));
+}
+
 }  // namespace
 
 absl::Status ParseStore(absl::string_view text,
@@ -116,8 +126,10 @@ struct Coordinator::Parts {
   StateWatch watch;
   std::unique_ptr<KvStore> kv;
   Leadership leadership;
-  std::string address;      // that others reach
-  uint64_t cluster_id = 0;  // of the newest term; on the thread of the terms
+  std::string address;  // that others reach
+  // Of the state published last, if it has servers: a cluster without any may
+  // be replaced by a recovery under another leader.
+  std::atomic<uint64_t> cluster_id = 0;
   std::unique_ptr<grpc::Service> coordinator_service;
   std::unique_ptr<grpc::Service> stats_service;
   std::unique_ptr<DataServer> server;
@@ -174,21 +186,25 @@ absl::Status Coordinator::Parts::BeginTerm(
   CoreOptions core_options;
   core_options.shards = options.shards;
   core_options.servers_expected = options.servers_expected;
-  core_options.replicas = options.replicas > 0
-                              ? options.replicas
-                              : std::min(options.servers_expected, 2u);
+  core_options.replicas = options.replicas;
+  core_options.session_floor =
+      static_cast<SessionId>(absl::ToUnixMicros(absl::Now()));
+  core_options.withdraw = [this](const std::string& why) {
+    watch.Withdraw(why);
+  };
   core_options.balance_after = options.balance_after;
   core_options.rule_check = options.rule_check;
   core_options.fence = fence;
   core_options.cluster_id = cluster_id;
   auto publish = [this](std::shared_ptr<const v1::ClusterState> state) {
+    if (!state->servers().empty()) cluster_id = state->cluster_id();
     watch.Publish(std::move(state));
   };
   auto term = std::make_shared<Term>();
-  PARAMO_ASSIGN_OR_RETURN(
-      term->core,
-      Core::Open(core_options, *kv, term->liveness, time.Now(), publish));
-  cluster_id = term->core->cluster_id();
+  auto core =
+      Core::Open(core_options, *kv, term->liveness, time.Now(), publish);
+  PARAMO_RETURN_IF_ERROR(WithRecoveryHint(core.status()));
+  term->core = *std::move(core);
   term->loop = std::make_unique<Loop>(*term->core, time, std::move(on_failed));
   term->prober = std::make_unique<Prober>(term->liveness, time,
                                           [this] { return watch.state(); });
@@ -279,7 +295,9 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
   std::unique_ptr<Coordinator> coordinator(
       new Coordinator(std::make_unique<Parts>(std::move(options))));
   Parts& parts = *coordinator->parts_;
-  PARAMO_ASSIGN_OR_RETURN(parts.kv, OpenStore(parts.options, parts.clock));
+  auto store = OpenStore(parts.options, parts.clock);
+  PARAMO_RETURN_IF_ERROR(WithRecoveryHint(store.status()));
+  parts.kv = *std::move(store);
   PARAMO_ASSIGN_OR_RETURN(coordinator->address_, parts.Serve());
   if (parts.options.etcd.empty()) {
     PARAMO_RETURN_IF_ERROR(

@@ -67,8 +67,8 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
              "place the shards once so many servers are up; later ones get "
              "theirs by and by");
   config.Int("replicas", options.replicas, {0, 7},
-             "replicas of every shard, on servers of their own; 0 = 2, or 1 "
-             "with --servers 1");
+             "replicas of every shard, on servers of their own; 0 = as "
+             "stored, and at least 2 with --servers 2 or more");
   config
       .Duration("balance-after", options.balance_after,
                 {absl::ZeroDuration(), absl::Hours(24)},

@@ -2,6 +2,8 @@
 // core_requests.cc.
 #include "server/coordinator/core.h"
 
+#include <algorithm>
+
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
@@ -13,6 +15,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
+#include "server/coordinator/recovery/rebuild.h"
 
 namespace paramo {
 namespace {
@@ -61,6 +64,8 @@ absl::Status Core::Load(absl::Duration now) {
   using Entries = std::map<std::string, std::string>;
   PARAMO_ASSIGN_OR_RETURN(Entries entries, store_.Load());
   PARAMO_RETURN_IF_ERROR(LoadCluster(entries));
+  // A store without a version entry used its revision as the version.
+  versions_.Reset(static_cast<uint64_t>(store_.revision()));
   if (entries.empty()) {
     for (IdCounter* ids : counters()) ids->Store();
   }
@@ -74,13 +79,15 @@ absl::Status Core::Load(absl::Duration now) {
     PARAMO_RETURN_IF_ERROR(Annotate(LoadEntry(key, value), key));
   }
   PARAMO_RETURN_IF_ERROR(CheckComplete(entries));
+  if (!entries.contains(Catalogue::kDroppedKey)) catalogue_->InferDropped();
+  jobs_.sessions().SkipPast(options_.session_floor);
   membership_->Reconcile(now);
   jobs_.Resume(now);
   // Two suspicion periods of grace: servers have to find this process first.
   membership_->ForEachUp([&](const v1::Server& server) {
     liveness_.Track(server.id(), server.incarnation(), now, kSuspicionTime);
   });
-  changes_.MarkStateChanged();
+  versions_.BeginRun();
   return absl::OkStatus();
 }
 
@@ -126,18 +133,35 @@ absl::Status Core::LoadCluster(
         "the cluster has ", cluster.shard_count(), " shards for ever; leave ",
         "--shards ", options_.shards, " out, or use an empty store"));
   }
+  ChooseReplicas(entries);
   MembershipOptions options;
   options.cluster_id = cluster.cluster_id();
   options.cluster_incarnation = cluster.cluster_incarnation();
   options.shard_count = cluster.shard_count();
   options.servers_expected = options_.servers_expected;
-  options.replicas = options_.replicas;
+  options.replicas = cluster.replicas();
   options.balance_after = options_.balance_after;
-  options.min_insync = options_.replicas > 2 ? 2 : 1;
+  options.min_insync = cluster.replicas() > 2 ? 2 : 1;
   membership_ = std::make_unique<Membership>(options, changes_);
   catalogue_ = std::make_unique<Catalogue>(cluster.cluster_id(),
                                            options_.rule_check, changes_);
   return absl::OkStatus();
+}
+
+void Core::ChooseReplicas(const std::map<std::string, std::string>& entries) {
+  const uint32_t before =
+      cluster_->replicas() != 0 ? cluster_->replicas() : InferReplicas(entries);
+  const uint32_t replicas =
+      options_.replicas != 0
+          ? options_.replicas
+          : std::max(before, std::min(options_.servers_expected, 2u));
+  if (before != 0 && before != replicas) {
+    LogWarning("the replication factor changes from %d to %d", before,
+               replicas);
+  }
+  if (replicas == cluster_->replicas()) return;
+  cluster_->set_replicas(replicas);
+  changes_.Put(kClusterKey, cluster_->SerializeAsString());
 }
 
 absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
@@ -156,6 +180,8 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
                                          : jobs_.LoadPart(rest, value);
   }
   if (key == kClusterKey) return absl::OkStatus();
+  if (key == Catalogue::kDroppedKey) return catalogue_->LoadDropped(value);
+  if (key == StateVersion::kKey) return versions_.Load(value);
   for (IdCounter* ids : counters()) {
     if (key == ids->key() && ids->Load(value)) return absl::OkStatus();
   }
@@ -175,6 +201,8 @@ absl::Status Core::CheckComplete(
     PARAMO_RETURN_IF_ERROR(
         check(cluster_->has_counters() && !entries.empty(), ids->key()));
   }
+  PARAMO_RETURN_IF_ERROR(
+      check(entries.contains(StateVersion::kKey), Catalogue::kDroppedKey));
   for (uint32_t id = 0; id < cluster_->shard_count(); ++id) {
     PARAMO_RETURN_IF_ERROR(
         check(cluster_->has_shards(), absl::StrCat("shards/", id)));
@@ -194,14 +222,61 @@ void Core::NoteShards() {
   changes_.Put(kClusterKey, cluster_->SerializeAsString());
 }
 
+// ---- A lost or stale store --------------------------------------------------
+
+void Core::Suspend() {
+  LogError("%s", suspension().message());
+  options_.withdraw(std::string(suspension().message()));
+  // Every server registers again, and thereby reports its state.
+  membership_->ForEachUp([&](const v1::Server& server) {
+    liveness_.Forget(server.id(), server.incarnation());
+  });
+  jobs_.Close();
+  for (Answer& answer : answers_) {
+    if (answer.when_applied) answer.status = suspension();
+  }
+  for (AppliedWait& wait : std::exchange(waits_, {})) {
+    Reply(std::move(wait.answer.done), suspension());
+  }
+}
+
+absl::Status Core::Restore(const v1::ClusterState& state, absl::Duration now) {
+  PARAMO_RETURN_IF_ERROR(Commit(now));  // the step's earlier requests
+  PARAMO_ASSIGN_OR_RETURN(const auto entries, store_.Load());
+  ReplaceEntries(entries, state, changes_);
+  catalogue_->ids().SkipPast(state.newest_table());
+  jobs_.ids().SkipPast(state.newest_job());
+  jobs_.sessions().SkipPast(state.newest_session());
+  versions_.Reset(state.version());
+  versions_.Advance();
+  PARAMO_RETURN_IF_ERROR(store_.Commit(changes_).status());
+  changes_.Clear();
+  jobs_.Clear();
+  options_.cluster_id = state.cluster_id();
+  PARAMO_RETURN_IF_ERROR(Load(now));
+  // Registering the servers within this step avoids a needless failover.
+  for (v1::RegisterServerRequest& request : recovery_.Finish()) {
+    request.clear_last_state();
+    v1::RegisterServerReply unused;
+    RegisterServer(request, &unused, now, [](const absl::Status&) {});
+  }
+  LogWarning("recovered cluster %016x with %d tables from its servers",
+             state.cluster_id(), state.tables_size());
+  return absl::OkStatus();
+}
+
 // ---- Ending a step ----------------------------------------------------------
 
 absl::Status Core::Commit(absl::Duration now) {
+  // Reserved ids are published too, so that servers notice when they are lost.
+  const bool publish = suspension().ok() && (changes_.state_changed() ||
+                                             !changes_.reservations().empty());
+  if (publish) versions_.Advance();
   if (store_failed_.ok()) {
     store_failed_ = changes_.empty() ? store_.CheckFence()
                                      : store_.Commit(changes_).status();
   }
-  if (store_failed_.ok() && changes_.state_changed()) {
+  if (store_failed_.ok() && publish) {
     PublishState();
     jobs_.Ask(version_);
   }
@@ -219,10 +294,11 @@ void Core::PublishState() {
   membership_->FillState(state.get());
   catalogue_->FillState(state.get());
   jobs_.FillState(state.get());
-  // The store's revision grows with every write and survives restarts, which
-  // is all that a version must do.
-  version_ = static_cast<uint64_t>(store_.revision());
-  state->set_version(version_);
+  state->set_newest_job(static_cast<uint32_t>(jobs_.ids().last()));
+  state->set_newest_session(jobs_.sessions().last());
+  versions_.FillState(state.get());
+  version_ = state->version();
+  published_ = state;
   publish_(std::move(state));
 }
 
@@ -305,6 +381,11 @@ void Core::CheckApplied(absl::Duration now) {
 }
 
 void Core::Tick(absl::Duration now) {
+  if (!suspension().ok()) {
+    recovery_.Tick(*published_, now);
+    if (suspension().ok()) changes_.MarkStateChanged();
+    return;
+  }
   // All of them before anything is moved: with most of them silent it may be we
   // who are cut off.
   for (const Liveness::Silent& silent : liveness_.FindSilent(now)) {

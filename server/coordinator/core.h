@@ -28,7 +28,9 @@
 #include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
+#include "server/coordinator/recovery/recovery.h"
 #include "server/coordinator/state_store.h"
+#include "server/coordinator/state_version.h"
 #include "server/coordinator/tables/catalogue.h"
 
 namespace paramo {
@@ -62,7 +64,13 @@ class UnsafePromoteRequest;
 struct CoreOptions {
   uint32_t shards = 0;  // of a new cluster; 0 = the default, or as stored
   uint32_t servers_expected = 1;  // shards are placed once so many are up
-  uint32_t replicas = 1;          // of every shard
+  // Of every shard. 0 = as stored, and at least min(servers_expected, 2).
+  uint32_t replicas = 0;
+  // Session ids start above this. The time of day keeps them unique even when
+  // the store was rolled back and no server has said so yet.
+  SessionId session_floor = 0;
+  // Called with the reason when the published state turns out to be stale.
+  std::function<void(const std::string&)> withdraw = [](const std::string&) {};
   // Primaries are balanced when nothing has failed for so long; 0 = never.
   absl::Duration balance_after;
   RuleCheck rule_check;
@@ -140,6 +148,13 @@ class Core {
                      Done done);
   void DrainServer(const v1::DrainServerRequest& request,
                    v1::DrainServerReply* reply, absl::Duration now, Done done);
+  void RecoverCluster(const v1::RecoverClusterRequest& request,
+                      v1::RecoverClusterReply* reply, absl::Duration now,
+                      Done done);
+
+  // Not OK while the store is known to be lost or stale. The only requests
+  // allowed then are RegisterServer and RecoverCluster.
+  const absl::Status& suspension() const { return recovery_.status(); }
 
   // ---- Events ---------------------------------------------------------------
 
@@ -196,6 +211,10 @@ class Core {
   absl::Status CheckComplete(const std::map<std::string, std::string>& entries);
   // Notes in the store that every shard has its entry, once that is so.
   void NoteShards();
+  void ChooseReplicas(const std::map<std::string, std::string>& entries);
+  void Suspend();
+  // Replaces the store's content with `state` and loads it.
+  absl::Status Restore(const v1::ClusterState& state, absl::Duration now);
 
   void Reply(Done done, absl::Status status);
   void ReplyWhenApplied(Answer answer);
@@ -208,7 +227,7 @@ class Core {
   void PublishState();
   void Send(std::vector<Answer> answers, absl::Duration now);
 
-  const CoreOptions options_;
+  CoreOptions options_;  // Restore changes cluster_id
   Liveness& liveness_;
   const Publish publish_;
   StateStore store_;
@@ -217,6 +236,10 @@ class Core {
   std::unique_ptr<Membership> membership_;  // made once the cluster is known
   std::unique_ptr<Catalogue> catalogue_;
   Jobs jobs_;
+  StateVersion versions_{changes_};
+  Recovery recovery_;
+  std::shared_ptr<const v1::ClusterState> published_;  // shared with watchers
+  bool has_registration_ = false;  // a server has registered in this run
 
   uint64_t version_ = 0;         // of the state published last
   absl::Status store_failed_;    // sticky

@@ -1,5 +1,6 @@
 // One function per method of service Coordinator: find the machine, call it,
 // say when the answer may leave.
+#include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
@@ -13,12 +14,42 @@ namespace paramo {
 void Core::RegisterServer(const v1::RegisterServerRequest& request,
                           v1::RegisterServerReply* reply, absl::Duration now,
                           Done done) {
-  absl::Status status = membership_->Register(request, reply, now);
+  const bool was_current = suspension().ok();
+  absl::Status status = recovery_.Admit(*published_, request, now);
+  if (was_current && !suspension().ok()) Suspend();
+  if (status.ok()) status = membership_->Register(request, reply, now);
   if (status.ok()) {
+    has_registration_ = true;
     liveness_.Track(reply->server_id(), request.incarnation(), now, kBeatGrace);
     reply->set_heartbeat_ms(
         static_cast<uint32_t>(absl::ToInt64Milliseconds(kHeartbeatPeriod)));
   }
+  Reply(std::move(done), std::move(status));
+}
+
+void Core::RecoverCluster(const v1::RecoverClusterRequest& request,
+                          v1::RecoverClusterReply* reply, absl::Duration now,
+                          Done done) {
+  if (suspension().ok()) {
+    // Only a server can tell whether the store is current.
+    const size_t behind = liveness_.FindBehind(versions_.first_of_run()).size();
+    return Reply(std::move(done),
+                 has_registration_ || behind < liveness_.Count()
+                     ? absl::OkStatus()
+                     : absl::UnavailableError(
+                           "no server has reported to this coordinator; start "
+                           "the servers with its address as --coordinator"));
+  }
+  const absl::StatusOr<v1::ClusterState> state =
+      recovery_.Plan(*published_, request, now, reply);
+  absl::Status status = state.status();
+  if (status.ok() && options_.shards != 0 &&
+      options_.shards != state->shard_count()) {
+    status = absl::FailedPreconditionError(
+        absl::StrCat("the servers hold ", state->shard_count(),
+                     " shards; restart the coordinator without --shards"));
+  }
+  if (status.ok()) store_failed_ = Restore(*state, now);
   Reply(std::move(done), std::move(status));
 }
 

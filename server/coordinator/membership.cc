@@ -41,6 +41,22 @@ void ToProto(const ServerLife& life, v1::Replica* replica) {
 
 }  // namespace
 
+// The median ignores shards that are being moved or repaired.
+uint32_t InferReplicas(const std::map<std::string, std::string>& entries) {
+  std::vector<uint32_t> counts;
+  for (const auto& [key, value] : entries) {
+    v1::Shard shard;
+    if (!key.starts_with("shards/") || !shard.ParseFromString(value)) continue;
+    const auto held =
+        static_cast<uint32_t>(shard.in_sync_size() + shard.learners_size());
+    // min_insync is 2 exactly when the factor is 3 or more.
+    counts.push_back(shard.min_insync() > 1 ? std::max(held, 3u)
+                                            : std::min(held, 2u));
+  }
+  std::sort(counts.begin(), counts.end());
+  return counts.empty() ? 0 : counts[counts.size() / 2];
+}
+
 Membership::Membership(const MembershipOptions& options, Changes& changes)
     : options_(options), changes_(changes), sets_(SetsOptions(options)) {}
 
@@ -100,7 +116,8 @@ absl::Status Membership::CheckIdentity(
       request.cluster_id() != options_.cluster_id) {
     return absl::FailedPreconditionError(absl::StrFormat(
         "the data directory belongs to cluster %016x, this is cluster %016x; "
-        "use an empty data directory or the right coordinator",
+        "use the right coordinator, or, if its store is lost, start one on an "
+        "empty store and run `paramo cluster recover` before adding servers",
         request.cluster_id(), options_.cluster_id));
   }
   if (request.incarnation() == 0) {
@@ -376,6 +393,7 @@ void Membership::FillState(v1::ClusterState* state) const {
   state->set_cluster_id(options_.cluster_id);
   state->set_cluster_incarnation(options_.cluster_incarnation);
   state->set_shard_count(options_.shard_count);
+  state->set_replicas(options_.replicas);
   for (const auto& [id, server] : servers_) *state->add_servers() = *server;
   for (ShardId id = 0; id < options_.shard_count; ++id) {
     FillShard(id, state->add_shards());

@@ -37,6 +37,10 @@ struct MembershipOptions {
   absl::Duration balance_after;  // as in ReplicaSetsOptions
 };
 
+// Estimates the replication factor of a store that does not record it, from the
+// shards among its `entries`. Returns 0 if none is placed.
+uint32_t InferReplicas(const std::map<std::string, std::string>& entries);
+
 class Membership {
  public:
   Membership(const MembershipOptions& options, Changes& changes);

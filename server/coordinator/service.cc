@@ -11,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/routing/lineage.h"
 #include "common/transport/not_leading.h"
 #include "paramo/v1/control.grpc.pb.h"
 
@@ -50,6 +51,10 @@ absl::Status CheckAwaited(const grpc::CallbackServerContext& context) {
   return absl::OkStatus();
 }
 
+bool IsPartOfRecovery(absl::string_view method) {
+  return method == "RegisterServer" || method == "RecoverCluster";
+}
+
 class CoordinatorService final : public v1::Coordinator::CallbackService {
  public:
   explicit CoordinatorService(const ServiceParts& parts) : parts_(parts) {}
@@ -65,6 +70,13 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
     if (!found.ok())
       return Refuse("Heartbeat", context, reactor, found.status());
     Term& term = **found;
+    const auto state = parts_.watch.state();
+    if (state != nullptr &&
+        !DescendsFrom(*state, {request->seen_version(), request->seen_run()})) {
+      Finish("Heartbeat", reactor,
+             absl::NotFoundError("the server's state is unknown; register"));
+      return reactor;
+    }
     std::map<uint32_t, uint64_t> open_rounds;
     for (const v1::JobClock& job : request->jobs()) {
       open_rounds[job.job()] = job.open_round();
@@ -79,7 +91,6 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
         core.OnReports(beat, now);
       });
     }
-    auto state = parts_.watch.state();
     if (state != nullptr) reply->set_version(state->version());
     absl::Status status = advanced.status();
     if (status.ok() && request->leaving()) {
@@ -137,6 +148,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
   PARAMO_FORWARD(TransferShard, TransferShardRequest, TransferShardReply)
   PARAMO_FORWARD(UnsafePromote, UnsafePromoteRequest, UnsafePromoteReply)
   PARAMO_FORWARD(DrainServer, DrainServerRequest, DrainServerReply)
+  PARAMO_FORWARD(RecoverCluster, RecoverClusterRequest, RecoverClusterReply)
 #undef PARAMO_FORWARD
 
  private:
@@ -150,6 +162,9 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
           // The caller gave up while this waited: do nothing for nobody.
           const absl::Status awaited = CheckAwaited(*context);
           if (!awaited.ok()) return Finish(method, reactor, awaited);
+          if (!core.suspension().ok() && !IsPartOfRecovery(method)) {
+            return Finish(method, reactor, core.suspension());
+          }
           call(core, now, [this, method, reactor](const absl::Status& status) {
             Finish(method, reactor, status);
           });

@@ -6,6 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/routing/lineage.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/validate.h"
@@ -23,9 +24,22 @@ Catalogue::Catalogue(uint64_t seed_base, RuleCheck check, Changes& changes)
     : seed_base_(seed_base),
       check_(std::move(check)),
       changes_(changes),
-      ids_("next/table", /*block=*/1, changes) {}
+      ids_("next/table", /*block=*/1, changes),
+      dropped_(std::make_unique<v1::IdRanges>()) {}
 
 Catalogue::~Catalogue() = default;
+
+absl::Status Catalogue::LoadDropped(absl::string_view value) {
+  if (dropped_->ParseFromString(std::string(value))) return absl::OkStatus();
+  return absl::DataLossError("unreadable list of dropped tables");
+}
+
+void Catalogue::InferDropped() {
+  v1::ClusterState state;
+  FillState(&state);
+  *dropped_ = InferDroppedTables(state);
+  changes_.Reserve(kDroppedKey, dropped_->SerializeAsString());
+}
 
 absl::Status Catalogue::LoadTable(absl::string_view value) {
   auto table = std::make_unique<v1::Table>();
@@ -34,6 +48,10 @@ absl::Status Catalogue::LoadTable(absl::string_view value) {
     return absl::DataLossError("unreadable table entry");
   }
   std::string name = table->spec().name();
+  if (ContainsId(*dropped_, table->id())) {
+    changes_.Delete(KeyOf(name));  // a crash interrupted the drop
+    return absl::OkStatus();
+  }
   tables_[name] = std::move(table);
   return absl::OkStatus();
 }
@@ -143,6 +161,8 @@ absl::Status Catalogue::Drop(absl::string_view name, TableId id) {
   }
   PARAMO_RETURN_IF_ERROR(found.status());
   std::string key = (*found)->spec().name();
+  InsertId(*dropped_, (*found)->id());
+  changes_.Reserve(kDroppedKey, dropped_->SerializeAsString());
   tables_.erase(key);
   changes_.Delete(KeyOf(key));
   changes_.MarkStateChanged();
@@ -156,6 +176,7 @@ void Catalogue::Store(const v1::Table& table) {
 
 void Catalogue::FillState(v1::ClusterState* state) const {
   for (const auto& [name, table] : tables_) *state->add_tables() = *table;
+  *state->mutable_dropped_tables() = *dropped_;
   state->set_newest_table(static_cast<TableId>(ids_.last()));
 }
 

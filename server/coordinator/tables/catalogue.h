@@ -18,6 +18,7 @@ namespace paramo {
 namespace v1 {
 class AlterTableRequest;
 class ClusterState;
+class IdRanges;
 class ListTablesReply;
 class Table;
 class TableSpec;
@@ -28,12 +29,17 @@ class TableSpec;
 // normalised (table_spec.h).
 class Catalogue {
  public:
+  static constexpr const char* kDroppedKey = "dropped";
+
   // `seed_base` makes the seeds of tables that ask for none differ between
   // clusters.
   Catalogue(uint64_t seed_base, RuleCheck check, Changes& changes);
   ~Catalogue();
 
+  // The drop records are loaded first, or inferred last if the store has none.
+  absl::Status LoadDropped(absl::string_view value);
   absl::Status LoadTable(absl::string_view value);
+  void InferDropped();
   IdCounter& ids() { return ids_; }
 
   // Fills `table` and returns whether it was made just now.
@@ -65,6 +71,7 @@ class Catalogue {
   const RuleCheck check_;
   Changes& changes_;
   IdCounter ids_;
+  std::unique_ptr<v1::IdRanges> dropped_;
   std::map<std::string, std::unique_ptr<v1::Table>, std::less<>> tables_;
 };
 

@@ -122,16 +122,16 @@ TEST_F(CoordinatorLinkTest, WhatADeadCoordinatorToldOneReachesTheOthers) {
 }
 
 TEST_F(CoordinatorLinkTest, ACoordinatorThatIsBackIsWatchedAgain) {
+  Start();  // on another port, so its state spreads only between the servers
+  const auto state = std::make_shared<v1::ClusterState>(State());
   coordinator_.reset();
-  EXPECT_TRUE(Comes([version = one_.HearAlone(), this] {
-    return two_.Version() == version;
-  }));
+  one_.watch().Publish(state);
+  EXPECT_TRUE(Comes([&] { return two_.Version() == state->version(); }));
   CoordinatorOptions options = Options(dir_);
   options.listen = address_;
   auto started = Coordinator::Start(options);
   ASSERT_TRUE(started.ok()) << started.status();
   coordinator_ = *std::move(started);
-  // Its versions go on where it stopped, so the first may not be newer.
   for (int i = 0; i < 3; ++i) {
     v1::CreateTableReply reply;
     const grpc::Status made = Call(&v1::Coordinator::Stub::CreateTable,

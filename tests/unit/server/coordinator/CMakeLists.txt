@@ -8,8 +8,8 @@ paramo_test(server_coordinator
           core_test.cc data_shards_test.cc election_test.cc embedded_kv_test.cc
           fenced_store_test.cc job_test.cc
           jobs_test.cc leader_loop_test.cc liveness_test.cc loop_test.cc membership_test.cc
-          placement_test.cc replica_sets_move_test.cc
+          placement_test.cc recovery_test.cc replica_sets_move_test.cc
           replica_sets_promote_test.cc replica_sets_test.cc state_store_test.cc
           validate_test.cc
-  DEPS paramo::server_coordinator paramo::proto
+  DEPS paramo::server_coordinator paramo::common_routing paramo::proto
   LABELS unit)

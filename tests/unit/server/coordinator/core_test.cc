@@ -20,10 +20,11 @@ TEST_F(CoreTest, VersionsGrowWithEveryChangeAndOnlyThen) {
   uint64_t version = published_->version();
   AddServer(11);
   EXPECT_GT(published_->version(), version);
+  v1::OpenSessionReply session;  // the first one reserves a block of ids
+  ASSERT_TRUE(Do(&Core::OpenSession, {}, &session).ok());
   version = published_->version();
   v1::ListTablesReply tables;
   ASSERT_TRUE(Do(&Core::ListTables, {}, &tables).ok());
-  v1::OpenSessionReply session;
   ASSERT_TRUE(Do(&Core::OpenSession, {}, &session).ok());
   EXPECT_EQ(published_->version(), version);
 }
@@ -150,6 +151,8 @@ TEST_F(CoreTest, EverythingComesBackAfterARestart) {
   v1::ClusterState after = *published_;
   EXPECT_GE(after.version(), before->version());
   after.set_version(before->version());
+  after.mutable_runs()->RemoveLast();
+  after.set_newest_session(before->newest_session());
   EXPECT_EQ(after.SerializeAsString(), before->SerializeAsString());
   v1::OpenSessionReply next;
   ASSERT_TRUE(Do(&Core::OpenSession, {}, &next).ok());

@@ -1,0 +1,154 @@
+#include "server/coordinator/recovery/recovery.h"
+
+#include <algorithm>
+#include <set>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
+#include "common/base/limits.h"
+#include "common/base/status.h"
+#include "common/routing/lineage.h"
+#include "common/routing/routing.h"
+#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
+#include "server/coordinator/recovery/rebuild.h"
+#include "server/coordinator/validate.h"
+
+namespace paramo {
+namespace {
+
+// A running server reports within this time: gRPC reconnects within 2 s.
+constexpr absl::Duration kReportTime = absl::Seconds(3);
+
+// Rejects a state from which no loadable store could be built.
+absl::Status ValidateReport(const v1::RegisterServerRequest& request) {
+  const v1::ClusterState& state = request.last_state();
+  std::set<uint32_t> servers;
+  for (const v1::Server& server : state.servers()) servers.insert(server.id());
+  const auto listed = [&](const auto& replicas) {
+    return std::all_of(replicas.begin(), replicas.end(), [&](const auto& one) {
+      return servers.contains(one.server());
+    });
+  };
+  bool valid = state.cluster_id() == request.cluster_id() &&
+               request.server_id() <= kServersMax && !servers.contains(0) &&
+               IsValidShardCount(state.shard_count()) &&
+               std::cmp_equal(state.shards_size(), state.shard_count());
+  uint32_t id = 0;
+  for (const v1::Shard& shard : state.shards()) {
+    valid = valid && shard.id() == id && listed(shard.in_sync()) &&
+            listed(shard.learners()) &&
+            (shard.epoch() == 0) == shard.in_sync().empty();
+    ++id;
+  }
+  for (const v1::Table& table : state.tables()) {
+    PARAMO_RETURN_IF_ERROR(ValidateName("table name", table.spec().name()));
+    valid = valid && table.id() != 0;
+  }
+  if (valid) return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      "last_state is not a consistent state of this server's cluster");
+}
+
+absl::Status Diagnose(const v1::ClusterState& state,
+                      const v1::RegisterServerRequest& request) {
+  if (request.cluster_id() != state.cluster_id()) {
+    // A cluster that is in use refuses the server instead.
+    if (!state.servers().empty()) return absl::OkStatus();
+    return absl::FailedPreconditionError(absl::StrFormat(
+        "the coordinator's store is new, but server %d at %s belongs to "
+        "cluster %016x; if that cluster's store is lost, run `paramo cluster "
+        "recover`; otherwise stop that server",
+        request.server_id(), request.address(), request.cluster_id()));
+  }
+  const absl::Status successor = CheckSuccessor(state, request.last_state());
+  if (successor.ok()) return absl::OkStatus();
+  return absl::FailedPreconditionError(
+      absl::StrCat("the coordinator's state is older than the one server ",
+                   request.server_id(), " has seen (", successor.message(),
+                   "); no rows were deleted; run `paramo cluster recover`"));
+}
+
+}  // namespace
+
+Recovery::Recovery() = default;
+Recovery::~Recovery() = default;
+
+absl::Status Recovery::Admit(const v1::ClusterState& state,
+                             const v1::RegisterServerRequest& request,
+                             absl::Duration now) {
+  if (request.has_last_state()) {
+    PARAMO_RETURN_IF_ERROR(ValidateAddress("address", request.address()));
+    PARAMO_RETURN_IF_ERROR(ValidateReport(request));
+    if (status_.ok()) {
+      status_ = Diagnose(state, request);
+      cluster_id_ = request.cluster_id();
+      first_report_at_ = now;
+    }
+    if (!status_.ok() && request.cluster_id() == cluster_id_) {
+      reports_[request.server_id()] =
+          std::make_unique<v1::RegisterServerRequest>(request);
+      last_report_at_ = now;
+    }
+  }
+  return status_.ok() ? status_ : absl::AbortedError(status_.message());
+}
+
+void Recovery::Tick(const v1::ClusterState& state, absl::Duration now) {
+  if (cluster_id_ != state.cluster_id() &&
+      now - last_report_at_ > kReportTime) {
+    Finish();
+  }
+}
+
+absl::StatusOr<v1::ClusterState> Recovery::Plan(
+    const v1::ClusterState& state, const v1::RecoverClusterRequest& request,
+    absl::Duration now, v1::RecoverClusterReply* reply) const {
+  std::vector<const v1::ClusterState*> seen;
+  seen.reserve(reports_.size());
+  for (const auto& [id, report] : reports_) {
+    seen.push_back(&report->last_state());
+  }
+  PARAMO_ASSIGN_OR_RETURN(v1::ClusterState rebuilt,
+                          RebuildState(state, std::move(seen)));
+  // A later shard configuration takes effect only through an in-sync replica
+  // of this one. If all of these have reported, there was none.
+  std::set<uint32_t> missing;
+  for (const v1::Shard& shard : rebuilt.shards()) {
+    for (const v1::Replica& replica : shard.in_sync()) {
+      if (!reports_.contains(replica.server())) {
+        missing.insert(replica.server());
+      }
+    }
+  }
+  const bool waited = now - first_report_at_ >= kReportTime;
+  for (const v1::Server& server : state.servers()) {
+    // Other servers are not required, but get the time to report.
+    if (!waited && server.status() == v1::SERVER_STATUS_UP &&
+        !reports_.contains(server.id())) {
+      missing.insert(server.id());
+    }
+  }
+  if (!missing.empty() && !(request.allow_missing_servers() && waited)) {
+    return absl::UnavailableError(
+        absl::StrCat("no report from server ", absl::StrJoin(missing, ", "),
+                     ", which may have newer tables or rows; start it, or pass "
+                     "--allow-missing-servers if it is permanently lost"));
+  }
+  reply->set_rebuilt(true);
+  reply->mutable_missing_servers()->Add(missing.begin(), missing.end());
+  return rebuilt;
+}
+
+std::vector<v1::RegisterServerRequest> Recovery::Finish() {
+  status_ = absl::OkStatus();
+  std::vector<v1::RegisterServerRequest> deferred;
+  deferred.reserve(reports_.size());
+  for (auto& [id, report] : reports_) deferred.push_back(std::move(*report));
+  reports_.clear();
+  return deferred;
+}
+
+}  // namespace paramo
