@@ -148,7 +148,7 @@ std::string LostShardsText(const v1::ClusterState& state) {
       "All servers that had all of these shards came back without it, and they "
       "wait for ever: ",
       absl::StrJoin(lost, ", "), ".\n`paramo shard describe ", lost[0],
-      "` says the way out.\n");
+      "` says the way out; `paramo cluster recover` handles all of them.\n");
 }
 
 bool MostAreDown(const v1::ClusterState& state) {

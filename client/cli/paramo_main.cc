@@ -59,6 +59,8 @@ constexpr Command kCommands[] = {
      RunShardTransfer},
     {"shard", "unsafe-promote", "let a lost shard go on from what is left",
      RunShardUnsafePromote},
+    {"cluster", "recover", "recover from a lost coordinator or a power loss",
+     RunClusterRecover},
     {"job", "list", "list jobs", RunJobList},
     {"job", "describe", "show one job and its workers", RunJobDescribe},
     {"job", "stop", "stop a job after the current step", RunJobStop},

@@ -386,6 +386,14 @@ absl::Status Control::DrainServer(uint32_t server, bool undo,
       .status();
 }
 
+Answer<v1::RecoverClusterReply> Control::RecoverCluster(
+    bool allow_missing_servers, absl::Duration timeout) {
+  v1::RecoverClusterRequest request;
+  request.set_allow_missing_servers(allow_missing_servers);
+  return Ask<v1::RecoverClusterReply>(&Coordinator::RecoverCluster, request,
+                                      timeout);
+}
+
 // ---- One process ------------------------------------------------------------
 
 Answer<v1::StatsReply> Control::Stats(const std::string& address,

@@ -39,6 +39,7 @@ class ListJobsReply;
 class ListKeysReply;
 class ListTablesReply;
 class OpenSessionReply;
+class RecoverClusterReply;
 class StatsReply;
 class Table;
 class TableSpec;
@@ -134,6 +135,9 @@ class Control {
                                                absl::Duration timeout);
   // Or, with `undo`, lets it take part again. Returns when that is known.
   absl::Status DrainServer(uint32_t server, bool undo, absl::Duration timeout);
+  // Rebuilds the coordinator's store from the servers if it is lost or stale.
+  Answer<v1::RecoverClusterReply> RecoverCluster(bool allow_missing_servers,
+                                                 absl::Duration timeout);
 
   // ---- One process ----------------------------------------------------------
 

@@ -1,0 +1,174 @@
+// `paramo cluster recover`: rebuilds a lost or stale coordinator store from the
+// servers, then brings offline shards back from their most advanced replicas.
+#include <cstdint>
+#include <map>
+#include <string>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "absl/time/time.h"
+#include "client/cli/commands.h"
+#include "client/cli/commands/recovery_plan.h"
+#include "client/cli/describe.h"
+#include "client/core/control.h"
+#include "common/base/status.h"
+#include "paramo/v1/admin.pb.h"
+#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
+
+namespace paramo::cli {
+namespace {
+
+struct RecoverFlags {
+  ClusterFlags cluster;
+  bool allow_missing_servers = false;
+  bool lose_data = false;
+};
+
+// What the command has found and done. It is printed after a failure too.
+struct Report {
+  v1::RecoverClusterReply store;
+  Records shards{{"shard", "from_server", "last_lsn", "intact"}};
+  Records tables{{"table", "may_lose"}};
+  int promoted = 0;
+};
+
+std::map<uint32_t, v1::StatsReply> FetchStats(const v1::ClusterState& state,
+                                              absl::Duration timeout) {
+  std::map<uint32_t, v1::StatsReply> stats;
+  for (const v1::Server& server : state.servers()) {
+    if (server.status() != v1::SERVER_STATUS_UP) continue;
+    client::Control control({server.address()});
+    // A server serves the state only once it has loaded its replicas.
+    if (!control.State(timeout).ok()) continue;
+    const auto reply =
+        control.Stats(server.address(), timeout, /*all_replicas=*/true);
+    if (reply.ok()) stats[server.id()] = **reply;
+  }
+  return stats;
+}
+
+absl::Status CheckConsent(const RecoveryPlan& plan, const RecoverFlags& flags) {
+  if (!plan.missing_servers.empty() && !flags.allow_missing_servers) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "no response from server ", absl::StrJoin(plan.missing_servers, ", "),
+        ", which may have newer rows of offline shards; start it, or pass "
+        "--allow-missing-servers if it is permanently lost"));
+  }
+  if (plan.promotions.empty() || flags.lose_data) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      plan.promotions.size(),
+      " shards are still offline; to continue from the listed replicas and "
+      "accept the listed losses, run again with --yes-lose-data"));
+}
+
+absl::Status Promote(client::Control& control,
+                     const RecoveryPlan::Promotion& promotion,
+                     absl::Duration timeout) {
+  const absl::Status status =
+      control.UnsafePromote(promotion.shard, promotion.server, timeout)
+          .status();
+  if (absl::IsUnavailable(status)) {
+    // The promotion may be stored while the replica still replays its log.
+    PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(timeout));
+    if (!IsOffline(*state, state->shards(static_cast<int>(promotion.shard)))) {
+      return absl::OkStatus();
+    }
+  }
+  return Annotate(status, absl::StrCat("recovering shard ", promotion.shard));
+}
+
+absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
+                           Report& report) {
+  const absl::Duration timeout = flags.cluster.timeout;
+  PARAMO_ASSIGN_OR_RETURN(auto state, control.State(timeout));
+  const auto stats = FetchStats(*state, timeout);
+  // Servers may have registered or failed while FetchStats waited.
+  PARAMO_ASSIGN_OR_RETURN(state, control.State(timeout));
+  const RecoveryPlan plan = PlanRecovery(*state, stats);
+  for (const RecoveryPlan::Promotion& one : plan.promotions) {
+    report.shards.Add({one.shard, one.server, one.last_lsn, one.intact});
+  }
+  if (!plan.promotions.empty()) {
+    for (const v1::Table& table : state->tables()) {
+      report.tables.Add(
+          {table.spec().name(), DescribeLoss(plan, table.spec())});
+    }
+  }
+  PARAMO_RETURN_IF_ERROR(CheckConsent(plan, flags));
+  for (const RecoveryPlan::Promotion& promotion : plan.promotions) {
+    PARAMO_RETURN_IF_ERROR(Promote(control, promotion, timeout));
+    ++report.promoted;
+  }
+  if (plan.without_replica.empty()) return absl::OkStatus();
+  return absl::DataLossError(absl::StrCat(
+      "no running server has a replica of shard ",
+      absl::StrJoin(plan.without_replica, ", "),
+      "; `paramo shard unsafe-promote SHARD --empty` restarts a shard without "
+      "its rows"));
+}
+
+std::string ToText(const Report& report) {
+  std::string text =
+      report.store.rebuilt()
+          ? "Rebuilt the coordinator's tables and shard map from the servers. "
+            "Jobs are not recovered; start them again.\n"
+          : "The coordinator's state is current.\n";
+  if (!report.store.missing_servers().empty()) {
+    absl::StrAppend(&text, "Changes that reached only server ",
+                    absl::StrJoin(report.store.missing_servers(), ", "),
+                    " are not included.\n");
+  }
+  if (!report.shards.empty()) {
+    absl::StrAppend(&text, "\n", report.shards.Table(), "\n",
+                    report.tables.Table(), "\n");
+  }
+  if (report.promoted > 0) {
+    absl::StrAppend(&text, "Recovered ", report.promoted,
+                    " shards. Clients must reconnect and workers rejoin.\n");
+  }
+  return text;
+}
+
+std::string ToJson(const Report& report) {
+  return absl::StrCat(R"({"rebuilt":)", Cell(report.store.rebuilt()).json,
+                      R"(,"missing_servers":[)",
+                      absl::StrJoin(report.store.missing_servers(), ","),
+                      R"(],"shards":)", report.shards.Json(), R"(,"tables":)",
+                      report.tables.Json(), R"(,"promoted":)", report.promoted,
+                      "}\n");
+}
+
+}  // namespace
+
+int RunClusterRecover(const Args& args) {
+  RecoverFlags flags;
+  Config config("paramo cluster recover",
+                "rebuilds the coordinator's state and recovers offline shards");
+  config
+      .Switch("allow-missing-servers", flags.allow_missing_servers,
+              "proceed without servers that may have newer data")
+      .FlagOnly();
+  config
+      .Switch("yes-lose-data", flags.lose_data,
+              "recover offline shards, accepting the listed losses")
+      .FlagOnly();
+  flags.cluster.AddTo(config);
+  config.Example("paramo cluster recover");
+  config.Example("paramo cluster recover --yes-lose-data");
+  if (auto status = config.ParseMain(args)) return *status;
+
+  client::Control control(flags.cluster.address);
+  const auto store = control.RecoverCluster(flags.allow_missing_servers,
+                                            flags.cluster.timeout);
+  if (!store.ok()) return Fail(store.status());
+  Report report;
+  report.store = **store;
+  const absl::Status status = RecoverShards(control, flags, report);
+  Print(flags.cluster.json() ? ToJson(report) : ToText(report));
+  if (!status.ok()) return Fail(status);
+  if (!flags.cluster.json()) Print("No shard is offline.\n");
+  return kExitOk;
+}
+
+}  // namespace paramo::cli

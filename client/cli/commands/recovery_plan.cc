@@ -1,0 +1,78 @@
+#include "client/cli/commands/recovery_plan.h"
+
+#include <optional>
+#include <tuple>
+
+#include "absl/algorithm/container.h"
+#include "client/cli/describe.h"
+#include "paramo/v1/admin.pb.h"
+#include "paramo/v1/cluster.pb.h"
+
+namespace paramo::cli {
+namespace {
+
+bool IsIntact(const v1::Server& server, const v1::Shard& shard) {
+  return !absl::c_linear_search(server.damaged_shards(), shard.id()) &&
+         absl::c_any_of(shard.in_sync(), [&](const v1::Replica& replica) {
+           return replica.server() == server.id();
+         });
+}
+
+std::optional<RecoveryPlan::Promotion> ChooseReplica(
+    const v1::ClusterState& state, const v1::Shard& shard,
+    const std::map<uint32_t, v1::StatsReply>& stats) {
+  std::optional<RecoveryPlan::Promotion> best;
+  std::tuple<Epoch, Lsn, bool, Lsn> best_rank;
+  for (const v1::Server& server : state.servers()) {
+    const auto reply = stats.find(server.id());
+    if (reply == stats.end()) continue;
+    const bool intact = IsIntact(server, shard);
+    for (const v1::ShardStats& copy : reply->second.shards()) {
+      if (copy.shard() != shard.id() || copy.role() == "stopped") continue;
+      // With equal logs, the later flush has more of the `replicated` tables.
+      const auto rank = std::make_tuple(copy.last_epoch(), copy.last_lsn(),
+                                        intact, copy.lsn());
+      if (best && rank <= best_rank) continue;
+      best = {shard.id(), server.id(), copy.last_lsn(), intact};
+      best_rank = rank;
+    }
+  }
+  return best;
+}
+
+}  // namespace
+
+RecoveryPlan PlanRecovery(const v1::ClusterState& state,
+                          const std::map<uint32_t, v1::StatsReply>& stats) {
+  RecoveryPlan plan;
+  for (const v1::Shard& shard : state.shards()) {
+    if (!IsOffline(state, shard)) continue;
+    for (const v1::Replica& replica : shard.in_sync()) {
+      if (stats.contains(replica.server())) continue;
+      plan.missing_servers.insert(replica.server());
+    }
+    if (const auto promotion = ChooseReplica(state, shard, stats)) {
+      plan.promotions.push_back(*promotion);
+    } else {
+      plan.without_replica.push_back(shard.id());
+    }
+  }
+  return plan;
+}
+
+std::string DescribeLoss(const RecoveryPlan& plan, const v1::TableSpec& table) {
+  if (!absl::c_all_of(plan.promotions,
+                      [](const auto& one) { return one.intact; })) {
+    return "any push that a lagging or damaged replica lacks";
+  }
+  switch (table.durability()) {
+    case v1::DURABILITY_SYNCED:
+      return "nothing";
+    case v1::DURABILITY_REPLICATED:
+      return "pushes since its rows were last flushed";
+    default:
+      return "pushes that the operating system had not written to disk";
+  }
+}
+
+}  // namespace paramo::cli
