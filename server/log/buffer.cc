@@ -17,7 +17,21 @@ constexpr size_t kNotesBytes = kLogPageBytes;
 constexpr size_t kBlocksMax = 512;  // as the format has it
 static_assert(kLogKeptBytes / kLogBlockBytes <= kBlocksMax);
 constexpr char kMagic[] = "PARAMBUF";  // 8 bytes, without the 0
-constexpr uint32_t kFormatVersion = 3;
+constexpr uint32_t kFormatVersion = 4;
+constexpr uint32_t kFormatWithoutParity = 3;
+
+// Positions and sizes must change with a single store, so each carries its own
+// check: the top byte is the XOR of the other seven.
+uint64_t WithParity(uint64_t value) {
+  uint64_t parity = value ^ (value >> 32);
+  parity ^= parity >> 16;
+  parity ^= parity >> 8;
+  return value | (parity << 56);
+}
+
+uint64_t ValueOf(const std::atomic<uint64_t>& word) {
+  return word.load(std::memory_order_acquire) & (~uint64_t{0} >> 8);
+}
 
 // Whole records at the front of `bytes`.
 size_t WholeRecords(const std::string& bytes) {
@@ -73,23 +87,40 @@ LogBuffer::LogBuffer(LogMemory memory, const std::string& boot_id)
   std::copy_n(boot_id.begin(), std::min(boot_id.size(), sizeof(boot_id_)),
               boot_id_);
   found_ = std::memcmp(notes_->magic, kMagic, sizeof(notes_->magic)) == 0 &&
-           notes_->format_version == kFormatVersion &&
+           (notes_->format_version == kFormatWithoutParity ||
+            (notes_->format_version == kFormatVersion && HasValidParity())) &&
            std::memcmp(notes_->boot_id, boot_id_, sizeof(boot_id_)) == 0 &&
            boot_id != "unknown";
+  if (!found_) return;
+  std::optional<std::string> leftover = ReadLeftover();
+  found_ = leftover.has_value();
+  if (found_) leftover_ = *std::move(leftover);
+}
+
+bool LogBuffer::HasValidParity() const {
+  const auto valid = [](const std::atomic<uint64_t>& word) {
+    return word == WithParity(ValueOf(word));
+  };
+  for (const Note& note : notes_->notes) {
+    if (!valid(note.position) || !valid(note.bytes)) return false;
+  }
+  return valid(notes_->written);
 }
 
 LogBuffer::Note& LogBuffer::NoteOf(uint64_t batch) const {
   return notes_->notes[batch % 2];
 }
 
-std::string LogBuffer::Leftover() const {
+std::optional<std::string> LogBuffer::ReadLeftover() const {
   const Note* older = &notes_->notes[0];
   const Note* newer = &notes_->notes[1];
-  if (older->position > newer->position) std::swap(older, newer);
+  if (ValueOf(older->position) > ValueOf(newer->position)) {
+    std::swap(older, newer);
+  }
   std::string records;
   for (const Note* note : {older, newer}) {
-    if (note->position < written()) continue;
-    uint64_t left = note->bytes.load(std::memory_order_acquire);
+    if (ValueOf(note->position) < written()) continue;
+    uint64_t left = ValueOf(note->bytes);
     size_t skipped = note->skipped;
     std::string batch;
     for (uint32_t i = 0; i < std::min<size_t>(note->block_count, blocks_) &&
@@ -101,9 +132,10 @@ std::string LogBuffer::Leftover() const {
       left -= part;
       skipped = 0;
     }
+    if (left > 0) return std::nullopt;
     if (batch.size() <= sizeof(BatchHeader)) continue;
     batch.erase(0, sizeof(BatchHeader));
-    batch.resize(WholeRecords(batch));
+    if (WholeRecords(batch) != batch.size()) return std::nullopt;
     records += batch;
   }
   return records;
@@ -115,9 +147,7 @@ bool LogBuffer::sync_failed() const {
   return found_ && notes_->sync_failed != 0;
 }
 
-uint64_t LogBuffer::written() const {
-  return notes_->written.load(std::memory_order_acquire);
-}
+uint64_t LogBuffer::written() const { return ValueOf(notes_->written); }
 
 // A new one is not believed before it says how far the segments are written:
 // who finds it after a kill would take them for empty.
@@ -127,7 +157,11 @@ void LogBuffer::Forget(uint64_t written) {
   SetWritten(written);  // with this nothing counts, whatever happens now
   for (Note& note : notes_->notes) {
     note.bytes.store(0, std::memory_order_release);
+    note.position.store(0, std::memory_order_release);
   }
+  std::string().swap(leftover_);
+  // The version promises parity, so it is stored after the words above.
+  std::atomic_thread_fence(std::memory_order_seq_cst);
   notes_->sync_failed = 0;
   notes_->format_version = kFormatVersion;
   std::memcpy(notes_->boot_id, boot_id_, sizeof(boot_id_));
@@ -150,7 +184,7 @@ std::optional<uint16_t> LogBuffer::IndexOf(const uint8_t* block) const {
 void LogBuffer::Begin(uint64_t batch, uint64_t position, size_t skipped) {
   Note& note = NoteOf(batch);
   note.bytes.store(0, std::memory_order_release);
-  note.position.store(position, std::memory_order_release);
+  note.position.store(WithParity(position), std::memory_order_release);
   note.block_count = 0;
   note.skipped = static_cast<uint16_t>(skipped);
 }
@@ -161,11 +195,11 @@ void LogBuffer::AddBlock(uint64_t batch, uint16_t block) {
 }
 
 void LogBuffer::SetBytes(uint64_t batch, uint64_t bytes) {
-  NoteOf(batch).bytes.store(bytes, std::memory_order_release);
+  NoteOf(batch).bytes.store(WithParity(bytes), std::memory_order_release);
 }
 
 void LogBuffer::SetWritten(uint64_t position) {
-  notes_->written.store(position, std::memory_order_release);
+  notes_->written.store(WithParity(position), std::memory_order_release);
 }
 
 }  // namespace paramo

@@ -36,14 +36,14 @@ class LogBuffer {
       LogDisk& disk, const std::string& dir, size_t bytes,
       const std::string& boot_id);
 
-  // Whether it was there, of this boot.
+  // Whether it was there, of this boot, and intact.
   bool found() const { return found_; }
 
   // Of the process before this one, until Forget: where what it has written to
   // segments ends, in the stream, and the whole records behind that, in the
   // order in which they were appended. They mean something only if found().
   uint64_t written() const;
-  std::string Leftover() const;
+  const std::string& Leftover() const { return leftover_; }
 
   // The segments have them, and end at `written`. Before the first batch.
   void Forget(uint64_t written);
@@ -77,12 +77,15 @@ class LogBuffer {
 
   LogBuffer(LogMemory memory, const std::string& boot_id);
   Note& NoteOf(uint64_t batch) const;
+  bool HasValidParity() const;
+  std::optional<std::string> ReadLeftover() const;  // nullopt: damaged
 
   const LogMemory memory_;
   Notes* const notes_;
   const size_t blocks_;
   char boot_id_[40] = {};  // as the notes have it
   bool found_ = false;
+  std::string leftover_;
 };
 
 }  // namespace paramo

@@ -142,7 +142,7 @@ absl::Status Log::Recover() {
   }
   if (written != kNoEnd) {
     // What a killed process had not written yet gets a segment of its own.
-    const std::string leftover = buffer_->Leftover();
+    const std::string& leftover = buffer_->Leftover();
     if (!leftover.empty()) {
       names.push_back({names.back().number + 1, written});
       PARAMO_RETURN_IF_ERROR(
@@ -226,7 +226,7 @@ absl::Status Log::ReadSegment(const SegmentName& name, const SegmentName* next,
                               : buffer_ != nullptr && buffer_->found();
   if (same_boot && had_buffer && !scan->IsClosed()) {
     builder.AddMissing({builder.position(), builder.position()},
-                       "the missing file `buffer`");
+                       "the missing or damaged file `buffer`");
   }
   return absl::OkStatus();
 }

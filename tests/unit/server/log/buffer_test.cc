@@ -2,6 +2,7 @@
 #include "server/log/buffer.h"
 
 #include <atomic>
+#include <cstring>
 #include <thread>
 
 #include "tests/unit/server/log/log_test_util.h"
@@ -227,6 +228,33 @@ TEST_F(LogBufferTest, ABufferThatIsGoneIsMissed) {
   // After an orderly stop nothing was in it.
   disk_.EraseShared();
   EXPECT_TRUE(AfterKill()->corruptions().empty());
+}
+
+TEST_F(LogBufferTest, AFlippedBitIsReportedOrHarmless) {
+  LogOptions options = Options(disk_);
+  options.kept_bytes = 2 * kLogBlockBytes;
+  auto log = Start(options);
+  ShardEnd shard(0);
+  HoldSecondRecord(*log, shard);
+  EXPECT_TRUE(shard.Append(*log).ok());
+  EXPECT_EQ(shard.kept, shard.lsn);
+  const size_t size = kLogPageBytes + options.kept_bytes;
+  const LogMemory original = *disk_.MapShared("log", kLogBufferName, size);
+  for (size_t at = 0; at + 8 <= size; at += 8) {
+    uint64_t word = 0;
+    std::memcpy(&word, &original.bytes[at], sizeof(word));
+    // Every fifth bit of the words in use.
+    for (size_t bit = at % 5; word != 0 && bit < 64; bit += 5) {
+      SCOPED_TRACE(at * 8 + bit);
+      MemoryDisk killed;
+      Copy(disk_, killed);
+      killed.MapShared("log", kLogBufferName, size)->bytes[at + bit / 8] ^=
+          1 << (bit % 8);
+      const auto recovery = Recover(killed, "boot-1").value();
+      if (recovery->DamageOf(0).ok()) ExpectWhole(*recovery, shard);
+    }
+  }
+  disk_.Go();
 }
 
 // The next process finds everything, in pages that will never be written.
