@@ -6,7 +6,9 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/mutex.h"
 #include "common/base/status.h"
+#include "common/rocks/high_water_mark.h"
 #include "server/store/rocks_internal.h"
 
 namespace paramo {
@@ -45,6 +47,7 @@ absl::Status CheckOurs(rocksdb::DB& db, const std::string& dir, bool create) {
 }  // namespace
 
 struct MetaStore::Impl {
+  explicit Impl(const std::string& dir) : mark(dir + ".mark") {}
   ~Impl() {
     if (db == nullptr) return;
     auto status = FromRocks(db->Close(), "closing the metadata store");
@@ -55,29 +58,34 @@ struct MetaStore::Impl {
   // After a failed write (a full disk) RocksDB refuses all others until it is
   // told to go on. It looks for free space by itself as well, every 5 seconds,
   // and while it does so it cannot be told.
-  template <typename Write>
-  absl::Status Retried(absl::string_view what, const Write& write) {
-    rocksdb::Status status = write();
-    if (!status.ok() && db->Resume().ok()) status = write();
+  absl::Status Write(absl::string_view what, rocksdb::WriteBatch& batch) {
+    MutexLock lock(write_mu);
+    rocksdb::Status status = mark.Write(batch);
+    if (!status.ok() && db->Resume().ok()) status = mark.Write(batch);
     return FromRocks(status, what);
   }
 
   rocksdb::DB* db = nullptr;
+  Mutex write_mu;  // serialises the use of `mark` once the store is open
+  HighWaterMark mark;
 };
 
 absl::StatusOr<std::unique_ptr<MetaStore>> MetaStore::Open(
     const std::string& data_dir, bool create) {
   const std::string dir = absl::StrCat(data_dir, "/meta");
-  auto impl = std::make_unique<Impl>();
+  auto impl = std::make_unique<Impl>(dir);
   rocksdb::Options options = BaseRocksOptions({.cache_bytes = kCacheBytes});
   options.create_if_missing = create;
   options.write_buffer_size = size_t{1} << 20;
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
-    auto status = CheckOptionsFile(
-        dir, options, {{rocksdb::kDefaultColumnFamilyName, options}});
-    return status.ok() ? rocksdb::DB::Open(options, dir, &impl->db) : status;
+    const std::vector<rocksdb::ColumnFamilyDescriptor> families = {
+        {rocksdb::kDefaultColumnFamilyName, options}};
+    PARAMO_RETURN_IF_ERROR(CheckOptionsFile(dir, options, families));
+    PARAMO_RETURN_IF_ERROR(impl->mark.Verify(dir, options, families));
+    return rocksdb::DB::Open(options, dir, &impl->db);
   }));
   PARAMO_RETURN_IF_ERROR(CheckOurs(*impl->db, dir, create));
+  PARAMO_RETURN_IF_ERROR(FromRocks(impl->mark.Attach(*impl->db), dir));
   return std::unique_ptr<MetaStore>(new MetaStore(std::move(impl)));
 }
 
@@ -95,9 +103,9 @@ absl::StatusOr<std::optional<std::string>> MetaStore::Get(
 }
 
 absl::Status MetaStore::Put(absl::string_view key, absl::string_view value) {
-  return impl_->Retried("writing metadata", [&] {
-    return impl_->db->Put(Synced(), ToSlice(key), ToSlice(value));
-  });
+  rocksdb::WriteBatch batch;
+  batch.Put(ToSlice(key), ToSlice(value)).PermitUncheckedError();
+  return impl_->Write("writing metadata", batch);
 }
 
 absl::Status MetaStore::PutAll(
@@ -106,14 +114,13 @@ absl::Status MetaStore::PutAll(
   for (const auto& [key, value] : entries) {
     batch.Put(ToSlice(key), ToSlice(value)).PermitUncheckedError();
   }
-  return impl_->Retried("writing metadata",
-                        [&] { return impl_->db->Write(Synced(), &batch); });
+  return impl_->Write("writing metadata", batch);
 }
 
 absl::Status MetaStore::Delete(absl::string_view key) {
-  return impl_->Retried("deleting metadata", [&] {
-    return impl_->db->Delete(Synced(), ToSlice(key));
-  });
+  rocksdb::WriteBatch batch;
+  batch.Delete(ToSlice(key)).PermitUncheckedError();
+  return impl_->Write("deleting metadata", batch);
 }
 
 absl::Status MetaStore::Scan(absl::string_view prefix,

@@ -42,6 +42,16 @@ absl::Status Rename(const std::string& from, const std::string& to,
                      absl::StrCat("renaming ", from, " to ", to));
 }
 
+// The high-water mark belongs to the damaged store and would reject the new one.
+absl::Status InstallNewRows(const std::string& data_dir) {
+  const std::string mark = RowsIn(data_dir) + ".mark";
+  std::error_code error;
+  fs::remove(mark, error);
+  if (error) return ErrnoStatus(error.value(), "removing " + mark);
+  PARAMO_RETURN_IF_ERROR(SyncDirectory(data_dir));
+  return Rename(NewIn(data_dir), RowsIn(data_dir), data_dir);
+}
+
 }  // namespace
 
 absl::StatusOr<std::string> PrepareNewRows(const std::string& data_dir) {
@@ -61,7 +71,7 @@ absl::StatusOr<std::string> ReplaceRows(const std::string& data_dir) {
   const std::string aside = AsideIn(data_dir);
   PARAMO_RETURN_IF_ERROR(Rename(RowsIn(unfinished), NewIn(data_dir), data_dir));
   PARAMO_RETURN_IF_ERROR(Rename(RowsIn(data_dir), aside, data_dir));
-  PARAMO_RETURN_IF_ERROR(Rename(NewIn(data_dir), RowsIn(data_dir), data_dir));
+  PARAMO_RETURN_IF_ERROR(InstallNewRows(data_dir));
   std::error_code ignored;  // nothing of use is in it
   fs::remove_all(unfinished, ignored);
   return aside;
@@ -73,7 +83,7 @@ absl::Status FinishReplacingRows(const std::string& data_dir) {
       !fs::exists(NewIn(data_dir), error)) {
     return absl::OkStatus();
   }
-  return Rename(NewIn(data_dir), RowsIn(data_dir), data_dir);
+  return InstallNewRows(data_dir);
 }
 
 }  // namespace paramo

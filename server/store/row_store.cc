@@ -147,7 +147,7 @@ StateKey MakeStateKey(ShardId shard) {
 absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
     const std::string& data_dir, const RowStoreOptions& options) {
   const std::string dir = absl::StrCat(data_dir, "/rows");
-  auto impl = std::make_unique<Impl>();
+  auto impl = std::make_unique<Impl>(dir);
   impl->options = options;
   impl->sst_dir = absl::StrCat(data_dir, "/rows.ingest");
 
@@ -164,6 +164,7 @@ absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
       {kStateFamily, rocks}};
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
     auto status = CheckOptionsFile(dir, rocks, families);
+    if (status.ok()) status = impl->mark.Verify(dir, rocks, families);
     if (!status.ok()) return status;
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
     status = rocksdb::DB::Open(rocks, dir, families, &handles, &impl->db);
@@ -174,6 +175,7 @@ absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
     return status;
   }));
   PARAMO_RETURN_IF_ERROR(CheckOurs(*impl->db, dir));
+  PARAMO_RETURN_IF_ERROR(FromRocks(impl->mark.Attach(*impl->db), dir));
   // Only now, when RocksDB's lock shows that nobody else is writing there.
   PARAMO_RETURN_IF_ERROR(EmptyDirectory(impl->sst_dir));
   impl->sst_env = MakeHugeWritesEnv();
@@ -202,15 +204,29 @@ RowStore::Impl::~Impl() {
 
 absl::Status RowStore::ScanShard(TableId table, ShardId shard,
                                  const Visit& visit) const {
+  return Scanner(*this).ScanShard(table, shard, visit);
+}
+
+RowStore::Scanner::Scanner(const RowStore& store) : store_(store) {}
+
+RowStore::Scanner::~Scanner() = default;
+
+absl::Status RowStore::Scanner::ScanShard(TableId table, ShardId shard,
+                                          const Visit& visit) {
   const RowKey first = MakeRowKey(table, shard, 0);
+  const rocksdb::Slice target(first.data(), first.size());
   const absl::string_view prefix(first.data(), 8);
-  rocksdb::ReadOptions read;
-  read.verify_checksums = true;
-  read.readahead_size = 1 << 20;
-  std::unique_ptr<rocksdb::Iterator> rows(
-      impl_->db->NewIterator(read, impl_->rows_cf));
-  for (rows->Seek(rocksdb::Slice(first.data(), first.size())); rows->Valid();
-       rows->Next()) {
+  std::unique_ptr<rocksdb::Iterator> rows = std::move(rows_);
+  if (rows == nullptr || std::pair(table, shard) <= last_) {
+    // RocksDB's default readahead grows with the length of the scan. A fixed
+    // size would be read from every file at every seek.
+    rows.reset(store_.impl_->db->NewIterator(rocksdb::ReadOptions(),
+                                             store_.impl_->rows_cf));
+    rows->Seek(target);
+  } else if (rows->Valid() && rows->key().compare(target) < 0) {
+    rows->Seek(target);
+  }
+  for (; rows->Valid(); rows->Next()) {
     const absl::string_view row_key = ToView(rows->key());
     if (row_key.size() != first.size() || row_key.substr(0, 8) != prefix) break;
     const absl::string_view record = ToView(rows->value());
@@ -218,7 +234,10 @@ absl::Status RowStore::ScanShard(TableId table, ShardId shard,
                                     ShardName(table, shard)));
     PARAMO_RETURN_IF_ERROR(visit(record));
   }
-  return FromRocks(rows->status(), ShardName(table, shard));
+  PARAMO_RETURN_IF_ERROR(FromRocks(rows->status(), ShardName(table, shard)));
+  rows_ = std::move(rows);
+  last_ = {table, shard};
+  return absl::OkStatus();
 }
 
 void RowStore::MultiGet(absl::Span<const RowId> rows, Found found) const {

@@ -13,6 +13,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <utility>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
@@ -22,6 +23,10 @@
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/store/shard_flush.h"
+
+namespace rocksdb {
+class Iterator;
+}
 
 namespace paramo {
 
@@ -70,7 +75,7 @@ struct RowStoreStats {
 // Threads: any. Ingest and drops run one at a time; reads go beside them.
 class RowStore {
  public:
-  // Errors: DATA_LOSS            damaged or missing files
+  // Errors: DATA_LOSS            damaged or missing files; lost writes
   //         FAILED_PRECONDITION  not a row store; not there; open elsewhere
   //         RESOURCE_EXHAUSTED   disk full
   //         UNAVAILABLE          the disk; permissions
@@ -101,6 +106,21 @@ class RowStore {
   using Visit = std::function<absl::Status(absl::string_view record)>;
   absl::Status ScanShard(TableId table, ShardId shard,
                          const Visit& visit) const;
+
+  // ScanShard for many shards of a store that is not being written to. Calls in
+  // ascending (table, shard) order read each block once, however many shards
+  // share it. Usable after an error. Threads: one at a time.
+  class Scanner {
+   public:
+    explicit Scanner(const RowStore& store);
+    ~Scanner();
+    absl::Status ScanShard(TableId table, ShardId shard, const Visit& visit);
+
+   private:
+    const RowStore& store_;
+    std::pair<TableId, ShardId> last_;
+    std::unique_ptr<rocksdb::Iterator> rows_;  // just past last_, or null
+  };
 
   // Calls `found` once for each of `rows`, which may be in any order, with its
   // index and its record; NOT_FOUND if it is not stored, DATA_LOSS if just this

@@ -254,7 +254,6 @@ absl::Status RowStore::Impl::DropRows(const std::vector<RowRange>& ranges,
         "deleting files of rows"));
   }
   rocksdb::ReadOptions read;
-  read.readahead_size = 1 << 20;
   const std::unique_ptr<rocksdb::Iterator> rows(db->NewIterator(read, rows_cf));
   const auto is_before = [&](const RowKey& end) {
     return rows->Valid() && rows->key().compare(AsSlice(end)) < 0;
@@ -313,7 +312,10 @@ absl::Status RowStore::Impl::IngestFiles(const NewFiles& written) {
   const rocksdb::ManagedSnapshot to_level_0(db);
   absl::Status status =
       FromRocks(db->IngestExternalFiles(files), "ingesting rows");
-  if (status.ok()) ingests.fetch_add(1, std::memory_order_relaxed);
+  if (status.ok()) {
+    mark.Advance();  // the snapshot makes every ingest take a sequence number
+    ingests.fetch_add(1, std::memory_order_relaxed);
+  }
   resume = !status.ok();
   return status;
 }

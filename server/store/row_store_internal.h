@@ -14,6 +14,7 @@
 
 #include "absl/status/status.h"
 #include "common/base/mutex.h"
+#include "common/rocks/high_water_mark.h"
 #include "server/store/row_store.h"
 
 namespace paramo {
@@ -63,6 +64,7 @@ struct NewFiles {
 };
 
 struct RowStore::Impl {
+  explicit Impl(const std::string& dir) : mark(dir + ".mark") {}
   ~Impl();
 
   // Level-0 files of the column family that has more.
@@ -95,6 +97,7 @@ struct RowStore::Impl {
   // Serialises writers for the whole of a write, disk and all: nobody on the
   // data path takes it.
   Mutex ingest_mu;
+  HighWaterMark mark;  // used under ingest_mu once the store is open
   uint64_t next_file ABSL_GUARDED_BY(ingest_mu) = 0;
   // The last ingest failed. RocksDB refuses writes after some errors until it
   // is told to go on.
