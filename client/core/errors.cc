@@ -233,7 +233,8 @@ std::string HintFor(Code code, uint32_t reason) {
              "leave out such rows: `paramo table alter TABLE --non-finite "
              "skip`";
     case Reason::kRows:
-      return "the table is full: delete rows, or use more shards";
+      return "drop a table, raise the servers' --memory-limit, or use more "
+             "servers and shards";
     case Reason::kStore:
       return "a row cannot be read from its server's disk: check that disk; "
              "with "

@@ -111,6 +111,7 @@ struct CheckpointTaker::Incoming {
   uint64_t id = 0;
   uint32_t next = 1;
   uint32_t shard_count = 0;
+  RowMemory* memory = nullptr;
   std::string state_bytes;
   v1::ShardState state;
   std::map<TableId, std::unique_ptr<TableShard>> tables;
@@ -160,6 +161,7 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
   auto incoming = std::make_unique<Incoming>();
   incoming->id = part.id();
   incoming->shard_count = shard.shard_count();
+  incoming->memory = shard.row_memory();
   incoming->state_bytes = part.state();
   if (!incoming->state.ParseFromString(part.state())) {
     return absl::InvalidArgumentError("the checkpoint's state cannot be read");
@@ -201,10 +203,8 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
   FlushBatch batch;
   batch.push_back(std::move(flush));
   PARAMO_RETURN_IF_ERROR(rows_.Ingest(batch));
-  if (table->second->config().memory_budget > 0) {
-    table->second->Evict(
-        BudgetOf(table->second->config(), incoming.shard_count),
-        table->second->resident_rows());
+  for (const auto& [id, loaded] : incoming.tables) {
+    loaded->FitBudget(incoming.shard_count, incoming.memory);
   }
   return absl::OkStatus();
 }

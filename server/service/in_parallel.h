@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "common/base/resources.h"
 
 namespace paramo {
 
@@ -26,8 +27,8 @@ inline std::vector<absl::Status> InParallel(
     }
   };
   std::vector<std::thread> workers;
-  for (unsigned i = 0; i < std::max(1u, std::thread::hardware_concurrency());
-       ++i) {
+  const size_t threads = std::min<size_t>(count, AvailableCpus());
+  for (size_t i = 0; i < threads; ++i) {
     workers.emplace_back(take);
   }
   for (std::thread& worker : workers) worker.join();

@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/shard.h"
@@ -78,7 +79,7 @@ ReplicaIo::~ReplicaIo() { Stop(); }
 void ReplicaIo::Start(std::vector<Shard*> shards) {
   shards_ = std::move(shards);
   thread_ = std::thread([this] { Run(); });
-  fetcher_.Start(std::clamp<int>(std::thread::hardware_concurrency(), 2, 8));
+  fetcher_.Start(std::clamp<int>(AvailableCpus(), 2, 8));
 }
 
 void ReplicaIo::Stop() {

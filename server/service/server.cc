@@ -8,6 +8,7 @@
 #include "common/base/daemon.h"
 #include "common/base/log.h"
 #include "common/base/mutex.h"
+#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/config/value.h"
@@ -24,6 +25,7 @@
 #include "server/service/coordinator_link.h"
 #include "server/service/data_service.h"
 #include "server/service/helpers.h"
+#include "server/service/memory_plan.h"
 #include "server/service/peer_links.h"
 #include "server/service/peer_service.h"
 #include "server/service/replica_io.h"
@@ -79,7 +81,7 @@ absl::Status WithWayOut(const absl::Status& opened, const std::string& dir) {
 // In order of construction; destroyed in reverse.
 struct Server::Parts {
   Parts(ServerOptions o, std::function<void(absl::Status)> fatal)
-      : options(std::move(o)), on_fatal(std::move(fatal)) {}
+      : options(WithDerivedSizes(std::move(o))), on_fatal(std::move(fatal)) {}
 
   absl::Status OpenStores();
   void OpenSpills();
@@ -104,6 +106,7 @@ struct Server::Parts {
   ShardCounters counters{metrics};
   Budget held{options.held_bytes_max};
   Budget replies{options.reply_bytes_max};
+  RowMemory row_memory{RowMemoryBytes(options)};
   std::unique_ptr<DataDir> data_dir;
   std::unique_ptr<MetaStore> meta;
   std::unique_ptr<RowStore> rows;
@@ -146,6 +149,9 @@ struct Server::Parts {
 };
 
 absl::Status Server::Parts::OpenStores() {
+  LogInfo("memory limit %d MiB, of which %d MiB for rows; %d threads",
+          options.memory_limit >> 20, row_memory.capacity() >> 20,
+          options.threads);
   PARAMO_ASSIGN_OR_RETURN(data_dir, DataDir::Open({options.data_dir, 0, 0}));
   // A server that has joined a cluster has had both before.
   const bool fresh = data_dir->cluster_id() == 0;
@@ -154,8 +160,9 @@ absl::Status Server::Parts::OpenStores() {
   meta = *std::move(opened);
   RowStoreOptions store;
   store.create = fresh;
-  PARAMO_ASSIGN_OR_RETURN(StoredRows stored,
-                          OpenStoredRows(options.data_dir, store, *meta));
+  PARAMO_ASSIGN_OR_RETURN(
+      StoredRows stored,
+      OpenStoredRows(options.data_dir, store, *meta, row_memory));
   rows = std::move(stored.store);
   OpenSpills();
   shards = std::make_unique<ShardHost>(*rows, std::move(stored.shards), *meta,
@@ -166,6 +173,8 @@ absl::Status Server::Parts::OpenStores() {
   WriteBehindOptions flush;
   flush.log_bytes_high = options.flush_log_bytes;
   flush.log_bytes_hurry = kHurriedLogFactor * options.flush_log_bytes;
+  flush.bytes_per_ingest =
+      std::min(flush.bytes_per_ingest, options.memory_limit / 16);
   flush.interval = options.flush_interval;
   flush.before_ingest = [this] { return log->Sync(); };
   flush.activity = [this] {
@@ -180,18 +189,20 @@ absl::Status Server::Parts::OpenStores() {
 // A server can do without either: evicted rows are read from the store then,
 // and open rounds stay in memory.
 void Server::Parts::OpenSpills() {
-  const auto open = [&](auto& file, const char* what) {
+  const auto open = [&](auto& file, uint64_t bytes, const char* what) {
     if (options.spill_bytes == 0) return;
     using File = std::remove_reference_t<decltype(*file)>;
-    auto opened = File::Open(options.data_dir, options.spill_bytes);
+    auto opened = File::Open(options.data_dir, bytes);
     if (opened.ok()) {
       file = *std::move(opened);
     } else {
       LogWarning("no file for %s: %s", what, ToString(opened.status()));
     }
   };
-  open(spill, "evicted rows");
-  open(round_file, "open rounds");
+  open(spill, options.spill_bytes, "evicted rows");
+  // This file is mapped whole.
+  open(round_file, std::min(options.spill_bytes, AddressSpaceLimit() / 16),
+       "open rounds");
   round_memory = std::make_unique<RoundMemory>(held, round_file.get());
 }
 
@@ -221,7 +232,7 @@ absl::Status Server::Parts::OpenLog() {
       *meta, *rows, spill.get(), *log, links,
       [this](absl::Status status) { on_fatal(status); });
   shards->SetWorld(*log, links, *replica_io, reports, spill.get(),
-                   *round_memory);
+                   *round_memory, &row_memory);
   return absl::OkStatus();
 }
 
@@ -334,6 +345,12 @@ void Server::Parts::ExportGauges() {
         [this] { return static_cast<double>(held.held()); });
   gauge("paramo_reply_bytes", "Memory of replies begun and not handed over",
         [this] { return static_cast<double>(replies.held()); });
+  gauge("paramo_memory_limit_bytes", "Memory limit of the server",
+        [this] { return static_cast<double>(options.memory_limit); });
+  gauge("paramo_row_memory_limit_bytes", "Part of the limit that is for rows",
+        [this] { return static_cast<double>(row_memory.capacity()); });
+  gauge("paramo_row_memory_bytes", "Memory of rows, indexes and evicted keys",
+        [this] { return static_cast<double>(row_memory.used()); });
   gauge("paramo_dirty_rows", "Rows that the store does not have yet", [this] {
     return static_cast<double>(write_behind->Stats().dirty_rows);
   });

@@ -20,16 +20,20 @@ struct ServerOptions {
   std::string metrics_listen = "127.0.0.1:0";
   std::string data_dir;
   std::vector<std::string> coordinators;
-  int threads = 2;  // completion queues, and so the strands' parallelism
-  size_t held_bytes_max = kHeldBytesDefault;
-  size_t reply_bytes_max = kReplyBytesDefault;
-  size_t log_buffer_bytes = kLogBufferBytesDefault;
-  size_t log_segment_bytes = kLogSegmentBytesDefault;
-  size_t receive_bytes_max = kReceiveBytesDefault;
+  // In this group 0 stands for a value derived from the available CPUs and
+  // memory (memory_plan.h).
+  int threads = 0;  // completion queues, and so the strands' parallelism
+  uint64_t memory_limit = 0;  // bytes
+  size_t held_bytes_max = 0;
+  size_t reply_bytes_max = 0;
+  size_t log_buffer_bytes = 0;
+  size_t log_segment_bytes = 0;
+  size_t receive_bytes_max = 0;
+  uint64_t flush_log_bytes = 0;
+
   size_t connections_per_peer_max = kConnectionsPerPeerMax;
   bool shm = true;             // with clients of this user on this machine
   std::string tcp_congestion;  // by the kernel's name; empty: its default
-  uint64_t flush_log_bytes = kUnstoredLogBytesDefault;
   uint64_t spill_bytes = kSpillBytesDefault;  // 0: no such file
   absl::Duration flush_interval = absl::Seconds(10);
   absl::Duration register_timeout = absl::Seconds(30);

@@ -14,6 +14,7 @@
 #include "common/transport/address.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
+#include "server/service/memory_plan.h"
 #include "server/service/server.h"
 
 namespace paramo {
@@ -28,6 +29,47 @@ struct Options {
   bool insecure_listen = false;
   int parent_fd = -1;
 };
+
+void DeclareResources(Config& config, ServerOptions& server) {
+  // --show-config prints the values in force, so derived ones are filled in.
+  config.Check([&server] {
+    server = WithDerivedSizes(server);
+    return absl::OkStatus();
+  });
+  const auto size = [&](const char* name, uint64_t& bytes, IntRange range,
+                        const char* help) -> Setting& {
+    Setting& setting = config.Size(name, bytes, range, help);
+    config.Check([&setting, &bytes] {
+      if (!setting.given) setting.value = FormatSize(bytes);
+      return absl::OkStatus();
+    });
+    return setting.Default("from --memory-limit");
+  };
+  server.threads = WithDerivedSizes({}).threads;
+  config.Int("threads", server.threads, {1, 256},
+             "threads that read requests and run shards; one per CPU if unset");
+  size("memory-limit", server.memory_limit, {kMemoryLimitMin},
+       "memory to use; rows that do not fit are evicted to disk")
+      .Default("from cgroup, rlimits and RAM");
+  size("held-bytes", server.held_bytes_max, {1 << 20},
+       "requests in memory at most; beyond it they are refused");
+  size("reply-bytes", server.reply_bytes_max, {1 << 20},
+       "replies in memory at most, those of waiting pulls above all")
+      .Rare();
+  size("receive-bytes", server.receive_bytes_max, {2 * kMessageBytesMax},
+       "messages that are arriving at most; beyond it gRPC ends calls")
+      .Rare();
+  size("log-buffer-bytes", server.log_buffer_bytes,
+       {kMessageBytesMax, kLogBufferBytesMax},
+       "records at most that wait for the disk")
+      .Rare();
+  size("log-segment-bytes", server.log_segment_bytes, {kLogSegmentBytesMin},
+       "one file of the log; four more are kept for new ones")
+      .Rare();
+  size("flush-log-bytes", server.flush_log_bytes, {1},
+       "log to replay after a crash; beyond it rows are written to the store "
+       "all the time");
+}
 
 void Declare(Config& config, Options& options) {
   ServerOptions& server = options.server;
@@ -45,30 +87,7 @@ void Declare(Config& config, Options& options) {
       .Unit("HOST:PORT");
   config.Address("metrics-listen", server.metrics_listen,
                  "Prometheus page here");
-  config.Int("threads", server.threads, {1, 256},
-             "threads that read requests and run shards");
-  config.Size("held-bytes", server.held_bytes_max, {1 << 20},
-              "requests in memory at most; beyond it they are refused");
-  config
-      .Size("reply-bytes", server.reply_bytes_max, {1 << 20},
-            "replies in memory at most, those of waiting pulls above all")
-      .Rare();
-  config
-      .Size("receive-bytes", server.receive_bytes_max,
-            {2 * static_cast<int64_t>(kMessageBytesMax)},
-            "messages that are arriving at most; beyond it gRPC ends calls")
-      .Rare();
-  config
-      .Size("log-buffer-bytes", server.log_buffer_bytes,
-            {static_cast<int64_t>(kMessageBytesMax),
-             static_cast<int64_t>(kLogBufferBytesMax)},
-            "records at most that wait for the disk")
-      .Rare();
-  config
-      .Size("log-segment-bytes", server.log_segment_bytes,
-            {static_cast<int64_t>(kLogSegmentBytesMin)},
-            "one file of the log; four more are kept for new ones")
-      .Rare();
+  DeclareResources(config, server);
   config
       .Int("connections-per-peer", server.connections_per_peer_max,
            {1, static_cast<int64_t>(kConnectionsMax)},
@@ -83,9 +102,6 @@ void Declare(Config& config, Options& options) {
             "congestion control, as the kernel calls it; empty = its default")
       .Unit("NAME")
       .Rare();
-  config.Size("flush-log-bytes", server.flush_log_bytes, {1},
-              "log to replay after a crash; beyond it rows are written to the "
-              "store all the time");
   config
       .Size("spill-bytes", server.spill_bytes,
             {0, static_cast<int64_t>(kSpillBytesMax)},
@@ -164,6 +180,7 @@ int Main(int argc, char** argv) {
   ParseLogLevel(options.log_level, level);
   SetLog(level, "server");
   TuneProcess();
+  LimitAllocator(options.server.memory_limit);
   PollOwnConnections();
   options.server.shm = options.shm == "on";
 

@@ -103,6 +103,7 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
     options.port = ports_.back().get();
     options.spill = spill_;
     options.round_memory = round_memory_;
+    options.row_memory = row_memory_;
     options.peer_signs = &peer_signs_;
     options.log_everything = log_->log().keeps_all();
     shards.push_back(std::make_unique<Shard>(options));

@@ -42,10 +42,11 @@ class ShardHost {
   // first Apply; all of it outlives the shards.
   void SetWorld(ServerLog& log, PeerLinks& links, ReplicaIo& io,
                 ReportBoard& reports, RowSpill* spill,
-                RoundMemory& round_memory) {
+                RoundMemory& round_memory, RowMemory* row_memory = nullptr) {
     log_ = &log;
     spill_ = spill;
     round_memory_ = &round_memory;
+    row_memory_ = row_memory;
     io_ = &io;
     world_ = {&log.log(), &links, &io, &reports};
   }
@@ -112,6 +113,7 @@ class ShardHost {
   ReplicaIo* io_ = nullptr;
   RowSpill* spill_ = nullptr;  // or there is none
   RoundMemory* round_memory_ = nullptr;
+  RowMemory* row_memory_ = nullptr;
   ReplicaWorld world_;
   const Clock& clock_;
   ShardCounters& counters_;

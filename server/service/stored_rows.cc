@@ -1,5 +1,7 @@
 #include "server/service/stored_rows.h"
 
+#include <algorithm>
+#include <map>
 #include <optional>
 #include <utility>
 
@@ -7,6 +9,7 @@
 #include "absl/strings/str_join.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
@@ -23,54 +26,85 @@ struct Reading {
   std::vector<absl::Status> outcomes;
 };
 
-absl::StatusOr<std::vector<std::unique_ptr<TableShard>>> ReadTables(
-    const RowStore& rows, const v1::ShardState& state, ShardId id,
-    uint32_t shard_count) {
-  std::vector<std::unique_ptr<TableShard>> tables;
-  for (const v1::Table& table : state.tables()) {
-    PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(table));
-    auto shard = std::make_unique<TableShard>(*config, id);
-    absl::Status scanned =
-        rows.ScanShard(table.id(), id, [&](absl::string_view record) {
-          PARAMO_RETURN_IF_ERROR(shard->Restore(absl::MakeConstSpan(
-              reinterpret_cast<const uint8_t*>(record.data()), record.size())));
-          if (config->memory_budget > 0) {
-            shard->Evict(BudgetOf(*config, shard_count), 1);
-          }
-          return absl::OkStatus();
-        });
-    PARAMO_RETURN_IF_ERROR(
-        Annotate(scanned, absl::StrCat("loading table ", config->name)));
-    tables.push_back(std::move(shard));
-  }
-  return tables;
-}
+// Each loading thread seeks once per table, so a small store gets few threads.
+constexpr uint64_t kBytesPerLoader = uint64_t{32} << 20;
 
-absl::StatusOr<StoredShard> ReadShard(const RowStore& rows, ShardId id,
-                                      uint32_t shard_count) {
+absl::Status ReadState(const RowStore& rows, ShardId id, StoredShard& stored) {
   PARAMO_ASSIGN_OR_RETURN(const std::optional<std::string> bytes,
                           rows.LoadState(id));
-  StoredShard stored;
-  if (!bytes.has_value()) return stored;  // never flushed here
+  if (!bytes.has_value()) return absl::OkStatus();  // never flushed here
   auto state = std::make_shared<v1::ShardState>();
   if (!state->ParseFromString(*bytes)) {
     return absl::DataLossError("its state cannot be read");
   }
-  PARAMO_ASSIGN_OR_RETURN(stored.tables,
-                          ReadTables(rows, *state, id, shard_count));
+  for (const v1::Table& table : state->tables()) {
+    PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(table));
+    stored.tables.push_back(std::make_unique<TableShard>(*config, id));
+  }
   stored.state = std::move(state);
-  return stored;
+  return absl::OkStatus();
 }
 
-Reading ReadAll(const RowStore& rows, uint32_t count) {
+// Fills the tables of `shards` in the order in which the store has their rows.
+void ReadRows(const RowStore& rows, absl::Span<const ShardId> shards,
+              RowMemory& memory, Reading& reading) {
+  std::map<std::pair<TableId, ShardId>, TableShard*> ordered;
+  for (const ShardId id : shards) {
+    for (const auto& table : reading.shards[id].tables) {
+      ordered[{table->config().id, id}] = table.get();
+    }
+  }
+  const auto shard_count = static_cast<uint32_t>(reading.shards.size());
+  uint64_t generation = 0;
+  const auto fit_all = [&] {
+    generation = memory.generation();
+    for (const auto& entry : ordered) {
+      entry.second->FitBudget(shard_count, &memory);
+    }
+  };
+  fit_all();
+  RowStore::Scanner scanner(rows);
+  for (const auto& entry : ordered) {
+    TableShard& table = *entry.second;
+    absl::Status& outcome = reading.outcomes[table.shard()];
+    if (!outcome.ok()) continue;
+    const absl::Status scanned = scanner.ScanShard(
+        table.config().id, table.shard(), [&](absl::string_view record) {
+          PARAMO_RETURN_IF_ERROR(table.Restore(absl::MakeConstSpan(
+              reinterpret_cast<const uint8_t*>(record.data()), record.size())));
+          if (table.budgeted()) table.Evict(table.budget(), 1);
+          if (generation != memory.generation()) fit_all();
+          return absl::OkStatus();
+        });
+    outcome = Annotate(scanned, "loading table " + table.config().name);
+  }
+}
+
+Reading ReadAll(const RowStore& rows, uint32_t count, RowMemory& memory) {
   Reading reading;
   reading.shards.resize(count);
   reading.outcomes = InParallel(count, [&](size_t i) {
-    absl::StatusOr<StoredShard> read =
-        ReadShard(rows, static_cast<ShardId>(i), count);
-    if (read.ok()) reading.shards[i] = *std::move(read);
-    return Annotate(read.status(), absl::StrCat("loading shard ", i));
+    return ReadState(rows, static_cast<ShardId>(i), reading.shards[i]);
   });
+  std::vector<ShardId> held;
+  for (ShardId id = 0; id < count; ++id) {
+    if (reading.shards[id].state != nullptr) held.push_back(id);
+  }
+  const size_t loaders = std::min<size_t>(
+      AvailableCpus(), rows.Stats().bytes / kBytesPerLoader + 1);
+  InParallel(loaders, [&](size_t i) {
+    const size_t begin = held.size() * i / loaders;
+    const size_t end = held.size() * (i + 1) / loaders;
+    ReadRows(rows, absl::MakeSpan(held).subspan(begin, end - begin), memory,
+             reading);
+    return absl::OkStatus();
+  });
+  for (ShardId id = 0; id < count; ++id) {
+    absl::Status& outcome = reading.outcomes[id];
+    if (outcome.ok()) continue;
+    outcome = Annotate(outcome, absl::StrCat("loading shard ", id));
+    reading.shards[id] = {};
+  }
   return reading;
 }
 
@@ -130,7 +164,7 @@ absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta) {
 
 absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
                                           const RowStoreOptions& options,
-                                          MetaStore& meta) {
+                                          MetaStore& meta, RowMemory& memory) {
   PARAMO_RETURN_IF_ERROR(FinishReplacingRows(data_dir));
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(meta));
   absl::StatusOr<std::unique_ptr<RowStore>> opened =
@@ -140,7 +174,7 @@ absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
   }
   Reading reading;
   if (opened.ok()) {
-    reading = ReadAll(**opened, last.shard_count());
+    reading = ReadAll(**opened, last.shard_count(), memory);
   } else {
     reading.shards.resize(last.shard_count());
     reading.outcomes.assign(last.shard_count(), opened.status());

@@ -42,6 +42,6 @@ absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta);
 //         than those of the store are damaged
 absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
                                           const RowStoreOptions& options,
-                                          MetaStore& meta);
+                                          MetaStore& meta, RowMemory& memory);
 
 }  // namespace paramo

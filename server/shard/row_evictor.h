@@ -1,4 +1,5 @@
-// Keeps the tables of one shard within their memory budgets.
+// Keeps the tables of one shard within their memory budgets and their share of
+// the server's memory.
 #pragma once
 
 #include <cstdint>
@@ -15,17 +16,34 @@ namespace paramo {
 class RowEvictor {
  public:
   // With a null `spill`, evicted rows are only in the store.
-  RowEvictor(uint32_t shard_count, const RowSpill* spill,
+  // With a null `memory`, the server has no limit.
+  RowEvictor(uint32_t shard_count, const RowSpill* spill, RowMemory* memory,
              ShardCounters& counters)
-      : shard_count_(shard_count), spill_(spill), counters_(counters) {}
+      : shard_count_(shard_count),
+        spill_(spill),
+        memory_(memory),
+        counters_(counters) {}
 
   // Must be called after a table is created, altered, dropped or replaced.
   void Track(const ShardTables& tables);
+  // Calls Track if the server's memory has been divided again.
+  void Refresh(const ShardTables& tables) {
+    if (memory_ != nullptr && memory_->generation() != generation_) {
+      Track(tables);
+    }
+  }
   // The tables that may have evicted rows.
   const std::vector<TableShard*>& budgeted() const { return budgeted_; }
 
-  // Refuses pushes while too many changed rows wait for the store.
-  Refusal CheckMemory(const TableShard& table) const;
+  // Refuses pushes while too many changed rows wait for the store, and pushes
+  // that add keys when eviction cannot make room for them.
+  Refusal CheckMemory(const TableShard& table,
+                      absl::Span<const Key> keys) const;
+  // Whether committed records, which cannot be refused, must wait until changed
+  // rows are stored.
+  bool MustWaitForStore() const;
+  // Bytes of unapplied records above which a follower takes no more.
+  uint64_t backlog_bytes_max() const;
   // How many dirty rows should be stored now so that they can be evicted.
   size_t RowsToStore(const TableShard& table) const;
 
@@ -38,11 +56,16 @@ class RowEvictor {
 
  private:
   uint64_t BytesOverBudget(const TableShard& table) const;
+  bool overcommitted() const {
+    return memory_ != nullptr && memory_->overcommitted();
+  }
   void CountResident();
 
   const uint32_t shard_count_;
   const RowSpill* const spill_;
+  RowMemory* const memory_;
   ShardCounters& counters_;
+  uint64_t generation_ = 0;  // of memory_, at the last Track
   std::vector<TableShard*> budgeted_;
   int64_t resident_rows_ = 0;  // as last added to the gauges
   int64_t resident_bytes_ = 0;

@@ -99,6 +99,7 @@ class Shard final : public ReplicaListener, public FlushSource {
     RoundMemory* round_memory = nullptr;
     ShardPort* port = nullptr;
     RowSpill* spill = nullptr;  // null: evicted rows are only in the store
+    RowMemory* row_memory = nullptr;  // null: no limit
     PeerSigns* peer_signs = nullptr;  // or null
     bool log_everything = false;      // also what only memory must keep
   };
@@ -108,6 +109,7 @@ class Shard final : public ReplicaListener, public FlushSource {
 
   ShardId id() const { return options_.id; }
   uint32_t shard_count() const { return options_.shard_count; }
+  RowMemory* row_memory() const { return options_.row_memory; }
 
   // Takes a section; task->done is called when it is answered.
   void Submit(SectionTask* task) { strand_.Post(task); }
@@ -203,6 +205,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   // ReplicaListener.
   void Apply(const Record& record) override;
   bool Ready(const Record& record) override;
+  bool IsBacklogged() const override;
   void Prefetch(const Record& record) override;
   void OnServing(Serving serving) override;
   void OnTruncated(Lsn lsn) override;
@@ -341,6 +344,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   FlushProgress flush_{tables_};
   bool summing_ = false;   // a task that continues the checksum is posted
   bool evicting_ = false;  // a task that continues eviction is posted
+  bool awaits_store_ = false;  // the next record waits for memory
 
   // Written on the strand, read by write-behind; relaxed, a hint.
   std::atomic<size_t> dirty_{0};

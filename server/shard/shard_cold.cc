@@ -39,8 +39,19 @@ void Shard::WaitForRows(SectionTask* task) {
 
 // ---- Records ----------------------------------------------------------------
 
+bool Shard::IsBacklogged() const {
+  return applied_ < replica_->committed() &&
+         replica_->unapplied_bytes() > evictor_.backlog_bytes_max();
+}
+
 bool Shard::Ready(const Record& record) {
+  evictor_.Refresh(tables_);
   if (evictor_.budgeted().empty()) return true;
+  const bool changes_rows = record.kind() == RecordKind::kPush ||
+                            record.kind() == RecordKind::kRoundClose;
+  awaits_store_ =
+      changes_rows && bootstrap_.may_flush() && evictor_.MustWaitForStore();
+  if (awaits_store_) return false;
   if (record.kind() == RecordKind::kPush) return ReadyForPush(record);
   if (record.kind() == RecordKind::kRoundClose) return ReadyForRound(record);
   return true;
@@ -137,7 +148,14 @@ void Shard::OnFetched(uint64_t fetch, FetchedRows fetched) {
 // ---- Evicting ---------------------------------------------------------------
 
 void Shard::KeepBudgets() {
+  evictor_.Refresh(tables_);
   const RowEvictor::Result result = evictor_.EvictSome();
+  if (awaits_store_ && !evictor_.MustWaitForStore()) {
+    awaits_store_ = false;
+    Post([this] {
+      WithReplica([](Replica& replica, absl::Duration) { replica.Resume(); });
+    });
+  }
   wants_flush_.store(result.needs_flush && bootstrap_.may_flush(),
                      std::memory_order_relaxed);
   if (!result.more || evicting_) return;

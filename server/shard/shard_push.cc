@@ -149,7 +149,7 @@ Refusal Shard::Validate(SectionTask& task) const {
   if (!values.ok()) return {values, wire::Reason::kNonFinite};
   absl::Status room = table->CheckRoom(task.keys);
   if (!room.ok()) return {room, wire::Reason::kRows};
-  Refusal memory = evictor_.CheckMemory(*table);
+  Refusal memory = evictor_.CheckMemory(*table, task.keys);
   if (memory.refused()) return memory;
   return CheckLogRoom(task);
 }

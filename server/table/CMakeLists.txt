@@ -1,5 +1,5 @@
 paramo_library(server/table
-  SOURCES block.cc distinct.cc gradient.cc index.cc row_arena.cc row_finder.cc table_apply.cc
+  SOURCES block.cc distinct.cc gradient.cc index.cc row_arena.cc row_finder.cc row_memory.cc table_apply.cc
           table_evict.cc table_gather.cc table_shard.cc
   DEPS paramo::server_rule paramo::server_store paramo::common_codec paramo::common_mem paramo::common_base absl::flat_hash_map absl::span
     absl::status

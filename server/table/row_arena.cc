@@ -5,7 +5,8 @@
 namespace paramo {
 namespace {
 
-constexpr size_t kGrowthBytesMax = size_t{512} << 10;
+// Grow adds a unit, and four such blocks fill a huge page exactly.
+constexpr size_t kGrowthBytesMax = (size_t{512} << 10) - kBlockUnitBytes;
 
 // The largest k with 2^k rows within a unit; wide rows have units of one.
 uint32_t UnitShift(size_t stride) {
@@ -35,8 +36,26 @@ uint32_t RowArena::Take() {
 void RowArena::Free(uint32_t row) {
   HeaderOf(Row(row)).key = first_freed_;
   HeaderOf(Row(row)).lsn = kFreed;
+  if (first_freed_ != kNoRow) HeaderOf(Row(first_freed_)).count = row;
   first_freed_ = row;
   ++freed_;
+}
+
+void RowArena::PopFree() {
+  const auto row = static_cast<uint32_t>(--rows_);
+  const auto next = static_cast<uint32_t>(HeaderOf(Row(row)).key);
+  if (row == first_freed_) {
+    first_freed_ = next;
+  } else {
+    const uint32_t previous = HeaderOf(Row(row)).count;
+    HeaderOf(Row(previous)).key = next;
+    if (next != kNoRow) HeaderOf(Row(next)).count = previous;
+  }
+  --freed_;
+  if (Row(row) != blocks_.back().get()) return;
+  bytes_ -= blocks_.back().get_deleter().bytes;
+  blocks_.pop_back();
+  units_.resize(rows_ >> unit_shift_);
 }
 
 void RowArena::Grow() {

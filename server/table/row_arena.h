@@ -45,13 +45,18 @@ class RowArena {
   void Free(uint32_t row);
   bool IsFree(uint32_t row) const { return HeaderOf(Row(row)).lsn == kFreed; }
 
+  // Removes row rows() - 1, which is free, and releases its block if that is
+  // then unused.
+  void PopFree();
+
   // Numbers are below it, freed ones too.
   uint64_t rows() const { return rows_; }
   uint64_t freed() const { return freed_; }
   size_t bytes() const { return bytes_; }
 
  private:
-  // What a freed row has for its lsn; its key is the number of the next one.
+  // What a freed row has for its lsn; its key and count are the numbers of the
+  // next and the previous freed row.
   static constexpr Lsn kFreed = ~Lsn{0};
 
   void Grow();

@@ -31,6 +31,90 @@ size_t RecentPulls(uint64_t resident_rows) {
 
 }  // namespace
 
+void TableShard::UpdateBudget(uint32_t shard_count, RowMemory* memory) {
+  budget_ =
+      config_.memory_budget > 0 ? BudgetOf(config_, shard_count) : kUnlimited;
+  const bool altered = std::exchange(configured_budget_, budget_) != budget_;
+  if (memory == nullptr) return;
+  const bool first = account_ == nullptr;
+  if (first) account_ = std::make_unique<RowMemory::Account>(*memory);
+  if (first || altered) ReportUsage();
+  // A table within its share keeps the faster path that pins no rows.
+  const uint64_t share = memory->share();
+  if (rows() * layout_.stride() > share) budget_ = std::min(budget_, share);
+}
+
+void TableShard::FitBudget(uint32_t shard_count, RowMemory* memory) {
+  UpdateBudget(shard_count, memory);
+  Evict(budget_, resident_rows());
+  Shrink(budget_, arena_.rows());
+}
+
+// A report takes a lock of the server and walks the parts of the index, so it
+// is made once per block of a small table and per 0.4 % of a large one.
+void TableShard::NoteRowsMoved(size_t rows) {
+  if (account_ == nullptr || rows == 0) return;
+  unreported_bytes_ += rows * layout_.stride();
+  if (arena_.rows() == 1 ||
+      unreported_bytes_ >= std::max(kBlockUnitBytes, arena_.bytes() / 256)) {
+    ReportUsage();
+  }
+}
+
+void TableShard::ReportUsage() {
+  unreported_bytes_ = 0;
+  const uint64_t row_bytes = rows() * layout_.stride();
+  // RocksDB keeps 10 filter bits per row and an index entry per 8 KiB in
+  // memory, for each of about two stored versions.
+  const uint64_t in_store = rows() * 3 + row_bytes / 128;
+  const uint64_t first_block = rows() > 0 ? kBlockUnitBytes : 0;
+  account_->Set(
+      {.rows = arena_.rows() * layout_.stride(),
+       .demand = std::min(row_bytes, configured_budget_),
+       .overhead = bytes() - arena_.bytes() + first_block + in_store});
+}
+
+size_t TableShard::Shrink(uint64_t bytes, size_t rows_max) {
+  size_t released = 0;
+  while (released < rows_max && arena_.freed() > 0 &&
+         arena_.rows() * layout_.stride() > bytes) {
+    const auto last = static_cast<uint32_t>(arena_.rows() - 1);
+    if (!arena_.IsFree(last) && !TryMoveToFreeSlot(last)) break;
+    arena_.PopFree();
+    summed_ = std::min<size_t>(summed_, last);
+    sweep_end_ = std::min<size_t>(sweep_end_, last);
+    ++released;
+  }
+  NoteRowsMoved(released);
+  return released;
+}
+
+bool TableShard::TryMoveToFreeSlot(uint32_t row) {
+  const uint64_t bit = uint64_t{1} << (row % 64);
+  const bool dirty = (dirty_[row / 64] & bit) != 0;
+  // A slot behind the cursor would hide the row from the sweep.
+  const bool awaited = dirty && sweep_cursor_ <= row && row < sweep_end_;
+  if (awaited || IsPinned(row) || (flushing_[row / 64] & bit) != 0) {
+    return false;
+  }
+  const uint32_t to = TakeRow();
+  std::memcpy(arena_.Row(to), arena_.Row(row), layout_.record_bytes());
+  if (IsSummed(to) && !IsSummed(row)) checksum_ += HashOf(arena_.Row(to));
+  if (dirty) SetDirty(to);
+  SetClean(row);
+  const auto carry = [&](auto& by_row) {
+    if (by_row.size() <= row) by_row.resize(size_t{row} + 1);
+    by_row[to] = std::exchange(by_row[row], {});
+  };
+  carry(places_);
+  carry(uses_);
+  const Key key = HeaderOf(arena_.Row(to)).key;
+  index_.Erase(RowIndex::HashOf(key), row);
+  arena_.Free(row);
+  Link(key, to);
+  return true;
+}
+
 RowPins TableShard::Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
                         Look look) {
   const size_t rows_max = arena_.rows() + keys.size();  // if all come back
@@ -205,6 +289,7 @@ size_t TableShard::EvictRows(absl::Span<const uint32_t> rows) {
                                            : SpillPlace());
     ++evicted;
   }
+  NoteRowsMoved(evicted);
   return evicted;
 }
 

@@ -144,6 +144,7 @@ uint32_t TableShard::TakeRow() {
   }
   flushing_[row / 64] &= ~(uint64_t{1} << (row % 64));
   if (sums_ && row == summed_) ++summed_;
+  NoteRowsMoved(1);
   return row;
 }
 

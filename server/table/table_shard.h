@@ -21,6 +21,7 @@
 #include "server/table/recent_keys.h"
 #include "server/table/row.h"
 #include "server/table/row_arena.h"
+#include "server/table/row_memory.h"
 #include "server/table/row_pins.h"
 #include "server/table/table_config.h"
 
@@ -168,8 +169,23 @@ class TableShard {
 
   // Whether rows may be cold: who does not hold them must look.
   bool budgeted() const {
-    return config_.memory_budget > 0 || cold_.size() > 0;
+    return config_.memory_budget > 0 || budget_ != kUnlimited ||
+           cold_.size() > 0;
   }
+
+  // Bytes of rows to keep in memory, or kUnlimited: the smaller of this shard's
+  // part of the table's budget and its share of the server's memory.
+  uint64_t budget() const { return budget_; }
+  // Recomputes budget(). From the first call on the table is counted in
+  // `memory`, which outlives it; null means that the server has no limit.
+  void UpdateBudget(uint32_t shard_count, RowMemory* memory);
+  // UpdateBudget, Evict and Shrink in full, for a table that is being loaded.
+  void FitBudget(uint32_t shard_count, RowMemory* memory);
+
+  // Releases the slots of evicted rows to other tables, down to `bytes` of
+  // slots, by moving the last rows into them. Stops at a row that is pinned, in
+  // flush or awaited by the sweep. Returns the slots released, <= `rows_max`.
+  size_t Shrink(uint64_t bytes, size_t rows_max);
 
   // Whether a request looks for its rows for the first time, which counts as a
   // use of those in memory, or again, when what it missed has come.
@@ -283,6 +299,9 @@ class TableShard {
   absl::Span<const uint8_t> RecordOf(uint32_t row) const;
   uint64_t HashOf(std::byte* row) const;
   size_t EvictRows(absl::Span<const uint32_t> rows);
+  bool TryMoveToFreeSlot(uint32_t row);
+  void NoteRowsMoved(size_t rows);
+  void ReportUsage();
   uint32_t Recall(Key key);
   bool GatherAbsent(Key key, const Codec& codec, uint8_t* out);
   const float* Glance(Key key, SpillPlace place);
@@ -313,6 +332,11 @@ class TableShard {
   size_t sweep_end_ = 0;
   std::vector<uint64_t> flushing_;  // a bit per row number: in flush or free
   std::vector<uint32_t> in_flush_;  // their numbers
+
+  uint64_t configured_budget_ = kUnlimited;  // this shard's part
+  uint64_t budget_ = kUnlimited;
+  std::unique_ptr<RowMemory::Account> account_;  // or null
+  size_t unreported_bytes_ = 0;  // of rows that came or went since ReportUsage
 
   ColdKeys cold_;
   RecentKeys pulled_cold_;

@@ -26,6 +26,7 @@ function(paramo_fuzz name)
 endfunction()
 
 paramo_fuzz(arguments paramo::common_config)
+paramo_fuzz(cgroup)
 paramo_fuzz(cluster_state paramo::common_routing paramo::server_shard paramo::proto)
 paramo_fuzz(config paramo::common_config nlohmann_json::nlohmann_json)
 paramo_fuzz(data_service paramo::server_service paramo::proto)

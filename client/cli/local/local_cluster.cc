@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <bit>
 #include <cerrno>
+#include <cstdlib>
 #include <filesystem>
 #include <utility>
 
@@ -14,6 +15,7 @@
 #include "client/core/control.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
+#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/config/file.h"
 #include "paramo/v1/cluster.pb.h"
@@ -133,6 +135,15 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
                                           "--log-level", options.log_level};
   server_args.insert(server_args.end(), options.server_args.begin(),
                      options.server_args.end());
+  // The servers share this machine's memory.
+  if (std::getenv("PARAMO_MEMORY_LIMIT") == nullptr) {
+    constexpr uint64_t kShareMin = uint64_t{1} << 30;
+    const uint64_t all = AvailableMemory();
+    const uint64_t share = std::max(all / options.servers, kShareMin);
+    if (share < all) {
+      server_args.push_back(absl::StrCat("--memory-limit=", share));
+    }
+  }
   // One after the other: ids go by the order of registration, and server 2 is
   // to be the process server-2.
   for (uint32_t i = 1; i <= options.servers; ++i) {

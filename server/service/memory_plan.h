@@ -1,0 +1,24 @@
+// Derives the sizes of a server's buffers, and the memory left for rows, from
+// its memory limit. See docs/memory.md.
+#pragma once
+
+#include <cstdint>
+
+#include "server/service/server.h"
+
+namespace paramo {
+
+inline constexpr int64_t kMemoryLimitMin = int64_t{256} << 20;
+
+// Returns `options` with a value for the memory limit, the thread count and
+// each buffer size that is 0.
+ServerOptions WithDerivedSizes(ServerOptions options);
+
+// Returns the bytes for rows and their indexes. `options` has derived sizes.
+uint64_t RowMemoryBytes(const ServerOptions& options);
+
+// Bounds the free memory that malloc keeps. Affects the whole process; call it
+// before threads start.
+void LimitAllocator(uint64_t memory_limit);
+
+}  // namespace paramo

@@ -1,0 +1,57 @@
+#include "server/table/row_memory.h"
+
+#include <algorithm>
+#include <utility>
+#include <vector>
+
+namespace paramo {
+namespace {
+
+// The share is recomputed when usage has changed by 1/64 of the capacity.
+constexpr uint64_t kDriftDivisor = 64;
+
+uint64_t Distance(uint64_t a, uint64_t b) { return a > b ? a - b : b - a; }
+
+}  // namespace
+
+RowMemory::Account::Account(RowMemory& memory) : memory_(memory) {
+  MutexLock lock(memory_.mu_);
+  usage_ = memory_.usages_.emplace(memory_.usages_.end());
+}
+
+RowMemory::Account::~Account() {
+  Set({});
+  MutexLock lock(memory_.mu_);
+  memory_.usages_.erase(usage_);
+}
+
+void RowMemory::Account::Set(const Usage& usage) {
+  MutexLock lock(memory_.mu_);
+  const Usage old = std::exchange(*usage_, usage);
+  memory_.used_ += (usage.rows + usage.overhead) - (old.rows + old.overhead);
+  memory_.overhead_ += usage.overhead - old.overhead;
+  memory_.drift_ += Distance(usage.demand, old.demand) +
+                    Distance(usage.overhead, old.overhead);
+  if (memory_.drift_ < memory_.capacity_ / kDriftDivisor) return;
+  memory_.drift_ = 0;
+  memory_.share_ = memory_.ComputeShare();
+  ++memory_.generation_;
+}
+
+uint64_t RowMemory::ComputeShare() const {
+  std::vector<uint64_t> demands;
+  for (const Usage& usage : usages_) {
+    if (usage.demand > 0) demands.push_back(usage.demand);
+  }
+  std::sort(demands.begin(), demands.end());
+  // Rows keep an eighth even after a restart with too low a limit.
+  uint64_t left = capacity_ - std::min(overhead_.load(), capacity_ / 8 * 7);
+  for (size_t i = 0; i < demands.size(); ++i) {
+    const uint64_t share = left / (demands.size() - i);
+    if (demands[i] > share) return share;
+    left -= demands[i];
+  }
+  return kUnlimited;
+}
+
+}  // namespace paramo

@@ -1,0 +1,72 @@
+// Divides the memory that a server has for rows among its table shards.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <list>
+
+#include "common/base/mutex.h"
+#include "common/base/resources.h"
+
+namespace paramo {
+
+// The division is max-min fair: table shards smaller than share() stay in
+// memory whole, and the others keep share() bytes each. This class only
+// accounts; each shard evicts its own rows when generation() changes.
+//
+// Owned by the server; outlives its tables. Threads: any.
+class RowMemory {
+ public:
+  // Of one table shard, in bytes.
+  struct Usage {
+    uint64_t rows = 0;      // row slots in memory, including free ones
+    uint64_t demand = 0;    // rows it would hold without the server's limit
+    uint64_t overhead = 0;  // not evictable: indexes and keys of evicted rows
+  };
+
+  // Counts one table shard for as long as it exists.
+  class Account {
+   public:
+    explicit Account(RowMemory& memory);
+    ~Account();
+    Account(const Account&) = delete;
+    Account& operator=(const Account&) = delete;
+
+    void Set(const Usage& usage);
+
+   private:
+    RowMemory& memory_;
+    std::list<Usage>::iterator usage_;
+  };
+
+  explicit RowMemory(uint64_t capacity) : capacity_(capacity) {}
+
+  uint64_t capacity() const { return capacity_; }
+  uint64_t used() const { return used_; }
+  // Bytes of rows that one table shard may keep; kUnlimited while all fit.
+  uint64_t share() const { return share_; }
+  uint64_t generation() const { return generation_; }
+
+  // Changed rows must reach the store before more are admitted.
+  bool overcommitted() const { return used_ > capacity_ + capacity_ / 4; }
+  // Eviction cannot make room for more keys.
+  bool exhausted() const { return overhead_ > capacity_ - capacity_ / 4; }
+
+ private:
+  uint64_t ComputeShare() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+
+  const uint64_t capacity_;
+
+  Mutex mu_;
+  std::list<Usage> usages_ ABSL_GUARDED_BY(mu_);
+  uint64_t drift_ ABSL_GUARDED_BY(mu_) = 0;  // bytes changed since ComputeShare
+
+  // Written under mu_ and read without it, sequentially consistent: a reader
+  // that sees a generation also sees its share.
+  std::atomic<uint64_t> used_{0};
+  std::atomic<uint64_t> overhead_{0};
+  std::atomic<uint64_t> share_{kUnlimited};
+  std::atomic<uint64_t> generation_{0};
+};
+
+}  // namespace paramo

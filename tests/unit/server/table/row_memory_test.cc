@@ -1,0 +1,108 @@
+#include "server/table/row_memory.h"
+
+#include <gtest/gtest.h>
+
+#include <random>
+
+#include "tests/unit/server/table/table_test_util.h"
+
+namespace paramo {
+namespace {
+
+TEST(RowMemory, LargeTablesShareWhatSmallOnesLeave) {
+  RowMemory memory(1000);
+  RowMemory::Account small(memory), large(memory);
+  small.Set({.demand = 100});
+  large.Set({.demand = 800, .overhead = 100});
+  EXPECT_EQ(memory.share(), kUnlimited);
+  {
+    RowMemory::Account huge(memory);
+    huge.Set({.demand = 9000, .overhead = 200});
+    EXPECT_EQ(memory.share(), 300u);  // (1000 - 300 overhead - 100) / 2
+    EXPECT_FALSE(memory.exhausted());
+    huge.Set({.demand = 9000, .overhead = 651});
+    EXPECT_TRUE(memory.exhausted());
+  }
+  EXPECT_EQ(memory.share(), kUnlimited);
+  EXPECT_EQ(memory.used(), 100u);
+}
+
+TEST(RowMemory, ATableReleasesMemoryToALaterOne) {
+  constexpr uint64_t kCapacity = 8 << 20;
+  RowMemory memory(kCapacity);
+  TableShard first(MakeConfig(1024), 0), second(MakeConfig(1024), 1);
+  for (TableShard* table : {&first, &second}) {
+    for (Key key = 0; key < 3000; ++key) {  // 12 MB
+      Apply(*table, {{key}, {std::vector<float>(1024, 1)}}, key + 1);
+    }
+    Collect(*table, 3000);
+    Settle(*table, /*stored=*/true);
+    table->FitBudget(/*shard_count=*/2, &memory);
+  }
+  EXPECT_GT(first.bytes(), kCapacity * 0.9);
+  first.FitBudget(/*shard_count=*/2, &memory);
+  EXPECT_LT(first.bytes(), kCapacity * 0.6);
+  EXPECT_EQ(first.rows(), 3000u);
+}
+
+// Runs random operations on a table that shrinks and on one that never evicts.
+class ShrinkTest : public testing::TestWithParam<int> {
+ protected:
+  static constexpr uint32_t kDim = 256;
+
+  void Push(Key key) {
+    if (table_.IsCold(key)) {
+      ASSERT_TRUE(table_.FetchBack(store_.at(key), {}, {}).ok());
+    }
+    const TestPush push = {{key}, {std::vector<float>(kDim, 1)}};
+    changed_[key] = ++lsn_;
+    Apply(table_, push, lsn_);
+    Apply(twin_, push, lsn_);
+  }
+
+  // A finished sweep has stored every change made before it began.
+  void Sweep(size_t rows) {
+    Settle(table_, /*stored=*/true);
+    if (table_.SweepDone()) {
+      for (const auto& [key, lsn] : due_) ASSERT_GE(stored_[key], lsn);
+      due_ = changed_;
+      table_.BeginSweep();
+    }
+    table_.CollectDirty(rows, [&](absl::Span<const uint8_t> record) {
+      RowHeader header;
+      std::memcpy(&header, record.data(), sizeof(header));
+      store_[header.key].assign(record.begin(), record.end());
+      stored_[header.key] = header.lsn;
+    });
+  }
+
+  TableShard table_{MakeConfig(kDim), 0};
+  TableShard twin_{MakeConfig(kDim), 0};
+  std::map<Key, std::vector<uint8_t>> store_;
+  std::map<Key, Lsn> changed_, due_, stored_;
+  Lsn lsn_ = 0;
+};
+INSTANTIATE_TEST_SUITE_P(Seeds, ShrinkTest, testing::Range(0, 8));
+
+TEST_P(ShrinkTest, PreservesRowsSweepsPinsAndChecksums) {
+  std::mt19937 random(GetParam());
+  size_t released = 0;
+  for (int step = 0; step < 400; ++step) {
+    for (size_t i = random() % 30; i > 0; --i) Push(random() % 300);
+    const Key pinned = random() % 300;
+    std::vector<Key> missing;
+    const RowPins pins = table_.Pin({pinned}, missing);
+    const std::byte* address = table_.Find(pinned);
+    Sweep(random() % 40);
+    table_.Evict(0, random() % 40);
+    released += table_.Shrink(0, random() % 100);
+    ASSERT_EQ(table_.Find(pinned), address);
+    const uint64_t sum = twin_.Checksum();
+    ASSERT_EQ(table_.Checksum(), sum);
+    ASSERT_EQ(table_.RollingChecksum(random() % 2).value_or(sum), sum);
+  }
+  EXPECT_GT(released, 100u);
+}
+
+}  // namespace
+}  // namespace paramo
