@@ -104,6 +104,13 @@ struct TableSpec {
   // Bytes of the table's rows that may be in memory, on all servers together
   // for one replica; 0 = all. The others are read back as they are used.
   uint64_t memory_budget = 0;
+  // A key gets a row at its admit_after-th push (or round); earlier gradients
+  // are discarded. 0 and 1 admit at once. Sparse tables only; fixed at
+  // creation.
+  uint32_t admit_after = 0;
+  // A row is deleted after this long without a push or assign; 0 = never.
+  // Sparse tables only; fixed at creation.
+  uint32_t expire_after_seconds = 0;
 };
 
 // What an altered table gets; what is absent stays as it is.

@@ -6,9 +6,11 @@
 #include <span>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "paramo/future.h"
 #include "paramo/options.h"
+#include "paramo/rows.h"
 #include "paramo/spec.h"
 #include "paramo/status.h"
 
@@ -84,6 +86,36 @@ class Table {
                                         std::span<const uint64_t> pull_keys,
                                         std::span<float> rows,
                                         const PushOptions& options = {}) const;
+
+  // Overwrites or creates rows, bit for bit, whatever the table's rule and
+  // codec. For an asynchronous call, see PushPart::AsAssign.
+  //
+  // Shapes:  keys [n] u64, any order; values [n, dim] f32 row-major.
+  // Effects: logged and exactly once, as Push; never waits for a round.
+  // Errors:  INVALID_ARGUMENT     sizes, a duplicate key, a NaN or an infinity
+  //          FAILED_PRECONDITION  a server of the shard runs release 0.1.0
+  //          others as Push
+  Result<PushAck> Assign(std::span<const uint64_t> keys,
+                         std::span<const float> values,
+                         const RowState& state = {},
+                         const PushOptions& options = {}) const;
+
+  // Removes rows with their optimizer state and admission counts. Missing and
+  // duplicate keys are ignored. Effects and errors: as Assign.
+  Result<PushAck> Delete(std::span<const uint64_t> keys,
+                         const PushOptions& options = {}) const;
+
+  // Pull with optimizer state and counters, always in f32. A missing row has
+  // its initial value and zero state.
+  Result<RowBatch> Read(std::span<const uint64_t> keys,
+                        const PullOptions& options = {}) const;
+
+  // Iterates over all rows, evicted ones included, always in f32.
+  RowScanner Scan(const ScanOptions& options = {}) const;
+
+  // One key per shard, in shard order. A worker pulls them through its Job to
+  // wait until the previous round is applied to the whole table.
+  std::vector<uint64_t> KeyPerShard() const;
 
  private:
   friend class client::Core;

@@ -38,6 +38,13 @@ class Tensor {
   Future<Result<PushAck>> PushAsync(std::span<const float> grads,
                                     const PushOptions& options = {}) const;
 
+  // As Table's. values is [size]. The state is per block: n is size / dim,
+  // rounded up, and the last block's slots have the full width.
+  Result<PushAck> Assign(std::span<const float> values,
+                         const RowState& state = {},
+                         const PushOptions& options = {}) const;
+  Result<RowBatch> Read(const PullOptions& options = {}) const;
+
  private:
   friend class client::Core;
   friend struct PullPart;
@@ -54,10 +61,21 @@ struct PullPart {
            std::span<float> rows);
   PullPart(const Tensor& tensor, std::span<float> values);
 
+  // Also fetches the rows' state, in RowState's shapes; either span may be
+  // empty. The rows then travel as f32.
+  PullPart& WithState(std::span<float> slots_out,
+                      std::span<RowCounters> counters_out) {
+    slots = slots_out;
+    counters = counters_out;
+    return *this;
+  }
+
   std::shared_ptr<const client::TableHandle> handle;
   bool whole = false;  // a tensor: every block, `keys` empty
   std::span<const uint64_t> keys;
   std::span<float> rows;
+  std::span<float> slots;
+  std::span<RowCounters> counters;
 };
 
 // One table's or tensor's part of a push. Borrows its spans.
@@ -86,12 +104,38 @@ struct PushPart {
     return *this;
   }
 
+  // Multiplies the table's learning rate by `scale`, 0 to 1e12, for these
+  // gradients. In a round, a row gets the mean scale of its gradients, weighted
+  // by examples.
+  PushPart& WithLrScale(double scale) {
+    lr_scale = scale;
+    return *this;
+  }
+
+  // `grads` are values that overwrite the rows, as in Table::Assign.
+  PushPart& AsAssign(const RowState& row_state = {}) {
+    kind = Kind::kAssign;
+    state = row_state;
+    return *this;
+  }
+
+  // Removes the rows, as in Table::Delete; `grads` is empty.
+  PushPart& AsDelete() {
+    kind = Kind::kDelete;
+    return *this;
+  }
+
+  enum class Kind { kGradient, kAssign, kDelete };
+
   std::shared_ptr<const client::TableHandle> handle;
   bool whole = false;  // a tensor: every block, `keys` empty
   std::span<const uint64_t> keys;
   std::span<const float> grads;
   std::span<const float> pulled;  // empty: not sent
   bool initial = false;
+  Kind kind = Kind::kGradient;
+  double lr_scale = 1;
+  RowState state;
 };
 
 }  // namespace sdk
