@@ -107,7 +107,12 @@ absl::Status RunWorker(const WorkerOptions& options,
   for (int membership = 1; !stop; ++membership) {
     PARAMO_ASSIGN_OR_RETURN(const Trainer::Ending ending,
                             TrainAsMember(*cluster, common));
-    if (ending != Trainer::Ending::kLost) break;
+    if (ending == Trainer::Ending::kDone) return absl::OkStatus();
+    if (stop) break;
+    if (ending == Trainer::Ending::kStopped) {
+      LogInfo("job %s was stopped by `paramo job stop`", work.job.job);
+      return absl::OkStatus();
+    }
     if (membership == kMembershipsMax) {
       return absl::AbortedError(absl::StrCat(
           "job ", work.job.job, " has given this worker up ", membership,
@@ -115,7 +120,9 @@ absl::Status RunWorker(const WorkerOptions& options,
     }
     LogWarning("joining again");
   }
-  return absl::OkStatus();
+  return absl::CancelledError(
+      absl::StrCat("stopped by a signal before job ", work.job.job,
+                   " was done; start the worker again to resume"));
 }
 
 }  // namespace paramo

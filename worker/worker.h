@@ -20,8 +20,9 @@ struct WorkerOptions {
 };
 
 // Trains until the job is over, a person stops it, or `stop` becomes true; then
-// leaves the job. OK in all three cases.
+// leaves the job.
 // Errors: INVALID_ARGUMENT     data that does not fit the job
+//         CANCELLED            `stop` became true before the job was done
 //         FAILED_PRECONDITION  the job is over, or has all its workers
 //         and what the data set and the cluster report.
 absl::Status RunWorker(const WorkerOptions& options,

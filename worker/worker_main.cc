@@ -13,7 +13,7 @@
 namespace paramo {
 namespace {
 
-// Set by SIGTERM and SIGINT: finish the step, leave the job, exit 0.
+// Set by SIGTERM and SIGINT: finish the step, leave the job, exit 1.
 std::atomic<bool> stop_requested{false};
 
 extern "C" void OnStopSignal(int) { stop_requested.store(true); }

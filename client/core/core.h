@@ -81,6 +81,10 @@ class Core final : private Arrivals {
   Status Flush(std::chrono::milliseconds deadline);
   ClusterStats stats();
   Clock& clock() { return clock_; }
+  void Log(const std::string& line) const { options_.log(line); }
+  // Where callers read their answers; null where several threads do it for
+  // them.
+  Arrivals* arrivals() { return options_.threads == 1 ? this : nullptr; }
 
   static Table MakeTable(std::shared_ptr<const TableHandle> handle) {
     return Table(std::move(handle));
@@ -115,9 +119,6 @@ class Core final : private Arrivals {
   void Collect(Effects& effects) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Perform(Effects& effects);
   void Send(const Outgoing& out);
-  // Where callers read their answers; null where several threads do it for
-  // them.
-  Arrivals* arrivals() { return options_.threads == 1 ? this : nullptr; }
   bool ReadUntil(const std::function<bool()>& ready,
                  std::chrono::milliseconds timeout) override;
   void Announce() override;

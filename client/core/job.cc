@@ -26,6 +26,21 @@ Result<std::unique_ptr<Job>> Job::Join(Cluster& cluster,
   return std::unique_ptr<Job>(new Job(*std::move(core)));
 }
 
+Status Job::Delete(Cluster& cluster, const std::string& name) {
+  client::Core& core = cluster.core();
+  return FromAbsl(core.control().DeleteJob(name, core.Deadline({})),
+                  absl::StrCat("delete job ", name));
+}
+
+void Job::set_timeout(std::chrono::milliseconds timeout) {
+  core_->set_timeout(timeout);
+}
+
+Status Job::SetData(uint64_t examples, uint32_t batch, uint32_t epochs) {
+  return core_->SetData(examples, batch, epochs);
+}
+
+BatchFeed& Job::feed() { return core_->feed(); }
 uint32_t Job::rank() const { return core_->rank(); }
 uint64_t Job::first_clock() const { return core_->first_clock(); }
 const JobSpec& Job::spec() const { return core_->spec(); }
@@ -43,7 +58,7 @@ Future<Status> Job::PullAsync(std::span<const PullPart> parts, uint64_t clock,
   call.clock = clock;
   call.deadline = deadline;
   call.codec = codec;
-  return core_->core().Pull(parts, core_->session(), call);
+  return core_->Pull(parts, call);
 }
 
 Status Job::Pull(std::span<const PullPart> parts, uint64_t clock,
@@ -53,14 +68,7 @@ Status Job::Pull(std::span<const PullPart> parts, uint64_t clock,
 
 Future<Result<PushAck>> Job::PushAsync(std::span<const PushPart> parts,
                                        const StepOptions& options) {
-  CallOptions call;
-  call.clock = options.clock;
-  call.examples = options.examples;
-  call.data_position = options.data_position;
-  call.deadline = options.deadline;
-  call.end_of_clock = options.ends_step;
-  call.codec = options.codec;
-  return core_->core().Push(parts, {}, core_->session(), call);
+  return core_->Push(parts, options);
 }
 
 Result<PushAck> Job::Push(std::span<const PushPart> parts,
@@ -72,46 +80,13 @@ Result<PushAck> Job::Push(std::span<const PushPart> parts,
 
 Result<DataLeases> Job::LeaseData(std::span<const DataPosition> positions,
                                   uint32_t want) {
-  v1::LeaseDataRequest request;
-  request.set_job(core_->job());
-  request.set_worker(core_->rank());
-  request.set_session(core_->session()->id());
-  request.set_want(want);
-  for (const DataPosition& position : positions) {
-    v1::DataPosition& out = *request.add_positions();
-    out.set_data_shard(position.data_shard);
-    out.set_batches_done(position.batches_done);
-    out.set_finished(position.finished);
-  }
-  auto reply =
-      core_->core().control().LeaseData(request, core_->core().Deadline({}));
-  if (!reply.ok()) {
-    return FromAbsl(reply.status(),
-                    absl::StrCat("lease data of job ", spec().name));
-  }
-  DataLeases leases;
-  for (const v1::DataPosition& lease : (*reply)->leases()) {
-    DataPosition out;
-    out.data_shard = lease.data_shard();
-    out.batches_done = lease.batches_done();
-    out.finished = lease.finished();
-    leases.leases.push_back(out);
-  }
-  leases.exhausted = (*reply)->exhausted();
-  leases.retry_after = std::chrono::milliseconds((*reply)->retry_after_ms());
-  return leases;
+  return core_->LeaseData(positions, want, std::nullopt,
+                          core_->core().Deadline({}));
 }
 
 Status Job::Barrier(const std::string& name,
                     std::chrono::milliseconds deadline) {
-  v1::BarrierRequest request;
-  request.set_job(core_->job());
-  request.set_worker(core_->rank());
-  request.set_session(core_->session()->id());
-  request.set_name(name);
-  return FromAbsl(core_->core().control().Barrier(
-                      request, core_->core().Deadline(deadline)),
-                  absl::StrCat("barrier ", name, " of job ", spec().name));
+  return core_->Barrier(name, deadline);
 }
 
 Result<JobReport> Job::Describe() {

@@ -2,13 +2,18 @@
 #pragma once
 
 #include <atomic>
+#include <map>
 #include <memory>
+#include <optional>
 #include <string>
 #include <thread>
 
 #include "client/core/core.h"
+#include "client/core/peer_wait.h"
 #include "client/core/session.h"
+#include "client/core/step_ledger.h"
 #include "common/base/mutex.h"
+#include "paramo/batch_feed.h"
 #include "paramo/job.h"
 
 namespace paramo::client {
@@ -22,29 +27,50 @@ class JobCore {
   ~JobCore();
 
   Core& core() { return core_; }
-  const std::shared_ptr<Session>& session() const { return session_; }
   const JobSpec& spec() const { return spec_; }
-  uint32_t job() const { return job_; }
   uint32_t rank() const { return rank_; }
   uint64_t first_clock() const { return first_clock_; }
   JobPhase phase() const { return phase_.load(std::memory_order_relaxed); }
   bool member() const { return member_.load(std::memory_order_relaxed); }
 
+  // As the methods of Job.
+  void set_timeout(std::chrono::milliseconds timeout) { timeout_ = timeout; }
+  Status SetData(uint64_t examples, uint32_t batch, uint32_t epochs);
+  BatchFeed& feed();
+  Future<Status> Pull(std::span<const PullPart> parts, const CallOptions& call);
+  Future<Result<PushAck>> Push(std::span<const PushPart> parts,
+                               const StepOptions& step);
+  Result<DataLeases> LeaseData(std::span<const DataPosition> positions,
+                               uint32_t want, std::optional<uint64_t> clock,
+                               absl::Duration timeout);
+  Status Barrier(const std::string& name, std::chrono::milliseconds deadline);
   void Report(const WorkerProgress& progress);
   Status Leave(const std::string& error);
 
  private:
   explicit JobCore(Core& core) : core_(core) {}
 
+  struct BarrierUse {
+    uint64_t passed = 0;     // generations, by the job
+    bool inherited = false;  // all of them before this member joined
+  };
+
+  template <typename Request>
+  Request MemberRequest() const;
+  BatchFeed* StartedFeed();
+  Status SettleSteps(bool failed);
   void RunHeartbeats();
   void Beat();
 
   Core& core_;
-  std::shared_ptr<Session> session_;  // shared with calls in flight
+  std::shared_ptr<Session> session_;    // shared with calls in flight
+  std::shared_ptr<StepLedger> ledger_;  // likewise
+  std::shared_ptr<GatedPulls> pulls_;   // likewise
   JobSpec spec_;
   uint32_t job_ = 0;
   uint32_t rank_ = 0;
   uint64_t first_clock_ = 0;
+  std::atomic<std::chrono::milliseconds> timeout_{kJobTimeoutDefault};
 
   // Written by the heartbeat thread, read by any; relaxed: news, no order.
   std::atomic<JobPhase> phase_{JobPhase::kWaiting};
@@ -56,6 +82,9 @@ class JobCore {
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   bool left_ ABSL_GUARDED_BY(mu_) = false;
   WorkerProgress progress_ ABSL_GUARDED_BY(mu_);
+  std::map<std::string, BarrierUse> barriers_ ABSL_GUARDED_BY(mu_);
+  // Last, because its thread uses the members above.
+  std::unique_ptr<BatchFeed> feed_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::client

@@ -7,12 +7,12 @@
 #include <chrono>
 #include <string>
 #include <utility>
-#include <vector>
 
 #include "client/python/bind.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/wait.h"
+#include "paramo/batch_feed.h"
 
 namespace py = pybind11;
 
@@ -58,26 +58,41 @@ auto Ask(JobHandle& handle, Method method) {
   });
 }
 
-// Positions and leases are tuples (data shard, batches done, finished).
-py::tuple LeaseData(JobHandle& handle, const py::list& held, uint32_t want) {
-  std::vector<DataPosition> positions;
-  for (const py::handle item : held) {
-    const auto position = py::reinterpret_borrow<py::tuple>(item);
-    positions.push_back({position[0].cast<uint64_t>(),
-                         position[1].cast<uint32_t>(),
-                         position[2].cast<bool>()});
+void DeleteJob(const Handle& handle, const std::string& name) {
+  RaiseUnlessOk(AwaitBlocking(
+      [use = handle->Open(), name] { return Job::Delete(**use, name); }));
+}
+
+void SetData(JobHandle& handle, uint64_t examples, uint32_t batch,
+             uint32_t epochs) {
+  RaiseUnlessOk(Ask(
+      handle, [=](Job& job) { return job.SetData(examples, batch, epochs); }));
+}
+
+// Returns ("batch", data shard), ("skip", clock), ("end", 0) or, soon enough
+// for Ctrl-C, ("wait", 0).
+std::pair<const char*, uint64_t> NextBatch(JobHandle& handle, uint64_t clock) {
+  const auto use = handle.cluster()->Open();
+  const std::shared_ptr<Job> job = handle.job();
+  const BatchFeed::Item item = ValueOrRaise([&] {
+    py::gil_scoped_release released;
+    return job->feed().Next(clock, kSignalsEvery);
+  }());
+  switch (item.state) {
+    case BatchFeed::State::kBatch:
+      return {"batch", item.batch.data_shard};
+    case BatchFeed::State::kSkip:
+      return {"skip", item.skip_to};
+    case BatchFeed::State::kEnd:
+      return {"end", 0};
+    default:
+      return {"wait", 0};
   }
-  const DataLeases leases =
-      ValueOrRaise(Ask(handle, [positions, want](Job& job) {
-        return job.LeaseData(positions, want);
-      }));
-  py::list given;
-  for (const DataPosition& lease : leases.leases) {
-    given.append(
-        py::make_tuple(lease.data_shard, lease.batches_done, lease.finished));
-  }
-  return py::make_tuple(given, leases.exhausted,
-                        leases.retry_after.count() / 1000.0);
+}
+
+void FinishBatch(JobHandle& handle) {
+  const auto use = handle.cluster()->Open();
+  handle.job()->feed().FinishBatch();
 }
 
 void Barrier(JobHandle& handle, const std::string& name, int64_t deadline_ms) {
@@ -109,7 +124,13 @@ const char* PhaseName(JobPhase phase) {
 
 void BindJob(py::module_& module) {
   py::class_<JobHandle, std::shared_ptr<JobHandle>>(module, "Job")
-      .def("lease_data", &LeaseData)
+      .def("set_timeout",
+           [](JobHandle& handle, int64_t timeout_ms) {
+             handle.job()->set_timeout(Milliseconds(timeout_ms));
+           })
+      .def("set_data", &SetData)
+      .def("next_batch", &NextBatch)
+      .def("finish_batch", &FinishBatch)
       .def("barrier", &Barrier)
       .def("leave", &Leave)
       .def("report", &ReportProgress)
@@ -123,6 +144,9 @@ void BindJob(py::module_& module) {
       .def_property_readonly("phase", [](JobHandle& handle) {
         return PhaseName(handle.job()->phase());
       });
+  module.attr("Cluster").attr("delete_job") =
+      py::cpp_function(&DeleteJob, py::name("delete_job"),
+                       py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("join") = py::cpp_function(
       &Join, py::name("join"), py::is_method(module.attr("Cluster")));
 }

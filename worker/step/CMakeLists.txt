@@ -1,5 +1,5 @@
 paramo_library(worker/step
-  SOURCES client_status.cc data_feed.cc dense_work.cc evaluate.cc job_file.cc
+  SOURCES client_status.cc dense_work.cc evaluate.cc job_file.cc
           job_optimizer.cc membership.cc reference.cc reference_rounds.cc
           reference_table.cc schedule_factor.cc sparse_reference.cc
           sparse_work.cc step_meter.cc trainer.cc trainer_finish.cc

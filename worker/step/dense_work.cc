@@ -32,7 +32,6 @@ class DenseWork final : public StepWork {
       gradients_[0].emplace_back(tensor.elements());
       gradients_[1].emplace_back(tensor.elements());
     }
-    probe_ = values_.back();
     parameters_.assign(values_.begin(), values_.end());
   }
 
@@ -49,9 +48,6 @@ class DenseWork final : public StepWork {
                                        std::span<const float>(gradient));
         gradient_spans_[side].push_back(absl::MakeSpan(gradient));
       }
-      if (t + 1 == infos.size()) {
-        probe_parts_.emplace_back(*tensor, std::span<float>(probe_));
-      }
     }
     return absl::OkStatus();
   }
@@ -67,7 +63,6 @@ class DenseWork final : public StepWork {
   const std::vector<PushPart>& PushParts(int side) override {
     return push_parts_[side];
   }
-  const std::vector<PullPart>& ProbeParts() override { return probe_parts_; }
 
   absl::StatusOr<double> Evaluate() override {
     return Accuracy(*work_.model, parameters_, *work_.test);
@@ -81,11 +76,9 @@ class DenseWork final : public StepWork {
   LocalSteps steps_;
   std::vector<std::vector<float>> values_;        // as Model::tensors()
   std::vector<std::vector<float>> gradients_[2];  // by side
-  std::vector<float> probe_;                      // the last tensor, unused
   std::vector<absl::Span<const float>> parameters_;
   std::vector<absl::Span<float>> gradient_spans_[2];
   std::vector<PullPart> pull_parts_;
-  std::vector<PullPart> probe_parts_;
   std::vector<PushPart> push_parts_[2];
 };
 

@@ -21,10 +21,7 @@ class JobMembership final : public Membership {
     return job_.PushAsync(parts, options);
   }
 
-  Result<DataLeases> LeaseData(std::span<const DataPosition> positions,
-                               uint32_t want) override {
-    return job_.LeaseData(positions, want);
-  }
+  BatchFeed& feed() override { return job_.feed(); }
   Status Barrier(const std::string& name,
                  std::chrono::milliseconds deadline) override {
     return job_.Barrier(name, deadline);

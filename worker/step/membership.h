@@ -7,6 +7,7 @@
 #include <span>
 #include <string>
 
+#include "paramo/batch_feed.h"
 #include "paramo/job.h"
 
 namespace paramo {
@@ -27,8 +28,7 @@ class Membership {
   virtual Future<Result<PushAck>> Push(std::span<const PushPart> parts,
                                        const StepOptions& options) = 0;
 
-  virtual Result<DataLeases> LeaseData(std::span<const DataPosition> positions,
-                                       uint32_t want) = 0;
+  virtual BatchFeed& feed() = 0;
   virtual Status Barrier(const std::string& name,
                          std::chrono::milliseconds deadline) = 0;
   virtual Result<JobReport> Describe() = 0;

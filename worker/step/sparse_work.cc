@@ -50,10 +50,6 @@ class SparseWork final : public StepWork {
       if (!table.ok()) return FromClient(table.status());
       tables_.push_back(*std::move(table));
     }
-    probe_.resize(tables.back().dim);
-    probe_parts_.emplace_back(
-        tables_.back(), std::span<const uint64_t>(tables.back().keys.data(), 1),
-        std::span<float>(probe_));
     return absl::OkStatus();
   }
 
@@ -91,7 +87,6 @@ class SparseWork final : public StepWork {
   const std::vector<PushPart>& PushParts(int side) override {
     return sides_[side].push_parts;
   }
-  const std::vector<PullPart>& ProbeParts() override { return probe_parts_; }
 
   absl::StatusOr<double> Evaluate() override {
     PARAMO_RETURN_IF_ERROR(FetchAll());
@@ -126,8 +121,6 @@ class SparseWork final : public StepWork {
   std::vector<Table> tables_;  // as SparseModel::tables()
   Side sides_[2];
   std::vector<std::vector<float>> all_;  // whole tables, of the last Evaluate
-  std::vector<float> probe_;             // of one row, unused
-  std::vector<PullPart> probe_parts_;
 };
 
 }  // namespace

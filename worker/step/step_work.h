@@ -44,9 +44,6 @@ class StepWork {
   virtual double Gradients(const Batch& batch, uint64_t clock, int side) = 0;
   virtual const std::vector<PushPart>& PushParts(int side) = 0;
 
-  // One small part, pulled only to learn that a round has closed.
-  virtual const std::vector<PullPart>& ProbeParts() = 0;
-
   // The job's metric on held-out data. Dense models take the parameters pulled
   // last; sparse ones fetch all rows.
   // Errors: of the data set, of the cluster.

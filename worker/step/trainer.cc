@@ -2,7 +2,6 @@
 
 #include <chrono>
 #include <cmath>
-#include <thread>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -21,26 +20,7 @@ constexpr std::chrono::milliseconds kSlice{50};
 // What is in flight when we stop gets this long to be answered.
 constexpr std::chrono::milliseconds kStopGrace{1000};
 
-DataFeed::LeaseCall LeaseFrom(Membership& job) {
-  return [&job](const std::vector<DataLease>& held,
-                uint32_t want) -> absl::StatusOr<LeaseAnswer> {
-    std::vector<DataPosition> positions;
-    for (const DataLease& lease : held) {
-      positions.push_back(
-          {lease.data_shard, lease.batches_done, lease.finished});
-    }
-    Result<DataLeases> leases = job.LeaseData(positions, want);
-    if (!leases.ok()) return FromClient(leases.status());
-    LeaseAnswer answer;
-    for (const DataPosition& lease : leases->leases) {
-      answer.leases.push_back(
-          {lease.data_shard, lease.batches_done, lease.finished});
-    }
-    answer.exhausted = leases->exhausted;
-    answer.retry_after = absl::FromChrono(leases->retry_after);
-    return answer;
-  };
-}
+BatchId IdOf(BatchFeed::BatchRef ref) { return {ref.data_shard, ref.batch}; }
 
 }  // namespace
 
@@ -51,10 +31,11 @@ Trainer::Trainer(const TrainerOptions& options)
       job_(*options.job),
       stats_at_start_(options.job->stats()),
       clock_(options.job->first_clock()),
+      reader_(*options.work->train,
+              file_.Plan(options.work->train->examples())),
       last_step_at_(time_.Now()) {}
 
 Trainer::~Trainer() {
-  feed_.reset();
   const auto patience = stopping() ? kStopGrace : std::chrono::hours(1);
   if (push_.valid()) push_.wait_for(patience);
   if (pull_.valid()) pull_.wait_for(patience);
@@ -82,57 +63,61 @@ absl::StatusOr<Trainer::Ending> Trainer::Run() {
 
 absl::Status Trainer::Loop() {
   PARAMO_RETURN_IF_ERROR(MeetAt("start"));
-  feed_ = std::make_unique<DataFeed>(
-      *options_.work->train, file_.Plan(options_.work->train->examples()),
-      LeaseFrom(job_));
-  if (work_.pulls_ahead()) StartPull(clock_, PullKind::kAll);
-  DataFeed::Item item;
+  if (work_.pulls_ahead()) StartPull(clock_);
   last_step_at_ = time_.Now();
   while (!stopping()) {
     ReportProgress();
     const absl::Duration asked = time_.Now();
-    auto state = feed_->Next(absl::FromChrono(kSlice), item);
+    const Result<BatchFeed::Item> item = job_.feed().Next(clock_, kSlice);
     times_.input += time_.Now() - asked;
-    if (absl::IsNotFound(state.status())) {
-      return absl::AbortedError(state.status().message());
+    if (item.status().code() == Code::kNotFound) {
+      return absl::AbortedError(item.status().message());
     }
-    if (!state.ok()) return state.status();
-    switch (*state) {
-      case DataFeed::State::kBatch:
-        PARAMO_RETURN_IF_ERROR(Step(item));
+    if (item.status().code() == Code::kDeadlineExceeded) continue;
+    if (!item.ok()) return FromClient(item.status());
+    switch (item->state) {
+      case BatchFeed::State::kBatch:
+        PARAMO_RETURN_IF_ERROR(Step(*item));
         break;
-      case DataFeed::State::kUnacked:
+      case BatchFeed::State::kUnfinished:
         PARAMO_RETURN_IF_ERROR(SettlePush());
         break;
-      case DataFeed::State::kIdle:
-        PARAMO_RETURN_IF_ERROR(StepWithoutData());
+      case BatchFeed::State::kSkip:
+        PARAMO_RETURN_IF_ERROR(SkipTo(item->skip_to));
         break;
-      case DataFeed::State::kNotYet:
+      case BatchFeed::State::kNotYet:
         break;
-      case DataFeed::State::kEnd:
+      case BatchFeed::State::kEnd:
         return Finish();
     }
   }
+  PARAMO_RETURN_IF_ERROR(SettlePush());
   return absl::CancelledError("asked to stop");
 }
 
-absl::Status Trainer::Step(const DataFeed::Item& item) {
+absl::Status Trainer::Step(const BatchFeed::Item& item) {
+  const BatchId id = IdOf(item.batch);
+  std::optional<BatchId> following;
+  if (item.following.has_value()) following = IdOf(*item.following);
+  const absl::Duration reading = time_.Now();
+  PARAMO_RETURN_IF_ERROR(reader_.Read(id, following, batch_));
+  times_.input += time_.Now() - reading;
+
+  const bool pulled_ahead = pull_.valid();
   PARAMO_RETURN_IF_ERROR(AwaitPull());
-  // Without a pull made ahead there is only a probe, or none.
-  const bool pulled = pull_kind_ == PullKind::kAll && work_.pulls_ahead();
-  work_.Prepare(item.batch, side_);
-  if (!pulled) {
-    StartPull(clock_, PullKind::kAll);
+  work_.Prepare(batch_, side_);
+  if (!pulled_ahead) {
+    StartPull(clock_);
     PARAMO_RETURN_IF_ERROR(AwaitPull());
   }
   const BatchPlan plan = file_.Plan(options_.work->train->examples());
-  const uint64_t epoch = plan.EpochOf(item.id.data_shard);
+  const uint64_t epoch = plan.EpochOf(id.data_shard);
   if (epoch > epoch_.value_or(epoch)) {
     PARAMO_RETURN_IF_ERROR(EvaluateIfLowest(epoch));
   }
   epoch_ = epoch;
   const absl::Duration computing = time_.Now();
-  const double loss = work_.Gradients(item.batch, clock_, side_);
+  const double loss = work_.Gradients(batch_, clock_, side_);
   if (options_.slow_factor > 1) {
     absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - computing));
   }
@@ -143,43 +128,33 @@ absl::Status Trainer::Step(const DataFeed::Item& item) {
                      "; lower optimizer.lr in the job file"));
   }
   PARAMO_RETURN_IF_ERROR(SettlePush());
-  const auto examples = static_cast<uint32_t>(item.batch.size);
+  const auto examples = static_cast<uint32_t>(batch_.size);
   StartPush(work_.PushParts(side_), examples,
-            MakeDataPosition(item.id.data_shard, item.id.batch + 1));
+            MakeDataPosition(id.data_shard, id.batch + 1));
   push_has_batch_ = true;
-  pushed_ = item.id;
   side_ = 1 - side_;
 
   progress_.examples += examples;
   const absl::Duration now = time_.Now();
   meter_.Add(now, loss, now - last_step_at_, std::exchange(times_, {}));
   last_step_at_ = now;
-  if (work_.pulls_ahead()) StartPull(clock_, PullKind::kAll);
+  if (work_.pulls_ahead()) StartPull(clock_);
   return absl::OkStatus();
 }
 
-// Other workers hold all the data there is. Where they may wait for us, every
-// step that we may take is an empty one; then look for data again.
-absl::Status Trainer::StepWithoutData() {
-  if (file_.sync.kind == Sync::kAsync) {
-    std::this_thread::sleep_for(kSlice);
-    return absl::OkStatus();
-  }
-  if (pull_.valid() && !pull_.wait_for(kSlice)) return absl::OkStatus();
+// Other workers hold all remaining data. One empty step ends every step below
+// `clock`, so that they do not wait for this worker.
+absl::Status Trainer::SkipTo(uint64_t clock) {
   PARAMO_RETURN_IF_ERROR(AwaitPull());
+  clock_ = clock - 1;
   StartPush({}, /*examples=*/0, /*data_position=*/0);
-  PARAMO_RETURN_IF_ERROR(SettlePush());
-  StartPull(clock_, PullKind::kProbe);
-  return absl::OkStatus();
+  return SettlePush();
 }
 
-void Trainer::StartPull(uint64_t clock, PullKind kind) {
+void Trainer::StartPull(uint64_t clock) {
   PARAMO_CHECK(!pull_.valid());
   pull_clock_ = clock;
-  pull_kind_ = kind;
-  pull_ = job_.Pull(
-      kind == PullKind::kAll ? work_.PullParts(side_) : work_.ProbeParts(),
-      clock);
+  pull_ = job_.Pull(work_.PullParts(side_), clock);
 }
 
 // What was pulled is in the buffers after this. A pull that fails for the
@@ -199,7 +174,7 @@ absl::Status Trainer::AwaitPull() {
     if (!may_pass || !job_.member() || stopping()) return status;
     LogWarning("pulling at clock %d: %s; trying again", pull_clock_,
                ToString(status));
-    StartPull(pull_clock_, pull_kind_);
+    StartPull(pull_clock_);
   }
 }
 
@@ -238,7 +213,7 @@ absl::Status Trainer::SettlePush() {
   times_.push += time_.Now() - waiting;
   const Result<PushAck> ack = push_.get();
   if (!ack.ok()) return FromClient(ack.status());
-  if (push_has_batch_) feed_->Acknowledged(pushed_);
+  if (push_has_batch_) job_.feed().FinishBatch();
   if (ack->dropped > 0 && ack->clock > clock_) {
     LogWarning("step %d came after its round had closed; going on at %d",
                clock_ - 1, ack->clock);

@@ -24,8 +24,8 @@
 #include "absl/time/time.h"
 #include "common/clock/clock.h"
 #include "paramo/job.h"
-#include "worker/step/data_feed.h"
 #include "worker/step/membership.h"
+#include "worker/step/read_ahead.h"
 #include "worker/step/step_meter.h"
 #include "worker/step/step_work.h"
 #include "worker/step/workload.h"
@@ -59,13 +59,11 @@ class Trainer {
 
  private:
   absl::Status Loop();
-  absl::Status Step(const DataFeed::Item& item);
-  absl::Status StepWithoutData();
+  absl::Status Step(const BatchFeed::Item& item);
+  absl::Status SkipTo(uint64_t clock);
   absl::Status Finish();
 
-  // A probe brings one small part, only to learn that a round has closed.
-  enum class PullKind { kAll, kProbe };
-  void StartPull(uint64_t clock, PullKind kind);
+  void StartPull(uint64_t clock);
   absl::Status AwaitPull();
   void CountPull(absl::Duration stood);
   void StartPush(const std::vector<PushPart>& parts, uint32_t examples,
@@ -92,11 +90,10 @@ class Trainer {
   int side_ = 0;         // its buffers: the other ones are being pushed
   Future<Status> pull_;  // of pull_clock_; invalid once its values are here
   uint64_t pull_clock_ = 0;
-  PullKind pull_kind_ = PullKind::kAll;
   Future<Result<PushAck>> push_;  // of the step before
   bool push_has_batch_ = false;
-  BatchId pushed_;  // whose gradients push_ carries
-  std::unique_ptr<DataFeed> feed_;
+  ReadAhead reader_;
+  Batch batch_;
 
   std::optional<uint64_t> epoch_;  // of the batch before
   StepTimes times_;                // of the step under way

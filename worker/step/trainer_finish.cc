@@ -52,9 +52,7 @@ absl::Status Trainer::Finish() {
     PARAMO_RETURN_IF_ERROR(SettlePush());
   }
   PARAMO_RETURN_IF_ERROR(MeetAt("finished"));
-  // A pull that followed a batch gets its answer now. A probe may wait for a
-  // round that nobody ends any more: it is left alone, with its own buffer.
-  if (pull_kind_ == PullKind::kProbe) pull_ = {};
+  // A pull that followed a batch gets its answer now.
   PARAMO_RETURN_IF_ERROR(AwaitPull());
   while (!stopping()) {
     ReportProgress();
@@ -81,7 +79,7 @@ absl::StatusOr<bool> Trainer::TryToEnd() {
   if (report->metric_epoch >= static_cast<double>(file_.epochs)) return true;
   if (LowestLive(*report) != job_.rank()) return false;
   // At a clock that nobody holds up any more.
-  if (work_.pulls_ahead()) StartPull(0, PullKind::kAll);
+  if (work_.pulls_ahead()) StartPull(0);
   PARAMO_RETURN_IF_ERROR(AwaitPull());
   PARAMO_RETURN_IF_ERROR(Evaluate(file_.epochs));
   if (!options_.weights_file.empty()) {

@@ -28,6 +28,11 @@ class JobCore;
 
 inline namespace sdk {
 
+class BatchFeed;
+
+// How long a worker waits for a live or missing peer; see Job::set_timeout.
+inline constexpr std::chrono::minutes kJobTimeoutDefault{30};
+
 // When contributions are applied and pulls answered. A clock is a worker's
 // count of finished steps.
 struct Sync {
@@ -65,6 +70,7 @@ struct Sync {
 
 // What a job is. Its data is cut into data shards, runs of consecutive batches
 // of each epoch's shuffled order, which are handed to workers as leases.
+// With `examples` and `batch` both 0 the data is unspecified; see Job::SetData.
 struct JobSpec {
   std::string name;  // [a-z0-9][a-z0-9._-]{0,127}
   Sync sync;
@@ -82,7 +88,7 @@ enum class JobPhase {
   kRunning = 1,
   kDone = 2,
   kStopped = 3,  // by a person
-  kFailed = 4,
+  kFailed = 4,   // only in state written by earlier releases
 };
 
 // Counters of one worker since it joined.
@@ -116,6 +122,8 @@ struct DataPosition {
   uint64_t data_shard = 0;
   uint32_t batches_done = 0;  // acknowledged pushes
   bool finished = false;
+  // The clock after the step that carries its last batch; 0 = not begun.
+  uint64_t end_clock = 0;
 };
 
 struct DataLeases {
@@ -123,6 +131,8 @@ struct DataLeases {
   // Nothing is left to hand out, and nothing held by others may come back.
   bool exhausted = false;
   std::chrono::milliseconds retry_after{0};  // when neither: all are leased
+  uint64_t clock = 0;        // that a worker without data must reach
+  std::string awaited = {};  // when neither: names the workers waited for
 };
 
 // What one step pushes besides its parts.
@@ -176,11 +186,15 @@ struct JobReport {
 // Threads: all methods from any. The Cluster must outlive it.
 class Job {
  public:
-  // Returns once every server knows the member.
+  // Returns once every server knows the member. If the job is full and one of
+  // its members is silent, waits up to a lease to take that member's rank.
   // Errors: NOT_FOUND            no such job
   //         FAILED_PRECONDITION  it is over, or has all its workers
   static Result<std::unique_ptr<Job>> Join(Cluster& cluster,
                                            const std::string& name);
+  // Removes a job with its clock and data position. Tables are not affected.
+  // Errors: NOT_FOUND; FAILED_PRECONDITION  it has live members
+  static Status Delete(Cluster& cluster, const std::string& name);
   ~Job();
   Job(const Job&) = delete;
   Job& operator=(const Job&) = delete;
@@ -188,6 +202,20 @@ class Job {
   uint32_t rank() const;
   uint64_t first_clock() const;  // of this member's first step
   const JobSpec& spec() const;
+
+  // Sets how long the feed, and pulls and barriers without a deadline of their
+  // own, wait for other workers. ConnectOptions::log names those every 10 s.
+  // Call it before feed().
+  void set_timeout(std::chrono::milliseconds timeout);
+
+  // Specifies the data of a job that was created without; fields as in JobSpec.
+  // Call it before feed(), and not concurrently with other methods.
+  // Errors: INVALID_ARGUMENT; ALREADY_EXISTS  the job has other data
+  Status SetData(uint64_t examples, uint32_t batch, uint32_t epochs);
+
+  // This member's share of the data (paramo/batch_feed.h). The first call
+  // starts leasing; do not mix it with LeaseData.
+  BatchFeed& feed();
 
   // Parameters for step `clock`. Under bsp it waits until round clock - 1 has
   // closed. Otherwise as Cluster::Pull.
@@ -215,7 +243,9 @@ class Job {
   Result<DataLeases> LeaseData(std::span<const DataPosition> positions,
                                uint32_t want);
 
-  // Waits until every live member has come to barrier `name`.
+  // Waits until every live member has come to barrier `name`, which may be used
+  // repeatedly. Until its first step, a member that joined late passes once
+  // through each barrier that the job has passed. `deadline` 0 = the timeout.
   // Errors: DEADLINE_EXCEEDED  with the ranks that are missing
   Status Barrier(const std::string& name, std::chrono::milliseconds deadline);
 
@@ -229,6 +259,11 @@ class Job {
 
   // Ends the membership: nobody waits for this worker any more. `error` empty:
   // it has nothing left to do. Only the first call counts.
+  // Acknowledged steps are applied in either case. Pushes of a step that was
+  // not ended become a last step, or with `error` are discarded with a log
+  // line. Errors: FAILED_PRECONDITION  acknowledged pushes may have been
+  // discarded:
+  //                              the member was declared dead, or came too late
   Status Leave(const std::string& error = "");
 
   Result<JobReport> Describe();

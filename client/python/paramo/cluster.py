@@ -190,19 +190,34 @@ class Cluster:
     # ---- Jobs ---------------------------------------------------------------
 
     def job(self, name: str, *, sync: Sync = BSP(), workers: int = 1,
-            lease: float = 3.0) -> Job:
+            lease: float = 3.0, timeout: float = 1800.0) -> Job:
         """Takes part in a training job, whose other workers name it equally.
 
         Inside `with cluster.job(...) as job` every pull and push of this
         cluster belongs to the job's current step, which `job.clock()` ends.
+        An unfinished job of this name is resumed; a finished one is replaced.
 
         Args:
             sync: how far apart workers may be: Async, BSP, SSP or Round.
             workers: members to wait for: steps may begin before, and no
                 round closes (nor is anybody ahead of a bound) until then.
             lease: seconds of silence after which a worker counts as dead.
+            timeout: seconds that this worker waits for a slow or late peer in
+                a pull, a barrier or `shards`, unless the call has a deadline.
         """
-        return Job(self, name, sync, _count(workers, "workers"), lease)
+        if not isinstance(timeout, (int, float)) or not timeout > 0:
+            raise InvalidArgument(f"timeout is {timeout!r}",
+                                  hint="timeout=1800, seconds above 0")
+        return Job(self, name, sync, _count(workers, "workers"), lease, timeout)
+
+    def delete_job(self, name: str) -> None:
+        """Removes a job with its clock and data position. Its tables stay.
+
+        Raises:
+            NotFound: there is no such job.
+            FailedPrecondition: it has live workers.
+        """
+        self._core.delete_job(name)
 
     def flush(self, deadline: float = 30.0) -> None:
         """Waits until every call made before has been answered or failed."""
@@ -272,7 +287,7 @@ class Cluster:
 
     def _push(self, parts: list[Any], deadline: float | None,
               **more: Any) -> Ack:
-        caller, options = self._caller(deadline, **more)
+        caller, options = self._caller(deadline, push=True, **more)
         return _ack(caller.push(parts, **options), options["clock"])
 
     def _pull_async(self, parts: list[Any], answer: T,
@@ -293,7 +308,7 @@ class Cluster:
 
     def _push_async(self, parts: list[Any], deadline: float | None,
                     **more: Any) -> Future[Ack]:
-        caller, options = self._caller(deadline, **more)
+        caller, options = self._caller(deadline, push=True, **more)
         future: Future[Ack] = Future()
 
         def settle(ack: Any, error: BaseException | None) -> None:
@@ -303,7 +318,7 @@ class Cluster:
         caller.push_async(parts, settle, **options)
         return future
 
-    def _caller(self, deadline: float | None,
+    def _caller(self, deadline: float | None, push: bool = False,
                 **more: Any) -> tuple[Any, dict[str, Any]]:
         """Who makes the call, and with what options."""
         if deadline is not None:
@@ -312,7 +327,7 @@ class Cluster:
         if job is None:
             more["clock"] = 0
             return self._core, more
-        return job._step_caller(more)
+        return job._step_caller(more, push)
 
     def _spec(self, name: str, rule: Rule | None,
               init: Initializer | None) -> dict[str, Any]:

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import time
+import contextlib
+import warnings
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Iterator, NamedTuple, Sized
 
 import numpy as np
 import numpy.typing as npt
 
-from paramo.errors import FailedPrecondition, InvalidArgument
+from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
 from paramo.table import Ack
 
 if TYPE_CHECKING:
     from paramo.cluster import Cluster
     from paramo.rules import Sync
 
-# Leases held at a time: the next one is there when the last is finished.
-_LEASES = 2
+# Stands for an infinite timeout: about 30 years, in seconds.
+_FOREVER = 1e9
 
 
 class Shard(NamedTuple):
@@ -53,19 +54,23 @@ class Job:
     """
 
     def __init__(self, cluster: Cluster, name: str, sync: Sync, workers: int,
-                 lease: float) -> None:
+                 lease: float, timeout: float = 1800.0) -> None:
         self._cluster = cluster
         self.name = name
         self.sync = sync
         self._spec: dict[str, Any] = {
             "name": name, "sync": sync.text(), "workers": workers,
-            "lease_ms": round(lease * 1000), "examples": 1, "batch": 1,
+            "lease_ms": round(lease * 1000), "examples": 0, "batch": 0,
             "epochs": 1}
         self._core: Any = None  # None until it has joined
         self._clock = 0
         self._position = 0
         self._examples = 1  # of the current step
         self._examples_done = 0
+        self._timeout = min(timeout, _FOREVER)
+        self._pushed = False  # in the current step
+        # The data shard being trained, and the step in which it began.
+        self._batch: tuple[int, int] | None = None
 
     # ---- Membership ---------------------------------------------------------
 
@@ -83,9 +88,17 @@ class Job:
                  traceback: TracebackType | None) -> None:
         self._cluster._job = None
         core, self._core = self._core, None
-        if core is not None and not self._cluster.closed:
-            core.leave("" if kind is None
-                       else f"{kind.__name__}: {error}"[:500])
+        batch, self._batch = self._batch, None
+        self._pushed = False
+        if core is None or self._cluster.closed:
+            return
+        if batch is not None and self._clock > batch[1]:
+            core.finish_batch()
+        if kind is None:
+            core.leave("")
+        else:
+            with contextlib.suppress(ParamoError):  # keep the first error
+                core.leave(f"{kind.__name__}: {error}"[:500])
 
     @property
     def rank(self) -> int:
@@ -104,13 +117,16 @@ class Job:
         self._joined()
         return self._clock
 
-    def barrier(self, name: str, deadline: float = 30.0) -> None:
-        """Waits until every live worker has come to it.
+    def barrier(self, name: str, deadline: float | None = None) -> None:
+        """Waits until every live worker has come to it. A name may be reused.
+
+        Args:
+            deadline: in seconds; the job's timeout if not given.
 
         Raises:
             DeadlineExceeded: with the ranks that are missing.
         """
-        self._joined().barrier(name, round(deadline * 1000))
+        self._joined().barrier(name, round((deadline or 0) * 1000))
 
     # ---- Steps --------------------------------------------------------------
 
@@ -132,13 +148,26 @@ class Job:
                   deadline: float | None) -> Ack:
         ack = self._cluster._push(parts, deadline, ends_step=True)
         self._clock += 1
+        self._pushed = False
         self._examples_done += self._examples
         self._core.report(self._clock, self._examples_done, loss)
         return ack
 
-    def _step_caller(self, options: dict[str, Any]) -> tuple[Any,
-                                                            dict[str, Any]]:
+    def _skip_to(self, clock: int) -> None:
+        """Ends every step below `clock`, so that no peer waits for them."""
+        if self._pushed and self.clock().dropped:
+            warnings.warn(
+                f"job {self.name}: the pushes of step {self._clock - 1} were "
+                "dropped, because its round closed before clock() was called",
+                RuntimeWarning, stacklevel=4)
+        if self._clock < clock:
+            self._core.push([], clock=clock - 1, examples=0, ends_step=True)
+            self._clock = clock
+
+    def _step_caller(self, options: dict[str, Any],
+                     push: bool) -> tuple[Any, dict[str, Any]]:
         core = self._joined()
+        self._pushed |= push
         options.update(clock=self._clock, examples=self._examples,
                        data_position=self._position)
         return core, options
@@ -151,6 +180,7 @@ class Job:
                     action=f"join job {self.name}",
                     hint="with cluster.job(...) as job: ...")
             self._core = self._cluster._core.join(self._spec)
+            self._core.set_timeout(max(1, round(self._timeout * 1000)))
             self._clock = self._core.first_clock
         return self._core
 
@@ -161,7 +191,8 @@ class Job:
         """Hands out the data set among the job's workers, one batch per step,
         each example once per epoch. The order is a permutation by (seed,
         epoch), the same for every worker; what a dead worker held is handed to
-        another.
+        another. A worker that runs out of batches ends empty steps until the
+        others have finished theirs.
 
         Args:
             dataset: anything with a length, or the length.
@@ -178,12 +209,33 @@ class Job:
                 action=f"data of job {self.name}",
                 hint="each is a number from 1 on")
         if self._core is not None:
-            raise FailedPrecondition(
-                f"job {self.name!r} has begun without data",
-                action=f"data of job {self.name}",
-                hint="call shards() before the job's first pull or push")
+            if self._spec["examples"] or self._clock > self._core.first_clock:
+                raise FailedPrecondition(
+                    f"job {self.name!r} has already begun",
+                    action=f"data of job {self.name}",
+                    hint="call shards() once, before the job's first clock(); "
+                    "use epochs= for several passes")
+            self._core.set_data(examples, batch, epochs)
         self._spec.update(examples=examples, batch=batch, epochs=epochs)
         return Shards(self, examples, batch, epochs, seed)
+
+    def _data_shards(self) -> Iterator[int]:
+        core = self._joined()
+        # An earlier loop may have been left before it trained its last batch.
+        if self._batch is not None and self._batch[1] == self._clock:
+            yield self._batch[0]
+        while core.phase != "stopped":
+            if self._batch is not None:
+                self._batch = None
+                core.finish_batch()
+            state, value = core.next_batch(self._clock)
+            if state == "batch":
+                self._batch = (value, self._clock)
+                yield value
+            elif state == "skip":
+                self._skip_to(value)
+            elif state == "end":
+                return
 
 
 class Shards:
@@ -205,24 +257,8 @@ class Shards:
         return -(-total // int(self._job._spec["workers"]))
 
     def __iter__(self) -> Iterator[Shard]:
-        core = self._job._joined()
-        held: dict[int, bool] = {}  # data shard: finished
-        while True:
-            leases, exhausted, retry_after = core.lease_data(
-                [(number, int(done), done) for number, done in held.items()],
-                _LEASES)
-            held = {number: False for number, done in held.items() if not done}
-            held.update({number: False for number, _, _ in leases})
-            if not held:
-                if exhausted:
-                    return
-                # Others hold the rest; the coordinator says when to ask again.
-                time.sleep(retry_after)
-            for number in list(held)[:1]:
-                yield self._begin(number)
-                held[number] = True
-            if core.phase == "stopped":
-                return
+        for number in self._job._data_shards():
+            yield self._begin(number)
 
     @property
     def _per_epoch(self) -> int:

@@ -278,7 +278,7 @@ class DistributedOptimizer:
         sync: of a job that this makes and joins; without it, the job is the one
             around it (`with cluster.job(...)`), if any.
         name: of job and tensors, the same in all workers.
-        workers: of the job.
+        workers, timeout: of the job, as `Cluster.job` takes them.
 
     Raises:
         InvalidArgument: no server-side rule does what the optimizer does; with
@@ -287,7 +287,8 @@ class DistributedOptimizer:
 
     def __init__(self, optimizer: torch.optim.Optimizer,
                  cluster: paramo.Cluster, *, sync: Sync | None = None,
-                 name: str = "dense", workers: int = 1) -> None:
+                 name: str = "dense", workers: int = 1,
+                 timeout: float = 1800.0) -> None:
         self.optimizer = optimizer
         self._cluster = cluster
         self._rules = [_rule_of(optimizer, group)
@@ -303,10 +304,16 @@ class DistributedOptimizer:
             self._groups.append((dense, parameters))
         self._job = None
         if sync is not None:
-            self._job = cluster.job(f"{name}-job", sync=sync, workers=workers)
+            self._job = cluster.job(f"{name}-job", sync=sync, workers=workers,
+                                    timeout=timeout)
             self._job.__enter__()
-            self._job.barrier("begin")
-        self._pull()
+        try:
+            if self._job is not None:
+                self._job.barrier("begin")
+            self._pull()
+        except BaseException as error:
+            self.__exit__(type(error), error, None)
+            raise
 
     def step(self, examples: int = 1) -> Ack:
         """Contributes the gradients of one batch, the mean over `examples`,
@@ -330,15 +337,15 @@ class DistributedOptimizer:
 
     def close(self) -> None:
         """Leaves the job that `sync` made; others do not wait for us."""
-        job, self._job = self._job, None
-        if job is not None:
-            job.__exit__(None, None, None)
+        self.__exit__(None, None, None)
 
     def __enter__(self) -> DistributedOptimizer:
         return self
 
     def __exit__(self, *error: Any) -> None:
-        self.close()
+        job, self._job = self._job, None
+        if job is not None:
+            job.__exit__(*error)
 
     def _pull(self) -> None:
         parts, back = [], []

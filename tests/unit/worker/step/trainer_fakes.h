@@ -53,10 +53,6 @@ class FakeWork final : public StepWork {
     return loss ? loss(clock) : 0.5;
   }
   const std::vector<PushPart>& PushParts(int) override { return pushes_; }
-  const std::vector<PullPart>& ProbeParts() override {
-    events_.push_back("probe:");
-    return pulls_;
-  }
   absl::StatusOr<double> Evaluate() override {
     events_.push_back("evaluate");
     return metric;
@@ -87,6 +83,8 @@ class FakeJob final : public Membership {
   std::function<std::optional<Result<PushAck>>(const StepOptions&)> push_answer;
   std::function<Status(int call)> barrier_answer;
   std::function<Status(int call)> lease_answer;
+  JobSpec spec;
+  uint64_t peer_clock = 0;  // where the holders of the other data will end
   uint64_t first = 0;
   uint64_t data_shards = 2;
   std::atomic<bool> withhold{false};  // others hold all data
@@ -135,8 +133,19 @@ class FakeJob final : public Membership {
     return promise.future();
   }
 
+  BatchFeed& feed() override {
+    if (feed_ != nullptr) return *feed_;
+    BatchFeed::Options options;
+    options.spec = spec;
+    options.lease = [this](auto held, uint32_t want, uint64_t) {
+      return LeaseData(held, want);
+    };
+    feed_ = std::make_unique<BatchFeed>(options);
+    return *feed_;
+  }
+  void CloseFeed() { feed_.reset(); }
   Result<DataLeases> LeaseData(std::span<const DataPosition> held,
-                               uint32_t want) override {
+                               uint32_t want) {
     MutexLock lock(mu_);
     if (lease_answer) {
       const Status status = lease_answer(lease_calls_++);
@@ -149,6 +158,7 @@ class FakeJob final : public Membership {
     }
     DataLeases answer;
     answer.retry_after = std::chrono::milliseconds(10);
+    answer.clock = peer_clock;
     if (withhold) return answer;
     for (; open < want && next_ < data_shards; ++open) {
       answer.leases.push_back({next_++, 0, false});
@@ -187,6 +197,7 @@ class FakeJob final : public Membership {
   int lease_calls_ ABSL_GUARDED_BY(mu_) = 0;
   uint64_t next_ ABSL_GUARDED_BY(mu_) = 0;  // data shard to hand out
   std::map<uint64_t, uint32_t> positions_ ABSL_GUARDED_BY(mu_);
+  std::unique_ptr<BatchFeed> feed_;
 };
 
 // One worker with a job of four steps, and what it ended with.
@@ -211,8 +222,14 @@ class TrainerTest : public ::testing::Test {
     options.job = &job_;
     options.stop = &stop_;
     options.weights_file = weights_file;
-    Trainer trainer(options);
-    return trainer.Run();
+    job_.spec.sync = work_.job.sync;
+    job_.spec.epochs = static_cast<uint32_t>(work_.job.epochs);
+    job_.spec.examples = 8;
+    job_.spec.batch = 2;
+    job_.spec.batches_per_data_shard = 2;
+    auto ending = Trainer(options).Run();
+    job_.CloseFeed();
+    return ending;
   }
   void ExpectEnding(Trainer::Ending expected) {
     const auto ending = Run();

@@ -11,7 +11,6 @@ using ::testing::Contains;
 using ::testing::ElementsAre;
 using ::testing::Not;
 using ::testing::Pair;
-using ::testing::StartsWith;
 using Ending = Trainer::Ending;
 
 // ---- Order ------------------------------------------------------------------
@@ -112,25 +111,22 @@ TEST_F(TrainerTest, ThePushOfAStepIsOnItsWayWhileTheNextIsComputed) {
 
 TEST_F(TrainerTest, WithoutDataItStepsEmptyUntilThereIsSome) {
   job_.withhold = true;
+  job_.peer_clock = 3;
   job_.push_answer = [&](const StepOptions& step) {
     if (step.clock == 2) job_.withhold = false;
     return std::optional<Result<PushAck>>(PushAck{});
   };
   ExpectEnding(Ending::kDone);
   ASSERT_GT(events_.size(), 8u);
-  EXPECT_THAT(Events(events_.begin(), events_.begin() + 8),
-              ElementsAre("barrier start", "pull 0", "push 0 of 0", "probe:",
-                          "pull 1", "push 1 of 0", "probe:", "pull 2"));
-  // The probe brought one part: the first step with data pulls them all.
-  const auto first = std::find(events_.begin(), events_.end(), "prepare on 0");
-  ASSERT_NE(first, events_.end());
-  EXPECT_THAT(*(first + 1), StartsWith("pull "));
-  EXPECT_THAT(*(first + 2), StartsWith("compute "));
+  EXPECT_THAT(Events(events_.begin(), events_.begin() + 6),
+              ElementsAre("barrier start", "pull 0", "push 2 of 0",
+                          "prepare on 0", "pull 3", "compute 3 on 0"));
   EXPECT_EQ(Count("compute"), 4u);
 }
 
 TEST_F(TrainerTest, AsyncWithoutDataOnlyWaits) {
   work_.job.sync = Sync::kAsync;
+  job_.peer_clock = 3;
   job_.withhold = true;
   job_.lease_answer = [&](int call) {
     if (call == 3) job_.withhold = false;
@@ -138,7 +134,6 @@ TEST_F(TrainerTest, AsyncWithoutDataOnlyWaits) {
   };
   ExpectEnding(Ending::kDone);
   EXPECT_EQ(Count("push"), 4u);
-  EXPECT_THAT(events_, Not(Contains("probe:")));
 }
 
 // ---- What passes ------------------------------------------------------------
