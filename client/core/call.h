@@ -118,6 +118,9 @@ struct Call {
 
   // Owned by Delivery.
   uint64_t number = 0;
+  // Session::taken() once all its pushes are numbered. A snapshot uses it to
+  // include the call on all shards or on none.
+  uint32_t colour = 0;
   std::vector<Progress> progress;  // [parcels]
   size_t open = 0;                 // parcels not settled
   int busy = 0;                    // threads in the caller's memory

@@ -158,6 +158,7 @@ void Delivery::Fill(const Call& call, const std::vector<uint32_t>& parcels,
   filler->is_push = true;
   filler->session = call.session;
   filler->clock = call.clock;
+  filler->colour = call.colour;
   filler->start = now;
   filler->deadline = absl::InfiniteDuration();
   for (uint32_t i : parcels) {

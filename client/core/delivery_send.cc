@@ -46,7 +46,7 @@ bool Delivery::TakeNumbers(Call& call) {
   for (uint32_t i = 0; i < call.parcels.size(); ++i) {
     if (wants(i) && !session.MayTake(call.parcels[i].shard)) return false;
   }
-  bool all = true;
+  uint32_t unnumbered = 0;
   for (uint32_t i = 0; i < call.parcels.size(); ++i) {
     if (!wants(i)) continue;
     const ShardId shard = call.parcels[i].shard;
@@ -54,10 +54,11 @@ bool Delivery::TakeNumbers(Call& call) {
       call.progress[i].seq = session.Take(shard);
       call.progress[i].state = ParcelState::kReady;
     } else {
-      all = false;
+      ++unnumbered;
     }
   }
-  return all;
+  call.colour = session.taken() + unnumbered;
+  return unnumbered == 0;
 }
 
 // Sends what is ready of the call, then what had to follow it, and so on.
@@ -275,6 +276,7 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
     header.session_epoch = call.session->epoch();
   }
   header.seq = progress.seq;
+  header.colour = call.colour;
   header.clock = call.clock;
   header.examples = call.examples;
   // An end of clock without rows names a table too, when the call has one.

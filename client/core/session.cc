@@ -15,6 +15,7 @@ void Session::End(absl::Status why) {
 
 SeqNo Session::Take(ShardId shard) {
   const SeqNo seq = shards_[shard].next++;
+  ++taken_;
   SetUnsent(shard, seq, true);
   return seq;
 }

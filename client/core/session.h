@@ -53,6 +53,8 @@ class Session {
   }
   // The number's push waits to be sent.
   SeqNo Take(ShardId shard);
+  // Sequence numbers taken on all shards together, mod 2^32.
+  uint32_t taken() const { return taken_; }
   // The server has answered `seq`; the window may move.
   void Settle(ShardId shard, SeqNo seq);
   SeqNo lowest(ShardId shard) const { return shards_[shard].lowest; }
@@ -104,6 +106,7 @@ class Session {
 
   const SessionId id_;
   const uint32_t epoch_;
+  uint32_t taken_ = 0;
   absl::Status over_;
   std::vector<Shard> shards_;
   std::deque<std::shared_ptr<Call>> queue_;

@@ -43,6 +43,9 @@ class Session {
 
   uint32_t epoch() const { return epoch_; }
   SeqNo last() const { return last_; }
+  // Section.colour of number last().
+  uint32_t colour() const { return colour_; }
+  void set_colour(uint32_t colour) { colour_ = colour; }
   Lsn used() const { return AnswerOf(last_).lsn; }  // last; 0 = never
 
   // The answer to number last() + 1.
@@ -57,6 +60,7 @@ class Session {
 
  private:
   uint32_t epoch_;
+  uint32_t colour_ = 0;
   SeqNo last_;  // the newest number answered
   std::array<Answer, kSessionWindow> answers_{};
 };

@@ -20,6 +20,7 @@ v1::SessionState SaveSession(SessionId id, const Session& session) {
   proto.set_session(id);
   proto.set_session_epoch(session.epoch());
   proto.set_last_seq(session.last());
+  proto.set_colour(session.colour());
   SeqNo first =
       session.last() < kSessionWindow ? 1 : session.last() - kSessionWindow + 1;
   for (SeqNo seq = first; seq <= session.last(); ++seq) {
@@ -38,6 +39,7 @@ v1::SessionState SaveSession(SessionId id, const Session& session) {
 
 Session RestoreSession(const v1::SessionState& proto) {
   Session session(proto.session_epoch(), proto.last_seq());
+  session.set_colour(proto.colour());
   SeqNo seq = proto.last_seq() - proto.answers_size();
   for (const v1::SessionState::Answer& saved : proto.answers()) {
     Session::Answer answer;
@@ -197,6 +199,7 @@ absl::StatusOr<Session*> SessionTable::Open(const wire::SectionHeader& header) {
         absl::StrCat("session ", header.session, " is at number ",
                      found->second.last(), ", the record has ", header.seq));
   }
+  found->second.set_colour(header.colour);
   return &found->second;
 }
 

@@ -35,6 +35,9 @@ class SessionTable {
   SessionTable(Options options, ShardCounters& counters)
       : options_(std::move(options)), counters_(counters) {}
 
+  // Iterates over (id, session) in no particular order.
+  auto begin() const { return sessions_.begin(); }
+  auto end() const { return sessions_.end(); }
   size_t size() const { return sessions_.size(); }
   // A missing session with an id up to this one has expired.
   SessionId expired() const { return expired_; }

@@ -34,6 +34,7 @@
 #include "server/shard/cluster_view.h"
 #include "server/shard/cold_row_loader.h"
 #include "server/shard/counters.h"
+#include "server/shard/cut_limits.h"
 #include "server/shard/flush_progress.h"
 #include "server/shard/job_table.h"
 #include "server/shard/round_board.h"
@@ -198,6 +199,19 @@ class Shard final : public ReplicaListener, public FlushSource {
   absl::Status Install(const v1::ShardState& state,
                        std::vector<std::unique_ptr<TableShard>> tables);
 
+  // ---- Snapshots (strand; used by server/snapshot) --------------------------
+
+  // Queues the pushes and round closes beyond `limits`, which the server's
+  // shards share. Null ends the hold. Pulls and contributions are never held.
+  void SetHold(std::shared_ptr<const CutLimits> limits);
+  // The newest view's version if this server serves the shard by it, else 0.
+  uint64_t served_version() const {
+    return serving_ != Serving::kNothing && IsInForce() ? view_->version : 0;
+  }
+  const SessionTable& sessions() const { return sessions_; }
+  const JobTable& jobs() const { return jobs_; }
+  TableShard* mutable_table(TableId id) { return tables_.Find(id); }
+
   ShardReport Report() const;  // strand
   // Strand; null when not there.
   const TableShard* table(TableId id) const { return tables_.Find(id); }
@@ -267,6 +281,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void RetireJobs();
   bool IsInForce() const;
   void Propose(RecordKind kind, std::string payload);
+  bool MayCloseRound(const ShardJob& job) const;
   void CloseCompleteRounds(ShardJob& job);
   void AppendClose(const ShardJob& job);
   void RunBehind();
@@ -339,6 +354,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   // applied; requests that come meanwhile wait for it.
   Lsn proposed_ = 0;
   LsnWaiters behind_;
+  std::shared_ptr<const CutLimits> hold_;  // null outside a snapshot's cut
   ColdRowLoader cold_;
   RowEvictor evictor_;
   FlushProgress flush_{tables_};

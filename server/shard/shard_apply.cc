@@ -179,6 +179,7 @@ absl::Status Shard::ApplyRefusal(const Record& record, SectionTask* task) {
   header.session = proto.session();
   header.session_epoch = proto.session_epoch();
   header.seq = proto.seq();
+  header.colour = proto.colour();
   PARAMO_ASSIGN_OR_RETURN(Session * session, SessionOf(header));
   if (session != nullptr) {
     session->Record(header.seq, {.hash_low = proto.payload_hash_low(),

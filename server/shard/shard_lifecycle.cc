@@ -205,10 +205,29 @@ bool Shard::IsInForce() const {
          !jobs_.draining();
 }
 
+void Shard::SetHold(std::shared_ptr<const CutLimits> limits) {
+  hold_ = std::move(limits);
+  const auto is_admitted = [this](Lsn lsn, const SectionTask& task) {
+    return lsn == LsnWaiters::kUntilCut &&
+           (hold_ == nullptr || hold_->Admits(task.header()));
+  };
+  for (SectionTask* task : behind_.TakeIf(is_admitted)) RunTask(task);
+  for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
+  RunBehind();
+  UpdateDirty();
+}
+
+// A cut waits for the last rounds of a deserted job instead of holding them.
+bool Shard::MayCloseRound(const ShardJob& job) const {
+  return serving_ != Serving::kNothing &&
+         (hold_ == nullptr || job.deserted() ||
+          hold_->MayClose(job.id(), job.policy().open_round()));
+}
+
 // The serving replica decides, by a record, when a round takes no more
 // contributions.
 void Shard::CloseCompleteRounds(ShardJob& job) {
-  if (serving_ == Serving::kNothing) return;
+  if (!MayCloseRound(job)) return;
   if (job.BeginCloseIfComplete()) return AppendClose(job);
   if (!job.deserted() || job.draining()) return;
   // In a task of its own, because the caller still uses the job.
@@ -235,7 +254,7 @@ void Shard::Expire(absl::Duration now) {
     Refuse(task, {absl::DeadlineExceededError(why), wire::Reason::kDeadline});
   };
   for (auto& [id, job] : jobs_) {
-    if (serving_ != Serving::kNothing && job->BeginCloseIfOverdue(now)) {
+    if (MayCloseRound(*job) && job->BeginCloseIfOverdue(now)) {
       AppendClose(*job);
     }
     for (SectionTask* task : job->Unpark(is_late)) {

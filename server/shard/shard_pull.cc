@@ -39,8 +39,11 @@ Lsn Shard::NeededLsn(const SectionTask& task) const {
   return task.follows_push ? std::max(floor, appended()) : floor;
 }
 
-// A push of the same request that waits for its rows, or for a push that does.
+// A push of the same request that waits for its rows, for a snapshot's cut, or
+// for a push that does.
 SectionTask* Shard::PushBefore(const SectionTask& pull) {
+  SectionTask* held = behind_.Find(LsnWaiters::kUntilCut, pull.data.get());
+  if (held != nullptr) return held;
   for (SectionTask* task : cold_.waiting()) {
     if (!task->is_pull && task->data == pull.data) return task;
   }

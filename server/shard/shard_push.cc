@@ -33,6 +33,7 @@ std::string EncodeRefusal(const wire::SectionHeader& header,
   proto.set_session(header.session);
   proto.set_session_epoch(header.session_epoch);
   proto.set_seq(header.seq);
+  proto.set_colour(header.colour);
   proto.set_payload_hash_low(header.payload_hash_low);
   proto.set_payload_hash_high(header.payload_hash_high);
   proto.set_code(reply.code);
@@ -181,6 +182,10 @@ Refusal Shard::CheckLogRoom(const SectionTask& task) const {
 // `gate` is null for a push without a number. A refusal that is final consumes
 // its number, as a record of its own, so that it wedges nothing.
 void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
+  if (hold_ != nullptr && !hold_->Admits(task->header()) &&
+      jobs_.Admit(task->header()) == Admission::kApply) {
+    return behind_.Add(LsnWaiters::kUntilCut, task);
+  }
   Refusal refusal = Validate(*task);
   if (!refusal.refused()) {
     refusal = HoldRowsOf(task);

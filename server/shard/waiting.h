@@ -38,12 +38,21 @@ class LsnWaiters {
  public:
   // In place of an lsn: the request waits for the end of a takeover.
   static constexpr Lsn kUntilServing = ~Lsn{0};
+  // In place of an lsn: the push waits for the end of a snapshot's cut.
+  static constexpr Lsn kUntilCut = kUntilServing - 1;
 
   explicit LsnWaiters(Gauge& gauge) : gauge_(gauge) {}
 
   void Add(Lsn lsn, SectionTask* task);
   // The next request that waits for at most `applied`, or null.
   SectionTask* TakeReady(Lsn applied);
+  // A section of `request` that waits for `lsn`, or null.
+  SectionTask* Find(Lsn lsn, const RequestData* request) const {
+    for (auto [task, end] = tasks_.equal_range(lsn); task != end; ++task) {
+      if (task->second->data.get() == request) return task->second;
+    }
+    return nullptr;
+  }
 
   // Removes and returns the requests for which `matches(lsn, task)` holds.
   template <typename Predicate>
