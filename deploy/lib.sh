@@ -10,6 +10,9 @@ set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 build=$root/build/release
 log=$root/build/deploy.log
+# Test tools and lint results, shared by all checkouts of this user.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/paramo
+venv=$cache/venv
 step_names=()
 step_seconds=()
 
@@ -47,9 +50,18 @@ die_with_log() {
 
 # ---- Packages ----------------------------------------------------------------
 
+# The last section of the list is installed only if with_checks is set.
+wanted_packages() {
+  if [ -n "${with_checks:-}" ]; then
+    cat "$root/deploy/packages.txt"
+  else
+    sed '/^# Only for deploy\/test/,$d' "$root/deploy/packages.txt"
+  fi
+}
+
 missing_packages() {
   local wanted installed
-  wanted=$(sed 's/#.*//' "$root/deploy/packages.txt" | xargs -n1 | sort -u)
+  wanted=$(wanted_packages | sed 's/#.*//' | xargs -n1 | sort -u)
   # dpkg-query complains about names that it has never seen: those are missing.
   # shellcheck disable=SC2086  # one argument per name
   installed=$(dpkg-query -W -f '${db:Status-Status} ${Package}\n' $wanted \
@@ -89,6 +101,55 @@ install_packages() {
   as_root apt-get update >>"$log" 2>&1 ||
     die_with_log "apt-get update failed (is there a network?)"
   apt_install "$@" || die_with_log "apt-get install $* failed"
+}
+
+# ---- Test tools that the distribution lacks ----------------------------------
+
+add_tools_to_path() { export PATH=$PATH:$cache/minio-server/bin; }
+
+# The environment extends the distribution's Python, which the module is built
+# for. Byte-compiling all of PyTorch is slow; one optimizer step compiles the
+# part that the tests import.
+install_python_tools() {
+  local requirements=$root/deploy/requirements.txt wanted
+  wanted=$(/usr/bin/python3 --version && cat "$requirements")
+  [ "$wanted" != "$(cat "$venv/installed" 2>/dev/null)" ] || return 0
+  say "installing PyTorch, ruff and mypy into $venv (about 5 GB)"
+  {
+    /usr/bin/python3 -m venv --system-site-packages "$venv" &&
+      "$venv/bin/python" -m pip install --no-cache-dir --no-compile \
+        -r "$requirements" &&
+      PYTHONDONTWRITEBYTECODE='' "$venv/bin/python" -c \
+        'import torch; torch.optim.SGD([torch.zeros(1)]).step()'
+  } >"$log" 2>&1 || die_with_log "installing $requirements failed"
+  echo "$wanted" >"$venv/installed"
+}
+
+# Debian has no MinIO server, so it comes from conda-forge.
+install_minio() {
+  if command -v minio >/dev/null; then return; fi
+  local client
+  for client in micromamba mamba conda; do
+    command -v "$client" >/dev/null || continue
+    say "installing MinIO into $cache/minio-server"
+    rm -rf "$cache/minio-server"  # what an interrupted installation left
+    "$client" create -y -p "$cache/minio-server" --override-channels \
+      -c conda-forge minio-server=2025.01.20 >"$log" 2>&1 ||
+      die_with_log "installing MinIO failed"
+    return
+  done
+  say "the S3 tests will be skipped: put minio on PATH, or install" \
+    "micromamba, mamba or conda so that this script can fetch it"
+}
+
+install_test_tools() {
+  mkdir -p "$cache"
+  add_tools_to_path
+  {
+    flock 8
+    install_python_tools
+    install_minio
+  } 8>"$cache/install.lock"
 }
 
 # ---- Build -------------------------------------------------------------------

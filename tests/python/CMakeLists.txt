@@ -12,12 +12,17 @@ endif()
 set(python_environment
   PYTHONPATH=${PROJECT_BINARY_DIR}/python:${CMAKE_CURRENT_SOURCE_DIR} PYTHONDONTWRITEBYTECODE=1
   PARAMO_BIN=${PROJECT_BINARY_DIR}/bin PARAMO_SOURCE=${PROJECT_SOURCE_DIR})
-set(pytest ${Python_EXECUTABLE} -m pytest -q -rs -p no:cacheprovider -c
+# deploy/python is the distribution's Python plus the tools of deploy/test.
+set(test_python ${Python_EXECUTABLE})
+if(test_python STREQUAL /usr/bin/python3)
+  set(test_python ${PROJECT_SOURCE_DIR}/deploy/python)
+endif()
+set(pytest ${test_python} -m pytest -q -rs -p no:cacheprovider -c
   ${CMAKE_CURRENT_SOURCE_DIR}/pytest.ini --rootdir ${CMAKE_CURRENT_SOURCE_DIR})
 
 function(paramo_python_test name)
   add_test(NAME python.${name} COMMAND ${pytest} ${ARGN})
-  set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT 180
+  set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT 600
     SKIP_RETURN_CODE 5  # pytest: every test of the file was skipped
     ENVIRONMENT "${python_environment}" WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
 endfunction()

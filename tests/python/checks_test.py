@@ -1,0 +1,125 @@
+"""deploy/lint on a scratch repository, and the report of skipped tests."""
+
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+SOURCE = pathlib.Path(os.environ["PARAMO_SOURCE"])
+# bugprone-integer-division
+BAD_HEADER = "inline double Half(int n) { return 1.0 * (n / 2); }\n"
+GOOD_HEADER = "inline double Half(int n) { return n / 2.0; }\n"
+
+
+def run(*command, **environment):
+    return subprocess.run(command, env={**os.environ, **environment}, text=True,
+                          stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+
+
+def write(name, text):
+    pathlib.Path(name).parent.mkdir(parents=True, exist_ok=True)
+    pathlib.Path(name).write_text(text)
+
+
+def git(*arguments):
+    run("git", "-c", "user.name=test", "-c", "user.email=test@example.com",
+        *arguments, GIT_CONFIG_GLOBAL=os.devnull).check_returncode()
+
+
+def commit():
+    git("add", ".")
+    git("commit", "-m", "change")
+
+
+def lint(*arguments, **environment):
+    return run(SOURCE / "deploy/lint", "--root=.", "--build=build",
+               "--cache=build/cache", "--release=release", *arguments,
+               **environment)
+
+
+@pytest.fixture
+def repository(tmp_path, monkeypatch):
+    """A released repository in which every file has findings."""
+    pytest.importorskip("ruff", reason="the linters are not installed")
+    if not shutil.which("clang-tidy"):
+        pytest.skip("clang-tidy is not installed")
+    monkeypatch.chdir(tmp_path)
+    for name in (".clang-tidy", ".clang-format", ".gitignore", "ruff.toml",
+                 "client/python/pyproject.toml"):
+        write(name, (SOURCE / name).read_text())
+    write("old.py", "import os\n")
+    write("common/old.h", BAD_HEADER)
+    write("old.cc", "int   main() {}\n")
+    write("CMakeLists.txt", "project(old CXX)\nadd_executable(old old.cc)\n")
+    git("init")
+    commit()
+    git("tag", "release")
+
+
+def test_a_released_file_stays_exempt_when_moved_and_rewritten(repository):
+    git("mv", "old.py", "moved.py")
+    assert lint().returncode == 0
+    commit()
+    git("mv", "moved.py", "common/moved.py")
+    commit()
+    write("common/moved.py", "from sys import argv, path\n")
+    commit()
+    assert lint("common/moved.py").returncode == 0
+    write("old.py", "import os\n")
+    assert "ruff failed" in lint().stdout
+
+
+@pytest.mark.parametrize("name, text, verdict", [
+    ("tests/new.cc", "int   n;\n", "clang-format failed"),
+    ("tests/new.py", "import os\n", "ruff failed"),
+    ("new.py", "def f(x):\n    return x\n", "mypy failed"),
+    ("tests/new.py", "def f(x):\n    return x\n", "no findings")])
+def test_new_files_are_checked(repository, name, text, verdict):
+    write(name, text)
+    done = lint("--no-tidy")
+    assert f"files: {verdict}" in done.stdout
+    assert done.returncode == (verdict != "no findings")
+
+
+def test_tidy_reports_on_new_headers_only_and_notices_edits(repository):
+    run("cmake", "-Bbuild", "-GNinja",
+        "-DCMAKE_EXPORT_COMPILE_COMMANDS=ON").check_returncode()
+    write("new.cc", '#include "common/old.h"\n')
+    assert lint().returncode == 0
+    write("common/new.h", BAD_HEADER)
+    assert "common/new.h:1:" in lint().stdout  # included by nothing
+    write("new.cc", '#include "common/new.h"\n')
+    for _ in ("computed", "cached"):
+        assert "bugprone-integer-division" in lint().stdout
+    write("common/new.h", GOOD_HEADER)
+    assert lint().returncode == 0
+    write("new.cc", '#include "missing.h"\n')
+    assert "clang-tidy failed" in lint().stdout
+
+
+def test_missing_history_fails_only_under_ci(repository):
+    git("tag", "--delete", "release")
+    assert lint(CI="").returncode == 0
+    assert lint(CI="true").returncode == 1
+
+
+@pytest.mark.parametrize("name, ci, status", [
+    ("python.s3", "", 0), ("python.s3", "true", 1), ("python.gpu", "true", 0)])
+def test_skips_are_listed_and_only_gpu_tests_may_skip_under_ci(
+        tmp_path, monkeypatch, name, ci, status):
+    monkeypatch.chdir(tmp_path)
+    write("a_test.py", "import pytest\ndef test_a(): pass\n"
+          "def test_b(): pytest.skip('no device')\n")
+    write("gtest.txt", "[ RUN      ] A.B\n/src/b_test.cc:7: Skipped\nno root\n")
+    write("CTestTestfile.cmake",
+          f'add_test({name} "{sys.executable}" -m pytest -rs a_test.py)\n'
+          f"add_test({name}.cc cat gtest.txt)\n")
+    run("ctest").check_returncode()
+    done = run(sys.executable, SOURCE / "deploy/checks/skips.py",
+               "Testing/Temporary/LastTest.log", CI=ci)
+    assert f"skipped in {name}: a_test.py:3: no device" in done.stdout
+    assert f"skipped in {name}.cc: b_test.cc:7: no root" in done.stdout
+    assert done.returncode == status
