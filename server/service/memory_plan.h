@@ -1,5 +1,5 @@
 // Derives the sizes of a server's buffers, and the memory left for rows, from
-// its memory limit. See docs/memory.md.
+// its memory limit. See docs/configuration.md.
 #pragma once
 
 #include <cstdint>
