@@ -13,7 +13,7 @@
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
 #include "common/transport/not_leading.h"
-#include "common/transport/settings.h"
+#include "common/transport/resolver.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "paramo/v1/control.grpc.pb.h"
 
@@ -64,24 +64,46 @@ void SetDeadline(grpc::ClientContext& context, absl::Time deadline) {
   context.set_deadline(absl::ToChronoTime(deadline));
 }
 
+// Why `channel` did not connect, as UNAVAILABLE. gRPC gives the cause only as
+// the error of a call, which fails at once on such a channel.
+absl::Status ConnectError(ControlChannel& channel, const std::string& address) {
+  const std::shared_ptr<grpc::Channel> current = channel.Get();
+  std::string cause = "no answer";
+  if (IsResolving(*current, address)) {
+    cause = kNameNotResolved;
+  } else if (current->GetState(/*try_to_connect=*/false) ==
+             GRPC_CHANNEL_TRANSIENT_FAILURE) {
+    grpc::ClientContext context;
+    SetDeadline(context, absl::Now() + kPauseFirst);
+    v1::ListTablesReply unused;
+    const grpc::Status status =
+        v1::Coordinator::NewStub(current)->ListTables(&context, {}, &unused);
+    if (!status.ok()) absl::StrAppend(&cause, ": ", status.error_message());
+  }
+  return channel.Report(At(address, absl::UnavailableError(cause)));
+}
+
 class GrpcStateStream final : public StateStream {
  public:
-  GrpcStateStream(ClientExecutor& executor,
-                  std::shared_ptr<grpc::Channel> channel, std::string address,
-                  const v1::WatchRequest& request)
+  GrpcStateStream(ClientExecutor& executor, ControlChannel& channel,
+                  std::string address, const v1::WatchRequest& request)
       : address_(std::move(address)),
-        reader_(executor, std::move(channel), context_, request) {}
+        channel_(channel),
+        reader_(executor, channel.Get(), context_, request) {}
 
   std::unique_ptr<v1::ClusterState> Next() override {
     auto state = std::make_unique<v1::ClusterState>();
     if (!reader_.Read(*state)) return nullptr;
     return state;
   }
-  absl::Status Finish() override { return At(address_, reader_.Finish()); }
+  absl::Status Finish() override {
+    return channel_.Report(At(address_, reader_.Finish()));
+  }
   void Cancel() override { context_.TryCancel(); }
 
  private:
   const std::string address_;
+  ControlChannel& channel_;
   grpc::ClientContext context_;
   StateReader reader_;
 };
@@ -93,11 +115,13 @@ Control::Control(std::vector<std::string> addresses)
 
 Control::~Control() = default;
 
-std::shared_ptr<grpc::Channel> Control::ChannelTo(const std::string& address) {
+ControlChannel& Control::ChannelTo(const std::string& address) {
   MutexLock lock(mu_);
-  std::shared_ptr<grpc::Channel>& channel = channels_[address];
-  if (channel == nullptr) channel = MakeControlChannel(address);
-  return channel;
+  return channels_.try_emplace(address, address).first->second;
+}
+
+bool Control::IsResolving(const std::string& address) {
+  return paramo::IsResolving(*ChannelTo(address).Get(), address);
 }
 
 template <typename Reply, typename Request, typename Method>
@@ -129,13 +153,13 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       const std::string& address = addresses_[index];
       tried.endpoint = address;
       ++tried.attempts;
-      const std::shared_ptr<grpc::Channel> channel = ChannelTo(address);
+      ControlChannel& channel = ChannelTo(address);
       // One that cannot be reached must not use up everybody's time, and has
       // certainly done nothing.
       if (addresses_.size() > 1 &&
-          !IsConnected(*channel,
+          !IsConnected(*channel.Get(),
                        std::min(deadline, absl::Now() + kConnectTime))) {
-        last = absl::UnavailableError(absl::StrCat(address, ": no answer"));
+        last = ConnectError(channel, address);
         continue;
       }
       grpc::ClientContext context;
@@ -143,14 +167,14 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                                ? deadline
                                : AttemptDeadline(addresses_.size(), deadline));
       auto reply = std::make_unique<Reply>();
-      auto stub = v1::Coordinator::NewStub(channel);
+      auto stub = v1::Coordinator::NewStub(channel.Get());
       const grpc::Status status =
           (stub.get()->*method)(&context, request, reply.get());
+      last = channel.Report(ToAbsl(status, address));
       if (status.ok()) {
         preferred_.store(index, std::memory_order_relaxed);
         return reply;
       }
-      last = ToAbsl(status, address);
       if (status.error_code() == grpc::StatusCode::UNIMPLEMENTED) {
         ++not_coordinators;
         continue;
@@ -185,10 +209,11 @@ Answer<Reply> Control::AskAdmin(const std::string& address, Method method,
   grpc::ClientContext context;
   SetDeadline(context, absl::Now() + timeout);
   auto reply = std::make_unique<Reply>();
-  auto stub = v1::Admin::NewStub(ChannelTo(address));
+  ControlChannel& channel = ChannelTo(address);
+  auto stub = v1::Admin::NewStub(channel.Get());
   const grpc::Status status =
       (stub.get()->*method)(&context, request, reply.get());
-  if (!status.ok()) return ToAbsl(status, address);
+  if (!status.ok()) return channel.Report(ToAbsl(status, address));
   return reply;
 }
 
@@ -214,23 +239,23 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
   while (true) {
     absl::Status last;
     for (const std::string& address : addresses_) {
-      const std::shared_ptr<grpc::Channel> channel = ChannelTo(address);
+      ControlChannel& channel = ChannelTo(address);
       if (addresses_.size() > 1 &&
-          !IsConnected(*channel,
+          !IsConnected(*channel.Get(),
                        std::min(deadline, absl::Now() + kConnectTime))) {
-        last = absl::UnavailableError(absl::StrCat(address, ": no answer"));
+        last = ConnectError(channel, address);
         continue;
       }
       grpc::ClientContext context;
       SetDeadline(context, AttemptDeadline(addresses_.size(), deadline));
-      StateReader reader(executor, channel, context, request);
+      StateReader reader(executor, channel.Get(), context, request);
       auto state = std::make_unique<v1::ClusterState>();
       if (reader.Read(*state)) {
         context.TryCancel();
         (void)reader.Finish();
         return state;
       }
-      last = At(address, reader.Finish());
+      last = channel.Report(At(address, reader.Finish()));
     }
     if (!absl::IsUnavailable(last) && !absl::IsDeadlineExceeded(last)) {
       return last;

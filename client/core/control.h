@@ -13,10 +13,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
-
-namespace grpc {
-class Channel;
-}
+#include "common/transport/client/control_channel.h"
 
 namespace paramo {
 
@@ -152,10 +149,13 @@ class Control {
                                      uint32_t shard, uint64_t from,
                                      uint32_t limit, absl::Duration timeout);
 
+  // Whether the first lookup of the host name in `address` is still pending.
+  bool IsResolving(const std::string& address);
+
  private:
   enum class Repeat { kYes, kNo };
 
-  std::shared_ptr<grpc::Channel> ChannelTo(const std::string& address);
+  ControlChannel& ChannelTo(const std::string& address);
 
   // Calls `method` of the Coordinator's stub; an error knows what was tried.
   // In control.cc only.
@@ -174,8 +174,8 @@ class Control {
   // Index of the coordinator found last. Relaxed: a hint.
   std::atomic<size_t> preferred_{0};
   Mutex mu_;
-  std::map<std::string, std::shared_ptr<grpc::Channel>> channels_
-      ABSL_GUARDED_BY(mu_);  // shared with calls in progress
+  // Entries are never removed, so references to them stay valid.
+  std::map<std::string, ControlChannel> channels_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace client
