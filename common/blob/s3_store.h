@@ -1,0 +1,25 @@
+// A blob store in Amazon S3 or a compatible service.
+#pragma once
+
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "common/blob/blob_store.h"
+#include "common/blob/s3_settings.h"
+
+namespace paramo {
+
+// `prefix` may be empty and has no leading or trailing slash.
+std::unique_ptr<BlobStore> MakeS3Store(const S3Settings& settings,
+                                       const std::string& bucket,
+                                       const std::string& prefix);
+
+// Appends the objects of one ListObjectsV2 response to `blobs`, without
+// `prefix`. Returns the continuation token, which is empty on the last page.
+// Errors: FAILED_PRECONDITION if `xml` is not such a response.
+absl::StatusOr<std::string> ParseS3Listing(absl::string_view xml,
+                                           absl::string_view prefix,
+                                           std::vector<BlobInfo>& blobs);
+
+}  // namespace paramo
