@@ -53,7 +53,7 @@ struct RuleInfo {
 //         [SlotFloats(dim)] f32), 8-byte aligned, no row twice; grads [n][dim]
 //         f32 at any alignment.
 // Units:  lr_scale multiplies the rule's learning rate, in f64, before it is
-//         rounded to f32; 0 to 1.
+//         rounded to f32; 0 to 1e12.
 struct RuleBatch {
   uint32_t dim = 0;
   std::byte* const* rows = nullptr;

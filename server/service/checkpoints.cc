@@ -9,8 +9,28 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
 #include "server/shard/shard.h"
+#include "server/store/record.h"
 
 namespace paramo {
+namespace {
+
+// Makes `flush` delete the stored rows that the checkpoint of `lsn` does not
+// have: they were deleted while this replica was away.
+absl::Status AddStaleRows(const RowStore& store, const TableShard& table,
+                          Lsn lsn, ShardFlush& flush) {
+  const TableId id = table.config().id;
+  return store.ScanShard(id, table.shard(), [&](absl::string_view record) {
+    const Key key = RecordKey(record);
+    if (RecordLsn(record) <= lsn && table.Find(key) == nullptr &&
+        !table.IsCold(key) && !table.IsPending(key)) {
+      flush.deleted.emplace_back(id, key);
+    }
+    return absl::OkStatus();
+  });
+}
+
+}  // namespace
+
 // ---- Sending ----------------------------------------------------------------
 
 struct CheckpointSender::Progress {
@@ -54,6 +74,7 @@ void CheckpointSender::SendNext() {
     part.set_rows(std::move(rows.bytes));
     progress.last = progress.checkpoint.tables.empty();
     part.set_last(progress.last);
+    part.set_newest_deletion(rows.newest_deletion);
     if (!rows.cold.empty()) {
       return FetchAndSend(std::move(part), std::move(rows.cold));
     }
@@ -70,6 +91,10 @@ void CheckpointSender::FetchAndSend(v1::CheckpointPart part,
                                 FetchedRows fetched) mutable {
     if (!fetched.failed.empty()) {
       return self->OnSent(fetched.failed.begin()->second);
+    }
+    for (const RowRecord& row : fetched.rows.rows) {
+      if (row.bytes > sizeof(RowHeader)) continue;
+      return self->OnSent(absl::AbortedError("a row was deleted meanwhile"));
     }
     part.mutable_rows()->append(fetched.rows.arena);
     self->Send(part);
@@ -112,7 +137,6 @@ struct CheckpointTaker::Incoming {
   uint32_t next = 1;
   uint32_t shard_count = 0;
   RowMemory* memory = nullptr;
-  std::string state_bytes;
   v1::ShardState state;
   std::map<TableId, std::unique_ptr<TableShard>> tables;
 };
@@ -133,6 +157,7 @@ absl::Status CheckpointTaker::Take(Shard& shard,
       return absl::AbortedError("not the next part of the checkpoint");
     }
     ++found->second->next;
+    found->second->state.set_newest_deletion(part.newest_deletion());
     taken = AddRows(*found->second, part);
     if (taken.ok() && part.last()) taken = End(shard, *found->second);
     if (taken.ok() && part.last()) incoming_.erase(found);
@@ -162,7 +187,6 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
   incoming->id = part.id();
   incoming->shard_count = shard.shard_count();
   incoming->memory = shard.row_memory();
-  incoming->state_bytes = part.state();
   if (!incoming->state.ParseFromString(part.state())) {
     return absl::InvalidArgumentError("the checkpoint's state cannot be read");
   }
@@ -198,7 +222,9 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
     const absl::string_view record(part.rows().data() + at, record_bytes);
     PARAMO_RETURN_IF_ERROR(table->second->Restore(absl::MakeConstSpan(
         reinterpret_cast<const uint8_t*>(record.data()), record.size())));
-    flush.AddRow(part.table(), record);
+    const bool pending = table->second->IsPending(RecordKey(record));
+    flush.AddRow(part.table(),
+                 pending ? record.substr(0, sizeof(RowHeader)) : record);
   }
   FlushBatch batch;
   batch.push_back(std::move(flush));
@@ -213,7 +239,12 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
 absl::Status CheckpointTaker::End(Shard& shard, Incoming& incoming) {
   ShardFlush flush;
   flush.shard = shard.id();
-  flush.state = incoming.state_bytes;
+  flush.state = incoming.state.SerializeAsString();
+  for (const auto& [id, table] : incoming.tables) {
+    if (incoming.state.newest_deletion() == 0) break;
+    PARAMO_RETURN_IF_ERROR(
+        AddStaleRows(rows_, *table, incoming.state.lsn(), flush));
+  }
   FlushBatch batch;
   batch.push_back(std::move(flush));
   PARAMO_RETURN_IF_ERROR(rows_.Ingest(batch));

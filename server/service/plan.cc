@@ -14,15 +14,14 @@
 namespace paramo {
 namespace {
 
-uint32_t DimOf(const ClusterView& view, TableId id) {
-  const TableConfig* table = view.FindTable(id);
-  return table == nullptr ? 0 : table->dim;
-}
-
-// Of the rows that answer a pull.
-size_t AnswerBytes(const wire::SectionView& section, const Codec& codec,
-                   uint32_t dim) {
-  return dim == 0 ? 0 : section.keys.size / sizeof(Key) * codec.row_bytes(dim);
+// Of one row that answers a pull; 0 for an unknown table.
+size_t AnswerRowBytes(const wire::SectionHeader& header, const Codec& codec,
+                      const ClusterView& view) {
+  const TableConfig* table = view.FindTable(header.table);
+  if (table == nullptr) return 0;
+  const wire::Form form(header.codec);
+  return form.RowBytes(codec.row_bytes(table->dim),
+                       form.plain() ? 0 : table->SlotFloats());
 }
 
 // Hands out the space for decoded keys and row addresses.
@@ -116,10 +115,12 @@ class Planner {
 
   // How the answer to a pull is to be written; reserves the space for it.
   absl::Status ChooseCodec(ServedSection& pull) {
-    const auto codec = FindCodec(pull.header().codec);
-    if (codec.ok()) pull.codec = *codec;
-    served_.pull_bytes.push_back(
-        codec.ok() ? AnswerBytes(pull.section, **codec, pull.out_dim) : 0);
+    const auto codec = CodecOf(pull.header(), /*is_pull=*/true);
+    if (codec.ok()) {
+      pull.codec = *codec;
+      pull.row_bytes = AnswerRowBytes(pull.header(), **codec, context_.view);
+    }
+    served_.pull_bytes.push_back(pull.keys.size() * pull.row_bytes);
     return codec.status();
   }
 
@@ -167,8 +168,8 @@ class Planner {
         part.keys[i] = keys[indices[i]];
         if (part.is_pull) {
           // Relative to the section's values; ServedRequest::Run adds those.
-          part.outs.push_back(reinterpret_cast<uint8_t*>(
-              indices[i] * whole.codec->row_bytes(whole.out_dim)));
+          part.outs.push_back(
+              reinterpret_cast<uint8_t*>(indices[i] * whole.row_bytes));
         } else {
           part.rows[i] = rows[indices[i]];
         }
@@ -188,13 +189,12 @@ class Planner {
     DecodeError error = DecodeKeyBlock(whole);
     if (!error.status.ok() || whole.is_pull) return error;
     error = CheckExtras(whole, table);
-    if (error.status.ok()) error = DecodeRows(whole, table.dim);
+    if (error.status.ok()) {
+      error = DecodeRows(whole, table.dim, table.SlotFloats());
+    }
     if (!error.status.ok()) return error;
     // Here and not only per shard, so that no other shard applies its part.
-    return {CheckFinite(table, whole.keys, whole.rows.data(),
-                        whole.header().with_pulled(), whole.header().initial(),
-                        *whole.codec),
-            wire::Reason::kNonFinite};
+    return CheckValues(whole, table);
   }
 
   ServedSection Part(const ServedSection& whole, ShardId shard, size_t at,
@@ -209,6 +209,8 @@ class Planner {
     part.deadline = whole.deadline;
     part.out_dim = whole.out_dim;
     part.codec = whole.codec;
+    part.row_bytes = whole.row_bytes;
+    part.lr_scale = whole.lr_scale;
     part.seams = whole.seams;
     part.decoded = true;
     part.shard = context_.shards[shard];
@@ -284,9 +286,10 @@ void PlanSections(const PlanContext& context,
 size_t PulledBytes(const wire::RequestView& request, const ClusterView& view) {
   size_t bytes = 0;
   for (const wire::SectionView& section : request.pull) {
-    const auto codec = FindCodec(section.header.codec);
+    const auto codec = CodecOf(section.header, /*is_pull=*/true);
     if (!codec.ok()) continue;  // refused
-    bytes += AnswerBytes(section, **codec, DimOf(view, section.header.table));
+    bytes += section.keys.size / sizeof(Key) *
+             AnswerRowBytes(section.header, **codec, view);
   }
   return bytes;
 }

@@ -1,6 +1,7 @@
 #include "server/service/shard_host.h"
 
 #include <algorithm>
+#include <ctime>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -384,6 +385,7 @@ void ShardHost::Tick() {
         shard->WithReplica(
             [](Replica& replica, absl::Duration now) { replica.Tick(now); });
         if (waiting) shard->ExpireNow();
+        shard->ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
       });
     }
   }

@@ -20,9 +20,11 @@ absl::Status ReadCheckpointRows(const ShardTables& tables,
     const TableShard* table = tables.Find(id);
     if (table != nullptr && rows.table != 0 && rows.table != id) break;
     if (table != nullptr && checkpoint.next_row == 0) {
-      checkpoint.by_key = table->budgeted();
+      checkpoint.by_key = table->budgeted() || table->config().admit_after > 1;
       if (checkpoint.by_key) {
-        table->ForEachKey([&](Key key) { checkpoint.keys.push_back(key); });
+        const auto add = [&](Key key) { checkpoint.keys.push_back(key); };
+        table->ForEachKey(add);
+        table->ForEachPendingKey(add);
       }
     }
     const uint64_t end = table == nullptr    ? 0
@@ -45,11 +47,10 @@ absl::Status ReadCheckpointRows(const ShardTables& tables,
     } else if (table->IsCold(checkpoint.keys[next])) {
       rows.cold.push_back(checkpoint.keys[next]);
     } else {
-      const auto* row = table->Find(checkpoint.keys[next]);
-      AddRecord(rows.bytes, {reinterpret_cast<const uint8_t*>(row),
-                             table->layout().record_bytes()});
+      AddRecord(rows.bytes, table->ReadRecord(checkpoint.keys[next]));
     }
   }
+  rows.newest_deletion = tables.newest_deletion();
   std::sort(rows.cold.begin(), rows.cold.end());
   return absl::OkStatus();
 }

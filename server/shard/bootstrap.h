@@ -74,8 +74,9 @@ struct CheckpointCursor {
 
 struct CheckpointRows {
   TableId table = 0;
-  std::string bytes;      // whole records
-  std::vector<Key> cold;  // rows to read from the store; ascending
+  std::string bytes;        // whole records
+  std::vector<Key> cold;    // rows to read from the store; ascending
+  Lsn newest_deletion = 0;  // the rows so far may reflect deletions up to it
 };
 
 // Reads about `bytes_max` of one table. Rows created after the checkpoint began

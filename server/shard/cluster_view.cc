@@ -141,6 +141,8 @@ absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
   PARAMO_RETURN_IF_ERROR(config->initializer.Validate());
   config->seed = spec.seed();
   config->memory_budget = spec.memory_budget();
+  config->admit_after = spec.admit_after();
+  config->expire_after_seconds = spec.expire_after_seconds();
   if (!v1::NonFinite::Policy_IsValid(spec.non_finite().policy())) {
     return absl::InvalidArgumentError("unknown non_finite policy");
   }

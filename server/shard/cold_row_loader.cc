@@ -33,9 +33,11 @@ ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
 }
 
 Refusal ColdRowLoader::HoldFor(TableShard& table, SectionTask& task) {
-  HeldRows held = task.fetch != 0
-                      ? Hold(table, task.unpinned, TableShard::Look::kAgain)
-                      : Hold(table, task.keys);
+  // A pinned row may have been deleted, created again and evicted.
+  const absl::Span<const Key> again =
+      table.newest_deletion() != 0 ? task.keys : absl::MakeSpan(task.unpinned);
+  HeldRows held = task.fetch != 0 ? Hold(table, again, TableShard::Look::kAgain)
+                                  : Hold(table, task.keys);
   task.pins.Add(std::move(held.pins));
   task.unpinned = std::move(held.missing);
   task.fetch = held.fetch;

@@ -8,6 +8,8 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
       pull_rows(r.AddCounter("paramo_pull_rows_total", "Rows answered")),
       rows_created(r.AddCounter("paramo_rows_created_total",
                                 "Rows made by their first push")),
+      rows_deleted(r.AddCounter("paramo_rows_deleted_total",
+                                "Rows that were deleted or expired.")),
       rows_skipped(r.AddCounter(
           "paramo_rows_skipped_total",
           "Rows left unchanged: gradient or result not finite, or no room")),

@@ -19,6 +19,7 @@ struct ShardCounters {
   Counter& push_rows;
   Counter& pull_rows;
   Counter& rows_created;
+  Counter& rows_deleted;
   Counter& rows_skipped;
   Counter& rows_clipped;
   Counter& duplicates;          // retries answered from memory

@@ -5,6 +5,8 @@
 #include "absl/strings/str_cat.h"
 #include "common/codec/codec.h"
 #include "common/routing/routing.h"
+#include "server/rule/finite.h"
+#include "server/table/table_shard.h"
 
 namespace paramo {
 namespace {
@@ -89,7 +91,11 @@ DecodeError DecodeKeys(SectionTask& task, uint32_t shard_count) {
 DecodeError CheckExtras(const SectionTask& task, const TableConfig& table) {
   const bool pulled = task.header().with_pulled();
   const bool initial = task.header().initial();
-  if (!pulled && !initial) return {};
+  if ((pulled || initial) && task.form().edits()) {
+    return Wrong(wire::Reason::kUnsupported,
+                 "an assign or delete cannot carry pulled or initial values");
+  }
+  if (!pulled && !initial && !task.form().has(wire::Form::kAssign)) return {};
   if (pulled && initial) {
     return Wrong(wire::Reason::kUnsupported,
                  "first values of rows are no gradients: they come without "
@@ -105,21 +111,54 @@ DecodeError CheckExtras(const SectionTask& task, const TableConfig& table) {
   for (size_t i = 1; i < task.keys.size(); ++i) {
     if (task.keys[i - 1] < task.keys[i]) continue;
     return Wrong(wire::Reason::kKeys,
-                 "keys that come with pulled values, or with first ones, must "
+                 "keys that come with pulled, first or assigned values must "
                  "be strictly ascending: no duplicates, sorted");
   }
   return {};
 }
 
-DecodeError DecodeRows(SectionTask& task, uint32_t dim) {
+DecodeError CheckValues(const SectionTask& task, const TableConfig& table) {
+  const wire::Form form = task.form();
+  if (form.has(wire::Form::kDelete)) return {};
+  if (!form.has(wire::Form::kAssign)) {
+    return {CheckFinite(table, task.keys, task.rows.data(),
+                        task.header().with_pulled(), task.header().initial(),
+                        *task.codec),
+            wire::Reason::kNonFinite};
+  }
+  const size_t floats =
+      table.dim + (form.has(wire::Form::kSlots) ? table.SlotFloats() : 0);
+  for (size_t i = 0; i < task.keys.size(); ++i) {
+    if (AllFinite(task.rows[i], floats)) continue;
+    return Wrong(wire::Reason::kNonFinite,
+                 absl::StrCat("the row assigned to key ", task.keys[i],
+                              " has a NaN or an infinity"));
+  }
+  return {};
+}
+
+absl::StatusOr<const Codec*> CodecOf(const wire::SectionHeader& header,
+                                     bool is_pull) {
+  const wire::Form form(header.codec);
+  const uint32_t id = wire::Form::CodecOf(header.codec);
+  const bool valid =
+      (is_pull ? form.IsValidForPull() : form.IsValidForPush()) &&
+      (id == kCodecF32 || !form.has(~wire::Form::kLrScale));
+  return FindCodec(valid ? id : header.codec);  // no codec has a form's bits
+}
+
+DecodeError DecodeRows(SectionTask& task, uint32_t dim, size_t slot_floats) {
   if (task.decoded) return {};
-  auto codec = FindCodec(task.header().codec);
+  auto codec = CodecOf(task.header(), /*is_pull=*/false);
   if (!codec.ok()) return {codec.status(), wire::Reason::kCodec};
   task.codec = *codec;
   const size_t per_key = task.header().with_pulled() ? 2 : 1;
-  const size_t row_bytes = per_key * (*codec)->row_bytes(dim);
+  const wire::Form form = task.form();
+  const size_t row_bytes =
+      form.RowBytes(per_key * (*codec)->row_bytes(dim), slot_floats);
+  task.row_bytes = row_bytes;
   // No overflow: keys are bounded by kKeysMax and dim by kDimMax.
-  size_t expected = task.keys.size() * row_bytes;
+  size_t expected = form.prefix_bytes() + task.keys.size() * row_bytes;
   if (task.section.values.size != expected) {
     return Wrong(
         wire::Reason::kDimensions,
@@ -129,16 +168,25 @@ DecodeError DecodeRows(SectionTask& task, uint32_t dim) {
             task.header().with_pulled() ? " and their pulled values" : "",
             " in ", (*codec)->name, " take ", expected));
   }
-  size_t seams = PointAtRows(task.data->rope, task.section.values.offset,
-                             row_bytes, task.rows);
+  if (form.has(wire::Form::kDelete)) return {};
+  if (form.has(wire::Form::kLrScale)) {
+    task.data->rope.Copy(task.section.values.offset, sizeof(task.lr_scale),
+                         &task.lr_scale);
+    if (!wire::IsValidLrScale(task.lr_scale)) {
+      return Wrong(wire::Reason::kUnsupported,
+                   absl::StrCat("lr_scale is ", task.lr_scale,
+                                "; it must be 0 to ", wire::kLrScaleMax));
+    }
+  }
+  const size_t offset = task.section.values.offset + form.prefix_bytes();
+  size_t seams = PointAtRows(task.data->rope, offset, row_bytes, task.rows);
   if (seams > 0) {
     task.seams = std::shared_ptr<uint8_t[]>(new uint8_t[seams * row_bytes]);
   }
   uint8_t* copy = task.seams.get();
   for (size_t i = 0; seams > 0 && i < task.rows.size(); ++i) {
     if (task.rows[i] != nullptr) continue;
-    task.data->rope.Copy(task.section.values.offset + i * row_bytes, row_bytes,
-                         copy);
+    task.data->rope.Copy(offset + i * row_bytes, row_bytes, copy);
     task.rows[i] = reinterpret_cast<const float*>(copy);
     copy += row_bytes;
   }

@@ -31,6 +31,15 @@ DecodeError CheckExtras(const SectionTask& task, const TableConfig& table);
 // section has them; rows that straddle two pieces are copied to task.seams.
 // Refuses an unknown codec, another size than the keys make, and bytes that are
 // no row.
-DecodeError DecodeRows(SectionTask& task, uint32_t dim);
+DecodeError DecodeRows(SectionTask& task, uint32_t dim, size_t slot_floats = 0);
+
+// Refuses a decoded push with a NaN or an infinity that the table does not
+// take.
+DecodeError CheckValues(const SectionTask& task, const TableConfig& table);
+
+// Errors: INVALID_ARGUMENT  an unknown codec, or a form that does not go with
+// it
+absl::StatusOr<const Codec*> CodecOf(const wire::SectionHeader& header,
+                                     bool is_pull);
 
 }  // namespace paramo

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "common/base/limits.h"
+#include "paramo/v1/shard_state.pb.h"
 
 namespace paramo {
 namespace {
@@ -63,8 +64,22 @@ void FlushProgress::CollectSweep(size_t rows_max, ShardFlush& flush) {
         table->CollectDirty(MakeRoom(*table, left, flush), AddTo(flush, id));
     if (table->SweepDone()) sweep_.tables.pop_back();
   }
-  if (!sweep_.tables.empty()) return;
+  if (sweep_.tables.empty()) EndSweep(flush);
+}
+
+// A deleted row leaves no lsn behind that would tell a replay how new the
+// stored rows are. The state carries it, so deletions are stored with the
+// state.
+void FlushProgress::EndSweep(ShardFlush& flush) {
+  for (const auto& [id, table] : tables_) {
+    table->CollectDeleted(AddTo(flush, id), [&flush, id = id](Key key) {
+      flush.deleted.emplace_back(id, key);
+    });
+  }
   flush.state = std::move(sweep_.state);
+  v1::ShardState addition;
+  addition.set_newest_deletion(tables_.newest_deletion());
+  addition.AppendToString(&flush.state);
   flush.state_lsn = sweep_.lsn;
   sweeping_ = false;
 }
@@ -89,7 +104,10 @@ FlushProgress::Outcome::Outcome(const ShardFlush& flush, bool was_stored)
 void FlushProgress::Started(const ShardFlush& flush) {
   ++flushes_;
   rows_in_flight_ += flush.rows.size();
-  tables_.RemoveDirtyRows(flush.rows.size());
+  // Pending keys, whose records are bare headers, do not count as dirty rows.
+  tables_.RemoveDirtyRows(static_cast<size_t>(std::count_if(
+      flush.rows.begin(), flush.rows.end(),
+      [](const RowRecord& row) { return row.bytes > sizeof(RowHeader); })));
 }
 
 void FlushProgress::Discarded(const Outcome& outcome) {
@@ -111,6 +129,7 @@ bool FlushProgress::Finished(const Outcome& outcome) {
     places.remove_prefix(rows);
   }
   if (!outcome.state_lsn || *outcome.state_lsn < stored_lsn_) return false;
+  for (const auto& [id, table] : tables_) table->SweepStored();
   stored_tail_ = sweep_.tail;
   if (*outcome.state_lsn == stored_lsn_) return false;
   stored_lsn_ = *outcome.state_lsn;

@@ -78,6 +78,8 @@ class FlushProgress {
     uint64_t log_bytes;
   };
 
+  void EndSweep(ShardFlush& flush);
+
   ShardTables& tables_;
   Sweep sweep_;  // the current sweep, or the last one
   bool sweeping_ = false;

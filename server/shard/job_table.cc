@@ -16,6 +16,7 @@ Admission JobTable::Admit(const wire::SectionHeader& header) const {
   const JobMember* member = MemberOf(header.session);
   if (member == nullptr) return Admission::kApply;
   if (member->left) return Admission::kNotAMember;
+  if (wire::Form(header.codec).edits()) return Admission::kApply;
   return member->job->policy().AdmitPush(member->worker, header.clock);
 }
 

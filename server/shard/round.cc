@@ -14,7 +14,7 @@ struct Term {
   uint32_t order;  // position in the sum
   float weight;
   const float* row;
-  const Codec* codec;
+  const Contribution* part;
 };
 
 // Rows summed at a time: 256 x 64 floats are 64 KiB, an L2 visit.
@@ -31,16 +31,27 @@ float LoadFloat(const float* unaligned, size_t i) {
 void SumTerms(absl::Span<const Term> terms, uint32_t dim, float* scratch,
               float* acc) {
   const Term& first = terms[0];
-  const float* row = first.codec->Floats(first.row, dim, 1, scratch);
+  const float* row = first.part->codec->Floats(first.row, dim, 1, scratch);
   for (uint32_t i = 0; i < dim; ++i) {
     acc[i] = first.weight * LoadFloat(row, i);
   }
   for (const Term& term : terms.subspan(1)) {
-    row = term.codec->Floats(term.row, dim, 1, scratch);
+    row = term.part->codec->Floats(term.row, dim, 1, scratch);
     for (uint32_t i = 0; i < dim; ++i) {
       acc[i] = std::fma(term.weight, LoadFloat(row, i), acc[i]);
     }
   }
+}
+
+// The weighted mean over the terms of one key; exact if all scales are equal.
+double MeanLrScale(absl::Span<const Term> terms) {
+  const double first = terms[0].part->lr_scale;
+  double weights = 0, excess = 0;
+  for (const Term& term : terms) {
+    weights += term.weight;
+    excess = std::fma(double{term.weight}, term.part->lr_scale - first, excess);
+  }
+  return excess == 0 ? first : first + excess / weights;
 }
 
 void ApplyMean(TableId table, uint32_t dim, std::vector<Term>& terms,
@@ -56,17 +67,21 @@ void ApplyMean(TableId table, uint32_t dim, std::vector<Term>& terms,
   while (at < terms.size()) {
     keys.clear();
     rows.clear();
+    double lr_scale = 1;
     while (at < terms.size() && keys.size() < kRowsPerBatch) {
       size_t end = at + 1;
       while (end < terms.size() && terms[end].key == terms[at].key) ++end;
+      const auto of_key = absl::MakeConstSpan(terms).subspan(at, end - at);
+      const double scale = MeanLrScale(of_key);
+      if (!keys.empty() && scale != lr_scale) break;
+      lr_scale = scale;
       float* acc = sums.data() + keys.size() * dim;
-      SumTerms(absl::MakeConstSpan(terms).subspan(at, end - at), dim,
-               scratch.data(), acc);
+      SumTerms(of_key, dim, scratch.data(), acc);
       keys.push_back(terms[at].key);
       rows.push_back(acc);
       at = end;
     }
-    apply({table, keys, rows});
+    apply({table, keys, rows, lr_scale});
   }
 }
 
@@ -121,8 +136,7 @@ void RoundBuffer::Close(WorkerClock round,
     for (const Contribution& part : step.parts) {
       std::vector<Term>& terms = terms_of[part.table];
       for (size_t i = 0; i < part.keys.size(); ++i) {
-        terms.push_back(
-            {part.keys[i], order, weight, part.rows[i], part.codec});
+        terms.push_back({part.keys[i], order, weight, part.rows[i], &part});
       }
       ++order;
     }

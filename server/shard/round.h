@@ -27,6 +27,7 @@ struct Contribution {
   std::shared_ptr<uint8_t[]> seams;
   size_t bytes = 0;                // of keys and rows
   std::optional<uint32_t> crc32c;  // of them, where they lie in a file
+  double lr_scale = 1;
 };
 
 // What one worker gave to one round.
@@ -42,6 +43,7 @@ struct MeanGradient {
   TableId table = 0;
   absl::Span<const Key> keys;
   absl::Span<const float* const> rows;
+  double lr_scale = 1;
 };
 
 // One job's open rounds on one shard. Used on the shard's strand.

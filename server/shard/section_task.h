@@ -14,6 +14,7 @@
 #include "common/mem/pool.h"
 #include "common/mem/rope.h"
 #include "common/strand/strand.h"
+#include "common/wire/form.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
 #include "server/table/row_pins.h"
@@ -61,6 +62,8 @@ struct SectionTask : StrandTask {
   wire::SectionFrame* frame = nullptr;  // pushes that are not split; in data
   const Codec* codec = &F32();          // of rows, and of what a pull gets
   bool decoded = false;
+  size_t row_bytes = 0;  // of each of `rows`, or of a pulled row with its state
+  double lr_scale = 1;
   // Pulls: where the rows go; outs[i] for key i when the section was split.
   uint8_t* out = nullptr;
   std::vector<uint8_t*> outs;
@@ -83,6 +86,7 @@ struct SectionTask : StrandTask {
   absl::Duration parked;     // how long it was
 
   const wire::SectionHeader& header() const { return section.header; }
+  wire::Form form() const { return wire::Form(header().codec); }
 };
 
 }  // namespace paramo

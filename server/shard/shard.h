@@ -40,6 +40,7 @@
 #include "server/shard/round_board.h"
 #include "server/shard/round_memory.h"
 #include "server/shard/row_evictor.h"
+#include "server/shard/row_expirer.h"
 #include "server/shard/section_task.h"
 #include "server/shard/session_table.h"
 #include "server/shard/shard_port.h"
@@ -158,6 +159,10 @@ class Shard final : public ReplicaListener, public FlushSource {
   // Answers parked and held work whose deadline has passed.
   void Expire(absl::Duration now);
   void ExpireNow() { Expire(options_.clock->Now()); }
+
+  // On a primary, logs the deletion of some expired rows. Called every tick
+  // with the time in seconds since 1970.
+  void ExpireRows(uint32_t now);
 
   // Refuses everything from now on; parked and held work is answered.
   void StopServing();
@@ -279,6 +284,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void ProposeTables(const ClusterView& view);
   void ProposeMembers(const JobView& view);
   void RetireJobs();
+  RowExpirer::KeySet KeysInUse(TableId table) const;
   bool IsInForce() const;
   void Propose(RecordKind kind, std::string payload);
   bool MayCloseRound(const ShardJob& job) const;
@@ -357,9 +363,11 @@ class Shard final : public ReplicaListener, public FlushSource {
   std::shared_ptr<const CutLimits> hold_;  // null outside a snapshot's cut
   ColdRowLoader cold_;
   RowEvictor evictor_;
+  RowExpirer expirer_;
+  Lsn expiring_ = 0;  // the last record that ExpireRows appended
   FlushProgress flush_{tables_};
-  bool summing_ = false;   // a task that continues the checksum is posted
-  bool evicting_ = false;  // a task that continues eviction is posted
+  bool summing_ = false;       // a task that continues the checksum is posted
+  bool evicting_ = false;      // a task that continues eviction is posted
   bool awaits_store_ = false;  // the next record waits for memory
 
   // Written on the strand, read by write-behind; relaxed, a hint.

@@ -30,6 +30,8 @@ PushStamp StampOf(const SectionTask& task, const TableShard& table,
   stamp.with_pulled = header.with_pulled();
   stamp.initial = header.initial();
   stamp.codec = task.codec;
+  stamp.lr_scale = task.lr_scale;
+  stamp.form = task.form();
   if (table.config().staleness_scaling && membership != nullptr) {
     const WorkerClock fastest = membership->job->policy().FastestClock();
     stamp.staleness = fastest > header.clock ? fastest - header.clock : 0;
@@ -80,8 +82,7 @@ absl::Status Shard::ApplyRecord(const Record& record, SectionTask* task) {
 // ---- Pushes -----------------------------------------------------------------
 
 absl::Status Shard::Decode(const Record& record, SectionTask& push) const {
-  return DecodePush(
-      record.payload, [this](TableId id) { return tables_.DimOf(id); }, push);
+  return DecodePush(record.payload, tables_, push);
 }
 
 absl::Status Shard::ApplyPush(const Record& record, SectionTask* task) {

@@ -63,7 +63,11 @@ bool Shard::ReadyForPush(const Record& record) {
   SectionTask decoded(nullptr);
   const SectionTask& push = ours ? *waiting_.front().task : decoded;
   // A row that was missing then may have been made, stored and evicted since.
-  if (ours && push.pins.size() == push.keys.size()) return true;
+  // So may a pinned row that was deleted.
+  if (ours && push.pins.size() == push.keys.size() &&
+      tables_.newest_deletion() == 0) {
+    return true;
+  }
   if (!ours && !Decode(record, decoded).ok()) return true;
   TableShard* table = tables_.Find(push.header().table);
   if (table == nullptr || !table->budgeted() ||

@@ -27,6 +27,7 @@ void SaveContribution(const Contribution& part, uint32_t dim,
                   part.codec->row_bytes(dim));
   }
   out.set_codec(part.codec->id);
+  if (part.lr_scale != 1) out.set_lr_scale(part.lr_scale);
 }
 
 // The row width follows from the sizes: the table may have been dropped.
@@ -48,6 +49,7 @@ absl::StatusOr<Contribution> RestoreContribution(const v1::Contribution& in) {
   Contribution part;
   part.table = in.table();
   part.examples = in.examples();
+  if (in.has_lr_scale()) part.lr_scale = in.lr_scale();
   part.keys = data->keys;
   part.rows = data->rows;
   PARAMO_ASSIGN_OR_RETURN(part.codec, FindCodec(in.codec()));
@@ -117,6 +119,7 @@ void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
   part.keys = push.keys;
   part.rows = push.rows;
   part.codec = push.codec;
+  part.lr_scale = push.lr_scale;
   part.data = push.data;
   part.seams = push.seams;
   context_.memory.Keep(
@@ -144,7 +147,7 @@ absl::Status ShardJob::CloseRound(Lsn lsn) {
       round, [&](TableId id) { return tables.DimOf(id); },
       [&](const MeanGradient& mean) {
         tables.Apply(*tables.Find(mean.table), mean.keys, mean.rows.data(),
-                     {.lsn = lsn, .clock = round});
+                     {.lsn = lsn, .clock = round, .lr_scale = mean.lr_scale});
       });
   policy_->CloseRound(round);
   policy_->PassEmptyRounds(rounds_.first());

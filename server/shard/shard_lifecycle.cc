@@ -11,6 +11,7 @@
 #include "common/base/status.h"
 #include "common/routing/lineage.h"
 #include "paramo/v1/log_record.pb.h"
+#include "server/shard/push_record.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -99,6 +100,7 @@ void Shard::StepDown() {
   }
   sessions_.DropGates();
   proposed_ = 0;
+  expiring_ = 0;
   for (auto& [id, job] : jobs_) job->StepDown();
 }
 
@@ -269,6 +271,44 @@ void Shard::Expire(absl::Duration now) {
     time_out(task, "rows of the request are still being read from the store");
   }
   sessions_.ExpireHeld(now);
+}
+
+void Shard::ExpireRows(uint32_t now) {
+  if (serving_ != Serving::kAll || stopping_ || applied_ < expiring_ ||
+      view_->shards[options_.id].has_old_replica) {
+    return;
+  }
+  RowExpirer::Batch batch = expirer_.Next(
+      tables_, now, [this](TableId table) { return KeysInUse(table); });
+  const size_t bytes = batch.keys.size() * sizeof(Key);
+  if (bytes == 0 || !replica_->HasRoom(bytes) ||
+      !options_.port->HasRoom(bytes)) {
+    return;  // a later scan finds the rows again
+  }
+  expiring_ = appended() + 1;
+  Append(RecordKind::kPush,
+         EncodeDelete(options_.id, batch.table, absl::MakeSpan(batch.keys)),
+         table(batch.table)->config().durability);
+  UpdateDirty();
+}
+
+// The keys of pushes that are logged but have not reached their rows.
+RowExpirer::KeySet Shard::KeysInUse(TableId table) const {
+  RowExpirer::KeySet keys;
+  const auto add = [&](TableId of, absl::Span<const Key> more) {
+    if (of == table) keys.insert(more.begin(), more.end());
+  };
+  for (size_t i = 0; i < waiting_.size(); ++i) {
+    add(waiting_[i].task->header().table, waiting_[i].task->keys);
+  }
+  for (const auto& [id, job] : jobs_) {
+    for (const auto& [clock, steps] : job->rounds().rounds()) {
+      for (const auto& [worker, step] : steps) {
+        for (const Contribution& part : step.parts) add(part.table, part.keys);
+      }
+    }
+  }
+  return keys;
 }
 
 void Shard::FailWaiting(const Refusal& refusal) {

@@ -88,17 +88,23 @@ void Shard::Gather(SectionTask* task) {
                          wire::Reason::kUnknownTable});
   }
   TableShard& table = *found;
-  if (!table.budgeted() || !cold_.GatherAtOnce(table, *task)) {
+  const wire::Form form = task->form();
+  if (!table.budgeted() || !form.plain() || !cold_.GatherAtOnce(table, *task)) {
     const Refusal lost = HoldRowsOf(task);
     if (lost.refused()) return Refuse(task, lost);
     if (task->fetch != 0) return WaitForRows(task);
-    if (task->outs.empty()) {
+    if (!form.plain()) {
+      table.GatherState(task->keys, form, [task](size_t i) {
+        return task->outs.empty() ? task->out + i * task->row_bytes
+                                  : task->outs[i];
+      });
+    } else if (task->outs.empty()) {
       table.Gather(task->keys, task->out, *task->codec);
     } else {
       table.Gather(task->keys, task->outs.data(), *task->codec);
     }
   }
-  task->reply.header.codec = task->codec->id;
+  task->reply.header.codec = task->codec->id | form.bits();
   options_.counters->pull_rows.Add(task->keys.size());
   task->reply.header.lsn = applied_;
   Finish(task);

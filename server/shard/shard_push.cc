@@ -142,15 +142,14 @@ Refusal Shard::Validate(SectionTask& task) const {
   if (!error.status.ok()) return {error.status, error.reason};
   Refusal extras = CheckExtras(task, *table);
   if (extras.refused()) return extras;
-  error = DecodeRows(task, table->config().dim);
+  error = DecodeRows(task, table->config().dim, table->config().SlotFloats());
+  if (error.status.ok()) error = CheckValues(task, table->config());
   if (!error.status.ok()) return {error.status, error.reason};
-  absl::Status values =
-      table->CheckFinite(task.keys, task.rows.data(), header.with_pulled(),
-                         header.initial(), *task.codec);
-  if (!values.ok()) return {values, wire::Reason::kNonFinite};
-  absl::Status room = table->CheckRoom(task.keys);
+  const absl::Span<const Key> added =
+      task.form().has(wire::Form::kDelete) ? absl::Span<Key>() : task.keys;
+  absl::Status room = table->CheckRoom(added);
   if (!room.ok()) return {room, wire::Reason::kRows};
-  Refusal memory = evictor_.CheckMemory(*table, task.keys);
+  Refusal memory = evictor_.CheckMemory(*table, added);
   if (memory.refused()) return memory;
   return CheckLogRoom(task);
 }
@@ -159,9 +158,25 @@ Refusal Shard::Validate(SectionTask& task) const {
 // compensate. And a mean of first values is none.
 Refusal Shard::CheckExtras(const SectionTask& task,
                            const TableShard& table) const {
-  if (!task.header().with_pulled() && !task.header().initial()) return {};
+  if ((!task.form().plain() || table.config().admit_after > 1) &&
+      view_->shards[options_.id].has_old_replica) {
+    return {absl::FailedPreconditionError(absl::StrCat(
+                "a replica of shard ", options_.id,
+                " runs release 0.1.0, which lacks assign, delete, admission "
+                "and lr_scale; upgrade every server first")),
+            wire::Reason::kUnsupported};
+  }
   const DecodeError error = paramo::CheckExtras(task, table.config());
   if (!error.status.ok()) return {error.status, error.reason};
+  if (task.form().edits()) {
+    const JobMember* member = jobs_.MemberOf(task.header().session);
+    if (member == nullptr || !member->job->has_rounds()) return {};
+    return {absl::InvalidArgumentError(
+                "an assign or delete cannot be part of a round; send it "
+                "through the table or the cluster instead of the job"),
+            wire::Reason::kUnsupported};
+  }
+  if (!task.header().with_pulled() && !task.header().initial()) return {};
   if (jobs_.Admit(task.header()) != Admission::kAccumulate) return {};
   return {absl::InvalidArgumentError(
               "contributions to this job wait for a round, where nothing is "
@@ -208,7 +223,7 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   if (!header.has(wire::kExamples)) header.examples = 1;
   const TableShard* table = this->table(header.table);
   Append(
-      RecordKind::kPush, EncodePush(*task, tables_.DimOf(header.table)),
+      RecordKind::kPush, EncodePush(*task),
       table == nullptr ? tables_.control_level() : table->config().durability,
       task);
 }

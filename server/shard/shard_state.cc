@@ -115,6 +115,7 @@ absl::Status Shard::ReplaceState(
       {absl::AbortedError("the shard begins anew here; refresh the shard map"),
        wire::Reason::kWrongEpoch});
   tables_.Reset(std::move(tables));
+  tables_.NoteStoredDeletion(state.newest_deletion());
   evictor_.Track(tables_);
   flush_.Reset(state.lsn());
   applied_ = state.lsn();

@@ -55,7 +55,10 @@ uint32_t ShardTables::Apply(TableShard& table, absl::Span<const Key> keys,
   size_t dirty_before = table.dirty_rows();
   ApplyResult result = table.Apply(keys, grads, stamp);
   dirty_rows_ += table.dirty_rows() - dirty_before;
-  counters_.push_rows.Add(keys.size());
+  newest_deletion_ = std::max(newest_deletion_, table.newest_deletion());
+  if (!stamp.form.has(wire::Form::kDelete))
+    counters_.push_rows.Add(keys.size());
+  if (result.rows_deleted > 0) counters_.rows_deleted.Add(result.rows_deleted);
   counters_.rows_created.Add(result.rows_created);
   counters_.rows_skipped.Add(result.rows_skipped);
   counters_.rows_clipped.Add(result.rows_clipped);

@@ -50,6 +50,12 @@ class ShardTables {
   // Rows read from the store may already contain the records up to this lsn.
   Lsn newest_stored() const { return newest_stored_; }
   void NoteStoredRow(Lsn lsn);
+  // The last record that deleted a row, here or where the rows came from.
+  Lsn newest_deletion() const { return newest_deletion_; }
+  void NoteStoredDeletion(Lsn lsn) {
+    newest_deletion_ = lsn;
+    NoteStoredRow(lsn);
+  }
 
   // Durability of records other than pushes: the strongest of any table.
   Durability control_level() const { return control_level_; }
@@ -66,6 +72,7 @@ class ShardTables {
   std::map<TableId, std::unique_ptr<TableShard>> tables_;
   Durability control_level_ = Durability::kSynced;
   Lsn newest_stored_ = 0;
+  Lsn newest_deletion_ = 0;
   size_t dirty_rows_ = 0;
 };
 

@@ -32,10 +32,11 @@ namespace {
 struct SortedRow {
   uint64_t table_shard;  // table << 32 | shard
   Key key;
-  const char* record;
+  const char* record;  // null: the row is deleted
   size_t bytes;
 
   Lsn lsn() const {
+    if (record == nullptr) return ~Lsn{0};
     return RecordLsn(absl::string_view(record, kRecordBytesMin));
   }
   bool SameRow(const SortedRow& other) const {
@@ -55,6 +56,9 @@ std::vector<SortedRow> SortRows(const FlushBatch& batch) {
       const absl::string_view record = flush.Record(row);
       rows.push_back(SortedRow{uint64_t{row.table} << 32 | flush.shard, row.key,
                                record.data(), record.size()});
+    }
+    for (const auto& [table, key] : flush.deleted) {
+      rows.push_back({uint64_t{table} << 32 | flush.shard, key, nullptr, 0});
     }
   }
   std::sort(rows.begin(), rows.end(),
@@ -102,16 +106,19 @@ absl::Status WriteRowsFile(rocksdb::Options options, const std::string& path,
   constexpr size_t kAhead = 8;
   return WriteSst(options, path, [&](rocksdb::SstFileWriter& writer) {
     for (size_t i = 0; i < rows.size(); ++i) {
-      if (i + kAhead < rows.size()) {
+      if (i + kAhead < rows.size() && rows[i + kAhead].record != nullptr) {
         Prefetch(rows[i + kAhead].record, rows[i + kAhead].bytes);
       }
       const SortedRow& row = rows[i];
-      PARAMO_CHECK(RecordKey({row.record, row.bytes}) == row.key);
+      PARAMO_CHECK(row.record == nullptr ||
+                   RecordKey({row.record, row.bytes}) == row.key);
       const RowKey key =
           MakeRowKey(static_cast<TableId>(row.table_shard >> 32),
                      static_cast<ShardId>(row.table_shard), row.key);
-      auto status = writer.Put(rocksdb::Slice(key.data(), key.size()),
-                               rocksdb::Slice(row.record, row.bytes));
+      const rocksdb::Slice name(key.data(), key.size());
+      auto status = row.record == nullptr
+                        ? writer.Delete(name)
+                        : writer.Put(name, {row.record, row.bytes});
       if (!status.ok()) return status;
     }
     return rocksdb::Status::OK();

@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/strings/string_view.h"
@@ -32,6 +33,8 @@ struct ShardFlush {
   // state_lsn. Empty: leave what is stored.
   std::string state;
   Lsn state_lsn = 0;
+  // Rows to remove, also if the batch has a record of them. Only with a state.
+  std::vector<std::pair<TableId, Key>> deleted;
 
   // Room for so many more rows, so that those there are not moved for them.
   void Reserve(size_t count, size_t record_bytes);

@@ -68,7 +68,8 @@ absl::Status TableShard::CheckRoom(absl::Span<const Key> keys) const {
 ApplyResult TableShard::Apply(absl::Span<const Key> keys,
                               const float* const* grads,
                               const PushStamp& stamp) {
-  double lr_scale = config_.schedule.Factor(stamp.clock);
+  if (stamp.form.edits()) return Edit(keys, grads, stamp);
+  double lr_scale = stamp.lr_scale * config_.schedule.Factor(stamp.clock);
   if (config_.staleness_scaling) {
     lr_scale /= 1 + static_cast<double>(stamp.staleness);
   }
@@ -104,6 +105,7 @@ void TableShard::ApplyDistinct(const Update& update) {
     const float* grad = codec.Floats(distinct_.grads()[i], layout_.dim(),
                                      per_key, decoded_.data());
     if (row == kNoRow) {
+      if (config_.admit_after > 1 && !Admit(keys[i], update.stamp)) continue;
       const bool created = CreateRow(keys[i], grad, update);
       result.rows_created += created ? 1 : 0;
       ++(created ? result.rows_updated : result.rows_skipped);
@@ -124,9 +126,11 @@ bool TableShard::IsNewTo(uint32_t row, const PushStamp& stamp) const {
 bool TableShard::UpdateRow(uint32_t number, const float* grad,
                            const Update& update) {
   std::byte* row = arena_.Row(number);
+  if (observer_ != nullptr) observer_->BeforeChange(RecordOf(number));
   if (IsSummed(number)) checksum_ -= HashOf(row);
   const bool updated = ApplyRule(row, Prepare(grad, row, update), update);
   if (updated) Touch(number, update.stamp);
+  if (!updated && observer_ != nullptr) observer_->ChangeSkipped();
   if (IsSummed(number)) checksum_ += HashOf(row);
   return updated;
 }
@@ -167,7 +171,7 @@ bool TableShard::CreateRow(Key key, const float* grad, const Update& update) {
   HeaderOf(row) = RowHeader{.key = key,
                             .lsn = 0,
                             .last_use = 0,
-                            .count = 0,
+                            .count = std::max(config_.admit_after, 1u) - 1,
                             .snapshot_generation = 0,
                             .step = 0};
   if (update.stamp.initial) {
@@ -181,6 +185,10 @@ bool TableShard::CreateRow(Key key, const float* grad, const Update& update) {
       !ApplyRule(row, Prepare(grad, row, update), update)) {
     arena_.Free(number);
     return false;
+  }
+  if (IsPending(key)) {
+    if (observer_ != nullptr) observer_->BeforeChange(ReadRecord(key));
+    pending_.Erase(key);
   }
   Link(key, number);
   Touch(number, update.stamp);

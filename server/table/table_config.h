@@ -44,9 +44,13 @@ struct TableConfig {
   float delay_compensation = 0;                  // lambda; 0 = off
   Durability durability = Durability::kWritten;  // when a replica has a push
   uint64_t memory_budget = 0;  // bytes of rows in memory; 0 = all stay there
+  uint32_t admit_after = 0;    // keys with fewer updates are pending
+  uint32_t expire_after_seconds = 0;  // 0 = never
   // The catalogue's words: a serialized paramo.v1.Table, which is what log
   // records and saved states carry.
   std::string encoded;
+
+  size_t SlotFloats() const { return rule->info().SlotFloats(dim); }
 };
 
 // What one shard may keep of the table's rows in memory.

@@ -41,7 +41,9 @@ void TableShard::UpdateBudget(uint32_t shard_count, RowMemory* memory) {
   if (first || altered) ReportUsage();
   // A table within its share keeps the faster path that pins no rows.
   const uint64_t share = memory->share();
-  if (rows() * layout_.stride() > share) budget_ = std::min(budget_, share);
+  if (std::max(rows(), arena_.rows()) * layout_.stride() > share) {
+    budget_ = std::min(budget_, share);
+  }
 }
 
 void TableShard::FitBudget(uint32_t shard_count, RowMemory* memory) {
@@ -63,10 +65,11 @@ void TableShard::NoteRowsMoved(size_t rows) {
 
 void TableShard::ReportUsage() {
   unreported_bytes_ = 0;
-  const uint64_t row_bytes = rows() * layout_.stride();
+  // The slots of deleted rows count until Shrink releases them.
+  const uint64_t row_bytes = std::max(rows(), arena_.rows()) * layout_.stride();
   // RocksDB keeps 10 filter bits per row and an index entry per 8 KiB in
   // memory, for each of about two stored versions.
-  const uint64_t in_store = rows() * 3 + row_bytes / 128;
+  const uint64_t in_store = (rows() + pending_keys()) * 3 + row_bytes / 128;
   const uint64_t first_block = rows() > 0 ? kBlockUnitBytes : 0;
   account_->Set(
       {.rows = arena_.rows() * layout_.stride(),
@@ -282,6 +285,9 @@ size_t TableShard::EvictRows(absl::Span<const uint32_t> rows) {
     const Key key = HeaderOf(arena_.Row(row)).key;
     const uint64_t hash = HashOf(arena_.Row(row));
     cold_checksum_ += hash;
+    if (config_.expire_after_seconds > 0) {
+      cold_last_use_.Insert(key, HeaderOf(arena_.Row(row)).last_use);
+    }
     if (IsSummed(row)) checksum_ -= hash;
     index_.Erase(RowIndex::HashOf(key), row);
     arena_.Free(row);
@@ -313,6 +319,7 @@ uint32_t TableShard::Recall(Key key) {
 
 void TableShard::TakeBack(Key key, uint32_t row, SpillPlace place) {
   cold_.Erase(key);
+  cold_last_use_.Erase(key);
   const uint64_t hash = HashOf(arena_.Row(row));
   cold_checksum_ -= hash;
   if (IsSummed(row)) checksum_ += hash;

@@ -65,7 +65,47 @@ size_t TableShard::CollectDirty(
     HandToStore(row);
     ++taken;
   }
+  const auto count_and_take = [&](absl::Span<const uint8_t> record) {
+    ++taken;
+    take(record);
+  };
+  while (taken < rows_max && !dirty_keys_.done()) {
+    const Key key = dirty_keys_.Next();
+    if (!CollectKey(key, count_and_take)) dirty_keys_.Defer(key);
+  }
   return taken;
+}
+
+void TableShard::CollectDeleted(
+    absl::FunctionRef<void(absl::Span<const uint8_t> record)> take,
+    absl::FunctionRef<void(Key)> erase) {
+  for (const Key key : dirty_keys_.deferred()) {
+    if (!CollectKey(key, take)) erase(key);
+  }
+}
+
+// Replaces the key's outdated record in the store. False: the key is absent.
+// Its row may have been created behind the sweep's cursor.
+bool TableShard::CollectKey(
+    Key key, absl::FunctionRef<void(absl::Span<const uint8_t> record)> take) {
+  if (const std::optional<RowHeader> pending = pending_.Find(key)) {
+    take({reinterpret_cast<const uint8_t*>(&*pending), sizeof(RowHeader)});
+    in_flush_.push_back(kNoRow);
+    return true;
+  }
+  const uint32_t row = index_.Find(key, RowIndex::HashOf(key), arena_);
+  if (row == kNoRow) return IsCold(key);
+  if (IsDirty(row) && !IsFlushing(row)) {
+    take(RecordOf(row));
+    HandToStore(row);
+  }
+  return true;
+}
+
+void TableShard::SweepStored() {
+  const size_t before = dirty_keys_.bytes();
+  dirty_keys_.SweepStored();
+  if (account_ != nullptr && dirty_keys_.bytes() < before) ReportUsage();
 }
 
 void TableShard::HandToStore(uint32_t row) {
@@ -80,6 +120,7 @@ void TableShard::FlushSettled(bool stored,
   if (budgeted()) places_.resize(arena_.rows());
   for (size_t i = 0; i < places.size(); ++i) {
     const uint32_t row = in_flush_[i];
+    if (row == kNoRow) continue;
     flushing_[row / 64] &= ~(uint64_t{1} << (row % 64));
     if (!stored) SetDirty(row);
     if (row < places_.size()) places_[row] = places[i];
@@ -108,6 +149,7 @@ absl::Status TableShard::CheckRecord(absl::Span<const uint8_t> record) const {
 }
 
 absl::Status TableShard::Restore(absl::Span<const uint8_t> record) {
+  if (RestorePending(record)) return absl::OkStatus();
   PARAMO_RETURN_IF_ERROR(CheckRecord(record));
   RowHeader header;
   std::memcpy(&header, record.data(), sizeof(header));
@@ -192,23 +234,30 @@ void TableShard::ForEachKey(absl::FunctionRef<void(Key)> visit) const {
 }
 
 std::vector<Key> TableShard::Keys(Key from, size_t limit) const {
-  std::vector<Key> keys;  // a heap of the smallest so far, the largest on top
-  if (limit == 0) return keys;
+  std::vector<Key> keys = UnsortedKeys(from, limit);
+  std::sort(keys.begin(), keys.end());
+  return keys;
+}
+
+std::vector<Key> TableShard::UnsortedKeys(Key from, size_t limit) const {
+  std::vector<Key> keys;
+  Key bound = ~Key{0};
+  const auto keep_smallest = [&] {
+    std::nth_element(keys.begin(), keys.begin() + limit, keys.end());
+    bound = keys[limit];
+    keys.resize(limit);
+  };
   ForEachKey([&](Key key) {
-    if (key < from || (keys.size() == limit && key >= keys.front())) return;
-    if (keys.size() == limit) {
-      std::pop_heap(keys.begin(), keys.end());
-      keys.pop_back();
-    }
+    if (key < from || key > bound) return;
     keys.push_back(key);
-    std::push_heap(keys.begin(), keys.end());
+    if (keys.size() / 2 > limit) keep_smallest();
   });
-  std::sort_heap(keys.begin(), keys.end());
+  if (keys.size() > limit) keep_smallest();
   return keys;
 }
 
 uint64_t TableShard::Checksum() const {
-  uint64_t sum = cold_checksum_;
+  uint64_t sum = cold_checksum_ + pending_.checksum();
   std::vector<std::byte> copy(layout_.record_bytes());
   ForEachRow([&](absl::Span<const uint8_t> record) {
     std::memcpy(copy.data(), record.data(), copy.size());
@@ -225,7 +274,7 @@ std::optional<uint64_t> TableShard::RollingChecksum(size_t rows_max) {
     if (!arena_.IsFree(row)) checksum_ += HashOf(arena_.Row(row));
   }
   if (summed_ < arena_.rows()) return std::nullopt;
-  return checksum_ + cold_checksum_;
+  return checksum_ + cold_checksum_ + pending_.checksum();
 }
 
 // Of the record without its last use, which is set aside meanwhile.
@@ -238,7 +287,8 @@ uint64_t TableShard::HashOf(std::byte* row) const {
 
 size_t TableShard::bytes() const {
   return arena_.bytes() + index_.bytes() + cold_.bytes() +
-         2 * dirty_.capacity() * 8 + uses_.capacity() +
+         cold_last_use_.bytes() + pending_.entries().bytes() +
+         dirty_keys_.bytes() + 2 * dirty_.capacity() * 8 + uses_.capacity() +
          places_.capacity() * sizeof(SpillPlace) + glanced_.capacity() +
          pulled_cold_.bytes() + absent_.capacity() * sizeof(uint32_t) +
          pins_->capacity() * sizeof(uint32_t) + distinct_.bytes() +

@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -14,14 +15,18 @@
 #include "common/base/ids.h"
 #include "common/base/limits.h"
 #include "common/codec/codec.h"
+#include "common/wire/form.h"
 #include "server/store/row_spill.h"
 #include "server/table/cold_keys.h"
+#include "server/table/dirty_keys.h"
 #include "server/table/distinct.h"
 #include "server/table/index.h"
+#include "server/table/pending_keys.h"
 #include "server/table/recent_keys.h"
 #include "server/table/row.h"
 #include "server/table/row_arena.h"
 #include "server/table/row_memory.h"
+#include "server/table/row_observer.h"
 #include "server/table/row_pins.h"
 #include "server/table/table_config.h"
 
@@ -39,6 +44,8 @@ struct PushStamp {
   // A replay of the log: rows that are of this lsn or a later one have seen the
   // push and stay as they are.
   bool replaying = false;
+  double lr_scale = 1;   // chosen by the client
+  wire::Form form = {};  // see Apply
 };
 
 // What one Apply did. Sums to the number of distinct keys, but for
@@ -49,6 +56,7 @@ struct ApplyResult {
   uint32_t rows_created = 0;  // of them, those that were missing before
   uint32_t rows_skipped = 0;  // left unchanged: not finite, or no room
   uint32_t rows_clipped = 0;  // policy clip took a NaN or an infinity away
+  uint32_t rows_deleted = 0;
 };
 
 // What TableShard::CheckFinite says, for keys of several shards.
@@ -62,7 +70,8 @@ absl::Status CheckFinite(const TableConfig& table, absl::Span<const Key> keys,
 // Invariants:
 //   1. Every row is finite: value and slots.
 //   2. A row exists if and only if some push was applied to it (or it was
-//      restored); a pull creates nothing.
+//      restored) since its last deletion; a pull creates nothing. A key with
+//      fewer updates than admit_after is pending: it has a count and no row.
 //   3. Equal sequences of Apply give equal rows, bit for bit, on any machine.
 //   4. A row is dirty from its last change until CollectDirty copies it, and
 //      in flush from then until FlushSettled.
@@ -113,6 +122,8 @@ class TableShard {
   //          one stays missing) and counts as skipped. Changed rows take the
   //          stamp's lsn and last use, count one more push and become dirty.
   //          First values make missing rows and leave the others alone.
+  //          If stamp.form says so, `grads` are rows to assign, in that form,
+  //          or the keys are deleted and `grads` is unused.
   // Cost:    O(n dim); about 2 cache misses per row, overlapped. Sorted keys
   //          are a fast path.
   ApplyResult Apply(absl::Span<const Key> keys, const float* const* grads,
@@ -128,6 +139,25 @@ class TableShard {
   void Gather(absl::Span<const Key> keys, uint8_t* const* outs,
               const Codec& codec = F32()) const;
 
+  // Gather in f32, with the state that `form` asks for.
+  void GatherState(absl::Span<const Key> keys, wire::Form form,
+                   absl::FunctionRef<uint8_t*(size_t)> out_of) const;
+
+  // Calls visit(key) for the rows and pending keys of one of kKeyMapParts
+  // slices that have expired at `now`, in seconds since 1970.
+  void ForEachExpired(size_t slice, uint32_t now,
+                      absl::FunctionRef<void(Key)> visit) const;
+
+  // The last record that removed a row or pending key; 0 if none has. Row
+  // numbers are reused, so after a deletion older RowPins may hold other rows.
+  Lsn newest_deletion() const { return newest_deletion_; }
+
+  // The observer sees pending keys as ReadRecord returns them. May be null.
+  void SetObserver(std::shared_ptr<RowObserver> observer) {
+    observer_ = std::move(observer);
+  }
+  const std::shared_ptr<RowObserver>& observer() const { return observer_; }
+
   // ---- Write-behind ---------------------------------------------------------
 
   size_t dirty_rows() const { return dirty_count_; }
@@ -137,12 +167,21 @@ class TableShard {
   void BeginSweep() {
     sweep_cursor_ = 0;
     sweep_end_ = arena_.rows();
+    dirty_keys_.BeginSweep();
   }
-  bool SweepDone() const { return sweep_cursor_ >= sweep_end_; }
+  bool SweepDone() const {
+    return sweep_cursor_ >= sweep_end_ && dirty_keys_.done();
+  }
+  // Ends the sweep with its deletions, which must be stored atomically with the
+  // shard's state. A key that exists again goes to `take` instead.
+  void CollectDeleted(
+      absl::FunctionRef<void(absl::Span<const uint8_t> record)> take,
+      absl::FunctionRef<void(Key)> erase);
+  void SweepStored();
 
   // Hands up to `rows_max` dirty records of the sweep to `take`, which copies
   // them, marks them clean and returns how many: fewer only when the sweep is
-  // done.
+  // done. The record of a pending key is only a RowHeader.
   size_t CollectDirty(
       size_t rows_max,
       absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
@@ -236,6 +275,15 @@ class TableShard {
   // call.
   const std::byte* Find(Key key) const;
 
+  // The same as a span; empty for an absent or cold key. A pending key gets a
+  // full record with its initial value, valid until the next call.
+  absl::Span<const uint8_t> ReadRecord(Key key) const;
+  bool IsPending(Key key) const { return pending_.Find(key).has_value(); }
+  uint64_t pending_keys() const { return pending_.entries().size(); }
+  void ForEachPendingKey(absl::FunctionRef<void(Key)> visit) const {
+    pending_.entries().ForEach(visit);
+  }
+
   // The record of a row number below row_numbers(), empty if there is none;
   // valid until the next non-const call.
   uint64_t row_numbers() const { return arena_.rows(); }
@@ -250,6 +298,8 @@ class TableShard {
 
   // The first `limit` keys >= `from`, ascending. Cost: a pass over all rows.
   std::vector<Key> Keys(Key from, size_t limit) const;
+  // The same keys in any order, for callers that sort off the strand.
+  std::vector<Key> UnsortedKeys(Key from, size_t limit) const;
   // Every key, in no particular order.
   void ForEachKey(absl::FunctionRef<void(Key)> visit) const;
 
@@ -284,6 +334,23 @@ class TableShard {
   const float* Prepare(const float* grad, const std::byte* row,
                        const Update& update);
   bool CreateRow(Key key, const float* grad, const Update& update);
+  bool Admit(Key key, const PushStamp& stamp);
+  void PutPending(Key key, const PendingKeys::Entry& entry);
+  bool RestorePending(absl::Span<const uint8_t> record);
+  ApplyResult Edit(absl::Span<const Key> keys, const float* const* rows,
+                   const PushStamp& stamp);
+  void Assign(Key key, uint32_t row, const uint8_t* from,
+              const PushStamp& stamp, ApplyResult& result);
+  void Remove(Key key, uint32_t row, Lsn lsn);
+  bool CollectKey(
+      Key key, absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
+  absl::Span<const uint8_t> InitialRecord(const RowHeader& header) const;
+  bool IsDirty(uint32_t row) const {
+    return (dirty_[row / 64] >> (row % 64) & 1) != 0;
+  }
+  bool IsFlushing(uint32_t row) const {
+    return (flushing_[row / 64] >> (row % 64) & 1) != 0;
+  }
   uint32_t TakeRow();  // of arena_, with its bits; to be filled, then linked
   void Link(Key key, uint32_t row);  // makes it findable
   absl::Status CheckRecord(absl::Span<const uint8_t> record) const;
@@ -320,18 +387,22 @@ class TableShard {
 
   RowArena arena_;
   RowIndex index_;
+  PendingKeys pending_;
+  std::shared_ptr<RowObserver> observer_;  // shared with a running snapshot
 
   bool sums_ = false;      // RollingChecksum was called
   size_t summed_ = 0;      // rows below this number are in checksum_
   uint64_t checksum_ = 0;  // without cold ones
   Lsn newest_lsn_ = 0;
+  Lsn newest_deletion_ = 0;
 
   std::vector<uint64_t> dirty_;  // one bit per row number
   size_t dirty_count_ = 0;
   size_t sweep_cursor_ = 0;  // row number where CollectDirty goes on
   size_t sweep_end_ = 0;
   std::vector<uint64_t> flushing_;  // a bit per row number: in flush or free
-  std::vector<uint32_t> in_flush_;  // their numbers
+  std::vector<uint32_t> in_flush_;  // their numbers; kNoRow: pending or deleted
+  DirtyKeys dirty_keys_;
 
   uint64_t configured_budget_ = kUnlimited;  // this shard's part
   uint64_t budget_ = kUnlimited;
@@ -339,6 +410,7 @@ class TableShard {
   size_t unreported_bytes_ = 0;  // of rows that came or went since ReportUsage
 
   ColdKeys cold_;
+  KeyMap<uint32_t> cold_last_use_;  // only if rows expire
   RecentKeys pulled_cold_;
   uint64_t cold_checksum_ = 0;
   const RowSpill* spill_ = nullptr;
@@ -353,6 +425,8 @@ class TableShard {
   DistinctKeys distinct_;
   std::vector<float> decoded_;   // one gradient
   std::vector<float> prepared_;  // the same, as the rule is to see it
+
+  mutable std::vector<uint8_t> initial_record_;  // scratch of InitialRecord
 
   // Scratch of Pin and TryGather.
   std::vector<uint32_t> absent_;  // which of the keys are not in memory

@@ -161,9 +161,14 @@ absl::Status NormaliseTableSpec(const RuleCheck& check, v1::TableSpec* spec) {
   PARAMO_RETURN_IF_ERROR(ValidateRange("dim", spec->dim(), 1, kDimMax));
   if (spec->has_tensor()) {
     PARAMO_RETURN_IF_ERROR(ValidateTensor(spec->tensor(), spec->dim()));
+    if (spec->admit_after() > 1 || spec->expire_after_seconds() > 0) {
+      return absl::InvalidArgumentError(
+          "admission and expiry apply to sparse tables, not to dense tensors");
+    }
   }
   PARAMO_RETURN_IF_ERROR(NormaliseRule(check, spec->mutable_rule()).status());
   FillFans(spec);
+  if (spec->admit_after() == 1) spec->clear_admit_after();  // the same as 0
   PARAMO_RETURN_IF_ERROR(ValidateInitializer(spec->initializer()));
   spec->mutable_non_finite();
   PARAMO_RETURN_IF_ERROR(ValidateNonFinite(spec->non_finite()));
@@ -200,6 +205,9 @@ std::string DescribeDifference(const v1::TableSpec& there,
                      asked.non_finite().clip());
   difference.Compare("seed", there.seed(), asked.seed());
   difference.Compare("codec", there.codec(), asked.codec());
+  difference.Compare("admit_after", there.admit_after(), asked.admit_after());
+  difference.Compare("expire_after_seconds", there.expire_after_seconds(),
+                     asked.expire_after_seconds());
   CompareGradientOptions(there, asked, difference);
   return difference.Text();
 }
