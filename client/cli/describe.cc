@@ -194,7 +194,7 @@ Records ServerRecords(const v1::ClusterState& state) {
 Records EmptyTableRecords() {
   return Records({"table", "id", "version", "dim", "shape", "rule",
                   "initializer", "gradients", "durability", "codec",
-                  "memory_budget"});
+                  "memory_budget", "admit_after", "expire_after"});
 }
 
 // As --durability takes it.
@@ -217,13 +217,18 @@ static std::string CodecText(uint32_t id) {
 
 void AddTable(const v1::Table& table, Records& records) {
   const v1::TableSpec& spec = table.spec();
-  records.Add({spec.name(), table.id(), table.version(), spec.dim(),
-               ShapeText(spec), RuleText(spec.rule()),
-               InitializerText(spec.initializer()), GradientText(spec),
-               DurabilityText(spec.durability()), CodecText(spec.codec()),
-               spec.memory_budget() == 0
-                   ? "none"
-                   : FormatSize(static_cast<int64_t>(spec.memory_budget()))});
+  records.Add(
+      {spec.name(), table.id(), table.version(), spec.dim(), ShapeText(spec),
+       RuleText(spec.rule()), InitializerText(spec.initializer()),
+       GradientText(spec), DurabilityText(spec.durability()),
+       CodecText(spec.codec()),
+       spec.memory_budget() == 0
+           ? "none"
+           : FormatSize(static_cast<int64_t>(spec.memory_budget())),
+       std::max(spec.admit_after(), 1u),
+       spec.expire_after_seconds() == 0
+           ? "never"
+           : absl::FormatDuration(absl::Seconds(spec.expire_after_seconds()))});
 }
 
 Records TableRecords(const v1::ClusterState& state) {

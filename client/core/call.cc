@@ -11,7 +11,9 @@ constexpr size_t kSpareCallsMax = 64;
 constexpr size_t kSpareParcelsMax = 256;
 
 void CutPart(uint32_t index, const Part& part, std::vector<Parcel>& parcels) {
-  const size_t row_bytes = 8 + part.value_bytes();
+  // A delete counts like a push, because the server loads its evicted rows.
+  const size_t row_bytes =
+      8 + std::max(part.value_bytes(), part.codec->row_bytes(part.dim()));
   const uint32_t rows_max = static_cast<uint32_t>(
       std::max<size_t>(1, kRequestBytesTarget / row_bytes));
   for (const ShardRun& run : part.split().runs) {

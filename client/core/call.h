@@ -14,9 +14,11 @@
 #include "client/core/table_handle.h"
 #include "common/base/ids.h"
 #include "common/codec/codec.h"
+#include "common/wire/form.h"
 #include "common/wire/section.h"
 #include "paramo/future.h"
 #include "paramo/options.h"
+#include "paramo/rows.h"
 #include "paramo/status.h"
 
 namespace paramo::client {
@@ -42,11 +44,20 @@ struct Part {
   Split key_split;                // of `keys`
   const Split* blocks = nullptr;  // a tensor's instead, of its handle
 
+  // What travels besides the values.
+  wire::Form form;
+  double lr_scale = 1;
+  size_t slot_floats = 0;  // per row; 0 unless the slots travel
+  RowState assigned;
+  std::span<float> slots;           // pulls
+  std::span<RowCounters> counters;  // pulls
+
   const Split& split() const { return blocks ? *blocks : key_split; }
   uint32_t dim() const { return handle->info.spec.dim; }
   // Bytes of a row on the wire.
   size_t value_bytes() const {
-    return codec->row_bytes(dim()) * (pulled.empty() ? 1 : 2);
+    return form.RowBytes(codec->row_bytes(dim()) * (pulled.empty() ? 1 : 2),
+                         slot_floats);
   }
   Key KeyAt(uint32_t position) const {
     return keys.empty() ? position : keys[position];

@@ -108,6 +108,8 @@ absl::Status ToProto(const TableSpec& spec, v1::TableSpec& out) {
   out.set_durability(
       static_cast<v1::Durability>(static_cast<int>(spec.durability)));
   out.set_memory_budget(spec.memory_budget);
+  out.set_admit_after(spec.admit_after);
+  out.set_expire_after_seconds(spec.expire_after_seconds);
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
                           FindCodec(absl::string_view(spec.codec)));
   out.set_codec(codec->id);
@@ -201,6 +203,8 @@ absl::StatusOr<TableInfo> FromProto(const v1::Table& table) {
   spec.delay_compensation = in.delay_compensation();
   spec.durability = static_cast<Durability>(static_cast<int>(in.durability()));
   spec.memory_budget = in.memory_budget();
+  spec.admit_after = in.admit_after();
+  spec.expire_after_seconds = in.expire_after_seconds();
   // One that this build does not have is a name that no request is sent with.
   const auto codec = FindCodec(in.codec());
   spec.codec = codec.ok() ? (*codec)->name : absl::StrCat(in.codec());

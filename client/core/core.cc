@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/errors.h"
+#include "client/core/part_form.h"
 #include "client/core/wire_request.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
@@ -111,13 +112,19 @@ Status Core::AddPart(const PullPart& in, const std::string& codec, Call& call) {
   part.keys = in.keys;
   part.rows = in.rows;
   SplitPart(in.whole, part);
-  return ChooseCodec(codec, part);
+  if (const absl::Status bad = SetForm(in, part); !bad.ok()) {
+    return BadPart(handle, std::string(bad.message()));
+  }
+  return ChooseCodec(part.form.plain() ? codec : "f32", part);
 }
 
 Status Core::AddPart(const PushPart& in, const std::string& codec, Call& call) {
   const TableHandle& handle = *in.handle;
-  Status shape =
-      CheckShape(handle, in.whole, in.keys.size(), in.grads.size(), "grads");
+  const bool deletes = in.kind == PushPart::Kind::kDelete;
+  Status shape = CheckShape(
+      handle, in.whole, in.keys.size(),
+      deletes ? in.keys.size() * handle.info.spec.dim : in.grads.size(),
+      in.kind == PushPart::Kind::kGradient ? "grads" : "values");
   if (!shape.ok()) return shape;
   if (!in.pulled.empty() && in.pulled.size() != in.grads.size()) {
     return BadPart(handle,
@@ -135,9 +142,12 @@ Status Core::AddPart(const PushPart& in, const std::string& codec, Call& call) {
   if (in.initial && !part.split().starts.empty()) {
     return BadPart(handle, "a key occurs twice; a row has one first value");
   }
+  if (const absl::Status bad = SetForm(in, part); !bad.ok()) {
+    return BadPart(handle, std::string(bad.message()));
+  }
   // First values are no gradients, whose errors pass: they are sent as they
   // are.
-  return ChooseCodec(in.initial ? "f32" : codec, part);
+  return ChooseCodec(in.initial || part.form.edits() ? "f32" : codec, part);
 }
 
 absl::Duration Core::Deadline(std::chrono::milliseconds wanted) const {

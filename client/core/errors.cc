@@ -27,6 +27,8 @@ std::string What(const Call& call) {
   }
   std::string what = call.is_push ? "push" : "pull";
   if (tables.empty()) return what;
+  if (call.parts[0].form.has(wire::Form::kAssign)) what = "assign";
+  if (call.parts[0].form.has(wire::Form::kDelete)) what = "delete";
   const size_t shown = std::min<size_t>(tables.size(), 4);
   absl::StrAppend(&what, tables.size() == 1 ? " of table " : " of tables ",
                   absl::StrJoin(tables.begin(), tables.begin() + shown, ", "));

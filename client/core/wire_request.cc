@@ -101,8 +101,20 @@ class RowWriter {
   std::vector<float> row_;
 };
 
+// Writes row `position` of `items`, unless they are empty.
+template <typename T>
+uint8_t* WriteState(std::span<const T> items, size_t width, size_t position,
+                    uint8_t* out) {
+  if (items.empty()) return out;
+  std::memcpy(out, &items[position * width], width * sizeof(T));
+  return out + width * sizeof(T);
+}
+
 void WriteValues(const Part& part, const Parcel& parcel,
                  const wire::SectionHeader& header, uint8_t* out) {
+  if (part.form.has(wire::Form::kDelete)) return;
+  std::memcpy(out, &part.lr_scale, part.form.prefix_bytes());
+  out += part.form.prefix_bytes();
   const size_t dim = part.dim();
   const Split& split = part.split();
   RowWriter writer(*part.codec, part.dim());
@@ -117,6 +129,8 @@ void WriteValues(const Part& part, const Parcel& parcel,
             ? 0
             : CodecSeed(header.session, header.seq, part.KeyAt(positions[0]));
     out = writer.Write(part.grads, positions, seed, out);
+    out = WriteState(part.assigned.slots, part.slot_floats, positions[0], out);
+    out = WriteState(part.assigned.counters, 1, positions[0], out);
     if (part.pulled.empty()) continue;
     out = writer.Write(part.pulled, positions.first(1), /*seed=*/0, out);
   }
@@ -168,6 +182,17 @@ class RopeReader {
   std::vector<uint8_t> seam_;
 };
 
+// Reads one row of `items` to each of `positions`, unless they are empty.
+template <typename T>
+void TakeState(RopeReader& reader, size_t width,
+               std::span<const uint32_t> positions, std::span<T> items) {
+  if (items.empty()) return;
+  const uint8_t* bytes = reader.Take(width * sizeof(T));
+  for (const size_t position : positions) {
+    std::memcpy(&items[position * width], bytes, width * sizeof(T));
+  }
+}
+
 // Rows in `codec` are decoded into the caller's, whole or cut at a tensor's
 // end.
 void TakeRows(const Rope& rope, wire::ByteRange values, const Codec& codec,
@@ -192,6 +217,8 @@ void TakeRows(const Rope& rope, wire::ByteRange values, const Codec& codec,
       codec.decode(bytes, dim, floats == dim ? row : decoded.data());
       if (floats < dim) std::copy_n(decoded.data(), floats, row);
     }
+    TakeState(reader, part.slot_floats, positions, part.slots);
+    TakeState(reader, 1, positions, part.counters);
     for (size_t i = 1; i < positions.size(); ++i) {
       std::memcpy(part.rows.data() + size_t{positions[i]} * dim, row,
                   4 * floats);
@@ -215,6 +242,14 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   SectionResult result;
   result.header = section.header;
   result.message = section.message;
+  if (section.header.reason == static_cast<uint32_t>(Reason::kCodec) &&
+      parcel.part != Parcel::kNoPart && !call.parts[parcel.part].form.plain()) {
+    result.header.code =
+        static_cast<uint32_t>(absl::StatusCode::kFailedPrecondition);
+    result.message =
+        "the server runs release 0.1.0, which lacks assign, delete, read, scan "
+        "and lr_scale; upgrade every server first";
+  }
   if (section.header.code != 0) return result;
   if (section.header.shard != parcel.shard) {
     return Failed(
@@ -225,7 +260,8 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   if (!parcel.is_pull) return result;
   const Part& part = call.parts[parcel.part];
   const size_t wanted = part.value_bytes() * (parcel.end - parcel.begin);
-  if (section.values.size != wanted || section.header.codec != part.codec->id) {
+  if (section.values.size != wanted ||
+      section.header.codec != (part.codec->id | part.form.bits())) {
     return Failed(
         absl::StatusCode::kInternal, Reason::kDimensions,
         absl::StrCat("the server answered a pull with ", section.values.size,
@@ -279,11 +315,12 @@ Message WriteRequest(const Outgoing& out, uint64_t id, uint64_t cluster_id,
     const size_t rows = parcel.end - parcel.begin;
     if (parcel.is_pull) {
       writer.AddPull(section.header, rows);
+    } else if (rows == 0) {
+      writer.AddPush(section.header, 0, 0);
     } else {
-      const size_t row_bytes = parcel.part == Parcel::kNoPart
-                                   ? 0
-                                   : call.parts[parcel.part].value_bytes();
-      writer.AddPush(section.header, rows, rows * row_bytes);
+      const Part& part = call.parts[parcel.part];
+      writer.AddPush(section.header, rows,
+                     part.form.prefix_bytes() + rows * part.value_bytes());
     }
     writer.SetKeys(next, HashToSend({next, rows}, section.again, sent));
     next += rows;

@@ -49,4 +49,9 @@ std::span<float> Borrowed::WritableFloats(py::handle array) {
   return SpanOf<float>(Take(array, PyBUF_WRITABLE, "f", sizeof(float)));
 }
 
+std::span<RowCounters> Borrowed::Counters(py::handle array) {
+  return SpanOf<RowCounters>(
+      Take(array, PyBUF_WRITABLE, "I", sizeof(uint32_t)));
+}
+
 }  // namespace paramo::python

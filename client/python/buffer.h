@@ -8,6 +8,8 @@
 #include <span>
 #include <vector>
 
+#include "paramo/rows.h"
+
 namespace paramo::python {
 
 // Views of contiguous arrays. Keeps them alive and in place, so it has to live
@@ -26,6 +28,7 @@ class Borrowed {
   std::span<const uint64_t> Keys(pybind11::handle array);
   std::span<const float> Floats(pybind11::handle array);
   std::span<float> WritableFloats(pybind11::handle array);
+  std::span<RowCounters> Counters(pybind11::handle array);  // [n, 3] uint32
 
  private:
   const Py_buffer& Take(pybind11::handle array, int flags, const char* formats,

@@ -32,6 +32,7 @@ struct Call {
 };
 
 // Parts are tuples: (table, keys, rows), or (tensor, None, values).
+// A fourth item is a dict of options (_Part in paramo/_core.pyi).
 std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
   auto call = std::make_shared<Call<PullPart>>();
   for (const py::handle item : parts) {
@@ -44,6 +45,10 @@ std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
                                call->memory.Keys(part[1]),
                                call->memory.WritableFloats(part[2]));
     }
+    if (part.size() < 4) continue;
+    const py::dict extra = part[3];
+    call->parts.back().WithState(call->memory.WritableFloats(extra["slots"]),
+                                 call->memory.Counters(extra["counters"]));
   }
   return call;
 }
@@ -60,7 +65,18 @@ std::shared_ptr<Call<PushPart>> PushCall(const py::list& parts, bool initial) {
                                call->memory.Keys(part[1]),
                                call->memory.Floats(part[2]));
     }
-    call->parts.back().initial = initial;
+    PushPart& push = call->parts.back();
+    push.initial = initial;
+    if (part.size() < 4) continue;
+    const py::dict extra = part[3];
+    if (extra.contains("lr_scale")) {
+      push.WithLrScale(extra["lr_scale"].cast<double>());
+    } else if (extra.contains("delete")) {
+      push.AsDelete();
+    } else {
+      push.AsAssign({call->memory.Floats(extra["slots"]),
+                     call->memory.Counters(extra["counters"])});
+    }
   }
   return call;
 }

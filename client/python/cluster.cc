@@ -4,6 +4,7 @@
 #include <pybind11/pybind11.h>
 #include <pybind11/stl.h>
 
+#include <algorithm>
 #include <chrono>
 #include <string>
 #include <utility>
@@ -55,6 +56,8 @@ TableSpec SpecOf(const py::dict& in) {
   TakeEnum(in, "durability", spec.durability);
   Take(in, "memory_budget", spec.memory_budget);
   Take(in, "codec", spec.codec);
+  Take(in, "admit_after", spec.admit_after);
+  Take(in, "expire_after", spec.expire_after_seconds);
   return spec;
 }
 
@@ -70,6 +73,11 @@ py::dict DictOf(const TableInfo& info) {
   out["rule_params"] = spec.rule.params;
   out["seed"] = spec.seed;
   out["codec"] = spec.codec;
+  out["admit_after"] = std::max(spec.admit_after, 1u);
+  out["expire_after"] = spec.expire_after_seconds;
+  py::dict slots;
+  for (const Slot& slot : SlotsOf(spec)) slots[slot.name.c_str()] = slot.floats;
+  out["slots"] = slots;
   return out;
 }
 
@@ -146,6 +154,32 @@ py::list ListTables(const Handle& handle) {
   return out;
 }
 
+// Returns a function that yields the arrays of the next batch, or None.
+py::cpp_function Scan(const Handle& handle, const Table& table, bool with_slots,
+                      size_t batch_rows, int64_t deadline_ms) {
+  // Shared with a call that goes on after Ctrl-C.
+  auto scanner = std::make_shared<RowScanner>(
+      table.Scan({with_slots, batch_rows, Milliseconds(deadline_ms)}));
+  auto batch = std::make_shared<RowBatch>();
+  return [handle, scanner, batch]() -> py::object {
+    const auto next = [scanner, batch](Cluster&) {
+      return scanner->Next(*batch);
+    };
+    if (!ValueOrRaise(Ask(handle, next))) return py::none();
+    const auto bytes = [](const auto& items) {
+      return py::bytearray(reinterpret_cast<const char*>(items.data()),
+                           items.size() * sizeof(items[0]));
+    };
+    return py::make_tuple(bytes(batch->keys), bytes(batch->values),
+                          bytes(batch->slots), bytes(batch->counters));
+  };
+}
+
+std::vector<uint64_t> KeyPerShard(const Handle& handle, const Table& table) {
+  const auto use = handle->Open();
+  return table.KeyPerShard();
+}
+
 void Flush(const Handle& handle, int64_t deadline_ms) {
   const auto until =
       std::chrono::steady_clock::now() + Milliseconds(deadline_ms);
@@ -182,6 +216,8 @@ void BindCluster(py::module_& module) {
       .def("open_tensor", &OpenTensor)
       .def("drop_table", &DropTable)
       .def("list_tables", &ListTables)
+      .def("scan", &Scan)
+      .def("key_per_shard", &KeyPerShard)
       .def("flush", &Flush)
       .def("close", &ClusterHandle::Close)
       .def_property_readonly("closed", &ClusterHandle::closed)

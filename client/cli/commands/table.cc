@@ -73,6 +73,16 @@ int RunTableCreate(const Args& args) {
             "of rows in memory, e.g. 512MiB; others are read back when used")
       .Default("none")
       .FlagOnly();
+  config
+      .Int("admit-after", table.admit_after, {1, UINT32_MAX},
+           "pushes until a key gets a row")
+      .FlagOnly();
+  config
+      .Duration("expire-after", table.expire_after,
+                {absl::ZeroDuration(), absl::Hours(24 * 3650)},
+                "delete rows not updated for this long")
+      .Default("never")
+      .FlagOnly();
   table.gradients.AddTo(config);
   flags.AddTo(config);
   config.Check([&] { return ReadTableSpec(table, spec); });

@@ -149,6 +149,9 @@ absl::Status ReadTableSpec(const TableFlags& flags, v1::TableSpec& spec) {
   PARAMO_RETURN_IF_ERROR(ReadGradientFlags(flags.gradients, spec));
   spec.set_durability(DurabilityOf(flags.durability));
   spec.set_memory_budget(flags.memory_budget);
+  if (flags.admit_after > 1) spec.set_admit_after(flags.admit_after);
+  spec.set_expire_after_seconds(static_cast<uint32_t>(
+      absl::ToInt64Seconds(absl::Ceil(flags.expire_after, absl::Seconds(1)))));
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
                           FindCodec(absl::string_view(flags.codec)));
   spec.set_codec(codec->id);

@@ -6,6 +6,7 @@
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
+#include "absl/time/time.h"
 #include "client/cli/commands/gradient_spec.h"
 
 namespace paramo::v1 {
@@ -31,6 +32,8 @@ struct TableFlags {
   uint64_t memory_budget = 0;         // bytes; 0: none
   std::string codec = "f32";
   GradientFlags gradients;
+  uint32_t admit_after = 1;
+  absl::Duration expire_after;  // zero: never
 };
 
 // What --codec takes.

@@ -18,6 +18,7 @@ from paramo.errors import (Cancelled, DataLoss, DeadlineExceeded,
 from paramo.futures import Future
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
+from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
                           RMSprop, Round, RowwiseAdagrad, Rule, Sync, Uniform,
@@ -41,6 +42,7 @@ __all__ = [
     "FailedPrecondition", "Future", "Initializer", "InvalidArgument", "Job",
     "LocalCluster", "Momentum", "Nesterov", "Normal", "NotFound",
     "ParamoError", "PermissionDenied", "RMSprop", "ResourceExhausted", "Round",
+    "RowBatch",
     "RowwiseAdagrad", "Rule", "SGD", "SSP", "SchemaMismatch", "SessionExpired",
     "Shard", "StaleRead", "Sync", "Table", "Unauthenticated", "Unavailable",
     "Uniform", "Xavier", "Zeros", "connect", "torchrec_library",

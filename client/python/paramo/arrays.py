@@ -47,7 +47,8 @@ class Context:
                hint: str) -> InvalidArgument:
         return kind(message, action=f"{self.verb} of table {self.table}",
                     table=self.table, hint=hint,
-                    applied="no" if self.verb == "push" else None)
+                    applied="no" if self.verb in ("push", "assign", "delete")
+                    else None)
 
 
 def array_of(value: Any, name: str, context: Context) -> npt.NDArray[Any]:

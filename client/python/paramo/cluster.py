@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import weakref
 from html import escape
@@ -101,7 +102,8 @@ class Cluster:
               seed: int = 0, clip_value: float = 0.0, clip_norm: float = 0.0,
               non_finite: str = "reject", clip: float = 0.0,
               durability: str = "logged", codec: str = "f32",
-              memory_budget: int = 0) -> Table:
+              memory_budget: int = 0, admit_after: int = 1,
+              expire_after: float = 0) -> Table:
         """Creates a table, or opens one that has an equal spec; without `dim`
         it only opens.
 
@@ -117,6 +119,10 @@ class Cluster:
             codec: how values travel when a call names none: "f32", "f16",
                 "bf16" or "int8". Arrays are float32 whatever it is.
             memory_budget: bytes of rows in memory; 0: all of them.
+            admit_after: a key gets a row at this push; earlier gradients
+                are discarded.
+            expire_after: seconds without a push or assign after which a row
+                is deleted; 0: never.
 
         Raises:
             SchemaMismatch: it is there with another spec; with the difference.
@@ -130,7 +136,8 @@ class Cluster:
         4
         """
         if dim is None:
-            if rule is not None or init is not None:
+            if (rule is not None or init is not None or admit_after != 1
+                    or expire_after):
                 raise InvalidArgument(
                     f"table {name!r} is to be created without a width",
                     action=f"create table {name}", hint="dim=16, say")
@@ -143,6 +150,10 @@ class Cluster:
             durability=_choice(durability, "durability", _DURABILITY),
             codec=codec, memory_budget=_count(memory_budget, "memory_budget",
                                               least=0, below=2**64))
+        if isinstance(expire_after, float) and 0 <= expire_after < math.inf:
+            expire_after = math.ceil(expire_after)
+        spec.update(admit_after=_count(admit_after, "admit_after"),
+                    expire_after=_count(expire_after, "expire_after", least=0))
         return Table(self, self._core.create_table(spec))
 
     def dense(self, name: str, values: Mapping[str, Any], *,
@@ -290,6 +301,21 @@ class Cluster:
         caller, options = self._caller(deadline, push=True, **more)
         return _ack(caller.push(parts, **options), options["clock"])
 
+    def _edit(self, parts: list[Any], deadline: float | None) -> Ack:
+        """Assigns or deletes, which is never part of a job's step."""
+        ms = 0 if deadline is None else _milliseconds(deadline, "deadline")
+        return _ack(self._core.push(parts, deadline_ms=ms), 0)
+
+    def _scanner(self, table: _core.Table, state: bool, batch_rows: int | None,
+                 deadline: float | None) -> Any:
+        return self._core.scan(
+            table, state,
+            0 if batch_rows is None else _count(batch_rows, "batch_rows"),
+            0 if deadline is None else _milliseconds(deadline, "deadline"))
+
+    def _has_joined(self) -> bool:
+        return self._job is not None and self._job._core is not None
+
     def _pull_async(self, parts: list[Any], answer: T,
                     deadline: float | None, **more: Any) -> Future[T]:
         caller, options = self._caller(deadline, **more)
@@ -357,7 +383,7 @@ def _milliseconds(seconds: float, name: str) -> int:
     return max(1, round(seconds * 1000))
 
 
-def _count(value: int, name: str, least: int = 1, below: int = 2**31) -> int:
+def _count(value: Any, name: str, least: int = 1, below: int = 2**31) -> int:
     if not isinstance(value, (int, np.integer)) or not least <= value < below:
         raise InvalidArgument(f"{name} is {value!r}",
                               hint=f"{name} is a number from {least} on")

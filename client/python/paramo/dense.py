@@ -9,6 +9,7 @@ import numpy as np
 
 from paramo.arrays import Context, Rows, out_of, rows_of
 from paramo.futures import Future
+from paramo.row_state import State, StateLayout, with_lr_scale
 from paramo.table import Ack
 
 if TYPE_CHECKING:
@@ -49,11 +50,11 @@ class Dense:
         self._cluster._pull(parts, deadline, codec=codec)
         return arrays
 
-    def push(self, grads: Mapping[str, Any], *,
+    def push(self, grads: Mapping[str, Any], *, lr_scale: float = 1.0,
              deadline: float | None = None, codec: str = "") -> Ack:
         """Applies gradients, float32 in their tensors' shapes; tensors that
-        are not named stay as they are."""
-        return self._cluster._push(self._push_parts(grads), deadline,
+        are not named stay as they are. `lr_scale`: as for `Table.push`."""
+        return self._cluster._push(self._push_parts(grads, lr_scale), deadline,
                                    codec=codec)
 
     def pull_async(self, out: Mapping[str, Any] | None = None, *,
@@ -62,11 +63,54 @@ class Dense:
         parts, arrays = self._pull_parts(out)
         return self._cluster._pull_async(parts, arrays, deadline, codec=codec)
 
-    def push_async(self, grads: Mapping[str, Any], *,
+    def push_async(self, grads: Mapping[str, Any], *, lr_scale: float = 1.0,
                    deadline: float | None = None,
                    codec: str = "") -> Future[Ack]:
-        return self._cluster._push_async(self._push_parts(grads), deadline,
-                                         codec=codec)
+        return self._cluster._push_async(self._push_parts(grads, lr_scale),
+                                         deadline, codec=codec)
+
+    def assign(self, values: Mapping[str, Any],
+               state: Mapping[str, Mapping[str, Any]] | None = None, *,
+               deadline: float | None = None) -> Ack:
+        """Overwrites the named tensors; effects and errors as `Table.assign`.
+
+        Args:
+            values: float32 arrays in their tensors' shapes.
+            state: for any of these tensors, its state as `read` returns it;
+                "step" may be a single number.
+        """
+        state = state or {}
+        for key in state:
+            if key not in values:
+                raise self._context("assign", key).invalid(
+                    f"state is given for {key!r}, but no value",
+                    "assign a tensor's value along with its state")
+        parts = []
+        for key, value in values.items():
+            core = self._known(key, "assign")
+            array = rows_of(value, key, self.shapes[key],
+                            self._context("assign", key))
+            packed = StateLayout(core.info, None).pack(state.get(key))
+            parts.append((core, None, array, packed))
+        if self._cluster._has_joined():
+            self.pull(deadline=deadline)  # waits for earlier steps
+        return self._cluster._edit(parts, deadline)
+
+    def read(self, *, deadline: float | None = None) -> tuple[
+            dict[str, Rows], dict[str, State]]:
+        """Returns exact values and optimizer state, both by tensor name.
+
+        A state is as `RowBatch.state`, with slots in the tensor's shape.
+        Counters and row-wise slots have one entry per block of the tensor.
+        Errors: as for `pull`.
+        """
+        parts, values = self._pull_parts(None)
+        layouts = [StateLayout(part[0].info, None) for part in parts]
+        parts = [(*part, layout.buffers())
+                 for part, layout in zip(parts, layouts)]
+        self._cluster._pull(parts, deadline)
+        return values, {key: layout.unpack(part[3])
+                        for key, layout, part in zip(values, layouts, parts)}
 
     def __repr__(self) -> str:
         shapes = ", ".join(f"{key}{list(shape)}"
@@ -100,8 +144,9 @@ class Dense:
             parts.append((core, None, array))
         return parts, arrays
 
-    def _push_parts(self, grads: Mapping[str, Any]) -> list[Any]:
-        return [(self._known(key, "push"), None,
-                 rows_of(grad, key, self.shapes[key],
-                         self._context("push", key)))
+    def _push_parts(self, grads: Mapping[str, Any],
+                    lr_scale: float = 1.0) -> list[Any]:
+        return [with_lr_scale((self._known(key, "push"), None,
+                               rows_of(grad, key, self.shapes[key],
+                                       self._context("push", key))), lr_scale)
                 for key, grad in grads.items()]

@@ -67,9 +67,9 @@ def stage(value: Any, name: str, context: Context) -> Rows:
     return staged
 
 
-def deliver(parts: Iterable[tuple[Any, Any, Any]]) -> None:
+def deliver(parts: Iterable[tuple[Any, ...]]) -> None:
     """Takes what was pulled to the GPU, where it was asked for there."""
-    for _, _, rows in parts:
+    for _, _, rows, *_ in parts:
         if type(rows) is Staged:
             rows.deliver()
 

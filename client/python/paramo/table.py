@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from html import escape
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Iterator, Mapping, NamedTuple
 
 import numpy as np
 
 from paramo.arrays import Context, Keys, Rows, keys_of, out_of, rows_of
 from paramo.futures import Future
+from paramo.row_state import (RowBatch, StateLayout, scanned_batch,
+                              with_lr_scale)
 
 if TYPE_CHECKING:
     from paramo.cluster import Cluster
@@ -64,6 +66,8 @@ class Table:
         self.rule: str = info["rule"]
         self.rule_params: dict[str, float] = info["rule_params"]
         self.codec: str = info["codec"]
+        # Floats per row of each part of the optimizer state.
+        self.slots: dict[str, int] = info["slots"]
         self._pulling = Context("pull", self.name)
         self._pushing = Context("push", self.name)
 
@@ -98,13 +102,14 @@ class Table:
         self._cluster._pull([part], deadline, codec=codec)
         return rows if out is None else out
 
-    def push(self, keys: Any, grads: Any, *,
+    def push(self, keys: Any, grads: Any, *, lr_scale: float = 1.0,
              deadline: float | None = None, codec: str = "") -> Ack:
         """Applies one gradient per key, exactly once whatever is retried.
 
         Args:
             keys: [n] as for `pull`; gradients of the same key are summed.
             grads: [n, dim] float32.
+            lr_scale: multiplies the table's learning rate, 0 to 1e12.
             deadline: seconds; the connection's if not given.
             codec: how gradients travel and are logged, as for `pull`; "int8"
                 rounds them at random, without bias.
@@ -118,8 +123,8 @@ class Table:
         Traceback (most recent call last):
         paramo.errors.InvalidArgument: INVALID_ARGUMENT: the gradient of key ...
         """
-        return self._cluster._push([self._push_part(keys, grads)], deadline,
-                                   codec=codec)
+        return self._cluster._push([self._push_part(keys, grads, lr_scale)],
+                                   deadline, codec=codec)
 
     def pull_async(self, keys: Any, out: Any = None, *,
                    deadline: float | None = None,
@@ -129,13 +134,83 @@ class Table:
         return self._cluster._pull_async([part], rows if out is None else out,
                                          deadline, codec=codec)
 
-    def push_async(self, keys: Any, grads: Any, *,
+    def push_async(self, keys: Any, grads: Any, *, lr_scale: float = 1.0,
                    deadline: float | None = None,
                    codec: str = "") -> Future[Ack]:
         """As `push`, without waiting. The arrays must not change until it is
         ready."""
-        return self._cluster._push_async([self._push_part(keys, grads)],
-                                         deadline, codec=codec)
+        return self._cluster._push_async(
+            [self._push_part(keys, grads, lr_scale)], deadline, codec=codec)
+
+    def assign(self, keys: Any, values: Any,
+               state: Mapping[str, Any] | None = None, *,
+               deadline: float | None = None) -> Ack:
+        """Overwrites or creates rows, bit for bit and exactly once.
+
+        In a job it waits for earlier steps as a pull does, then takes effect
+        at once.
+
+        Args:
+            keys: [n] as for `pull`, without duplicates.
+            values: [n, dim] float32.
+            state: all slots, "step" or both, as in `RowBatch.state`. What is
+                left out stays unchanged, or is zero in a new row.
+            deadline: seconds; the connection's if not given.
+
+        Raises:
+            InvalidArgument: arrays, a duplicate key, a NaN or an infinity.
+                Nothing was changed.
+            DeadlineExceeded, Unavailable: as for `push`.
+
+        >>> t = getfixture("cluster").table("assign-doc", dim=2)
+        >>> _ = t.assign([4, 5], [[1, 2], [3, 4]])
+        >>> _ = t.delete([4])
+        >>> [(keys.tolist(), values.tolist()) for keys, values, _ in t.scan()]
+        [([5], [[3.0, 4.0]])]
+        """
+        context = Context("assign", self.name)
+        keys = keys_of(keys, context)
+        values = rows_of(values, "values", (len(keys), self.dim), context)
+        packed = StateLayout(self._core.info, len(keys)).pack(state)
+        self._await_steps(deadline)
+        return self._cluster._edit([(self._core, keys, values, packed)],
+                                   deadline)
+
+    def delete(self, keys: Any, *, deadline: float | None = None) -> Ack:
+        """Removes the rows of `keys`, [n], with their state; missing and
+        duplicate keys are ignored. Jobs and errors: as for `assign`."""
+        part = (self._core, keys_of(keys, Context("delete", self.name)),
+                np.empty(0, np.float32), {"delete": True})
+        self._await_steps(deadline)
+        return self._cluster._edit([part], deadline)
+
+    def read(self, keys: Any, *, deadline: float | None = None) -> RowBatch:
+        """As `pull`, but exact and with the optimizer state. A key that was
+        never updated has its initial value and a "count" of 0."""
+        part, values = self._pull_part(keys, None)
+        layout = StateLayout(self._core.info, len(values))
+        packed = layout.buffers()
+        self._cluster._pull([(*part, packed)], deadline)
+        return RowBatch(part[1], values, layout.unpack(packed))
+
+    def scan(self, *, state: bool = False, batch_rows: int | None = None,
+             deadline: float | None = None) -> Iterator[RowBatch]:
+        """Yields all rows in batches, evicted ones included, in no global
+        order. A row that exists during the whole scan comes exactly once, with
+        its value at the time it is read.
+
+        Args:
+            state: whether to fetch the optimizer state.
+            batch_rows: most rows in a batch; about 4 MiB if not given.
+            deadline: seconds per request; the connection's if not given.
+
+        Raises:
+            NotFound, DeadlineExceeded: as for `pull`.
+        """
+        fetch = self._cluster._scanner(self._core, state, batch_rows, deadline)
+        self._await_steps(deadline)
+        while (raw := fetch()) is not None:
+            yield scanned_batch(self._core.info, raw, state)
 
     def __repr__(self) -> str:
         params = ", ".join(f"{k}={v:g}" for k, v in self.rule_params.items())
@@ -144,6 +219,11 @@ class Table:
 
     def _repr_html_(self) -> str:
         return f"<code>{escape(repr(self))}</code>"
+
+    def _await_steps(self, deadline: float | None) -> None:
+        if self._cluster._has_joined():
+            self.pull(self._cluster._core.key_per_shard(self._core),
+                      deadline=deadline)
 
     def _pull_part(self, keys: Any, out: Any) -> tuple[tuple[Any, Keys, Rows],
                                                        Rows]:
@@ -155,8 +235,9 @@ class Table:
             rows = out_of(out, shape, self._pulling)
         return (self._core, checked, rows), rows
 
-    def _push_part(self, keys: Any, grads: Any) -> tuple[Any, Keys, Rows]:
+    def _push_part(self, keys: Any, grads: Any,
+                   lr_scale: float = 1.0) -> tuple[Any, ...]:
         checked = keys_of(keys, self._pushing)
         shape = (checked.shape[0], self.dim)
-        return (self._core, checked,
-                rows_of(grads, "grads", shape, self._pushing))
+        rows = rows_of(grads, "grads", shape, self._pushing)
+        return with_lr_scale((self._core, checked, rows), lr_scale)

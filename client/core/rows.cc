@@ -1,0 +1,217 @@
+// Assign, Delete, Read and Scan of tables and tensors.
+#include "paramo/rows.h"
+
+#include <algorithm>
+#include <cstring>
+#include <numeric>
+#include <utility>
+
+#include "absl/time/clock.h"
+#include "client/core/core.h"
+#include "client/core/errors.h"
+#include "common/routing/routing.h"
+#include "paramo/tensor.h"
+#include "paramo/v1/admin.pb.h"
+
+namespace paramo {
+namespace {
+
+// After this long, a listing is retried at the shard's current primary.
+constexpr absl::Duration kListTimeout = absl::Seconds(10);
+constexpr absl::Duration kListRetryDelay = absl::Milliseconds(50);
+
+Result<PushAck> Send(const PushPart& part, const PushOptions& options) {
+  client::CallOptions call;
+  call.deadline = options.deadline;
+  return part.handle->core->Push({&part, 1}, {}, call).get();
+}
+
+// Reads `part`, and the state of its rows, batch.keys, into `batch`.
+Status Fetch(PullPart part, bool with_slots, std::chrono::milliseconds deadline,
+             RowBatch& batch) {
+  const client::TableHandle& handle = *part.handle;
+  const TableSpec& spec = handle.info.spec;
+  const size_t n = batch.keys.size();
+  batch.values.resize(part.whole ? handle.elements : n * spec.dim);
+  batch.slots.resize(with_slots ? n * SlotFloats(spec) : 0);
+  batch.counters.resize(n);
+  part.rows = batch.values;
+  part.WithState(batch.slots, batch.counters);
+  client::CallOptions call;
+  call.deadline = deadline;
+  return handle.core->Pull({&part, 1}, handle.core->OpenedSession(), call)
+      .get();
+}
+
+// Drops the rows that were deleted between listing and reading.
+void DropMissing(const TableSpec& spec, RowBatch& batch) {
+  const uint32_t count_min = std::max(spec.admit_after, 1U);
+  const size_t n = batch.keys.size();
+  const auto compact = [&](auto& items) {
+    const size_t width = items.size() / n;
+    size_t kept = 0;
+    for (size_t i = 0; i < n; ++i) {
+      if (batch.counters[i].count < count_min) continue;
+      if (kept != i) {
+        std::copy_n(items.data() + i * width, width,
+                    items.data() + kept * width);
+      }
+      ++kept;
+    }
+    items.resize(kept * width);
+  };
+  compact(batch.keys);
+  compact(batch.values);
+  compact(batch.slots);
+  compact(batch.counters);  // last, because the others depend on it
+}
+
+}  // namespace
+
+inline namespace sdk {
+
+// Part of the row format (docs/formats/row.md).
+std::vector<Slot> SlotsOf(const TableSpec& spec) {
+  const std::string& rule = spec.rule.name;
+  const uint32_t dim = spec.dim;
+  if (rule == "momentum" || rule == "nesterov") return {{"velocity", dim}};
+  if (rule == "adagrad") return {{"square_sum", dim}};
+  if (rule == "rowwise_adagrad") return {{"square_sum", 1}};
+  if (rule == "rmsprop") return {{"mean_square", dim}};
+  if (rule == "adam" || rule == "adamw") {
+    return {{"mean", dim}, {"mean_square", dim}};
+  }
+  if (rule == "ftrl") return {{"z", dim}, {"n", dim}};
+  return {};
+}
+
+size_t SlotFloats(const TableSpec& spec) {
+  size_t floats = 0;
+  for (const Slot& slot : SlotsOf(spec)) floats += slot.floats;
+  return floats;
+}
+
+Result<PushAck> Table::Assign(std::span<const uint64_t> keys,
+                              std::span<const float> values,
+                              const RowState& state,
+                              const PushOptions& options) const {
+  return Send(PushPart(*this, keys, values).AsAssign(state), options);
+}
+
+Result<PushAck> Table::Delete(std::span<const uint64_t> keys,
+                              const PushOptions& options) const {
+  return Send(PushPart(*this, keys, {}).AsDelete(), options);
+}
+
+Result<RowBatch> Table::Read(std::span<const uint64_t> keys,
+                             const PullOptions& options) const {
+  RowBatch batch;
+  batch.keys.assign(keys.begin(), keys.end());
+  const Status read =
+      Fetch({*this, keys, {}}, /*with_slots=*/true, options.deadline, batch);
+  if (!read.ok()) return read;
+  return batch;
+}
+
+RowScanner Table::Scan(const ScanOptions& options) const {
+  return {handle_, options};
+}
+
+std::vector<uint64_t> Table::KeyPerShard() const {
+  const uint32_t shards = handle_->core->view().map()->shard_count();
+  std::vector<uint64_t> keys(shards, 0);
+  for (uint64_t key = 1, found = 0; found < shards; ++key) {
+    if (std::exchange(keys[ShardOf(info().id, key, shards)], key) == 0) ++found;
+  }
+  return keys;
+}
+
+Result<PushAck> Tensor::Assign(std::span<const float> values,
+                               const RowState& state,
+                               const PushOptions& options) const {
+  return Send(PushPart(*this, values).AsAssign(state), options);
+}
+
+Result<RowBatch> Tensor::Read(const PullOptions& options) const {
+  RowBatch batch;
+  batch.keys.resize(handle_->blocks->order.size());
+  std::iota(batch.keys.begin(), batch.keys.end(), uint64_t{0});
+  const Status read =
+      Fetch({*this, {}}, /*with_slots=*/true, options.deadline, batch);
+  if (!read.ok()) return read;
+  return batch;
+}
+
+RowScanner::RowScanner(std::shared_ptr<const client::TableHandle> handle,
+                       const ScanOptions& options)
+    : handle_(std::move(handle)), options_(options) {
+  if (options_.batch_rows > 0) return;
+  const TableSpec& spec = handle_->info.spec;
+  const size_t floats = spec.dim + (options.with_slots ? SlotFloats(spec) : 0);
+  options_.batch_rows =
+      client::kRequestBytesTarget /
+      (sizeof(Key) + floats * sizeof(float) + sizeof(RowCounters));
+}
+
+Result<bool> RowScanner::Next(RowBatch& batch) {
+  const Table table = client::Core::MakeTable(handle_);
+  const uint32_t shards = handle_->core->view().map()->shard_count();
+  while (next_ < listed_.size() || shard_ < shards) {
+    if (next_ == listed_.size()) {
+      if (const Status listed = ListMoreKeys(); !listed.ok()) return listed;
+      continue;
+    }
+    const auto keys =
+        absl::MakeSpan(listed_).subspan(next_, options_.batch_rows);
+    batch.keys.assign(keys.begin(), keys.end());
+    const Status read = Fetch({table, batch.keys, {}}, options_.with_slots,
+                              options_.deadline, batch);
+    if (!read.ok()) return read;
+    next_ += keys.size();
+    DropMissing(table.info().spec, batch);
+    if (!batch.keys.empty()) return true;
+  }
+  return false;
+}
+
+Status RowScanner::ListMoreKeys() {
+  client::Core& core = *handle_->core;
+  const Table table = client::Core::MakeTable(handle_);
+  const absl::Duration until =
+      core.clock().Now() + core.Deadline(options_.deadline);
+  const auto left = [&] { return until - core.clock().Now(); };
+  while (true) {
+    const std::string address = core.view().map()->address(shard_);
+    client::Answer<v1::ListKeysReply> reply =
+        absl::UnavailableError("a shard has no primary");
+    if (!address.empty()) {
+      reply =
+          core.control().ListKeys(address, table.info().id, shard_, from_,
+                                  /*limit=*/0, std::min(left(), kListTimeout));
+    }
+    if (reply.ok()) {
+      const std::string& bytes = (*reply)->keys();
+      listed_.resize(bytes.size() / sizeof(Key));
+      bytes.copy(reinterpret_cast<char*>(listed_.data()),
+                 listed_.size() * sizeof(Key));
+      next_ = 0;
+      const bool more = (*reply)->more() && !listed_.empty();
+      from_ = more ? listed_.back() + 1 : 0;
+      shard_ += more ? 0 : 1;
+      return {};
+    }
+    absl::SleepFor(kListRetryDelay);
+    const auto deadline = absl::ToChronoMilliseconds(left());
+    if (deadline.count() <= 0) {
+      return client::FromAbsl(reply.status(), "scan table", table.name());
+    }
+    // A pull waits for the shard's next primary and reports a dropped table.
+    const Key key = table.KeyPerShard()[shard_];
+    std::vector<float> row(table.dim());
+    Status served = table.Pull({&key, 1}, row, {.deadline = deadline});
+    if (!served.ok()) return served;
+  }
+}
+
+}  // namespace sdk
+}  // namespace paramo
