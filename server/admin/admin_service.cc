@@ -5,7 +5,6 @@
 #include <algorithm>
 #include <memory>
 #include <string>
-#include <thread>
 #include <utility>
 #include <vector>
 
@@ -15,6 +14,7 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
+#include "server/service/blocking_method.h"
 
 namespace paramo {
 namespace {
@@ -97,50 +97,22 @@ absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
     const TableShard* table = shard.table(request.table());
     found = table == nullptr ? NoTable(request.table()) : absl::OkStatus();
     if (table == nullptr) return;
-    keys = table->Keys(request.from(), size_t{limit} + 1);
+    keys = table->UnsortedKeys(request.from(), size_t{limit} + 1);
   });
   PARAMO_RETURN_IF_ERROR(found);
+  std::sort(keys.begin(), keys.end());
   reply.set_more(keys.size() > limit);
   keys.resize(std::min<size_t>(keys.size(), limit));
   reply.set_keys(keys.data(), keys.size() * sizeof(Key));
   return absl::OkStatus();
 }
 
-template <typename Request, typename Reply>
-SideMethod AdminService::Method(
-    const char* name,
-    absl::Status (AdminService::*answer)(const Request&, Reply&)) {
-  auto handler = [this, name, answer](std::shared_ptr<SideCall> call,
-                                      const std::string& bytes) {
-    Request request;
-    if (!request.ParseFromString(bytes)) {
-      return call->Finish(absl::InvalidArgumentError(
-          absl::StrCat("not what Admin.", name, " takes (see admin.proto)")));
-    }
-    auto token = std::make_unique<LiveCalls::Token>(running_);
-    if (running_.count() > kAdminCallsMax) {
-      return call->Finish(absl::ResourceExhaustedError(
-          "as many answers are being made as there may be; try again"));
-    }
-    std::thread([this, answer, call = std::move(call),
-                 request = std::move(request), token = std::move(token)] {
-      Reply reply;
-      const absl::Status status = (this->*answer)(request, reply);
-      auto last =
-          status.ok()
-              ? std::make_shared<const std::string>(reply.SerializeAsString())
-              : nullptr;
-      call->Finish(status, std::move(last));
-    }).detach();
-  };
-  return {name, std::move(handler)};
-}
-
 SideService AdminService::Service() {
-  return {"paramo.v1.Admin",
-          {Method("Stats", &AdminService::Stats),
-           Method("Checksum", &AdminService::Checksum),
-           Method("ListKeys", &AdminService::ListKeys)}};
+  return {
+      "paramo.v1.Admin",
+      {BlockingMethod("Stats", this, &AdminService::Stats, running_),
+       BlockingMethod("Checksum", this, &AdminService::Checksum, running_),
+       BlockingMethod("ListKeys", this, &AdminService::ListKeys, running_)}};
 }
 
 }  // namespace paramo

@@ -46,11 +46,6 @@ class AdminService {
   absl::Status ListKeys(const v1::ListKeysRequest& request,
                         v1::ListKeysReply& reply);
 
-  template <typename Request, typename Reply>
-  SideMethod Method(const char* name,
-                    absl::Status (AdminService::*answer)(const Request&,
-                                                         Reply&));
-
   MetricsRegistry& metrics_;
   const ForEachShard for_each_;
   const absl::Time started_;

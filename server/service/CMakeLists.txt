@@ -6,7 +6,7 @@ paramo_library(server/service
   DEPS paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
   PRIVATE_DEPS paramo::common_config paramo::common_routing
-    paramo::server_admin paramo::proto_grpc)
+    paramo::server_admin paramo::server_snapshot paramo::proto_grpc)
 paramo_binary(paramo-server
   SOURCES server_main.cc
   DEPS paramo::server_service paramo::common_config)

@@ -33,6 +33,7 @@
 #include "server/service/server_log.h"
 #include "server/service/shard_host.h"
 #include "server/service/stored_rows.h"
+#include "server/snapshot/snapshot_agent.h"
 #include "server/store/data_dir.h"
 #include "server/store/meta_store.h"
 #include "server/store/row_spill.h"
@@ -129,6 +130,7 @@ struct Server::Parts {
   std::unique_ptr<PeerService> peer_service;
   StateWatch state_watch;
   std::unique_ptr<AdminService> admin;
+  std::unique_ptr<SnapshotAgent> snapshots;
   std::unique_ptr<MetricsHttp> metrics_http;
   std::unique_ptr<ShmLanes> shm;
   std::unique_ptr<DataServer> data_server;
@@ -289,6 +291,12 @@ absl::Status Server::Parts::Listen() {
   peer_service = std::make_unique<PeerService>(*shards, links, metrics);
   admin = std::make_unique<AdminService>(
       metrics, [this](const auto& read) { shards->ForEachShard(read); });
+  snapshots = std::make_unique<SnapshotAgent>(
+      SnapshotAgent::Options{.data_dir = options.data_dir,
+                             .shards = [this] { return shards->shards(); },
+                             .rows = rows.get(),
+                             .counters = &counters,
+                             .clock = &clock});
 
   OfferShm();
   DataServer::Options listening;
@@ -302,7 +310,8 @@ absl::Status Server::Parts::Listen() {
       data_service->Handle(std::move(call));
     }
   };
-  listening.side = {admin->Service(), state_watch.Service()};
+  listening.side = {admin->Service(), snapshots->Service(),
+                    state_watch.Service()};
   listening.reflection = options.reflection;
   listening.connections.per_peer = options.connections_per_peer_max;
   listening.receive_bytes_max = options.receive_bytes_max;
@@ -529,6 +538,7 @@ absl::Status Server::Stop() {
   if (parts->shards != nullptr) parts->shards->StopServing();
   parts->state_watch.Stop();
   if (parts->data_server != nullptr) parts->data_server->Shutdown(kDrainTime);
+  parts->snapshots.reset();
 
   if (parts->write_behind == nullptr) return absl::OkStatus();  // never opened
   // What came last is applied, or counts as dirty, before anybody looks.

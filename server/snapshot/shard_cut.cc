@@ -1,0 +1,127 @@
+#include "server/snapshot/shard_cut.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/algorithm/container.h"
+#include "paramo/v1/snapshot.pb.h"
+
+namespace paramo {
+namespace {
+
+// Rounds without members or contributions do not count: a shard that missed the
+// last step of a job's only worker never closes that round.
+WorkerClock UnappliedRound(const ShardJob& job) {
+  const SyncPolicy& policy = job.policy();
+  WorkerClock round = job.rounds().first();
+  for (const auto& [worker, member] : policy.members()) {
+    round = std::min(round, std::max(member.first, policy.open_round()));
+  }
+  return round;
+}
+
+void ReportJob(const ShardJob& job, v1::HoldReply& reply) {
+  const bool first = !reply.jobs().contains(job.id());
+  const auto lowest = [first](WorkerClock others, WorkerClock own) {
+    return first ? own : std::min(others, own);
+  };
+  v1::HoldReply::Job& out = (*reply.mutable_jobs())[job.id()];
+  out.set_open_round(std::max(out.open_round(), job.policy().open_round()));
+  out.set_unapplied_round(lowest(out.unapplied_round(), UnappliedRound(job)));
+  out.set_finished_steps(
+      lowest(out.finished_steps(), job.policy().VisibleClock()));
+}
+
+}  // namespace
+
+void ShardCut::Hold(std::shared_ptr<const CutLimits> limits) {
+  if (!std::exchange(held_, true)) last_before_hold_ = shard_.replica().last();
+  shard_.SetHold(std::move(limits));
+}
+
+void ShardCut::Release() {
+  if (std::exchange(held_, false)) shard_.SetHold(nullptr);
+}
+
+uint64_t ShardCut::SettledVersion() const {
+  const bool settled = held_ && shard_.replica().applied() >= last_before_hold_;
+  return settled ? shard_.served_version() : 0;
+}
+
+void ShardCut::Report(const v1::CapturePlan& plan, v1::HoldReply& reply) const {
+  for (const auto& [id, session] : shard_.sessions()) {
+    const JobMember* member = shard_.jobs().MemberOf(id);
+    if (member != nullptr && member->job->has_rounds()) continue;
+    v1::HoldReply::Session& out = (*reply.mutable_sessions())[id];
+    out.set_sections(out.sections() + static_cast<uint32_t>(session.last()));
+    if (!absl::c_linear_search(out.colours(), session.colour())) {
+      out.add_colours(session.colour());
+    }
+  }
+  for (const auto& [id, job] : shard_.jobs()) ReportJob(*job, reply);
+  const Lsn since = plan.shards().at(shard_.id());
+  for (const auto& [table, incremental] : plan.tables()) {
+    if (incremental && !Tracks(table, since) &&
+        !absl::c_linear_search(reply.untracked_tables(), table)) {
+      reply.add_untracked_tables(table);
+    }
+  }
+}
+
+absl::Status ShardCut::Cut(const v1::CutRequest& request,
+                           const std::shared_ptr<Spool>& spool,
+                           std::vector<CapturedTable>& tables,
+                           v1::CutReply& reply) {
+  const uint64_t version = SettledVersion();
+  if (version == 0 || version != request.state_version()) {
+    return absl::AbortedError("the cluster state changed during the cut");
+  }
+  std::erase_if(trackers_,
+                [](const auto& entry) { return entry.second.expired(); });
+  const Lsn since = request.plan().shards().at(shard_.id());
+  const Lsn cut = shard_.replica().applied();
+  v1::ManifestShard& position = (*reply.mutable_shards())[shard_.id()];
+  position.set_history(shard_.replica().history());
+  position.set_lsn(cut);
+  for (const auto& [id, incremental] : request.plan().tables()) {
+    TableShard* table = shard_.mutable_table(id);
+    if (table == nullptr || (incremental && !Tracks(id, since))) {
+      return absl::AbortedError("a table changed during the cut");
+    }
+    tables.push_back(Capture(*table, {incremental ? since : 0, cut}, spool));
+    const RowLayout& layout = table->layout();
+    v1::CutReply::Table& totals = (*reply.mutable_tables())[id];
+    totals.set_rows(totals.rows() + tables.back().rows);
+    totals.set_slot_floats((layout.record_bytes() - layout.slots_offset()) /
+                           sizeof(float));
+  }
+  return absl::OkStatus();
+}
+
+bool ShardCut::Tracks(TableId table, Lsn since) const {
+  const auto found = trackers_.find(table);
+  const std::shared_ptr<TableTracker> tracker =
+      found == trackers_.end() ? nullptr : found->second.lock();
+  return tracker != nullptr && tracker->Tracks(since) &&
+         since <= shard_.replica().applied();
+}
+
+CapturedTable ShardCut::Capture(TableShard& table, LsnRange range,
+                                const std::shared_ptr<Spool>& spool) {
+  const TableId id = table.config().id;
+  std::shared_ptr<TableTracker> tracker = trackers_[id].lock();
+  if (tracker == nullptr) {
+    trackers_[id] = tracker = std::make_shared<TableTracker>(table, range.cut);
+    table.SetObserver(tracker);
+  }
+  return {.table = id,
+          .shard = shard_.id(),
+          .range = range,
+          .record_bytes = table.layout().record_bytes(),
+          .rows = table.rows() + table.pending_keys(),
+          .deleted = range.since == 0 ? std::vector<Key>()
+                                      : tracker->DeletedKeys(range),
+          .capture = tracker->Capture(range, spool)};
+}
+
+}  // namespace paramo

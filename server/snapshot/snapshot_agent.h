@@ -1,0 +1,78 @@
+// Service SnapshotAgent of snapshot.proto: the server's side of a snapshot.
+#pragma once
+
+#include <functional>
+#include <map>
+#include <memory>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "common/base/mutex.h"
+#include "common/clock/clock.h"
+#include "common/transport/server/live_calls.h"
+#include "common/transport/server/side_call.h"
+#include "server/snapshot/shard_cut.h"
+#include "server/snapshot/snapshot_writer.h"
+
+namespace paramo {
+namespace v1 {
+class AttemptId;
+class HoldRequest;
+}  // namespace v1
+
+// Takes part in one attempt at a time. A watchdog thread ends the attempt if
+// the coordinator falls silent, so a hold never outlasts a dead coordinator.
+//
+// Life: destroyed after the gRPC server stops and before the shards and the row
+// store. Threads: each call has its own. They wait for strands while holding
+// the mutex, which no strand task takes.
+class SnapshotAgent {
+ public:
+  struct Options {
+    std::string data_dir;
+    std::function<std::vector<Shard*>()> shards;  // index = shard id
+    const RowStore* rows = nullptr;
+    const ShardCounters* counters = nullptr;
+    const Clock* clock = nullptr;
+  };
+
+  explicit SnapshotAgent(Options options);
+  ~SnapshotAgent();
+
+  SideService Service();
+
+ private:
+  using ShardStep = absl::FunctionRef<void(Shard&, ShardCut&)>;
+
+  absl::Status Hold(const v1::HoldRequest& request, v1::HoldReply& reply);
+  absl::Status Cut(const v1::CutRequest& request, v1::CutReply& reply);
+  absl::Status Poll(const v1::AttemptId& request, v1::PollReply& reply);
+  absl::Status Cancel(const v1::AttemptId& request, v1::AttemptId& reply);
+
+  // Runs `step` on the strand of each planned shard in turn.
+  absl::Status ForEachShard(const v1::CapturePlan& plan, ShardStep step)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void ExpireAfter(absl::Duration time) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void ReleaseShards() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void EndAttempt() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Watch();
+
+  const Options options_;
+  LiveCalls calls_;
+
+  Mutex mu_;
+  CondVar changed_;
+  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+  uint64_t attempt_ ABSL_GUARDED_BY(mu_) = 0;  // 0 = none
+  absl::Duration expiry_ ABSL_GUARDED_BY(mu_);
+  std::map<Shard*, ShardCut> cuts_ ABSL_GUARDED_BY(mu_);
+  // By attempt; shared with Poll calls. A cancelled writer stays until it has
+  // finished, because it may be blocked in the blob store.
+  std::map<uint64_t, std::shared_ptr<SnapshotWriter>> writers_
+      ABSL_GUARDED_BY(mu_);
+
+  std::thread watchdog_;
+};
+
+}  // namespace paramo

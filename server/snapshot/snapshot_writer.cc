@@ -1,0 +1,195 @@
+#include "server/snapshot/snapshot_writer.h"
+
+#include <algorithm>
+#include <ctime>
+#include <iterator>
+#include <utility>
+
+#include "absl/algorithm/container.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/resources.h"
+#include "common/base/status.h"
+#include "common/snapshot/manifest.h"
+#include "paramo/v1/snapshot.pb.h"
+#include "server/service/in_parallel.h"
+#include "server/service/run_on.h"
+
+namespace paramo {
+namespace {
+
+// Four threads copy several GB/s, more than most stores accept.
+int WriterThreads() { return std::clamp(AvailableCpus() / 2, 1, 4); }
+
+// Limits the writers to an eighth of the CPUs while the server has requests.
+class Pacer {
+ public:
+  explicit Pacer(const ShardCounters& counters) : counters_(counters) {}
+
+  // How long the calling thread should pause now.
+  absl::Duration NextPause() {
+    const absl::Duration used = ThreadCpuTime() - cpu_time_;
+    if (used < absl::Milliseconds(1)) return absl::ZeroDuration();
+    cpu_time_ += used;
+    const uint64_t before = std::exchange(served_, RowsServed());
+    return served_ == before ? absl::ZeroDuration() : used * pause_ratio_;
+  }
+
+ private:
+  static absl::Duration ThreadCpuTime() {
+    timespec time{};
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
+    return absl::DurationFromTimespec(time);
+  }
+  uint64_t RowsServed() const {
+    return counters_.push_rows.Value() + counters_.pull_rows.Value();
+  }
+
+  const ShardCounters& counters_;
+  const double pause_ratio_ = 8.0 * WriterThreads() / AvailableCpus() - 1;
+  absl::Duration cpu_time_ = ThreadCpuTime();
+  uint64_t served_ = RowsServed();
+};
+
+}  // namespace
+
+SnapshotWriter::SnapshotWriter(Options options)
+    : options_(std::move(options)), thread_([this] { Run(); }) {}
+
+SnapshotWriter::~SnapshotWriter() {
+  Cancel();
+  thread_.join();
+}
+
+void SnapshotWriter::Cancel() {
+  Fail(absl::AbortedError("the server has stopped writing the snapshot"));
+}
+
+bool SnapshotWriter::finished() const {
+  MutexLock lock(mu_);
+  return finished_;
+}
+
+absl::Status SnapshotWriter::Poll(absl::Duration timeout,
+                                  v1::PollReply& reply) {
+  MutexLock lock(mu_);
+  if (!finished_) changed_.WaitFor(mu_, timeout);
+  reply.set_rows_done(rows_done_);
+  reply.set_bytes_written(bytes_written_);
+  if (!finished_) return absl::OkStatus();
+  reply.set_done(true);
+  for (const auto& [table, layer] : layers_) {
+    v1::ManifestLayer& out = (*reply.mutable_layers())[table];
+    for (const Chunk& chunk : layer.rows) ToProto(chunk, out.add_rows());
+    for (const Chunk& chunk : layer.deletions) {
+      ToProto(chunk, out.add_deletions());
+    }
+  }
+  return error_;
+}
+
+void SnapshotWriter::Run() {
+  absl::c_sort(options_.tables,
+               [](const auto& a, const auto& b) { return a.table < b.table; });
+  InParallel(WriterThreads(), [this](size_t) {
+    Fail(WriteTables());
+    return absl::OkStatus();
+  });
+  // After a failure, some captures are still copying on write.
+  for (const CapturedTable& table : std::exchange(options_.tables, {})) {
+    RunOn(*options_.shards.at(table.shard).shard, [&] {
+      if (auto capture = table.capture.lock()) capture->Finish().IgnoreError();
+    });
+  }
+  options_.spool = nullptr;
+  MutexLock lock(mu_);
+  finished_ = true;
+  changed_.NotifyAll();
+}
+
+// A thread writes all the shards that it takes of one table to the same chunks.
+absl::Status SnapshotWriter::WriteTables() {
+  Pacer pacer(*options_.counters);
+  for (const CapturedTable* next = TakeNext(); next != nullptr;) {
+    const TableId id = next->table;
+    ChunkWriter rows(*options_.store, options_.snapshot_id, next->record_bytes);
+    ChunkWriter deletions(*options_.store, options_.snapshot_id,
+                          kDeletionRecordBytes);
+    const auto append = [&](ChunkWriter& out, absl::string_view records) {
+      PARAMO_RETURN_IF_ERROR(Pause(pacer.NextPause()));
+      bytes_written_ += records.size();
+      return out.Append(records);
+    };
+    for (; next != nullptr && next->table == id; next = TakeNext()) {
+      PARAMO_RETURN_IF_ERROR(append(
+          deletions, {reinterpret_cast<const char*>(next->deleted.data()),
+                      next->deleted.size() * sizeof(Key)}));
+      PARAMO_RETURN_IF_ERROR(ReadRows(*next, [&](absl::string_view records) {
+        return append(rows, records);
+      }));
+    }
+    Layer layer;
+    PARAMO_ASSIGN_OR_RETURN(layer.rows, rows.Finish());
+    PARAMO_ASSIGN_OR_RETURN(layer.deletions, deletions.Finish());
+    MutexLock lock(mu_);
+    absl::c_copy(layer.rows, std::back_inserter(layers_[id].rows));
+    absl::c_copy(layer.deletions, std::back_inserter(layers_[id].deletions));
+  }
+  return absl::OkStatus();
+}
+
+const CapturedTable* SnapshotWriter::TakeNext() {
+  const size_t index = next_++;
+  return index < options_.tables.size() ? &options_.tables[index] : nullptr;
+}
+
+absl::Status SnapshotWriter::ReadRows(const CapturedTable& table,
+                                      EmitRecords emit) {
+  uint64_t unchanged = table.rows;
+  PARAMO_RETURN_IF_ERROR(ReadCapture(
+      table, *options_.rows, *options_.spool,
+      [&](CaptureStep step) { return RunStep(table, step); },
+      [&](absl::string_view records) {
+        const size_t rows = records.size() / table.record_bytes;
+        rows_done_ += rows;
+        unchanged -= rows;
+        return emit(records);
+      }));
+  rows_done_ += unchanged;
+  return absl::OkStatus();
+}
+
+// In another term a peer's checkpoint may replace the evicted rows in the store
+// without notifying the capture.
+absl::Status SnapshotWriter::RunStep(const CapturedTable& table,
+                                     CaptureStep step) {
+  const Source& source = options_.shards.at(table.shard);
+  absl::Status status;
+  RunOn(*source.shard, [&] {
+    const Replica& replica = source.shard->replica();
+    if (replica.serving() == Serving::kNothing ||
+        replica.config().term != source.term) {
+      status = absl::AbortedError(
+          absl::StrCat("the primary of shard ", table.shard, " changed"));
+    } else if (const auto capture = table.capture.lock()) {
+      step(*capture);
+    } else {
+      status = absl::AbortedError("a table was dropped");
+    }
+  });
+  return status;
+}
+
+absl::Status SnapshotWriter::Pause(absl::Duration time) {
+  MutexLock lock(mu_);
+  if (error_.ok() && time > absl::ZeroDuration()) changed_.WaitFor(mu_, time);
+  return error_;
+}
+
+void SnapshotWriter::Fail(const absl::Status& status) {
+  if (status.ok()) return;
+  MutexLock lock(mu_);
+  error_.Update(status);
+  changed_.NotifyAll();
+}
+
+}  // namespace paramo

@@ -1,0 +1,79 @@
+// Writes one server's share of a snapshot to the blob store.
+#pragma once
+
+#include <atomic>
+#include <map>
+#include <memory>
+#include <thread>
+#include <vector>
+
+#include "common/base/mutex.h"
+#include "common/snapshot/chunk.h"
+#include "server/shard/shard.h"
+#include "server/snapshot/capture_reader.h"
+
+namespace paramo {
+namespace v1 {
+class PollReply;
+}
+
+// Starts its threads when constructed and joins them when destroyed. Whatever
+// the outcome, it finishes all the captures it was given. Threads: any.
+class SnapshotWriter {
+ public:
+  struct Source {
+    Shard* shard = nullptr;
+    Epoch term = 0;  // at the cut
+  };
+  struct Options {
+    std::unique_ptr<BlobStore> store;
+    uint64_t snapshot_id = 0;
+    std::map<ShardId, Source> shards;
+    std::vector<CapturedTable> tables;
+    std::shared_ptr<Spool> spool;  // shared with the captures
+    const RowStore* rows = nullptr;
+    const ShardCounters* counters = nullptr;
+  };
+
+  explicit SnapshotWriter(Options options);
+  ~SnapshotWriter();
+
+  // Asks the threads to stop, without waiting for them.
+  void Cancel();
+  bool finished() const;
+  // Waits up to `timeout` for the end, then reports the progress.
+  // Errors: ABORTED  cancelled, a table was dropped or a shard moved
+  //         those of ReadCapture and BlobStore
+  absl::Status Poll(absl::Duration timeout, v1::PollReply& reply);
+
+ private:
+  struct Layer {
+    std::vector<Chunk> rows;
+    std::vector<Chunk> deletions;
+  };
+
+  void Run();
+  absl::Status WriteTables();
+  const CapturedTable* TakeNext();
+  absl::Status ReadRows(const CapturedTable& table, EmitRecords emit);
+  absl::Status RunStep(const CapturedTable& table, CaptureStep step);
+  absl::Status Pause(absl::Duration time);
+  void Fail(const absl::Status& status);
+
+  Options options_;  // constant while the writing threads run
+
+  // Independent counters; they order nothing.
+  std::atomic<size_t> next_{0};  // in options_.tables
+  std::atomic<uint64_t> rows_done_{0};
+  std::atomic<uint64_t> bytes_written_{0};
+
+  mutable Mutex mu_;
+  CondVar changed_;
+  absl::Status error_ ABSL_GUARDED_BY(mu_);
+  bool finished_ ABSL_GUARDED_BY(mu_) = false;
+  std::map<TableId, Layer> layers_ ABSL_GUARDED_BY(mu_);
+
+  std::thread thread_;
+};
+
+}  // namespace paramo

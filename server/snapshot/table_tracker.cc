@@ -1,0 +1,53 @@
+#include "server/snapshot/table_tracker.h"
+
+#include <algorithm>
+#include <cstring>
+#include <utility>
+
+namespace paramo {
+namespace {
+
+// 16 bytes per deletion make 2 bytes per row. More deletions than this between
+// two snapshots make the second one a full copy of the table.
+uint64_t DeletionsMax(const TableShard& table) {
+  return std::max<uint64_t>(1024, table.rows() / 8);
+}
+
+}  // namespace
+
+std::vector<Key> TableTracker::DeletedKeys(LsnRange range) const {
+  std::vector<Key> keys;
+  for (const Deletion& deletion : deletions_) {
+    if (range.Contains(deletion.lsn)) keys.push_back(deletion.key);
+  }
+  std::sort(keys.begin(), keys.end());
+  keys.erase(std::unique(keys.begin(), keys.end()), keys.end());
+  return keys;
+}
+
+std::weak_ptr<TableCapture> TableTracker::Capture(
+    LsnRange range, std::shared_ptr<Spool> spool) {
+  capture_ = std::make_shared<TableCapture>(table_, range, std::move(spool));
+  return capture_;
+}
+
+void TableTracker::BeforeChange(absl::Span<const uint8_t> record) {
+  if (capture_ != nullptr) capture_->BeforeChange(record);
+}
+
+void TableTracker::ChangeSkipped() {
+  if (capture_ != nullptr) capture_->ChangeSkipped();
+}
+
+void TableTracker::BeforeDelete(absl::Span<const uint8_t> record, Lsn lsn) {
+  BeforeChange(record);
+  RowHeader header;
+  std::memcpy(&header, record.data(), sizeof(header));
+  deletions_.push_back({header.key, lsn});
+  while (deletions_.size() > DeletionsMax(table_)) {
+    tracked_since_ = deletions_.front().lsn;
+    deletions_.pop_front();
+  }
+}
+
+}  // namespace paramo

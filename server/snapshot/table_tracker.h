@@ -1,0 +1,48 @@
+// What snapshots keep of one table on one shard, from its first cut on.
+#pragma once
+
+#include <deque>
+#include <memory>
+#include <vector>
+
+#include "server/snapshot/table_capture.h"
+#include "server/table/row_observer.h"
+
+namespace paramo {
+
+// Remembers recent deletions for incremental snapshots and feeds the current
+// capture. The table owns its tracker, which owns the capture, so weak pointers
+// to them expire when the table is dropped or replaced.
+//
+// Threads: the shard's strand.
+class TableTracker final : public RowObserver {
+ public:
+  TableTracker(const TableShard& table, Lsn applied)
+      : table_(table), tracked_since_(applied) {}
+
+  // Whether all deletions after `lsn` are known.
+  bool Tracks(Lsn lsn) const { return tracked_since_ <= lsn; }
+  // Sorted and distinct. A key may have been created again.
+  std::vector<Key> DeletedKeys(LsnRange range) const;
+
+  // Replaces the current capture. `range.cut` is the last applied record.
+  std::weak_ptr<TableCapture> Capture(LsnRange range,
+                                      std::shared_ptr<Spool> spool);
+
+  void BeforeChange(absl::Span<const uint8_t> record) override;
+  void ChangeSkipped() override;
+  void BeforeDelete(absl::Span<const uint8_t> record, Lsn lsn) override;
+
+ private:
+  struct Deletion {
+    Key key;
+    Lsn lsn;
+  };
+
+  const TableShard& table_;
+  Lsn tracked_since_;
+  std::deque<Deletion> deletions_;  // in order of lsn
+  std::shared_ptr<TableCapture> capture_;
+};
+
+}  // namespace paramo
