@@ -1,0 +1,37 @@
+// Writes the arrays of an exported table as safetensors or .npz.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "absl/status/status.h"
+#include "absl/types/span.h"
+
+namespace paramo {
+
+// Any number of uint64 vectors, followed by one streamed float32 array.
+struct TensorLayout {
+  struct Keys {
+    std::string name;
+    absl::Span<const uint64_t> keys;
+  };
+  std::vector<Keys> key_arrays;
+  std::string name;
+  std::vector<uint64_t> shape;
+};
+
+using FloatSink = absl::FunctionRef<absl::Status(absl::Span<const float>)>;
+
+// Errors: INVALID_ARGUMENT unless `path` ends in .npz or .safetensors.
+absl::Status CheckTensorFileName(const std::string& path);
+
+// `produce` passes all elements of the float array to its sink, in row-major
+// order. The file appears under `path` only when it is complete.
+// Errors: those of CheckTensorFileName, `produce` and the file system.
+absl::Status WriteTensorFile(
+    const std::string& path, const TensorLayout& layout,
+    absl::FunctionRef<absl::Status(FloatSink)> produce);
+
+}  // namespace paramo
