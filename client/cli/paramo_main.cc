@@ -45,9 +45,28 @@ constexpr Command kCommands[] = {
     {"table", "describe", "show one table", RunTableDescribe},
     {"table", "alter", "change hyper-parameters of a table", RunTableAlter},
     {"table", "drop", "remove a table and its rows", RunTableDrop},
-    {"table", "export", "write a table to a NumPy .npz file", RunTableExport},
+    {"table", "export", "write a table to a safetensors or .npz file",
+     RunTableExport},
+    {"table", "import", "load rows from a safetensors or .npz file",
+     RunTableImport},
     {"table", "neighbours", "rows that point the same way as one",
      RunTableNeighbours},
+    {"snapshot", "create", "save tables and jobs while training continues",
+     RunSnapshotCreate},
+    {"snapshot", "restore", "load a snapshot into a cluster",
+     RunSnapshotRestore},
+    {"snapshot", "list", "list the snapshots of a store", RunSnapshotList},
+    {"snapshot", "describe", "show a snapshot's tables and jobs",
+     RunSnapshotDescribe},
+    {"snapshot", "verify", "check every file of a snapshot", RunSnapshotVerify},
+    {"snapshot", "delete", "delete a snapshot", RunSnapshotDelete},
+    {"snapshot", "export", "write a table or its changes to a file",
+     RunSnapshotExport},
+    {"snapshot", "schedule", "take snapshots periodically",
+     RunSnapshotSchedule},
+    {"snapshot", "schedules", "list schedules and their last results",
+     RunSnapshotSchedules},
+    {"snapshot", "unschedule", "remove a schedule", RunSnapshotUnschedule},
     {"server", "list", "servers, and how many shards they lead", RunServerList},
     {"server", "drain", "let other servers take what one holds",
      RunServerDrain},
@@ -84,6 +103,15 @@ std::string Help(const std::string& group) {
           : absl::StrCat("Usage: paramo ", group, " COMMAND [FLAGS]\n\n");
   for (const Command& command : kCommands) {
     if (!group.empty() && group != command.group) continue;
+    // The overview has to fit one screen.
+    if (group.empty() && absl::string_view(command.group) == "snapshot") {
+      if (command.run == RunSnapshotCreate) {
+        out +=
+            "  snapshot ...          create, restore, list, verify, schedule "
+            "and more\n";
+      }
+      continue;
+    }
     std::string line = absl::StrCat("  ", FullName(command));
     line.resize(24, ' ');
     absl::StrAppend(&out, line, command.summary, "\n");

@@ -16,6 +16,7 @@
 #include "common/transport/resolver.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "paramo/v1/control.grpc.pb.h"
+#include "paramo/v1/snapshot.grpc.pb.h"
 
 namespace paramo::client {
 namespace {
@@ -83,6 +84,10 @@ absl::Status ConnectError(ControlChannel& channel, const std::string& address) {
   return channel.Report(At(address, absl::UnavailableError(cause)));
 }
 
+// Deduces the service's stub from one of its methods.
+template <typename Stub, typename Signature>
+Stub StubOf(Signature Stub::*);
+
 class GrpcStateStream final : public StateStream {
  public:
   GrpcStateStream(ClientExecutor& executor, ControlChannel& channel,
@@ -140,6 +145,7 @@ template <typename Reply, typename Request, typename Method>
 Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                                  absl::Time deadline, Repeat repeat,
                                  Tried& tried) {
+  using Stub = decltype(StubOf(method));
   // One that waits for others, or that may not be sent twice, has all the time.
   const bool waits =
       std::is_same_v<Reply, v1::BarrierReply> || repeat == Repeat::kNo;
@@ -167,9 +173,9 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                                ? deadline
                                : AttemptDeadline(addresses_.size(), deadline));
       auto reply = std::make_unique<Reply>();
-      auto stub = v1::Coordinator::NewStub(channel.Get());
+      Stub stub(channel.Get());
       const grpc::Status status =
-          (stub.get()->*method)(&context, request, reply.get());
+          (stub.*method)(&context, request, reply.get());
       last = channel.Report(ToAbsl(status, address));
       if (status.ok()) {
         preferred_.store(index, std::memory_order_relaxed);
@@ -194,7 +200,10 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       return absl::FailedPreconditionError(
           absl::StrCat("none of the addresses is a coordinator's (",
                        addresses_[0], addresses_.size() > 1 ? ", ..." : "",
-                       "): add the coordinator's host:port to PARAMO_ADDRESS"));
+                       "): add the coordinator's host:port to PARAMO_ADDRESS",
+                       std::is_same_v<Stub, v1::Snapshots::Stub>
+                           ? "; snapshots need version 0.2.0 or later"
+                           : ""));
     }
     if (absl::Now() + pause >= deadline) return last;
     absl::SleepFor(pause);
@@ -417,6 +426,41 @@ Answer<v1::RecoverClusterReply> Control::RecoverCluster(
   request.set_allow_missing_servers(allow_missing_servers);
   return Ask<v1::RecoverClusterReply>(&Coordinator::RecoverCluster, request,
                                       timeout);
+}
+
+// ---- Snapshots --------------------------------------------------------------
+
+Answer<v1::SnapshotProgress> Control::CreateSnapshot(
+    const v1::CreateSnapshotRequest& request, absl::Duration timeout) {
+  return Ask<v1::SnapshotProgress>(&v1::Snapshots::Stub::CreateSnapshot,
+                                   request, timeout);
+}
+
+Answer<v1::PublishRestoreReply> Control::PublishRestore(
+    const v1::PublishRestoreRequest& request, absl::Duration timeout) {
+  return Ask<v1::PublishRestoreReply>(&v1::Snapshots::Stub::PublishRestore,
+                                      request, timeout);
+}
+
+absl::Status Control::SetSchedule(const v1::SnapshotSchedule& schedule,
+                                  absl::Duration timeout) {
+  return Ask<v1::ScheduleStatus>(&v1::Snapshots::Stub::SetSchedule, schedule,
+                                 timeout)
+      .status();
+}
+
+absl::Status Control::DeleteSchedule(const std::string& name,
+                                     absl::Duration timeout) {
+  v1::DeleteScheduleRequest request;
+  request.set_name(name);
+  return Ask<v1::DeleteScheduleReply>(&v1::Snapshots::Stub::DeleteSchedule,
+                                      request, timeout)
+      .status();
+}
+
+Answer<v1::ListSchedulesReply> Control::ListSchedules(absl::Duration timeout) {
+  return Ask<v1::ListSchedulesReply>(&v1::Snapshots::Stub::ListSchedules,
+                                     v1::ListSchedulesRequest(), timeout);
 }
 
 // ---- One process ------------------------------------------------------------

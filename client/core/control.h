@@ -25,6 +25,7 @@ class BarrierRequest;
 class ChecksumReply;
 class ClusterState;
 class CreateJobReply;
+class CreateSnapshotRequest;
 class CreateTableReply;
 class JobReport;
 class JobSpec;
@@ -34,9 +35,14 @@ class LeaseDataRequest;
 class LeaveJobRequest;
 class ListJobsReply;
 class ListKeysReply;
+class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
+class PublishRestoreReply;
+class PublishRestoreRequest;
 class RecoverClusterReply;
+class SnapshotProgress;
+class SnapshotSchedule;
 class StatsReply;
 class Table;
 class TableSpec;
@@ -135,6 +141,17 @@ class Control {
   // Rebuilds the coordinator's store from the servers if it is lost or stale.
   Answer<v1::RecoverClusterReply> RecoverCluster(bool allow_missing_servers,
                                                  absl::Duration timeout);
+
+  // ---- Snapshots (snapshot.proto) -------------------------------------------
+
+  Answer<v1::SnapshotProgress> CreateSnapshot(
+      const v1::CreateSnapshotRequest& request, absl::Duration timeout);
+  Answer<v1::PublishRestoreReply> PublishRestore(
+      const v1::PublishRestoreRequest& request, absl::Duration timeout);
+  absl::Status SetSchedule(const v1::SnapshotSchedule& schedule,
+                           absl::Duration timeout);
+  absl::Status DeleteSchedule(const std::string& name, absl::Duration timeout);
+  Answer<v1::ListSchedulesReply> ListSchedules(absl::Duration timeout);
 
   // ---- One process ----------------------------------------------------------
 

@@ -8,5 +8,6 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindCluster(module);
   paramo::python::BindJob(module);
   paramo::python::BindCalls(module);
+  paramo::python::BindSnapshot(module);
   paramo::python::BindGpu(module);
 }

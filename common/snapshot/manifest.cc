@@ -73,6 +73,15 @@ absl::Status CheckContents(const v1::Manifest& manifest) {
           absl::StrCat("table ", spec.name(), " has an invalid row size: dim ",
                        spec.dim(), ", ", table.slot_floats(), " slot floats"));
     }
+    uint64_t records = 0;
+    for (const v1::ManifestLayer& layer : table.layers()) {
+      for (const auto& chunk : layer.rows()) records += chunk.records();
+    }
+    if (records < table.rows()) {
+      return absl::DataLossError(
+          absl::StrCat("table ", spec.name(), " has ", table.rows(),
+                       " rows, but its chunks hold only ", records));
+    }
   }
   std::set<std::pair<uint64_t, uint64_t>> files;
   for (const Chunk& chunk : AllChunks(manifest)) {

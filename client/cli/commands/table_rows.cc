@@ -64,6 +64,16 @@ absl::Status FromClient(const Status& status) {
                       status.ToString());
 }
 
+absl::StatusOr<std::unique_ptr<Cluster>> ConnectTo(const ClusterFlags& flags) {
+  ConnectOptions options;
+  options.addresses = flags.Addresses();
+  options.timeout = absl::ToChronoMilliseconds(flags.timeout);
+  options.deadline = std::max(options.deadline, options.timeout);
+  auto cluster = Cluster::Connect(options);
+  PARAMO_RETURN_IF_ERROR(FromClient(cluster.status()));
+  return *std::move(cluster);
+}
+
 absl::StatusOr<std::vector<uint64_t>> ListKeys(client::Control& control,
                                                uint32_t table,
                                                absl::Duration timeout) {

@@ -8,7 +8,9 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
+#include "client/cli/commands.h"
 #include "client/core/control.h"
+#include "paramo/cluster.h"
 #include "paramo/status.h"
 
 namespace paramo::cli {
@@ -18,6 +20,9 @@ inline constexpr size_t kPullFloats = size_t{1} << 20;
 
 // The client library's status as ours, with all it knows on one line.
 absl::Status FromClient(const Status& status);
+
+// A --timeout above the default deadline of calls also raises that deadline.
+absl::StatusOr<std::unique_ptr<Cluster>> ConnectTo(const ClusterFlags& flags);
 
 // Keys of every row of `table` that a push has touched, ascending. 8 bytes
 // each. A shard that nobody serves is waited for, up to `timeout`.

@@ -11,6 +11,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/demo/demo_graph.h"
 #include "client/cli/demo/demo_job.h"
+#include "client/cli/demo/demo_restore.h"
 #include "client/cli/demo/demo_run.h"
 #include "client/cli/demo/json_lines.h"
 #include "client/cli/demo/progress.h"
@@ -34,35 +35,50 @@ struct DemoOptions {
   std::string json;                     // file, "-" for stdout, or empty
   bool kill_one = false;
   bool no_kill = false;
+  bool snapshot_and_restore = false;
 
   // A server can be spared when another has all it has.
-  bool kills() const { return !no_kill && cluster.Replicas() > 1; }
+  bool kills() const {
+    return !no_kill && cluster.Replicas() > 1 &&
+           (kill_one || !snapshot_and_restore);
+  }
 };
 
 std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
-  return JsonObject({{"job", options.job.name},
-                     {"sync", options.job.sync},
-                     {"servers", options.cluster.servers},
-                     {"replicas", options.cluster.Replicas()},
-                     {"recovery_ms", result.recovery_ms},
-                     {"acked_lost", result.witness.acked_lost},
-                     {"applied_twice", result.witness.applied_twice},
-                     {"workers", options.job.workers},
-                     {"epochs", options.job.epochs},
-                     {"local_steps", options.job.local_steps},
-                     {"slow_factor", options.job.slow_factor},
-                     {"seconds", result.seconds},
-                     {"examples_per_second", result.examples_per_second},
-                     {"metric_name", result.metric_name},
-                     {"metric", result.metric},
-                     {"reference_metric", result.reference_metric},
-                     {"tolerance", options.job.tolerance},
-                     {"pushes", result.pushes},
-                     {"pulls", result.pulls},
-                     {"push_bytes", result.push_bytes},
-                     {"pull_bytes", result.pull_bytes},
-                     {"pass", result.pass},
-                     {"error", result.error}});
+  std::vector<std::pair<std::string, Cell>> fields(
+      {{"job", options.job.name},
+       {"sync", options.job.sync},
+       {"servers", options.cluster.servers},
+       {"replicas", options.cluster.Replicas()},
+       {"recovery_ms", result.recovery_ms},
+       {"acked_lost", result.witness.acked_lost},
+       {"applied_twice", result.witness.applied_twice},
+       {"workers", options.job.workers},
+       {"epochs", options.job.epochs},
+       {"local_steps", options.job.local_steps},
+       {"slow_factor", options.job.slow_factor},
+       {"seconds", result.seconds},
+       {"examples_per_second", result.examples_per_second},
+       {"metric_name", result.metric_name},
+       {"metric", result.metric},
+       {"reference_metric", result.reference_metric},
+       {"tolerance", options.job.tolerance},
+       {"pushes", result.pushes},
+       {"pulls", result.pulls},
+       {"push_bytes", result.push_bytes},
+       {"pull_bytes", result.pull_bytes},
+       {"pass", result.pass},
+       {"error", result.error}});
+  if (options.snapshot_and_restore) {
+    const RestoreResult& restore = result.restore;
+    fields.insert(fields.end(), {{"snapshot_seconds", restore.snapshot_seconds},
+                                 {"restore_seconds", restore.restore_seconds},
+                                 {"restored_clock", restore.clock},
+                                 {"restored_servers", restore.servers},
+                                 {"restored_shards", restore.shards},
+                                 {"weights_identical", restore.identical}});
+  }
+  return JsonObject(fields);
 }
 
 // "bsp", "bsp, 4 local steps"
@@ -83,6 +99,16 @@ std::string Witnessed(const DemoResult& result) {
                             result.killed, result.recovery_ms),
       "pushes beside it", Thousands(told.acked), told.acked_lost,
       told.applied_twice);
+}
+
+std::string Restored(const RestoreResult& restore) {
+  if (restore.restore_seconds < 0) return "";
+  return absl::StrFormat(
+      "%-20s %.2f s, at step %d\n%-20s %.2f s, on %d servers and %d shards\n"
+      "%-20s %s the undisturbed run\n",
+      "snapshot", restore.snapshot_seconds, restore.clock, "restore",
+      restore.restore_seconds, restore.servers, restore.shards, "final weights",
+      restore.identical ? "bit-identical to" : "DIFFER from");
 }
 
 std::string Verdict(const DemoOptions& options, const DemoResult& result) {
@@ -107,7 +133,8 @@ std::string Verdict(const DemoOptions& options, const DemoResult& result) {
       shards, "training", result.seconds,
       Thousands(static_cast<uint64_t>(result.examples_per_second)),
       HumanBytes(static_cast<double>(result.push_bytes)),
-      HumanBytes(static_cast<double>(result.pull_bytes)), Witnessed(result),
+      HumanBytes(static_cast<double>(result.pull_bytes)),
+      Witnessed(result) + Restored(result.restore),
       result.pass ? "PASS" : "FAIL");
 }
 
@@ -137,14 +164,24 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
       auto cluster,
       LocalCluster::Start(options.cluster, *workplace, interrupt));
   printer.Note(cluster->Processes().Table());
-  DemoRun run(job, *workplace, *cluster, interrupt, printer,
-              [&](const std::string& line) { json.Write(line); });
-  if (options.kills()) run.KillOne();
-  PARAMO_RETURN_IF_ERROR(run.Train(job_file, result));
-  PARAMO_RETURN_IF_ERROR(run.Reference(result));
+  const auto write_json = [&](const std::string& line) { json.Write(line); };
+  {
+    DemoRun run(job, *workplace, *cluster, interrupt, printer, write_json);
+    if (options.kills()) run.KillOne();
+    PARAMO_RETURN_IF_ERROR(run.Train(job_file, result));
+    PARAMO_RETURN_IF_ERROR(run.Reference(result));
+  }
+  if (options.snapshot_and_restore) {
+    const RestoreDemo demo = {job,       job_file, *workplace,
+                              interrupt, printer,  write_json};
+    PARAMO_ASSIGN_OR_RETURN(
+        result.restore,
+        demo.Run(std::exchange(cluster, nullptr), options.cluster));
+  }
   result.pass = Passes(job, result.metric, result.reference_metric) &&
                 result.witness.acked_lost == 0 &&
-                result.witness.applied_twice == 0;
+                result.witness.applied_twice == 0 &&
+                (!options.snapshot_and_restore || result.restore.identical);
   if (graph) {
     PARAMO_ASSIGN_OR_RETURN(
         result.neighbours,
@@ -175,6 +212,12 @@ absl::Status Complete(const DemoFlags& flags, DemoOptions& options) {
   job.outer = flags.outer;
   options.job = job;
   PARAMO_RETURN_IF_ERROR(CheckDemoJob(job));
+  if (options.snapshot_and_restore &&
+      (job.name != "fashion" || job.sync != "bsp")) {
+    return absl::InvalidArgumentError(
+        "--snapshot-and-restore compares weights bit for bit, which requires "
+        "the job fashion with --sync bsp");
+  }
   if (!flags.neighbours.empty() && job.name != "debgraph") {
     return absl::InvalidArgumentError(
         "--neighbours are of packages: it goes with `paramo demo debgraph`");
@@ -214,6 +257,8 @@ int RunDemo(const Args& args) {
   config.Switch("kill-one", options.kill_one,
                 "kill -9 a server in mid-run; done unless --no-kill");
   config.Switch("no-kill", options.no_kill, "let every server live");
+  config.Switch("snapshot-and-restore", options.snapshot_and_restore,
+                "also destroy and restore a cluster in mid-run");
   config.Int("workers", options.job.workers, {1, 64}, "worker processes");
   config
       .Text("sync", flags.sync,

@@ -1,5 +1,6 @@
 #include "client/cli/demo/demo_run.h"
 
+#include <csignal>
 #include <fstream>
 #include <utility>
 
@@ -164,6 +165,30 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
   const absl::Duration took = absl::Now() - start;
   PARAMO_ASSIGN_OR_RETURN(result.witness, witness->Finish());
   return Finish(took, result);
+}
+
+absl::Status DemoRun::TrainUntil(const std::string& job_file, double share) {
+  const absl::Time start = absl::Now();
+  PARAMO_RETURN_IF_ERROR(StartWorkers(job_file));
+  while (WatchWorkers()) {
+    PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
+    if (interrupt_.Wait(kAskEvery / 10)) return Interrupted();
+    auto report = control_->DescribeJob(job_.name, kAskWithin);
+    if (absl::IsNotFound(report.status())) continue;
+    PARAMO_RETURN_IF_ERROR(report.status());
+    const ProgressView view = meter_.Observe(**report, absl::Now() - start);
+    if (view.epoch == 0) continue;
+    if (view.epoch >= share * view.epochs) {
+      printer_.Finish(view);
+      return absl::OkStatus();
+    }
+    printer_.Show(view);
+  }
+  return CheckSomeWorkerFinished();
+}
+
+void DemoRun::KillWorkers() {
+  for (auto& worker : workers_) worker->Signal(SIGKILL);
 }
 
 absl::Status DemoRun::KillServer(DemoResult& result) {

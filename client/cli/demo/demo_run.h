@@ -21,6 +21,15 @@
 
 namespace paramo::cli {
 
+struct RestoreResult {
+  double snapshot_seconds = -1;  // -1 if no snapshot was taken
+  double restore_seconds = -1;
+  uint64_t clock = 0;    // the step at which training resumed
+  uint32_t servers = 0;  // of the restored cluster
+  uint32_t shards = 0;
+  bool identical = false;  // the final weights equal the undisturbed run's
+};
+
 // Filled as far as the demo came.
 struct DemoResult {
   double seconds = 0;  // from the start of the workers to the end of the job
@@ -38,6 +47,7 @@ struct DemoResult {
   Testimony witness;
   std::map<std::string, uint32_t> shards_per_server;  // by process
   std::string neighbours;                             // debgraph: for people
+  RestoreResult restore;
   bool pass = false;
   std::string error;
 };
@@ -56,6 +66,11 @@ class DemoRun {
   // Errors: CANCELLED            interrupted
   //         FAILED_PRECONDITION  a server died, or every worker did, with logs
   absl::Status Train(const std::string& job_file, DemoResult& result);
+
+  // Starts the workers and returns once they have done `share` of the job. They
+  // keep running. Errors: as Train.
+  absl::Status TrainUntil(const std::string& job_file, double share);
+  void KillWorkers();
 
   // Train will kill -9 a server in mid-run, a primary of many shards.
   void KillOne() { kill_one_ = true; }

@@ -10,7 +10,7 @@
 
 from paramo.cluster import Cluster, connect
 from paramo.dense import Dense
-from paramo.errors import (Cancelled, DataLoss, DeadlineExceeded,
+from paramo.errors import (AlreadyExists, Cancelled, DataLoss, DeadlineExceeded,
                            FailedPrecondition, InvalidArgument, NotFound,
                            ParamoError, PermissionDenied, ResourceExhausted,
                            SchemaMismatch, SessionExpired, StaleRead,
@@ -23,6 +23,8 @@ from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
                           RMSprop, Round, RowwiseAdagrad, Rule, Sync, Uniform,
                           Xavier, Zeros)
+from paramo.snapshot import (CreatedSnapshot, SnapshotInfo, SnapshotProgress,
+                             SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table
 
 __version__ = "0.2.0"
@@ -37,13 +39,14 @@ def torchrec_library() -> str:
 
 
 __all__ = [
-    "Ack", "Adagrad", "Adam", "AdamW", "Async", "BSP", "Cancelled", "Cluster",
-    "Constant", "DataLoss", "DeadlineExceeded", "Dense", "FTRL",
-    "FailedPrecondition", "Future", "Initializer", "InvalidArgument", "Job",
-    "LocalCluster", "Momentum", "Nesterov", "Normal", "NotFound",
-    "ParamoError", "PermissionDenied", "RMSprop", "ResourceExhausted", "Round",
-    "RowBatch",
-    "RowwiseAdagrad", "Rule", "SGD", "SSP", "SchemaMismatch", "SessionExpired",
-    "Shard", "StaleRead", "Sync", "Table", "Unauthenticated", "Unavailable",
-    "Uniform", "Xavier", "Zeros", "connect", "torchrec_library",
+    "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
+    "Cancelled", "Cluster", "Constant", "CreatedSnapshot", "DataLoss",
+    "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition", "Future",
+    "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
+    "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
+    "RMSprop", "ResourceExhausted", "Round", "RowBatch", "RowwiseAdagrad",
+    "Rule", "SGD", "SSP", "SchemaMismatch", "SessionExpired", "Shard",
+    "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
+    "StaleRead", "Sync", "Table", "Unauthenticated", "Unavailable", "Uniform",
+    "Xavier", "Zeros", "connect", "torchrec_library",
 ]

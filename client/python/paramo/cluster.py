@@ -20,6 +20,7 @@ from paramo.futures import Future
 from paramo.job import Job
 from paramo.local import LocalCluster
 from paramo.rules import BSP, SGD, Initializer, Rule, Sync, Zeros
+from paramo.snapshot import SnapshotMethods
 from paramo.table import Ack, Table
 
 T = TypeVar("T")
@@ -84,7 +85,7 @@ def connect(address: str | LocalCluster | None = None, *,
         raise
 
 
-class Cluster:
+class Cluster(SnapshotMethods):
     """An open connection; use it as a context manager, from any thread."""
 
     def __init__(self, core: _core.Cluster, address: str,

@@ -87,6 +87,8 @@ class ParamoError(Exception):
         return text
 
     def _data(self) -> str:
+        if self.action.startswith("snapshot "):
+            return "tables change only when a restore completes"
         text = _APPLIED[self.applied]
         if self.sections > 0:
             text += (f" ({self.sections_taken} of {self.sections} sections"
@@ -121,6 +123,11 @@ class InvalidArgument(ParamoError, ValueError):
 
 class SchemaMismatch(InvalidArgument):
     """The table is there with another spec, or rows have another width."""
+
+
+class AlreadyExists(InvalidArgument):
+    """The name of a snapshot, or of a table or job to restore, is taken."""
+    default_code = "ALREADY_EXISTS"
 
 
 class ResourceExhausted(ParamoError):
@@ -181,6 +188,8 @@ def _of_core(**fields: Any) -> ParamoError:
     """The exception for a status of the C++ client."""
     kind = _BY_CODE.get(fields["code"], ParamoError)
     kind = _BY_REASON.get(fields["reason"], kind)
+    if kind is SchemaMismatch and fields["action"].startswith("snapshot "):
+        kind = AlreadyExists
     # A server that made a pull wait for other workers says "job NAME waits".
     if (kind is DeadlineExceeded and fields["reason"] == "deadline"
             and fields["message"].startswith("job ")):

@@ -1,0 +1,166 @@
+#include "client/cli/commands/import_source.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "common/config/value.h"
+
+namespace paramo::cli {
+namespace {
+
+constexpr uint64_t kElementsPerRead = 1 << 18;
+constexpr size_t kArraysListedMax = 20;
+
+// Lists the largest arrays first, because embeddings are usually among them.
+absl::Status SelectionError(const TensorFile& file, std::string message) {
+  std::vector<ArrayHeader> arrays = file.arrays();
+  std::stable_sort(arrays.begin(), arrays.end(),
+                   [](const ArrayHeader& a, const ArrayHeader& b) {
+                     return a.elements > b.elements;
+                   });
+  absl::StrAppend(&message, "\nThe file contains:");
+  for (size_t i = 0; i < std::min(arrays.size(), kArraysListedMax); ++i) {
+    absl::StrAppend(&message, "\n  ", arrays[i].ToString());
+  }
+  if (arrays.size() > kArraysListedMax) {
+    absl::StrAppend(&message, "\n  and ", arrays.size() - kArraysListedMax,
+                    " more");
+  }
+  return absl::InvalidArgumentError(message);
+}
+
+absl::StatusOr<const ArrayHeader*> Named(const TensorFile& file,
+                                         const std::string& name) {
+  if (const ArrayHeader* array = file.Find(name)) return array;
+  std::vector<std::string> names;
+  for (const ArrayHeader& array : file.arrays()) names.push_back(array.name);
+  return SelectionError(file, absl::StrCat("there is no array `", name, "`",
+                                           Suggest(name, names)));
+}
+
+absl::StatusOr<const ArrayHeader*> ChooseValues(const TensorFile& file,
+                                                const std::string& name) {
+  if (!name.empty()) return Named(file, name);
+  if (file.Find("indptr") != nullptr ||
+      (file.Find("row") != nullptr && file.Find("col") != nullptr)) {
+    return absl::InvalidArgumentError(
+        "the file holds a SciPy sparse matrix; save matrix.toarray() instead");
+  }
+  for (const char* usual : {"values", "value"}) {
+    if (const ArrayHeader* array = file.Find(usual)) return array;
+  }
+  std::vector<const ArrayHeader*> candidates;
+  for (const ArrayHeader& array : file.arrays()) {
+    // Integer matrices count, so that quantized weights are not passed over in
+    // favor of their scales.
+    const bool matrix = array.shape.size() > 1 && array.shape[1] > 1;
+    if (matrix || (array.is_float() && !array.shape.empty()) ||
+        file.arrays().size() == 1) {
+      candidates.push_back(&array);
+    }
+  }
+  if (candidates.size() == 1) return candidates.front();
+  return SelectionError(file, "choose the values with --array NAME");
+}
+
+// Returns null if rows are keyed by their numbers.
+absl::StatusOr<const ArrayHeader*> ChooseKeys(
+    const TensorFile& file, const ArrayHeader& values,
+    const ImportSelection& selection) {
+  if (!selection.keys.empty()) return Named(file, selection.keys);
+  if (selection.row_numbers || values.shape.empty()) return nullptr;
+  if (const ArrayHeader* keys = file.Find("keys")) return keys;
+  for (const ArrayHeader& array : file.arrays()) {
+    if (&array != &values && array.is_integer() && !array.shape.empty() &&
+        array.elements == values.shape[0]) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          array.ToString(),
+          " may hold the keys; give --keys NAME to use it, or --row-numbers"));
+    }
+  }
+  return nullptr;
+}
+
+absl::StatusOr<std::vector<uint64_t>> ReadKeys(const TensorFile& file,
+                                               const ArrayHeader& array) {
+  std::vector<uint64_t> keys;
+  if (array.elements == 0) return keys;  // NumPy saves [] as float64
+  if (!array.is_integer()) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("the keys ", array.ToString(),
+                     " must be integers; convert them or give --row-numbers"));
+  }
+  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
+  while (keys.size() < array.elements) {
+    const size_t done = keys.size();
+    keys.resize(std::min(array.elements, done + kElementsPerRead));
+    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(keys).subspan(done)));
+  }
+  for (size_t i = 0; i < keys.size(); ++i) {
+    if (array.kind == ArrayHeader::Kind::kSigned && keys[i] > INT64_MAX) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          array.ToString(), " has the negative key ",
+          static_cast<int64_t>(keys[i]), " in row ", i,
+          "; remove padding, or save hashes as keys.view(numpy.uint64)"));
+    }
+  }
+  return keys;
+}
+
+absl::Status CheckDistinct(std::vector<uint64_t> keys) {
+  std::sort(keys.begin(), keys.end());
+  const auto repeated = std::adjacent_find(keys.begin(), keys.end());
+  if (repeated == keys.end()) return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      absl::StrCat("key ", *repeated, " occurs more than once"));
+}
+
+absl::Status CheckFinite(const TensorFile& file, const ArrayHeader& array) {
+  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
+  std::vector<float> values;
+  for (uint64_t done = 0; done < array.elements; done += values.size()) {
+    values.resize(std::min(array.elements - done, kElementsPerRead));
+    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(values)));
+    for (size_t i = 0; i < values.size(); ++i) {
+      if (std::isfinite(values[i])) continue;
+      const uint64_t rows = array.shape.empty() ? 1 : array.shape[0];
+      return absl::InvalidArgumentError(
+          absl::StrCat(array.ToString(), " has a value in row ",
+                       (done + i) / (array.elements / rows), " that is ",
+                       values[i], " as float32"));
+    }
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace
+
+absl::StatusOr<ImportSource> ReadImportSource(
+    const TensorFile& file, const ImportSelection& selection) {
+  PARAMO_ASSIGN_OR_RETURN(const ArrayHeader* values,
+                          ChooseValues(file, selection.array));
+  PARAMO_ASSIGN_OR_RETURN(const ArrayHeader* keys,
+                          ChooseKeys(file, *values, selection));
+  ImportSource source;
+  source.values = *values;
+  if (keys != nullptr) {
+    if (values->shape.empty() || keys->elements != values->shape[0]) {
+      return absl::InvalidArgumentError(
+          absl::StrCat(keys->ToString(), " must have one key per row of ",
+                       values->ToString()));
+    }
+    PARAMO_ASSIGN_OR_RETURN(source.keys, ReadKeys(file, *keys));
+    PARAMO_RETURN_IF_ERROR(CheckDistinct(*source.keys));
+    // Only the layout of `paramo snapshot export --since` deletes rows.
+    const ArrayHeader* deleted = file.Find("deleted");
+    if (deleted && keys->name == "keys" && values->name == "values") {
+      PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadKeys(file, *deleted));
+    }
+  }
+  PARAMO_RETURN_IF_ERROR(CheckFinite(file, *values));
+  return source;
+}
+
+}  // namespace paramo::cli

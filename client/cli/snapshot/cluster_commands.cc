@@ -1,0 +1,187 @@
+// The `paramo snapshot` commands that act on a cluster.
+#include "absl/strings/str_format.h"
+#include "absl/strings/str_split.h"
+#include "client/cli/snapshot/support.h"
+
+namespace paramo::cli {
+namespace {
+
+void AddTablesFlag(Config& config, std::vector<std::string>& tables) {
+  config.Texts("table", tables, "only this table; repeat for more")
+      .Unit("NAME")
+      .FlagOnly();
+}
+
+absl::Status ReadRenames(const std::vector<std::string>& texts,
+                         RestoreOptions& options) {
+  for (const std::string& text : texts) {
+    const std::vector<std::string> names = absl::StrSplit(text, '=');
+    if (names.size() != 2 ||
+        !options.rename.emplace(names[0], names[1]).second) {
+      return absl::InvalidArgumentError(
+          "--rename expects OLD=NEW, once per table");
+    }
+  }
+  return absl::OkStatus();
+}
+
+int ShowCreated(const ClusterFlags& flags, const std::string& name,
+                const Result<CreatedSnapshot>& created) {
+  if (!created.ok()) return Fail(created.status());
+  PrintWarnings(created->warnings);
+  return ShowDone(
+      flags,
+      absl::StrFormat("created %s: %s rows, %s written in %.2f s", name,
+                      Thousands(created->rows),
+                      HumanBytes(created->bytes_written), created->seconds),
+      {{"name", name},
+       {"rows", created->rows},
+       {"bytes_written", created->bytes_written},
+       {"seconds", created->seconds},
+       {"pause_seconds", created->pause_seconds},
+       {"attempts", created->attempts},
+       {"warnings", ListCell(created->warnings)}});
+}
+
+int ShowSchedules(const ClusterFlags& flags, Cluster& cluster) {
+  const auto all = ListSnapshotSchedules(cluster);
+  if (!all.ok()) return Fail(all.status());
+  Records records({"name", "url", "tables", "adaptive", "interval_seconds",
+                   "keep", "next", "last_snapshot", "last_error"});
+  for (const SnapshotScheduleStatus& status : *all) {
+    const SnapshotSchedule& schedule = status.schedule;
+    records.Add({schedule.name, schedule.url, ListCell(schedule.tables),
+                 schedule.interval_seconds == 0, status.interval_seconds,
+                 schedule.keep, TimeCell(status.next_unix_ms),
+                 status.last_snapshot, status.last_error});
+  }
+  return ShowRecords(flags, records);
+}
+
+}  // namespace
+
+int RunSnapshotCreate(const Args& args) {
+  ClusterFlags flags;
+  std::string name;
+  std::string url;
+  CreateSnapshotOptions options;
+  Config config("paramo snapshot create",
+                "saves tables and jobs while training continues");
+  config.Positional("name", name, "[a-z0-9][a-z0-9._-]*");
+  AddStoreFlag(config, "to", url);
+  AddTablesFlag(config, options.tables);
+  config.Switch("full", options.full, "share no files with earlier snapshots")
+      .FlagOnly();
+  flags.AddTo(config);
+  config.Example("paramo snapshot create monday --to /mnt/backups");
+  config.Example("paramo snapshot create v2 --to s3://models/ads --table ads");
+  if (auto status = config.ParseMain(args)) return *status;
+  return WithProgress([&](const ProgressCallback& progress) {
+    options.progress = progress;
+    return WithCluster(flags, [&](Cluster& cluster) {
+      return ShowCreated(flags, name,
+                         CreateSnapshot(cluster, name, url, options));
+    });
+  });
+}
+
+int RunSnapshotRestore(const Args& args) {
+  ClusterFlags flags;
+  std::string name;
+  std::string url;
+  std::vector<std::string> renames;
+  bool no_jobs = false;
+  RestoreOptions options;
+  Config config("paramo snapshot restore", "loads a snapshot into a cluster");
+  config.Positional("name", name, "the snapshot");
+  AddStoreFlag(config, "from", url);
+  AddTablesFlag(config, options.tables);
+  config.Texts("rename", renames, "restore a table under another name")
+      .Unit("OLD=NEW")
+      .FlagOnly();
+  config.Text("prefix", options.prefix, "prepend this to the table names")
+      .FlagOnly();
+  config
+      .Switch("overwrite", options.overwrite,
+              "replace existing tables and jobs")
+      .FlagOnly();
+  config.Switch("no-jobs", no_jobs, "restore only the tables").FlagOnly();
+  flags.AddTo(config);
+  config.Check([&] { return ReadRenames(renames, options); });
+  config.Example("paramo snapshot restore monday --from /mnt/backups");
+  config.Example("paramo snapshot restore v2 --from s3://models --prefix old.");
+  if (auto status = config.ParseMain(args)) return *status;
+  options.jobs = !no_jobs;
+  return WithProgress([&](const ProgressCallback& progress) {
+    options.progress = progress;
+    return WithCluster(flags, [&](Cluster& cluster) {
+      return ShowSnapshot(flags, "restored",
+                          RestoreSnapshot(cluster, name, url, options));
+    });
+  });
+}
+
+int RunSnapshotSchedule(const Args& args) {
+  ClusterFlags flags;
+  SnapshotSchedule schedule;
+  absl::Duration every;
+  absl::Duration mtbf;
+  Config config("paramo snapshot schedule", "takes snapshots periodically");
+  config.Positional("name", schedule.name, "the prefix of its snapshots");
+  AddStoreFlag(config, "to", schedule.url);
+  AddTablesFlag(config, schedule.tables);
+  config.Duration("every", every, {absl::Seconds(1)}, "a fixed interval")
+      .Default("adaptive")
+      .FlagOnly();
+  config
+      .Duration("mtbf", mtbf, {absl::Seconds(1)},
+                "adaptive: the initial mean time between failures")
+      .Default("24h")
+      .FlagOnly();
+  config.Int("keep", schedule.keep, {1}, "the number of snapshots to retain")
+      .Default("all")
+      .FlagOnly();
+  flags.AddTo(config);
+  config.Example(
+      "paramo snapshot schedule hourly --to /mnt/backups --every 1h --keep 24");
+  if (auto status = config.ParseMain(args)) return *status;
+  schedule.interval_seconds = absl::ToDoubleSeconds(every);
+  schedule.mtbf_seconds = absl::ToDoubleSeconds(mtbf);
+  return WithCluster(flags, [&](Cluster& cluster) {
+    const Status status = SetSnapshotSchedule(cluster, schedule);
+    if (!status.ok()) return Fail(status);
+    return ShowDone(flags,
+                    "scheduled " + schedule.name +
+                        "; `paramo snapshot schedules` shows its last result",
+                    {{"schedule", schedule.name}});
+  });
+}
+
+int RunSnapshotSchedules(const Args& args) {
+  ClusterFlags flags;
+  Config config("paramo snapshot schedules",
+                "lists schedules and their last results");
+  flags.AddTo(config);
+  config.Example("paramo snapshot schedules --output json");
+  if (auto status = config.ParseMain(args)) return *status;
+  return WithCluster(
+      flags, [&](Cluster& cluster) { return ShowSchedules(flags, cluster); });
+}
+
+int RunSnapshotUnschedule(const Args& args) {
+  ClusterFlags flags;
+  std::string name;
+  Config config("paramo snapshot unschedule",
+                "removes a schedule and keeps its snapshots");
+  config.Positional("name", name, "the schedule");
+  flags.AddTo(config);
+  config.Example("paramo snapshot unschedule hourly");
+  if (auto status = config.ParseMain(args)) return *status;
+  return WithCluster(flags, [&](Cluster& cluster) {
+    const Status status = DeleteSnapshotSchedule(cluster, name);
+    if (!status.ok()) return Fail(status);
+    return ShowDone(flags, "removed schedule " + name, {{"schedule", name}});
+  });
+}
+
+}  // namespace paramo::cli

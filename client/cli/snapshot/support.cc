@@ -1,0 +1,141 @@
+#include "client/cli/snapshot/support.h"
+
+#include <atomic>
+#include <cstdio>
+#include <cstdlib>
+#include <future>
+
+#include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
+#include "absl/time/clock.h"
+#include "client/cli/commands/table_rows.h"
+#include "client/cli/interrupt.h"
+#include "client/snapshot/results.h"
+#include "common/base/log.h"
+
+namespace paramo::cli {
+namespace {
+
+constexpr absl::Duration kProgressInterval = absl::Seconds(1);
+constexpr std::chrono::milliseconds kSignalPollInterval{30};
+
+void PrintProgress(const SnapshotProgress& progress) {
+  std::string line = progress.phase;
+  if (progress.total > 0) {
+    absl::StrAppend(&line, " ", 100 * progress.done / progress.total, "%");
+  }
+  if (progress.bytes_written > 0) {
+    absl::StrAppend(&line, ", ", HumanBytes(progress.bytes_written));
+  }
+  if (progress.attempt > 1) {
+    absl::StrAppend(&line, " (attempt ", progress.attempt, ")");
+  }
+  std::fprintf(stderr, "%s\n", line.c_str());
+}
+
+Cell RecordsCell(const Records& records) {
+  Cell cell(records.empty() ? "" : "\n" + records.Table());
+  cell.json = records.Json();
+  return cell;
+}
+
+}  // namespace
+
+void AddStoreFlag(Config& config, const char* name, std::string& url) {
+  config.Text(name, url, "a directory or s3://BUCKET/PREFIX")
+      .Unit("URL")
+      .FlagOnly();
+  config.Check([name, &url] {
+    if (!url.empty()) return absl::OkStatus();
+    return absl::InvalidArgumentError(absl::StrCat(
+        "--", name, " is required; give a directory or s3://BUCKET/PREFIX"));
+  });
+}
+
+int Fail(const Status& status) { return Fail(client::ToAbsl(status)); }
+
+void PrintWarnings(const std::vector<std::string>& warnings) {
+  for (const std::string& warning : warnings) {
+    std::fprintf(stderr, "warning: %s\n", Printable(warning, 1000).c_str());
+  }
+}
+
+int WithCluster(const ClusterFlags& flags,
+                const std::function<int(Cluster&)>& command) {
+  const auto cluster = ConnectTo(flags);
+  return cluster.ok() ? command(**cluster) : Fail(cluster.status());
+}
+
+int WithProgress(const std::function<int(const ProgressCallback&)>& command) {
+  Interrupt interrupt;
+  std::atomic<bool> cancelled = false;  // a flag; it orders no other data
+  absl::Time printed = absl::Now();
+  const ProgressCallback callback = [&](const SnapshotProgress& progress) {
+    if (absl::Now() - printed >= kProgressInterval) {
+      printed = absl::Now();
+      PrintProgress(progress);
+    }
+    return !cancelled;
+  };
+  std::future<int> status = std::async(std::launch::async, command, callback);
+  while (status.wait_for(kSignalPollInterval) != std::future_status::ready) {
+    if (!interrupt.Wait(absl::ZeroDuration())) continue;
+    if (cancelled.exchange(true)) std::_Exit(kExitFailure);
+    interrupt.Forget();
+    std::fputs("cancelling; press Ctrl-C again to skip the cleanup\n", stderr);
+  }
+  return status.get();
+}
+
+Cell BytesCell(uint64_t bytes) {
+  Cell cell(bytes);
+  cell.text = HumanBytes(static_cast<double>(bytes));
+  return cell;
+}
+
+Cell TimeCell(int64_t unix_ms) {
+  if (unix_ms == 0) return "";
+  return absl::FormatTime("%Y-%m-%dT%H:%M:%SZ", absl::FromUnixMillis(unix_ms),
+                          absl::UTCTimeZone());
+}
+
+Cell ListCell(const std::vector<std::string>& items) {
+  Cell cell(absl::StrJoin(items, ","));
+  const auto quote = [](std::string* out, const std::string& item) {
+    *out += JsonString(item);
+  };
+  cell.json = absl::StrCat("[", absl::StrJoin(items, ", ", quote), "]");
+  return cell;
+}
+
+int ShowSnapshot(const ClusterFlags& flags, const char* verb,
+                 const Result<SnapshotInfo>& info) {
+  if (!info.ok()) return Fail(info.status());
+  Records tables({"table", "dim", "shape", "rule", "rows", "bytes"});
+  for (const auto& [spec, rows, bytes] : info->tables) {
+    tables.Add({spec.name, spec.dim, absl::StrJoin(spec.shape, ","),
+                spec.rule.name, rows, BytesCell(bytes)});
+  }
+  Records jobs({"job", "clock"});
+  for (const auto& [name, clock] : info->jobs) jobs.Add({name, clock});
+  PrintWarnings(info->warnings);
+  std::string text =
+      absl::StrFormat("%s %s, taken %s: %s rows, %s\n%s%s", verb, info->name,
+                      TimeCell(info->created_unix_ms).text,
+                      Thousands(info->rows), HumanBytes(info->bytes),
+                      RecordsCell(tables).text, RecordsCell(jobs).text);
+  text.pop_back();  // ShowDone ends the line
+  return ShowDone(flags, text,
+                  {{"name", info->name},
+                   {"created", TimeCell(info->created_unix_ms)},
+                   {"parent", info->parent},
+                   {"schedule", info->schedule},
+                   {"rows", info->rows},
+                   {"bytes", info->bytes},
+                   {"new_bytes", info->new_bytes},
+                   {"tables", RecordsCell(tables)},
+                   {"jobs", RecordsCell(jobs)},
+                   {"warnings", ListCell(info->warnings)}});
+}
+
+}  // namespace paramo::cli

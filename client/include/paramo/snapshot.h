@@ -1,0 +1,166 @@
+// Snapshots: consistent copies of tables and jobs in a directory or in S3.
+// Link paramo::client_snapshot. See docs/snapshots.md.
+//
+// A `url` is a directory path, file:///PATH or s3://BUCKET/PREFIX. A `name`
+// matches [a-z0-9][a-z0-9._-]{0,127}. All functions block, may be called from
+// any thread, and can fail with:
+//
+//   INVALID_ARGUMENT     a malformed name or URL
+//   NOT_FOUND            no such snapshot, table, schedule or directory
+//   DATA_LOSS            a damaged snapshot; the message names the file
+//   FAILED_PRECONDITION  no credentials, no such bucket, or a newer format
+//   PERMISSION_DENIED    the store denied access
+//   UNAVAILABLE          the store or the coordinator does not respond
+//   CANCELLED            the progress callback returned false
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <string>
+#include <vector>
+
+#include "paramo/cluster.h"
+
+namespace paramo {
+inline namespace sdk {
+
+struct SnapshotProgress {
+  // "queued", "cutting", "writing" and "committing" count rows.
+  // "verifying", "loading", "indexing" and "exporting" count bytes read.
+  std::string phase;
+  uint64_t done = 0;
+  uint64_t total = 0;
+  uint32_t attempt = 1;  // a failover restarts CreateSnapshot
+  uint64_t bytes_written = 0;
+};
+
+// Runs on the calling thread. Returning false cancels the operation.
+using ProgressCallback = std::function<bool(const SnapshotProgress&)>;
+
+struct SnapshotInfo {
+  struct TableEntry {
+    TableSpec spec;
+    uint64_t rows = 0;
+    uint64_t bytes = 0;
+  };
+  std::string name;
+  std::string error;  // ListSnapshots only: why the manifest is unreadable
+  int64_t created_unix_ms = 0;
+  std::string parent;      // the snapshot that it shares files with, if any
+  std::string schedule;    // the schedule that created it, if any
+  uint64_t rows = 0;       // of all tables
+  uint64_t bytes = 0;      // of all files that it needs
+  uint64_t new_bytes = 0;  // of the files that it added
+  std::vector<TableEntry> tables;
+  std::map<std::string, uint64_t> jobs;  // name -> the clock it resumes at
+  std::vector<std::string> warnings;
+};
+
+struct CreateSnapshotOptions {
+  std::vector<std::string> tables = {};  // empty means all
+  bool full = false;  // share no files with earlier snapshots
+  ProgressCallback progress = {};
+};
+
+struct CreatedSnapshot {
+  uint64_t rows = 0;
+  uint64_t bytes_written = 0;
+  double seconds = 0;
+  double pause_seconds = 0;  // how long the cut delayed pushes
+  uint32_t attempts = 0;
+  std::vector<std::string> warnings;
+};
+
+// Takes a snapshot while pushes continue. The coordinator and the servers write
+// to the store; this process does not access it.
+// Errors: ALREADY_EXISTS; RESOURCE_EXHAUSTED if the store is full.
+Result<CreatedSnapshot> CreateSnapshot(
+    Cluster& cluster, const std::string& name, const std::string& url,
+    const CreateSnapshotOptions& options = {});
+
+struct RestoreOptions {
+  // Names in the snapshot. Empty means all.
+  std::vector<std::string> tables = {};
+  std::map<std::string, std::string> rename = {};  // old name -> new name
+  std::string prefix = {};  // for the tables that `rename` does not list
+  bool overwrite = false;   // replace existing tables and jobs
+  // Jobs are restored only along with all tables under their original names.
+  bool jobs = true;
+  ProgressCallback progress = {};
+};
+
+// Verifies the snapshot, loads it into staging tables through this process and
+// then publishes all tables and jobs at once. Returns what was restored, under
+// the new names. Handles of replaced tables fail with NOT_FOUND; reopen them.
+// Errors: ALREADY_EXISTS       a name is taken and `overwrite` is not set
+//         FAILED_PRECONDITION  a table to replace has another dim or shape, or
+//                              a job to replace has live workers
+Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
+                                     const std::string& url,
+                                     const RestoreOptions& options = {});
+
+// Returns the committed snapshots, oldest first.
+Result<std::vector<SnapshotInfo>> ListSnapshots(const std::string& url);
+Result<SnapshotInfo> DescribeSnapshot(const std::string& name,
+                                      const std::string& url);
+// Reads every file of the snapshot and checks its checksums.
+Result<SnapshotInfo> VerifySnapshot(const std::string& name,
+                                    const std::string& url,
+                                    const ProgressCallback& progress = {});
+// Keeps the files that other snapshots need. Returns the bytes freed.
+Result<uint64_t> DeleteSnapshot(const std::string& name,
+                                const std::string& url);
+
+struct ExportOptions {
+  std::string table;
+  std::string file;        // ends in .safetensors or .npz
+  std::string since = {};  // export only the changes since this snapshot
+  ProgressCallback progress = {};
+};
+
+struct ExportedRows {
+  uint64_t rows = 0;
+  uint64_t deleted = 0;
+};
+
+// Writes the values of one table of a snapshot to a file.
+// Shapes: `keys` u64 [n] in no particular order and `values` f32 [n, dim]; with
+//         `since` also `deleted` u64 [m]. A dense tensor is always written
+//         whole, as `value`.
+Result<ExportedRows> ExportSnapshot(const std::string& name,
+                                    const std::string& url,
+                                    const ExportOptions& options);
+
+// Its snapshots are named NAME-YYYYMMDD-HHMMSS, in UTC.
+struct SnapshotSchedule {
+  std::string name;
+  std::string url;
+  std::vector<std::string> tables = {};  // empty means all
+  // From the end of one snapshot to the start of the next, at least 1.
+  // 0 adapts the interval to the measured cost and failure rate.
+  double interval_seconds = 0;
+  // Adaptive only: the initial mean time between failures. 0 means one day.
+  double mtbf_seconds = 0;
+  uint32_t keep = 0;  // snapshots to retain; 0 means all
+};
+
+struct SnapshotScheduleStatus {
+  SnapshotSchedule schedule;
+  int64_t next_unix_ms = 0;
+  double interval_seconds = 0;  // in effect
+  double cost_seconds = 0;      // average duration of its snapshots
+  double mtbf_seconds = 0;      // current estimate
+  std::string last_snapshot;
+  std::string last_error;  // empty if the last run succeeded
+};
+
+// Creates or replaces a schedule. Its first snapshot starts immediately.
+Status SetSnapshotSchedule(Cluster& cluster, const SnapshotSchedule& schedule);
+Result<std::vector<SnapshotScheduleStatus>> ListSnapshotSchedules(
+    Cluster& cluster);
+// Keeps the schedule's snapshots.
+Status DeleteSnapshotSchedule(Cluster& cluster, const std::string& name);
+
+}  // namespace sdk
+}  // namespace paramo

@@ -1,0 +1,246 @@
+"""Snapshots: consistent copies of tables and jobs in a directory or in S3.
+
+A `url` is a directory path or "s3://BUCKET/PREFIX". A snapshot name matches
+[a-z0-9][a-z0-9._-]{0,127}. Every operation can raise:
+
+    InvalidArgument: a malformed name or URL.
+    NotFound: no such snapshot, table, schedule or directory.
+    DataLoss: a damaged snapshot; the message names the file.
+    FailedPrecondition: no credentials, no such bucket, or a newer format.
+    PermissionDenied: the store denied access.
+    Unavailable: the store or the coordinator does not respond.
+
+A `progress` function receives a SnapshotProgress on the calling thread. An
+exception from it cancels the operation, as does Ctrl-C.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from paramo import _core as core
+from paramo.errors import InvalidArgument
+
+
+@dataclass(frozen=True)
+class SnapshotProgress:
+    """`done` and `total` count rows in the phases "queued", "cutting",
+    "writing" and "committing", and bytes in "verifying", "loading", "indexing"
+    and "exporting"."""
+
+    phase: str
+    done: int
+    total: int
+    attempt: int  # a failover restarts a snapshot
+    bytes_written: int
+
+
+@dataclass(frozen=True)
+class CreatedSnapshot:
+    rows: int
+    bytes_written: int
+    seconds: float
+    pause_seconds: float  # how long the cut delayed pushes
+    attempts: int
+    warnings: list[str]
+
+
+@dataclass(frozen=True)
+class SnapshotTable:
+    dim: int
+    shape: tuple[int, ...]  # empty for a sparse table
+    rule: str
+    rows: int
+    bytes: int
+
+
+@dataclass(frozen=True)
+class SnapshotInfo:
+    name: str
+    created: float  # seconds since 1970
+    parent: str  # the snapshot that it shares files with, or ""
+    schedule: str  # the schedule that created it, or ""
+    rows: int
+    bytes: int  # of all files that it needs
+    new_bytes: int  # of the files that it added
+    tables: dict[str, SnapshotTable]
+    jobs: dict[str, int]  # the clock at which each job resumes
+    warnings: list[str]
+    error: str  # in a listing: why the manifest is unreadable, or ""
+
+
+@dataclass(frozen=True)
+class SnapshotSchedule:
+    name: str
+    url: str
+    tables: list[str]  # empty means all
+    keep: int  # 0 means all
+    adaptive: bool
+    interval_seconds: float  # in effect
+    cost_seconds: float  # average duration of its snapshots
+    mtbf_seconds: float  # estimated mean time between failures
+    next: float  # seconds since 1970
+    last_snapshot: str
+    last_error: str  # "" if the last run succeeded
+
+
+class ExportedRows(NamedTuple):
+    rows: int
+    deleted: int
+
+
+Location = str | os.PathLike[str]
+Progress = Callable[[SnapshotProgress], object] | None
+Tables = str | Iterable[str] | None
+
+
+class SnapshotStore:
+    """The snapshots at one URL. It needs no cluster."""
+
+    def __init__(self, url: Location) -> None:
+        self.url = _text(url)
+
+    def __repr__(self) -> str:
+        return f"paramo.SnapshotStore({self.url!r})"
+
+    def list(self) -> Sequence[SnapshotInfo]:
+        """Returns the committed snapshots, oldest first."""
+        return [_info(fields) for fields in core.list_snapshots(self.url)]
+
+    def describe(self, name: str) -> SnapshotInfo:
+        """Reads the snapshot's manifest."""
+        return _info(core.describe_snapshot(name, self.url))
+
+    def verify(self, name: str, *, progress: Progress = None) -> SnapshotInfo:
+        """Reads every file of the snapshot and checks its checksums."""
+        return _info(core.verify_snapshot(name, self.url, _adapt(progress)))
+
+    def delete(self, name: str) -> int:
+        """Deletes a snapshot, except for the files that other snapshots need.
+        Returns the bytes freed."""
+        return core.delete_snapshot(name, self.url)
+
+    def export(self, name: str, table: str, file: Location, *,
+               since: str | None = None,
+               progress: Progress = None) -> ExportedRows:
+        """Writes one table of a snapshot to a .safetensors or .npz file.
+
+        The file holds `keys` (uint64 [n], unordered) and `values` (float32
+        [n, dim]). With `since`, it holds only the rows that changed after that
+        snapshot, and `deleted` (uint64 [m]). A dense tensor is always written
+        whole, as `value`.
+        """
+        return ExportedRows(*core.export_snapshot(
+            name, self.url, table, _text(file), since or "", _adapt(progress)))
+
+
+class SnapshotMethods:
+    """The snapshot operations of a Cluster."""
+
+    _core: core.Cluster
+
+    def snapshot(self, name: str, url: Location | SnapshotStore, *,
+                 tables: Tables = None, full: bool = False,
+                 progress: Progress = None) -> CreatedSnapshot:
+        """Takes a snapshot while pushes continue.
+
+        The coordinator and all servers must be able to write to `url`.
+
+        Args:
+            tables: the names of the tables to save; all by default.
+            full: share no files with earlier snapshots.
+
+        Raises:
+            AlreadyExists: the store has a snapshot of that name.
+            ResourceExhausted: the store is full.
+        """
+        return CreatedSnapshot(**core.create_snapshot(
+            self._core, name, _text(url), _names(tables), full,
+            _adapt(progress)))
+
+    def restore(self, name: str, url: Location | SnapshotStore, *,
+                tables: Tables = None, rename: Mapping[str, str] | None = None,
+                prefix: str = "", overwrite: bool = False, jobs: bool = True,
+                progress: Progress = None) -> SnapshotInfo:
+        """Verifies a snapshot, loads it and publishes its tables at once.
+
+        Returns what was restored, under the new names. Reopen replaced tables;
+        their old handles raise NotFound.
+
+        Args:
+            tables: the names of the tables to restore; all by default.
+            rename: maps names in the snapshot to new names.
+            prefix: prepended to the names that `rename` does not list.
+            overwrite: replace existing tables and jobs.
+            jobs: also restore the jobs, provided that all tables are restored
+                under their original names.
+
+        Raises:
+            AlreadyExists: a name is taken and `overwrite` is false.
+            FailedPrecondition: a table to replace has another dim or shape, or
+                a job to replace has live workers.
+        """
+        return _info(core.restore_snapshot(
+            self._core, name, _text(url), _names(tables), dict(rename or {}),
+            prefix, overwrite, jobs, _adapt(progress)))
+
+    def set_snapshot_schedule(self, name: str, url: Location | SnapshotStore, *,
+                              every: float | None = None,
+                              mtbf: float | None = None, keep: int = 0,
+                              tables: Tables = None) -> None:
+        """Creates or replaces a schedule. Its first snapshot starts at once.
+
+        Args:
+            name: its snapshots are named NAME-YYYYMMDD-HHMMSS, in UTC.
+            every: seconds between snapshots, at least 1. By default the
+                interval adapts to the measured cost and failure rate.
+            mtbf: for an adaptive interval, the initial mean time between
+                failures in seconds; one day by default.
+            keep: the number of snapshots to retain; 0 means all.
+            tables: the names of the tables to save; all by default.
+        """
+        if not 0 <= keep < 2**32:
+            raise InvalidArgument(f"keep is {keep}", action="snapshot schedule",
+                                  hint="give a count, or 0 to keep all")
+        core.set_schedule(self._core, name, _text(url), _names(tables),
+                          every or 0, mtbf or 0, keep)
+
+    def snapshot_schedules(self) -> list[SnapshotSchedule]:
+        """Returns the schedules with their last results."""
+        return [SnapshotSchedule(**fields)
+                for fields in core.list_schedules(self._core)]
+
+    def delete_snapshot_schedule(self, name: str) -> None:
+        """Removes a schedule and keeps its snapshots."""
+        core.delete_schedule(self._core, name)
+
+
+def _text(url: Location | SnapshotStore) -> str:
+    if isinstance(url, SnapshotStore):
+        return url.url
+    return os.path.expanduser(url)
+
+
+def _names(tables: Tables) -> list[str]:
+    if tables is None:
+        return []
+    names = [tables] if isinstance(tables, str) else list(tables)
+    if not names:
+        raise InvalidArgument("`tables` is empty", action="snapshot or restore",
+                              hint="pass None to select all tables")
+    return names
+
+
+def _adapt(progress: Progress) -> Callable[..., object]:
+    if progress is None:
+        return lambda *fields: None
+    return lambda *fields: progress(SnapshotProgress(*fields))
+
+
+def _info(fields: dict[str, Any]) -> SnapshotInfo:
+    fields["tables"] = {name: SnapshotTable(*table)
+                        for name, table in fields["tables"].items()}
+    return SnapshotInfo(**fields)

@@ -1,0 +1,171 @@
+// Snapshots. The dictionaries hold the fields of paramo/snapshot.py's classes.
+#include "paramo/snapshot.h"
+
+#include <pybind11/pybind11.h>
+#include <pybind11/stl.h>
+
+#include <exception>
+
+#include "client/python/bind.h"
+#include "client/python/errors.h"
+#include "client/python/handle.h"
+#include "client/python/wait.h"
+
+namespace py = pybind11;
+
+namespace paramo::python {
+namespace {
+
+using Names = std::vector<std::string>;
+using Text = const std::string&;
+using py::arg;
+
+// Runs `call` without the GIL. An exception from `progress` or from a signal
+// handler cancels the call and is raised once the call has cleaned up.
+template <typename Call>
+auto RunWithProgress(const py::object& progress, Call call) {
+  std::exception_ptr raised;
+  const ProgressCallback callback = [&](const SnapshotProgress& now) {
+    const py::gil_scoped_acquire acquired;
+    try {
+      if (PyErr_CheckSignals() != 0) throw py::error_already_set();
+      progress(now.phase, now.done, now.total, now.attempt, now.bytes_written);
+    } catch (const py::error_already_set&) {
+      raised = std::current_exception();
+    }
+    return raised == nullptr;
+  };
+  auto result = [&] {
+    const py::gil_scoped_release released;
+    return call(callback);
+  }();
+  if (raised != nullptr) std::rethrow_exception(raised);
+  return ValueOrRaise(std::move(result));
+}
+
+template <typename Call>
+auto AwaitCoordinator(ClusterHandle& handle, Call call) {
+  return AwaitBlocking([use = handle.Open(), call]() mutable {
+    return call(**std::exchange(use, nullptr));
+  });
+}
+
+py::dict InfoFields(const SnapshotInfo& info) {
+  py::dict tables;
+  for (const auto& [spec, rows, bytes] : info.tables) {
+    tables[spec.name.c_str()] = py::make_tuple(
+        spec.dim, py::tuple(py::cast(spec.shape)), spec.rule.name, rows, bytes);
+  }
+  return py::dict(arg("name") = info.name, arg("error") = info.error,
+                  arg("created") = info.created_unix_ms / 1e3,
+                  arg("parent") = info.parent, arg("schedule") = info.schedule,
+                  arg("rows") = info.rows, arg("bytes") = info.bytes,
+                  arg("new_bytes") = info.new_bytes, arg("tables") = tables,
+                  arg("jobs") = info.jobs, arg("warnings") = info.warnings);
+}
+
+py::dict CreateNamed(ClusterHandle& handle, Text name, Text url,
+                     const Names& tables, bool full,
+                     const py::object& progress) {
+  const auto use = handle.Open();
+  const CreatedSnapshot done = RunWithProgress(progress, [&](const auto& fn) {
+    return CreateSnapshot(**use, name, url, {tables, full, fn});
+  });
+  return py::dict(
+      arg("rows") = done.rows, arg("bytes_written") = done.bytes_written,
+      arg("seconds") = done.seconds, arg("pause_seconds") = done.pause_seconds,
+      arg("attempts") = done.attempts, arg("warnings") = done.warnings);
+}
+
+py::dict RestoreNamed(ClusterHandle& handle, Text name, Text url,
+                      const Names& tables,
+                      const std::map<std::string, std::string>& rename,
+                      Text prefix, bool overwrite, bool jobs,
+                      const py::object& progress) {
+  const auto use = handle.Open();
+  return InfoFields(RunWithProgress(progress, [&](const auto& fn) {
+    return RestoreSnapshot(**use, name, url,
+                           {tables, rename, prefix, overwrite, jobs, fn});
+  }));
+}
+
+py::list ListStored(Text url) {
+  py::list infos;
+  for (const SnapshotInfo& info :
+       ValueOrRaise(AwaitBlocking([url] { return ListSnapshots(url); }))) {
+    infos.append(InfoFields(info));
+  }
+  return infos;
+}
+
+py::dict DescribeStored(Text name, Text url) {
+  return InfoFields(
+      ValueOrRaise(AwaitBlocking([=] { return DescribeSnapshot(name, url); })));
+}
+
+py::dict VerifyStored(Text name, Text url, const py::object& progress) {
+  return InfoFields(RunWithProgress(
+      progress, [&](const auto& fn) { return VerifySnapshot(name, url, fn); }));
+}
+
+uint64_t DeleteStored(Text name, Text url) {
+  return ValueOrRaise(AwaitBlocking([=] { return DeleteSnapshot(name, url); }));
+}
+
+py::tuple ExportStored(Text name, Text url, Text table, Text file, Text since,
+                       const py::object& progress) {
+  const ExportedRows done = RunWithProgress(progress, [&](const auto& fn) {
+    return ExportSnapshot(name, url, {table, file, since, fn});
+  });
+  return py::make_tuple(done.rows, done.deleted);
+}
+
+void SetSchedule(ClusterHandle& handle, Text name, Text url,
+                 const Names& tables, double every, double mtbf,
+                 uint32_t keep) {
+  RaiseUnlessOk(AwaitCoordinator(handle, [=](Cluster& cluster) {
+    return SetSnapshotSchedule(cluster, {name, url, tables, every, mtbf, keep});
+  }));
+}
+
+py::list ListSchedules(ClusterHandle& handle) {
+  py::list schedules;
+  for (const SnapshotScheduleStatus& status :
+       ValueOrRaise(AwaitCoordinator(handle, &ListSnapshotSchedules))) {
+    const SnapshotSchedule& schedule = status.schedule;
+    schedules.append(
+        py::dict(arg("name") = schedule.name, arg("url") = schedule.url,
+                 arg("tables") = schedule.tables, arg("keep") = schedule.keep,
+                 arg("adaptive") = schedule.interval_seconds == 0,
+                 arg("interval_seconds") = status.interval_seconds,
+                 arg("cost_seconds") = status.cost_seconds,
+                 arg("mtbf_seconds") = status.mtbf_seconds,
+                 arg("next") = status.next_unix_ms / 1e3,
+                 arg("last_snapshot") = status.last_snapshot,
+                 arg("last_error") = status.last_error));
+  }
+  return schedules;
+}
+
+void DeleteSchedule(ClusterHandle& handle, Text name) {
+  RaiseUnlessOk(AwaitCoordinator(handle, [name](Cluster& cluster) {
+    return DeleteSnapshotSchedule(cluster, name);
+  }));
+}
+
+}  // namespace
+
+void BindSnapshot(py::module_& module) {
+  module.def("create_snapshot", &CreateNamed);
+  module.def("restore_snapshot", &RestoreNamed);
+  module.def("list_snapshots", &ListStored);
+  module.def("describe_snapshot", &DescribeStored);
+  module.def("verify_snapshot", &VerifyStored);
+  module.def("delete_snapshot", &DeleteStored);
+  module.def("export_snapshot", &ExportStored);
+  module.def("set_schedule", &SetSchedule);
+  module.def("list_schedules", &ListSchedules);
+  module.def("delete_schedule", &DeleteSchedule);
+}
+
+}  // namespace paramo::python

@@ -1,0 +1,77 @@
+#include "client/snapshot/row_loader.h"
+
+#include <cstring>
+
+#include "client/snapshot/results.h"
+#include "client/snapshot/snapshot_reader.h"
+#include "common/base/status.h"
+
+namespace paramo::client {
+namespace {
+
+constexpr size_t kBatchBytes = 4 << 20;  // the largest row has less than 1 MiB
+
+}  // namespace
+
+RowLoader::RowLoader(Cluster& cluster, const Table& table, uint32_t age_seconds)
+    : cluster_(cluster),
+      table_(table),
+      dim_(table.dim()),
+      slot_floats_(SlotFloats(table.info().spec)),
+      batch_rows_(kBatchBytes / RowRecordBytes(dim_, slot_floats_)),
+      age_seconds_(age_seconds) {}
+
+RowLoader::~RowLoader() {
+  for (Batch& batch : batches_) {
+    if (batch.pending) (void)batch.pending->get();
+  }
+}
+
+absl::Status RowLoader::AddRow(const char* record) {
+  const RecordHeader header = RecordHeader::Of(record);
+  const auto* values = reinterpret_cast<const float*>(record + sizeof header);
+  const float* slots = values + dim_;
+  RowBatch& rows = batches_[current_].rows;
+  rows.keys.push_back(header.key);
+  rows.values.insert(rows.values.end(), values, slots);
+  rows.slots.insert(rows.slots.end(), slots, slots + slot_floats_);
+  rows.counters.push_back({.step = header.step,
+                           .count = header.count,
+                           .last_use = header.last_use + age_seconds_});
+  return rows.keys.size() < batch_rows_ ? absl::OkStatus() : Rotate();
+}
+
+absl::Status RowLoader::AddDeletion(const char* record) {
+  std::vector<uint64_t>& keys = batches_[current_].rows.keys;
+  std::memcpy(&keys.emplace_back(), record, kDeletionRecordBytes);
+  return keys.size() < batch_rows_ ? absl::OkStatus() : Rotate();
+}
+
+absl::Status RowLoader::Flush() {
+  for (size_t i = 0; i < batches_.size(); ++i) PARAMO_RETURN_IF_ERROR(Rotate());
+  return absl::OkStatus();
+}
+
+absl::Status RowLoader::Rotate() {
+  if (const RowBatch& rows = batches_[current_].rows; !rows.keys.empty()) {
+    PushPart part(table_, rows.keys, rows.values);
+    if (rows.values.empty()) {
+      part.AsDelete();
+    } else {
+      part.AsAssign(rows.state());
+    }
+    batches_[current_].pending = cluster_.PushAsync({&part, 1});
+  }
+  current_ = (current_ + 1) % batches_.size();
+  Batch& next = batches_[current_];
+  if (!next.pending) return absl::OkStatus();
+  const Status status = next.pending->get().status();
+  next.pending.reset();
+  next.rows.keys.clear();
+  next.rows.values.clear();
+  next.rows.slots.clear();
+  next.rows.counters.clear();
+  return ToAbsl(status);
+}
+
+}  // namespace paramo::client

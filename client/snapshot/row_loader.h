@@ -1,0 +1,48 @@
+// Sends snapshot records to a table in pipelined batches.
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <optional>
+
+#include "absl/status/status.h"
+#include "paramo/cluster.h"
+
+namespace paramo::client {
+
+// Call Flush between deletions and rows. Errors: those of Table::Assign.
+// Threads: one.
+class RowLoader {
+ public:
+  // Adds `age_seconds` to each row's time of last use.
+  RowLoader(Cluster& cluster, const Table& table, uint32_t age_seconds);
+  // Waits for the requests that still use the buffers.
+  ~RowLoader();
+  RowLoader(const RowLoader&) = delete;
+  RowLoader& operator=(const RowLoader&) = delete;
+
+  absl::Status AddRow(const char* record);
+  absl::Status AddDeletion(const char* record);
+  // Returns once everything added is acknowledged.
+  absl::Status Flush();
+
+ private:
+  struct Batch {
+    RowBatch rows;  // only keys for deletions
+    std::optional<Future<Result<PushAck>>> pending;
+  };
+
+  // Sends the current batch and waits until the next one is free.
+  absl::Status Rotate();
+
+  Cluster& cluster_;
+  const Table table_;
+  const size_t dim_;
+  const size_t slot_floats_;
+  const size_t batch_rows_;
+  const uint32_t age_seconds_;
+  std::array<Batch, 4> batches_;
+  size_t current_ = 0;
+};
+
+}  // namespace paramo::client
