@@ -1,0 +1,20 @@
+// The input is parsed as an AWS settings file, as an S3 listing and as an S3
+// error. No request is sent.
+#include "common/blob/s3_client.h"
+#include "common/blob/s3_store.h"
+#include "tests/fuzz/fuzz_input.h"
+
+extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+  const std::string text = paramo::fuzz::Input(data, size).Rest();
+  for (const auto& setting : paramo::ParseAwsSection(text, "default")) {
+    PARAMO_CHECK(setting.second.find('\n') == std::string::npos);
+  }
+  std::vector<paramo::BlobInfo> blobs;
+  paramo::ParseS3Listing(text, "p/", blobs).IgnoreError();
+  for (const paramo::BlobInfo& blob : blobs) {
+    PARAMO_CHECK(blob.key.find("/.") == std::string::npos);
+  }
+  const absl::Status error = paramo::S3ResponseStatus({"GET"}, {400, {}, text});
+  PARAMO_CHECK(!error.ok() && error.message().find('\n') == std::string::npos);
+  return 0;
+}
