@@ -31,18 +31,10 @@ struct Options {
 };
 
 void DeclareResources(Config& config, ServerOptions& server) {
-  // --show-config prints the values in force, so derived ones are filled in.
-  config.Check([&server] {
-    server = WithDerivedSizes(server);
-    return absl::OkStatus();
-  });
   const auto size = [&](const char* name, uint64_t& bytes, IntRange range,
                         const char* help) -> Setting& {
     Setting& setting = config.Size(name, bytes, range, help);
-    config.Check([&setting, &bytes] {
-      if (!setting.given) setting.value = FormatSize(bytes);
-      return absl::OkStatus();
-    });
+    setting.value = "derived";  // for --show-config
     return setting.Default("from --memory-limit");
   };
   server.threads = WithDerivedSizes({}).threads;
@@ -180,6 +172,7 @@ int Main(int argc, char** argv) {
   ParseLogLevel(options.log_level, level);
   SetLog(level, "server");
   TuneProcess();
+  options.server = WithDerivedSizes(options.server);
   LimitAllocator(options.server.memory_limit);
   PollOwnConnections();
   options.server.shm = options.shm == "on";
