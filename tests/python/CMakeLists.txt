@@ -34,6 +34,9 @@ foreach(file ${files})
   paramo_python_test(${name} ${file})
 endforeach()
 
+# Writes gigabytes, and compaction gets only the CPU time that others leave.
+set_tests_properties(python.storage_memory PROPERTIES RUN_SERIAL ON TIMEOUT 600)
+
 # The examples in docstrings.
 paramo_python_test(doctest -p conftest --doctest-modules
   --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch.py ${PROJECT_BINARY_DIR}/python/paramo)

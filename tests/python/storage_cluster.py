@@ -1,0 +1,130 @@
+"""A coordinator and servers whose directories outlive their processes."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+import urllib.request
+from pathlib import Path
+
+from paramo.local import binary
+
+TIMEOUT = 60
+
+
+def wait_until(condition, period=0.01):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(period)
+
+
+class StartFailed(Exception):
+    """A process exited before it was ready."""
+
+
+class StorageCluster:
+    """Keeps its state in `root`. A process restarts on its earlier address."""
+
+    def __init__(self, root, *, servers=1, shards=4, flags=(), wrapper=()):
+        self.root = Path(root)
+        self.root.mkdir(exist_ok=True)
+        self.servers = [f"server-{i + 1}" for i in range(servers)]
+        self.shards = shards
+        self.flags = list(flags)
+        self.wrapper = list(wrapper)
+        self.processes = {}
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, error, traceback):
+        self.kill()
+        if error is not None:
+            for path in sorted(self.root.glob("*.out")):
+                print(path.name, path.read_text(errors="replace")[-3000:])
+
+    @property
+    def address(self):
+        return self._ready("coordinator")["address"]
+
+    def start(self):
+        """Starts every process that is not running."""
+        self._start("coordinator", [
+            binary("paramo-coordinator"), f"--servers={len(self.servers)}",
+            f"--shards={self.shards}"])
+        self._wait("coordinator")
+        for name in self.servers:
+            self._start(name, [*self.wrapper, binary("paramo-server"),
+                               f"--coordinator={self.address}", *self.flags])
+        for name in self.servers:
+            self._wait(name)
+
+    def stop(self):
+        """Stops the coordinator first, so that no replica is dropped."""
+        for name in ["coordinator", *self.servers]:
+            self.processes[name].terminate()
+            assert self.processes[name].wait(TIMEOUT) == 0
+            del self.processes[name]
+
+    def kill(self, *names):
+        """Kills the named processes, or all of them at the same moment."""
+        victims = [self.processes.pop(n) for n in names or list(self.processes)]
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for process in victims:
+                process.send_signal(number)
+        for process in victims:
+            process.wait()
+
+    def cli(self, *args):
+        done = subprocess.run(
+            [binary("paramo"), *args, f"--address={self.address}",
+             "--output=json"], stdout=subprocess.PIPE, check=True)
+        return json.loads(done.stdout)
+
+    def output(self, name):
+        return (self.root / f"{name}.out").read_text(errors="replace")
+
+    def metric(self, name, metric):
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        url = f"http://{self._ready(name)['metrics']}/metrics"
+        with direct.open(url) as page:
+            return _number_after(page.read().decode(), metric)
+
+    def proc(self, name, file, field):
+        """Returns a number from a file in the process's /proc directory."""
+        path = Path(f"/proc/{self.processes[name].pid}/{file}")
+        return _number_after(path.read_text(), f"{field}:")
+
+    def _ready(self, name):
+        text = (self.root / f"{name}.addresses").read_text()
+        return dict(line.split("=", 1) for line in text.splitlines())
+
+    def _start(self, name, command):
+        if name in self.processes:
+            return
+        # On an address that nothing else uses, the port stays free while the
+        # process is down.
+        listen = f"127.77.{os.getpid() % 256}.1:0"
+        if (self.root / f"{name}.addresses").exists():
+            listen = self._ready(name)["address"]
+        ready = self.root / f"{name}.ready"
+        ready.unlink(missing_ok=True)
+        with open(self.root / f"{name}.out", "w") as output:
+            self.processes[name] = subprocess.Popen(
+                [*command, f"--listen={listen}", f"--ready-file={ready}",
+                 "--metrics-listen=127.0.0.1:0", f"--data-dir={name}"],
+                cwd=self.root, stdout=output, stderr=output)
+
+    def _wait(self, name):
+        process, ready = self.processes[name], self.root / f"{name}.ready"
+        wait_until(lambda: ready.exists() or process.poll() is not None)
+        if process.poll() is not None:
+            raise StartFailed(self.output(name))
+        ready.with_suffix(".addresses").write_text(ready.read_text())
+
+
+def _number_after(text, label):
+    lines = (line.split() for line in text.splitlines())
+    return next(float(words[1]) for words in lines if words[:1] == [label])

@@ -1,0 +1,77 @@
+"""Directories written by released binaries open with all of their data."""
+
+import fcntl
+import re
+import struct
+import subprocess
+import zlib
+from pathlib import Path
+
+import pytest
+import storage_sample as sample
+from storage_cluster import StorageCluster
+
+import paramo
+
+ARCHIVES = Path(__file__).parent.parent / "compat"
+RELEASES = ["9063798"]
+THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
+OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
+
+
+def crc32c(data):
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = (crc >> 1) ^ (0x82F63B78 if crc & 1 else 0)
+    return struct.pack("<I", crc ^ 0xFFFFFFFF)
+
+
+def set_boot_id(server, boot_id):
+    """Changes only the boot id and the checksums over it (docs/formats)."""
+    text = (server / "PARAMO").read_bytes().rpartition(b"crc32 ")[0]
+    text = re.sub(rb"boot \S+", b"boot " + boot_id, text)
+    (server / "PARAMO").write_bytes(text + b"crc32 %08x\n" % zlib.crc32(text))
+    with open(server / "log/buffer", "r+b") as buffer:
+        buffer.seek(16)
+        buffer.write(boot_id)
+    for segment in server.glob("log/*.log"):
+        data = bytearray(segment.read_bytes())
+        old_crc = data[8:12]
+        data[56:92] = boot_id
+        data[8:12] = crc32c(data[12:128])
+        at = 128
+        while data[at + 28:at + 32] == old_crc:
+            data[at + 28:at + 32] = data[8:12]
+            data[at + 4:at + 8] = crc32c(data[at + 8:at + 40])
+            at += 40 + struct.unpack_from("<I", data, at + 24)[0]
+        segment.write_bytes(data)
+
+
+@pytest.mark.parametrize("rebooted", [False, True])
+@pytest.mark.parametrize("ending", sample.ENDINGS)
+@pytest.mark.parametrize("release", RELEASES)
+def test_values_and_optimizer_state_survive_an_upgrade(
+        tmp_path, release, ending, rebooted):
+    path = ARCHIVES / f"{release}-{ending}.tar.xz"
+    subprocess.run(["tar", "-xof", path, "-C", tmp_path], check=True)
+    with open(path) as archive, StorageCluster(tmp_path, servers=2) as cluster:
+        # The archive fixes the ports, so concurrent test runs take turns.
+        fcntl.flock(archive, fcntl.LOCK_EX)
+        for name in cluster.servers:
+            set_boot_id(tmp_path / name, OTHER_BOOT if rebooted else THIS_BOOT)
+        cluster.start()
+        if ending == "killed" and rebooted:
+            # The servers cannot know that the power loss took nothing.
+            for shard in range(cluster.shards):
+                cluster.cli("shard", "unsafe-promote", str(shard), "--server=1",
+                            "--yes-lose-data")
+        with paramo.connect(cluster.address, timeout=60) as client:
+            sample.check(client)
+        for name in cluster.servers:
+            assert "damaged" not in cluster.output(name)
+        cluster.stop()
+        cluster.start()
+        with paramo.connect(cluster.address, timeout=60) as client:
+            sample.check_values(client, sample.STEPS + 1)
