@@ -139,6 +139,8 @@ class Job {
 
   uint32_t id() const { return id_; }
   const v1::JobSpec& spec() const { return *spec_; }
+  const v1::StoredJob& stored() const { return *stored_; }
+  const DataShards& data() const { return data_; }
   bool over() const;
   bool HasLiveMembers() const;
   // All data is read and the workers have begun to leave.

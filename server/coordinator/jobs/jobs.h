@@ -56,6 +56,10 @@ class Jobs {
   absl::StatusOr<Job*> Find(absl::string_view name) const;  // NOT_FOUND
   absl::StatusOr<Job*> Find(uint32_t id) const;             // NOT_FOUND
 
+  // Iterates over (id, job) in order of id.
+  auto begin() const { return jobs_.begin(); }
+  auto end() const { return jobs_.end(); }
+
   // `open_round`: the highest round of a job that is open on some server.
   using OpenRoundOf = std::function<WorkerClock(uint32_t job)>;
   void Tick(absl::Duration now, const OpenRoundOf& open_round);
