@@ -183,6 +183,7 @@ def test_misuse_says_what_to_do(cluster, name):
         job.clock()
         with pytest.raises(paramo.FailedPrecondition, match="begun"):
             job.shards(10)
-    with pytest.raises(paramo.SchemaMismatch, match="differ|sync"):
-        with cluster.job(f"{name}-job", sync=paramo.SSP(1)) as job:
-            job.clock()
+        with pytest.raises(paramo.SchemaMismatch, match="differ|sync"):
+            with paramo.connect(cluster.address) as other:
+                with other.job(f"{name}-job", sync=paramo.SSP(1)) as second:
+                    second.clock()

@@ -308,19 +308,52 @@ TEST_F(JobTest, AWorkerWithoutDataWaitsWhileOthersHoldSome) {
   EXPECT_TRUE(Lease(LeaseRequest(b, 2)).exhausted());
 }
 
-TEST_F(JobTest, FailsTenLeasesAfterTheLastWorkerWithDataLeft) {
+TEST_F(JobTest, WaitsIndefinitelyAfterLosingAllWorkers) {
   v1::JoinJobReply a = Join();
-  v1::JoinJobReply b = Join();
+  Join();
   ASSERT_TRUE(Leave(a, "out of memory").ok());
-  Pass(absl::Milliseconds(1001));  // b is dead
+  Pass(absl::Milliseconds(1001));  // the other is dead
+  Pass(absl::Hours(24));
+  EXPECT_EQ(phase(), v1::JOB_PHASE_WAITING);
+  Join();
   EXPECT_EQ(phase(), v1::JOB_PHASE_RUNNING);
-  Pass(absl::Milliseconds(9'999));
+}
+
+// Data shard 0 has two batches, in steps 10 and 11.
+TEST(JobDataTest, RewindsAStoredLeaseToAnyRoundBoundary) {
+  v1::JobSpec spec = TestJobSpec();
+  spec.mutable_sync()->set_kind(v1::Sync::BSP);
+  const auto nobody = [](WorkerId) { return false; };
+  for (const bool finished : {false, true}) {
+    DataShards data(PlanOf(spec));
+    data.Lease(0, {}, 1, nobody);
+    ASSERT_TRUE(data.Report(0, {{0, finished ? 2u : 0u, finished, 12}}).ok());
+    std::vector<uint64_t> next_batch;
+    for (const WorkerClock round : {9, 10, 11, 12}) {
+      DataShards loaded(PlanOf(spec));
+      ASSERT_TRUE(loaded.Load(data.Serialise()).ok());
+      loaded.Rewind(0, round);
+      const DataPlace next = loaded.Lease(0, {}, 1, nobody).at(0);
+      next_batch.push_back(2 * next.shard + next.batches_done);
+    }
+    EXPECT_THAT(next_batch, ElementsAre(0, 0, 1, 4));
+  }
+}
+
+TEST_F(BspJobTest, ResumesAtTheOpenRoundAndWaitsTenLeasesForAllRanks) {
+  Join();
+  Join();
+  job_->NoteOpenRound(30);
+  Pass(absl::Milliseconds(1001));
+  const v1::JoinJobReply c = Join();
+  job_->Decide();
+  EXPECT_EQ(job_->FirstClockOf(c.worker(), c.session()), 30u);
+  for (int lease = 0; lease <= 10; ++lease) {
+    EXPECT_EQ(phase(), v1::JOB_PHASE_WAITING);
+    ASSERT_TRUE(Beat(c).ok());
+    Pass(absl::Seconds(1));
+  }
   EXPECT_EQ(phase(), v1::JOB_PHASE_RUNNING);
-  Pass(absl::Milliseconds(1));
-  EXPECT_EQ(phase(), v1::JOB_PHASE_FAILED);
-  EXPECT_THAT(Report().error(), HasSubstr("rank 0: out of memory"));
-  EXPECT_THAT(Report().error(), HasSubstr("rank 1: dead"));
-  EXPECT_CODE(kNotFound, Beat(b));
 }
 
 TEST_F(JobTest, ADesertedJobGoesOnWhenSomebodyJoins) {

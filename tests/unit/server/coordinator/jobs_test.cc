@@ -54,10 +54,29 @@ TEST_F(JobsTest, RefusesAnotherSpecShowingTheDifference) {
               HasSubstr("sync: ASYNC there, BSP asked; epochs: 1 there, 5"));
 }
 
-TEST_F(JobsTest, RefusesToOpenOneThatIsOver) {
+TEST_F(JobsTest, ReplacesOneThatIsOver) {
   ASSERT_TRUE(Create(TestJobSpec()).ok());
   ASSERT_TRUE((*jobs_.Find("fashion"))->Stop(now_).ok());
+  ASSERT_TRUE(Create(TestJobSpec()).ok());
+  EXPECT_TRUE(reply_.created());
+  EXPECT_EQ(reply_.job(), 2u);
+}
+
+TEST_F(JobsTest, AStoppedJobStaysUntilItsMembersLeaveThenLeavesTheState) {
+  ASSERT_TRUE(Create(TestJobSpec()).ok());
+  Job* job = *jobs_.Find("fashion");
+  v1::JoinJobReply member;
+  ASSERT_TRUE(job->Join({}, jobs_.sessions(), now_, &member).ok());
+  ASSERT_TRUE(job->Stop(now_).ok());
   EXPECT_CODE(kAlreadyExists, Create(TestJobSpec()));
+  ASSERT_TRUE(
+      job->Leave(MemberRequest<v1::LeaveJobRequest>(member), now_).ok());
+  for (const int minutes : {0, 1}) {
+    jobs_.Tick(absl::Minutes(minutes), [](uint32_t) { return 0; });
+    v1::ClusterState state;
+    jobs_.FillState(&state);
+    EXPECT_EQ(state.jobs_size(), 1 - minutes);
+  }
 }
 
 TEST_F(JobsTest, RefusesBadSpecs) {
