@@ -136,7 +136,10 @@ def test_introduction_runs_in_a_fresh_shell(terminal, page):
     terminal.follow(read(page))
 
 
-@pytest.mark.parametrize("page", ["tables", "python", "pytorch"])
+@pytest.mark.parametrize(
+    "page",
+    ["tables", "python", "pytorch", "snapshots", "import_export"],
+)
 def test_examples_run_against_a_cluster(terminal, page):
     if page == "pytorch":
         pytest.importorskip("torch")
