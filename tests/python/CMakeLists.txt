@@ -40,3 +40,9 @@ set_tests_properties(python.storage_memory PROPERTIES RUN_SERIAL ON TIMEOUT 600)
 # The examples in docstrings.
 paramo_python_test(doctest -p conftest --doctest-modules
   --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch.py ${PROJECT_BINARY_DIR}/python/paramo)
+
+# Runs only with `ctest -C soak`.
+add_test(NAME soak.snapshot_chaos CONFIGURATIONS soak
+  COMMAND ${pytest} ${CMAKE_CURRENT_SOURCE_DIR}/snapshot_chaos_test.py)
+set_tests_properties(soak.snapshot_chaos PROPERTIES LABELS soak TIMEOUT 7200
+  ENVIRONMENT "${python_environment};PARAMO_CHAOS_SEEDS=2-21")
