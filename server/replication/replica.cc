@@ -133,7 +133,7 @@ void Replica::Trim() {
   for (const auto& [id, peer] : peers_) needed = std::min(needed, peer.have);
   const Lsn end = std::min(applied_, stored_);
   while (tail_.first_held() <= end &&
-         (tail_.first_held() <= needed ||
+         (tail_.first_held() <= needed || listener_.IsShortOfMemory() ||
           tail_.bytes() - uncommitted_bytes_ > kTailKeptBytesMax)) {
     tail_.Drop(tail_.first_held());
   }

@@ -65,6 +65,9 @@ class ReplicaListener {
   // Whether committed records are waiting for memory. A follower takes no more
   // records until they are applied.
   virtual bool IsBacklogged() const { return false; }
+  // Whether the applied records kept for lagging peers must be released. Those
+  // peers are then served from the log.
+  virtual bool IsShortOfMemory() const { return false; }
   // What this server may do changed. Not kNothing: the takeover is complete
   // and the whole tail is applied. May call Append.
   virtual void OnServing(Serving serving) = 0;

@@ -75,6 +75,7 @@ void Replica::Tick(absl::Duration now) {
       if (sum) SendHeartbeat(peer, sum, now);
     }
     AdvanceCommit();
+    if (listener_.IsShortOfMemory()) Trim();
   }
   if (now - reported_at_ >= absl::Milliseconds(kReplicaReportMs)) {
     TickReports(now);

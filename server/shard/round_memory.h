@@ -29,6 +29,9 @@ class RoundMemory {
   // Whether what `round` has is what was taken in. Errors: DATA_LOSS
   static absl::Status Check(const RoundBuffer& rounds, WorkerClock round);
 
+  // Whether three quarters of the budget for requests are in use.
+  bool IsNearlyFull() const { return held_.held() > held_.bytes_max() / 4 * 3; }
+
  private:
   bool IsHalfFull() const { return held_.held() > held_.bytes_max() / 2; }
 

@@ -225,6 +225,10 @@ class Shard final : public ReplicaListener, public FlushSource {
   void Apply(const Record& record) override;
   bool Ready(const Record& record) override;
   bool IsBacklogged() const override;
+  // A record keeps its whole request charged to the budget for requests.
+  bool IsShortOfMemory() const override {
+    return options_.round_memory->IsNearlyFull();
+  }
   void Prefetch(const Record& record) override;
   void OnServing(Serving serving) override;
   void OnTruncated(Lsn lsn) override;

@@ -72,6 +72,20 @@ TEST_F(ReplicaMembershipTest, Rule3_1_LearnerFarBehindIsSentWholeMessages) {
   EXPECT_GE(a().Reports(Kind::kJoin), 1u);
 }
 
+TEST_F(ReplicaMembershipTest, RecordsKeptForALearnerYieldToNewRequests) {
+  MakeLearner();
+  const auto request = std::make_shared<uint8_t>(7);
+  a().replica.Append(RecordKind::kPush, Rope({{request.get(), 1}}, request, 1),
+                     Durability::kWritten, a().now);
+  wiring_.Pass(absl::Milliseconds(5));
+  a().applied.clear();
+  a().log.clear();
+  EXPECT_GT(request.use_count(), 1);
+  a().short_of_memory = true;
+  wiring_.Pass(absl::Milliseconds(5));
+  EXPECT_EQ(request.use_count(), 1);
+}
+
 // From before the question until the answer is known, both sets are needed.
 TEST_F(ReplicaMembershipTest, Rule3_1_JoinerIsNeededBeforeItIsInSync) {
   MakeLearner();

@@ -66,6 +66,7 @@ class Node final : public ReplicaListener, public ReplicaEffects {
     return whole ? std::optional<uint64_t>(sum) : std::nullopt;
   }
   void OnStopped(const absl::Status& status) override { stopped = status; }
+  bool IsShortOfMemory() const override { return short_of_memory; }
   void OnVoid() override { ++void_told; }
   Lsn NewestChange() override { return newest_change; }
 
@@ -97,6 +98,7 @@ class Node final : public ReplicaListener, public ReplicaEffects {
   int void_told = 0;  // that it is to begin anew
   Lsn newest_change = 0;
   bool whole = true;
+  bool short_of_memory = false;
   bool log_keeps = false;  // what it is given outlives the process at once
   uint64_t sum = 0;
   std::vector<std::pair<Record, Durability>> log;
