@@ -11,9 +11,12 @@ paramo_library(server/coordinator COLD
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
     placement/replica_sets_promote.cc
     recovery/rebuild.cc recovery/recovery.cc state_version.cc
+    snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
+    snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
+    snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
-       paramo::common_transport paramo::common_wire
+       paramo::common_snapshot paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::proto_etcd paramo::proto_grpc
                RocksDB::rocksdb-shared)
 

@@ -15,13 +15,18 @@ class Changes {
  public:
   // The last word on a key wins.
   void Put(const std::string& key, std::string value) {
+    reservations_.erase(key);
     writes_[key] = std::move(value);
   }
-  void Delete(const std::string& key) { writes_[key] = std::nullopt; }
+  void Delete(const std::string& key) {
+    reservations_.erase(key);
+    writes_[key] = std::nullopt;
+  }
 
   // A write that must not be later than any other of the same step: a crash
   // between two transactions may lose numbers, but never hand one out twice.
   void Reserve(const std::string& key, std::string value) {
+    writes_.erase(key);
     reservations_[key] = std::move(value);
   }
 

@@ -126,11 +126,13 @@ struct Coordinator::Parts {
   StateWatch watch;
   std::unique_ptr<KvStore> kv;
   Leadership leadership;
+  SnapshotDriver snapshots{leadership, clock, metrics};
   std::string address;  // that others reach
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
   std::atomic<uint64_t> cluster_id = 0;
   std::unique_ptr<grpc::Service> coordinator_service;
+  std::unique_ptr<grpc::Service> snapshot_service;
   std::unique_ptr<grpc::Service> stats_service;
   std::unique_ptr<DataServer> server;
   std::unique_ptr<LeaderLoop> leader_loop;  // with etcd
@@ -152,6 +154,8 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   watch.Withdraw("this coordinator is starting; try again");
   coordinator_service =
       MakeCoordinatorService({leadership, time, watch, metrics});
+  snapshot_service =
+      MakeSnapshotService({leadership, time, watch, metrics}, snapshots);
   stats_service = MakeStatsService(metrics);
 
   DataServer::Options server_options;
@@ -159,7 +163,8 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.threads = 1;
   server_options.serving = false;
   server_options.side = {watch.Service()};
-  server_options.services = {coordinator_service.get(), stats_service.get()};
+  server_options.services = {coordinator_service.get(), snapshot_service.get(),
+                             stats_service.get()};
   server_options.reflection = options.reflection;
   server_options.message_bytes_max = kControlMessageBytesMax;
   server_options.connections.per_peer = options.connections_per_peer_max;

@@ -179,6 +179,9 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
     return absl::EndsWith(rest, "/spec") ? absl::OkStatus()
                                          : jobs_.LoadPart(rest, value);
   }
+  if (absl::StartsWith(key, Schedules::kKeyPrefix)) {
+    return schedules_.Load(value);
+  }
   if (key == kClusterKey) return absl::OkStatus();
   if (key == Catalogue::kDroppedKey) return catalogue_->LoadDropped(value);
   if (key == StateVersion::kKey) return versions_.Load(value);
@@ -389,6 +392,7 @@ void Core::Tick(absl::Duration now) {
   // All of them before anything is moved: with most of them silent it may be we
   // who are cut off.
   for (const Liveness::Silent& silent : liveness_.FindSilent(now)) {
+    schedules_.NoteFailure(now);
     MarkDown(silent.server, silent.incarnation,
              absl::StrCat("silent for ", absl::FormatDuration(silent.silence)),
              now);

@@ -29,6 +29,7 @@
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/recovery/recovery.h"
+#include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/state_store.h"
 #include "server/coordinator/state_version.h"
 #include "server/coordinator/tables/catalogue.h"
@@ -40,6 +41,8 @@ class CreateTableReply;
 class CreateTableRequest;
 class DeleteJobReply;
 class DeleteJobRequest;
+class DeleteScheduleReply;
+class DeleteScheduleRequest;
 class DescribeJobRequest;
 class DescribeTableRequest;
 class DrainServerReply;
@@ -49,9 +52,12 @@ class DropTableRequest;
 class HeartbeatRequest;
 class LeaveJobReply;
 class ListJobsRequest;
+class ListSchedulesRequest;
 class ListTablesRequest;
 class OpenSessionReply;
 class OpenSessionRequest;
+class PublishRestoreReply;
+class PublishRestoreRequest;
 class StopJobReply;
 class StopJobRequest;
 class StoredCluster;
@@ -152,6 +158,30 @@ class Core {
                       v1::RecoverClusterReply* reply, absl::Duration now,
                       Done done);
 
+  // The methods of service Snapshots that change or read stored state.
+  void SetSchedule(const v1::SnapshotSchedule& request,
+                   v1::ScheduleStatus* reply, absl::Duration now, Done done);
+  void DeleteSchedule(const v1::DeleteScheduleRequest& request,
+                      v1::DeleteScheduleReply* reply, absl::Duration now,
+                      Done done);
+  void ListSchedules(const v1::ListSchedulesRequest& request,
+                     v1::ListSchedulesReply* reply, absl::Duration now,
+                     Done done);
+  void PublishRestore(const v1::PublishRestoreRequest& request,
+                      v1::PublishRestoreReply* reply, absl::Duration now,
+                      Done done);
+
+  // For the snapshot driver.
+  std::shared_ptr<const v1::ClusterState> published() const {
+    return published_;
+  }
+  // Whether `version` is the published state and this step has not changed it.
+  bool IsAt(uint64_t version) const {
+    return version == version_ && !changes_.state_changed();
+  }
+  const Jobs& jobs() const { return jobs_; }
+  Schedules& schedules() { return schedules_; }
+
   // Not OK while the store is known to be lost or stale. The only requests
   // allowed then are RegisterServer and RecoverCluster.
   const absl::Status& suspension() const { return recovery_.status(); }
@@ -236,6 +266,7 @@ class Core {
   std::unique_ptr<Membership> membership_;  // made once the cluster is known
   std::unique_ptr<Catalogue> catalogue_;
   Jobs jobs_;
+  Schedules schedules_{changes_};
   StateVersion versions_{changes_};
   Recovery recovery_;
   std::shared_ptr<const v1::ClusterState> published_;  // shared with watchers

@@ -1,11 +1,14 @@
 // One function per method of service Coordinator: find the machine, call it,
 // say when the answer may leave.
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/core.h"
+#include "server/coordinator/snapshots/publish.h"
 
 namespace paramo {
 
@@ -221,6 +224,43 @@ void Core::StopJob(const v1::StopJobRequest& request, v1::StopJobReply*,
 void Core::DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply*,
                      absl::Duration, Done done) {
   Reply(std::move(done), jobs_.Delete(request.name()));
+}
+
+// ---- Snapshots --------------------------------------------------------------
+
+void Core::SetSchedule(const v1::SnapshotSchedule& request,
+                       v1::ScheduleStatus* reply, absl::Duration, Done done) {
+  absl::Status status;
+  v1::Table unused;
+  for (const std::string& table : request.tables()) {
+    if (status.ok()) status = catalogue_->Describe(table, &unused);
+  }
+  if (status.ok()) status = schedules_.Set(request, absl::Now(), reply);
+  Reply(std::move(done), std::move(status));
+}
+
+void Core::DeleteSchedule(const v1::DeleteScheduleRequest& request,
+                          v1::DeleteScheduleReply*, absl::Duration, Done done) {
+  Reply(std::move(done), schedules_.Delete(request.name()));
+}
+
+void Core::ListSchedules(const v1::ListSchedulesRequest&,
+                         v1::ListSchedulesReply* reply, absl::Duration,
+                         Done done) {
+  schedules_.FillList(reply);
+  Reply(std::move(done), absl::OkStatus());
+}
+
+void Core::PublishRestore(const v1::PublishRestoreRequest& request,
+                          v1::PublishRestoreReply* reply, absl::Duration,
+                          Done done) {
+  Answer answer;
+  answer.done = std::move(done);
+  answer.status = paramo::PublishRestore(request, *catalogue_, jobs_);
+  answer.set_version = [reply](uint64_t version) {
+    reply->set_state_version(version);
+  };
+  ReplyWhenApplied(std::move(answer));
 }
 
 // ---- Moving -----------------------------------------------------------------

@@ -14,6 +14,7 @@
 #include "common/routing/lineage.h"
 #include "common/transport/not_leading.h"
 #include "paramo/v1/control.grpc.pb.h"
+#include "paramo/v1/snapshot.grpc.pb.h"
 
 namespace paramo {
 namespace {
@@ -55,12 +56,60 @@ bool IsPartOfRecovery(absl::string_view method) {
   return method == "RegisterServer" || method == "RecoverCluster";
 }
 
-class CoordinatorService final : public v1::Coordinator::CallbackService {
- public:
-  explicit CoordinatorService(const ServiceParts& parts) : parts_(parts) {}
+using Context = grpc::CallbackServerContext;
+using Reactor = grpc::ServerUnaryReactor;
 
-  using Context = grpc::CallbackServerContext;
-  using Reactor = grpc::ServerUnaryReactor;
+// Passes calls to the leader's loop and counts their results.
+class LoopService {
+ protected:
+  explicit LoopService(const ServiceParts& parts) : parts_(parts) {}
+
+  template <typename Call>
+  Reactor* Run(const char* method, Context* context, Call call) {
+    Reactor* reactor = context->DefaultReactor();
+    absl::StatusOr<std::shared_ptr<Term>> term = parts_.leadership.Current();
+    if (!term.ok()) return Refuse(method, context, reactor, term.status());
+    absl::Status posted = (*term)->loop->Post(
+        [this, method, context, reactor, call](Core& core, absl::Duration now) {
+          // The caller gave up while this waited: do nothing for nobody.
+          const absl::Status awaited = CheckAwaited(*context);
+          if (!awaited.ok()) return Finish(method, reactor, awaited);
+          if (!core.suspension().ok() && !IsPartOfRecovery(method)) {
+            return Finish(method, reactor, core.suspension());
+          }
+          call(core, now, [this, method, reactor](const absl::Status& status) {
+            Finish(method, reactor, status);
+          });
+        });
+    if (!posted.ok()) Finish(method, reactor, posted);
+    return reactor;
+  }
+
+  Reactor* Refuse(const char* method, Context* context, Reactor* reactor,
+                  const absl::Status& why) {
+    context->AddTrailingMetadata(kNotLeadingKey, "1");
+    Finish(method, reactor, why);
+    return reactor;
+  }
+
+  void Finish(const char* method, Reactor* reactor,
+              const absl::Status& status) {
+    parts_.metrics
+        .AddCounter("paramo_coordinator_calls_total",
+                    "Calls answered, by method and status code.",
+                    {{"method", method},
+                     {"code", absl::StatusCodeToString(status.code())}})
+        .Add();
+    reactor->Finish(ToGrpc(status));
+  }
+
+  const ServiceParts parts_;
+};
+
+class CoordinatorService final : public v1::Coordinator::CallbackService,
+                                 private LoopService {
+ public:
+  explicit CoordinatorService(const ServiceParts& parts) : LoopService(parts) {}
 
   // Not through the loop, so that it is never behind a slow request.
   Reactor* Heartbeat(Context* context, const v1::HeartbeatRequest* request,
@@ -149,49 +198,30 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
   PARAMO_FORWARD(UnsafePromote, UnsafePromoteRequest, UnsafePromoteReply)
   PARAMO_FORWARD(DrainServer, DrainServerRequest, DrainServerReply)
   PARAMO_FORWARD(RecoverCluster, RecoverClusterRequest, RecoverClusterReply)
+};
+
+class SnapshotService final : public v1::Snapshots::CallbackService,
+                              private LoopService {
+ public:
+  SnapshotService(const ServiceParts& parts, SnapshotDriver& driver)
+      : LoopService(parts), driver_(driver) {}
+
+  Reactor* CreateSnapshot(Context* context,
+                          const v1::CreateSnapshotRequest* request,
+                          v1::SnapshotProgress* reply) override {
+    return Run("CreateSnapshot", context,
+               [this, request, reply](Core&, absl::Duration, Core::Done done) {
+                 done(driver_.Submit(*request, reply));
+               });
+  }
+  PARAMO_FORWARD(SetSchedule, SnapshotSchedule, ScheduleStatus)
+  PARAMO_FORWARD(DeleteSchedule, DeleteScheduleRequest, DeleteScheduleReply)
+  PARAMO_FORWARD(ListSchedules, ListSchedulesRequest, ListSchedulesReply)
+  PARAMO_FORWARD(PublishRestore, PublishRestoreRequest, PublishRestoreReply)
 #undef PARAMO_FORWARD
 
  private:
-  template <typename Call>
-  Reactor* Run(const char* method, Context* context, Call call) {
-    Reactor* reactor = context->DefaultReactor();
-    absl::StatusOr<std::shared_ptr<Term>> term = parts_.leadership.Current();
-    if (!term.ok()) return Refuse(method, context, reactor, term.status());
-    absl::Status posted = (*term)->loop->Post(
-        [this, method, context, reactor, call](Core& core, absl::Duration now) {
-          // The caller gave up while this waited: do nothing for nobody.
-          const absl::Status awaited = CheckAwaited(*context);
-          if (!awaited.ok()) return Finish(method, reactor, awaited);
-          if (!core.suspension().ok() && !IsPartOfRecovery(method)) {
-            return Finish(method, reactor, core.suspension());
-          }
-          call(core, now, [this, method, reactor](const absl::Status& status) {
-            Finish(method, reactor, status);
-          });
-        });
-    if (!posted.ok()) Finish(method, reactor, posted);
-    return reactor;
-  }
-
-  Reactor* Refuse(const char* method, Context* context, Reactor* reactor,
-                  const absl::Status& why) {
-    context->AddTrailingMetadata(kNotLeadingKey, "1");
-    Finish(method, reactor, why);
-    return reactor;
-  }
-
-  void Finish(const char* method, Reactor* reactor,
-              const absl::Status& status) {
-    parts_.metrics
-        .AddCounter("paramo_coordinator_calls_total",
-                    "Calls answered, by method and status code.",
-                    {{"method", method},
-                     {"code", absl::StatusCodeToString(status.code())}})
-        .Add();
-    reactor->Finish(ToGrpc(status));
-  }
-
-  const ServiceParts parts_;
+  SnapshotDriver& driver_;
 };
 
 }  // namespace
@@ -199,6 +229,11 @@ class CoordinatorService final : public v1::Coordinator::CallbackService {
 std::unique_ptr<grpc::Service> MakeCoordinatorService(
     const ServiceParts& parts) {
   return std::make_unique<CoordinatorService>(parts);
+}
+
+std::unique_ptr<grpc::Service> MakeSnapshotService(const ServiceParts& parts,
+                                                   SnapshotDriver& driver) {
+  return std::make_unique<SnapshotService>(parts, driver);
 }
 
 }  // namespace paramo

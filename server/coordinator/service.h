@@ -11,6 +11,7 @@
 #include "common/transport/client/state_watch.h"
 #include "server/coordinator/awake_time.h"
 #include "server/coordinator/leader/leadership.h"
+#include "server/coordinator/snapshots/snapshot_driver.h"
 
 namespace grpc {
 class Service;
@@ -31,6 +32,8 @@ struct ServiceParts {
 // whoever may not repeat a call learns from it that nothing has happened.
 std::unique_ptr<grpc::Service> MakeCoordinatorService(
     const ServiceParts& parts);
+std::unique_ptr<grpc::Service> MakeSnapshotService(const ServiceParts& parts,
+                                                   SnapshotDriver& driver);
 // Admin.Stats; the other methods are for servers and answer UNIMPLEMENTED.
 std::unique_ptr<grpc::Service> MakeStatsService(const MetricsRegistry& metrics);
 

@@ -52,6 +52,15 @@ absl::Status Catalogue::LoadTable(absl::string_view value) {
     changes_.Delete(KeyOf(name));  // a crash interrupted the drop
     return absl::OkStatus();
   }
+  for (auto& [other_name, other] : tables_) {
+    if (other->id() != table->id()) continue;
+    // A crash interrupted a rename.
+    const bool stale = table->version() < other->version();
+    changes_.Delete(KeyOf(stale ? name : other_name));
+    if (stale) return absl::OkStatus();
+    tables_.erase(tables_.find(other_name));
+    break;
+  }
   tables_[name] = std::move(table);
   return absl::OkStatus();
 }
@@ -167,6 +176,17 @@ absl::Status Catalogue::Drop(absl::string_view name, TableId id) {
   changes_.Delete(KeyOf(key));
   changes_.MarkStateChanged();
   return absl::OkStatus();
+}
+
+void Catalogue::Rename(const std::string& from, const std::string& to) {
+  Drop(to).IgnoreError();  // NOT_FOUND if the name is free
+  v1::Table& table = *(tables_[to] = std::move(tables_.extract(from).mapped()));
+  table.mutable_spec()->set_name(to);
+  table.set_version(table.version() + 1);
+  // A large step takes several transactions, so the new entry goes first.
+  changes_.Reserve(KeyOf(to), table.SerializeAsString());
+  changes_.Delete(KeyOf(from));
+  changes_.MarkStateChanged();
 }
 
 void Catalogue::Store(const v1::Table& table) {

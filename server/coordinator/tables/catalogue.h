@@ -60,6 +60,10 @@ class Catalogue {
   // Errors: NOT_FOUND  nor was there one
   absl::Status Drop(absl::string_view name, TableId id = 0);
 
+  // Gives the existing table `from` another valid name, and drops any table
+  // that has that name.
+  void Rename(const std::string& from, const std::string& to);
+
   void FillState(v1::ClusterState* state) const;
   void FillList(v1::ListTablesReply* reply) const;  // in order of name
 

@@ -1,0 +1,135 @@
+#include "server/coordinator/snapshots/manifest_builder.h"
+
+#include <algorithm>
+#include <map>
+#include <set>
+#include <string>
+#include <utility>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "paramo/v1/snapshot.pb.h"
+
+namespace paramo {
+namespace {
+
+constexpr absl::string_view kStagingPrefix = "restoring.";
+constexpr int kLayersMax = 32;
+
+uint64_t RowsOf(const v1::ManifestLayer& layer) {
+  uint64_t rows = 0;
+  for (const v1::ManifestChunk& chunk : layer.rows()) rows += chunk.records();
+  return rows;
+}
+
+// A restore reads every layer, so a chain ends when half of it is obsolete.
+bool MayExtend(const v1::ManifestTable& table) {
+  uint64_t stored = 0;
+  for (const v1::ManifestLayer& layer : table.layers()) stored += RowsOf(layer);
+  return table.layers_size() < kLayersMax && stored < 2 * table.rows();
+}
+
+// Lsns are comparable only within one history.
+bool HasSameHistories(const v1::Manifest& parent,
+                      const v1::ClusterState& state) {
+  return std::equal(
+      parent.shards().begin(), parent.shards().end(), state.shards().begin(),
+      state.shards().end(),
+      [](const auto& a, const auto& b) { return a.history() == b.history(); });
+}
+
+}  // namespace
+
+absl::Status AddTables(const v1::CreateSnapshotRequest& request,
+                       const v1::ClusterState& state, v1::Manifest& manifest) {
+  std::set<std::string> missing(request.tables().begin(),
+                                request.tables().end());
+  for (const v1::Table& table : state.tables()) {
+    const std::string& name = table.spec().name();
+    const bool wanted = request.tables().empty()
+                            ? !absl::StartsWith(name, kStagingPrefix)
+                            : missing.erase(name) > 0;
+    if (!wanted) continue;
+    v1::ManifestTable& added = *manifest.add_tables();
+    added.set_id(table.id());
+    *added.mutable_spec() = table.spec();
+  }
+  if (!missing.empty()) {
+    return absl::NotFoundError(absl::StrCat(
+        "no table is named ", *missing.begin(), "; see `paramo table list`"));
+  }
+  if (!manifest.tables().empty()) return absl::OkStatus();
+  return absl::FailedPreconditionError("the cluster has no tables to snapshot");
+}
+
+v1::CapturePlan InheritLayers(const v1::Manifest& parent,
+                              const v1::ClusterState& state,
+                              v1::Manifest& manifest) {
+  const bool related = HasSameHistories(parent, state);
+  v1::CapturePlan plan;
+  for (int id = 0; id < state.shards_size(); ++id) {
+    (*plan.mutable_shards())[id] = related ? parent.shards(id).lsn() : 0;
+  }
+  std::map<uint32_t, const v1::ManifestTable*> bases;
+  for (const v1::ManifestTable& table : parent.tables()) {
+    if (related && MayExtend(table)) bases[table.id()] = &table;
+  }
+  for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+    const v1::ManifestTable* base = bases[table.id()];
+    if (base != nullptr) *table.mutable_layers() = base->layers();
+    (*plan.mutable_tables())[table.id()] = !table.layers().empty();
+  }
+  manifest.set_parent(parent.name());
+  return plan;
+}
+
+void DropUntrackedLayers(const std::vector<v1::HoldReply>& reports,
+                         v1::CapturePlan& plan, v1::Manifest& manifest) {
+  for (const v1::HoldReply& report : reports) {
+    for (const uint32_t id : report.untracked_tables()) {
+      (*plan.mutable_tables())[id] = false;
+    }
+  }
+  for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+    if (!plan.tables().at(table.id())) table.clear_layers();
+  }
+}
+
+void AddCut(const std::vector<v1::CutReply>& cuts, v1::Manifest& manifest) {
+  std::map<uint32_t, v1::ManifestShard> shards;
+  for (const v1::CutReply& cut : cuts) {
+    for (const auto& [id, position] : cut.shards()) shards[id] = position;
+    for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+      const auto part = cut.tables().find(table.id());
+      if (part == cut.tables().end()) continue;
+      table.set_rows(table.rows() + part->second.rows());
+      table.set_slot_floats(part->second.slot_floats());
+    }
+  }
+  for (const auto& [id, position] : shards) *manifest.add_shards() = position;
+}
+
+void AddLayers(const std::vector<v1::PollReply>& results,
+               v1::Manifest& manifest) {
+  std::map<uint32_t, v1::ManifestLayer> layers;
+  for (const v1::PollReply& result : results) {
+    for (const auto& [id, part] : result.layers()) layers[id].MergeFrom(part);
+  }
+  bool shares_chunks = false;
+  for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+    v1::ManifestLayer& layer = layers[table.id()];
+    layer.set_snapshot_id(manifest.id());
+    // Every row of a dense tensor changes, which makes older layers obsolete.
+    if (RowsOf(layer) == table.rows() && layer.deletions().empty()) {
+      table.clear_layers();
+    }
+    shares_chunks |= !table.layers().empty();
+    const bool changed = !layer.rows().empty() || !layer.deletions().empty();
+    if (changed || table.layers().empty()) {
+      *table.add_layers() = std::move(layer);
+    }
+  }
+  if (!shares_chunks) manifest.clear_parent();
+}
+
+}  // namespace paramo

@@ -1,0 +1,106 @@
+#include "server/coordinator/snapshots/publish.h"
+
+#include <map>
+#include <set>
+#include <string>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
+#include "common/base/status.h"
+#include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/job_checkpoint.h"
+#include "server/coordinator/validate.h"
+
+namespace paramo {
+namespace {
+
+using Renames = std::map<std::string, std::string>;  // from, to
+
+absl::Status NameTaken(absl::string_view kind, const std::string& name) {
+  return absl::AlreadyExistsError(
+      absl::StrCat(kind, " ", name,
+                   " already exists; restore with overwrite to replace it"));
+}
+
+absl::Status NamedTwice(absl::string_view kind, const std::string& name) {
+  return absl::InvalidArgumentError(
+      absl::StrCat("the restore names ", kind, " ", name, " twice"));
+}
+
+// Leaves out the tables that already have their final name.
+absl::StatusOr<Renames> PlanRenames(const v1::PublishRestoreRequest& request,
+                                    const Catalogue& catalogue) {
+  v1::ListTablesReply list;
+  catalogue.FillList(&list);
+  std::map<TableId, std::string> name_of;
+  std::set<std::string> existing;
+  for (const v1::Table& table : list.tables()) {
+    existing.insert(name_of[table.id()] = table.spec().name());
+  }
+  Renames renames;
+  std::set<std::string> used;
+  for (const auto& table : request.tables()) {
+    const std::string& to = table.name();
+    PARAMO_RETURN_IF_ERROR(ValidateName("table name", to));
+    if (!used.insert(to).second) return NamedTwice("table", to);
+    if (!request.dry_run()) {
+      const std::string& from = name_of[table.staging_id()];
+      if (from.empty()) {
+        return absl::NotFoundError(absl::StrCat(
+            "the staging table of ", to, " was dropped during the restore"));
+      }
+      if (from == to) continue;
+      if (!used.insert(from).second) return NamedTwice("table", from);
+      renames[from] = to;
+    }
+    if (existing.contains(to) && !request.overwrite()) {
+      return NameTaken("table", to);
+    }
+  }
+  return renames;
+}
+
+// `repeated`: a job of the same name may be one that this request created.
+absl::Status CheckJobs(const v1::PublishRestoreRequest& request,
+                       const Jobs& jobs, bool repeated) {
+  std::set<std::string> names;
+  for (const v1::ManifestJob& saved : request.jobs()) {
+    PARAMO_RETURN_IF_ERROR(ValidateCheckpoint(saved));
+    const std::string& name = saved.name();
+    if (!names.insert(name).second) return NamedTwice("job", name);
+    const absl::StatusOr<Job*> job = jobs.Find(name);
+    if (!job.ok() || repeated) continue;
+    if (!request.overwrite() && !(*job)->over()) return NameTaken("job", name);
+    if ((*job)->HasLiveMembers()) {
+      return absl::FailedPreconditionError(
+          absl::StrCat("job ", name, " has live workers; run `paramo job stop ",
+                       name, "` and wait for them to leave"));
+    }
+  }
+  for (const auto& [id, job] : jobs) {
+    if (!job->over() || job->HasLiveMembers()) names.insert(job->spec().name());
+  }
+  if (names.size() <= kJobsMax) return absl::OkStatus();
+  return absl::ResourceExhaustedError(absl::StrCat(
+      "the restore would exceed the limit of ", kJobsMax, " jobs"));
+}
+
+}  // namespace
+
+absl::Status PublishRestore(const v1::PublishRestoreRequest& request,
+                            Catalogue& tables, Jobs& jobs) {
+  PARAMO_ASSIGN_OR_RETURN(const Renames renames, PlanRenames(request, tables));
+  const bool repeated =
+      !request.dry_run() && renames.empty() && !request.tables().empty();
+  PARAMO_RETURN_IF_ERROR(CheckJobs(request, jobs, repeated));
+  if (request.dry_run()) return absl::OkStatus();
+  for (const auto& [from, to] : renames) tables.Rename(from, to);
+  for (const v1::ManifestJob& saved : request.jobs()) {
+    // Only in a repeated request: workers have joined the restored job.
+    if (absl::IsFailedPrecondition(jobs.Delete(saved.name()))) continue;
+    PARAMO_RETURN_IF_ERROR(RestoreJob(saved, jobs));
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

@@ -1,0 +1,67 @@
+// The stored snapshot schedules and when each is due.
+#pragma once
+
+#include <map>
+#include <memory>
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "absl/time/time.h"
+#include "server/coordinator/changes.h"
+
+namespace paramo {
+namespace v1 {
+class ListSchedulesReply;
+class ScheduleStatus;
+class SnapshotSchedule;
+}  // namespace v1
+
+// The time between checkpoints that minimizes the expected run time, given the
+// cost of one and the mean time between failures. Daly's (2006) higher-order
+// form of Young's sqrt(2 cost mtbf).
+absl::Duration DalyInterval(absl::Duration cost, absl::Duration mtbf);
+
+// Errors: INVALID_ARGUMENT  malformed, too long, or a relative path
+absl::Status ValidateStoreUrl(const std::string& url);
+
+// A pure state machine. It uses wall-clock time, because schedules outlive the
+// coordinator's process.
+class Schedules {
+ public:
+  static constexpr const char* kKeyPrefix = "schedules/";
+
+  explicit Schedules(Changes& changes);
+  ~Schedules();
+
+  absl::Status Load(const std::string& value);
+
+  // Setting an identical schedule changes nothing.
+  // Errors: INVALID_ARGUMENT, RESOURCE_EXHAUSTED
+  absl::Status Set(const v1::SnapshotSchedule& schedule, absl::Time now,
+                   v1::ScheduleStatus* status);
+  absl::Status Delete(const std::string& name);  // NOT_FOUND
+  void FillList(v1::ListSchedulesReply* reply) const;
+
+  // The schedule that has been due the longest, or null.
+  const v1::ScheduleStatus* FindDue(absl::Time now) const;
+
+  struct Run {
+    std::string snapshot;  // empty unless it was committed
+    absl::Duration cost;
+    absl::Status status;  // of the snapshot and of retention
+  };
+  // Plans the next run, unless `due` was deleted or replaced meanwhile.
+  void Finish(const v1::ScheduleStatus& due, const Run& run, absl::Time now);
+
+  // A server has failed. `awake` is the coordinator's waking time.
+  void NoteFailure(absl::Duration awake);
+
+ private:
+  void Store(const v1::ScheduleStatus& status);
+
+  Changes& changes_;
+  std::map<std::string, std::unique_ptr<v1::ScheduleStatus>> schedules_;
+  absl::Duration last_failure_ = -absl::InfiniteDuration();
+};
+
+}  // namespace paramo
