@@ -253,6 +253,10 @@ absl::Status CheckpointTaker::End(Shard& shard, Incoming& incoming) {
   absl::Status installed;
   RunOn(shard,
         [&] { installed = shard.Install(incoming.state, std::move(tables)); });
+  if (installed.ok()) {
+    LogInfo("installed a checkpoint of shard %d at record %d", shard.id(),
+            incoming.state.lsn());
+  }
   return installed;
 }
 
