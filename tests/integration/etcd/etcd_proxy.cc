@@ -20,6 +20,12 @@ namespace {
 
 namespace pb = etcdserverpb;
 
+void ForwardToken(const grpc::ServerContext& from, grpc::ClientContext& to) {
+  const auto token = from.client_metadata().find("token");
+  if (token == from.client_metadata().end()) return;
+  to.AddMetadata("token", {token->second.data(), token->second.size()});
+}
+
 // What all services of one proxy share.
 struct State {
   std::shared_ptr<grpc::Channel> channel;
@@ -51,12 +57,14 @@ struct State {
 
   // Answers one unary call by `call`, or as the fault says.
   template <typename Response, typename Call>
-  grpc::Status Unary(const std::string& method, Response* response, Call call) {
+  grpc::Status Unary(const grpc::ServerContext& caller,
+                     const std::string& method, Response* response, Call call) {
     std::optional<EtcdFault> fault = TakeFault(method);
     if (fault.has_value()) absl::SleepFor(fault->delay);
     grpc::Status status;
     if (!fault.has_value() || fault->forward) {
       grpc::ClientContext context;
+      ForwardToken(caller, context);
       context.set_deadline(std::chrono::system_clock::now() +
                            std::chrono::seconds(10));
       status = call(&context);
@@ -71,24 +79,28 @@ struct State {
 class KvProxy final : public pb::KV::Service {
  public:
   explicit KvProxy(State& state) : state_(state), stub_(state.channel) {}
-  grpc::Status Range(grpc::ServerContext*, const pb::RangeRequest* request,
+  grpc::Status Range(grpc::ServerContext* caller,
+                     const pb::RangeRequest* request,
                      pb::RangeResponse* response) override {
-    return state_.Unary("Range", response, [&](grpc::ClientContext* context) {
-      return stub_.Range(context, *request, response);
-    });
+    return state_.Unary(*caller, "Range", response,
+                        [&](grpc::ClientContext* context) {
+                          return stub_.Range(context, *request, response);
+                        });
   }
-  grpc::Status Txn(grpc::ServerContext*, const pb::TxnRequest* request,
+  grpc::Status Txn(grpc::ServerContext* caller, const pb::TxnRequest* request,
                    pb::TxnResponse* response) override {
-    return state_.Unary("Txn", response, [&](grpc::ClientContext* context) {
-      return stub_.Txn(context, *request, response);
-    });
+    return state_.Unary(*caller, "Txn", response,
+                        [&](grpc::ClientContext* context) {
+                          return stub_.Txn(context, *request, response);
+                        });
   }
-  grpc::Status Compact(grpc::ServerContext*,
+  grpc::Status Compact(grpc::ServerContext* caller,
                        const pb::CompactionRequest* request,
                        pb::CompactionResponse* response) override {
-    return state_.Unary("Compact", response, [&](grpc::ClientContext* context) {
-      return stub_.Compact(context, *request, response);
-    });
+    return state_.Unary(*caller, "Compact", response,
+                        [&](grpc::ClientContext* context) {
+                          return stub_.Compact(context, *request, response);
+                        });
   }
 
  private:
@@ -99,35 +111,38 @@ class KvProxy final : public pb::KV::Service {
 class LeaseProxy final : public pb::Lease::Service {
  public:
   explicit LeaseProxy(State& state) : state_(state), stub_(state.channel) {}
-  grpc::Status LeaseGrant(grpc::ServerContext*,
+  grpc::Status LeaseGrant(grpc::ServerContext* caller,
                           const pb::LeaseGrantRequest* request,
                           pb::LeaseGrantResponse* response) override {
-    return state_.Unary("LeaseGrant", response, [&](grpc::ClientContext* c) {
-      return stub_.LeaseGrant(c, *request, response);
-    });
+    return state_.Unary(*caller, "LeaseGrant", response,
+                        [&](grpc::ClientContext* c) {
+                          return stub_.LeaseGrant(c, *request, response);
+                        });
   }
-  grpc::Status LeaseRevoke(grpc::ServerContext*,
+  grpc::Status LeaseRevoke(grpc::ServerContext* caller,
                            const pb::LeaseRevokeRequest* request,
                            pb::LeaseRevokeResponse* response) override {
-    return state_.Unary("LeaseRevoke", response, [&](grpc::ClientContext* c) {
-      return stub_.LeaseRevoke(c, *request, response);
-    });
+    return state_.Unary(*caller, "LeaseRevoke", response,
+                        [&](grpc::ClientContext* c) {
+                          return stub_.LeaseRevoke(c, *request, response);
+                        });
   }
   grpc::Status LeaseKeepAlive(
-      grpc::ServerContext*,
+      grpc::ServerContext* caller,
       grpc::ServerReaderWriter<pb::LeaseKeepAliveResponse,
                                pb::LeaseKeepAliveRequest>* stream) override {
     pb::LeaseKeepAliveRequest request;
     while (stream->Read(&request)) {
       pb::LeaseKeepAliveResponse response;
-      grpc::Status status = state_.Unary(
-          "LeaseKeepAlive", &response, [&](grpc::ClientContext* context) {
-            auto up = stub_.LeaseKeepAlive(context);
-            up->Write(request);
-            up->WritesDone();
-            up->Read(&response);
-            return up->Finish();
-          });
+      grpc::Status status = state_.Unary(*caller, "LeaseKeepAlive", &response,
+                                         [&](grpc::ClientContext* context) {
+                                           auto up =
+                                               stub_.LeaseKeepAlive(context);
+                                           up->Write(request);
+                                           up->WritesDone();
+                                           up->Read(&response);
+                                           return up->Finish();
+                                         });
       if (!status.ok()) return status;
       stream->Write(response);
     }
@@ -150,6 +165,7 @@ class WatchProxy final : public pb::Watch::Service {
       return {static_cast<grpc::StatusCode>(fault->code), fault->message};
     }
     grpc::ClientContext client;
+    ForwardToken(*context, client);
     client.AddMetadata("hasleader", "true");
     auto up = stub_.Watch(&client);
     std::thread pump([&] {
@@ -179,16 +195,32 @@ class MaintenanceProxy final : public pb::Maintenance::Service {
  public:
   explicit MaintenanceProxy(State& state)
       : state_(state), stub_(state.channel) {}
-  grpc::Status Status(grpc::ServerContext*, const pb::StatusRequest* request,
+  grpc::Status Status(grpc::ServerContext* caller,
+                      const pb::StatusRequest* request,
                       pb::StatusResponse* response) override {
-    return state_.Unary("Status", response, [&](grpc::ClientContext* context) {
-      return stub_.Status(context, *request, response);
-    });
+    return state_.Unary(*caller, "Status", response,
+                        [&](grpc::ClientContext* context) {
+                          return stub_.Status(context, *request, response);
+                        });
   }
 
  private:
   State& state_;
   pb::Maintenance::Stub stub_;
+};
+
+class AuthProxy final : public pb::Auth::Service {
+ public:
+  explicit AuthProxy(State& state) : stub_(state.channel) {}
+  grpc::Status Authenticate(grpc::ServerContext* caller,
+                            const pb::AuthenticateRequest* request,
+                            pb::AuthenticateResponse* response) override {
+    const auto context = grpc::ClientContext::FromServerContext(*caller);
+    return stub_.Authenticate(context.get(), *request, response);
+  }
+
+ private:
+  pb::Auth::Stub stub_;
 };
 
 }  // namespace
@@ -200,6 +232,7 @@ struct EtcdProxy::Impl {
     lease = std::make_unique<LeaseProxy>(state);
     watch = std::make_unique<WatchProxy>(state);
     maintenance = std::make_unique<MaintenanceProxy>(state);
+    auth = std::make_unique<AuthProxy>(state);
   }
 
   State state;
@@ -207,6 +240,7 @@ struct EtcdProxy::Impl {
   std::unique_ptr<LeaseProxy> lease;
   std::unique_ptr<WatchProxy> watch;
   std::unique_ptr<MaintenanceProxy> maintenance;
+  std::unique_ptr<AuthProxy> auth;
   std::unique_ptr<grpc::Server> server;
 };
 
@@ -220,6 +254,7 @@ EtcdProxy::EtcdProxy(const std::string& target)
   builder.RegisterService(impl_->lease.get());
   builder.RegisterService(impl_->watch.get());
   builder.RegisterService(impl_->maintenance.get());
+  builder.RegisterService(impl_->auth.get());
   impl_->server = builder.BuildAndStart();
   address_ = absl::StrCat("127.0.0.1:", port);
 }

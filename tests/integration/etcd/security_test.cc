@@ -14,8 +14,10 @@
 #include "client/cli/local/local_cluster.h"
 #include "etcd/etcd.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/kv/etcd_kv.h"
 #include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
+#include "tests/integration/etcd/etcd_proxy.h"
 
 namespace paramo::test {
 namespace {
@@ -185,6 +187,45 @@ TEST_F(SecurityTest, ACertificateAndAPasswordOpenIt) {
   Start({Tls("ours", "client"), User("paramo", kPassword)});
   EXPECT_TRUE(WaitUntil([&] { return Leads(); })) << log();
   EXPECT_GT(Session(), session);
+}
+
+// Debian's etcd allows both calls to any user. The proxy refuses them, as
+// recent releases do.
+TEST_F(SecurityTest, LoginWorksWhenStatusAndCompactNeedRoot) {
+  EtcdProxy proxy(etcd_->endpoint(0));
+  for (const char* method : {"Status", "Compact"}) {
+    proxy.Break({.method = method,
+                 .calls = 1'000'000,
+                 .code = static_cast<int>(absl::StatusCode::kPermissionDenied),
+                 .message = "etcdserver: permission denied"});
+  }
+  Start({User("paramo", kPassword), {"--etcd-history", "200ms"}},
+        proxy.address());
+  EXPECT_TRUE(WaitUntil([&] {
+    return absl::StrContains(log(), "--auto-compaction-retention");
+  })) << log();
+  EXPECT_TRUE(WaitUntil([&] { return Leads(); })) << log();
+
+  std::vector<std::string> args = User("paramo", kPassword);
+  args.insert(args.begin(), {"doctor", "--etcd", proxy.address()});
+  const Ran doctor = RunBinary("paramo", args);
+  EXPECT_EQ(doctor.outcome, "exit status 0") << doctor.output;
+  EXPECT_THAT(doctor.output, HasSubstr("accepts the login"));
+}
+
+TEST_F(SecurityTest, AnExpiredTokenIsRenewedAtAnotherEndpoint) {
+  auto first = std::make_unique<EtcdProxy>(etcd_->endpoint(0));
+  EtcdKvOptions options;
+  options.endpoints = {first->address(), etcd_->endpoint(0)};
+  options.prefix = absl::StrCat("/paramo/", name_, "/");
+  options.security.user = "paramo";
+  options.security.password = kPassword;
+  const std::unique_ptr<KvStore> kv = OpenEtcdKv(options).value();
+  const auto reads = [&] { return kv->Range("").ok(); };
+  ASSERT_TRUE(WaitUntil(reads));
+  first.reset();
+  etcd_->Restart();
+  EXPECT_TRUE(WaitUntil(reads));
 }
 
 TEST_F(SecurityTest, WhatIsWrongIsSaid) {
