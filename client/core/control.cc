@@ -10,6 +10,8 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/core/tried.h"
+#include "common/base/status.h"
+#include "common/routing/features.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
 #include "common/transport/not_leading.h"
@@ -281,6 +283,10 @@ using Coordinator = v1::Coordinator::Stub;
 
 Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
                                                   absl::Duration timeout) {
+  if (HasRowLifecycle(spec)) {  // a 0.1.0 coordinator does not check this
+    PARAMO_ASSIGN_OR_RETURN(const auto state, State(timeout));
+    PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(*state));
+  }
   v1::CreateTableRequest request;
   *request.mutable_spec() = spec;
   return Ask<v1::CreateTableReply>(&Coordinator::CreateTable, request, timeout);

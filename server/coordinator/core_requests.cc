@@ -4,6 +4,7 @@
 #include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/routing/features.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -60,18 +61,11 @@ void Core::RecoverCluster(const v1::RecoverClusterRequest& request,
 
 void Core::CreateTable(const v1::CreateTableRequest& request,
                        v1::CreateTableReply* reply, absl::Duration, Done done) {
-  if (request.spec().admit_after() > 1 ||
-      request.spec().expire_after_seconds() > 0) {
+  if (HasRowLifecycle(request.spec())) {
     v1::ClusterState state;
     membership_->FillState(&state);
-    for (const v1::Server& server : state.servers()) {
-      if (server.build() != "paramo 0.1.0") continue;
-      return Reply(std::move(done),
-                   absl::FailedPreconditionError(absl::StrCat(
-                       "server ", server.id(),
-                       " runs release 0.1.0, which lacks admission and expiry; "
-                       "upgrade or remove it first")));
-    }
+    const absl::Status support = CheckRowLifecycleSupport(state);
+    if (!support.ok()) return Reply(std::move(done), support);
   }
   absl::StatusOr<bool> created =
       catalogue_->Create(request.spec(), reply->mutable_table());

@@ -63,14 +63,13 @@ int RunTableCreate(const Args& args) {
   config
       .Choice("durability", table.durability,
               {"replicated", "logged", "synced"},
-              "what a push survives: loss of a server, kill -9 of all, power "
-              "loss")
+              "which failures a push survives")
       .FlagOnly();
   config.Choice("codec", table.codec, CodecNames(), "how values travel")
       .FlagOnly();
   config
       .Size("memory-budget", table.memory_budget, {0, INT64_MAX},
-            "of rows in memory, e.g. 512MiB; others are read back when used")
+            "of rows in memory, e.g. 512MiB")
       .Default("none")
       .FlagOnly();
   config

@@ -1,0 +1,23 @@
+#include "common/routing/features.h"
+
+#include "absl/strings/str_cat.h"
+#include "paramo/v1/cluster.pb.h"
+
+namespace paramo {
+
+bool HasRowLifecycle(const v1::TableSpec& spec) {
+  return spec.admit_after() > 1 || spec.expire_after_seconds() > 0;
+}
+
+absl::Status CheckRowLifecycleSupport(const v1::ClusterState& state) {
+  for (const v1::Server& server : state.servers()) {
+    if (server.build() != "paramo 0.1.0") continue;
+    return absl::FailedPreconditionError(
+        absl::StrCat("server ", server.id(),
+                     " runs release 0.1.0, which lacks admission and expiry; "
+                     "upgrade or remove it first"));
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo
