@@ -254,11 +254,16 @@ class ShardHarness {
     ShardFlush flush;
     shard_->Collect(2, [&flush](ShardFlush f) { flush = std::move(f); });
     shard_->Flushed(flush, absl::OkStatus());
+    Store(flush);
+    return flush;
+  }
+
+  void Store(const ShardFlush& flush) {
     for (const RowRecord& row : flush.rows) {
       stored_rows_[row.key] = std::string(flush.Record(row));
     }
+    for (const auto& [table, key] : flush.deleted) stored_rows_.erase(key);
     if (!flush.state.empty()) stored_state_ = flush.state;
-    return flush;
   }
 
   // Stores rows that keep the shard above a budget.

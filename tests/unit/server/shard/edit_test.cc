@@ -1,0 +1,274 @@
+// Assign, delete, admission, expiry and scaled learning rates on one shard.
+#include <gmock/gmock.h>
+
+#include <algorithm>
+#include <array>
+#include <bit>
+#include <cmath>
+#include <ctime>
+#include <optional>
+
+#include "common/base/random.h"
+#include "tests/unit/server/shard/shard_harness.h"
+
+namespace paramo {
+namespace {
+
+using ::testing::Each;
+using ::testing::HasSubstr;
+using wire::Form;
+using wire::Reason;
+
+constexpr uint32_t kHour = 3600;
+
+uint32_t Now() { return static_cast<uint32_t>(std::time(nullptr)); }
+
+// The value block of one gradient with a learning-rate scale.
+std::vector<float> Scaled(double scale, float grad) {
+  const auto halves = std::bit_cast<std::array<float, 2>>(scale);
+  return {halves[0], halves[1], grad, grad, grad};
+}
+
+class EditHarness : public ShardHarness {
+ public:
+  // Rows expire after an hour. `budget_rows` 0: no budget.
+  explicit EditHarness(uint32_t admit_after = 0, uint64_t budget_rows = 0)
+      : ShardHarness(SyncKind::kBsp) {
+    SetTable([&](v1::TableSpec& spec) {
+      spec.set_admit_after(admit_after);
+      spec.set_expire_after_seconds(kHour);
+      spec.set_memory_budget(budget_rows * RowLayout(kDim, 0).stride() *
+                             kShardCount);
+    });
+    Apply();
+  }
+
+  const TableShard& table() { return *shard().table(kTable); }
+  auto Send(uint32_t form, Key key, const std::vector<float>& values = {}) {
+    wire::SectionHeader header = Header();
+    header.codec = form;
+    return Push(header, {key}, values, /*piece=*/7);
+  }
+  // The session's first push, which ends its first step.
+  wire::SectionHeader First(SessionId session, uint32_t form) {
+    wire::SectionHeader header = Header();
+    header.session = session;
+    header.session_epoch = 1;
+    header.seq = 1;
+    header.flags = wire::kFlagEndOfClock;
+    header.codec = form;
+    return header;
+  }
+  void ExpireRows(uint32_t now) {
+    shard().Post([this, now] { shard().ExpireRows(now); });
+  }
+};
+
+// Changes a few keys at random while flushes stall or fail and the shard is
+// killed.
+class ModelRun {
+ public:
+  explicit ModelRun(uint64_t seed)
+      : gen_(seed),
+        admit_after_(seed % 2 == 0 ? 1 : 3),
+        h_(admit_after_, seed / 2 % 2 * 3) {}
+
+  void Step() {
+    const uint64_t choice = gen_.Below(40);
+    if (choice < 24) {
+      Change(keys_[gen_.Below(keys_.size())]);
+    } else if (choice < 39) {
+      AdvanceFlush();
+    } else {
+      const uint64_t before = h_.table().Checksum();
+      const std::optional<uint64_t> rolling = h_.shard().Checksum();
+      if (flush_ && gen_.Below(2) == 0) h_.Store(*flush_);
+      flush_.reset();
+      h_.Kill();
+      EXPECT_EQ(h_.table().Checksum(), before);
+      EXPECT_EQ(h_.shard().Checksum(), rolling);
+      Compare();
+    }
+  }
+
+  void Finish() {
+    if (flush_) AdvanceFlush();
+    h_.Restart();
+    Compare();
+    EXPECT_EQ(h_.stored_rows().size(), model_.size());
+  }
+
+ private:
+  struct Row {
+    float value = 0;
+    uint32_t count = 0;
+  };
+
+  void Change(Key key) {
+    const auto x = static_cast<float>(gen_.Below(100));
+    const uint64_t choice = gen_.Below(8);
+    Row& row = model_[key];
+    if (choice < 4) {
+      h_.Send(0, key, {x, x, x});
+      if (++row.count >= admit_after_) row.value -= x;
+    } else if (choice == 4) {
+      h_.Send(Form::kAssign, key, {x, x, x});
+      row = {x, std::max(row.count + 1, admit_after_)};
+    } else if (choice == 5) {
+      const auto count = static_cast<uint32_t>(1 + gen_.Below(4));
+      h_.Send(Form::kAssign | Form::kCounters, key,
+              {x, x, x, 0, std::bit_cast<float>(count), 0});
+      row = {count >= admit_after_ ? x : 0, count};
+    } else {
+      h_.Send(Form::kDelete, key);
+      model_.erase(key);
+    }
+  }
+
+  void AdvanceFlush() {
+    const auto keep = [this](ShardFlush flush) { flush_ = std::move(flush); };
+    if (flush_) {
+      const bool stored = gen_.Below(8) != 0;
+      if (stored) h_.Store(*flush_);
+      h_.shard().Flushed(
+          *flush_, stored ? absl::OkStatus() : absl::UnavailableError("disk"));
+      flush_.reset();
+    } else if (gen_.Below(4) == 0) {
+      h_.shard().CollectLeaving(2, keep);
+    } else {
+      h_.shard().Collect(2, keep);
+    }
+  }
+
+  void Compare() {
+    EXPECT_EQ(h_.table().rows() + h_.table().pending_keys(), model_.size());
+    for (const auto& [key, row] : model_) {
+      EXPECT_EQ(h_.table().IsPending(key), row.count < admit_after_);
+      EXPECT_THAT(h_.Row(key), Each(row.value));
+    }
+  }
+
+  BitGen gen_;
+  const uint32_t admit_after_;
+  EditHarness h_;
+  const std::vector<Key> keys_ = KeysOf(2, 10);
+  std::map<Key, Row> model_;
+  std::optional<ShardFlush> flush_;  // collected and not yet settled
+};
+
+TEST(EditTest, MatchesAModelThroughKillsAndFailedFlushes) {
+  for (uint64_t seed = 1; seed <= 200 && !HasFailure(); ++seed) {
+    SCOPED_TRACE(testing::Message() << "seed " << seed);
+    ModelRun run(seed);
+    for (int step = 0; step < 500 && !HasFailure(); ++step) run.Step();
+    run.Finish();
+  }
+}
+
+TEST(EditTest, ARetriedDeleteLeavesALaterRowAlone) {
+  EditHarness h;
+  const Key key = KeysOf(2, 1)[0];
+  h.Push(h.First(100, Form::kDelete), {key}, {});
+  h.Send(Form::kAssign, key, {5, 5, 5});
+  h.Kill();
+  EXPECT_EQ(h.Push(h.First(100, Form::kDelete), {key}, {})->outcome(),
+            wire::Outcome::kApplied);
+  EXPECT_THAT(h.Row(key), Each(5));
+}
+
+TEST(EditTest, ACheckpointSkipsAndReportsRowsDeletedWhileItIsRead) {
+  EditHarness h(/*admit_after=*/2);
+  const std::vector<Key> keys = KeysOf(2, 3);
+  for (const Key key : keys) h.Send(0, key, {1, 1, 1});
+  Shard::Checkpoint checkpoint = h.shard().BeginCheckpoint();
+  Shard::CheckpointRows first, rest;
+  ASSERT_TRUE(h.shard().NextRows(checkpoint, 1, first).ok());
+  EXPECT_EQ(first.bytes.size(), h.table().layout().record_bytes());
+  for (const Key key : keys) h.Send(Form::kDelete, key);
+  ASSERT_TRUE(h.shard().NextRows(checkpoint, 1000, rest).ok());
+  EXPECT_EQ(rest.bytes, "");
+  EXPECT_EQ(rest.newest_deletion, checkpoint.lsn + 3);
+}
+
+TEST(EditTest, RefusesMalformedForms) {
+  EditHarness h;
+  const Key key = KeysOf(2, 1)[0];
+  EXPECT_EQ(h.Send(Form::kAssign | Form::kDelete, key)->reason(),
+            Reason::kCodec);
+  EXPECT_EQ(h.Send(Form::kSlots, key, {1, 1, 1})->reason(), Reason::kCodec);
+  EXPECT_EQ(h.Send(Form::kAssign | 1, key, {1, 1, 1})->reason(),
+            Reason::kCodec);
+  EXPECT_EQ(h.Send(Form::kDelete, key, {1})->reason(), Reason::kDimensions);
+  EXPECT_EQ(h.Send(Form::kAssign, key, {1, NAN, 1})->reason(),
+            Reason::kNonFinite);
+  EXPECT_THAT(h.Send(Form::kLrScale, key, Scaled(-1, 1))->reply.message,
+              HasSubstr("lr_scale"));
+  EXPECT_EQ(
+      h.Push(h.First(99, Form::kAssign), {key, key}, std::vector<float>(6))
+          ->reason(),
+      Reason::kKeys);
+  h.Join(0, 100);
+  EXPECT_THAT(
+      h.Push(h.First(100, Form::kAssign), {key}, {1, 1, 1})->reply.message,
+      HasSubstr("part of a round"));
+  EXPECT_EQ(h.table().rows(), 0U);
+}
+
+TEST(EditTest, LogsNoNewFormWhileAReplicaRunsTheFirstRelease) {
+  EditHarness h;
+  const Key key = KeysOf(2, 1)[0];
+  h.view().shards[2].has_old_replica = true;
+  h.Apply();
+  h.Send(0, key, {1, 1, 1});
+  EXPECT_EQ(h.Send(Form::kDelete, key)->code(),
+            absl::StatusCode::kFailedPrecondition);
+  h.ExpireRows(Now() + 2 * kHour);
+  EXPECT_THAT(h.Row(key), Each(-1));
+}
+
+TEST(ExpiryTest, DeletesResidentEvictedAndPendingKeysButNotEarly) {
+  EditHarness h(/*admit_after=*/2, /*budget_rows=*/3);
+  const uint32_t start = Now();
+  h.Push(h.Header(), KeysOf(2, 10), std::vector<float>(30, 1));
+  h.Push(h.Header(), KeysOf(2, 8), std::vector<float>(24, 1));
+  h.Flush();
+  ASSERT_LT(h.table().resident_rows(), 8U);
+  h.ExpireRows(start + kHour);
+  EXPECT_EQ(h.table().rows() + h.table().pending_keys(), 10U);
+  h.ExpireRows(Now() + 2 * kHour);
+  h.Kill();
+  EXPECT_EQ(h.table().rows() + h.table().pending_keys(), 0U);
+  EXPECT_EQ(h.table().Checksum(), 0U);
+}
+
+TEST(ExpiryTest, SparesRowsOfUncommittedPushesAndOpenRounds) {
+  EditHarness h;
+  const std::vector<Key> keys = KeysOf(2, 3);
+  h.Push(h.Header(), keys, std::vector<float>(9, 1));
+  h.Join(0, 100);
+  h.Join(1, 101);
+  h.Push(h.First(100, 0), {keys[0]}, {1, 1, 1});
+  h.port().Hold();
+  const auto uncommitted = h.Send(0, keys[1], {1, 1, 1});
+  h.ExpireRows(Now() + 2 * kHour);
+  h.port().Go();
+  EXPECT_THAT(h.Row(keys[0]), Each(-1));
+  EXPECT_THAT(h.Row(keys[1]), Each(-2));
+  EXPECT_THAT(h.Row(keys[2]), Each(0));
+}
+
+TEST(LrScaleTest, ARoundAveragesScalesPerRowAcrossARestart) {
+  EditHarness h;
+  const std::vector<Key> keys = KeysOf(2, 2);
+  h.Join(0, 100);
+  h.Join(1, 101);
+  h.Push(h.First(100, Form::kLrScale), {keys[0]}, Scaled(5, 2));
+  h.Restart();
+  h.Push(h.First(101, 0), keys, std::vector<float>(6, 2));
+  h.Kill();
+  EXPECT_THAT(h.Row(keys[0]), Each(-6));  // mean scale 3, mean gradient 2
+  EXPECT_THAT(h.Row(keys[1]), Each(-1));  // scale 1, mean gradient 1
+}
+
+}  // namespace
+}  // namespace paramo
