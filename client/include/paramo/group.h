@@ -1,0 +1,88 @@
+// A named group of processes that find each other through the coordinator and
+// run collectives on host memory over a TCP ring. See docs/collectives.md.
+//
+//   auto group = Group::Join(*cluster, {.name = "trainers", .size = 4});
+//   Status status = (*group)->AllReduce(gradient, gradient, ReduceOp::kMean);
+//
+// Link paramo::client_collective.
+#pragma once
+
+#include <chrono>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "paramo/cluster.h"
+#include "paramo/collective.h"
+
+namespace paramo {
+inline namespace sdk {
+
+inline constexpr uint32_t kGroupSizeMax = 256;
+
+struct GroupOptions {
+  // All members must agree on these.
+  std::string name;       // [a-z0-9][a-z0-9._-]{0,127}
+  uint32_t size = 1;      // members that the first generation waits for
+  uint32_t min_size = 1;  // members that later generations wait for
+  uint32_t max_size = 0;  // further joiners wait as spares; 0 = size
+  // A silent member aborts its peers' calls within this time; 100 ms to 1 h.
+  std::chrono::milliseconds lease{3000};
+  // Snapshots wait for rank 0 to call AwaitSnapshot.
+  bool joins_snapshots = false;
+
+  // Members are ranked by this number, then by seniority.
+  std::optional<uint32_t> rank = std::nullopt;
+  // How long a call waits for live or missing peers without progress.
+  std::chrono::milliseconds timeout = std::chrono::minutes(5);
+  // Where peers connect. Any address but loopback requires insecure_listen.
+  std::string listen = "127.0.0.1:0";
+  std::string advertise = {};  // host:port; empty = derived from listen
+  bool insecure_listen = false;
+  // A waiting call polls this every 20 ms on its own thread. If it returns
+  // true, the call fails with CANCELLED and the generation ends.
+  std::function<bool()> interrupted = {};
+  // Receives a line for every 10 s spent waiting for members.
+  std::function<void(const std::string& line)> log = {};
+};
+
+// One membership. Ranks are fixed within a generation, which ends when a member
+// fails or joins. A thread renews the lease; the destructor leaves the group.
+class Group : public Collective {
+ public:
+  // Waits until this process is part of a generation. The group does not keep a
+  // reference to `cluster`.
+  // Errors: INVALID_ARGUMENT   an option is invalid or differs from the group's
+  //         DEADLINE_EXCEEDED  the group lacks members, or is full
+  //         UNAVAILABLE        a live peer is unreachable
+  static Result<std::unique_ptr<Group>> Join(Cluster& cluster,
+                                             GroupOptions options);
+
+  // Ends this generation and waits for the next. `step` is the version of this
+  // member's state; a joiner's is 0. Members may be a step apart after a
+  // failure, so broadcast the state from source() and continue at step().
+  // Errors: as Join; FAILED_PRECONDITION  the leases of all members expired
+  virtual Status Reform(uint64_t step) = 0;
+
+  virtual uint64_t generation() const = 0;  // starts at 1
+  // The highest step passed to Reform, and a rank that passed it.
+  virtual uint64_t step() const = 0;
+  virtual uint32_t source() const = 0;
+
+  // ABORTED, with the cause, once the generation has ended. Threads: any.
+  virtual Status status() const = 0;
+
+  // Of all calls since Join, headers included.
+  virtual uint64_t bytes_sent() const = 0;
+
+  // With joins_snapshots, rank 0 checks snapshot_pending between steps. If it
+  // is true, rank 0 writes the group's state to tables and calls AwaitSnapshot,
+  // which returns once the snapshot's contents are fixed, or after 10 s.
+  virtual bool snapshot_pending() const = 0;
+  virtual void AwaitSnapshot(uint64_t step) = 0;
+};
+
+}  // namespace sdk
+}  // namespace paramo
