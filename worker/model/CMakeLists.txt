@@ -1,5 +1,6 @@
 paramo_library(worker/model
-  SOURCES auc.cc initial_weights.cc link.cc local_steps.cc logistic.cc mlp.cc
+  SOURCES auc.cc dense_layers.cc feature_model.cc
+          initial_weights.cc link.cc local_steps.cc logistic.cc mlp.cc
           reference_rule.cc rule_schema.cc
   DEPS paramo::common_base paramo::worker_compute paramo::worker_data
        absl::strings absl::span)

@@ -10,6 +10,7 @@
 #include "absl/types/span.h"
 #include "worker/compute/compute.h"
 #include "worker/data/dataset.h"
+#include "worker/model/gradient_listener.h"
 
 namespace paramo {
 
@@ -48,6 +49,9 @@ class Model {
   // Shapes: features [count, features]; labels [count].
   virtual void Predict(ConstTensors parameters, size_t count,
                        const float* features, int32_t* labels) = 0;
+
+  // A model may ignore the listener; all gradients are final on return.
+  virtual void SetGradientListener(GradientListener) {}
 };
 
 // A multi-layer perceptron: layers[0] inputs, ReLU on the hidden layers,

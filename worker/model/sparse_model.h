@@ -12,6 +12,7 @@
 #include "worker/data/dataset.h"
 #include "worker/data/debgraph.h"
 #include "worker/data/libsvm.h"
+#include "worker/model/gradient_listener.h"
 
 namespace paramo {
 
@@ -22,6 +23,7 @@ struct SparseTable {
   size_t dim = 0;
   float uniform = 0;           // rows start uniform in [-uniform, uniform)
   std::vector<uint64_t> keys;  // of every row that the model can use
+  bool dense = false;          // every step uses all rows, keys 0, 1, ...
 };
 
 // What a batch needs of each table, as SparseModel::tables().
@@ -59,6 +61,9 @@ class SparseModel {
   // Area under the ROC curve on the held-out data.
   // Shapes: rows[t] [tables()[t].keys.size(), dim], whole tables.
   virtual double HeldOutAuc(ConstRows rows) = 0;
+
+  // A model may ignore the listener; all gradients are final on return.
+  virtual void SetGradientListener(GradientListener) {}
 };
 
 // Logistic regression: tables `weight` (a row of 1 per feature) and `bias` (key
