@@ -1,6 +1,7 @@
 #include "common/rocks/high_water_mark.h"
 
 #include <fcntl.h>
+#include <rocksdb/db.h>
 #include <rocksdb/write_batch.h>
 
 #include <cerrno>

@@ -3,14 +3,20 @@
 // older state without an error. See docs/formats/data_dir.md.
 #pragma once
 
-#include <rocksdb/db.h>
-
 #include <cstdint>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "common/base/descriptor.h"
+
+namespace rocksdb {
+class DB;
+class Status;
+class WriteBatch;
+struct ColumnFamilyDescriptor;
+struct DBOptions;
+}  // namespace rocksdb
 
 namespace paramo {
 
