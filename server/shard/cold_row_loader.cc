@@ -125,6 +125,13 @@ void ColdRowLoader::Insert(FetchedRows& fetched) {
   counters_.rows_fetched.Add(fetched.spilled.rows.size() +
                              fetched.rows.rows.size());
   const ColdTables asked = std::exchange(fetching_, {});
+  // A row that was deleted during the read may have been evicted again since.
+  std::erase_if(lost_, [&](const auto& lost) {
+    const auto [id, key] = lost.first;
+    const TableShard* table = tables_.Find(id);
+    const SpillPlace* place = table == nullptr ? nullptr : table->FindCold(key);
+    return place == nullptr || *place != asked.at(id).places.at(key);
+  });
   const auto take = [&](const ShardFlush& rows,
                         absl::Span<const SpillPlace> places) {
     for (size_t i = 0; i < rows.rows.size(); ++i) {

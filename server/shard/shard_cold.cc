@@ -104,6 +104,10 @@ bool Shard::AreReady(std::vector<HeldRows> rows) {
   for (const HeldRows& held : rows) {
     ready = ready && held.fetch == 0 && held.failed.ok();
     if (held.failed.ok()) continue;
+    // An incoming checkpoint may have deleted the row. Once installed, it
+    // replaces this record too.
+    awaits_store_ = bootstrap_.installing();
+    if (awaits_store_) break;
     replica_->Stop(absl::Status(
         held.failed.code(),
         absl::StrCat("shard ", options_.id,
@@ -154,7 +158,8 @@ void Shard::OnFetched(uint64_t fetch, FetchedRows fetched) {
 void Shard::KeepBudgets() {
   evictor_.Refresh(tables_);
   const RowEvictor::Result result = evictor_.EvictSome();
-  if (awaits_store_ && !evictor_.MustWaitForStore()) {
+  if (awaits_store_ && !bootstrap_.installing() &&
+      !evictor_.MustWaitForStore()) {
     awaits_store_ = false;
     Post([this] {
       WithReplica([](Replica& replica, absl::Duration) { replica.Resume(); });

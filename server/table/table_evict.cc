@@ -330,11 +330,20 @@ void TableShard::TakeBack(Key key, uint32_t row, SpillPlace place) {
 
 absl::Status TableShard::FetchBack(absl::Span<const uint8_t> record,
                                    SpillPlace asked, SpillPlace place) {
-  PARAMO_RETURN_IF_ERROR(CheckRecord(record));
+  const bool pending =
+      config_.admit_after > 1 && record.size() == sizeof(RowHeader);
+  if (!pending) PARAMO_RETURN_IF_ERROR(CheckRecord(record));
   RowHeader header;
   std::memcpy(&header, record.data(), sizeof(header));
   const SpillPlace* cold = FindCold(header.key);
   if (cold == nullptr || *cold != asked) return absl::OkStatus();
+  // An incoming checkpoint has stored the key as it is after a later deletion.
+  if (pending) {
+    if (!RestorePending(record)) return CheckRecord(record);
+    cold_.Erase(header.key);
+    cold_last_use_.Erase(header.key);
+    return absl::OkStatus();
+  }
   const uint32_t row = TakeRow();
   std::memcpy(arena_.Row(row), record.data(), record.size());
   TakeBack(header.key, row, place);

@@ -190,6 +190,19 @@ TEST(EditTest, ACheckpointSkipsAndReportsRowsDeletedWhileItIsRead) {
   EXPECT_EQ(rest.newest_deletion, checkpoint.lsn + 3);
 }
 
+TEST(EditTest, AnEvictedRowComesBackAsThePendingKeyThatACheckpointStored) {
+  EditHarness h(/*admit_after=*/3, /*budget_rows=*/1);
+  const std::vector<Key> keys = KeysOf(2, 2);
+  for (const Key key : keys) h.Send(Form::kAssign, key, {5, 5, 5});
+  h.Flush();
+  ASSERT_TRUE(h.table().IsCold(keys[0]));
+  const RowHeader pending{keys[0], /*lsn=*/50, 0, /*count=*/1, 0, 0};
+  h.stored_rows()[keys[0]].assign(reinterpret_cast<const char*>(&pending),
+                                  sizeof(pending));
+  EXPECT_EQ(h.Send(Form::kDelete, keys[0])->outcome(), wire::Outcome::kApplied);
+  EXPECT_TRUE(h.table().IsPending(keys[0]));  // it is newer than the delete
+}
+
 TEST(EditTest, RefusesMalformedForms) {
   EditHarness h;
   const Key key = KeysOf(2, 1)[0];
