@@ -276,10 +276,7 @@ TEST_F(CoreJobsTest, AJobThatWasHalfForgottenIsForgottenAtTheNextStart) {
     core_->LeaveJob(MemberRequest<v1::LeaveJobRequest>(member), &left, now_,
                     ignore);
   }
-  v1::StopJobRequest stop;
-  stop.set_name("fashion");
-  v1::StopJobReply stopped;
-  ASSERT_TRUE(Do(&Core::StopJob, stop, &stopped).ok());
+  ASSERT_EQ(Report().state().phase(), v1::JOB_PHASE_DONE);
   for (size_t i = 1; i < kJobsMax; ++i) {
     *create.mutable_spec() = TestJobSpec(absl::StrCat("j", i));
     core_->CreateJob(create, &created, now_, ignore);
