@@ -1,0 +1,8 @@
+paramo_test(server_snapshot
+  SOURCES capture_test.cc hold_test.cc
+  DEPS paramo::server_snapshot paramo::common_routing paramo::proto
+  LABELS unit core)
+paramo_test(coordinator_snapshots
+  SOURCES planning_test.cc publish_test.cc
+  DEPS paramo::server_coordinator paramo::proto
+  LABELS unit)

@@ -1,0 +1,191 @@
+// One shard during a snapshot's cut.
+#include <gmock/gmock.h>
+
+#include <future>
+
+#include "paramo/v1/snapshot.pb.h"
+#include "server/service/run_on.h"
+#include "server/snapshot/snapshot_agent.h"
+#include "tests/unit/server/shard/shard_harness.h"
+#include "tests/unit/server/store/store_test_util.h"
+
+namespace paramo {
+namespace {
+
+using ::testing::Each;
+using ::testing::ElementsAre;
+
+constexpr SessionId kClient = 50;
+constexpr SessionId kWorker = 100;
+
+class UnaryCall final : public SideCall {
+ public:
+  void Send(Bytes, std::function<void(bool)>) override { FAIL(); }
+  void WhenOver(std::function<void()>) override { FAIL(); }
+  void Finish(const absl::Status& status, Bytes last) override {
+    reply = std::move(last);
+    done.set_value(status);
+  }
+
+  std::promise<absl::Status> done;
+  Bytes reply;
+};
+
+class HoldTest : public testing::Test {
+ protected:
+  HoldTest() {
+    h_.view().version = 9;
+    h_.Join(0, kWorker);
+    hold_.mutable_plan()->set_attempt(1);
+    (*hold_.mutable_plan()->mutable_shards())[2] = 0;
+    (*hold_.mutable_plan()->mutable_tables())[kTable] = false;
+  }
+
+  absl::StatusOr<std::string> Call(const std::string& name,
+                                   const google::protobuf::Message& request) {
+    const auto call = std::make_shared<UnaryCall>();
+    for (const SideMethod& method : agent_.Service().methods) {
+      if (method.name == name)
+        method.handler(call, request.SerializeAsString());
+    }
+    PARAMO_RETURN_IF_ERROR(call->done.get_future().get());
+    return *call->reply;
+  }
+
+  v1::HoldReply Hold() {
+    v1::HoldReply reply;
+    EXPECT_TRUE(reply.ParseFromString(Call("Hold", hold_).value()));
+    return reply;
+  }
+
+  absl::Status Cut() {
+    v1::CutRequest request;
+    *request.mutable_plan() = hold_.plan();
+    request.set_state_version(9);
+    request.set_url(dir_.path());
+    return Call("Cut", request).status();
+  }
+
+  void Cancel() {
+    v1::AttemptId id;
+    id.set_attempt(1);
+    EXPECT_TRUE(Call("Cancel", id).ok());
+  }
+
+  wire::SectionHeader Header(SessionId session, SeqNo seq, uint32_t colour) {
+    wire::SectionHeader header = h_.Header();
+    header.session = session;
+    header.session_epoch = 1;
+    header.seq = seq;
+    header.colour = colour;
+    header.clock = seq - 1;
+    header.flags = session == kWorker ? wire::kFlagEndOfClock : 0;
+    return header;
+  }
+
+  auto Push(SessionId session, SeqNo seq, uint32_t colour = 0) {
+    return h_.Push(Header(session, seq, colour), {key_}, {-1, -1, -1});
+  }
+
+  const Key key_ = KeysOf(2, 1)[0];
+  ShardHarness h_{SyncKind::kBsp};
+  TempDir dir_;
+  FakeClock clock_;
+  std::unique_ptr<RowStore> store_ = MustOpen(dir_.path());
+  SnapshotAgent agent_{
+      {.data_dir = dir_.path(),
+       .shards = [this] { return std::vector<Shard*>(3, &h_.shard()); },
+       .rows = store_.get(),
+       .counters = &h_.counters(),
+       .clock = &clock_}};
+  v1::HoldRequest hold_;
+};
+
+TEST_F(HoldTest, AdmitsPushesUpToTheColourAcrossWraparound) {
+  Hold();
+  const auto first = Push(kClient, 1, 0xfffffffe);
+  const auto second = Push(kClient, 2, 1);
+  const auto third = Push(kClient, 3, 5);
+  EXPECT_THAT(h_.Row(key_), Each(0));
+
+  (*hold_.mutable_colours())[kClient] = 1;
+  const v1::HoldReply report = Hold();
+  EXPECT_EQ(report.state_version(), 9U);
+  EXPECT_EQ(report.sessions().at(kClient).sections(), 2U);
+  EXPECT_THAT(report.sessions().at(kClient).colours(), ElementsAre(1));
+  EXPECT_FALSE(third->done());
+
+  Cancel();
+  EXPECT_THAT(h_.Row(key_), Each(3));
+}
+
+TEST_F(HoldTest, AcceptsContributionsAndClosesRoundsUpToTheLimit) {
+  Hold();
+  for (const SeqNo seq : {1, 2, 3}) EXPECT_TRUE(Push(kWorker, seq)->done());
+  EXPECT_THAT(h_.Row(key_), Each(0));
+
+  (*hold_.mutable_rounds())[1] = 2;
+  const v1::HoldReply report = Hold();
+  EXPECT_EQ(report.jobs().at(1).unapplied_round(), 2U);
+  EXPECT_TRUE(report.sessions().empty());
+  EXPECT_THAT(h_.Row(key_), Each(2));
+
+  Cancel();
+  EXPECT_THAT(h_.Row(key_), Each(3));
+}
+
+TEST_F(HoldTest, APullWaitsForTheHeldPushOfItsRequest) {
+  Hold();
+  const auto [push, pull] =
+      h_.PushPull(Header(kClient, 1, 1), {key_}, {-1, -1, -1});
+  EXPECT_FALSE(pull->done());
+  Cancel();
+  EXPECT_THAT(pull->rows_out, Each(1));
+}
+
+TEST_F(HoldTest, TheColourOfARefusedPushSurvivesReplayAndRestart) {
+  EXPECT_EQ(h_.Push(Header(kClient, 1, 4), {}, {})->code(),
+            absl::StatusCode::kInvalidArgument);
+  h_.Kill();
+  h_.Restart();
+  const v1::HoldReply report = Hold();
+  EXPECT_THAT(report.sessions().at(kClient).colours(), ElementsAre(4));
+}
+
+TEST_F(HoldTest, EndsWhenTheCoordinatorFallsSilent) {
+  Hold();
+  const auto push = Push(kClient, 1, 1);
+  EXPECT_FALSE(push->done());
+  clock_.Advance(absl::Seconds(1));
+  EXPECT_TRUE(WaitUntil([&] {
+    bool done = false;
+    RunOn(h_.shard(), [&] { done = push->done(); });
+    return done;
+  }));
+  EXPECT_TRUE(absl::IsAborted(Cut()));
+}
+
+TEST_F(HoldTest, ANewClusterStateAbortsTheCut) {
+  Hold();
+  ++h_.view().version;
+  h_.Apply();
+  EXPECT_TRUE(absl::IsAborted(Cut()));
+}
+
+TEST_F(HoldTest, ATableIsUntrackedBeforeItsFirstCut) {
+  (*hold_.mutable_plan()->mutable_tables())[kTable] = true;
+  const v1::HoldReply report = Hold();
+  EXPECT_THAT(report.untracked_tables(), ElementsAre(kTable));
+  EXPECT_TRUE(absl::IsAborted(Cut()));
+}
+
+TEST_F(HoldTest, AMalformedPlanHoldsNothing) {
+  (*hold_.mutable_plan()->mutable_shards())[77] = 0;
+  EXPECT_TRUE(absl::IsAborted(Call("Hold", hold_).status()));
+  hold_.mutable_plan()->set_attempt(0);
+  EXPECT_TRUE(absl::IsInvalidArgument(Call("Hold", hold_).status()));
+  EXPECT_TRUE(Push(kClient, 1)->done());
+}
+
+}  // namespace
+}  // namespace paramo

@@ -1,0 +1,149 @@
+// The coordinator's decisions: where to cut and when to take a snapshot.
+#include <gmock/gmock.h>
+
+#include <cmath>
+
+#include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/leveler.h"
+#include "server/coordinator/snapshots/schedules.h"
+
+namespace paramo {
+namespace {
+
+using ::absl::Seconds;
+using ::testing::ElementsAre;
+using ::testing::Pair;
+
+v1::HoldReply SessionAt(uint32_t sections, uint32_t colour) {
+  v1::HoldReply report;
+  (*report.mutable_sessions())[7].set_sections(sections);
+  (*report.mutable_sessions())[7].add_colours(colour);
+  return report;
+}
+
+v1::HoldReply JobAt(WorkerClock open, WorkerClock unapplied) {
+  v1::HoldReply report;
+  (*report.mutable_jobs())[3].set_open_round(open);
+  (*report.mutable_jobs())[3].set_unapplied_round(unapplied);
+  return report;
+}
+
+CutLevel Assess(const v1::HoldReply& a, const v1::HoldReply& b) {
+  return Leveler().Assess({a, b}, Seconds(0));
+}
+
+TEST(LevelerTest, AsksForTheRestOfAPartlyAppliedCall) {
+  // Calls with one section for each of two shards have the colours 2, 4, 6.
+  EXPECT_THAT(Assess(SessionAt(3, 6), SessionAt(1, 2)).colours,
+              ElementsAre(Pair(7, 6)));
+  EXPECT_TRUE(Assess(SessionAt(3, 6), SessionAt(3, 6)).consistent());
+}
+
+TEST(LevelerTest, ColoursWrapAround) {
+  EXPECT_THAT(
+      Assess(SessionAt(0x80000001, 2), SessionAt(0x7ffffffe, 0xfffffffc))
+          .colours,
+      ElementsAre(Pair(7, 2)));
+  // One shard has been idle for three billion sections.
+  EXPECT_TRUE(Assess(SessionAt(1, 1), SessionAt(3'000'000'000, 3'000'000'001))
+                  .consistent());
+}
+
+TEST(LevelerTest, DoesNotWaitForAClientWithoutColours) {
+  EXPECT_TRUE(Assess(SessionAt(3, 0), SessionAt(1, 0)).consistent());
+}
+
+TEST(LevelerTest, GivesUpOnASessionUntilItMovesAgain) {
+  Leveler leveler;
+  EXPECT_FALSE(leveler.Assess({SessionAt(1, 4)}, Seconds(0)).consistent());
+  leveler.ExcuseDelay();
+  EXPECT_FALSE(leveler.Assess({SessionAt(1, 4)}, Seconds(6)).consistent());
+  EXPECT_FALSE(leveler.Assess({SessionAt(1, 4)}, Seconds(10)).consistent());
+  EXPECT_THAT(leveler.Assess({SessionAt(1, 4)}, Seconds(11)).stalled,
+              ElementsAre(7));
+  leveler.ExcuseDelay();
+  EXPECT_TRUE(leveler.Assess({SessionAt(1, 4)}, Seconds(11)).consistent());
+  EXPECT_FALSE(leveler.Assess({SessionAt(2, 4)}, Seconds(12)).consistent());
+}
+
+TEST(LevelerTest, WaitsOnlyForRoundsThatCanChangeRows) {
+  EXPECT_THAT(Assess(JobAt(5, 5), JobAt(4, 4)).rounds, ElementsAre(Pair(3, 5)));
+  const CutLevel deserted = Assess(JobAt(5, UINT64_MAX), JobAt(4, UINT64_MAX));
+  EXPECT_TRUE(deserted.consistent());
+  EXPECT_THAT(deserted.clocks, ElementsAre(Pair(3, 5)));
+}
+
+TEST(DalyIntervalTest, MatchesTheFormula) {
+  // sqrt(2 * 10 * 6000) * (1 + 0.009623 + 0.000093) - 10
+  EXPECT_NEAR(absl::ToDoubleSeconds(DalyInterval(Seconds(10), Seconds(6000))),
+              339.8, 0.05);
+  EXPECT_EQ(DalyInterval(Seconds(200), Seconds(100)), Seconds(100));
+}
+
+class SchedulesTest : public testing::Test {
+ protected:
+  SchedulesTest() {
+    schedule_.set_name("auto");
+    schedule_.set_url("/backups");
+  }
+
+  absl::Status Set() { return schedules_.Set(schedule_, now_, &status_); }
+
+  // Ends a run now, and returns the seconds until the next one.
+  double Finish(const Schedules::Run& run) {
+    schedules_.Finish(status_, run, now_);
+    status_ = *schedules_.FindDue(absl::InfiniteFuture());
+    return absl::ToDoubleSeconds(absl::FromUnixMillis(status_.next_unix_ms()) -
+                                 now_);
+  }
+
+  Changes changes_;
+  Schedules schedules_{changes_};
+  v1::SnapshotSchedule schedule_;
+  v1::ScheduleStatus status_;
+  absl::Time now_ = absl::FromUnixSeconds(1'000'000);
+};
+
+TEST_F(SchedulesTest, AdaptsToTheMeasuredCostAndFailures) {
+  schedule_.set_mtbf_seconds(10'000);
+  ASSERT_TRUE(Set().ok());
+  // The first two count once: (10,000 + 8,000) / (1 + 2) = 6,000 s.
+  for (const int at : {100, 101, 500}) schedules_.NoteFailure(Seconds(at));
+  now_ += Seconds(8000);
+  EXPECT_NEAR(Finish({"a", Seconds(10), {}}), 339.8, 0.05);
+  EXPECT_GT(Finish({"b", Seconds(50), {}}), 450);
+  EXPECT_EQ(status_.cost_seconds(), 20);
+}
+
+TEST_F(SchedulesTest, RetriesAFailedSnapshotEarly) {
+  schedule_.set_interval_seconds(3600);
+  ASSERT_TRUE(Set().ok());
+  EXPECT_NE(schedules_.FindDue(now_), nullptr);
+  EXPECT_EQ(Finish({"", Seconds(1), absl::UnavailableError("down")}), 60);
+  EXPECT_EQ(status_.last_error(), "down");
+  EXPECT_EQ(Finish({"a", Seconds(1), {}}), 3600);
+  EXPECT_EQ(status_.last_error(), "");
+  ASSERT_TRUE(Set().ok());  // identical, so it is not due again
+  EXPECT_EQ(schedules_.FindDue(now_ + Seconds(3599)), nullptr);
+}
+
+TEST_F(SchedulesTest, RejectsInvalidAndTooManySchedules) {
+  for (const double seconds : {-1.0, 0.5, 1e9, double{NAN}}) {
+    schedule_.set_interval_seconds(seconds);
+    EXPECT_TRUE(absl::IsInvalidArgument(Set())) << seconds;
+  }
+  schedule_.set_interval_seconds(1);
+  for (const char* url : {"", "relative", "ftp://host"}) {
+    EXPECT_TRUE(absl::IsInvalidArgument(ValidateStoreUrl(url))) << url;
+  }
+  schedule_.set_name(std::string(101, 'a'));
+  EXPECT_TRUE(absl::IsInvalidArgument(Set()));
+  EXPECT_TRUE(changes_.empty());
+  for (int i = 0; i <= 16; ++i) {
+    schedule_.set_name(std::to_string(i));
+    EXPECT_EQ(Set().ok(), i < 16);
+  }
+}
+
+}  // namespace
+}  // namespace paramo
