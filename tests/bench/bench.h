@@ -28,5 +28,6 @@ std::unique_ptr<Bench> MakeLatency();
 std::unique_ptr<Bench> MakeOverload();
 std::unique_ptr<Bench> MakeStore();
 std::unique_ptr<Bench> MakeScale();
+std::unique_ptr<Bench> MakeSnapshotBench();
 
 }  // namespace paramo::bench

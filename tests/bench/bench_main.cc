@@ -45,6 +45,9 @@ constexpr Entry kBenches[] = {
      "floors: the same bytes appended, synced as often, and read", MakeStore},
     {"scale", "more strands, more servers, more rows",
      "10^5 to 10^7 rows (--rows-max: 10^8); floor: the smallest", MakeScale},
+    {"snapshot", "writing and restoring a snapshot, and pushes meanwhile",
+     "floors: a file appended to and synced, and pushes alone",
+     MakeSnapshotBench},
 };
 
 constexpr char kAbout[] = R"(paramo bench: how fast this machine's Paramo is
@@ -89,6 +92,7 @@ constexpr const char* kAll[] = {
     "store",
     "scale --rows-max 1000000",
     "scale --large",
+    "snapshot",
 };
 // Runs are shorter than those of a single bench.
 constexpr absl::Duration kTimeOfAll = absl::Milliseconds(500);

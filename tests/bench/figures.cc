@@ -35,6 +35,8 @@ const char* NameOf(Unit unit) {
   switch (unit) {
     case Unit::kGigabytes:
       return "GB/s";
+    case Unit::kMegabytes:
+      return "MB";
     case Unit::kRows:
       return "rows/s";
     case Unit::kMessages:
@@ -57,6 +59,8 @@ double ValueOf(const Sample& sample, Unit unit) {
   switch (unit) {
     case Unit::kGigabytes:
       return Per(sample.bytes / 1e9, sample.seconds);
+    case Unit::kMegabytes:
+      return sample.bytes / 1e6;
     case Unit::kRows:
       return Per(sample.rows, sample.seconds);
     case Unit::kMessages:

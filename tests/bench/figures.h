@@ -32,6 +32,7 @@ enum class Unit {
   kP99,
   kP999,
   kCpuPerRow,  // us per 1,000 rows, all processes
+  kMegabytes,  // 10^6 bytes; a size, not a rate
 };
 const char* NameOf(Unit unit);
 double ValueOf(const Sample& sample, Unit unit);

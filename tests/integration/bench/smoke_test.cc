@@ -101,15 +101,14 @@ std::string NameOf(const ::testing::TestParamInfo<const char*>& bench) {
   return name;
 }
 
-INSTANTIATE_TEST_SUITE_P(Benches, SmokeTest,
-                         ::testing::Values("floors", "wire", "wire --lane shm",
-                                           "rows", "rows --codec bf16",
-                                           "rows --codec int8",
-                                           "rows --lane shm",
-                                           "rows --memory-budget", "latency",
-                                           "latency --write-behind", "overload",
-                                           "store", "scale", "scale --large"),
-                         NameOf);
+INSTANTIATE_TEST_SUITE_P(
+    Benches, SmokeTest,
+    ::testing::Values("floors", "wire", "wire --lane shm", "rows",
+                      "rows --codec bf16", "rows --codec int8",
+                      "rows --lane shm", "rows --memory-budget", "latency",
+                      "latency --write-behind", "overload", "store", "scale",
+                      "scale --large", "snapshot"),
+    NameOf);
 
 // `all` would take minutes; but it has read its list when it says this.
 TEST(AllTest, KnowsTheFlagsOfItsBenches) {
