@@ -1,0 +1,243 @@
+"""Snapshots in a real MinIO. Every endpoint is a loopback port of this test."""
+
+import collections
+import contextlib
+import os
+import re
+import shutil
+import signal
+import ssl
+import subprocess
+import threading
+
+import paramo
+import pytest
+from s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
+from snapshot_support import cli, command, contents, table_names, train
+
+if not shutil.which("minio"):
+    pytest.skip("minio is not on PATH", allow_module_level=True)
+
+
+@contextlib.contextmanager
+def serving(server):
+    with server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory):
+    server = Minio(tmp_path_factory.mktemp("minio"))
+    try:
+        server.start()
+        server.request("PUT", "/models")
+        yield server
+    finally:
+        server.kill()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def proxy(minio, tmp_path_factory):
+    """Replaces all AWS settings of this process and its children."""
+    with serving(Proxy(minio)) as proxy, pytest.MonkeyPatch.context() as patch:
+        for name in list(os.environ):
+            if name.startswith("AWS_") or name.lower().endswith("_proxy"):
+                patch.delenv(name)
+        patch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
+        patch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{proxy.server_port}")
+        patch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)
+        patch.setenv("AWS_SECRET_ACCESS_KEY", SECRET_KEY)
+        patch.setenv("AWS_MAX_ATTEMPTS", "3")
+        yield proxy
+
+
+@pytest.fixture(scope="module")
+def cluster(proxy):
+    with paramo.connect(paramo.LocalCluster(servers=2, replicas=1)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def store(name):
+    return paramo.SnapshotStore(f"s3://models/{name}/run=1/a b+é&c/")
+
+
+@pytest.fixture
+def large(cluster, name):
+    """20 MB, so that each server needs a multipart upload."""
+    table = cluster.table(name, dim=1000)
+    train(table, range(5000))
+    return table
+
+
+def test_round_trip(cluster, large, store, minio, monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{minio.address}/")
+    cli(cluster, "snapshot", "create", "a", "--to", store.url,
+        "--table", large.name)
+    train(large, range(50))
+    large.delete([99])
+    assert cluster.snapshot("b", store, tables=large.name).bytes_written < 3e5
+    store.delete("a")
+    cli(cluster, "snapshot", "restore", "b", "--from", store.url,
+        "--prefix", "copy.")
+    assert contents(cluster.table(f"copy.{large.name}")) == contents(large)
+    assert store.delete("b") > 20e6
+    assert "<Key>" not in minio.request("GET", "/models",
+                                        f"prefix={large.name}%2F")
+
+
+def test_errors_and_lost_responses_are_retried(cluster, large, store, proxy,
+                                               monkeypatch):
+    attempts = collections.Counter()
+
+    def fault(method, target):
+        attempts[method, target] += 1
+        # S3 can report the failure of a POST in the body of a 200 response.
+        first = 200 if method == "POST" else 503
+        return {1: first, 2: "lose"}.get(attempts[method, target])
+
+    monkeypatch.setattr(proxy, "fault", fault)
+    assert cluster.snapshot("a", store, tables=large.name).attempts == 1
+    assert store.verify("a").rows == 5000
+    assert any("partNumber=2" in target for _, target in attempts)
+
+
+def test_listing_reads_all_pages(cluster, table, minio):
+    minio.request("PUT", "/paged")
+    for i in range(1001):
+        minio.request("PUT", f"/paged/manifests/a{i}")
+    cluster.snapshot("z", "s3://paged", tables=table.name)
+    assert [s.name for s in paramo.SnapshotStore("s3://paged").list()] == ["z"]
+
+
+def test_name_taken_during_the_commit_is_not_overwritten(cluster, table, minio,
+                                                         proxy, monkeypatch):
+    path = f"/models/{table.name}/manifests/a.manifest"
+
+    def fault(method, target):
+        if (method, target) == ("PUT", path):
+            minio.request("PUT", path, body=b"first")
+
+    monkeypatch.setattr(proxy, "fault", fault)
+    with pytest.raises(paramo.AlreadyExists):
+        cluster.snapshot("a", f"s3://models/{table.name}", tables=table.name)
+    assert minio.request("GET", path) == "first"
+
+
+def test_outage_during_a_snapshot_harms_nothing(cluster, large, store, minio,
+                                                proxy, monkeypatch):
+    cluster.snapshot("old", store, tables=large.name)
+    monkeypatch.setattr(proxy, "fault", lambda _, target:
+                        minio.kill() if "partNumber=2" in target else None)
+    try:
+        with pytest.raises(paramo.Unavailable, match="s3://models.*attempts"):
+            cluster.snapshot("new", store, tables=large.name, full=True,
+                             progress=lambda _: train(large, [1, 2]))
+        train(large, range(10))
+    finally:
+        monkeypatch.undo()
+        minio.kill()
+        minio.start()
+    assert [info.name for info in store.list()] == ["old"]
+    assert store.verify("old").rows == 5000
+    cluster.snapshot("new", store, tables=large.name)
+    cluster.restore("new", store, prefix="copy.")
+    assert contents(cluster.table(f"copy.{large.name}")) == contents(large)
+
+
+def test_outage_during_a_restore_harms_nothing(cluster, large, store, proxy,
+                                               monkeypatch):
+    cluster.snapshot("a", store, tables=large.name)
+    train(large, range(10))
+    before = table_names(cluster), contents(large)
+
+    def progress(now):
+        if now.phase == "loading":
+            monkeypatch.setattr(proxy, "fault", lambda *_: 503)
+
+    with pytest.raises(paramo.Unavailable, match="HTTP 503"):
+        cluster.restore("a", store, overwrite=True, progress=progress)
+    assert (table_names(cluster), contents(large)) == before
+
+
+def test_ctrl_c_cancels_a_snapshot(cluster, table, store, proxy, monkeypatch):
+    train(table, range(100))
+    release = threading.Event()
+
+    def fault(method, target):
+        if method == "PUT" and "/chunks/" in target:
+            release.wait(120)
+
+    monkeypatch.setattr(proxy, "fault", fault)
+    with subprocess.Popen(command("snapshot", "create", "a", "--to", store.url,
+                                  "--table", table.name,
+                                  "--address", cluster.address),
+                          stderr=subprocess.PIPE, text=True) as process:
+        assert any(line.startswith("writing") for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+        assert "cancelled" in process.stderr.read()
+    release.set()
+    assert process.returncode == 1
+    assert store.list() == []
+    assert cluster.snapshot("a", store, tables=table.name).rows == 100
+
+
+def test_exceeded_quota_is_a_full_store(cluster, large, minio):
+    minio.request("PUT", "/small")
+    minio.request("PUT", "/minio/admin/v3/set-bucket-quota", "bucket=small",
+                  b'{"size": 100000, "quota": 100000, "quotatype": "hard"}')
+    with pytest.raises(paramo.ResourceExhausted, match="quota"):
+        cluster.snapshot("a", "s3://small", tables=large.name)
+    assert paramo.SnapshotStore("s3://small").list() == []
+
+
+def test_configuration_errors_name_the_cause(cluster, table, store,
+                                             monkeypatch):
+    with pytest.raises(paramo.FailedPrecondition, match="NoSuchBucket"):
+        cluster.snapshot("a", "s3://absent")
+    with pytest.raises(paramo.FailedPrecondition, match="NoSuchBucket"):
+        cluster.restore("a", "s3://absent")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    with pytest.raises(paramo.PermissionDenied, match="credentials"):
+        store.describe("a")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    with pytest.raises(paramo.FailedPrecondition, match="no S3 credentials"):
+        store.list()
+
+
+def test_temporary_credentials_from_a_profile(store, minio, tmp_path,
+                                              monkeypatch):
+    issued = dict(re.findall(r"<(\w+)>([^<]+)</", minio.request(
+        "POST", "/", body=b"Action=AssumeRole&Version=2011-06-15",
+        service="sts")))
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws/credentials").write_text(
+        f"[ml]\naws_access_key_id = {issued['AccessKeyId']}\n"
+        f"aws_secret_access_key = {issued['SecretAccessKey']}\n"
+        f"aws_session_token = {issued['SessionToken']}\n")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_PROFILE", "ml")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    assert store.list() == []
+
+
+def test_https_verifies_the_certificate(store, minio, tmp_path, monkeypatch):
+    certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    subprocess.run(["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes",
+                    "-subj", "/CN=test", "-out", certificate, "-keyout", key,
+                    "-addext", "subjectAltName=IP:127.0.0.1"], check=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    secure = Proxy(minio)
+    secure.socket = context.wrap_socket(secure.socket, server_side=True)
+    monkeypatch.setenv("AWS_ENDPOINT_URL",
+                       f"https://127.0.0.1:{secure.server_port}")
+    with serving(secure):
+        with pytest.raises(paramo.FailedPrecondition, match="AWS_CA_BUNDLE"):
+            store.list()
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(certificate))
+        assert store.list() == []

@@ -1,0 +1,4 @@
+paramo_test(common_blob
+  SOURCES blob_test.cc
+  DEPS paramo::common_blob
+  LABELS unit)

@@ -1,0 +1,105 @@
+// These tests send no requests. tests/python/snapshot_s3_test.py uses MinIO.
+#include <fstream>
+
+#include "common/blob/directory_store.h"
+#include "common/blob/s3_client.h"
+#include "common/blob/s3_store.h"
+#include "gtest/gtest.h"
+#include "tests/unit/common/blob/scratch_directory.h"
+
+namespace paramo {
+namespace {
+
+TEST(StoreUrl, IsNormalized) {
+  EXPECT_EQ(NormalizeStoreUrl("S3://b//x/y/").value(), "s3://b/x/y");
+  EXPECT_EQ(NormalizeStoreUrl("file:///a/./b/").value(), "/a/b");
+  EXPECT_EQ(NormalizeStoreUrl("a").value(),
+            std::filesystem::current_path() / "a");
+}
+
+TEST(StoreUrl, MistakesDoNotBecomeDirectories) {
+  for (const char* url : {"", "s3://", "s3:/b", "s3://b/../c", "s3://k:s@b",
+                          "s3://b/p?x=1", "gs://b", "file://a", "~/a", "a\n"}) {
+    EXPECT_TRUE(absl::IsInvalidArgument(NormalizeStoreUrl(url).status()))
+        << url;
+  }
+}
+
+TEST(DirectoryStore, FirstCommitWins) {
+  const ScratchDirectory scratch;
+  const auto store = MakeDirectoryStore(scratch.path);
+  const auto late = store->Create("a/b").value();
+  ASSERT_TRUE(late->Append("late").ok());
+  EXPECT_TRUE(store->List("a").value().empty());
+  ASSERT_TRUE(store->Put("a/b", "first").ok());
+  EXPECT_TRUE(absl::IsAlreadyExists(late->Commit()));
+  EXPECT_EQ(store->Get("a/b", 5).value(), "first");
+}
+
+TEST(DirectoryStore, DiscardedWriterCannotCommit) {
+  const ScratchDirectory scratch;
+  const auto store = MakeDirectoryStore(scratch.path);
+  const auto writer = store->Create("a/b").value();
+  ASSERT_TRUE(store->DiscardUncommitted("a").ok());
+  EXPECT_FALSE(writer->Commit().ok());
+  EXPECT_TRUE(std::filesystem::is_empty(scratch.path));
+}
+
+TEST(DirectoryStore, KeysCannotLeaveTheStore) {
+  const ScratchDirectory scratch;
+  const auto store = MakeDirectoryStore(scratch.path + "/store");
+  for (const char* key : {"", "../a", "a/../../b", "a//b", "a/"}) {
+    EXPECT_TRUE(absl::IsInvalidArgument(store->Put(key, "x"))) << key;
+  }
+}
+
+TEST(S3Settings, VariablesOverrideFiles) {
+  const ScratchDirectory home;
+  std::filesystem::create_directory(home.path + "/.aws");
+  std::ofstream(home.path + "/.aws/credentials")
+      << "\xef\xbb\xbf[ml]\r\n  AWS_ACCESS_KEY_ID=id\r\n; comment\r\n"
+         "  aws_secret_access_key = a=b#c \r\n  aws_session_token: token\r\n"
+         "[default]\r\naws_access_key_id = other";
+  std::ofstream(home.path + "/.aws/config")
+      << "[profile  ml] # comment\nsts =\n  region = nested\n"
+         "region = eu-west-1\nservices = local\n"
+         "[services local]\ns3 =\n  endpoint_url = http://127.0.0.1:1/\n";
+  std::map<std::string, std::string> variables = {{"HOME", home.path},
+                                                  {"AWS_PROFILE", "ml"}};
+  const auto variable = [&](const char* name) { return variables[name]; };
+  S3Settings settings = LoadS3Settings(variable).value();
+  EXPECT_EQ(settings.access_key, "id");
+  EXPECT_EQ(settings.secret_key, "a=b#c");
+  EXPECT_EQ(settings.session_token, "token");
+  EXPECT_EQ(settings.region, "eu-west-1");
+  EXPECT_EQ(settings.endpoint, "http://127.0.0.1:1");
+
+  variables["AWS_ACCESS_KEY_ID"] = "id2\n";
+  variables["AWS_SECRET_ACCESS_KEY"] = "secret";
+  settings = LoadS3Settings(variable).value();
+  EXPECT_EQ(settings.access_key, "id2");
+  EXPECT_EQ(settings.session_token, "");
+
+  variables["AWS_ENDPOINT_URL"] = "127.0.0.1:1";
+  EXPECT_TRUE(absl::IsInvalidArgument(LoadS3Settings(variable).status()));
+}
+
+TEST(S3RequestUrl, IsCanonical) {
+  const S3Request request = {"GET", "a=1/b c", {{"z", "x/"}, {"uploads", ""}}};
+  EXPECT_EQ(S3RequestUrl({}, "b", request),
+            "https://b.s3.us-east-1.amazonaws.com/a%3D1/b%20c?uploads=&z=x%2F");
+  EXPECT_EQ(S3RequestUrl({}, "b.c", {"GET", "k"}),
+            "https://s3.us-east-1.amazonaws.com/b.c/k");
+}
+
+TEST(S3Listing, IncompleteResponseIsAnError) {
+  std::vector<BlobInfo> blobs;
+  for (const char* xml : {"", "<html/>", "<ListBucketResult><Contents>",
+                          "<ListBucketResult><IsTruncated>true</IsTruncated>"
+                          "</ListBucketResult>"}) {
+    EXPECT_FALSE(ParseS3Listing(xml, "", blobs).ok()) << xml;
+  }
+}
+
+}  // namespace
+}  // namespace paramo

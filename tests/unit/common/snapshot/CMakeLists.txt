@@ -1,0 +1,4 @@
+paramo_test(common_snapshot
+  SOURCES repository_test.cc
+  DEPS paramo::common_snapshot paramo::proto
+  LABELS unit)
