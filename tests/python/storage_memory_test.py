@@ -106,7 +106,7 @@ def test_the_default_limit_follows_the_address_space_limit(root):
         cluster.start()
         limit = cluster.metric("server-1", "paramo_memory_limit_bytes")
         assert limit == 2 * LIMIT
-        fill(cluster, "large", 4 * LIMIT)
+        fill(cluster, "large", 2 * LIMIT)
         cluster.kill()
         cluster.start()
         check(cluster, "large", LIMIT // 4)

@@ -256,6 +256,8 @@ void TestCluster::LaunchServer(int server) {
   node.name = absl::StrCat("server-", server);
   std::vector<std::string> args = {"--listen", "127.0.0.1:0", "--coordinator",
                                    coordinator_.peer->address()};
+  // Gives every buffer its largest default size, whatever the machine.
+  args.push_back("--memory-limit=32GiB");
   args.insert(args.end(), options_.server_args.begin(),
               options_.server_args.end());
   Launch(node, "paramo-server", std::move(args));
