@@ -51,9 +51,8 @@ class Interactions {
   }
 
   // Follows AddToScores. `slopes` is the gradient of the scores.
-  void Backward(const FeatureBatch& batch, const SparseStep& step,
-                ConstRows rows, absl::Span<const float> slopes,
-                MutableRows gradients, const GradientListener& listener) {
+  void LayerGradients(ConstRows rows, absl::Span<const float> slopes,
+                      MutableRows gradients, const GradientListener& listener) {
     std::copy(slopes.begin(), slopes.end(), output_);
     pooled_gradient_.resize(pooled_.size());
     layers_.Backward(rows.subspan(kFirstLayerTable),
@@ -61,7 +60,12 @@ class Interactions {
                      pooled_gradient_.data(), [&](size_t tensor) {
                        if (listener) listener(kFirstLayerTable + tensor);
                      });
-    const absl::Span<float> out = gradients[kEmbeddingTable];
+  }
+
+  // Follows LayerGradients.
+  void EmbeddingGradients(const FeatureBatch& batch, const SparseStep& step,
+                          ConstRows rows, absl::Span<const float> slopes,
+                          absl::Span<float> out) const {
     std::fill(out.begin(), out.end(), 0.0f);
     for (size_t e = 0; e < batch.size(); ++e) {
       for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
@@ -141,9 +145,13 @@ class CpuFeatureModel final : public FeatureModel {
       gradients[kBiasTable][0] += slopes_[e];
     }
     if (interactions_ != nullptr) {
-      interactions_->Backward(batch, step, rows, slopes_, gradients, listener_);
+      interactions_->LayerGradients(rows, slopes_, gradients, listener_);
     }
     if (listener_) listener_(kBiasTable);
+    if (interactions_ != nullptr) {
+      interactions_->EmbeddingGradients(batch, step, rows, slopes_,
+                                        gradients[kEmbeddingTable]);
+    }
     return loss / static_cast<double>(batch.size());
   }
 

@@ -1,3 +1,5 @@
+#include "worker/model/link.h"
+
 #include <algorithm>
 
 #include "common/base/check.h"
@@ -7,8 +9,6 @@
 
 namespace paramo {
 namespace {
-
-enum : size_t { kSource = 0, kTarget = 1 };
 
 constexpr float kInitialWidth = 0.05f;
 
@@ -31,20 +31,9 @@ bool Contains(const std::vector<Edge>& edges, Edge edge) {
   return std::binary_search(edges.begin(), edges.end(), edge);
 }
 
-class LinkPrediction final : public SparseModel {
+class LinkPrediction final : public LinkModel {
  public:
-  LinkPrediction(const PackageGraph& graph, size_t dim, size_t negatives,
-                 uint64_t seed)
-      : graph_(graph),
-        dim_(dim),
-        negatives_(negatives),
-        seed_(seed),
-        tables_{{"source", dim, kInitialWidth, graph.keys},
-                {"target", dim, kInitialWidth, graph.keys}},
-        sources_(graph.keys.size()),
-        targets_(graph.keys.size()) {}
-
-  const std::vector<SparseTable>& tables() const override { return tables_; }
+  using LinkModel::LinkModel;
 
   // step.terms: for each edge the place of its source among the source rows,
   // then those of its target and its negatives among the target rows.
@@ -53,20 +42,15 @@ class LinkPrediction final : public SparseModel {
     step.terms.clear();
     sources_.Begin(&step.parts[kSource].rows);
     targets_.Begin(&step.parts[kTarget].rows);
-    BitGen random(Mix64(Mix64(seed_) ^ batch.number));
-    for (uint32_t e : batch.indices) {
-      const Edge edge = graph_.train[e];
-      step.terms.push_back(sources_.Place(edge.source));
-      step.terms.push_back(targets_.Place(edge.target));
-      for (size_t n = 0; n < negatives_; ++n) {
-        step.terms.push_back(targets_.Place(
-            DrawNonTarget(random, edge.source, /*held_out_too=*/false)));
+    Sample(batch, source_rows_, target_rows_);
+    const uint64_t* target = target_rows_.data();
+    for (const uint64_t source : source_rows_) {
+      step.terms.push_back(sources_.Place(source));
+      for (size_t n = 0; n <= negatives_; ++n) {
+        step.terms.push_back(targets_.Place(*target++));
       }
     }
-    for (SparseStep::Part& part : step.parts) {
-      part.keys.clear();
-      for (uint32_t row : part.rows) part.keys.push_back(graph_.keys[row]);
-    }
+    SetKeys(step);
   }
 
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
@@ -98,46 +82,75 @@ class LinkPrediction final : public SparseModel {
     return loss / static_cast<double>(batch.size);
   }
 
-  double HeldOutAuc(ConstRows rows) override {
-    auto score = [&](uint32_t source, uint32_t target) {
-      return Dot(&rows[kSource][source * dim_], &rows[kTarget][target * dim_],
-                 dim_);
-    };
-    BitGen random(Mix64(~seed_));
-    std::vector<std::pair<float, bool>> scored;
-    for (const Edge& edge : graph_.held_out) {
-      scored.emplace_back(score(edge.source, edge.target), true);
-      const uint32_t other =
-          DrawNonTarget(random, edge.source, /*held_out_too=*/true);
-      scored.emplace_back(score(edge.source, other), false);
-    }
-    return Auc(scored);
-  }
-
  private:
-  // Training must not know the held-out edges: it may draw them.
-  uint32_t DrawNonTarget(BitGen& random, uint32_t source, bool held_out_too) {
-    uint32_t target = 0;
-    for (int draw = 0; draw < kDrawsMax; ++draw) {
-      target = static_cast<uint32_t>(random.Below(graph_.keys.size()));
-      if (target == source || Contains(graph_.train, {source, target}))
-        continue;
-      if (held_out_too && Contains(graph_.held_out, {source, target})) continue;
-      break;
-    }
-    return target;
-  }
-
-  const PackageGraph& graph_;
-  const size_t dim_;
-  const size_t negatives_;
-  const uint64_t seed_;
-  const std::vector<SparseTable> tables_;
-  DistinctRows sources_;
-  DistinctRows targets_;
+  DistinctRows sources_{tables()[kSource].keys.size()};
+  DistinctRows targets_{tables()[kTarget].keys.size()};
+  std::vector<uint64_t> source_rows_;
+  std::vector<uint64_t> target_rows_;
 };
 
 }  // namespace
+
+LinkModel::LinkModel(const PackageGraph& graph, size_t dim, size_t negatives,
+                     uint64_t seed)
+    : dim_(dim),
+      negatives_(negatives),
+      graph_(graph),
+      seed_(seed),
+      tables_{{"source", dim, kInitialWidth, graph.keys},
+              {"target", dim, kInitialWidth, graph.keys}} {}
+
+double LinkModel::HeldOutAuc(ConstRows rows) {
+  auto score = [&](uint32_t source, uint32_t target) {
+    return Dot(&rows[kSource][source * dim_], &rows[kTarget][target * dim_],
+               dim_);
+  };
+  BitGen random(Mix64(~seed_));
+  std::vector<std::pair<float, bool>> scored;
+  for (const Edge& edge : graph_.held_out) {
+    scored.emplace_back(score(edge.source, edge.target), true);
+    const uint32_t other =
+        DrawNonTarget(random, edge.source, /*held_out_too=*/true);
+    scored.emplace_back(score(edge.source, other), false);
+  }
+  return Auc(scored);
+}
+
+void LinkModel::Sample(const Batch& batch, std::vector<uint64_t>& sources,
+                       std::vector<uint64_t>& targets) const {
+  sources.clear();
+  targets.clear();
+  BitGen random(Mix64(Mix64(seed_) ^ batch.number));
+  for (uint32_t e : batch.indices) {
+    const Edge edge = graph_.train[e];
+    sources.push_back(edge.source);
+    targets.push_back(edge.target);
+    for (size_t n = 0; n < negatives_; ++n) {
+      targets.push_back(
+          DrawNonTarget(random, edge.source, /*held_out_too=*/false));
+    }
+  }
+}
+
+void LinkModel::SetKeys(SparseStep& step) const {
+  for (SparseStep::Part& part : step.parts) {
+    part.keys.clear();
+    for (uint32_t row : part.rows) part.keys.push_back(graph_.keys[row]);
+  }
+}
+
+// Training must not know the held-out edges: it may draw them.
+uint32_t LinkModel::DrawNonTarget(BitGen& random, uint32_t source,
+                                  bool held_out_too) const {
+  uint32_t target = 0;
+  for (int draw = 0; draw < kDrawsMax; ++draw) {
+    target = static_cast<uint32_t>(random.Below(graph_.keys.size()));
+    if (target == source || Contains(graph_.train, {source, target})) continue;
+    if (held_out_too && Contains(graph_.held_out, {source, target})) continue;
+    break;
+  }
+  return target;
+}
 
 std::unique_ptr<SparseModel> MakeLinkPrediction(const PackageGraph& graph,
                                                 size_t dim, size_t negatives,

@@ -39,6 +39,10 @@ class Model {
 
   virtual const std::vector<TensorInfo>& tensors() const = 0;
 
+  // Lets a model start copying `batch` to its device. The batch must not change
+  // before the next call of Gradients or Prefetch.
+  virtual void Prefetch(const Batch&) {}
+
   // Mean loss over the batch, and its gradient for every tensor.
   // Shapes: parameters[i] and gradients[i] as tensors()[i]; gradients are
   //         overwritten.

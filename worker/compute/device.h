@@ -1,0 +1,96 @@
+// One GPU: its memory, copies to and from it, kernels and matrix products.
+#pragma once
+
+#include <algorithm>
+#include <cstddef>
+#include <functional>
+#include <memory>
+
+#include "absl/status/statusor.h"
+#include "absl/types/span.h"
+#include "common/cuda/module.h"
+#include "worker/compute/compute.h"
+#include "worker/compute/device_ptr.h"
+#include "worker/compute/kernels.h"
+
+namespace paramo {
+
+// Methods queue work and return. Three streams overlap copies with kernels:
+//
+//   upload    | x w0 | w1    |
+//   compute          | fwd 0 | fwd 1 | bwd 1 | bwd 0 |
+//   download                                 | dw1   | dw0 |
+//
+// A kernel sees all earlier uploads, and a download all earlier kernels.
+//
+// The first error is kept in status(). After it, methods do nothing,
+// allocations are null and downloads are dropped.
+// Threads: one at a time.
+class Device {
+ public:
+  virtual ~Device() = default;
+
+  // Errors: RESOURCE_EXHAUSTED; INTERNAL, with the call that failed
+  virtual absl::Status status() const = 0;
+
+  // Returns uninitialized memory that is valid until Reset; null for no bytes.
+  template <typename T = float>
+  DevicePtr<T> Allocate(size_t count) {
+    return {AllocateBytes(count * sizeof(T))};
+  }
+
+  // Returns a copy that is valid until Reset. `values` may be reused at once.
+  template <typename T>
+  DevicePtr<T> Upload(absl::Span<const T> values) {
+    return {UploadBytes(values.data(), values.size() * sizeof(T))};
+  }
+
+  // Finish calls `consume(absl::Span<const T>)` with a temporary copy of the
+  // values. Kernels that are queued before then must not write to `from`.
+  template <typename T, typename Consume>
+  void Download(DevicePtr<T> from, size_t count, Consume consume) {
+    DownloadBytes(from.address, count * sizeof(T), [=](const void* data) {
+      consume(absl::MakeConstSpan(static_cast<const T*>(data), count));
+    });
+  }
+
+  // Downloads into `to` and finishes.
+  template <typename T>
+  void CopyToHost(DevicePtr<T> from, absl::Span<T> to) {
+    Download(from, to.size(), [to](absl::Span<const T> values) {
+      std::copy(values.begin(), values.end(), to.begin());
+    });
+    Finish();
+  }
+
+  virtual void Launch(size_t items, const kernel::Any& kernel) = 0;
+
+  // As Compute::Gemm.
+  virtual void Gemm(Transpose transpose_a, Transpose transpose_b, size_t m,
+                    size_t n, size_t k, DeviceFloats a, DeviceFloats b,
+                    DeviceFloats c) = 0;
+
+  // Delivers the downloads in order, each as it arrives, and waits for all
+  // work.
+  virtual void Finish() = 0;
+
+  // Finishes, and recycles all memory. Steps that repeat the same sequence of
+  // allocations get the same blocks, without calls to the driver.
+  virtual void Reset() = 0;
+
+ private:
+  virtual void* AllocateBytes(size_t bytes) = 0;
+  virtual void* UploadBytes(const void* from, size_t bytes) = 0;
+  virtual void DownloadBytes(const void* from, size_t bytes,
+                             std::function<void(const void*)> consume) = 0;
+};
+
+extern "C" ModuleEntry<Device> ParamoOpenDeviceV1;
+
+// Errors: FAILED_PRECONDITION  the module, the driver or the GPU is missing
+//         and those of Device::status
+inline absl::StatusOr<std::unique_ptr<Device>> OpenDevice(int ordinal) {
+  return OpenFromModule<Device>("paramo_cuda", "ParamoOpenDeviceV1", ordinal);
+}
+
+}  // namespace paramo

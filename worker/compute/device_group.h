@@ -1,0 +1,93 @@
+// The GPUs of one worker. They split each batch and sum their gradients by
+// NCCL, so that the worker pushes once.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "absl/status/statusor.h"
+#include "absl/types/span.h"
+#include "common/cuda/communicator.h"
+#include "worker/compute/device.h"
+
+namespace paramo {
+
+// The value of --device.
+struct DeviceChoice {
+  // Accepts "cpu", "auto", "cuda", "cuda:N" and "cuda:N,M,...".
+  // Errors: INVALID_ARGUMENT
+  static absl::StatusOr<DeviceChoice> Parse(absl::string_view text);
+
+  std::vector<int> ordinals;  // empty for the CPU
+  bool optional = false;      // falls back to the CPU
+};
+
+// One device's part of a batch, which is never empty.
+struct DeviceSlice {
+  size_t size() const { return end - begin; }
+
+  Device& device;
+  size_t index;                         // of the device in its group
+  size_t begin, end;                    // of its examples
+  float scale;                          // 1 / examples of the whole batch
+  std::vector<DeviceFloats> gradients;  // for the model to overwrite
+  // The model calls this after queueing the last write to gradients[tensor].
+  std::function<void(size_t tensor)> done;
+  // The model calls this with the unscaled terms of its loss.
+  std::function<void(DeviceFloats losses, size_t count)> add_losses;
+};
+
+// Threads: one at a time.
+class DeviceGroup {
+ public:
+  // Returns null if the choice is the CPU or falls back to it. If `codec` is
+  // "f16" or "bf16", gradients are encoded before they leave the device.
+  // Errors: of OpenDevice and Communicator.
+  static absl::StatusOr<std::unique_ptr<DeviceGroup>> Open(
+      const DeviceChoice& choice, const std::string& codec = "f32");
+
+  size_t size() const { return devices_.size(); }
+  Device& device(size_t index) { return *devices_[index]; }
+
+  // The first example of a batch that device `index` computes.
+  size_t SliceBegin(size_t examples, size_t index) const {
+    return examples * index / size();
+  }
+
+  // The first error of any device. Results computed after it are meaningless.
+  absl::Status status() const;
+
+  // Resets all devices, and returns a nonzero ticket for what is uploaded next.
+  uint32_t Reset();
+  // Whether those uploads are still there. A ticket can be redeemed once.
+  bool Redeem(uint32_t ticket);
+
+  // Calls `compute` for each slice of a batch, and writes the sums over the
+  // slices to `gradients`. Calls `listener`, unless null, as each one arrives.
+  // Returns the mean loss, or NaN after an error.
+  double Gradients(size_t examples,
+                   absl::Span<const absl::Span<float>> gradients,
+                   const std::function<void(size_t)>& listener,
+                   absl::FunctionRef<void(const DeviceSlice&)> compute);
+
+ private:
+  absl::Status Connect(const std::vector<int>& ordinals);
+  // Leaves the sum in buffers[0].
+  absl::Status Sum(const std::vector<DeviceFloats>& buffers, size_t count);
+  void Download(DeviceFloats from, absl::Span<float> to,
+                const std::function<void()>& then);
+
+  std::string codec_;
+  std::vector<std::unique_ptr<Device>> devices_;
+  std::vector<std::unique_ptr<Communicator>> ranks_;  // none for one device
+  absl::Status nccl_status_;
+  uint32_t ticket_ = 0;
+  bool redeemed_ = true;
+};
+
+}  // namespace paramo

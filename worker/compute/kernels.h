@@ -1,0 +1,153 @@
+// The arguments of every kernel; cuda/kernels.cuh has the code. "Items" is the
+// count passed to Device::Launch, with one GPU thread per item. No kernel uses
+// atomics, so results do not depend on scheduling. The CPU models define the
+// right answers. Matrices are row-major.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <variant>
+
+#include "worker/compute/device_ptr.h"
+
+namespace paramo::kernel {
+
+// Items: elements.
+struct Zero {
+  DeviceFloats x;
+};
+
+// Encodes as the codec f16 or bf16 does, except for a NaN's payload.
+// Items: elements.
+struct EncodeHalves {
+  bool bf16;
+  DeviceFloats x;
+  DevicePtr<uint16_t> out;
+};
+
+// These six match the methods of Compute.
+struct AddBias {  // items: elements
+  size_t columns;
+  DeviceFloats bias, x;
+};
+struct SumRows {  // items: columns
+  size_t rows, columns;
+  DeviceFloats x, out;
+};
+struct Relu {  // items: elements
+  DeviceFloats x;
+};
+struct ReluGradient {  // items: elements
+  DeviceFloats y, gradient;
+};
+struct ArgMax {  // items: rows
+  size_t columns;
+  DeviceFloats x;
+  DevicePtr<int32_t> out;
+};
+struct SoftmaxLoss {  // items: rows
+  size_t columns;
+  float scale;
+  DevicePtr<int32_t> labels;
+  DeviceFloats logits;  // overwritten with `scale` times their gradient
+  DeviceFloats losses;  // [rows]
+};
+
+// Items: scores.
+struct LogisticLoss {
+  float scale;
+  DevicePtr<int32_t> labels;
+  DeviceFloats scores;  // overwritten with `scale` times their gradient
+  DeviceFloats losses;
+};
+
+// Finds the u distinct keys among n. Items: n.
+struct Deduplicate {
+  DevicePtr<uint64_t> keys;      // [n], sorted in place; the rest are outputs
+  DevicePtr<uint32_t> order;     // [n] original position of each sorted key
+  DevicePtr<uint32_t> counts;    // [n] distinct keys up to each sorted key
+  DevicePtr<uint64_t> distinct;  // [u] ascending
+  DevicePtr<uint32_t> starts;    // [u + 1] first sorted position of each
+  DevicePtr<uint32_t> places;    // [n] index in `distinct` of each original key
+};
+
+// out[i, :] = rows[places[i], :]. Items: elements of `out`.
+struct Gather {
+  size_t dim;
+  DevicePtr<uint32_t> places;
+  DeviceFloats rows, out;
+};
+
+// out[k, :] = sum of terms[i, :] over the positions i in [begin, end) that hold
+// distinct key k, in ascending order. Items: elements of `out`.
+struct SumByKey {
+  size_t dim, begin, end;
+  DevicePtr<uint32_t> order, starts;
+  DeviceFloats terms, out;
+};
+
+// Examples as in FeatureBatch, with their gathered rows.
+struct Features {
+  size_t dim = 0;
+  size_t field_count = 0;
+  DevicePtr<uint64_t> offsets;
+  DevicePtr<uint32_t> fields;  // may be null
+  DeviceFloats values;
+  DeviceFloats weights;     // [features]
+  DeviceFloats embeddings;  // [features, dim]
+};
+
+// Sums value times embedding. Items: examples * dim.
+struct Pool {
+  Features features;
+  DeviceFloats pooled;  // [examples, field_count, dim] by field
+  DeviceFloats sums;    // [examples, dim] over all fields
+  DeviceFloats pairs;   // [examples, dim] products of all pairs
+};
+
+// Adds up a FeatureModel's score. Items: examples.
+struct FeatureScores {
+  Features features;
+  DeviceFloats bias;
+  DeviceFloats pairs, deep;  // unused if dim is 0
+  DeviceFloats scores;
+};
+
+// Overwrites features.weights with their gradient. Items: examples.
+struct WeightGradients {
+  Features features;
+  DeviceFloats slopes;
+};
+
+// Overwrites features.embeddings with their gradient. Items: examples * dim.
+struct EmbeddingGradients {
+  Features features;
+  DeviceFloats slopes, sums, pooled_gradient;
+};
+
+// Each source is paired with `fanout` consecutive targets.
+struct Edges {
+  size_t dim, fanout;
+  DeviceFloats sources;  // [n, dim]
+  DeviceFloats targets;  // [n, fanout, dim]
+  DeviceFloats scores;   // [n, fanout]
+};
+
+// Sets the scores to dot products. Items: n * fanout.
+struct EdgeScores {
+  Edges edges;
+};
+
+// Given the gradient in `scores`, overwrites sources and targets with theirs.
+// Items: n * dim.
+struct EdgeGradients {
+  Edges edges;
+};
+
+using Any =
+    std::variant<Zero, EncodeHalves, AddBias, SumRows, Relu, ReluGradient,
+                 ArgMax, SoftmaxLoss, LogisticLoss, Deduplicate, Gather,
+                 SumByKey, Pool, FeatureScores, WeightGradients,
+                 EmbeddingGradients, EdgeScores, EdgeGradients>;
+
+}  // namespace paramo::kernel
