@@ -92,6 +92,7 @@ absl::StatusOr<Weights> RestoreAndFinish(const RestoreDemo& demo,
       result.servers, result.shards, result.clock));
   DemoRun run(demo.job, demo.workplace, *cluster, demo.interrupt, demo.printer,
               demo.json);
+  run.ResumeAt(result.clock);
   DemoResult finished;
   PARAMO_RETURN_IF_ERROR(run.Train(demo.job_file, finished));
   return ReadWeights(*cluster);

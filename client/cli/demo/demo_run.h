@@ -71,6 +71,8 @@ class DemoRun {
   // keep running. Errors: as Train.
   absl::Status TrainUntil(const std::string& job_file, double share);
   void KillWorkers();
+  // Tells Train that the job was restored at `clock`.
+  void ResumeAt(uint64_t clock) { meter_.ResumeAt(clock); }
 
   // Train will kill -9 a server in mid-run, a primary of many shards.
   void KillOne() { kill_one_ = true; }

@@ -82,9 +82,11 @@ ProgressView ProgressMeter::Observe(const v1::JobReport& report,
   view.seconds = absl::ToDoubleSeconds(since_start);
   view.epochs = report.spec().epochs();
   if (report.spec().examples() > 0) {
+    const uint64_t earlier =
+        resumed_at_ * report.spec().batch() * report.spec().workers();
     // Batches read again after a death count twice, so it is cut at the end.
     view.epoch = std::min<double>(
-        view.epochs, static_cast<double>(report.examples()) /
+        view.epochs, static_cast<double>(earlier + report.examples()) /
                          static_cast<double>(report.spec().examples()));
   }
   view.metric_name = report.metric_name();
@@ -237,6 +239,7 @@ void ProgressPrinter::Finish(const ProgressView& view) {
   last_line_at_ = -1;  // however soon after the last one
   Show(view);
   block_.clear();
+  last_line_at_ = -1;  // the next run starts at 0 s
 }
 
 }  // namespace paramo::cli

@@ -55,6 +55,8 @@ struct ProgressView {
 class ProgressMeter {
  public:
   ProgressView Observe(const v1::JobReport& report, absl::Duration since_start);
+  // Counts the rounds before a restore, which reports do not include.
+  void ResumeAt(uint64_t clock) { resumed_at_ = clock; }
 
  private:
   struct Sample {
@@ -65,6 +67,7 @@ class ProgressMeter {
   };
   std::vector<Sample> samples_;  // oldest first
   ProgressView last_;
+  uint64_t resumed_at_ = 0;
 };
 
 std::string ProgressLine(const ProgressView& view);

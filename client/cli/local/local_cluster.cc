@@ -202,6 +202,9 @@ absl::Status LocalCluster::StartMember(const std::string& name,
   member.binary = binary;
   member.args = std::move(args);
   member.ready_file = absl::StrCat(workplace_.directory(), "/", name, ".ready");
+  // An earlier cluster that was killed leaves its ready files behind.
+  std::error_code ignored;
+  std::filesystem::remove(member.ready_file, ignored);
   PARAMO_RETURN_IF_ERROR(Run(member, name, "127.0.0.1:0", "127.0.0.1:0"));
   members_.push_back(std::move(member));
   return absl::OkStatus();
