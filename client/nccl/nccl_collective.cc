@@ -3,7 +3,6 @@
 //
 //   check and prepare | compare | NCCL, into scratch | confirm | copy to output
 #include <algorithm>
-#include <array>
 #include <cstring>
 #include <string>
 #include <utility>
@@ -28,9 +27,17 @@ static_assert(static_cast<int>(ElementType::kU8) == NcclCall::kU8 &&
 constexpr size_t kNoteBytes = 160;
 constexpr std::chrono::milliseconds kInterruptPeriod{20};
 
+Status Error(Code code, std::string message) {
+  ErrorDetails details;
+  details.message = std::move(message);
+  details.action = "collective on NCCL";
+  details.hint = "see docs/gpu.md";
+  return {code, std::move(details)};
+}
+
 Status ToClient(const absl::Status& status) {
   if (status.ok()) return {};
-  return {static_cast<Code>(status.code()), std::string(status.message())};
+  return Error(static_cast<Code>(status.code()), std::string(status.message()));
 }
 
 bool IsTransfer(const NcclCall& call) {
@@ -99,8 +106,8 @@ class NcclCollective final : public Collective {
   Status Run(NcclCall call, ConstElements input, Elements output) {
     PARAMO_RETURN_IF_ERROR(group_.status());
     if (group_.generation() != generation_) {
-      return {Code::kAborted, "the group was re-formed",
-              "connect NCCL again on all ranks"};
+      return Error(Code::kAborted,
+                   "the group was re-formed; connect NCCL again on all ranks");
     }
     call.type = static_cast<NcclCall::Type>(input.type);
     call.count = std::min(input.count, output.count);
@@ -160,9 +167,10 @@ class NcclCollective final : public Collective {
       const char* note = reinterpret_cast<char*>(&notes[i * kNoteBytes]);
       const std::string theirs(note, strnlen(note, kNoteBytes));
       if (theirs == text) continue;
-      return {code,
-              absl::StrCat("rank ", rank(), " has ", text, ", but rank ",
-                           IsTransfer(call) ? call.peer : i, " has ", theirs)};
+      return Error(
+          code,
+          absl::StrCat("rank ", rank(), " has ", text, ", but rank ",
+                       IsTransfer(call) ? call.peer : i, " has ", theirs));
     }
     return {};
   }
