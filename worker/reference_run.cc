@@ -41,11 +41,13 @@ std::string ResultJson(const Workload& work, const ReferenceResult& result,
 absl::StatusOr<ReferenceResult> Train(
     const Workload& work,
     const std::function<void(const ReferenceEpoch&)>& on_epoch) {
-  return work.sparse != nullptr
-             ? TrainSparseReference(work.job, *work.sparse, *work.train,
-                                    on_epoch)
-             : TrainReference(work.job, *work.model, *work.train, *work.test,
-                              on_epoch);
+  auto result =
+      work.sparse != nullptr
+          ? TrainSparseReference(work.job, *work.sparse, *work.train, on_epoch)
+          : TrainReference(work.job, *work.model, *work.train, *work.test,
+                           on_epoch);
+  PARAMO_RETURN_IF_ERROR(work.device_status());
+  return result;
 }
 
 absl::Status Save(const std::string& file, const Workload& work,
@@ -71,11 +73,13 @@ absl::Status RunReference(const WorkerOptions& options) {
     if (json != nullptr && !json_to_stdout) std::fclose(json);
   };
 
-  PARAMO_ASSIGN_OR_RETURN(Workload work, OpenWorkload(options.job));
+  PARAMO_ASSIGN_OR_RETURN(Workload work,
+                          OpenWorkload(options.job, options.device));
   SteadyClock clock;
   const absl::Duration start = clock.Now();
   auto seconds = [&] { return absl::ToDoubleSeconds(clock.Now() - start); };
   auto on_epoch = [&](const ReferenceEpoch& epoch) {
+    if (!work.device_status().ok()) return;
     if (!json_to_stdout) {
       std::printf("epoch %zu/%zu  loss %.4f  %s %.4f  %.1f s\n", epoch.epoch,
                   work.job.epochs, epoch.loss, work.metric_name, epoch.metric,

@@ -84,7 +84,8 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(Cluster& cluster,
 
 absl::Status RunWorker(const WorkerOptions& options,
                        const std::atomic<bool>& stop) {
-  PARAMO_ASSIGN_OR_RETURN(Workload work, OpenWorkload(options.job));
+  PARAMO_ASSIGN_OR_RETURN(Workload work,
+                          OpenWorkload(options.job, options.device));
   std::unique_ptr<StepWork> step = MakeStepWork(work);  // outlives the cluster
 
   ConnectOptions connect;

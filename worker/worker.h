@@ -6,12 +6,14 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "worker/compute/device_group.h"
 #include "worker/step/job_file.h"
 
 namespace paramo {
 
 struct WorkerOptions {
   JobFile job;
+  DeviceChoice device;
   std::vector<std::string> addresses;  // of the cluster
   bool reference = false;              // train alone, without a cluster
   std::string json_file;  // the reference's figures as JSON Lines; "-" = stdout

@@ -31,11 +31,17 @@ int Main(int argc, char** argv) {
   WorkerOptions options;
   std::string job_file;
   std::string log_level = "info";
+  std::string device = "cpu";
   int parent_fd = -1;
 
   Config config("paramo-worker", "trains a job's model with a cluster");
   config.Text("job", job_file, "the job file (docs/job_file.md)").Unit("FILE");
   config.Addresses("address", options.addresses, "where the cluster is");
+  config
+      .Text("device", device,
+            "cpu, auto, cuda, cuda:N, or several GPUs as in cuda:0,1 "
+            "(docs/gpu.md)")
+      .Unit("DEVICE");
   config
       .Text("save-weights", options.weights_file,
             "write the final weights here, as .npz; of several workers, the "
@@ -73,6 +79,9 @@ int Main(int argc, char** argv) {
     if (!options.reference && !options.json_file.empty()) {
       return absl::InvalidArgumentError("--json needs --reference");
     }
+    absl::StatusOr<DeviceChoice> choice = DeviceChoice::Parse(device);
+    if (!choice.ok()) return Annotate(choice.status(), "--device");
+    options.device = *std::move(choice);
     return absl::OkStatus();
   });
   if (auto status = config.ParseMain(argc, argv)) return *status;

@@ -54,7 +54,9 @@ class DenseWork final : public StepWork {
 
   bool pulls_ahead() const override { return true; }
 
-  void Prepare(const Batch&, int) override {}
+  void Prepare(const Batch& batch, int) override {
+    work_.model->Prefetch(batch);
+  }
   const std::vector<PullPart>& PullParts(int) override { return pull_parts_; }
   double Gradients(const Batch& batch, uint64_t clock, int side) override {
     return steps_.Run(parameters_, batch, work_.job.LocalRate(clock),

@@ -101,6 +101,7 @@ void ReadModel(YamlMap& model, JobFile& job) {
 void ReadTables(YamlMap& tables, JobFile& job) {
   tables.Text("prefix", job.table_prefix);
   CheckName(tables, "prefix", job.table_prefix, kPrefixBytesMax);
+  tables.Choice("push_codec", job.push_codec, {"f32", "f16", "bf16"});
   if (job.dense()) tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
 }
 

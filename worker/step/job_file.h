@@ -49,6 +49,7 @@ struct JobFile {
   Averaging averaging;
 
   std::string table_prefix;
+  std::string push_codec = "f32";
   size_t table_block = 4096;  // elements of one row of a dense tensor
 
   std::string text;  // the file itself

@@ -103,13 +103,10 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
   PARAMO_RETURN_IF_ERROR(reader_.Read(id, following, batch_));
   times_.input += time_.Now() - reading;
 
-  const bool pulled_ahead = pull_.valid();
-  PARAMO_RETURN_IF_ERROR(AwaitPull());
   work_.Prepare(batch_, side_);
-  if (!pulled_ahead) {
-    StartPull(clock_);
-    PARAMO_RETURN_IF_ERROR(AwaitPull());
-  }
+  PARAMO_RETURN_IF_ERROR(options_.work->device_status());
+  if (!pull_.valid()) StartPull(clock_);
+  PARAMO_RETURN_IF_ERROR(AwaitPull());
   const BatchPlan plan = file_.Plan(options_.work->train->examples());
   const uint64_t epoch = plan.EpochOf(id.data_shard);
   if (epoch > epoch_.value_or(epoch)) {
@@ -118,6 +115,7 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
   epoch_ = epoch;
   const absl::Duration computing = time_.Now();
   const double loss = work_.Gradients(batch_, clock_, side_);
+  PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   if (options_.slow_factor > 1) {
     absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - computing));
   }
@@ -195,6 +193,7 @@ void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
   PARAMO_CHECK(!push_.valid());
   StepOptions step;
   step.clock = clock_;
+  step.codec = file_.push_codec;
   step.examples = examples;
   step.data_position = data_position;
   push_ = job_.Push(parts, step);

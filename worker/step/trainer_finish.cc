@@ -100,7 +100,9 @@ absl::Status Trainer::EvaluateIfLowest(uint64_t epochs_done) {
 }
 
 absl::Status Trainer::Evaluate(uint64_t epochs_done) {
-  PARAMO_ASSIGN_OR_RETURN(progress_.metric, work_.Evaluate());
+  PARAMO_ASSIGN_OR_RETURN(const double metric, work_.Evaluate());
+  PARAMO_RETURN_IF_ERROR(options_.work->device_status());
+  progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = static_cast<double>(epochs_done);
   LogInfo("after epoch %d of %d: %s %.4f", epochs_done, file_.epochs,

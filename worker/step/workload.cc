@@ -9,6 +9,7 @@
 #include "worker/data/idx_dataset.h"
 #include "worker/data/indexed_dataset.h"
 #include "worker/data/partition.h"
+#include "worker/model/device/device_models.h"
 
 namespace paramo {
 namespace {
@@ -29,7 +30,9 @@ absl::Status OpenIdx(Workload& work) {
         " features; make the two equal"));
   }
   work.compute = MakeCpuCompute();
-  work.model = MakeMlp(job.layers, *work.compute);
+  work.model = work.devices != nullptr
+                   ? MakeDeviceMlp(job.layers, *work.devices)
+                   : MakeMlp(job.layers, *work.compute);
   work.metric_name = "test_accuracy";
   return absl::OkStatus();
 }
@@ -61,15 +64,23 @@ absl::Status OpenGraph(Workload& work) {
   work.train = MakeIndexedDataset(std::vector<uint8_t>(graph.train.size()),
                                   /*classes=*/1);
   work.graph = std::make_unique<const PackageGraph>(std::move(graph));
-  work.sparse = MakeLinkPrediction(*work.graph, job.dim, job.negatives,
-                                   job.seed ^ kDrawSeed);
+  work.sparse =
+      work.devices != nullptr
+          ? MakeDeviceLinkPrediction(*work.graph, job.dim, job.negatives,
+                                     job.seed ^ kDrawSeed, *work.devices)
+          : MakeLinkPrediction(*work.graph, job.dim, job.negatives,
+                               job.seed ^ kDrawSeed);
   return absl::OkStatus();
 }
 
 }  // namespace
 
-absl::StatusOr<Workload> OpenWorkload(JobFile job) {
+absl::StatusOr<Workload> OpenWorkload(JobFile job, const DeviceChoice& device) {
   Workload work;
+  // Local steps use their gradients on this worker, so those are not rounded.
+  const bool pushed = job.averaging.local_steps == 1;
+  PARAMO_ASSIGN_OR_RETURN(
+      work.devices, DeviceGroup::Open(device, pushed ? job.push_codec : "f32"));
   work.job = std::move(job);
   work.metric_name = "held_out_auc";
   if (work.job.data_format == "libsvm") {

@@ -6,6 +6,7 @@
 
 #include "absl/status/statusor.h"
 #include "worker/compute/compute.h"
+#include "worker/compute/device_group.h"
 #include "worker/data/dataset.h"
 #include "worker/data/debgraph.h"
 #include "worker/data/libsvm.h"
@@ -21,6 +22,12 @@ struct Workload {
   std::unique_ptr<Dataset> train;
   const char* metric_name = nullptr;
 
+  // Null on the CPU. Check the status before using a model's results.
+  std::unique_ptr<DeviceGroup> devices;
+  absl::Status device_status() const {
+    return devices != nullptr ? devices->status() : absl::OkStatus();
+  }
+
   // Dense models.
   std::unique_ptr<Compute> compute;
   std::unique_ptr<Model> model;  // borrows `compute`
@@ -33,9 +40,10 @@ struct Workload {
 };
 
 // Reads the job's data, and logs what it found.
-// Errors: of OpenIdxData, ReadLibsvm and ReadPackageGraph;
+// Errors: of DeviceGroup::Open, OpenIdxData, ReadLibsvm and ReadPackageGraph;
 //         INVALID_ARGUMENT when the model's layers do not fit the data, or all
 //         held-out examples have one label.
-absl::StatusOr<Workload> OpenWorkload(JobFile job);
+absl::StatusOr<Workload> OpenWorkload(JobFile job,
+                                      const DeviceChoice& device = {});
 
 }  // namespace paramo
