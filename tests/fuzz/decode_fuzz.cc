@@ -54,6 +54,23 @@ void CheckRows(const SectionTask& task, const std::string& bytes,
   }
 }
 
+// Decodes the same bytes in every form but the plain one.
+void CheckForms(SectionTask& task, const std::string& bytes, uint32_t dim) {
+  const uint32_t codec = task.header().codec;
+  for (uint32_t bits = 1; bits < 32; ++bits) {
+    task.section.header.codec = codec | bits * wire::Form::kLrScale;
+    if (!DecodeRows(task, dim, /*slot_floats=*/1).status.ok()) continue;
+    PARAMO_CHECK(task.form().IsValidForPush());
+    size_t at = task.section.values.offset + task.form().prefix_bytes();
+    for (size_t i = 0; task.row_bytes > 0 && i < task.rows.size(); ++i) {
+      PARAMO_CHECK(std::memcmp(task.rows[i], &bytes[at], task.row_bytes) == 0);
+      at += task.row_bytes;
+    }
+    PARAMO_CHECK(at == bytes.size());
+  }
+  task.section.header.codec = codec;
+}
+
 }  // namespace
 }  // namespace paramo
 
@@ -92,6 +109,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
                                     std::greater_equal<Key>()) ==
                  task.keys.end());
   }
+  CheckForms(task, bytes, table.dim);
   if (!DecodeRows(task, table.dim).status.ok()) return 0;
   CheckRows(task, bytes, table.dim);
   return 0;

@@ -51,6 +51,23 @@ v1::Section WithPulled(uint32_t table, const std::vector<uint64_t>& keys) {
   return section;
 }
 
+TEST_F(ValueTest, FormsWorkInSectionsThatTheServerSplits) {
+  const auto send = [&](uint32_t form, const std::vector<float>& values) {
+    v1::Request request;
+    *request.add_push() = SimpleSection(victim_.id(), {9001, 9002}, values);
+    request.mutable_push(0)->set_codec(form);
+    *request.add_pull() = SimpleSection(victim_.id(), {9001, 9002});
+    request.mutable_pull(0)->set_codec(v1::SECTION_FORM_COUNTERS);
+    // The second row begins after four values and three counters.
+    return Floats(server().PushPull(request).value().pull(0).values()).at(7);
+  };
+  EXPECT_EQ(send(v1::SECTION_FORM_ASSIGN, {1, 2, 3, 4, 5, 6, 7, 8}), 5);
+  EXPECT_EQ(send(v1::SECTION_FORM_ASSIGN, {kNan, 0, 0, 0, 0, 0, 0, 0}), 5);
+  // The floats 0 and 2 are the bytes of the double 2.
+  EXPECT_EQ(send(v1::SECTION_FORM_LR_SCALE, {0, 2, 1, 1, 1, 1, 1, 1, 1, 1}), 3);
+  EXPECT_EQ(send(v1::SECTION_FORM_DELETE, {}), 0);
+}
+
 // ---- N1: gradients ----------------------------------------------------------
 
 TEST_F(ValueTest, N1_RejectRefusesTheWholeSectionForOneElement) {

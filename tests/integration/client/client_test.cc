@@ -53,6 +53,40 @@ class ClientTest : public testing::Test {
 
 LocalCluster* ClientTest::servers_ = nullptr;
 
+TEST_F(ClientTest, ScanAndAssignCopyRowsWithTheirState) {
+  TableSpec spec = Sgd("copy-from", 2);
+  spec.rule = {"adam", {}};
+  const Table from = *cluster_->CreateTable(spec);
+  spec.name = "copy-to";
+  const Table to = *cluster_->CreateTable(spec);
+  const std::vector<uint64_t> keys = {9, 4, 7};
+  const std::vector<float> grads = {1, 2, 3, 4, 5, 6};
+  ASSERT_TRUE(from.Push(keys, grads).ok());
+  ASSERT_TRUE(from.Delete(std::span(keys).last(1)).ok());
+  RowScanner scanner = from.Scan({.with_slots = true});
+  for (RowBatch batch; *scanner.Next(batch);) {
+    ASSERT_TRUE(to.Assign(batch.keys, batch.values, batch.state()).ok());
+  }
+  const RowBatch copy = *to.Read(keys);
+  EXPECT_EQ(copy.values, from.Read(keys)->values);
+  EXPECT_EQ(copy.slots, from.Read(keys)->slots);
+  EXPECT_EQ(copy.counters[0].step, 1u);
+  EXPECT_EQ(copy.counters[2].count, 0u);
+  EXPECT_EQ(to.Assign(keys, grads, {.slots = grads}).status().code(),
+            Code::kInvalidArgument);
+}
+
+TEST_F(ClientTest, ATensorIsAssignedWithStatePerBlock) {
+  TableSpec spec = Sgd("assigned-tensor", 2);
+  spec.shape = {3};
+  spec.rule = {"momentum", {}};
+  const Tensor tensor = *cluster_->CreateTensor(spec);
+  const std::vector<float> values = {1, 2, 3}, velocity = {4, 5, 6, 0};
+  ASSERT_TRUE(tensor.Assign(values, {.slots = velocity}).ok());
+  EXPECT_EQ(tensor.Read()->values, values);
+  EXPECT_EQ(tensor.Read()->slots, velocity);
+}
+
 TEST_F(ClientTest, RowsAreTheSumsOfTheirGradients) {
   const uint32_t dim = 3;
   const Table table = Make("sums", dim);
