@@ -18,6 +18,7 @@
 #include "common/transport/resolver.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "paramo/v1/control.grpc.pb.h"
+#include "paramo/v1/rendezvous.grpc.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
 
 namespace paramo::client {
@@ -205,6 +206,8 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                        "): add the coordinator's host:port to PARAMO_ADDRESS",
                        std::is_same_v<Stub, v1::Snapshots::Stub>
                            ? "; snapshots need version 0.2.0 or later"
+                       : std::is_same_v<Stub, v1::Rendezvous::Stub>
+                           ? "; groups need version 0.2.0 or later"
                            : ""));
     }
     if (absl::Now() + pause >= deadline) return last;
@@ -432,6 +435,12 @@ Answer<v1::RecoverClusterReply> Control::RecoverCluster(
   request.set_allow_missing_servers(allow_missing_servers);
   return Ask<v1::RecoverClusterReply>(&Coordinator::RecoverCluster, request,
                                       timeout);
+}
+
+Answer<v1::PollGroupReply> Control::PollGroup(
+    const v1::PollGroupRequest& request, absl::Duration timeout) {
+  return Ask<v1::PollGroupReply>(&v1::Rendezvous::Stub::PollGroup, request,
+                                 timeout);
 }
 
 // ---- Snapshots --------------------------------------------------------------

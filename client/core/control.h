@@ -38,6 +38,8 @@ class ListKeysReply;
 class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
+class PollGroupReply;
+class PollGroupRequest;
 class PublishRestoreReply;
 class PublishRestoreRequest;
 class RecoverClusterReply;
@@ -141,6 +143,9 @@ class Control {
   // Rebuilds the coordinator's store from the servers if it is lost or stale.
   Answer<v1::RecoverClusterReply> RecoverCluster(bool allow_missing_servers,
                                                  absl::Duration timeout);
+
+  Answer<v1::PollGroupReply> PollGroup(const v1::PollGroupRequest& request,
+                                       absl::Duration timeout);
 
   // ---- Snapshots (snapshot.proto) -------------------------------------------
 

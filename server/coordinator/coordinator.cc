@@ -133,6 +133,7 @@ struct Coordinator::Parts {
   std::atomic<uint64_t> cluster_id = 0;
   std::unique_ptr<grpc::Service> coordinator_service;
   std::unique_ptr<grpc::Service> snapshot_service;
+  std::unique_ptr<grpc::Service> rendezvous_service;
   std::unique_ptr<grpc::Service> stats_service;
   std::unique_ptr<DataServer> server;
   std::unique_ptr<LeaderLoop> leader_loop;  // with etcd
@@ -156,6 +157,8 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
       MakeCoordinatorService({leadership, time, watch, metrics});
   snapshot_service =
       MakeSnapshotService({leadership, time, watch, metrics}, snapshots);
+  rendezvous_service =
+      MakeRendezvousService({leadership, time, watch, metrics});
   stats_service = MakeStatsService(metrics);
 
   DataServer::Options server_options;
@@ -164,7 +167,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.serving = false;
   server_options.side = {watch.Service()};
   server_options.services = {coordinator_service.get(), snapshot_service.get(),
-                             stats_service.get()};
+                             rendezvous_service.get(), stats_service.get()};
   server_options.reflection = options.reflection;
   server_options.message_bytes_max = kControlMessageBytesMax;
   server_options.connections.per_peer = options.connections_per_peer_max;

@@ -25,6 +25,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "server/coordinator/changes.h"
+#include "server/coordinator/groups/groups.h"
 #include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
@@ -180,6 +181,7 @@ class Core {
     return version == version_ && !changes_.state_changed();
   }
   const Jobs& jobs() const { return jobs_; }
+  Groups& groups() { return groups_; }
   Schedules& schedules() { return schedules_; }
 
   // Not OK while the store is known to be lost or stale. The only requests
@@ -267,6 +269,7 @@ class Core {
   std::unique_ptr<Catalogue> catalogue_;
   Jobs jobs_;
   Schedules schedules_{changes_};
+  Groups groups_{MakeRandomId()};
   StateVersion versions_{changes_};
   Recovery recovery_;
   std::shared_ptr<const v1::ClusterState> published_;  // shared with watchers

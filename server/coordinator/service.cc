@@ -14,6 +14,7 @@
 #include "common/routing/lineage.h"
 #include "common/transport/not_leading.h"
 #include "paramo/v1/control.grpc.pb.h"
+#include "paramo/v1/rendezvous.grpc.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
 
 namespace paramo {
@@ -52,8 +53,9 @@ absl::Status CheckAwaited(const grpc::CallbackServerContext& context) {
   return absl::OkStatus();
 }
 
-bool IsPartOfRecovery(absl::string_view method) {
-  return method == "RegisterServer" || method == "RecoverCluster";
+bool RunsWhileSuspended(absl::string_view method) {
+  return method == "RegisterServer" || method == "RecoverCluster" ||
+         method == "PollGroup";
 }
 
 using Context = grpc::CallbackServerContext;
@@ -74,7 +76,7 @@ class LoopService {
           // The caller gave up while this waited: do nothing for nobody.
           const absl::Status awaited = CheckAwaited(*context);
           if (!awaited.ok()) return Finish(method, reactor, awaited);
-          if (!core.suspension().ok() && !IsPartOfRecovery(method)) {
+          if (!core.suspension().ok() && !RunsWhileSuspended(method)) {
             return Finish(method, reactor, core.suspension());
           }
           call(core, now, [this, method, reactor](const absl::Status& status) {
@@ -224,11 +226,31 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
   SnapshotDriver& driver_;
 };
 
+class RendezvousService final : public v1::Rendezvous::CallbackService,
+                                private LoopService {
+ public:
+  explicit RendezvousService(const ServiceParts& parts) : LoopService(parts) {}
+
+  Reactor* PollGroup(Context* context, const v1::PollGroupRequest* request,
+                     v1::PollGroupReply* reply) override {
+    return Run(
+        "PollGroup", context,
+        [request, reply](Core& core, absl::Duration now, Core::Done done) {
+          done(core.groups().Poll(*request, now, *reply));
+        });
+  }
+};
+
 }  // namespace
 
 std::unique_ptr<grpc::Service> MakeCoordinatorService(
     const ServiceParts& parts) {
   return std::make_unique<CoordinatorService>(parts);
+}
+
+std::unique_ptr<grpc::Service> MakeRendezvousService(
+    const ServiceParts& parts) {
+  return std::make_unique<RendezvousService>(parts);
 }
 
 std::unique_ptr<grpc::Service> MakeSnapshotService(const ServiceParts& parts,

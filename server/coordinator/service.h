@@ -34,6 +34,7 @@ std::unique_ptr<grpc::Service> MakeCoordinatorService(
     const ServiceParts& parts);
 std::unique_ptr<grpc::Service> MakeSnapshotService(const ServiceParts& parts,
                                                    SnapshotDriver& driver);
+std::unique_ptr<grpc::Service> MakeRendezvousService(const ServiceParts& parts);
 // Admin.Stats; the other methods are for servers and answer UNIMPLEMENTED.
 std::unique_ptr<grpc::Service> MakeStatsService(const MetricsRegistry& metrics);
 

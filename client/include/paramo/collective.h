@@ -1,5 +1,5 @@
 // Collective operations among the ranks of a group. paramo/group.h provides
-// them for host memory, and the worker's NCCL backend for device memory.
+// them for host memory, and paramo/nccl.h for device memory.
 #pragma once
 
 #include <cstddef>

@@ -20,10 +20,8 @@
 namespace paramo {
 inline namespace sdk {
 
-inline constexpr uint32_t kGroupSizeMax = 256;
-
 struct GroupOptions {
-  // All members must agree on these.
+  // All members must agree on these. Sizes are at most 256.
   std::string name;       // [a-z0-9][a-z0-9._-]{0,127}
   uint32_t size = 1;      // members that the first generation waits for
   uint32_t min_size = 1;  // members that later generations wait for
@@ -74,7 +72,7 @@ class Group : public Collective {
   // ABORTED, with the cause, once the generation has ended. Threads: any.
   virtual Status status() const = 0;
 
-  // Of all calls since Join, headers included.
+  // Of the completed calls since Join, headers included.
   virtual uint64_t bytes_sent() const = 0;
 
   // With joins_snapshots, rank 0 checks snapshot_pending between steps. If it

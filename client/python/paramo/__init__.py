@@ -10,12 +10,14 @@
 
 from paramo.cluster import Cluster, connect
 from paramo.dense import Dense
-from paramo.errors import (AlreadyExists, Cancelled, DataLoss, DeadlineExceeded,
-                           FailedPrecondition, InvalidArgument, NotFound,
+from paramo.errors import (Aborted, AlreadyExists, Cancelled, DataLoss,
+                           DeadlineExceeded, FailedPrecondition,
+                           InvalidArgument, NotFound,
                            ParamoError, PermissionDenied, ResourceExhausted,
                            SchemaMismatch, SessionExpired, StaleRead,
                            Unauthenticated, Unavailable)
 from paramo.futures import Future
+from paramo.group import Group
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
 from paramo.row_state import RowBatch
@@ -39,9 +41,10 @@ def torchrec_library() -> str:
 
 
 __all__ = [
-    "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
+    "Aborted", "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
     "Cancelled", "Cluster", "Constant", "CreatedSnapshot", "DataLoss",
     "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition", "Future",
+    "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
     "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
     "RMSprop", "ResourceExhausted", "Round", "RowBatch", "RowwiseAdagrad",

@@ -17,6 +17,7 @@ from paramo.arrays import Context, array_of
 from paramo.dense import Dense
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.futures import Future
+from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
 from paramo.rules import BSP, SGD, Initializer, Rule, Sync, Zeros
@@ -85,7 +86,7 @@ def connect(address: str | LocalCluster | None = None, *,
         raise
 
 
-class Cluster(SnapshotMethods):
+class Cluster(GroupMethods, SnapshotMethods):
     """An open connection; use it as a context manager, from any thread."""
 
     def __init__(self, core: _core.Cluster, address: str,

@@ -89,6 +89,8 @@ class ParamoError(Exception):
     def _data(self) -> str:
         if self.action.startswith("snapshot "):
             return "tables change only when a restore completes"
+        if self.action.startswith("collective"):
+            return "unchanged"
         text = _APPLIED[self.applied]
         if self.sections > 0:
             text += (f" ({self.sections_taken} of {self.sections} sections"
@@ -159,6 +161,11 @@ class PermissionDenied(ParamoError, PermissionError):
     default_code = "PERMISSION_DENIED"
 
 
+class Aborted(ParamoError):
+    """A member of the group failed, left or joined; call `Group.reform`."""
+    default_code = "ABORTED"
+
+
 class Cancelled(ParamoError):
     """The call was given up by this process."""
     default_code = "CANCELLED"
@@ -168,7 +175,7 @@ _BY_CODE: dict[str, type[ParamoError]] = {
     kind.default_code: kind
     for kind in (Unavailable, DeadlineExceeded, NotFound, InvalidArgument,
                  ResourceExhausted, FailedPrecondition, DataLoss,
-                 Unauthenticated, PermissionDenied, Cancelled)
+                 Unauthenticated, PermissionDenied, Cancelled, Aborted)
 }
 _BY_CODE["ALREADY_EXISTS"] = SchemaMismatch
 _BY_CODE["OUT_OF_RANGE"] = InvalidArgument

@@ -1,0 +1,63 @@
+#include "client/collective/reduce.h"
+
+#include <algorithm>
+#include <cmath>
+#include <span>
+#include <type_traits>
+
+namespace paramo::collective {
+namespace {
+
+template <typename Visitor>
+void Visit(Elements elements, Visitor visit) {
+  const auto as = [&]<typename T>(T) {
+    visit(std::span(static_cast<T*>(elements.data), elements.count));
+  };
+  switch (elements.type) {
+    case ElementType::kF32:
+      return as(float{});
+    case ElementType::kF64:
+      return as(double{});
+    case ElementType::kI32:
+      return as(int32_t{});
+    case ElementType::kI64:
+      return as(int64_t{});
+    case ElementType::kU8:
+      return as(uint8_t{});
+  }
+}
+
+template <typename T>
+T Add(T a, T b) {
+  if constexpr (std::is_integral_v<T>) {
+    return static_cast<T>(static_cast<uint64_t>(a) + static_cast<uint64_t>(b));
+  } else {
+    return a + b;
+  }
+}
+
+}  // namespace
+
+void Accumulate(ReduceOp op, Elements total, const void* terms) {
+  Visit(total, [&]<typename T>(std::span<T> values) {
+    const auto apply = [&](auto combine) {
+      std::transform(values.begin(), values.end(), static_cast<const T*>(terms),
+                     values.begin(), combine);
+    };
+    if (op == ReduceOp::kMin) {
+      apply([](T a, T b) { return b < a || std::isnan(b) ? b : a; });
+    } else if (op == ReduceOp::kMax) {
+      apply([](T a, T b) { return b > a || std::isnan(b) ? b : a; });
+    } else {
+      apply([](T a, T b) { return Add(a, b); });
+    }
+  });
+}
+
+void Divide(Elements values, uint32_t divisor) {
+  Visit(values, [divisor]<typename T>(std::span<T> typed) {
+    for (T& value : typed) value /= divisor;
+  });
+}
+
+}  // namespace paramo::collective

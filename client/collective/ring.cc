@@ -1,0 +1,181 @@
+#include "client/collective/ring.h"
+
+#include <algorithm>
+#include <cstring>
+
+#include "absl/strings/str_cat.h"
+#include "client/collective/reduce.h"
+#include "common/base/status.h"
+
+namespace paramo::collective {
+namespace {
+
+using Kind = Operation::Kind;
+
+// A chunk is received, reduced and forwarded while it is in the L2 cache.
+constexpr size_t kChunkBytes = 256 << 10;
+// Chunks that a rank sends before it needs one from its predecessor. 1 MiB
+// covers 10 Gbit/s at a latency of 0.8 ms.
+constexpr size_t kChunksInFlight = 4;
+
+// Cuts a buffer into one segment per rank, and segments into chunks.
+struct Layout {
+  size_t ranks;
+  size_t elements;
+  size_t element_bytes;
+
+  size_t Begin(size_t segment) const {
+    return elements * segment / ranks * element_bytes;
+  }
+  size_t ChunksPerSegment() const {
+    const size_t bytes = (elements + ranks - 1) / ranks * element_bytes;
+    return (bytes + kChunkBytes - 1) / kChunkBytes;
+  }
+  template <typename Span>
+  Span Chunk(Span buffer, size_t segment, size_t chunk) const {
+    const size_t end = Begin(segment + 1);
+    const size_t begin = std::min(end, Begin(segment) + chunk * kChunkBytes);
+    return buffer.subspan(begin, std::min(kChunkBytes, end - begin));
+  }
+};
+
+// In step 0 a rank sends segment `first` of `input`. In each step it receives
+// the segment before the one it sends, and forwards that in the next step.
+// `steps_of`, if given, gets the step of each receive.
+link::TransferPlan PlanSteps(const Layout& layout, size_t first, size_t steps,
+                             std::span<const std::byte> input,
+                             std::span<std::byte> staging,
+                             std::vector<size_t>* steps_of = nullptr) {
+  link::TransferPlan plan;
+  const size_t chunks = layout.ChunksPerSegment();
+  for (size_t wave = 0; wave < chunks; wave += kChunksInFlight) {
+    const size_t width = std::min(kChunksInFlight, chunks - wave);
+    size_t sent = first;
+    for (size_t step = 0; step < steps; ++step) {
+      const size_t received = (sent + layout.ranks - 1) % layout.ranks;
+      for (size_t chunk = wave; chunk < wave + width; ++chunk) {
+        if (step == 0) {
+          plan.sends.push_back({layout.Chunk(input, sent, chunk)});
+        } else {
+          const size_t source = plan.receives.size() - width;
+          plan.sends.push_back({plan.receives[source], source + 1});
+        }
+        plan.receives.push_back(layout.Chunk(staging, received, chunk));
+        if (steps_of != nullptr) steps_of->push_back(step);
+      }
+      sent = received;
+    }
+  }
+  return plan;
+}
+
+}  // namespace
+
+absl::Status Ring::Run(const Operation& call, const void* input, void* output) {
+  const Bytes bytes(static_cast<const std::byte*>(input),
+                    call.input_count * ElementBytes(call.input_type));
+  const bool pair = call.kind == Kind::kSend || call.kind == Kind::kReceive;
+  PARAMO_ASSIGN_OR_RETURN(const Bytes result, pair
+                                                  ? RunPair(call, bytes)
+                                                  : RunCollective(call, bytes));
+  if (!result.empty()) std::memmove(output, result.data(), result.size());
+  return absl::OkStatus();
+}
+
+absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
+                                                Bytes input) {
+  PARAMO_ASSIGN_OR_RETURN(const Bytes all,
+                          Gather(std::as_bytes(std::span(&call, 1))));
+  std::vector<Operation> calls(size());
+  std::memcpy(calls.data(), all.data(), all.size());
+  PARAMO_RETURN_IF_ERROR(CheckCollective(calls));
+  if (call.kind == Kind::kBroadcast) return Broadcast(input, call.rank);
+  if (size() == 1) return input;
+  return call.kind == Kind::kAllGather ? Gather(input) : Reduce(call, input);
+}
+
+absl::StatusOr<Ring::Bytes> Ring::RunPair(const Operation& call, Bytes input) {
+  if (call.rank >= size() || call.rank == mesh_.rank) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("rank ", mesh_.rank, " of ", size(),
+                     " cannot exchange data with rank ", call.rank));
+  }
+  link::Peer& peer = mesh_.peers[call.rank];
+  Operation theirs = {};
+  PARAMO_RETURN_IF_ERROR(
+      Transfer({.sends = {{std::as_bytes(std::span(&call, 1))}},
+                .receives = {std::as_writable_bytes(std::span(&theirs, 1))}},
+               peer, peer));
+  PARAMO_RETURN_IF_ERROR(CheckPair(mesh_.rank, call, theirs));
+  const bool sends = call.kind == Kind::kSend;
+  const std::span<std::byte> staging = Stage(sends ? 0 : input.size());
+  PARAMO_RETURN_IF_ERROR(
+      Transfer({.sends = {{sends ? input : Bytes()}}, .receives = {staging}},
+               peer, peer));
+  return staging;
+}
+
+absl::StatusOr<Ring::Bytes> Ring::Gather(Bytes input) {
+  const std::span<std::byte> staging = Stage(size() * input.size());
+  std::ranges::copy(input, staging.data() + mesh_.rank * input.size());
+  const Layout layout = {size(), staging.size(), 1};
+  PARAMO_RETURN_IF_ERROR(
+      Transfer(PlanSteps(layout, mesh_.rank, size() - 1, staging, staging),
+               mesh_.next, mesh_.previous));
+  return staging;
+}
+
+// After size - 1 steps, rank r has the reduction of segment r. An all-reduce
+// then circulates the finished segments, so all ranks get the same bits.
+absl::StatusOr<Ring::Bytes> Ring::Reduce(const Operation& call, Bytes input) {
+  const std::span<std::byte> staging = Stage(input.size());
+  const Layout layout = {size(), call.input_count,
+                         ElementBytes(call.input_type)};
+  const bool scatter = call.kind == Kind::kReduceScatter;
+  const size_t reducing_steps = size() - 1;
+  std::vector<size_t> steps;
+  link::TransferPlan plan =
+      PlanSteps(layout, (mesh_.rank + size() - 1) % size(),
+                (scatter ? 1 : 2) * reducing_steps, input, staging, &steps);
+  plan.on_receive = [&](size_t index) {
+    if (steps[index] >= reducing_steps) return;
+    const std::span<std::byte> chunk = plan.receives[index];
+    const Elements total(chunk.data(), chunk.size() / layout.element_bytes,
+                         call.input_type);
+    Accumulate(call.op, total, input.data() + (chunk.data() - staging.data()));
+    if (call.op == ReduceOp::kMean && steps[index] + 1 == reducing_steps)
+      Divide(total, size());
+  };
+  PARAMO_RETURN_IF_ERROR(Transfer(plan, mesh_.next, mesh_.previous));
+  return scatter ? staging.subspan(layout.Begin(mesh_.rank), layout.Begin(1))
+                 : staging;
+}
+
+absl::StatusOr<Ring::Bytes> Ring::Broadcast(Bytes input, uint32_t root) {
+  const bool forwards = (mesh_.rank + 1) % size() != root;
+  const std::span<std::byte> staging =
+      Stage(mesh_.rank == root ? 0 : input.size());
+  link::TransferPlan plan;
+  if (mesh_.rank == root && forwards) plan.sends.push_back({input});
+  const Layout layout = {1, staging.size(), 1};
+  for (size_t chunk = 0; chunk < layout.ChunksPerSegment(); ++chunk) {
+    plan.receives.push_back(layout.Chunk(staging, 0, chunk));
+    if (forwards) plan.sends.push_back({plan.receives.back(), chunk + 1});
+  }
+  PARAMO_RETURN_IF_ERROR(Transfer(plan, mesh_.next, mesh_.previous));
+  return staging;
+}
+
+std::span<std::byte> Ring::Stage(size_t bytes) {
+  if (staging_.size() < bytes) staging_ = std::vector<std::byte>(bytes);
+  return {staging_.data(), bytes};
+}
+
+absl::Status Ring::Transfer(const link::TransferPlan& plan, link::Peer& to,
+                            link::Peer& from) {
+  PARAMO_RETURN_IF_ERROR(link::Transfer(plan, to, from, waiter_));
+  for (const auto& send : plan.sends) bytes_sent_ += send.bytes.size();
+  return absl::OkStatus();
+}
+
+}  // namespace paramo::collective

@@ -1,0 +1,157 @@
+// Binds paramo::Group. paramo/group.py validates the arrays and serializes
+// calls.
+#include "paramo/group.h"
+
+#include <pybind11/stl.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <cstdio>
+#include <tuple>
+
+#include "client/python/bind.h"
+#include "client/python/errors.h"
+#include "client/python/handle.h"
+
+namespace paramo::python {
+namespace {
+
+namespace py = pybind11;
+
+// Address, element count and ElementType of an array that the caller keeps.
+using RawArray = std::tuple<uintptr_t, size_t, uint8_t>;
+
+Elements ElementsOf(const RawArray& array) {
+  const auto& [address, count, type] = array;
+  // NOLINTNEXTLINE(performance-no-int-to-ptr)
+  return {reinterpret_cast<void*>(address), count, ElementType{type}};
+}
+
+class GroupHandle {
+ public:
+  GroupHandle(ClusterHandle& cluster, GroupOptions options) {
+    options.interrupted = [this, &cluster] {
+      const bool joining = group_ == nullptr;
+      return closing_ || (joining && cluster.closed()) || SignalRaised();
+    };
+    options.log = [](const std::string& line) {
+      std::fprintf(stderr, "paramo: %s\n", line.c_str());
+    };
+    const auto use = cluster.Open();
+    Block([&] {
+      auto joined = Group::Join(**use, options);
+      Status status = joined.status();
+      if (status.ok()) group_ = *std::move(joined);
+      return status;
+    });
+  }
+
+  // A forked child has none of the threads, and must not close the links.
+  ~GroupHandle() {
+    if (getpid() != process_) std::ignore = group_.release();
+  }
+
+  Group& group() { return *group_; }
+  bool left() const { return group_ == nullptr; }
+  void Interrupt() { closing_ = true; }
+
+  void Leave() {
+    std::unique_ptr<Group> group = std::move(group_);
+    const py::gil_scoped_release released;
+    group = nullptr;
+  }
+
+  // Runs `call` without the GIL. Raises its error, or that of a signal handler.
+  template <typename Call>
+  static void Block(Call call) {
+    Status status;
+    {
+      const py::gil_scoped_release released;
+      status = call();
+    }
+    if (PyErr_Occurred() != nullptr) throw py::error_already_set();
+    RaiseUnlessOk(status);
+  }
+
+ private:
+  // Python runs signal handlers only on the main thread.
+  bool SignalRaised() const {
+    if (gettid() != process_) return false;
+    const py::gil_scoped_acquire held;
+    return PyErr_Occurred() != nullptr || PyErr_CheckSignals() != 0;
+  }
+
+  const pid_t process_ = getpid();
+  std::atomic<bool> closing_ = false;
+  std::unique_ptr<Group> group_;
+};
+
+// `argument` is the ReduceOp, the root or the peer.
+void RunCollective(Collective& collective, const std::string& name,
+                   const RawArray& from, const RawArray& to,
+                   uint32_t argument) {
+  GroupHandle::Block([&] {
+    const Elements input = ElementsOf(from);
+    const Elements output = ElementsOf(to);
+    const auto op = static_cast<ReduceOp>(argument);
+    if (name == "all_reduce") return collective.AllReduce(input, output, op);
+    if (name == "reduce_scatter")
+      return collective.ReduceScatter(input, output, op);
+    if (name == "all_gather") return collective.AllGather(input, output);
+    if (name == "broadcast") return collective.Broadcast(output, argument);
+    if (name == "send") return collective.Send(input, argument);
+    return collective.Receive(output, argument);
+  });
+}
+
+std::unique_ptr<GroupHandle> JoinGroup(ClusterHandle& cluster,
+                                       const py::dict& given) {
+  GroupOptions options;
+  const auto read = [&]<typename T>(const char* key, T& field) {
+    field = given[key].template cast<T>();
+  };
+  read("name", options.name);
+  read("size", options.size);
+  read("min_size", options.min_size);
+  read("max_size", options.max_size);
+  read("rank", options.rank);
+  read("listen", options.listen);
+  read("advertise", options.advertise);
+  read("insecure_listen", options.insecure_listen);
+  options.lease = std::chrono::milliseconds(given["lease_ms"].cast<int64_t>());
+  options.timeout =
+      std::chrono::milliseconds(given["timeout_ms"].cast<int64_t>());
+  return std::make_unique<GroupHandle>(cluster, std::move(options));
+}
+
+}  // namespace
+
+void BindGroup(py::module_& module) {
+  py::class_<GroupHandle>(module, "Group")
+      .def(py::init(&JoinGroup))
+      .def("run",
+           [](GroupHandle& self, const std::string& name, const RawArray& from,
+              const RawArray& to, uint32_t argument) {
+             RunCollective(self.group(), name, from, to, argument);
+           })
+      .def("reform",
+           [](GroupHandle& self, uint64_t step) {
+             GroupHandle::Block([&] { return self.group().Reform(step); });
+           })
+      .def("describe",
+           [](GroupHandle& self) {
+             const Group& group = self.group();
+             return std::tuple(group.rank(), group.size(), group.generation(),
+                               group.step(), group.source());
+           })
+      .def("bytes_sent",
+           [](GroupHandle& self) { return self.group().bytes_sent(); })
+      .def("abort",
+           [](GroupHandle& self) {
+             if (!self.left()) self.group().Abort();
+           })
+      .def("interrupt", &GroupHandle::Interrupt)
+      .def("leave", &GroupHandle::Leave);
+}
+
+}  // namespace paramo::python

@@ -1,0 +1,299 @@
+"""Collective operations among processes that meet through the coordinator."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import numbers
+import os
+import threading
+import weakref
+from collections.abc import Iterable, Iterator
+from typing import Any, TypeVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from paramo import _core
+from paramo.errors import Aborted, FailedPrecondition, InvalidArgument
+
+Array = TypeVar("Array")
+
+# In the order of ElementType and ReduceOp in paramo/collective.h.
+_TYPES = [np.dtype(code) for code in ("f4", "f8", "i4", "i8", "u1")]
+_OPS = ("sum", "mean", "min", "max")
+
+_open: weakref.WeakSet[Group] = weakref.WeakSet()
+
+
+class GroupMethods:
+    """The part of `Cluster` that joins groups."""
+
+    _core: _core.Cluster
+
+    def group(self, name: str, size: int, *, rank: int | None = None,
+              state: Iterable[Any] = (), min_size: int = 1,
+              max_size: int | None = None, lease: float = 3.0,
+              timeout: float = 300.0, listen: str = "127.0.0.1:0",
+              advertise: str = "", insecure_listen: bool = False) -> Group:
+        """Joins a group, and waits until it has formed.
+
+        Args:
+            name: the same for all members, as are the sizes and the lease.
+            size: members that the first generation waits for, at most 256.
+            rank: members are ranked by this number, then by seniority.
+            state: arrays, such as parameters and optimizer state, that are
+                overwritten with those of the most advanced member now and in
+                every `reform`. Update them in place.
+            min_size: members that later generations wait for.
+            max_size: further joiners wait as spares. Default: `size`.
+            lease: seconds within which a silent member aborts its peers' calls.
+            timeout: seconds that a call waits for live or missing peers.
+            listen: host:port at which peers connect.
+            advertise: host:port to tell the peers, if it differs.
+            insecure_listen: allows a `listen` address other than loopback.
+
+        Raises:
+            InvalidArgument: an argument is invalid or differs from the group's.
+            DeadlineExceeded: the group lacks members, or is full.
+            Unavailable: a live peer is unreachable.
+        """
+        if hasattr(state, "shape"):
+            state = [state]
+        arrays = [_writable(array) for array in state]
+        core = _core.Group(self._core, {
+            "name": str(name),
+            "size": _unsigned(size, "size"),
+            "min_size": _unsigned(min_size, "min_size"),
+            "max_size": _unsigned(max_size or 0, "max_size"),
+            "rank": None if rank is None else _unsigned(rank, "rank"),
+            "lease_ms": _milliseconds(lease, "lease"),
+            "timeout_ms": _milliseconds(timeout, "timeout"),
+            "listen": str(listen),
+            "advertise": str(advertise),
+            "insecure_listen": bool(insecure_listen),
+        })
+        return Group(core, arrays)
+
+
+class Group:
+    """One membership in a group; use it as a context manager.
+
+    All ranks make the same calls in the same order. Arrays are NumPy arrays or
+    CPU tensors of float32, float64, int32, int64 or uint8. A call that fails
+    leaves its array unchanged, and raises:
+
+    - InvalidArgument if the ranks' calls differ. The group remains usable.
+    - Aborted if a member failed, left or joined. Call `reform`.
+    - DeadlineExceeded if a live member did not make its call. Call `reform`.
+
+    Attributes:
+        rank: this member's number in the current generation, from 0.
+        size: the members of the current generation.
+        generation: counts from 1.
+        step: the step at which the current generation started.
+        source: a rank that had reached `step`.
+
+    >>> with getfixture("cluster").group("alone", size=1) as group:
+    ...     group.all_reduce(np.ones(2))
+    array([1., 1.])
+    """
+
+    def __init__(self, core: _core.Group, state: list[NDArray[Any]]) -> None:
+        self._core = core
+        self._state = state
+        self._lock = threading.Lock()
+        self._process = os.getpid()
+        self._closed = False
+        self.rank = self.size = self.generation = self.step = self.source = 0
+        _open.add(self)
+        try:
+            if not self._synchronize():
+                self.reform()
+        except BaseException:
+            self.close()
+            raise
+
+    def all_reduce(self, array: Array, op: str = "sum") -> Array:
+        """Reduces `array` in place, to the same bits on all ranks; returns it.
+
+        `op` is "sum", "mean", "min" or "max".
+        """
+        self._update("all_reduce", array, _op(op))
+        return array
+
+    def reduce_scatter(self, array: Any, op: str = "sum") -> NDArray[Any]:
+        """Reduces [size * n, ...] and returns this rank's part, [n, ...]."""
+        values = np.atleast_1d(_readable(array))
+        result = np.empty((len(values) // self.size, *values.shape[1:]),
+                          values.dtype)
+        self._run("reduce_scatter", values, result, _op(op))
+        return result
+
+    def all_gather(self, array: Any) -> NDArray[Any]:
+        """Returns the arrays of all ranks, stacked to [size, ...]."""
+        values = _readable(array)
+        result = np.empty((self.size, *values.shape), values.dtype)
+        self._run("all_gather", values, result)
+        return result
+
+    def broadcast(self, array: Array, root: int = 0) -> Array:
+        """Overwrites `array` with that of rank `root`, and returns it."""
+        self._update("broadcast", array, _unsigned(root, "root"))
+        return array
+
+    def send(self, array: Any, peer: int) -> None:
+        """Sends `array`. Blocks until rank `peer` calls `receive`."""
+        values = _readable(array)
+        self._run("send", values, values, _unsigned(peer, "peer"))
+
+    def receive(self, array: Array, peer: int) -> Array:
+        """Overwrites `array` with what rank `peer` sends, and returns it."""
+        self._update("receive", array, _unsigned(peer, "peer"))
+        return array
+
+    def barrier(self) -> None:
+        """Waits until all ranks have called it."""
+        self.all_gather(np.empty(0, np.uint8))
+
+    def reform(self, step: int = 0) -> int:
+        """Waits for the next generation and synchronizes `state`.
+
+        Args:
+            step: how many steps this member has applied to its state.
+
+        Returns:
+            The step to continue at: the highest of all members.
+
+        Raises:
+            FailedPrecondition: the leases of all members have expired. Other
+                errors are those of `Cluster.group`.
+        """
+        while True:
+            with self._use():
+                self._core.reform(_unsigned(step, "step", bits=64))
+            if self._synchronize():
+                return self.step
+
+    @property
+    def bytes_sent(self) -> int:
+        """Bytes that this member's calls have sent, headers included."""
+        with self._use():
+            return self._core.bytes_sent()
+
+    def abort(self) -> None:
+        """Makes the current and later calls raise Aborted; from any thread."""
+        self._core.abort()
+
+    def close(self) -> None:
+        """Leaves the group. A call on another thread raises Cancelled."""
+        if os.getpid() == self._process:
+            self._closed = True
+            self._core.interrupt()
+            with self._lock:
+                self._core.leave()
+
+    def __enter__(self) -> Group:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def _synchronize(self) -> bool:
+        """Copies all of the source's state, or returns False and copies none."""
+        with self._use():
+            (self.rank, self.size, self.generation, self.step,
+             self.source) = self._core.describe()
+        try:
+            copies = [self.broadcast(array.copy(), self.source)
+                      for array in self._state]
+            self.barrier()  # detects members with different numbers of arrays
+        except Aborted:
+            return False
+        for index, copy in enumerate(copies):
+            self._state[index][...] = copy
+        return True
+
+    @contextlib.contextmanager
+    def _use(self) -> Iterator[None]:
+        if os.getpid() != self._process:
+            raise FailedPrecondition(
+                "a forked process cannot use its parent's group",
+                action="collective", hint='start processes with "spawn"')
+        with self._lock:
+            if self._closed:
+                raise FailedPrecondition("the group is closed",
+                                         action="collective", hint="join again")
+            yield
+
+    def _update(self, name: str, array: Any, argument: int) -> None:
+        view = _writable(array)
+        values = _readable(view)
+        self._run(name, values, values, argument)
+        if values is not view:
+            view[...] = values
+
+    def _run(self, name: str, values: NDArray[Any], result: NDArray[Any],
+             argument: int = 0) -> None:
+        with self._use():
+            self._core.run(name, _raw(values), _raw(result), argument)
+
+
+def _invalid(message: str) -> InvalidArgument:
+    return InvalidArgument(message, action="collective",
+                           hint="see docs/collectives.md")
+
+
+def _unsigned(value: Any, name: str, bits: int = 32) -> int:
+    if not isinstance(value, numbers.Integral) or not 0 <= int(value) < 2**bits:
+        raise _invalid(f"{name} must be an integer from 0 to 2**{bits} - 1, "
+                       f"not {value!r}")
+    return int(value)
+
+
+def _milliseconds(seconds: Any, name: str) -> int:
+    if not isinstance(seconds, numbers.Real) or not float(seconds) > 0:
+        raise _invalid(f"{name} must be positive seconds, not {seconds!r}")
+    return max(1, round(min(float(seconds), 1e9) * 1000))
+
+
+def _op(name: str) -> int:
+    if name not in _OPS:
+        raise _invalid(f"op must be one of {', '.join(_OPS)}, not {name!r}")
+    return _OPS.index(name)
+
+
+def _view(array: Any) -> NDArray[Any]:
+    try:
+        view = np.asarray(array.detach() if hasattr(array, "detach") else array)
+    except (TypeError, ValueError) as error:
+        raise _invalid(f"expected an array in host memory: {error}") from None
+    if view.dtype not in _TYPES:
+        raise _invalid(f"the array's type is {view.dtype}; convert it to one of "
+                       + ", ".join(map(str, _TYPES)))
+    return view
+
+
+def _readable(array: Any) -> NDArray[Any]:
+    view = _view(array)
+    return view if view.flags.c_contiguous and view.flags.aligned else view.copy()
+
+
+def _writable(array: Any) -> NDArray[Any]:
+    if not isinstance(array, np.ndarray) and not hasattr(array, "detach"):
+        raise _invalid("the result is written in place, so pass a NumPy array "
+                       f"or a tensor, not {type(array).__name__}")
+    view = _view(array)
+    if not view.flags.writeable:
+        raise _invalid("the array is read-only")
+    return view
+
+
+def _raw(array: NDArray[Any]) -> tuple[int, int, int]:
+    return array.ctypes.data, array.size, _TYPES.index(array.dtype)
+
+
+@atexit.register
+def _leave_all() -> None:
+    for group in list(_open):
+        group.close()

@@ -1,0 +1,134 @@
+#include "common/link/tcp.h"
+
+#include <netdb.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <sys/socket.h>
+
+#include <cerrno>
+#include <cstring>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+
+namespace paramo::link {
+namespace {
+
+class TcpLink final : public Link {
+ public:
+  explicit TcpLink(Descriptor socket) : socket_(std::move(socket)) {}
+  // Closing alone would go unnoticed while a forked child holds the socket.
+  ~TcpLink() override { ::shutdown(socket_.get(), SHUT_RDWR); }
+
+  absl::StatusOr<size_t> Read(std::span<std::byte> bytes) override {
+    return Moved(::recv(socket_.get(), bytes.data(), bytes.size(), 0));
+  }
+  absl::StatusOr<size_t> Write(std::span<const std::byte> bytes) override {
+    return Moved(
+        ::send(socket_.get(), bytes.data(), bytes.size(), MSG_NOSIGNAL));
+  }
+  pollfd ReadEvent() const override { return {socket_.get(), POLLIN, 0}; }
+  pollfd WriteEvent() const override { return {socket_.get(), POLLOUT, 0}; }
+
+ private:
+  static absl::StatusOr<size_t> Moved(ssize_t result) {
+    if (result > 0) return static_cast<size_t>(result);
+    if (result == 0) return absl::UnavailableError("connection closed");
+    if (errno == EAGAIN || errno == EINTR) return size_t{0};
+    return ErrnoStatus(errno, "connection failed");
+  }
+
+  const Descriptor socket_;
+};
+
+struct SocketAddress {
+  sockaddr_in6 storage = {};  // also holds a sockaddr_in
+  socklen_t bytes = 0;
+
+  sockaddr* get() { return reinterpret_cast<sockaddr*>(&storage); }
+  int family() const { return storage.sin6_family; }
+};
+
+absl::StatusOr<SocketAddress> Resolve(const Address& address,
+                                      int preferred_family) {
+  addrinfo hints = {};
+  hints.ai_socktype = SOCK_STREAM;
+  addrinfo* found = nullptr;
+  const int error = ::getaddrinfo(
+      address.host.c_str(), absl::StrCat(address.port).c_str(), &hints, &found);
+  if (error != 0) {
+    return absl::UnavailableError(absl::StrCat("cannot resolve ", address.host,
+                                               ": ", gai_strerror(error)));
+  }
+  const addrinfo* chosen = found;
+  while (chosen->ai_family != preferred_family && chosen->ai_next != nullptr) {
+    chosen = chosen->ai_next;
+  }
+  SocketAddress result = {.bytes = chosen->ai_addrlen};
+  std::memcpy(&result.storage, chosen->ai_addr, result.bytes);
+  ::freeaddrinfo(found);
+  return result;
+}
+
+// Accepted sockets inherit these options. All of them are optional.
+absl::StatusOr<Descriptor> OpenSocket(int family, const Address& address) {
+  Descriptor socket(
+      ::socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
+  if (!socket.valid()) return ErrnoStatus(errno, "cannot open a socket");
+  const int on = 1;
+  ::setsockopt(socket.get(), IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+  ::setsockopt(socket.get(), SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+  // Loopback has no congestion, and a default such as BBR paces it anyway.
+  if (IsLoopback(address)) {
+    ::setsockopt(socket.get(), IPPROTO_TCP, TCP_CONGESTION, "reno", 4);
+  }
+  return socket;
+}
+
+}  // namespace
+
+absl::StatusOr<Endpoint> Endpoint::Listen(const std::string& address) {
+  Endpoint endpoint;
+  PARAMO_ASSIGN_OR_RETURN(endpoint.address_, ParseAddress(address));
+  PARAMO_ASSIGN_OR_RETURN(SocketAddress local,
+                          Resolve(endpoint.address_, AF_INET));
+  endpoint.family_ = local.family();
+  PARAMO_ASSIGN_OR_RETURN(endpoint.socket_,
+                          OpenSocket(local.family(), endpoint.address_));
+  const int fd = endpoint.socket_.get();
+  if (::bind(fd, local.get(), local.bytes) != 0 ||
+      ::listen(fd, SOMAXCONN) != 0 ||
+      ::getsockname(fd, local.get(), &local.bytes) != 0) {
+    return ErrnoStatus(errno, "cannot listen on " + address);
+  }
+  static_assert(offsetof(sockaddr_in, sin_port) ==
+                offsetof(sockaddr_in6, sin6_port));
+  endpoint.address_.port = ntohs(local.storage.sin6_port);
+  return endpoint;
+}
+
+absl::StatusOr<std::unique_ptr<Link>> Endpoint::Accept() {
+  Descriptor socket(
+      ::accept4(socket_.get(), nullptr, nullptr, SOCK_NONBLOCK | SOCK_CLOEXEC));
+  if (socket.valid()) return std::make_unique<TcpLink>(std::move(socket));
+  if (errno == EAGAIN || errno == EINTR || errno == ECONNABORTED) {
+    return std::unique_ptr<Link>();
+  }
+  return ErrnoStatus(errno, "cannot accept a connection");
+}
+
+absl::StatusOr<std::unique_ptr<Link>> Endpoint::Connect(
+    const std::string& peer) const {
+  PARAMO_ASSIGN_OR_RETURN(const Address address, ParseAddress(peer));
+  PARAMO_ASSIGN_OR_RETURN(SocketAddress remote, Resolve(address, family_));
+  PARAMO_ASSIGN_OR_RETURN(Descriptor socket,
+                          OpenSocket(remote.family(), address));
+  if (::connect(socket.get(), remote.get(), remote.bytes) != 0 &&
+      errno != EINPROGRESS) {
+    return ErrnoStatus(errno, "cannot connect");
+  }
+  return std::make_unique<TcpLink>(std::move(socket));
+}
+
+}  // namespace paramo::link

@@ -1,0 +1,37 @@
+// Creates links over plain TCP.
+#pragma once
+
+#include <memory>
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "common/base/descriptor.h"
+#include "common/link/link.h"
+#include "common/transport/address.h"
+
+namespace paramo::link {
+
+// A listening socket, and the source of all links of one process.
+// Threads: one at a time.
+class Endpoint {
+ public:
+  // `address` is host:port; port 0 selects a free one.
+  static absl::StatusOr<Endpoint> Listen(const std::string& address);
+
+  const Address& address() const { return address_; }
+
+  // Returns null if the caller must first wait for AcceptEvent.
+  absl::StatusOr<std::unique_ptr<Link>> Accept();
+  pollfd AcceptEvent() const { return {socket_.get(), POLLIN, 0}; }
+
+  // Blocks only to resolve the name. The link's first Write reports a failure
+  // to connect.
+  absl::StatusOr<std::unique_ptr<Link>> Connect(const std::string& peer) const;
+
+ private:
+  Descriptor socket_;
+  int family_ = 0;
+  Address address_;
+};
+
+}  // namespace paramo::link

@@ -1,0 +1,52 @@
+// The registry of collective groups. Nothing is stored: after a restart the
+// members report their generations. See docs/internals/collectives.md.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "absl/status/status.h"
+#include "absl/time/time.h"
+#include "common/base/random.h"
+
+namespace paramo {
+namespace v1 {
+class PollGroupReply;
+class PollGroupRequest;
+}  // namespace v1
+
+class Roster;
+
+// Life: one term of a coordinator. Threads: the coordinator's loop.
+class Groups {
+ public:
+  // `id` is nonzero and differs from that of every earlier registry.
+  explicit Groups(uint64_t id);
+  ~Groups();
+
+  // Errors: see rendezvous.proto.
+  absl::Status Poll(const v1::PollGroupRequest& request, absl::Duration now,
+                    v1::PollGroupReply& response);
+
+  // Removes expired members and empty groups.
+  void Tick(absl::Duration now);
+
+  // Asks the groups that join snapshots to save their state and pause, until
+  // this is called with 0.
+  void SetSnapshot(uint64_t snapshot) { snapshot_ = snapshot; }
+
+  // Those groups by name, each with its step if it is pausing.
+  using Pauses = std::map<std::string, std::optional<uint64_t>>;
+  Pauses ListPauses() const;
+
+ private:
+  const uint64_t id_;
+  BitGen seeds_;
+  uint64_t snapshot_ = 0;
+  std::map<std::string, std::unique_ptr<Roster>> rosters_;
+};
+
+}  // namespace paramo

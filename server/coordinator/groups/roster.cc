@@ -1,0 +1,157 @@
+#include "server/coordinator/groups/roster.h"
+
+#include <algorithm>
+#include <span>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+
+namespace paramo {
+namespace {
+
+// Members poll at least ten times per lease. Expiring two polls early lets them
+// learn of a silent peer within its lease.
+constexpr double kSilentShare = 0.8;
+constexpr size_t kSparesMax = 256;
+
+}  // namespace
+
+std::string Roster::Member::Name() const {
+  return absl::StrCat("rank ", rank.value_or(0), " (", peer.address(), ")");
+}
+
+Roster::Roster(v1::GroupSpec spec, uint64_t seed)
+    : spec_(std::move(spec)), tokens_(seed) {}
+
+void Roster::Expire(absl::Duration now) {
+  const absl::Duration lease = absl::Milliseconds(spec_.lease_ms());
+  std::erase_if(members_, [&](const Member& member) {
+    if (now - member.last_heard <= kSilentShare * lease) return false;
+    if (member.ranked()) End(member.Name() + " did not renew its lease");
+    return true;
+  });
+  // The group's state is gone with its last rank, so joiners start anew.
+  if (std::ranges::none_of(members_, &Member::ranked)) generation_.Clear();
+}
+
+void Roster::Adopt(const v1::Generation& generation, absl::Duration now) {
+  generation_ = generation;
+  ended_.clear();
+  members_.clear();
+  for (const v1::GroupPeer& peer : generation.peers()) {
+    members_.push_back({peer, now, static_cast<uint32_t>(members_.size())});
+  }
+}
+
+absl::Status Roster::Poll(const v1::PollGroupRequest& request,
+                          absl::Duration now, v1::PollGroupReply& response) {
+  auto member = Find(request.member().id());
+  if (request.state() == v1::PollGroupRequest::LEAVING) {
+    // The generation goes on: peers may still be completing their last call.
+    if (member != members_.end()) members_.erase(member);
+    return absl::OkStatus();
+  }
+  const bool waiting = request.state() == v1::PollGroupRequest::WAITING;
+  const v1::Generation& known = request.generation();
+  if (known.number() > 0 && known.incarnation() != generation_.incarnation()) {
+    if (member != members_.end()) members_.erase(member);
+    return absl::FailedPreconditionError(absl::StrCat(
+        "group ", spec_.name(), " ended after this member lost its lease"));
+  }
+  if (member == members_.end()) {
+    if (!waiting) {
+      response.set_problem("this member did not renew its lease in time");
+      return absl::OkStatus();
+    }
+    if (members_.size() >= spec_.max_size() + kSparesMax) {
+      return absl::ResourceExhaustedError(absl::StrCat(
+          kSparesMax, " members already wait to join group ", spec_.name()));
+    }
+    member = members_.insert(members_.end(), {request.member(), now});
+  }
+  member->last_heard = now;
+  member->order = request.order();
+  member->step = request.step();
+  member->paused_for = request.paused_for();
+  member->waiting |=
+      waiting && (!member->ranked() || known.token() == generation_.token());
+  Advance();
+
+  member = Find(request.member().id());
+  if (member->waiting) {
+    response.set_problem(Obstacle());
+  } else if (known.token() != generation_.token()) {
+    *response.mutable_generation() = generation_;
+  } else {
+    response.set_problem(ended_);
+  }
+  return absl::OkStatus();
+}
+
+std::optional<uint64_t> Roster::PausedAt(uint64_t snapshot) const {
+  const auto member =
+      std::ranges::find(members_, snapshot, &Member::paused_for);
+  if (member == members_.end()) return std::nullopt;
+  return member->step;
+}
+
+std::vector<Roster::Member>::iterator Roster::Find(uint64_t id) {
+  return std::ranges::find_if(
+      members_, [id](const Member& member) { return member.peer.id() == id; });
+}
+
+void Roster::End(const std::string& cause) {
+  if (ended_.empty()) ended_ = cause;
+}
+
+void Roster::Advance() {
+  const auto first = std::ranges::find_if(members_, &Member::waiting);
+  if (first == members_.end() || first - members_.begin() >= spec_.max_size()) {
+    return;
+  }
+  End(first->ranked()
+          ? first->Name() + " is re-forming the group"
+          : absl::StrCat("a member at ", first->peer.address(), " is joining"));
+  if (Obstacle().empty()) Form();
+}
+
+// What prevents the next generation; empty if nothing does.
+std::string Roster::Obstacle() const {
+  const uint32_t needed =
+      generation_.number() == 0 ? spec_.size() : spec_.min_size();
+  if (members_.size() < needed) {
+    return absl::StrCat(members_.size(), " of ", needed,
+                        " members are present");
+  }
+  const auto active = std::ranges::find_if_not(members_, &Member::waiting);
+  if (active == members_.end()) return "";
+  return ended_.empty()
+             ? absl::StrCat("all ", spec_.max_size(), " ranks are taken")
+             : active->Name() + " has not started to re-form";
+}
+
+void Roster::Form() {
+  const std::span<Member> ranks(
+      members_.data(), std::min<size_t>(members_.size(), spec_.max_size()));
+  std::stable_sort(
+      ranks.begin(), ranks.end(),
+      [](const Member& a, const Member& b) { return a.order < b.order; });
+  // At equal steps a previous member has state that a joiner lacks.
+  const auto source = std::ranges::max_element(
+      ranks, {}, [](const Member& m) { return std::pair(m.step, m.ranked()); });
+  generation_.set_step(source->step);
+  generation_.set_source(source - ranks.begin());
+  generation_.set_token(tokens_.Next() | 1);
+  if (generation_.number() == 0)
+    generation_.set_incarnation(generation_.token());
+  generation_.set_number(generation_.number() + 1);
+  generation_.clear_peers();
+  for (Member& member : ranks) {
+    member.rank = generation_.peers_size();
+    member.waiting = false;
+    *generation_.add_peers() = member.peer;
+  }
+  ended_.clear();
+}
+
+}  // namespace paramo
