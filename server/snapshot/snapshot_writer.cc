@@ -20,7 +20,7 @@ namespace {
 // Four threads copy several GB/s, more than most stores accept.
 int WriterThreads() { return std::clamp(AvailableCpus() / 2, 1, 4); }
 
-// Limits the writers to an eighth of the CPUs while the server has requests.
+// Limits the writers to 1/16 of the CPUs while the server has requests.
 class Pacer {
  public:
   explicit Pacer(const ShardCounters& counters) : counters_(counters) {}
@@ -45,7 +45,7 @@ class Pacer {
   }
 
   const ShardCounters& counters_;
-  const double pause_ratio_ = 8.0 * WriterThreads() / AvailableCpus() - 1;
+  const double pause_ratio_ = 16.0 * WriterThreads() / AvailableCpus() - 1;
   absl::Duration cpu_time_ = ThreadCpuTime();
   uint64_t served_ = RowsServed();
 };

@@ -141,7 +141,8 @@ def test_a_schedule_survives_a_restart_and_retains(servers, cluster, table,
     cluster.snapshot("last", store)  # waits for a scheduled one in progress
 
     names = [info.name for info in paramo.SnapshotStore(store).list()]
-    assert [n.split("-")[0] for n in names] == ["manual", "auto", "auto", "last"]
+    kinds = [name.split("-")[0] for name in names]
+    assert kinds == ["manual", "auto", "auto", "last"]
     assert_restores_table(cluster, store, names[2])
 
 
