@@ -1,11 +1,12 @@
 # `paramo bench`. gRPC is in echo_grpc.cc only; the server's libraries are what
 # floors without a wire are made of.
 paramo_library(tests/bench
-  SOURCES drive.cc echo.cc echo_grpc.cc echo_socket.cc figures.cc floors.cc lab.cc latency.cc
+  SOURCES allreduce.cc
+          drive.cc echo.cc echo_grpc.cc echo_socket.cc figures.cc floors.cc lab.cc latency.cc
           local_floors.cc machine.cc overload.cc peak.cc plan.cc report.cc rows.cc scale.cc store.cc
           snapshot.cc store_behind.cc store_cases.cc store_fetch.cc table_load.cc wire.cc
   DEPS paramo::client_cli paramo::client_core paramo::common_base paramo::common_config
   PRIVATE_DEPS paramo::common_transport paramo::server_log paramo::server_rule paramo::server_store
                paramo::client_snapshot paramo::server_table paramo::proto
-               gRPC::grpc++)
+               paramo::client_collective gRPC::grpc++)
 paramo_binary(paramo-bench SOURCES bench_main.cc DEPS paramo::tests_bench paramo::common_transport)

@@ -29,5 +29,9 @@ std::unique_ptr<Bench> MakeOverload();
 std::unique_ptr<Bench> MakeStore();
 std::unique_ptr<Bench> MakeScale();
 std::unique_ptr<Bench> MakeSnapshotBench();
+std::unique_ptr<Bench> MakeAllReduceBench();
+
+// The main function of a child of that bench. `args`: ADDRESS SIZE RANK.
+int RunRingRank(const std::vector<std::string>& args);
 
 }  // namespace paramo::bench

@@ -48,6 +48,8 @@ constexpr Entry kBenches[] = {
     {"snapshot", "writing and restoring a snapshot, and pushes meanwhile",
      "floors: a file appended to and synced, and pushes alone",
      MakeSnapshotBench},
+    {"allreduce", "ring all-reduce of 1 to 64 MiB among 2 and 4 processes",
+     "floor: PyTorch's Gloo backend", MakeAllReduceBench},
 };
 
 constexpr char kAbout[] = R"(paramo bench: how fast this machine's Paramo is
@@ -93,6 +95,7 @@ constexpr const char* kAll[] = {
     "scale --rows-max 1000000",
     "scale --large",
     "snapshot",
+    "allreduce",
 };
 // Runs are shorter than those of a single bench.
 constexpr absl::Duration kTimeOfAll = absl::Milliseconds(500);
@@ -244,6 +247,7 @@ int Main(const Args& args) {
     return cli::Print(Help()), kExitOk;
   }
   if (args[0] == "--parent-fd") return RunEchoServer(args);  // our child
+  if (args[0] == "--ring-rank") return RunRingRank(rest);
   if (args[0] == "all") return RunAll(rest);
   if (const Entry* entry = Find(args[0])) return RunBench(*entry, rest);
   std::fprintf(stderr, "paramo bench: there is no bench `%s`\n\n%s",

@@ -144,7 +144,7 @@ absl::StatusOr<Subject> Lab::Echo(Via via, const EchoSizes& sizes,
 }
 
 std::vector<pid_t> Lab::Children() const {
-  std::vector<pid_t> pids;
+  std::vector<pid_t> pids = included_;
   if (echo_ != nullptr) pids.push_back(echo_->pid());
   for (const auto& cluster : clusters_) {
     for (pid_t pid : cluster->pids()) {

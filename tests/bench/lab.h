@@ -76,6 +76,9 @@ class Lab {
   // up. Says whether it was disturbed.
   absl::StatusOr<Sample> Run(const Subject& subject, absl::Duration time);
 
+  // Counts a process as ours, so that its CPU time is not taken for noise.
+  void Include(pid_t pid) { included_.push_back(pid); }
+
   absl::Duration wait_left() const { return wait_; }
 
   // Waits until our own processes are idle: servers write rows to the store
@@ -93,6 +96,7 @@ class Lab {
   std::unique_ptr<cli::Workplace> workplace_;
   std::unique_ptr<cli::Process> echo_;
   EchoAddresses echo_addresses_;
+  std::vector<pid_t> included_;
   std::vector<std::unique_ptr<BenchCluster>> clusters_;
 };
 

@@ -107,7 +107,7 @@ INSTANTIATE_TEST_SUITE_P(
                       "rows --codec bf16", "rows --codec int8",
                       "rows --lane shm", "rows --memory-budget", "latency",
                       "latency --write-behind", "overload", "store", "scale",
-                      "scale --large", "snapshot"),
+                      "scale --large", "snapshot", "allreduce"),
     NameOf);
 
 // `all` would take minutes; but it has read its list when it says this.
