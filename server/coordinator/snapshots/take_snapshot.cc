@@ -30,6 +30,9 @@ static_assert(kHoldMax < kStalledAfter,
 // Pushes run this many times as long as they were held before the next hold.
 constexpr int kRestPerHold = 4;
 constexpr absl::Duration kRestMin = absl::Milliseconds(50);
+// Shorter than the longest pause of a group, which is 10 s.
+constexpr absl::Duration kGroupsTimeout = absl::Seconds(8);
+constexpr absl::Duration kGroupsPoll = absl::Milliseconds(5);
 
 absl::Status StateChanged() {
   return absl::AbortedError("the cluster state changed during the cut");
@@ -70,8 +73,10 @@ class Attempt {
                                    .incremental = !context_.request.full(),
                                    .now = absl::Now()}));
     if (parent) parent_ = *std::move(parent);
-    absl::Status status = HoldConsistentState();
+    absl::Status status = PauseGroups();
+    if (status.ok()) status = HoldConsistentState();
     if (status.ok()) status = Cut();
+    ResumeGroups();
     if (status.ok()) status = AwaitWriters();
     agents_ = nullptr;
     if (status.ok()) status = Commit();
@@ -103,6 +108,33 @@ class Attempt {
     manifest_.set_shard_count(state_->shard_count());
     manifest_.set_build(kBuild);
     return AddTables(context_.request, *state_, manifest_);
+  }
+
+  // Waits for workers that hold parameters to write them to their tables.
+  absl::Status PauseGroups() {
+    for (const absl::Duration began = Now(); Now() - began < kGroupsTimeout;) {
+      bool paused = true;
+      PARAMO_RETURN_IF_ERROR(context_.with_core([&](Core& core) {
+        core.groups().SetSnapshot(id_);
+        for (const auto& group : core.groups().ListPauses()) {
+          paused &= group.second.has_value();
+        }
+        return absl::OkStatus();
+      }));
+      if (paused) break;
+      PARAMO_RETURN_IF_ERROR(
+          Report(v1::SnapshotProgress::CUTTING, kGroupsPoll));
+    }
+    return absl::OkStatus();
+  }
+
+  // If this coordinator no longer leads, its request is gone anyway.
+  void ResumeGroups() {
+    const auto resume = [](Core& core) {
+      core.groups().SetSnapshot(0);
+      return absl::OkStatus();
+    };
+    context_.with_core(resume).IgnoreError();
   }
 
   absl::Status HoldConsistentState() {
@@ -175,13 +207,22 @@ class Attempt {
     return absl::AbortedError(DescribeLag(level, *state_));
   }
 
-  absl::Status AddJobs(const Core& core, const CutLevel& level,
+  absl::Status AddJobs(Core& core, const CutLevel& level,
                        absl::Duration waited) {
     if (!core.IsAt(state_->version())) return StateChanged();
+    Groups::Pauses pauses = core.groups().ListPauses();
+    for (const auto& [name, step] : pauses) {
+      if (step.has_value()) continue;
+      manifest_.add_warnings(absl::StrCat(
+          "the workers of ", name,
+          " did not pause in time; the snapshot has their last checkpoint"));
+    }
     for (const auto& [id, job] : core.jobs()) {
       if (job->over()) continue;
-      const WorkerClock clock =
-          level.clocks.contains(id) ? level.clocks.at(id) : 0;
+      // Servers do not see the steps of a job that only uses all-reduce.
+      const WorkerClock clock = std::max<WorkerClock>(
+          level.clocks.contains(id) ? level.clocks.at(id) : 0,
+          pauses[job->spec().name()].value_or(0));
       if (HasUnappliedSteps(*job, clock)) {
         const std::string problem =
             absl::StrCat("the last steps of a worker that left job ",
