@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "paramo/group.h"
 #include "worker/compute/device_group.h"
 #include "worker/step/job_file.h"
 
@@ -14,6 +15,7 @@ namespace paramo {
 struct WorkerOptions {
   JobFile job;
   DeviceChoice device;
+  GroupOptions network;                // where other workers reach this one
   std::vector<std::string> addresses;  // of the cluster
   bool reference = false;              // train alone, without a cluster
   std::string json_file;  // the reference's figures as JSON Lines; "-" = stdout

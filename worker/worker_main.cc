@@ -42,6 +42,14 @@ int Main(int argc, char** argv) {
             "cpu, auto, cuda, cuda:N, or several GPUs as in cuda:0,1 "
             "(docs/gpu.md)")
       .Unit("DEVICE");
+  config.Address("listen", options.network.listen,
+                 "strategies allreduce and hybrid: other workers connect here");
+  config
+      .Text("advertise", options.network.advertise,
+            "tell other workers this address instead")
+      .Unit("HOST:PORT");
+  config.Switch("insecure-listen", options.network.insecure_listen,
+                "allow a --listen address other than loopback (no TLS)");
   config
       .Text("save-weights", options.weights_file,
             "write the final weights here, as .npz; of several workers, the "

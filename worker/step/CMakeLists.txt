@@ -3,7 +3,7 @@ paramo_library(worker/step
           job_optimizer.cc membership.cc reference.cc reference_rounds.cc
           reference_table.cc schedule_factor.cc sparse_reference.cc
           sparse_work.cc step_meter.cc trainer.cc trainer_finish.cc
-          weights_file.cc workload.cc
+          job_strategy.cc weights_file.cc workload.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_model
   PRIVATE_DEPS paramo::common_tensor_file paramo::client_core paramo::common_config)

@@ -41,6 +41,7 @@ class DenseWork final : public StepWork {
       Result<Tensor> tensor =
           cluster.CreateTensor(TensorSpecOf(work_.job, infos[t], t));
       if (!tensor.ok()) return FromClient(tensor.status());
+      tensors_.push_back(*tensor);
       pull_parts_.emplace_back(*tensor, std::span<float>(values_[t]));
       for (int side = 0; side < 2; ++side) {
         std::vector<float>& gradient = gradients_[side][t];
@@ -66,6 +67,12 @@ class DenseWork final : public StepWork {
     return push_parts_[side];
   }
 
+  std::vector<Tensor> tensors() const override { return tensors_; }
+  void set_gradient_listener(std::function<void(size_t)> listener) override {
+    if (work_.job.averaging.local_steps > 1) return;
+    work_.model->SetGradientListener(std::move(listener));
+  }
+
   absl::StatusOr<double> Evaluate() override {
     return Accuracy(*work_.model, parameters_, *work_.test);
   }
@@ -76,6 +83,7 @@ class DenseWork final : public StepWork {
  private:
   Workload& work_;
   LocalSteps steps_;
+  std::vector<Tensor> tensors_;
   std::vector<std::vector<float>> values_;        // as Model::tensors()
   std::vector<std::vector<float>> gradients_[2];  // by side
   std::vector<absl::Span<const float>> parameters_;

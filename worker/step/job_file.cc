@@ -10,6 +10,7 @@
 #include "common/config/file.h"
 #include "common/config/yaml.h"
 #include "worker/step/job_optimizer.h"
+#include "worker/step/job_strategy.h"
 #include "worker/step/schedule_factor.h"
 
 namespace paramo {
@@ -157,6 +158,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   map.Text("job", job.job).Required();
   CheckName(map, "job", job.job, kTableNameBytesMax);
   map.Text("sync", sync);
+  ReadStrategy(map, job);
   map.Int("epochs", job.epochs, {1, kEpochsMax}).Required();
   map.Int("seed", job.seed, {0, INT64_MAX});
   map.Int("workers", job.workers, {1, int64_t{kWorkersPerJobMax}}).Required();
@@ -181,6 +183,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
                              " workers evenly; give a multiple of `workers`"));
   }
   PARAMO_RETURN_IF_ERROR(CheckAveraging(root, job));
+  PARAMO_RETURN_IF_ERROR(CheckStrategy(root, job));
   if (job.table_prefix.empty()) {
     job.table_prefix = job.job;
     if (job.table_prefix.size() > kPrefixBytesMax) {

@@ -23,9 +23,14 @@ struct Averaging {
   std::map<std::string, double> rule_params;  // lr is always there
 };
 
+// Where gradients are summed and applied (docs/strategies.md).
+enum class Strategy { kPs, kAllReduce, kHybrid };
+
 struct JobFile {
   std::string job;
   Sync sync;
+  Strategy strategy = Strategy::kPs;
+  uint64_t checkpoint_steps = 200;  // unused by ps
   size_t epochs = 0;
   uint64_t seed = 1;
   size_t workers = 0;

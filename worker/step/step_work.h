@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 #include <vector>
@@ -43,6 +44,12 @@ class StepWork {
   // are averaged these are several steps on a copy of it.
   virtual double Gradients(const Batch& batch, uint64_t clock, int side) = 0;
   virtual const std::vector<PushPart>& PushParts(int side) = 0;
+
+  // The tensors of the whole parts, in their order. Valid after Open.
+  virtual std::vector<Tensor> tensors() const { return {}; }
+  // Gradients may call the listener, on its own thread, once the gradients of
+  // tensor `first` and all later ones are final in PushParts.
+  virtual void set_gradient_listener(std::function<void(size_t first)>) {}
 
   // The job's metric on held-out data. Dense models take the parameters pulled
   // last; sparse ones fetch all rows.

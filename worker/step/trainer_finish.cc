@@ -7,6 +7,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/progress.h"
 #include "worker/step/trainer.h"
 
 namespace paramo {
@@ -116,22 +117,8 @@ void Trainer::ReportProgress() {
   const absl::Duration now = time_.Now();
   if (now - last_report_at_ < kReportEvery) return;
   last_report_at_ = now;
-  const StepMeter::Summary steps = meter_.Summarize(now);
-  progress_.loss = steps.loss;
-  progress_.step_ms_p50 = steps.step_ms_p50;
-  progress_.step_ms_p99 = steps.step_ms_p99;
-  progress_.input_ms = steps.input_ms;
-  progress_.pull_ms = steps.pull_ms;
-  progress_.compute_ms = steps.compute_ms;
-  progress_.push_ms = steps.push_ms;
-  progress_.wait_ms = steps.wait_ms;
-  // Pushes are most of what is sent and pulls of what is received: the other
-  // half of each is headers.
-  const ClusterStats stats = job_.stats();
-  progress_.pushes = stats.pushes - stats_at_start_.pushes;
-  progress_.pulls = stats.pulls - stats_at_start_.pulls;
-  progress_.push_bytes = stats.bytes_sent - stats_at_start_.bytes_sent;
-  progress_.pull_bytes = stats.bytes_received - stats_at_start_.bytes_received;
+  UpdateProgress(meter_.Summarize(now), stats_at_start_, job_.stats(),
+                 progress_);
   job_.Report(progress_);
 }
 

@@ -35,6 +35,7 @@ struct DemoOptions {
   std::string json;                     // file, "-" for stdout, or empty
   bool kill_one = false;
   bool no_kill = false;
+  bool kill_worker = false;
   bool snapshot_and_restore = false;
 
   // A server can be spared when another has all it has.
@@ -48,6 +49,8 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
   std::vector<std::pair<std::string, Cell>> fields(
       {{"job", options.job.name},
        {"sync", options.job.sync},
+       {"strategy", options.job.strategy},
+       {"worker_deaths", result.deaths},
        {"servers", options.cluster.servers},
        {"replicas", options.cluster.Replicas()},
        {"recovery_ms", result.recovery_ms},
@@ -83,9 +86,10 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
 
 // "bsp", "bsp, 4 local steps"
 std::string Manner(const DemoJob& job) {
+  const std::string& name = job.strategy == "ps" ? job.sync : job.strategy;
   return job.local_steps == 0
-             ? job.sync
-             : absl::StrCat(job.sync, ", ", job.local_steps, " local steps");
+             ? name
+             : absl::StrCat(name, ", ", job.local_steps, " local steps");
 }
 
 // What became of the server that was killed, and of the pushes beside the job.
@@ -168,6 +172,7 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
   {
     DemoRun run(job, *workplace, *cluster, interrupt, printer, write_json);
     if (options.kills()) run.KillOne();
+    if (options.kill_worker) run.KillOneWorker();
     PARAMO_RETURN_IF_ERROR(run.Train(job_file, result));
     PARAMO_RETURN_IF_ERROR(run.Reference(result));
   }
@@ -205,6 +210,7 @@ absl::Status Complete(const DemoFlags& flags, DemoOptions& options) {
   PARAMO_ASSIGN_OR_RETURN(DemoJob job, FindDemoJob(flags.name));
   job.workers = options.job.workers;
   job.data = options.job.data;
+  job.strategy = options.job.strategy;
   job.slow_factor = options.job.slow_factor;
   if (!flags.sync.empty()) job.sync = flags.sync;
   if (flags.epochs > 0) job.epochs = flags.epochs;
@@ -212,6 +218,12 @@ absl::Status Complete(const DemoFlags& flags, DemoOptions& options) {
   job.outer = flags.outer;
   options.job = job;
   PARAMO_RETURN_IF_ERROR(CheckDemoJob(job));
+  if (options.kill_worker &&
+      (job.workers < 2 || options.snapshot_and_restore)) {
+    return absl::InvalidArgumentError(
+        "--kill-worker requires at least 2 workers and cannot be combined with "
+        "--snapshot-and-restore");
+  }
   if (options.snapshot_and_restore &&
       (job.name != "fashion" || job.sync != "bsp")) {
     return absl::InvalidArgumentError(
@@ -257,6 +269,10 @@ int RunDemo(const Args& args) {
   config.Switch("kill-one", options.kill_one,
                 "kill -9 a server in mid-run; done unless --no-kill");
   config.Switch("no-kill", options.no_kill, "let every server live");
+  config.Switch("kill-worker", options.kill_worker,
+                "kill -9 a worker in mid-run");
+  config.Choice("strategy", options.job.strategy, {"ps", "allreduce", "hybrid"},
+                "where gradients are summed");
   config.Switch("snapshot-and-restore", options.snapshot_and_restore,
                 "also destroy and restore a cluster in mid-run");
   config.Int("workers", options.job.workers, {1, 64}, "worker processes");

@@ -57,8 +57,9 @@ std::string Head(const DemoJob& job) {
       "sync: %s\n"
       "epochs: %d\n"
       "seed: 1\n"
-      "workers: %d\n",
-      job.name, job.sync, job.epochs, job.workers);
+      "workers: %d\n%s",
+      job.name, job.sync, job.epochs, job.workers,
+      job.strategy == "ps" ? "" : "strategy: " + job.strategy + "\n");
 }
 
 constexpr char kFashionOptimizer[] =
@@ -155,6 +156,12 @@ absl::Status CheckDemoJob(const DemoJob& job) {
     return absl::InvalidArgumentError(
         absl::StrCat("--sync: ", job.sync,
                      " needs more workers than --workers ", job.workers));
+  }
+  const char* demo = job.strategy == "hybrid" ? "ctr" : "fashion";
+  if (job.strategy != "ps" && (job.name != demo || job.sync != "bsp")) {
+    return absl::InvalidArgumentError(absl::StrCat("--strategy ", job.strategy,
+                                                   " requires `paramo demo ",
+                                                   demo, "` with --sync bsp"));
   }
   if (job.local_steps == 0) {
     return job.outer == "sgd" ? absl::OkStatus()

@@ -11,6 +11,7 @@ namespace paramo::cli {
 struct DemoJob {
   std::string name = "fashion";
   std::string sync = "bsp";
+  std::string strategy = "ps";
   uint32_t workers = 2;
   uint32_t epochs = 5;
   // Above 0: workers take so many steps between two rounds, whose average the

@@ -24,6 +24,7 @@ constexpr absl::Duration kStopGrace = absl::Seconds(5);
 constexpr double kJsonLinesEvery = 1.0;  // seconds
 // When --kill-one kills: as a share of the run.
 constexpr double kKillAt = 0.4;
+constexpr double kKillWorkerAt = 0.2;
 constexpr absl::Duration kRecoverWithin = absl::Seconds(10);
 constexpr absl::Duration kRecoverPoll = absl::Milliseconds(5);
 constexpr size_t kReferenceBytesMax = 16 << 20;
@@ -151,6 +152,12 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
     view.staleness = staleness;
     if (view.live_workers == 0 || view.epoch == 0) continue;  // joining
     printer_.Show(view);
+    if (kill_worker_ && view.epoch >= kKillWorkerAt * view.epochs) {
+      kill_worker_ = false;
+      for (auto& worker : workers_) {
+        if (worker->pid() == view.workers.front().pid) worker->Signal(SIGKILL);
+      }
+    }
     if (kill_one_ && view.epoch >= kKillAt * view.epochs) {
       kill_one_ = false;
       PARAMO_RETURN_IF_ERROR(KillServer(result));

@@ -77,6 +77,9 @@ class DemoRun {
   // Train will kill -9 a server in mid-run, a primary of many shards.
   void KillOne() { kill_one_ = true; }
 
+  // Train will kill -9 the worker with the lowest rank in mid-run.
+  void KillOneWorker() { kill_worker_ = true; }
+
   // Trains the reference and reads its metric.
   absl::Status Reference(DemoResult& result);
 
@@ -97,6 +100,7 @@ class DemoRun {
   const std::function<void(const std::string& line)> json_;
   std::string job_path_;
   bool kill_one_ = false;  // still to be done
+  bool kill_worker_ = false;
   std::unique_ptr<client::Control> control_;
   std::vector<std::unique_ptr<Process>> workers_;
   std::vector<bool> noted_;  // per worker: its end has been shown

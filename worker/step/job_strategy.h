@@ -1,0 +1,15 @@
+// The job file's keys `strategy` and `checkpoint_steps`.
+#pragma once
+
+#include "absl/status/status.h"
+#include "common/config/yaml.h"
+#include "worker/step/job_file.h"
+
+namespace paramo {
+
+void ReadStrategy(YamlMap& map, JobFile& job);
+
+// Checks the strategy against the rest of the file.
+absl::Status CheckStrategy(const YamlNode& root, const JobFile& job);
+
+}  // namespace paramo

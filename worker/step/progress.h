@@ -1,0 +1,29 @@
+// Fills in the progress that a worker reports to the coordinator.
+#pragma once
+
+#include "paramo/job.h"
+#include "worker/step/step_meter.h"
+
+namespace paramo {
+
+// Sets the loss, the step times and the traffic between `start` and `stats`.
+inline void UpdateProgress(const StepMeter::Summary& steps,
+                           const ClusterStats& start, const ClusterStats& stats,
+                           WorkerProgress& progress) {
+  progress.loss = steps.loss;
+  progress.step_ms_p50 = steps.step_ms_p50;
+  progress.step_ms_p99 = steps.step_ms_p99;
+  progress.input_ms = steps.input_ms;
+  progress.pull_ms = steps.pull_ms;
+  progress.compute_ms = steps.compute_ms;
+  progress.push_ms = steps.push_ms;
+  progress.wait_ms = steps.wait_ms;
+  // Pushes are most of what is sent and pulls of what is received: the other
+  // half of each is headers.
+  progress.pushes = stats.pushes - start.pushes;
+  progress.pulls = stats.pulls - start.pulls;
+  progress.push_bytes = stats.bytes_sent - start.bytes_sent;
+  progress.pull_bytes = stats.bytes_received - start.bytes_received;
+}
+
+}  // namespace paramo
