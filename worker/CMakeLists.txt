@@ -7,5 +7,5 @@ endforeach()
 
 paramo_binary(paramo-worker
   SOURCES worker_main.cc worker.cc reference_run.cc
-  DEPS paramo::worker_step paramo::client_core paramo::common_config
+  DEPS paramo::worker_replicated paramo::client_core paramo::common_config
        paramo::common_clock paramo::common_base absl::cleanup)

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -13,6 +14,7 @@
 #include "common/base/status.h"
 #include "paramo/cluster.h"
 #include "paramo/job.h"
+#include "worker/replicated/replicated_trainer.h"
 #include "worker/step/client_status.h"
 #include "worker/step/membership.h"
 #include "worker/step/step_work.h"
@@ -41,8 +43,26 @@ JobSpec SpecOf(const JobFile& file, size_t examples) {
   return spec;
 }
 
-absl::StatusOr<Trainer::Ending> TrainAsMember(Cluster& cluster,
-                                              const TrainerOptions& common) {
+absl::StatusOr<Trainer::Ending> Leave(Job& job,
+                                      absl::StatusOr<Trainer::Ending> ending) {
+  std::string error;
+  if (!ending.ok()) {
+    error = ToString(ending.status());
+  } else if (*ending == Trainer::Ending::kStopped) {
+    error = "was asked to stop";
+  } else if (*ending == Trainer::Ending::kLost) {
+    error = "lost its membership";
+  }
+  const Status left = job.Leave(error);
+  if (!left.ok() && job.member()) {
+    LogWarning("leaving: %s", ToString(FromClient(left)));
+  }
+  return ending;
+}
+
+absl::StatusOr<Trainer::Ending> TrainAsMember(
+    Cluster& cluster, const TrainerOptions& common,
+    const std::optional<Checkpoint>& checkpoint, const GroupOptions& network) {
   const std::string& name = common.work->job.job;
   Result<std::unique_ptr<Job>> joined = Job::Join(cluster, name);
   if (absl::Status status = FromClient(joined.status()); !status.ok()) {
@@ -58,26 +78,14 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(Cluster& cluster,
   TrainerOptions options = common;
   const std::unique_ptr<Membership> membership = MakeMembership(cluster, *job);
   options.job = membership.get();
-  absl::StatusOr<Trainer::Ending> ending;
-  std::string error;
-  {
-    Trainer trainer(options);
-    ending = trainer.Run();
-    if (!ending.ok()) {
-      error = ToString(ending.status());
-    } else if (*ending == Trainer::Ending::kStopped) {
-      error = "was asked to stop";
-    } else if (*ending == Trainer::Ending::kLost) {
-      error = "lost its membership";
-    }
-    // Before the trainer waits for what is in flight: a pull may be parked for
-    // a round that waits for us.
-    const Status left = job->Leave(error);
-    if (!left.ok() && job->member()) {
-      LogWarning("leaving: %s", ToString(FromClient(left)));
-    }
+  // Leave before the trainer's destructor waits for its requests: a pull may be
+  // parked for a round that waits for this worker.
+  if (checkpoint.has_value()) {
+    ReplicatedTrainer trainer(options, *checkpoint);
+    return Leave(*job, trainer.Run(cluster, network));
   }
-  return ending;
+  Trainer trainer(options);
+  return Leave(*job, trainer.Run());
 }
 
 }  // namespace
@@ -103,11 +111,17 @@ absl::Status RunWorker(const WorkerOptions& options,
   common.stop = &stop;
   common.weights_file = options.weights_file;
   common.slow_factor = options.slow_factor;
+  std::optional<Checkpoint> checkpoint;
+  if (work.job.strategy != Strategy::kPs) {
+    PARAMO_ASSIGN_OR_RETURN(checkpoint,
+                            Checkpoint::Open(*cluster, work.job, *created));
+  }
   PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
 
   for (int membership = 1; !stop; ++membership) {
-    PARAMO_ASSIGN_OR_RETURN(const Trainer::Ending ending,
-                            TrainAsMember(*cluster, common));
+    PARAMO_ASSIGN_OR_RETURN(
+        const Trainer::Ending ending,
+        TrainAsMember(*cluster, common, checkpoint, options.network));
     if (ending == Trainer::Ending::kDone) return absl::OkStatus();
     if (stop) break;
     if (ending == Trainer::Ending::kStopped) {

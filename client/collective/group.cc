@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "client/collective/rendezvous.h"
+#include "client/collective/rendezvous_internal.h"
 #include "client/collective/ring.h"
 #include "client/core/core.h"
 #include "common/base/status.h"

@@ -1,4 +1,4 @@
-#include "client/collective/rendezvous.h"
+#include "client/collective/rendezvous_internal.h"
 
 #include <algorithm>
 #include <utility>

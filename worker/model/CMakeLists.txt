@@ -5,6 +5,3 @@ paramo_library(worker/model
           device/device_feature_model.cc device/device_link.cc device/device_mlp.cc
   DEPS paramo::common_base paramo::worker_compute paramo::worker_data
        absl::strings absl::span)
-# Lets the compiler vectorize square roots; the results are the same.
-set_source_files_properties(reference_rule.cc PROPERTIES
-  COMPILE_OPTIONS -fno-math-errno SKIP_PRECOMPILE_HEADERS ON)

@@ -4,7 +4,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/coordinator/groups/roster.h"
+#include "server/coordinator/groups/roster_internal.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {

@@ -1,4 +1,4 @@
-#include "server/coordinator/groups/roster.h"
+#include "server/coordinator/groups/roster_internal.h"
 
 #include <algorithm>
 #include <span>

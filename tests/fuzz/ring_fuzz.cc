@@ -1,0 +1,64 @@
+// The first byte selects the call of rank 0 of 2; the rest is what its peer
+// sends. Oracle: a failed call leaves the output unchanged.
+#include <algorithm>
+#include <memory>
+#include <vector>
+
+#include "client/collective/ring.h"
+#include "common/base/check.h"
+
+namespace paramo::collective {
+namespace {
+
+// Delivers a few bytes at a time, which splits elements across reads.
+class ReplayLink final : public link::Link {
+ public:
+  explicit ReplayLink(std::span<const std::byte> bytes) : rest_(bytes) {}
+
+  absl::StatusOr<size_t> Read(std::span<std::byte> bytes) override {
+    if (rest_.empty()) return absl::UnavailableError("closed");
+    const size_t count = std::min({bytes.size(), rest_.size(), size_t{3}});
+    std::copy_n(rest_.begin(), count, bytes.begin());
+    rest_ = rest_.subspan(count);
+    return count;
+  }
+  absl::StatusOr<size_t> Write(std::span<const std::byte> bytes) override {
+    return bytes.size();
+  }
+  pollfd ReadEvent() const override { return {}; }
+  pollfd WriteEvent() const override { return {}; }
+
+ private:
+  std::span<const std::byte> rest_;
+};
+
+void RunCall(Operation::Kind kind, std::span<const std::byte> stream) {
+  Mesh mesh;
+  mesh.peers.resize(2);
+  for (link::Peer* peer : {&mesh.next, &mesh.previous, &mesh.peers[1]}) {
+    peer->link = std::make_unique<ReplayLink>(stream);
+  }
+  link::Waiter waiter(absl::ZeroDuration(), absl::OkStatus);
+  uint64_t bytes_sent = 0;
+  Ring ring(std::move(mesh), waiter, bytes_sent);
+  const std::vector<int32_t> input(kind == Operation::Kind::kAllGather ? 2 : 4,
+                                   1);
+  const std::vector<int32_t> before(
+      kind == Operation::Kind::kReduceScatter ? 2 : 4, 7);
+  std::vector<int32_t> output = before;
+  const Operation call =
+      Operation::Of(kind, input, output, ReduceOp::kSum, /*rank=*/1);
+  PARAMO_CHECK(ring.Run(call, input.data(), output.data()).ok() ||
+               output == before);
+}
+
+}  // namespace
+}  // namespace paramo::collective
+
+extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+  if (size == 0) return 0;
+  paramo::collective::RunCall(
+      static_cast<paramo::collective::Operation::Kind>(data[0] % 6),
+      std::as_bytes(std::span(data + 1, size - 1)));
+  return 0;
+}

@@ -1,0 +1,114 @@
+#include "server/coordinator/groups/groups.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "absl/strings/str_cat.h"
+#include "paramo/v1/rendezvous.pb.h"
+
+namespace paramo {
+namespace {
+
+using Request = v1::PollGroupRequest;
+using ::testing::HasSubstr;
+
+// Starts with members a_ and b_ in generation 1, with a lease of 1 s.
+class GroupsTest : public ::testing::Test {
+ protected:
+  GroupsTest() {
+    for (Request* member : {&a_, &b_, &a_}) Poll(*member);
+  }
+
+  static Request Member(int id) {
+    Request request;
+    v1::GroupSpec& spec = *request.mutable_spec();
+    spec.set_name("g");
+    spec.set_size(2);
+    spec.set_min_size(1);
+    spec.set_max_size(2);
+    spec.set_lease_ms(1000);
+    request.mutable_member()->set_id(id);
+    request.mutable_member()->set_address(absl::StrCat("host:", id));
+    return request;
+  }
+
+  // Updates the member as a client does, and returns the problem or error.
+  std::string Poll(Request& member) {
+    v1::PollGroupReply response;
+    const absl::Status status = groups_->Poll(member, now_, response);
+    if (!status.ok()) return status.ToString();
+    member.set_registry(response.registry());
+    if (response.has_generation()) {
+      *member.mutable_generation() = response.generation();
+      member.set_state(Request::ACTIVE);
+    }
+    return response.problem();
+  }
+
+  std::string Poll(Request& member, Request::State state) {
+    member.set_state(state);
+    return Poll(member);
+  }
+
+  std::unique_ptr<Groups> groups_ = std::make_unique<Groups>(1);
+  absl::Duration now_;
+  Request a_ = Member(1);
+  Request b_ = Member(2);
+  Request spare_ = Member(3);
+};
+
+TEST_F(GroupsTest, ReportsASilentRankWithinItsLease) {
+  now_ = absl::Milliseconds(800);
+  EXPECT_EQ(Poll(a_), "");
+  now_ = absl::Milliseconds(900);
+  EXPECT_EQ(Poll(a_), "rank 1 (host:2) did not renew its lease");
+  EXPECT_THAT(Poll(b_), HasSubstr("this member did not renew"));
+}
+
+TEST_F(GroupsTest, LeavingLetsPeersFinishTheirCall) {
+  Poll(b_, Request::LEAVING);
+  EXPECT_EQ(Poll(a_), "");
+}
+
+TEST_F(GroupsTest, ARepeatedRequestGetsTheSameGeneration) {
+  Request repeated = Member(2);
+  Poll(repeated);
+  EXPECT_EQ(repeated.generation().token(), b_.generation().token());
+  EXPECT_EQ(Poll(a_), "");
+}
+
+TEST_F(GroupsTest, ASpareTakesAFreeRankButIsNotTheSource) {
+  EXPECT_EQ(Poll(spare_), "all 2 ranks are taken");
+  Poll(a_, Request::LEAVING);
+  EXPECT_THAT(Poll(b_), HasSubstr("host:3 is joining"));
+  b_.set_order(1);
+  Poll(b_, Request::WAITING);
+  ASSERT_EQ(b_.generation().number(), 2);
+  EXPECT_EQ(b_.generation().peers(0).id(), 3);
+  EXPECT_EQ(b_.generation().source(), 1);
+}
+
+TEST_F(GroupsTest, ARestartedCoordinatorWaitsForAllRanks) {
+  groups_ = std::make_unique<Groups>(2);
+  EXPECT_EQ(Poll(a_), "");
+  EXPECT_THAT(Poll(a_, Request::WAITING), HasSubstr("rank 1"));
+  Poll(b_, Request::WAITING);
+  EXPECT_EQ(b_.generation().number(), 2);
+  EXPECT_EQ(b_.generation().peers_size(), 2);
+}
+
+TEST_F(GroupsTest, AnExpiredMemberCannotReviveItsGroup) {
+  now_ = absl::Seconds(1);
+  EXPECT_EQ(Poll(spare_), "1 of 2 members are present");
+  EXPECT_THAT(Poll(a_, Request::WAITING), HasSubstr("FAILED_PRECONDITION"));
+}
+
+TEST_F(GroupsTest, RejectsAnInconsistentGeneration) {
+  a_.mutable_generation()->set_source(2);
+  EXPECT_THAT(Poll(a_), HasSubstr("source"));
+  b_.mutable_generation()->mutable_peers(0)->set_id(2);
+  EXPECT_THAT(Poll(b_), HasSubstr("same id"));
+}
+
+}  // namespace
+}  // namespace paramo

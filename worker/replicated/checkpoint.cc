@@ -1,0 +1,98 @@
+#include "worker/replicated/checkpoint.h"
+
+#include <algorithm>
+#include <numeric>
+#include <vector>
+
+#include "common/base/status.h"
+#include "worker/step/client_status.h"
+
+namespace paramo {
+namespace {
+
+constexpr uint32_t kRowFloats = kTensorDimDefault;
+// The record is {in_spare, step % kDigit, step / kDigit}, each exact in f32.
+constexpr uint64_t kRecordKey[] = {0};
+constexpr uint64_t kDigit = 1 << 24;
+
+std::vector<uint64_t> SpareKeys(size_t floats) {
+  std::vector<uint64_t> keys((floats + kRowFloats - 1) / kRowFloats);
+  std::iota(keys.begin(), keys.end(), uint64_t{1});
+  return keys;
+}
+
+}  // namespace
+
+absl::StatusOr<Checkpoint> Checkpoint::Open(Cluster& cluster,
+                                            const JobFile& job,
+                                            bool job_created) {
+  TableSpec spec;
+  spec.name = job.table_prefix + ".checkpoint";
+  spec.dim = kRowFloats;
+  Result<Table> table = cluster.CreateTable(spec);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  Checkpoint checkpoint(*std::move(table));
+  if (job_created) PARAMO_RETURN_IF_ERROR(checkpoint.WriteRecord({}));
+  return checkpoint;
+}
+
+absl::StatusOr<uint64_t> Checkpoint::Load(LocalReplica& replica) const {
+  PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
+  if (record.in_spare) {
+    const std::span<float> state = replica.state();
+    const Result<RowBatch> rows = table_.Read(SpareKeys(state.size()));
+    PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
+    std::copy_n(rows->values.begin(), state.size(), state.begin());
+  } else {
+    PARAMO_RETURN_IF_ERROR(replica.Load());
+  }
+  return record.step;
+}
+
+absl::Status Checkpoint::Save(LocalReplica& replica, uint64_t step) const {
+  PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
+  return Write(replica, {step, !record.in_spare});
+}
+
+absl::Status Checkpoint::Publish(LocalReplica& replica, uint64_t step) const {
+  PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
+  if (!record.in_spare) {
+    if (record.step >= step) return absl::OkStatus();
+    PARAMO_RETURN_IF_ERROR(Write(replica, {step, /*in_spare=*/true}));
+  }
+  return Write(replica, {step, /*in_spare=*/false});
+}
+
+absl::StatusOr<Checkpoint::Record> Checkpoint::ReadRecord() const {
+  std::vector<float> row(kRowFloats);
+  PARAMO_RETURN_IF_ERROR(FromClient(table_.Pull(kRecordKey, row)));
+  if (!std::ranges::all_of(row, [](float x) { return x >= 0 && x < kDigit; })) {
+    return absl::DataLossError("row 0 of table " + table_.name() +
+                               " is not a checkpoint record");
+  }
+  return Record{
+      static_cast<uint64_t>(row[2]) * kDigit + static_cast<uint64_t>(row[1]),
+      row[0] != 0};
+}
+
+absl::Status Checkpoint::WriteRecord(Record record) const {
+  const uint64_t fields[] = {record.in_spare, record.step % kDigit,
+                             record.step / kDigit};
+  std::vector<float> row(kRowFloats);
+  std::ranges::copy(fields, row.begin());
+  return FromClient(table_.Assign(kRecordKey, row).status());
+}
+
+absl::Status Checkpoint::Write(LocalReplica& replica, Record record) const {
+  if (record.in_spare) {
+    const std::vector<uint64_t> keys = SpareKeys(replica.state().size());
+    std::vector<float> rows(keys.size() * kRowFloats);
+    std::ranges::copy(replica.state(), rows.begin());
+    PARAMO_RETURN_IF_ERROR(FromClient(table_.Assign(keys, rows).status()));
+  } else {
+    PARAMO_RETURN_IF_ERROR(replica.Store());
+  }
+  return WriteRecord(record);
+}
+
+}  // namespace paramo

@@ -1,0 +1,46 @@
+// Keeps a replica's state and step in the cluster.
+#pragma once
+
+#include <cstdint>
+#include <utility>
+
+#include "absl/status/statusor.h"
+#include "paramo/cluster.h"
+#include "worker/replicated/local_replica.h"
+#include "worker/step/job_file.h"
+
+namespace paramo {
+
+// Saves alternate between the model's tensors and a spare copy in table
+// PREFIX.checkpoint. Row 0 of that table names the complete copy and is written
+// last, so a writer may die at any point. Threads: one, of one worker at a
+// time.
+class Checkpoint {
+ public:
+  // For a job that was just created, the tensors count as the state of step 0.
+  static absl::StatusOr<Checkpoint> Open(Cluster& cluster, const JobFile& job,
+                                         bool job_created);
+
+  // Returns the step to continue at.
+  absl::StatusOr<uint64_t> Load(LocalReplica& replica) const;
+
+  absl::Status Save(LocalReplica& replica, uint64_t step) const;
+
+  // Saves so that the model's tensors hold the state.
+  absl::Status Publish(LocalReplica& replica, uint64_t step) const;
+
+ private:
+  struct Record {
+    uint64_t step = 0;
+    bool in_spare = false;
+  };
+
+  explicit Checkpoint(Table table) : table_(std::move(table)) {}
+  absl::StatusOr<Record> ReadRecord() const;
+  absl::Status WriteRecord(Record record) const;
+  absl::Status Write(LocalReplica& replica, Record record) const;
+
+  Table table_;
+};
+
+}  // namespace paramo

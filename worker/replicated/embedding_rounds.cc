@@ -1,0 +1,98 @@
+#include "worker/replicated/embedding_rounds.h"
+
+#include <algorithm>
+#include <chrono>
+#include <memory>
+
+#include "common/base/status.h"
+#include "worker/step/client_status.h"
+
+namespace paramo {
+namespace {
+
+absl::Status AwaitResponse(Future<Status>& response,
+                           const std::function<absl::Status()>& check) {
+  if (!response.valid()) return absl::OkStatus();
+  while (!response.wait_for(std::chrono::milliseconds(20))) {
+    PARAMO_RETURN_IF_ERROR(check());
+  }
+  absl::Status status = FromClient(response.get());
+  // Callers answer ABORTED by re-forming the group, which would not help here.
+  if (absl::IsAborted(status)) return absl::UnavailableError(status.message());
+  return status;
+}
+
+}  // namespace
+
+// The next membership reuses the buffers of the pull.
+EmbeddingRounds::~EmbeddingRounds() {
+  AwaitResponse(pull_, [this] {
+    const absl::Status status = check_();
+    return absl::IsCancelled(status) ? status : absl::OkStatus();
+  }).IgnoreError();
+}
+
+absl::Status EmbeddingRounds::AwaitPull() {
+  return AwaitResponse(pull_, check_);
+}
+absl::Status EmbeddingRounds::AwaitPush() {
+  return AwaitResponse(push_, check_);
+}
+
+absl::Status EmbeddingRounds::Pull(std::span<const PullPart> parts,
+                                   uint64_t step) {
+  std::vector<PullPart> rows(parts.begin(), parts.end());
+  std::erase_if(rows, [](const PullPart& part) { return part.whole; });
+  if (!rows.empty()) pull_ = job_.Pull(rows, step);
+  PARAMO_RETURN_IF_ERROR(AwaitPush());
+  return AwaitPull();
+}
+
+// A key may end up in the list twice; the client sums duplicates.
+void EmbeddingRounds::Add(std::span<const PushPart> parts, float weight) {
+  std::vector<Rows>& tables = contribution_.tables;
+  for (const PushPart& part : parts) {
+    if (part.whole) continue;
+    auto rows = std::ranges::find_if(tables, [&](const Rows& one) {
+      return one.part.handle == part.handle;
+    });
+    if (rows == tables.end()) rows = tables.insert(rows, Rows{part});
+    rows->keys.insert(rows->keys.end(), part.keys.begin(), part.keys.end());
+    const auto added = rows->gradients.insert(
+        rows->gradients.end(), part.grads.begin(), part.grads.end());
+    for (float& value : std::span(added, part.grads.size())) value *= weight;
+  }
+}
+
+void EmbeddingRounds::Seal(uint64_t step, uint32_t examples) {
+  contribution_.step = step;
+  contribution_.examples = examples;
+}
+
+absl::Status EmbeddingRounds::AdvanceTo(uint64_t step) {
+  while (clock_ < step) {
+    PARAMO_RETURN_IF_ERROR(AwaitPush());
+    StartPush(contribution_.step == clock_ ? std::exchange(contribution_, {})
+                                           : Contribution());
+  }
+  return absl::OkStatus();
+}
+
+void EmbeddingRounds::StartPush(Contribution contribution) {
+  // Shared with the request, which may outlive this object.
+  auto sent = std::make_shared<Contribution>(std::move(contribution));
+  std::vector<PushPart> parts;
+  for (const Rows& rows : sent->tables) {
+    PushPart& part = parts.emplace_back(rows.part);
+    part.keys = rows.keys;
+    part.grads = rows.gradients;
+  }
+  Promise<Status> promise;
+  push_ = promise.future();
+  job_.Push(parts, {.clock = clock_++, .examples = sent->examples})
+      .then([sent, promise](const Result<PushAck>& ack) mutable {
+        promise.Set(ack.status());
+      });
+}
+
+}  // namespace paramo

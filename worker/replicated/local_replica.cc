@@ -1,0 +1,125 @@
+#include "worker/replicated/local_replica.h"
+
+#include <algorithm>
+#include <bit>
+#include <cstddef>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/check.h"
+#include "common/base/status.h"
+#include "server/rule/row_header.h"
+#include "worker/step/client_status.h"
+#include "worker/step/reference_table.h"
+#include "worker/step/schedule_factor.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kHeaderFloats = sizeof(RowHeader) / sizeof(float);
+constexpr size_t kStepIndex = offsetof(RowHeader, step) / sizeof(float);
+
+size_t BlocksOf(const Tensor& tensor) {
+  const size_t dim = tensor.info().spec.dim;
+  return (tensor.size() + dim - 1) / dim;
+}
+
+// Records are 8-byte aligned.
+size_t RecordFloats(const TableSpec& spec) {
+  return (kHeaderFloats + spec.dim + SlotFloats(spec) + 1) / 2 * 2;
+}
+
+// Removes up to `count` elements from the front of `rest` and returns them.
+template <typename T>
+std::span<T> TakeFront(std::span<T>& rest, size_t count) {
+  count = std::min(count, rest.size());
+  return std::exchange(rest, rest.subspan(count)).first(count);
+}
+
+}  // namespace
+
+LocalReplica::LocalReplica(const std::vector<Tensor>& tensors) {
+  size_t floats = 0;
+  for (const Tensor& tensor : tensors) {
+    floats += BlocksOf(tensor) * RecordFloats(tensor.info().spec);
+  }
+  state_.resize(floats);
+  std::span<float> rest = state_;
+  for (const Tensor& tensor : tensors) {
+    const TableSpec& spec = tensor.info().spec;
+    auto rule = MakeRule(spec.rule.name, spec.rule.params);
+    PARAMO_CHECK(rule.ok());  // creating the tensor made the same check
+    std::vector<float*> records(BlocksOf(tensor));
+    for (float*& record : records)
+      record = TakeFront(rest, RecordFloats(spec)).data();
+    parts_.push_back({tensor, *std::move(rule), std::move(records)});
+  }
+}
+
+void LocalReplica::CopyValues(size_t tensor, std::span<float> values) const {
+  const Part& part = parts_[tensor];
+  for (const float* record : part.records) {
+    const auto block = TakeFront(values, part.tensor.info().spec.dim);
+    std::copy_n(record + kHeaderFloats, block.size(), block.begin());
+  }
+}
+
+absl::Status LocalReplica::Apply(std::span<const float> gradients,
+                                 uint64_t step) {
+  std::vector<float> padded;
+  for (const Part& part : parts_) {
+    const TableSpec& spec = part.tensor.info().spec;
+    const double factor = ScheduleFactor(spec.schedule, step);
+    std::span<const float> rest = TakeFront(gradients, part.tensor.size());
+    for (float* record : part.records) {
+      const auto block = TakeFront(rest, spec.dim);
+      padded.assign(block.begin(), block.end());
+      padded.resize(spec.dim);
+      Clip(spec.clipping, absl::MakeSpan(padded));
+      auto* row = reinterpret_cast<std::byte*>(record);
+      const float* gradient = padded.data();
+      if (part.rule->Apply({spec.dim, &row, &gradient, 1, factor}) > 0) {
+        return absl::OutOfRangeError(
+            absl::StrCat("the update of ", spec.name, " is not finite at step ",
+                         step, "; lower optimizer.lr in the job file"));
+      }
+    }
+  }
+  return absl::OkStatus();
+}
+
+absl::Status LocalReplica::Load() {
+  for (const Part& part : parts_) {
+    const TableSpec& spec = part.tensor.info().spec;
+    const Result<RowBatch> rows = part.tensor.Read();
+    PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
+    std::span<const float> values = rows->values;
+    std::span<const float> slots = rows->slots;
+    for (size_t block = 0; float* record : part.records) {
+      record[kStepIndex] = std::bit_cast<float>(rows->counters[block++].step);
+      std::ranges::copy(TakeFront(values, spec.dim), record + kHeaderFloats);
+      std::ranges::copy(TakeFront(slots, SlotFloats(spec)),
+                        record + kHeaderFloats + spec.dim);
+    }
+  }
+  return absl::OkStatus();
+}
+
+absl::Status LocalReplica::Store() const {
+  for (size_t tensor = 0; const Part& part : parts_) {
+    const TableSpec& spec = part.tensor.info().spec;
+    RowBatch rows;
+    rows.values.resize(part.tensor.size());
+    CopyValues(tensor++, rows.values);
+    for (const float* record : part.records) {
+      const float* slots = record + kHeaderFloats + spec.dim;
+      rows.slots.insert(rows.slots.end(), slots, slots + SlotFloats(spec));
+      rows.counters.push_back({std::bit_cast<uint32_t>(record[kStepIndex])});
+    }
+    PARAMO_RETURN_IF_ERROR(
+        FromClient(part.tensor.Assign(rows.values, rows.state()).status()));
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo
