@@ -5,6 +5,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/collective/reduce.h"
+#include "client/collective/undo_log.h"
 #include "common/base/status.h"
 
 namespace paramo::collective {
@@ -75,15 +76,16 @@ absl::Status Ring::Run(const Operation& call, const void* input, void* output) {
   const Bytes bytes(static_cast<const std::byte*>(input),
                     call.input_count * ElementBytes(call.input_type));
   const bool pair = call.kind == Kind::kSend || call.kind == Kind::kReceive;
-  PARAMO_ASSIGN_OR_RETURN(const Bytes result, pair
-                                                  ? RunPair(call, bytes)
-                                                  : RunCollective(call, bytes));
-  if (!result.empty()) std::memmove(output, result.data(), result.size());
+  PARAMO_ASSIGN_OR_RETURN(
+      const Bytes result,
+      pair ? RunPair(call, bytes) : RunCollective(call, bytes, output));
+  if (!result.empty() && result.data() != output)
+    std::memmove(output, result.data(), result.size());
   return absl::OkStatus();
 }
 
 absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
-                                                Bytes input) {
+                                                Bytes input, void* output) {
   PARAMO_ASSIGN_OR_RETURN(const Bytes all,
                           Gather(std::as_bytes(std::span(&call, 1))));
   std::vector<Operation> calls(size());
@@ -91,7 +93,8 @@ absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
   PARAMO_RETURN_IF_ERROR(CheckCollective(calls));
   if (call.kind == Kind::kBroadcast) return Broadcast(input, call.rank);
   if (size() == 1) return input;
-  return call.kind == Kind::kAllGather ? Gather(input) : Reduce(call, input);
+  return call.kind == Kind::kAllGather ? Gather(input)
+                                       : Reduce(call, input, output);
 }
 
 absl::StatusOr<Ring::Bytes> Ring::RunPair(const Operation& call, Bytes input) {
@@ -127,28 +130,49 @@ absl::StatusOr<Ring::Bytes> Ring::Gather(Bytes input) {
 
 // After size - 1 steps, rank r has the reduction of segment r. An all-reduce
 // then circulates the finished segments, so all ranks get the same bits.
-absl::StatusOr<Ring::Bytes> Ring::Reduce(const Operation& call, Bytes input) {
-  const std::span<std::byte> staging = Stage(input.size());
+//
+// Staging the result would take an extra pass over memory, so an in-place
+// all-reduce works directly on the caller's array and undoes that on failure.
+absl::StatusOr<Ring::Bytes> Ring::Reduce(const Operation& call, Bytes input,
+                                         void* output) {
+  const bool scatter = call.kind == Kind::kReduceScatter;
+  const bool in_place = !scatter && output == input.data();
+  const std::span<std::byte> staging = Stage(kChunkBytes + input.size());
+  const std::span<std::byte> spare = staging.subspan(kChunkBytes);
+  const std::span<std::byte> result(
+      in_place ? static_cast<std::byte*>(output) : spare.data(), input.size());
   const Layout layout = {size(), call.input_count,
                          ElementBytes(call.input_type)};
-  const bool scatter = call.kind == Kind::kReduceScatter;
   const size_t reducing_steps = size() - 1;
   std::vector<size_t> steps;
   link::TransferPlan plan =
       PlanSteps(layout, (mesh_.rank + size() - 1) % size(),
-                (scatter ? 1 : 2) * reducing_steps, input, staging, &steps);
-  plan.on_receive = [&](size_t index) {
-    if (steps[index] >= reducing_steps) return;
-    const std::span<std::byte> chunk = plan.receives[index];
-    const Elements total(chunk.data(), chunk.size() / layout.element_bytes,
+                (scatter ? 1 : 2) * reducing_steps, input, result, &steps);
+  const std::vector<std::span<std::byte>> chunks = plan.receives;
+  for (size_t i = 0; in_place && i < chunks.size(); ++i) {
+    if (steps[i] < reducing_steps)
+      plan.receives[i] = staging.first(chunks[i].size());
+  }
+  UndoLog undo(result, spare);
+  plan.on_receive = [&](size_t i) {
+    if (steps[i] >= reducing_steps) return;
+    if (in_place && steps[i] == 0) undo.Save(plan.sends[i].bytes);
+    if (in_place) undo.Save(chunks[i]);
+    const Elements total(chunks[i].data(),
+                         chunks[i].size() / layout.element_bytes,
                          call.input_type);
-    Accumulate(call.op, total, input.data() + (chunk.data() - staging.data()));
-    if (call.op == ReduceOp::kMean && steps[index] + 1 == reducing_steps)
+    const std::byte* own = input.data() + (chunks[i].data() - result.data());
+    Accumulate(call.op, total, in_place ? staging.data() : own);
+    if (call.op == ReduceOp::kMean && steps[i] + 1 == reducing_steps)
       Divide(total, size());
   };
-  PARAMO_RETURN_IF_ERROR(Transfer(plan, mesh_.next, mesh_.previous));
-  return scatter ? staging.subspan(layout.Begin(mesh_.rank), layout.Begin(1))
-                 : staging;
+  if (absl::Status status = Transfer(plan, mesh_.next, mesh_.previous);
+      !status.ok()) {
+    undo.Restore();
+    return status;
+  }
+  return scatter ? result.subspan(layout.Begin(mesh_.rank), layout.Begin(1))
+                 : result;
 }
 
 absl::StatusOr<Ring::Bytes> Ring::Broadcast(Bytes input, uint32_t root) {

@@ -22,18 +22,20 @@ class Ring {
   Ring(Mesh mesh, link::Waiter& waiter, uint64_t& bytes_sent)
       : mesh_(std::move(mesh)), waiter_(waiter), bytes_sent_(bytes_sent) {}
 
-  // Writes `output` only on success. After any error but INVALID_ARGUMENT the
-  // ring must be destroyed.
+  // Leaves `output` unchanged on failure. After any error but INVALID_ARGUMENT
+  // the ring must be destroyed.
   absl::Status Run(const Operation& call, const void* input, void* output);
 
  private:
   using Bytes = std::span<const std::byte>;
 
   // These return the result, which is valid until the next call.
-  absl::StatusOr<Bytes> RunCollective(const Operation& call, Bytes input);
+  absl::StatusOr<Bytes> RunCollective(const Operation& call, Bytes input,
+                                      void* output);
   absl::StatusOr<Bytes> RunPair(const Operation& call, Bytes input);
   absl::StatusOr<Bytes> Gather(Bytes input);
-  absl::StatusOr<Bytes> Reduce(const Operation& call, Bytes input);
+  absl::StatusOr<Bytes> Reduce(const Operation& call, Bytes input,
+                               void* output);
   absl::StatusOr<Bytes> Broadcast(Bytes input, uint32_t root);
 
   std::span<std::byte> Stage(size_t bytes);

@@ -48,7 +48,11 @@ void RunCall(Operation::Kind kind, std::span<const std::byte> stream) {
   std::vector<int32_t> output = before;
   const Operation call =
       Operation::Of(kind, input, output, ReduceOp::kSum, /*rank=*/1);
-  PARAMO_CHECK(ring.Run(call, input.data(), output.data()).ok() ||
+  PARAMO_CHECK(ring.Run(call,
+                        kind == Operation::Kind::kAllReduce ? output.data()
+                                                            : input.data(),
+                        output.data())
+                   .ok() ||
                output == before);
 }
 

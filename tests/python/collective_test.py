@@ -166,6 +166,24 @@ def test_abort_ends_a_call_and_the_group_reforms(pair):
     assert (first.generation, first.source) == (2, 1)
 
 
+def test_an_all_reduce_that_fails_midway_restores_the_array(pair):
+    pool, *groups = pair
+    original = np.arange(1, 16_000_004, dtype=np.float32)
+    for _ in range(20):  # until the abort arrives before the call completes
+        arrays = [original.copy(), original.copy()]
+        calls = list(map(pool.submit, [g.all_reduce for g in groups], arrays))
+        while arrays[0][0] == 1 and not calls[0].done():
+            pass
+        for group in groups:
+            group.abort()
+        for call, array in zip(calls, arrays, strict=True):
+            assert np.array_equal(array, original * (1 if call.exception() else 2))
+        if any(call.exception() for call in calls):
+            return
+        list(pool.map(paramo.Group.reform, groups))
+    pytest.fail("no call was aborted")
+
+
 def test_a_wrong_advertised_address_is_reported(local, cluster, name):
     with (socket.socket() as refusing, ThreadPoolExecutor(1) as pool,
           paramo.connect(local.address) as other):
