@@ -129,8 +129,11 @@ class RingGroup final : public Group {
       if (current_.topology.addresses != before) attempt = 1;
       absl::StatusOr<Mesh> mesh =
           Mesh::Connect(current_.topology, endpoint_, waiter);
-      if (mesh.ok()) ring_.emplace(*std::move(mesh), waiter_, bytes_sent_);
-      if (mesh.ok() || absl::IsCancelled(mesh.status())) return mesh.status();
+      if (mesh.ok()) {
+        ring_.emplace(*std::move(mesh), waiter_, bytes_sent_);
+        return absl::OkStatus();
+      }
+      if (absl::IsCancelled(mesh.status())) return mesh.status();
       // If the generation has ended, a peer had the failure and reports it.
       if (attempt >= kConnectAttempts && rendezvous_.status().ok()) {
         return absl::UnavailableError(mesh.status().message());

@@ -12,13 +12,17 @@ from storage_cluster import TIMEOUT, StorageCluster, wait_until
 
 
 class Members:
-    """Processes of collective_member.py, which checks its state at each step."""
+    """Processes of collective_member.py, which checks its own state."""
 
     def __init__(self, address, directory):
         self.directory = directory
         self.command = [
-            sys.executable, Path(__file__).with_name("collective_member.py"),
-            address, "faults", directory / "stop"]
+            sys.executable,
+            Path(__file__).with_name("collective_member.py"),
+            address,
+            "faults",
+            directory / "stop",
+        ]
         self.outputs = {}
         self.running = []
         self.generation = self.step = 0
@@ -30,20 +34,28 @@ class Members:
         self.outputs[self.running[-1]] = path
 
     def last_lines(self):
-        return {("0 0 0\n" + self.outputs[member].read_text()).split("\n")[-2]
-                for member in self.running}
+        return {
+            ("0 0 0\n" + self.outputs[member].read_text()).split("\n")[-2]
+            for member in self.running
+        }
 
     def await_generation(self):
         """Waits until the running members train in a newer generation."""
+
         def formed():
             assert all(member.poll() is None for member in self.running)
             line, *others = self.last_lines()
             generation, size, step = map(int, line.split())
-            if others or generation <= self.generation or size != len(self.running):
+            if (
+                others
+                or generation <= self.generation
+                or size != len(self.running)
+            ):
                 return False
             assert step > self.step
             self.generation, self.step = generation, step
             return True
+
         wait_until(formed)
 
     def finish(self):
@@ -81,8 +93,11 @@ def test_state_survives_faults_in_random_order(servers, members):
         victim = members.running.pop(rng.randrange(3))
         if fault == "coordinator":
             servers.kill("coordinator")
-        victim.send_signal({"stop": signal.SIGSTOP, "interrupt": signal.SIGINT}
-                           .get(fault, signal.SIGKILL))
+        victim.send_signal(
+            {"stop": signal.SIGSTOP, "interrupt": signal.SIGINT}.get(
+                fault, signal.SIGKILL
+            )
+        )
         servers.start()
         members.await_generation()
         if fault == "stop":

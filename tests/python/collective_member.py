@@ -12,8 +12,10 @@ import paramo
 
 address, name, stop_file = sys.argv[1:]
 weights, moments = np.zeros(300_001), np.zeros(3, np.int64)
-with paramo.connect(address) as cluster, cluster.group(
-        name, 3, state=[weights, moments], lease=1.5) as group:
+with (
+    paramo.connect(address) as cluster,
+    cluster.group(name, 3, state=[weights, moments], lease=1.5) as group,
+):
     step, printed = group.step, 0
     while True:
         assert (weights == step).all() and (moments == 2 * step).all()

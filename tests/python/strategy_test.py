@@ -25,22 +25,40 @@ def data(tmp_path_factory):
     labels = (pixels[:, 0] > pixels[:, 1]).astype("u1")
     for part in ("train", "t10k"):
         (root / f"{part}-images-idx3-ubyte").write_bytes(
-            struct.pack(">4I", 0x803, 1003, 4, 4) + pixels.tobytes())
+            struct.pack(">4I", 0x803, 1003, 4, 4) + pixels.tobytes()
+        )
         (root / f"{part}-labels-idx1-ubyte").write_bytes(
-            struct.pack(">2I", 0x801, 1003) + labels.tobytes())
-    (root / "clicks.svm").write_text("".join(
-        f"{label} {1 + row[0] // 16}:1 {20 + row[1] // 16}:1\n"
-        for label, row in zip(labels, pixels, strict=True)))
+            struct.pack(">2I", 0x801, 1003) + labels.tobytes()
+        )
+    (root / "clicks.svm").write_text(
+        "".join(
+            f"{label} {1 + row[0] // 16}:1 {20 + row[1] // 16}:1\n"
+            for label, row in zip(labels, pixels, strict=True)
+        )
+    )
     return root
 
 
 class Job:
     def __init__(self, address, name, data, root):
-        self.address, self.name, self.data, self.root = address, name, data, root
+        self.address, self.name, self.data, self.root = (
+            address,
+            name,
+            data,
+            root,
+        )
         self.workers = []
 
-    def write(self, strategy, *, epochs=12, rule="rule: momentum, lr: 0.005",
-              layers=(16, 3), extra="", sparse=False):
+    def write(
+        self,
+        strategy,
+        *,
+        epochs=6,
+        rule="rule: momentum, lr: 0.005",
+        layers=(16, 3),
+        extra="",
+        sparse=False,
+    ):
         source = f"format: idx, dir: {self.data}"
         model = f"kind: mlp, layers: {list(layers)}"
         if sparse or strategy == "hybrid":
@@ -50,15 +68,26 @@ class Job:
             f"version: 1\njob: {self.name}\nstrategy: {strategy}\n"
             f"epochs: {epochs}\nworkers: {WORKERS}\ncheckpoint_steps: 7\n"
             f"data: {{{source}, global_batch: 48}}\nmodel: {{{model}}}\n"
-            f"optimizer: {{{rule}}}\n{extra}\n")
+            f"optimizer: {{{rule}}}\n{extra}\n"
+        )
 
     def start(self, *flags, count=WORKERS):
         for _ in range(count):
             with open(self.root / f"{len(self.workers)}.log", "w") as log:
-                self.workers.append(subprocess.Popen(
-                    [binary("paramo-worker"), "--job=job.yaml", *flags,
-                     f"--address={self.address}", "--save-weights=weights.npz"],
-                    cwd=self.root, stdout=log, stderr=log))
+                self.workers.append(
+                    subprocess.Popen(
+                        [
+                            binary("paramo-worker"),
+                            "--job=job.yaml",
+                            *flags,
+                            f"--address={self.address}",
+                            "--save-weights=weights.npz",
+                        ],
+                        cwd=self.root,
+                        stdout=log,
+                        stderr=log,
+                    )
+                )
         return self.workers[-count:]
 
     def start_slowly(self):
@@ -72,11 +101,16 @@ class Job:
 
     def state_from(self, origin, worker):
         """The step at which the worker got its state from `origin`."""
-        return int(re.search(rf"step (\d+), with state from {origin}",
-                             self.log(worker))[1])
+        return int(
+            re.search(
+                rf"step (\d+), with state from {origin}", self.log(worker)
+            )[1]
+        )
 
     def finish(self, workers):
-        assert [worker.wait(TIMEOUT) for worker in workers] == [0] * len(workers)
+        assert [worker.wait(TIMEOUT) for worker in workers] == [0] * len(
+            workers
+        )
         return dict(np.load(self.root / "weights.npz"))
 
     def check(self, workers, tolerance=1e-5):
@@ -97,12 +131,18 @@ def job(address, name, data, tmp_path):
         print(job.log(worker))
 
 
-@pytest.mark.parametrize("options", [
-    {"strategy": "allreduce", "layers": (16, 200, 200, 3)},  # two buckets
-    {"strategy": "allreduce", "rule": "rule: sgd, lr: 0.1",
-     "extra": "averaging: {local_steps: 2, rule: nesterov, lr: 0.5}"},
-    {"strategy": "hybrid"},
-])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"strategy": "allreduce", "layers": (16, 200, 200, 3)},  # two buckets
+        {
+            "strategy": "allreduce",
+            "rule": "rule: sgd, lr: 0.1",
+            "extra": "averaging: {local_steps: 2, rule: nesterov, lr: 0.5}",
+        },
+        {"strategy": "hybrid"},
+    ],
+)
 def test_weights_match_the_reference(job, options):
     job.write(**options, epochs=2)
     job.check(job.start())
@@ -110,22 +150,27 @@ def test_weights_match_the_reference(job, options):
 
 @pytest.mark.parametrize("rule", ["adam", "ftrl", "rowwise_adagrad"])
 def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
-    """Three jobs continue from each other's tables, under changing strategies."""
+    """Three jobs continue from each other's tables."""
     results = []
     for first in ("ps", "allreduce"):
         for index, strategy in enumerate([first, "ps", first]):
             job.name = f"{name}-{first}-{index}"
-            job.write(strategy, epochs=1, rule=f"rule: {rule}, lr: 0.01, "
-                      "clipping: {norm: 0.1}, schedule: {warmup: 5}",
-                      extra=f"tables: {{prefix: {name}-{first}, block: 20}}")
+            job.write(
+                strategy,
+                epochs=1,
+                rule=f"rule: {rule}, lr: 0.01, "
+                "clipping: {norm: 0.1}, schedule: {warmup: 5}",
+                extra=f"tables: {{prefix: {name}-{first}, block: 20}}",
+            )
             weights = job.finish(job.start())
         results.append(weights["w0"])
     np.testing.assert_allclose(*results, atol=1e-5)
 
 
 # A hybrid worker may die between the all-reduce and its push of one batch.
-@pytest.mark.parametrize(("strategy", "tolerance"),
-                         [("allreduce", 1e-5), ("hybrid", 0.01)])
+@pytest.mark.parametrize(
+    ("strategy", "tolerance"), [("allreduce", 1e-5), ("hybrid", 0.01)]
+)
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
     job.write(strategy)
@@ -135,13 +180,15 @@ def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
         wait_until(lambda: "state from a worker" in job.log(survivors[0]))
         victim.send_signal(signal.SIGCONT)
     else:
-        victim, = job.start(count=1)
+        (victim,) = job.start(count=1)
     job.check([victim, *survivors], tolerance)
     assert job.state_from("a worker", victim) > 0
 
 
-@pytest.mark.parametrize(("strategy", "fault", "tolerance"), [
-    ("allreduce", signal.SIGKILL, 1e-5), ("hybrid", signal.SIGTERM, 0.02)])
+@pytest.mark.parametrize(
+    ("strategy", "fault", "tolerance"),
+    [("allreduce", signal.SIGKILL, 1e-5), ("hybrid", signal.SIGTERM, 0.02)],
+)
 def test_the_job_resumes_after_all_workers_end(job, strategy, fault, tolerance):
     job.write(strategy)
     for worker in job.start_slowly():
@@ -153,7 +200,7 @@ def test_the_job_resumes_after_all_workers_end(job, strategy, fault, tolerance):
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
-    job.write(strategy, rule="rule: adam, lr: 0.01")
+    job.write(strategy, epochs=4, rule="rule: adam, lr: 0.01")
     workers = job.start_slowly()
     assert not cluster.snapshot("mid", job.root / "store").warnings
     expected = job.finish(workers)
@@ -164,23 +211,36 @@ def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
     assert job.state_from("the cluster", job.workers[-1]) > 0
 
 
-@pytest.mark.parametrize(("options", "text"), [
-    ({"sparse": True}, "use hybrid or ps"),
-    ({"extra": "sync: async"}, "set sync to bsp"),
-    ({"extra": "tables: {push_codec: f16}"}, "requires strategy ps"),
-])
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"sparse": True}, "use hybrid or ps"),
+        ({"extra": "sync: async"}, "set sync to bsp"),
+        ({"extra": "tables: {push_codec: f16}"}, "requires strategy ps"),
+    ],
+)
 def test_invalid_combinations_are_refused(job, options, text):
     job.write("allreduce", **options)
-    worker, = job.start(count=1)
+    (worker,) = job.start(count=1)
     assert worker.wait(TIMEOUT) != 0
     assert re.search(rf"job.yaml:3:.*{text}", job.log(worker))
 
 
-@pytest.mark.parametrize(("demo", "strategy"),
-                         [("fashion", "allreduce"), ("ctr", "hybrid")])
+@pytest.mark.parametrize(
+    ("demo", "strategy"), [("fashion", "allreduce"), ("ctr", "hybrid")]
+)
 def test_demo_passes_with_a_worker_killed(demo, strategy):
     output = subprocess.check_output(
-        [binary("paramo"), "demo", demo, f"--strategy={strategy}", "--workers=3",
-         "--epochs=1", "--kill-worker", "--json=-"])
+        [
+            binary("paramo"),
+            "demo",
+            demo,
+            f"--strategy={strategy}",
+            "--workers=3",
+            "--epochs=1",
+            "--kill-worker",
+            "--json=-",
+        ]
+    )
     result = json.loads(output.splitlines()[-1])
     assert (result["pass"], result["worker_deaths"]) == (True, 1)

@@ -23,7 +23,9 @@ class Lanes {
   // Cost: proportional to the distance from the previous call's step.
   std::vector<BatchId> At(uint64_t step) {
     std::vector<BatchId> batches;
-    for (auto& [shard, first_step] : cursors_) {
+    for (Cursor& cursor : cursors_) {
+      uint64_t& shard = cursor.shard;
+      uint64_t& first_step = cursor.first_step;
       while (step < first_step) {
         shard -= cursors_.size();
         first_step -= plan_.BatchesIn(shard);

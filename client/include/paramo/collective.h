@@ -38,8 +38,8 @@ struct BasicElements {
   BasicElements(Void* first, size_t elements, ElementType element_type)
       : data(first), count(elements), type(element_type) {}
   template <std::ranges::contiguous_range Range>
-  BasicElements(
-      Range&& range)  // NOLINT(bugprone-forwarding-reference-overload)
+  // NOLINTNEXTLINE(bugprone-forwarding-reference-overload): it is constrained
+  BasicElements(Range&& range)
       : BasicElements(std::ranges::data(range), std::ranges::size(range),
                       ElementTypeOf(std::ranges::data(range))) {}
   template <typename Other>

@@ -200,7 +200,7 @@ class Group:
         self.close()
 
     def _synchronize(self) -> bool:
-        """Copies all of the source's state, or returns False and copies none."""
+        """Copies the source's whole state, or returns False and none of it."""
         with self._use():
             (self.rank, self.size, self.generation, self.step,
              self.source) = self._core.describe()
@@ -269,14 +269,15 @@ def _view(array: Any) -> NDArray[Any]:
     except (TypeError, ValueError) as error:
         raise _invalid(f"expected an array in host memory: {error}") from None
     if view.dtype not in _TYPES:
-        raise _invalid(f"the array's type is {view.dtype}; convert it to one of "
+        raise _invalid(f"the array's type is {view.dtype}; use one of "
                        + ", ".join(map(str, _TYPES)))
     return view
 
 
 def _readable(array: Any) -> NDArray[Any]:
     view = _view(array)
-    return view if view.flags.c_contiguous and view.flags.aligned else view.copy()
+    usable = view.flags.c_contiguous and view.flags.aligned
+    return view if usable else view.copy()
 
 
 def _writable(array: Any) -> NDArray[Any]:
