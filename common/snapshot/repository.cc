@@ -233,17 +233,19 @@ absl::StatusOr<std::optional<v1::Manifest>> SnapshotRepository::Begin(
     if (std::binary_search(names->begin(), names->end(), options.name)) {
       return NameTaken(store_, options.name);
     }
-    PARAMO_ASSIGN_OR_RETURN(const PendingMap all, LoadPending(store_));
-    for (const auto& [id, pending] : all) {
+    PARAMO_ASSIGN_OR_RETURN(PendingMap unfinished, LoadPending(store_));
+    PARAMO_ASSIGN_OR_RETURN(auto manifests,
+                            ManifestsOf(store_, options.cluster_id));
+    // A paused writer would withdraw its manifest if its marker disappeared.
+    for (const v1::Manifest& done : manifests) unfinished.erase(done.id());
+    for (const auto& [id, pending] : unfinished) {
       // A failed cleanup must not prevent a new snapshot.
       if (pending.cluster_id() == options.cluster_id) {
         Abort(id, options.now).IgnoreError();
       }
     }
-    if (options.incremental) {
-      PARAMO_ASSIGN_OR_RETURN(auto manifests,
-                              ManifestsOf(store_, options.cluster_id));
-      if (!manifests.empty()) parent = std::move(manifests.front());
+    if (options.incremental && !manifests.empty()) {
+      parent = std::move(manifests.front());
     }
   }
   PARAMO_RETURN_IF_ERROR(WritePending(store_, options, parent));
@@ -278,7 +280,7 @@ absl::Status SnapshotRepository::Commit(const v1::Manifest& manifest) const {
   // A process that removed the marker meanwhile may be deleting the chunks.
   absl::Status pending = CheckPending(store_, manifest);
   if (absl::IsAborted(pending)) PARAMO_RETURN_IF_ERROR(store_.Delete(key));
-  // A marker that stays is removed by the next Begin.
+  // A marker that stays expires like an abandoned one.
   if (pending.ok()) store_.Delete(PendingKey(manifest.id())).IgnoreError();
   return pending;
 }

@@ -158,6 +158,19 @@ TEST_F(RepositoryTest, DeposedCoordinatorNeverLeavesAnIncompleteSnapshot) {
       [](BlobStore& store) { EXPECT_EQ(Take(store, 3), absl::OkStatus()); });
 }
 
+TEST_F(RepositoryTest, DeposedCoordinatorKeepsASnapshotThatWasListed) {
+  bool listed = false;
+  Interleave(
+      [&](BlobStore& store) {
+        Take(store, 2).IgnoreError();
+        EXPECT_TRUE(!listed || repository_.Load("s2").ok());
+      },
+      [&](BlobStore& store) {
+        listed = repository_.Load("s2").ok();
+        EXPECT_EQ(Take(store, 3), absl::OkStatus());
+      });
+}
+
 TEST_F(RepositoryTest, UnfinishedSnapshotsAreCleanedUp) {
   ASSERT_TRUE(Prepare(*store_, 1).ok());
   ASSERT_TRUE(Prepare(*store_, 2, kCluster + 1).ok());
