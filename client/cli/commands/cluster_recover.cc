@@ -111,8 +111,9 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
 std::string ToText(const Report& report) {
   std::string text =
       report.store.rebuilt()
-          ? "Rebuilt the coordinator's tables and shard map from the servers. "
-            "Jobs are not recovered; start them again.\n"
+          ? "Rebuilt the coordinator's tables and shard map from the servers.\n"
+            "Jobs and snapshot schedules are not recovered: start the jobs "
+            "again, and check `paramo snapshot schedules`.\n"
           : "The coordinator's state is current.\n";
   if (!report.store.missing_servers().empty()) {
     absl::StrAppend(&text, "Changes that reached only server ",

@@ -21,6 +21,8 @@ class BadInputTest : public CoordinatorTest {
   BadInputTest() {
     v1::CreateTableReply reply;
     EXPECT_TRUE(Call(&Stub::CreateTable, Table("there"), &reply).ok());
+    v1::OpenSessionReply session;  // the first one publishes a block of ids
+    EXPECT_TRUE(Call(&v1::Coordinator::Stub::OpenSession, {}, &session).ok());
     before_ = State().SerializeAsString();
   }
   ~BadInputTest() override {

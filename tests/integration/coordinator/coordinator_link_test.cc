@@ -132,6 +132,7 @@ TEST_F(CoordinatorLinkTest, ACoordinatorThatIsBackIsWatchedAgain) {
   auto started = Coordinator::Start(options);
   ASSERT_TRUE(started.ok()) << started.status();
   coordinator_ = *std::move(started);
+  stub_ = v1::Coordinator::NewStub(MakeControlChannel(address_));
   for (int i = 0; i < 3; ++i) {
     v1::CreateTableReply reply;
     const grpc::Status made = Call(&v1::Coordinator::Stub::CreateTable,
