@@ -7,6 +7,7 @@ list(APPEND CMAKE_MODULE_PATH ${PROJECT_SOURCE_DIR}/deploy/cmake)
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache
 include(paramo_dependencies)  # every third-party package, found in one place
 include(paramo_targets)       # paramo_library, paramo_binary, paramo_test
+include(paramo_cuda)          # PARAMO_CUDA, paramo_cuda_module
 
 add_subdirectory(proto)
 add_subdirectory(common)

@@ -12,6 +12,7 @@
 #include "client/python/bind.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
+#include "paramo/nccl.h"
 
 namespace paramo::python {
 namespace {
@@ -48,16 +49,31 @@ class GroupHandle {
 
   // A forked child has none of the threads, and must not close the links.
   ~GroupHandle() {
-    if (getpid() != process_) std::ignore = group_.release();
+    if (getpid() == process_) return;
+    std::ignore = nccl_.release();
+    std::ignore = group_.release();
   }
 
   Group& group() { return *group_; }
+  Collective& nccl() { return *nccl_; }  // after OpenNccl
   bool left() const { return group_ == nullptr; }
   void Interrupt() { closing_ = true; }
+
+  void OpenNccl(int device, int64_t timeout_ms) {
+    Block([&] {
+      auto connected =
+          ConnectNccl(*group_, {device, std::chrono::milliseconds(timeout_ms),
+                                [this] { return closing_ || SignalRaised(); }});
+      Status status = connected.status();
+      if (status.ok()) nccl_ = *std::move(connected);
+      return status;
+    });
+  }
 
   void Leave() {
     std::unique_ptr<Group> group = std::move(group_);
     const py::gil_scoped_release released;
+    nccl_ = nullptr;
     group = nullptr;
   }
 
@@ -84,6 +100,7 @@ class GroupHandle {
   const pid_t process_ = getpid();
   std::atomic<bool> closing_ = false;
   std::unique_ptr<Group> group_;
+  std::unique_ptr<Collective> nccl_;  // borrows group_
 };
 
 // `argument` is the ReduceOp, the root or the peer.
@@ -133,6 +150,12 @@ void BindGroup(py::module_& module) {
            [](GroupHandle& self, const std::string& name, const RawArray& from,
               const RawArray& to, uint32_t argument) {
              RunCollective(self.group(), name, from, to, argument);
+           })
+      .def("open_nccl", &GroupHandle::OpenNccl)
+      .def("run_nccl",
+           [](GroupHandle& self, const std::string& name, const RawArray& from,
+              const RawArray& to, uint32_t argument) {
+             RunCollective(self.nccl(), name, from, to, argument);
            })
       .def("reform",
            [](GroupHandle& self, uint64_t step) {

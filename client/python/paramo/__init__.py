@@ -20,6 +20,7 @@ from paramo.futures import Future
 from paramo.group import Group
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
+from paramo.nccl import Nccl
 from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
@@ -46,7 +47,7 @@ __all__ = [
     "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition", "Future",
     "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
-    "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
+    "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
     "RMSprop", "ResourceExhausted", "Round", "RowBatch", "RowwiseAdagrad",
     "Rule", "SGD", "SSP", "SchemaMismatch", "SessionExpired", "Shard",
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",

@@ -1,4 +1,4 @@
-// What every backend of Compute must do. A new one adds its maker below.
+// What every backend of Compute must do. tests/device runs it on devices.
 #include "worker/compute/compute.h"
 
 #include <gmock/gmock.h>
@@ -11,17 +11,13 @@
 #include <vector>
 
 #include "common/base/random.h"
+#include "tests/unit/worker/compute/compute_conformance.h"
 
 namespace paramo {
 namespace {
 
 using ::testing::ElementsAre;
 using ::testing::FloatNear;
-
-struct Backend {
-  const char* name;
-  std::unique_ptr<Compute> (*make)();
-};
 
 std::vector<float> Random(size_t count, uint64_t seed) {
   BitGen random(seed);
@@ -30,11 +26,6 @@ std::vector<float> Random(size_t count, uint64_t seed) {
     value = static_cast<float>(random.Uniform() * 2 - 1);
   return values;
 }
-
-class ComputeTest : public ::testing::TestWithParam<Backend> {
- protected:
-  std::unique_ptr<Compute> compute_ = GetParam().make();
-};
 
 TEST_P(ComputeTest, GemmEqualsTheNaiveLoop) {
   const std::tuple<size_t, size_t, size_t> shapes[] = {

@@ -1,0 +1,75 @@
+# Sets PARAMO_HAS_CUDA and PARAMO_HAS_NCCL. Only modules that are loaded at run
+# time link NVIDIA's libraries (common/cuda/module.h).
+set(PARAMO_CUDA AUTO CACHE STRING "Build the CUDA modules: AUTO, ON or OFF")
+set(PARAMO_CUDA_ARCHITECTURES 75 CACHE STRING
+  "Compute capabilities in ascending order; the last is also embedded as PTX")
+set(PARAMO_HAS_CUDA OFF)
+set(PARAMO_HAS_NCCL OFF)
+string(TOUPPER "${PARAMO_CUDA}" cuda_mode)
+if(cuda_mode STREQUAL OFF)
+  return()
+elseif(NOT cuda_mode MATCHES "^(AUTO|ON)$")
+  message(FATAL_ERROR "PARAMO_CUDA is `${PARAMO_CUDA}`; expected AUTO, ON or OFF")
+endif()
+
+find_package(CUDAToolkit 12 QUIET)
+set(cuda_error "CUDA toolkit 12 or later with cuBLAS was not found; set CUDAToolkit_ROOT")
+set(cuda_failed TRUE)
+if(CUDAToolkit_FOUND AND CUDAToolkit_NVCC_EXECUTABLE AND TARGET CUDA::cublas)
+  # Fails if nvcc does not support the host compiler.
+  execute_process(COMMAND ${CUDAToolkit_NVCC_EXECUTABLE} -x cu -E /dev/null
+    RESULT_VARIABLE cuda_failed ERROR_VARIABLE cuda_error OUTPUT_QUIET)
+endif()
+if(cuda_failed)
+  if(cuda_mode STREQUAL ON)
+    message(FATAL_ERROR "PARAMO_CUDA is ON, but: ${cuda_error}")
+  endif()
+  message(STATUS "Building without CUDA: ${cuda_error}")
+  return()
+endif()
+set(PARAMO_HAS_CUDA ON)
+
+find_path(NCCL_INCLUDE_DIR nccl.h HINTS ${CUDAToolkit_INCLUDE_DIRS})
+find_library(NCCL_LIBRARY nccl HINTS ${CUDAToolkit_LIBRARY_DIR})
+if(NCCL_INCLUDE_DIR AND NCCL_LIBRARY)
+  file(STRINGS ${NCCL_INCLUDE_DIR}/nccl.h nccl_nonblocking REGEX ncclInProgress)
+endif()
+if(nccl_nonblocking)
+  set(PARAMO_HAS_NCCL ON)
+else()
+  message(STATUS "Building without NCCL: version 2.14 or later was not found")
+endif()
+
+# paramo_cuda_module(paramo_x SOURCES ... DEPS ...)
+#   bin/libparamo_x.so, and paramo_x_objects, which the tests link against an
+#   emulator instead of DEPS.
+function(paramo_cuda_module name)
+  cmake_parse_arguments(ARG "" "" "SOURCES;DEPS" ${ARGN})
+  add_library(${name}_objects OBJECT ${ARG_SOURCES})
+  target_include_directories(${name}_objects SYSTEM PUBLIC ${CUDAToolkit_INCLUDE_DIRS})
+  target_link_libraries(${name}_objects PUBLIC paramo::common_base)
+  add_library(${name} MODULE $<TARGET_OBJECTS:${name}_objects>)
+  target_link_libraries(${name} PRIVATE paramo::common_base CUDA::cudart ${ARG_DEPS})
+  set_target_properties(${name} PROPERTIES
+    LIBRARY_OUTPUT_DIRECTORY ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}
+    INSTALL_RPATH_USE_LINK_PATH ON)
+  if(NOT PARAMO_SANITIZE)
+    target_link_options(${name} PRIVATE -Wl,--no-undefined)
+  endif()
+endfunction()
+
+# Adds a .cu file to `target`. CMake's CUDA language is not enabled, because it
+# supports C++20 only from CMake 3.25.2.
+function(paramo_cuda_source target source)
+  foreach(arch ${PARAMO_CUDA_ARCHITECTURES})
+    list(APPEND code -gencode=arch=compute_${arch},code=sm_${arch})
+    set(ptx -gencode=arch=compute_${arch},code=compute_${arch})
+  endforeach()
+  get_filename_component(name ${source} NAME)
+  set(object ${CMAKE_CURRENT_BINARY_DIR}/${name}.o)
+  add_custom_command(OUTPUT ${object} DEPENDS ${source} DEPFILE ${object}.d VERBATIM
+    COMMAND ${CUDAToolkit_NVCC_EXECUTABLE} -std=c++20 -O1 --fmad=false ${code} ${ptx}
+      -Werror=cross-execution-space-call -Xcompiler=-fPIC -I${PROJECT_SOURCE_DIR}
+      -MD -MF ${object}.d -c ${CMAKE_CURRENT_SOURCE_DIR}/${source} -o ${object})
+  target_sources(${target} PRIVATE ${object})
+endfunction()

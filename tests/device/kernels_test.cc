@@ -1,0 +1,152 @@
+#include <algorithm>
+#include <bit>
+#include <cmath>
+#include <map>
+#include <numeric>
+#include <vector>
+
+#include "common/base/random.h"
+#include "common/codec/codec.h"
+#include "tests/device/device_fixture.h"
+#include "tests/unit/worker/compute/compute_conformance.h"
+#include "worker/model/device/key_index.h"
+
+namespace paramo {
+namespace {
+
+template <typename Pointer>
+constexpr bool kReadable = requires(Pointer p) {
+  *p;
+}
+|| requires(Pointer p) { p[0]; }
+|| std::is_convertible_v<Pointer, const void*>;
+static_assert(kReadable<float*> && !kReadable<DeviceFloats>);
+
+// Runs each method of Compute as upload, kernel and download.
+class DeviceCompute final : public Compute {
+ public:
+  explicit DeviceCompute(std::unique_ptr<Device> device)
+      : device_(std::move(device)) {}
+  ~DeviceCompute() override { EXPECT_EQ(device_->status(), absl::OkStatus()); }
+
+  void Gemm(Transpose ta, Transpose tb, size_t m, size_t n, size_t k,
+            const float* a, const float* b, float* c) override {
+    const auto out = Up(c, m * n);
+    device_->Gemm(ta, tb, m, n, k, Up(a, m * k), Up(b, k * n), out);
+    device_->CopyToHost(out, {c, m * n});
+  }
+  void AddBias(size_t m, size_t n, const float* bias, float* x) override {
+    const kernel::AddBias k{n, Up(bias, n), Up(x, m * n)};
+    Run(m * n, k, k.x, x);
+  }
+  void SumRows(size_t m, size_t n, const float* x, float* out) override {
+    const kernel::SumRows k{m, n, Up(x, m * n), Up(out, n)};
+    Run(n, k, k.out, out);
+  }
+  void Relu(size_t count, float* x) override {
+    const kernel::Relu k{Up(x, count)};
+    Run(count, k, k.x, x);
+  }
+  void ReluGradient(size_t count, const float* y, float* gradient) override {
+    const kernel::ReluGradient k{Up(y, count), Up(gradient, count)};
+    Run(count, k, k.gradient, gradient);
+  }
+  double SoftmaxCrossEntropy(size_t m, size_t n, const float* logits,
+                             const int32_t* labels, float* gradient) override {
+    const kernel::SoftmaxLoss k{n, 1.0f / m, Up(labels, m), Up(logits, m * n),
+                                device_->Allocate(m)};
+    std::vector<float> losses(m);
+    Run(m, k, k.losses, losses.data());
+    device_->CopyToHost(k.logits, {gradient, m * n});
+    return std::accumulate(losses.begin(), losses.end(), 0.0) / m;
+  }
+  void ArgMax(size_t m, size_t n, const float* x, int32_t* out) override {
+    const kernel::ArgMax k{n, Up(x, m * n), Up(out, m)};
+    Run(m, k, k.out, out);
+  }
+
+ private:
+  template <typename T>
+  DevicePtr<T> Up(const T* values, size_t count) {
+    return device_->Upload<T>({values, count});
+  }
+  template <typename T>
+  void Run(size_t items, const kernel::Any& k, DevicePtr<T> result, T* out) {
+    device_->Launch(items, k);
+    device_->CopyToHost(result, {out, items});
+  }
+
+  std::unique_ptr<Device> device_;
+};
+
+absl::StatusOr<std::unique_ptr<Compute>> MakeDeviceCompute() {
+  PARAMO_ASSIGN_OR_RETURN(auto device, OpenDevice(0));
+  return std::make_unique<DeviceCompute>(std::move(device));
+}
+
+INSTANTIATE_TEST_SUITE_P(One, ComputeTest,
+                         ::testing::Values(Backend{"cuda", MakeDeviceCompute}));
+
+class KernelTest : public DeviceFixture {};
+INSTANTIATE_TEST_SUITE_P(One, KernelTest, ::testing::Values("cuda"));
+
+TEST_P(KernelTest, SumsByKeyInTheOrderOfTheBatch) {
+  Device& device = devices_->device(0);
+  for (const size_t n : {0, 1, 2, 257, 50000}) {
+    BitGen random(n);
+    std::vector<uint64_t> keys(n);
+    std::vector<float> terms(n);
+    std::map<uint64_t, float> expected;
+    for (size_t i = 0; i < n; ++i) {
+      keys[i] = i % 7 == 0 ? UINT64_MAX : Mix64(random.Below(n / 4 + 1));
+      terms[i] = random.Uniform();
+      expected[keys[i]] += terms[i];
+    }
+    device.Reset();
+    const KeyIndex index(device, keys);
+    std::vector<uint64_t> distinct;
+    index.FetchDistinct(distinct);
+    ASSERT_EQ(distinct.size(), expected.size());
+    EXPECT_TRUE(std::is_sorted(distinct.begin(), distinct.end()));
+    std::vector<float> sums(distinct.size());
+    const DeviceFloats out = device.Allocate(sums.size());
+    index.SumByKey(device.Upload<float>(terms), 1, {0, n}, sums.size(), out);
+    device.CopyToHost(out, absl::MakeSpan(sums));
+    for (size_t i = 0; i < sums.size(); ++i) {
+      ASSERT_EQ(sums[i], expected.at(distinct[i]));
+    }
+    device.CopyToHost(index.Gather(sums, 1, {0, n}), absl::MakeSpan(terms));
+    for (size_t i = 0; i < n; ++i) ASSERT_EQ(terms[i], expected[keys[i]]);
+  }
+}
+
+TEST_P(KernelTest, EncodesHalvesAsTheWireCodecs) {
+  // Multiples of 2^12 include every tie of both formats; add their neighbours.
+  std::vector<float> values;
+  for (uint32_t high = 0; high < 1 << 20; ++high) {
+    for (const int low : {-1, 0, 1}) {
+      values.push_back(std::bit_cast<float>((high << 12) + low));
+    }
+  }
+  const size_t n = values.size();
+  Device& device = devices_->device(0);
+  for (const absl::string_view name : {"f16", "bf16"}) {
+    const Codec& codec = **FindCodec(name);
+    std::vector<uint16_t> expected(n), actual(n);
+    codec.encode(values.data(), n, 0, reinterpret_cast<uint8_t*>(&expected[0]));
+    const kernel::EncodeHalves k{name == "bf16", device.Upload<float>(values),
+                                 device.Allocate<uint16_t>(n)};
+    device.Launch(n, k);
+    device.CopyToHost(k.out, absl::MakeSpan(actual));
+    for (size_t i = 0; i < n; ++i) {
+      if (std::isnan(values[i])) {
+        ASSERT_GT(actual[i] & 0x7fff, k.bf16 ? 0x7f80 : 0x7c00);
+      } else {
+        ASSERT_EQ(actual[i], expected[i]) << name << " " << values[i];
+      }
+    }
+  }
+}
+
+}  // namespace
+}  // namespace paramo

@@ -1,0 +1,163 @@
+"""The NCCL backend, with a thread and a GPU per rank and a real group."""
+
+import ctypes
+import itertools
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+
+import paramo
+
+MEMCPY_DEFAULT = 4
+
+
+class GpuArray:
+    """A copy of `values` on the thread's current GPU."""
+
+    def __init__(self, cuda, values, dtype="f4"):
+        self._cuda = cuda
+        self._host = np.array(values, dtype)
+        self._bytes = ctypes.c_size_t(self._host.nbytes)
+        self._data = ctypes.c_void_p()
+        assert cuda.cudaMalloc(ctypes.byref(self._data), self._bytes) == 0
+        self._copy(self._data, self._host.ctypes)
+        self.__cuda_array_interface__ = {**self._host.__array_interface__,
+                                         "data": (self._data.value or 0, False)}
+
+    def get(self):
+        self._copy(self._host.ctypes, self._data)
+        return self._host.tolist()
+
+    def _copy(self, to, source):
+        assert self._cuda.cudaMemcpy(to, source, self._bytes, MEMCPY_DEFAULT) == 0
+
+
+@pytest.fixture
+def on_ranks(cuda, local):
+    """Runs `body(group, nccl)` on two ranks, or on three if there are GPUs."""
+    if cuda.gpus < 2:
+        pytest.skip("needs two GPUs")
+    size, name = min(cuda.gpus, 3), uuid.uuid4().hex
+
+    def run(body):
+        def member(rank):
+            with paramo.connect(local.address) as cluster:
+                group = cluster.group(name, size, rank=rank, timeout=60, lease=20)
+            try:
+                body(group, paramo.Nccl(group, device=rank))
+            finally:
+                group.close()
+
+        with ThreadPoolExecutor(size) as pool:
+            list(pool.map(member, range(size)))
+    return run
+
+
+def test_operations_give_the_results_of_numpy(cuda, on_ranks):
+    def body(group, nccl):
+        rank, size = group.rank, group.size
+        for dtype in ["f4", "f8", "i4", "i8", "u1"]:
+            inputs = np.random.default_rng(1).integers(0, 50, (size, size, 5))
+
+            def gpu(values, dtype=dtype):
+                return GpuArray(cuda, values, dtype)
+
+            mine = inputs[rank]
+            for op in ["sum", "min", "max"] + ["mean"] * (dtype[0] == "f"):
+                expected = getattr(inputs, op)(axis=0)
+                assert np.allclose(nccl.all_reduce(gpu(mine), op).get(), expected)
+                part = nccl.reduce_scatter(gpu(mine), op, out=gpu([0] * 5))
+                assert np.allclose(part.get(), expected[rank])
+            gathered = nccl.all_gather(gpu(mine), out=gpu(inputs * 0))
+            assert gathered.get() == inputs.tolist()
+            assert nccl.broadcast(gpu(mine), root=1).get() == inputs[1].tolist()
+            if rank == 1:
+                nccl.send(gpu(mine), 0)
+            elif rank == 0:
+                assert nccl.receive(gpu(mine), 1).get() == inputs[1].tolist()
+            assert nccl.all_reduce(gpu([])).get() == []
+    on_ranks(body)
+
+
+def test_bad_calls_name_their_cause_and_leave_the_group_usable(cuda, on_ranks):
+    def body(group, nccl):
+        def refused(pattern):
+            return pytest.raises(paramo.InvalidArgument, match=pattern)
+
+        ones, host = GpuArray(cuda, [1, 1]), np.ones(2, "f4")
+        uneven = GpuArray(cuda, [1] * (4 + group.rank))
+        with refused("rank 0 has all-reduce of 4 f32"):
+            nccl.all_reduce(uneven)
+        with refused("rank 0 has broadcast of 2 f32 from rank 0"):
+            nccl.broadcast(ones, root=group.rank)
+        if group.rank < 2:
+            with refused("rank 1 has transfer of 5 f32"):
+                (nccl.send, nccl.receive)[group.rank](uneven, 1 - group.rank)
+        with refused("no rank 9"):
+            nccl.broadcast(ones, root=9)
+        with refused("cannot turn 2 elements into 2"):
+            nccl.all_gather(ones, out=ones)
+        with refused("differ in type"):
+            nccl.all_gather(ones, out=GpuArray(cuda, [1], "i4"))
+        with refused("floating-point"):
+            nccl.all_reduce(GpuArray(cuda, [1], "i4"), "mean")
+        with refused("in GPU memory"):
+            nccl.all_reduce(host)
+        for pattern, change in [
+                ("not contiguous", {"strides": (8,)}),
+                ("float16", {"typestr": "<f2"}),
+                ("read-only", {"data": (1, True)}),
+                ("not in the memory of GPU 1",
+                 host.__array_interface__ if group.rank == 1 else {})]:
+            array = GpuArray(cuda, [1, 1])
+            array.__cuda_array_interface__.update(change)
+            with refused(pattern):
+                nccl.all_reduce(array)
+        with pytest.raises(paramo.FailedPrecondition, match="no GPU 99"):
+            paramo.Nccl(group, device=group.rank or 99)
+        assert nccl.all_reduce(ones).get() == [group.size] * 2
+    on_ranks(body)
+
+
+def test_survivors_reconnect_after_a_rank_leaves(cuda, on_ranks):
+    def body(group, nccl):
+        device, size = group.rank, group.size
+        array = nccl.all_reduce(GpuArray(cuda, [1]))
+        if device == 0:
+            return
+        with pytest.raises(paramo.Aborted):
+            nccl.all_reduce(array)
+        group.reform()
+        with pytest.raises(paramo.Aborted, match="connect NCCL again"):
+            nccl.all_reduce(array)
+        paramo.Nccl(group, device).all_reduce(array)
+        assert array.get() == [size * (size - 1)]
+    on_ranks(body)
+
+
+def test_emulated_failure_at_any_call_shows_no_partial_result(cuda, on_ranks):
+    def body(group, nccl):
+        for call in itertools.count(1):
+            array = GpuArray(cuda, [1])
+            together.wait()
+            cuda.EmulatorFailCall(call)
+            together.wait()
+            try:
+                assert nccl.all_reduce(array).get() == [3]
+            except paramo.ParamoError as error:
+                errors.setdefault(call, []).append(str(error))
+                assert array.get() == [1]
+            together.wait()
+            cuda.EmulatorFailCall(0)
+            if call not in errors:
+                return
+            group.reform()
+            nccl = paramo.Nccl(group, group.rank)
+
+    errors, together = {}, threading.Barrier(3, timeout=60)
+    on_ranks(body)
+    assert len(errors) > 30
+    assert all("emulated error" in "".join(texts) for texts in errors.values())
