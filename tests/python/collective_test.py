@@ -86,6 +86,26 @@ def test_bytes_sent_are_within_one_percent_of_the_optimum(run, size):
     assert run(size, body) == pytest.approx([optimum] * size, rel=0.01)
 
 
+def test_the_cpp_all_reduce_allows_an_overlapping_output(run):
+    def body(group):
+        values = np.arange(200_002)
+        group._run("all_reduce", values[1:], values[:-1])
+        assert np.array_equal(values[:-1], 3 * np.arange(1, 200_002))
+
+    run(3, body)
+
+
+def test_torch_parameters_are_updated_in_place(run):
+    torch = pytest.importorskip("torch")
+
+    def body(group):
+        parameter = torch.nn.Parameter(torch.ones(2))
+        group.all_reduce(parameter)
+        assert parameter.tolist() == [2, 2]
+
+    run(2, body)
+
+
 def test_mean_nan_and_strided_arrays(run):
     def body(group):
         matrix = np.full((2, 2), float(group.rank))

@@ -199,6 +199,16 @@ def test_the_job_resumes_after_all_workers_end(job, strategy, fault, tolerance):
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
+def test_job_stop_ends_all_workers(job, strategy):
+    job.write(strategy, epochs=100_000)
+    workers = job.start()
+    wait_until(lambda: any("after epoch" in job.log(w) for w in workers))
+    command = ["job", "stop", job.name, f"--address={job.address}"]
+    subprocess.run([binary("paramo"), *command], check=True)
+    assert [worker.wait(TIMEOUT) for worker in workers] == [0] * WORKERS
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
 def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
     job.write(strategy, epochs=4, rule="rule: adam, lr: 0.01")
     workers = job.start_slowly()
