@@ -3,6 +3,7 @@
 import ctypes
 import itertools
 import threading
+import traceback
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -48,6 +49,9 @@ def on_ranks(cuda, local):
                 group = cluster.group(name, size, rank=rank, timeout=60, lease=20)
             try:
                 body(group, paramo.Nccl(group, device=rank))
+            except Exception:
+                traceback.print_exc()  # the first rank's error hides the others
+                raise
             finally:
                 group.close()
 
@@ -145,19 +149,25 @@ def test_emulated_failure_at_any_call_shows_no_partial_result(cuda, on_ranks):
             together.wait()
             cuda.EmulatorFailCall(call)
             together.wait()
+            allowed = [[3]]
             try:
-                assert nccl.all_reduce(array).get() == [3]
+                nccl.all_reduce(array)
             except paramo.ParamoError as error:
                 errors.setdefault(call, []).append(str(error))
-                assert array.get() == [1]
+                # Only the wait for the final copy can fail after that copy.
+                copied = "cudaStreamSynchronize" in str(error)
+                allowed = [[1], [3]] if copied else [[1]]
             together.wait()
             cuda.EmulatorFailCall(0)
+            if array.get() not in allowed:
+                wrong.append((array.get(), errors.get(call)))
             if call not in errors:
                 return
             group.reform()
             nccl = paramo.Nccl(group, group.rank)
 
-    errors, together = {}, threading.Barrier(3, timeout=60)
+    errors, wrong, together = {}, [], threading.Barrier(3, timeout=60)
     on_ranks(body)
+    assert not wrong
     assert len(errors) > 30
     assert all("emulated error" in "".join(texts) for texts in errors.values())
