@@ -116,6 +116,7 @@ absl::Status Rendezvous::status() const {
 void Rendezvous::End(const std::string& cause) {
   MutexLock lock(mu_);
   if (ended_.empty()) ended_ = cause;
+  request_.set_aborted(taken_token_);
 }
 
 bool Rendezvous::snapshot_pending() const {

@@ -219,6 +219,13 @@ def test_a_rank_that_never_calls_is_named(pair):
         pair[1].barrier()
 
 
+def test_abort_between_calls_reaches_the_peers(pair):
+    _, first, second = pair
+    first.abort()
+    with pytest.raises(paramo.Aborted, match=r"rank 0 .* aborted"):
+        second.barrier()
+
+
 def test_abort_ends_a_call_and_the_group_reforms(pair):
     pool, first, second = pair
     blocked = pool.submit(first.receive, np.ones(1), 1)
@@ -261,7 +268,9 @@ def test_a_wrong_advertised_address_is_reported(local, cluster, name):
     ):
         refusing.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{refusing.getsockname()[1]}"
-        first = pool.submit(other.group, name, 2, rank=0, advertise=address)
+        first = pool.submit(
+            other.group, name, 2, rank=0, min_size=2, advertise=address
+        )
         with pytest.raises(paramo.Unavailable, match=address):
-            cluster.group(name, 2, rank=1)
+            cluster.group(name, 2, rank=1, min_size=2)
     assert isinstance(first.exception(), paramo.Cancelled)  # by closing `other`

@@ -94,7 +94,7 @@ class Collective {
   virtual Status Send(ConstElements data, uint32_t peer) = 0;
   virtual Status Receive(Elements data, uint32_t peer) = 0;
 
-  // Fails the call in progress and later calls with ABORTED.
+  // Fails the call in progress and later calls with ABORTED, on all ranks.
   virtual void Abort() = 0;
 };
 

@@ -46,6 +46,10 @@ void Roster::Adopt(const v1::Generation& generation, absl::Duration now) {
 absl::Status Roster::Poll(const v1::PollGroupRequest& request,
                           absl::Duration now, v1::PollGroupReply& response) {
   auto member = Find(request.member().id());
+  if (member != members_.end() && member->ranked() &&
+      request.aborted() == generation_.token()) {
+    End(member->Name() + " aborted the generation");
+  }
   if (request.state() == v1::PollGroupRequest::LEAVING) {
     // The generation goes on: peers may still be completing their last call.
     if (member != members_.end()) members_.erase(member);
