@@ -215,7 +215,8 @@ absl::StatusOr<ExportedRows> Export(const std::string& name,
 }  // namespace
 }  // namespace paramo::client
 
-namespace paramo::inline sdk {
+namespace paramo {
+inline namespace sdk {
 
 Result<ExportedRows> ExportSnapshot(const std::string& name,
                                     const std::string& url,
@@ -223,4 +224,5 @@ Result<ExportedRows> ExportSnapshot(const std::string& name,
   return client::SnapshotResult("export", client::Export(name, url, options));
 }
 
-}  // namespace paramo::inline sdk
+}  // namespace sdk
+}  // namespace paramo

@@ -188,7 +188,8 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
 }  // namespace
 }  // namespace paramo::client
 
-namespace paramo::inline sdk {
+namespace paramo {
+inline namespace sdk {
 
 Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
                                      const std::string& url,
@@ -197,4 +198,5 @@ Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
                                 client::Restore(cluster, name, url, options));
 }
 
-}  // namespace paramo::inline sdk
+}  // namespace sdk
+}  // namespace paramo
