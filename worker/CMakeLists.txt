@@ -6,6 +6,6 @@ foreach(part ${parts})
 endforeach()
 
 paramo_binary(paramo-worker
-  SOURCES worker_main.cc worker.cc reference_run.cc
+  SOURCES worker_main.cc worker.cc output_paths.cc predict_run.cc reference_run.cc
   DEPS paramo::worker_replicated paramo::client_core paramo::common_config
        paramo::common_clock paramo::common_base absl::cleanup)

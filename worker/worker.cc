@@ -16,6 +16,7 @@
 #include "paramo/job.h"
 #include "worker/replicated/replicated_trainer.h"
 #include "worker/step/client_status.h"
+#include "worker/step/job_identity.h"
 #include "worker/step/membership.h"
 #include "worker/step/step_work.h"
 #include "worker/step/trainer.h"
@@ -39,7 +40,6 @@ JobSpec SpecOf(const JobFile& file, size_t examples) {
   spec.batch = static_cast<uint32_t>(file.worker_batch());
   spec.batches_per_data_shard =
       static_cast<uint32_t>(file.batches_per_data_shard);
-  spec.definition = file.text;
   return spec;
 }
 
@@ -103,7 +103,9 @@ absl::Status RunWorker(const WorkerOptions& options,
   if (!connected.ok()) return FromClient(connected.status());
   std::unique_ptr<Cluster> cluster = *std::move(connected);
 
-  auto created = cluster->CreateJob(SpecOf(work.job, work.train->examples()));
+  JobSpec spec = SpecOf(work.job, work.train->examples());
+  PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
+  auto created = cluster->CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
   TrainerOptions common;
   common.work = &work;

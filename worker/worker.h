@@ -20,6 +20,8 @@ struct WorkerOptions {
   bool reference = false;              // train alone, without a cluster
   std::string json_file;  // the reference's figures as JSON Lines; "-" = stdout
   std::string weights_file;  // .npz of the final weights
+  std::string predict_file;  // examples to score instead of training
+  std::string load_file;     // .npz to predict with; empty: the cluster
   double slow_factor = 1;    // for experiments: stretches every computation
 };
 
@@ -35,5 +37,14 @@ absl::Status RunWorker(const WorkerOptions& options,
 // Trains the same model in this process alone (worker/step/reference.h) and
 // prints a line per epoch.
 absl::Status RunReference(const WorkerOptions& options);
+
+// Prints the probability of the positive class for each example, one per line.
+// Errors: INVALID_ARGUMENT unless the model is a binary classifier; those of
+//         the data, the weights file and the cluster.
+absl::Status RunPrediction(const WorkerOptions& options);
+
+// Fails if the weights cannot be written or an output would replace an input.
+absl::Status CheckOutputPaths(const WorkerOptions& options,
+                              const std::string& job_file);
 
 }  // namespace paramo

@@ -27,11 +27,39 @@ void CatchStopSignals() {
   sigaction(SIGINT, &action, nullptr);
 }
 
+void AddPredictFlags(Config& config, WorkerOptions& options) {
+  config
+      .Text("predict", options.predict_file,
+            "print each example's probability (docs/data.md)")
+      .Unit("FILE")
+      .FlagOnly();
+  config
+      .Text("load-weights", options.load_file,
+            "with --predict: use this .npz, not the cluster")
+      .Unit("FILE")
+      .FlagOnly();
+  config.Check([&options]() -> absl::Status {
+    const bool predicts = !options.predict_file.empty();
+    if (!predicts && !options.load_file.empty()) {
+      return absl::InvalidArgumentError("--load-weights needs --predict");
+    }
+    if (predicts &&
+        (options.reference || !options.weights_file.empty() ||
+         (options.load_file.empty() && options.addresses.empty()))) {
+      return absl::InvalidArgumentError(
+          "--predict does not train: give it --load-weights or --address, and "
+          "neither --reference nor --save-weights");
+    }
+    return absl::OkStatus();
+  });
+}
+
 int Main(int argc, char** argv) {
   WorkerOptions options;
   std::string job_file;
   std::string log_level = "info";
   std::string device = "cpu";
+  std::string cache_dir = options.job.cache_dir;
   int parent_fd = -1;
 
   Config config("paramo-worker", "trains a job's model with a cluster");
@@ -64,6 +92,9 @@ int Main(int argc, char** argv) {
             "with --reference: figures as JSON Lines; - is stdout")
       .Unit("FILE")
       .FlagOnly();
+  AddPredictFlags(config, options);
+  config.Text("cache-dir", cache_dir, "temporary space for large data sets")
+      .Unit("DIR");
   config.Number("slow-factor", options.slow_factor, {1, 1000},
                 "for experiments with a slow worker: sleep after computing, "
                 "until it took this many times as long");
@@ -79,7 +110,8 @@ int Main(int argc, char** argv) {
     if (job_file.empty()) {
       return absl::InvalidArgumentError("--job FILE is required");
     }
-    if (!options.reference && options.addresses.empty()) {
+    if (options.load_file.empty() && !options.reference &&
+        options.addresses.empty()) {
       return absl::InvalidArgumentError(
           "--address HOST:PORT (or PARAMO_ADDRESS) is required, unless with "
           "--reference");
@@ -99,12 +131,16 @@ int Main(int argc, char** argv) {
     return kExitConfig;
   }
   options.job = *std::move(job);
+  options.job.cache_dir = cache_dir;
 
   LogLevel level = LogLevel::kInfo;
   ParseLogLevel(log_level, level);
   SetLog(level, "worker");
   absl::Status status = CheckCpu();
-  if (status.ok()) {
+  status.Update(CheckOutputPaths(options, job_file));
+  if (status.ok() && !options.predict_file.empty()) {
+    status = RunPrediction(options);
+  } else if (status.ok()) {
     if (!options.reference) CatchStopSignals();
     ParentWatch parent(
         parent_fd, options.reference ? absl::ZeroDuration() : absl::Seconds(5),

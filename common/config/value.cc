@@ -83,8 +83,8 @@ size_t Distance(absl::string_view a, absl::string_view b) {
 }  // namespace
 
 absl::StatusOr<bool> ParseBool(absl::string_view text) {
-  if (text == "true") return true;
-  if (text == "false") return false;
+  if (text == "true" || text == "True" || text == "TRUE") return true;
+  if (text == "false" || text == "False" || text == "FALSE") return false;
   return Bad(text, "a switch; write true or false");
 }
 

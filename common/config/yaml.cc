@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/container/flat_hash_set.h"
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -231,9 +232,12 @@ absl::StatusOr<YamlNode> ParseYaml(absl::string_view text,
   } catch (const Refused& refused) {
     return refused.status;
   } catch (const YAML::Exception& error) {
-    return absl::InvalidArgumentError(
-        absl::StrCat(Where(name, error.mark.line + 1, error.mark.column + 1),
-                     ": not YAML: ", Printable(error.msg)));
+    return absl::InvalidArgumentError(absl::StrCat(
+        Where(name, error.mark.line + 1, error.mark.column + 1),
+        ": not YAML: ", Printable(error.msg),
+        absl::StrContains(text, "\n\t") ? "; a line starts with a tab, but "
+                                          "YAML must be indented with spaces"
+                                        : ""));
   } catch (const std::exception& error) {
     return absl::InvalidArgumentError(
         absl::StrCat(name, ": not YAML: ", Printable(error.what())));

@@ -1,6 +1,6 @@
 // A LIBSVM file, plain or gzip. Oracle: accepted examples are whole, their
 // features ascending and finite.
-#include "worker/data/libsvm.h"
+#include "worker/data/example_files.h"
 
 #include <cmath>
 
@@ -9,21 +9,14 @@
 namespace paramo {
 namespace {
 
-void Check(const SparseExamples& examples) {
-  PARAMO_CHECK(examples.size() > 0);
-  PARAMO_CHECK(examples.offsets.size() == examples.size() + 1);
-  PARAMO_CHECK(examples.offsets.front() == 0);
-  PARAMO_CHECK(examples.offsets.back() == examples.features.size());
-  PARAMO_CHECK(examples.values.size() == examples.features.size());
-  for (size_t e = 0; e < examples.size(); ++e) {
-    PARAMO_CHECK(examples.labels[e] <= 1);
-    PARAMO_CHECK(examples.offsets[e] <= examples.offsets[e + 1]);
-    for (uint64_t i = examples.offsets[e]; i < examples.offsets[e + 1]; ++i) {
-      PARAMO_CHECK(std::isfinite(examples.values[i]));
-      PARAMO_CHECK(i == examples.offsets[e] ||
-                   examples.features[i - 1] < examples.features[i]);
-    }
+absl::Status Check(const Example& example, const LineReader&) {
+  PARAMO_CHECK(!example.label.empty());
+  const auto& features = example.features;
+  for (size_t i = 0; i < features.size(); ++i) {
+    PARAMO_CHECK(std::isfinite(features[i].value));
+    PARAMO_CHECK(i == 0 || features[i - 1].key < features[i].key);
   }
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -34,14 +27,8 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   SetLog(LogLevel::kError, "fuzz");
   const fuzz::MemoryFile file(
       absl::string_view(reinterpret_cast<const char*>(data), size));
-  auto examples = ReadLibsvm(file.path());
-  if (examples.ok()) {
-    Check(examples->train);
-    Check(examples->held_out);
-  } else {
-    PARAMO_CHECK(absl::IsInvalidArgument(examples.status()) ||
-                 absl::IsDataLoss(examples.status()) ||
-                 absl::IsResourceExhausted(examples.status()));
-  }
+  const auto status = ReadExamples(file.path(), {}, Check);
+  PARAMO_CHECK(status.ok() || absl::IsInvalidArgument(status) ||
+               absl::IsDataLoss(status) || absl::IsResourceExhausted(status));
   return 0;
 }

@@ -22,12 +22,19 @@ BatchPlan::Range BatchPlan::RangeOf(BatchId id) const {
   return {begin, std::min(batch_examples, examples - begin)};
 }
 
-// Makes order_ that of `epoch`.
-absl::Status BatchReader::SortOut(uint64_t epoch) {
-  if (!order_.empty() && order_epoch_ == epoch) return absl::OkStatus();
+// Makes order_ that of `epoch`. Only kWindowed has more than one window.
+absl::Status BatchReader::SortOut(uint64_t epoch, size_t window) {
+  if (!order_.empty() && order_epoch_ == epoch && order_window_ == window) {
+    return absl::OkStatus();
+  }
   switch (plan_.partition) {
     case Partition::kRandom:
       order_ = EpochOrder(plan_.seed, epoch, plan_.examples);
+      break;
+    case Partition::kWindowed:
+      order_ = EpochOrder(
+          plan_.seed, epoch + (window << 32),
+          std::min(kWindowExamples, plan_.examples - window * kWindowExamples));
       break;
     case Partition::kStratified:
       if (labels_.empty()) {
@@ -40,6 +47,7 @@ absl::Status BatchReader::SortOut(uint64_t epoch) {
       std::iota(order_.begin(), order_.end(), 0u);
       break;
   }
+  order_window_ = window;
   order_epoch_ = epoch;
   return absl::OkStatus();
 }
@@ -47,17 +55,19 @@ absl::Status BatchReader::SortOut(uint64_t epoch) {
 absl::Status BatchReader::Read(BatchId id, Batch& out) {
   PARAMO_CHECK(id.data_shard < plan_.data_shards());
   PARAMO_CHECK(id.batch < plan_.BatchesIn(id.data_shard));
-  PARAMO_RETURN_IF_ERROR(SortOut(plan_.EpochOf(id.data_shard)));
   const BatchPlan::Range range = plan_.RangeOf(id);
-  const auto indices =
-      absl::MakeConstSpan(order_).subspan(range.begin, range.size);
   out.size = range.size;
   out.number = id.data_shard << 32 | id.batch;
-  out.indices.assign(indices.begin(), indices.end());
-  out.features.resize(range.size * dataset_.features());
-  out.labels.resize(range.size);
-  return dataset_.Read(indices, absl::MakeSpan(out.features),
-                       absl::MakeSpan(out.labels));
+  out.indices.clear();
+  const uint64_t epoch = plan_.EpochOf(id.data_shard);
+  for (size_t at = range.begin; at < range.begin + range.size; ++at) {
+    const size_t window =
+        plan_.partition == Partition::kWindowed ? at / kWindowExamples : 0;
+    PARAMO_RETURN_IF_ERROR(SortOut(epoch, window));
+    const size_t first = window * kWindowExamples;
+    out.indices.push_back(static_cast<uint32_t>(first + order_[at - first]));
+  }
+  return dataset_.Fill(out);
 }
 
 }  // namespace paramo

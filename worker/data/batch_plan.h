@@ -67,13 +67,14 @@ class BatchReader {
   absl::Status Read(BatchId id, Batch& out);
 
  private:
-  absl::Status SortOut(uint64_t epoch);
+  absl::Status SortOut(uint64_t epoch, size_t window);
 
   const Dataset& dataset_;
   const BatchPlan plan_;
   std::vector<int32_t> labels_;  // of all examples, when the order needs them
   std::vector<uint32_t> order_;
   uint64_t order_epoch_ = 0;
+  size_t order_window_ = 0;
 };
 
 }  // namespace paramo

@@ -5,10 +5,13 @@
 #include <cstdint>
 #include <vector>
 
+#include <functional>
 #include "absl/status/status.h"
 #include "absl/types/span.h"
 
 namespace paramo {
+
+struct Batch;
 
 // Labelled examples with random access. Immutable once made.
 // Threads: any.
@@ -29,6 +32,24 @@ class Dataset {
   virtual absl::Status Read(absl::Span<const uint32_t> indices,
                             absl::Span<float> features,
                             absl::Span<int32_t> labels) const = 0;
+
+  // Reads the features and labels of batch.indices. Errors: as for Read.
+  virtual absl::Status Fill(Batch& batch) const;
+};
+
+// Example e has the features [offsets[e], offsets[e + 1]).
+struct SparseFeatures {
+  std::vector<uint64_t> offsets = {0};
+  std::vector<uint64_t> keys;
+  std::vector<float> values;
+  std::vector<uint32_t> fields;
+
+  void Clear() {
+    offsets.resize(1);
+    keys.clear();
+    values.clear();
+    fields.clear();
+  }
 };
 
 // The examples of one step.
@@ -38,6 +59,14 @@ struct Batch {
   std::vector<uint32_t> indices;  // [size], in the data set
   std::vector<float> features;    // [size, features]
   std::vector<int32_t> labels;    // [size]
+  SparseFeatures sparse;          // for binary classifiers
 };
+
+inline constexpr size_t kScanExamples = 1024;
+
+// Visits all examples in order, kScanExamples at a time, until an error.
+absl::Status ForEachBatch(
+    const Dataset& data,
+    const std::function<absl::Status(const Batch&)>& visit);
 
 }  // namespace paramo

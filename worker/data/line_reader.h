@@ -1,4 +1,4 @@
-// A text file line by line, decompressed when it is gzip; tells how far it is,
+// A text file line by line, decompressed if necessary; tells how far it is,
 // and where an error lies.
 #pragma once
 
@@ -8,8 +8,9 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "common/base/limits.h"
 #include "common/clock/clock.h"
-#include "worker/data/gzip_file.h"
+#include "worker/data/input_file.h"
 
 namespace paramo {
 
@@ -18,28 +19,33 @@ namespace paramo {
 class LineReader {
  public:
   // Errors: NOT_FOUND, PERMISSION_DENIED, ... as the system says.
-  static absl::StatusOr<LineReader> Open(const std::string& path);
+  static absl::StatusOr<LineReader> Open(const std::string& path,
+                                         uint64_t bytes_max = kDatasetBytesMax);
 
   // The next line, without its line break; false at the end. `line` is valid
   // until the next call.
   // Errors: DATA_LOSS           the file is damaged or cut off
   //         RESOURCE_EXHAUSTED  a line above kDataLineBytesMax, or more than
-  //                             kDatasetBytesMax in all
+  //                             `bytes_max` in all
   absl::StatusOr<bool> Next(absl::string_view& line);
 
   size_t line() const { return line_; }  // of the last one read, from 1
-  const std::string& path() const { return file_.path(); }
+  const std::string& path() const { return file_->path(); }
 
   // INVALID_ARGUMENT "file:line:column: problem" about the line read last.
   // `column` counts bytes from 1.
   absl::Status Error(size_t column, absl::string_view problem) const;
+  absl::Status Error(absl::string_view problem) const;  // without a column
 
  private:
-  explicit LineReader(GzipFile file);
+  LineReader(std::unique_ptr<InputFile> file, uint64_t bytes_max);
+  absl::Status DetectEncoding();
   absl::Status Fill();
   void TellProgress(bool at_end);
 
-  GzipFile file_;
+  std::unique_ptr<InputFile> file_;
+  uint64_t bytes_max_;
+  char line_end_ = '\n';
   std::vector<char> buffer_;
   size_t begin_ = 0;  // of what is not yet handed out
   size_t end_ = 0;
@@ -49,5 +55,8 @@ class LineReader {
   absl::Duration start_;
   absl::Duration told_;
 };
+
+// Shortens, escapes and quotes text from a file for a message.
+std::string Quoted(absl::string_view text);
 
 }  // namespace paramo

@@ -18,7 +18,10 @@ enum class Partition {
   kStratified,  // shuffled, but every run of examples has each label in its
                 // share of the whole, to within one example
   kContiguous,  // as the data set has them, in every epoch
+  kWindowed,    // shuffled within each run of kWindowExamples
 };
+
+inline constexpr size_t kWindowExamples = size_t{1} << 20;
 
 // The order of one epoch: a permutation of [0, examples), the same on every
 // machine. Fisher-Yates (Durstenfeld 1964) driven by common/base/random.h.

@@ -1,11 +1,15 @@
 #include <algorithm>
 
+#include <cmath>
 #include "common/base/check.h"
 #include "worker/model/sparse_math.h"
 
 namespace paramo {
 
 double Auc(std::vector<std::pair<float, bool>>& scored) {
+  for (const auto& [score, label] : scored) {
+    if (std::isnan(score)) return score;
+  }
   std::sort(scored.begin(), scored.end());
   double rank_sum = 0;  // of positives, ranks from 1, ties at their mean
   size_t positives = 0;

@@ -4,6 +4,7 @@
 
 #include "common/base/check.h"
 #include "common/base/random.h"
+#include "common/base/status.h"
 #include "worker/model/sparse_math.h"
 #include "worker/model/sparse_model.h"
 
@@ -100,7 +101,10 @@ LinkModel::LinkModel(const PackageGraph& graph, size_t dim, size_t negatives,
       tables_{{"source", dim, kInitialWidth, graph.keys},
               {"target", dim, kInitialWidth, graph.keys}} {}
 
-double LinkModel::HeldOutAuc(ConstRows rows) {
+absl::StatusOr<double> LinkModel::HeldOutAuc(const RowSource& fetch) {
+  std::vector<float> rows[2];
+  PARAMO_ASSIGN_OR_RETURN(rows[kSource], fetch(kSource, graph_.keys));
+  PARAMO_ASSIGN_OR_RETURN(rows[kTarget], fetch(kTarget, graph_.keys));
   auto score = [&](uint32_t source, uint32_t target) {
     return Dot(&rows[kSource][source * dim_], &rows[kTarget][target * dim_],
                dim_);

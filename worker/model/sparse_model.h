@@ -8,10 +8,11 @@
 #include <string>
 #include <vector>
 
+#include <functional>
+#include "absl/status/statusor.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/data/debgraph.h"
-#include "worker/data/libsvm.h"
 #include "worker/model/gradient_listener.h"
 
 namespace paramo {
@@ -22,15 +23,15 @@ struct SparseTable {
   std::string name;  // "source"; kept in table PREFIX.source
   size_t dim = 0;
   float uniform = 0;           // rows start uniform in [-uniform, uniform)
-  std::vector<uint64_t> keys;  // of every row that the model can use
+  std::vector<uint64_t> keys;  // of all usable rows, after ListKeys
   bool dense = false;          // every step uses all rows, keys 0, 1, ...
 };
 
 // What a batch needs of each table, as SparseModel::tables().
 struct SparseStep {
   struct Part {
-    std::vector<uint32_t> rows;  // row numbers, none twice
-    std::vector<uint64_t> keys;  // of these rows
+    std::vector<uint32_t> rows;  // row numbers, if the model uses them
+    std::vector<uint64_t> keys;  // none twice
   };
   std::vector<Part> parts;
   // The model's own: which of the rows above each term of the loss uses.
@@ -42,12 +43,19 @@ struct SparseStep {
 using ConstRows = absl::Span<const absl::Span<const float>>;
 using MutableRows = absl::Span<const absl::Span<float>>;
 
+// Returns the current rows [keys, dim] of a table.
+using RowSource = std::function<absl::StatusOr<std::vector<float>>(
+    size_t table, const std::vector<uint64_t>& keys)>;
+
 // Threads: one at a time. Borrows the data it was made of.
 class SparseModel {
  public:
   virtual ~SparseModel() = default;
 
   virtual const std::vector<SparseTable>& tables() const = 0;
+
+  // Completes the keys of tables(). May take a pass over the data.
+  virtual absl::Status ListKeys() { return absl::OkStatus(); }
 
   // Decides what the step of `batch` uses. A pure function of the batch.
   // `step` is reused: its vectors keep their memory.
@@ -59,17 +67,12 @@ class SparseModel {
                            ConstRows rows, MutableRows gradients) = 0;
 
   // Area under the ROC curve on the held-out data.
-  // Shapes: rows[t] [tables()[t].keys.size(), dim], whole tables.
-  virtual double HeldOutAuc(ConstRows rows) = 0;
+  // Errors: those of `fetch` and of the data.
+  virtual absl::StatusOr<double> HeldOutAuc(const RowSource& fetch) = 0;
 
   // A model may ignore the listener; all gradients are final on return.
   virtual void SetGradientListener(GradientListener) {}
 };
-
-// Logistic regression: tables `weight` (a row of 1 per feature) and `bias` (key
-// 0); p = sigmoid(sum of weight * value + bias). Both start at 0.
-// Borrows `data`.
-std::unique_ptr<SparseModel> MakeLogistic(const LibsvmData& data);
 
 // Predicts the edges of a graph. A node has a row as the source of edges and
 // one as a target, in tables `source` and `target`, by its key; an edge's score

@@ -9,6 +9,7 @@
 #include "common/base/status.h"
 #include "common/config/file.h"
 #include "common/config/yaml.h"
+#include "worker/step/job_data.h"
 #include "worker/step/job_optimizer.h"
 #include "worker/step/job_strategy.h"
 #include "worker/step/schedule_factor.h"
@@ -42,17 +43,21 @@ void CheckName(YamlMap& map, const char* key, const std::string& name,
 }
 
 void ReadData(YamlMap& data, JobFile& job) {
-  data.Choice("format", job.data_format, {"idx", "libsvm", "debgraph"})
+  data.Choice("format", job.data_format,
+              {"idx", "libsvm", "debgraph", "csv", "tsv", "criteo"})
       .Required();
   if (job.data_format == "idx") {
     data.Text("dir", job.data_dir).Required();
   } else {
     data.Text("file", job.data_file).Required();
   }
-  std::string partition = "random";
-  data.Choice("partition", partition, {"random", "stratified", "contiguous"});
+  if (job.classifier()) ReadExampleFormat(data, job);
+  std::string partition = job.example_format.csv() ? "windowed" : "random";
+  data.Choice("partition", partition,
+              {"random", "stratified", "contiguous", "windowed"});
   job.partition = partition == "stratified"   ? Partition::kStratified
                   : partition == "contiguous" ? Partition::kContiguous
+                  : partition == "windowed"   ? Partition::kWindowed
                                               : Partition::kRandom;
   data.Int("global_batch", job.global_batch, {1, kBatchMax}).Required();
   data.Int("batches_per_data_shard", job.batches_per_data_shard,
@@ -84,7 +89,7 @@ void ReadLayers(YamlMap& model, JobFile& job) {
 
 // The kinds that learn from data of the job's format.
 std::vector<std::string> KindsFor(const JobFile& job) {
-  if (job.data_format == "libsvm") return {"logistic"};
+  if (job.classifier()) return {"logistic", "deepfm"};
   if (job.data_format == "debgraph") return {"link"};
   return {"mlp", "softmax"};
 }
@@ -93,6 +98,8 @@ void ReadModel(YamlMap& model, JobFile& job) {
   model.Choice("kind", job.model_kind, KindsFor(job)).Required();
   if (job.dense()) {
     ReadLayers(model, job);
+  } else if (job.model_kind == "deepfm") {
+    ReadDeepFm(model, job);
   } else if (job.model_kind == "link") {
     model.Int("dim", job.dim, {1, int64_t{kDimMax}});
     model.Int("negatives", job.negatives, {1, kNegativesMax});

@@ -12,6 +12,8 @@
 #include "absl/strings/string_view.h"
 #include "paramo/job.h"
 #include "worker/data/batch_plan.h"
+#include "worker/data/example.h"
+#include "worker/model/feature_model.h"
 
 namespace paramo {
 
@@ -35,7 +37,7 @@ struct JobFile {
   uint64_t seed = 1;
   size_t workers = 0;
 
-  std::string data_format;  // "idx", "libsvm" or "debgraph"
+  std::string data_format;  // data.format
   std::string data_dir;     // of idx
   std::string data_file;    // of the others
   Partition partition = Partition::kRandom;
@@ -46,6 +48,12 @@ struct JobFile {
   std::vector<size_t> layers;  // dense: inputs, hidden layers, classes
   size_t dim = 32;             // link: floats of a row
   size_t negatives = 5;        // link: per edge
+
+  // For the models "logistic" and "deepfm".
+  std::string test_file;
+  ExampleFormat example_format;
+  FeatureModelOptions feature_model;
+  std::string cache_dir = "/var/tmp";  // from --cache-dir
 
   std::string rule;
   std::map<std::string, double> rule_params;  // what the file sets
@@ -61,6 +69,7 @@ struct JobFile {
 
   // Whether the model's parameters are whole tensors.
   bool dense() const { return data_format.empty() || data_format == "idx"; }
+  bool classifier() const { return !dense() && data_format != "debgraph"; }
   size_t worker_batch() const { return global_batch / workers; }
   // What a worker's steps between two rounds take each.
   size_t step_examples() const {

@@ -1,4 +1,6 @@
 // The reference run of sparse models: whole tables in memory.
+#include "absl/container/flat_hash_map.h"
+#include "common/base/status.h"
 #include "worker/model/initial_weights.h"
 #include "worker/step/reference.h"
 #include "worker/step/reference_rounds.h"
@@ -25,7 +27,11 @@ class SparseReference final : public ReferenceModel {
     for (size_t t = 0; t < tables.size(); ++t) {
       tables_.emplace_back(job, tables[t].dim,
                            InitialRows(tables[t], job.TensorSeed(t)));
+      auto& numbers = numbers_.emplace_back();
+      uint32_t row = 0;
+      for (const uint64_t key : tables[t].keys) numbers[key] = row++;
     }
+    used_.resize(tables.size());
     rows_.resize(tables.size());
     gradients_.resize(tables.size());
   }
@@ -39,7 +45,7 @@ class SparseReference final : public ReferenceModel {
           static_cast<float>(batch.size) / static_cast<float>(examples);
       loss += weight * Gradients(batch);
       for (size_t t = 0; t < tables_.size(); ++t) {
-        tables_[t].Contribute(weight, step_.parts[t].rows, gradients_[t]);
+        tables_[t].Contribute(weight, used_[t], gradients_[t]);
       }
     }
     for (ReferenceTable& table : tables_) table.Close(clock);
@@ -47,11 +53,10 @@ class SparseReference final : public ReferenceModel {
   }
 
   absl::StatusOr<double> Metric() override {
-    std::vector<absl::Span<const float>> values;
-    for (const ReferenceTable& table : tables_) {
-      values.emplace_back(table.values());
-    }
-    return model_.HeldOutAuc(values);
+    return model_.HeldOutAuc([&](size_t t, const std::vector<uint64_t>& keys) {
+      Gather(t, keys);
+      return rows_[t];
+    });
   }
 
   std::vector<std::vector<float>> TakeWeights() override {
@@ -66,11 +71,7 @@ class SparseReference final : public ReferenceModel {
     model_.Prepare(batch, step_);
     std::vector<absl::Span<float>> gradients;
     for (size_t t = 0; t < tables_.size(); ++t) {
-      rows_[t].clear();
-      for (const uint32_t row : step_.parts[t].rows) {
-        const absl::Span<const float> value = tables_[t].Row(row);
-        rows_[t].insert(rows_[t].end(), value.begin(), value.end());
-      }
+      Gather(t, step_.parts[t].keys);
       gradients_[t].resize(rows_[t].size());
       gradients.push_back(absl::MakeSpan(gradients_[t]));
     }
@@ -78,7 +79,20 @@ class SparseReference final : public ReferenceModel {
     return model_.Gradients(batch, step_, rows, gradients);
   }
 
+  // Sets used_[t] and rows_[t] to the row numbers and values of `keys`.
+  void Gather(size_t t, const std::vector<uint64_t>& keys) {
+    used_[t].clear();
+    rows_[t].clear();
+    for (const uint64_t key : keys) {
+      const auto value =
+          tables_[t].Row(used_[t].emplace_back(numbers_[t][key]));
+      rows_[t].insert(rows_[t].end(), value.begin(), value.end());
+    }
+  }
+
   SparseModel& model_;
+  std::vector<absl::flat_hash_map<uint64_t, uint32_t>> numbers_;  // of rows
+  std::vector<std::vector<uint32_t>> used_;
   std::vector<ReferenceTable> tables_;
   SparseStep step_;
   std::vector<std::vector<float>> rows_;       // of one batch
@@ -90,6 +104,7 @@ class SparseReference final : public ReferenceModel {
 absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
     const std::function<void(const ReferenceEpoch&)>& on_epoch) {
+  PARAMO_RETURN_IF_ERROR(model.ListKeys());
   SparseReference reference(job, model);
   return TrainRounds(job, train, reference, on_epoch);
 }

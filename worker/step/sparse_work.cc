@@ -1,27 +1,12 @@
-#include <algorithm>
 #include <utility>
 
 #include "common/base/status.h"
-#include "worker/step/client_status.h"
+#include "worker/step/cluster_tables.h"
 #include "worker/step/step_work.h"
 #include "worker/step/weights_file.h"
 
 namespace paramo {
 namespace {
-
-// Floats fetched at once for an evaluation: 4 MiB, one message to each server.
-constexpr size_t kFetchFloats = size_t{1} << 20;
-
-TableSpec TableSpecOf(const JobFile& file, const SparseTable& table,
-                      size_t index) {
-  TableSpec spec = file.SpecOf(table.name, index);
-  spec.dim = static_cast<uint32_t>(table.dim);
-  if (table.uniform > 0) {
-    spec.initializer.kind = Initializer::Kind::kUniform;
-    spec.initializer.a = table.uniform;
-  }
-  return spec;
-}
 
 // Buffers and parts of one side.
 struct Side {
@@ -35,22 +20,24 @@ struct Side {
 class SparseWork final : public StepWork {
  public:
   explicit SparseWork(Workload& work)
-      : model_(*work.sparse), job_(work.job), all_(model_.tables().size()) {
+      : model_(*work.sparse), job_(work.job), count_(model_.tables().size()) {
     for (Side& side : sides_) {
-      side.rows.resize(all_.size());
-      side.gradients.resize(all_.size());
+      side.rows.resize(count_);
+      side.gradients.resize(count_);
     }
   }
 
   absl::Status Open(Cluster& cluster) override {
-    const std::vector<SparseTable>& tables = model_.tables();
-    for (size_t t = 0; t < tables.size(); ++t) {
-      Result<Table> table =
-          cluster.CreateTable(TableSpecOf(job_, tables[t], t));
-      if (!table.ok()) return FromClient(table.status());
-      tables_.push_back(*std::move(table));
-    }
-    return absl::OkStatus();
+    return tables_.Create(cluster, job_, model_.tables());
+  }
+
+  std::vector<Tensor> tensors() const override {
+    return tables_.Tensors(count_);
+  }
+  void set_gradient_listener(std::function<void(size_t)> listener) override {
+    model_.SetGradientListener([this, notify = std::move(listener)](size_t t) {
+      if (notify) notify(tables_.Tensors(t).size());
+    });
   }
 
   bool pulls_ahead() const override { return false; }
@@ -60,15 +47,15 @@ class SparseWork final : public StepWork {
     model_.Prepare(batch, s.step);
     s.pull_parts.clear();
     s.push_parts.clear();
-    for (size_t t = 0; t < tables_.size(); ++t) {
+    for (size_t t = 0; t < count_; ++t) {
       const std::span<const uint64_t> keys(s.step.parts[t].keys);
-      const size_t floats = keys.size() * tables_[t].dim();
+      const size_t floats = keys.size() * model_.tables()[t].dim;
       s.rows[t].resize(floats);
       s.gradients[t].resize(floats);
       if (keys.empty()) continue;
-      s.pull_parts.emplace_back(tables_[t], keys, std::span<float>(s.rows[t]));
-      s.push_parts.emplace_back(tables_[t], keys,
-                                std::span<const float>(s.gradients[t]));
+      s.pull_parts.push_back(tables_.MakePart<PullPart>(t, keys, s.rows[t]));
+      s.push_parts.push_back(
+          tables_.MakePart<PushPart>(t, keys, s.gradients[t]));
     }
   }
   const std::vector<PullPart>& PullParts(int side) override {
@@ -89,38 +76,25 @@ class SparseWork final : public StepWork {
   }
 
   absl::StatusOr<double> Evaluate() override {
-    PARAMO_RETURN_IF_ERROR(FetchAll());
-    const std::vector<absl::Span<const float>> rows(all_.begin(), all_.end());
-    return model_.HeldOutAuc(rows);
+    return model_.HeldOutAuc(tables_.source());
   }
   absl::Status Save(const std::string& file) override {
-    const std::vector<absl::Span<const float>> rows(all_.begin(), all_.end());
+    PARAMO_RETURN_IF_ERROR(model_.ListKeys());
+    std::vector<std::vector<float>> all(count_);
+    for (size_t t = 0; t < count_; ++t) {
+      PARAMO_ASSIGN_OR_RETURN(all[t],
+                              tables_.source()(t, model_.tables()[t].keys));
+    }
+    const std::vector<absl::Span<const float>> rows(all.begin(), all.end());
     return SaveRows(file, model_, rows);
   }
 
  private:
-  // Every row as it is now: not at a clock, so nobody is waited for.
-  absl::Status FetchAll() {
-    for (size_t t = 0; t < tables_.size(); ++t) {
-      const size_t dim = tables_[t].dim();
-      const std::span<const uint64_t> keys(model_.tables()[t].keys);
-      all_[t].resize(keys.size() * dim);
-      const std::span<float> rows(all_[t]);
-      const size_t step = std::max<size_t>(1, kFetchFloats / dim);
-      for (size_t at = 0; at < keys.size(); at += step) {
-        const size_t count = std::min(step, keys.size() - at);
-        PARAMO_RETURN_IF_ERROR(FromClient(tables_[t].Pull(
-            keys.subspan(at, count), rows.subspan(at * dim, count * dim))));
-      }
-    }
-    return absl::OkStatus();
-  }
-
   SparseModel& model_;
   const JobFile& job_;
-  std::vector<Table> tables_;  // as SparseModel::tables()
+  const size_t count_;  // of tables
+  ClusterTables tables_;
   Side sides_[2];
-  std::vector<std::vector<float>> all_;  // whole tables, of the last Evaluate
 };
 
 }  // namespace

@@ -1,6 +1,5 @@
 #include "worker/step/workload.h"
 
-#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -8,7 +7,9 @@
 #include "common/base/status.h"
 #include "worker/data/idx_dataset.h"
 #include "worker/data/indexed_dataset.h"
+#include "worker/data/labelled_data.h"
 #include "worker/data/partition.h"
+#include "worker/model/classifier.h"
 #include "worker/model/device/device_models.h"
 
 namespace paramo {
@@ -37,22 +38,20 @@ absl::Status OpenIdx(Workload& work) {
   return absl::OkStatus();
 }
 
-absl::Status OpenLibsvm(Workload& work) {
-  PARAMO_ASSIGN_OR_RETURN(LibsvmData data, ReadLibsvm(work.job.data_file));
-  const std::vector<uint8_t>& held_out = data.held_out.labels;
-  const auto positives = std::count(held_out.begin(), held_out.end(), 1);
-  if (positives == 0 || static_cast<size_t>(positives) == held_out.size()) {
-    return absl::InvalidArgumentError(
-        absl::StrCat(work.job.data_file, ": all ", held_out.size(),
-                     " held-out examples have the same label, which no model "
-                     "can be judged by; give more examples of both"));
-  }
-  work.train = MakeIndexedDataset(data.train.labels, /*classes=*/2);
-  work.examples = std::make_unique<const LibsvmData>(std::move(data));
-  work.sparse = MakeLogistic(*work.examples);
-  LogInfo("%d features; %d examples held out",
-          work.sparse->tables().front().keys.size(),
-          work.examples->held_out.size());
+absl::Status OpenClassifier(Workload& work) {
+  const JobFile& job = work.job;
+  PARAMO_ASSIGN_OR_RETURN(
+      LabelledData data,
+      LoadLabelledData({job.data_file, job.test_file, job.cache_dir},
+                       job.example_format));
+  work.train = std::move(data.train);
+  work.test = std::move(data.held_out);
+  work.examples_fingerprint = data.fingerprint;
+  work.sparse = MakeClassifier(
+      work.devices != nullptr
+          ? MakeDeviceFeatureModel(job.feature_model, *work.devices)
+          : MakeFeatureModel(job.feature_model),
+      {*work.train, *work.test, job.example_format.numeric});
   return absl::OkStatus();
 }
 
@@ -83,14 +82,14 @@ absl::StatusOr<Workload> OpenWorkload(JobFile job, const DeviceChoice& device) {
       work.devices, DeviceGroup::Open(device, pushed ? job.push_codec : "f32"));
   work.job = std::move(job);
   work.metric_name = "held_out_auc";
-  if (work.job.data_format == "libsvm") {
-    PARAMO_RETURN_IF_ERROR(OpenLibsvm(work));
+  if (work.job.classifier()) {
+    PARAMO_RETURN_IF_ERROR(OpenClassifier(work));
   } else if (work.job.data_format == "debgraph") {
     PARAMO_RETURN_IF_ERROR(OpenGraph(work));
   } else {
     PARAMO_RETURN_IF_ERROR(OpenIdx(work));
   }
-  if (work.train->classes() > 1) {
+  if (work.job.dense() && work.train->classes() > 1) {
     PARAMO_ASSIGN_OR_RETURN(const std::vector<int32_t> labels,
                             LabelsOf(*work.train));
     LogInfo("training data: %s", LabelHistogram(labels));

@@ -9,7 +9,6 @@
 #include "worker/compute/device_group.h"
 #include "worker/data/dataset.h"
 #include "worker/data/debgraph.h"
-#include "worker/data/libsvm.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
 #include "worker/step/job_file.h"
@@ -33,14 +32,14 @@ struct Workload {
   std::unique_ptr<Model> model;  // borrows `compute`
   std::unique_ptr<Dataset> test;
 
-  // Sparse models, which borrow one of the two.
-  std::unique_ptr<const LibsvmData> examples;
+  // Sparse models, which borrow `graph`, or `train` and `test`.
+  uint64_t examples_fingerprint = 0;  // for classifiers
   std::unique_ptr<const PackageGraph> graph;
   std::unique_ptr<SparseModel> sparse;
 };
 
 // Reads the job's data, and logs what it found.
-// Errors: of DeviceGroup::Open, OpenIdxData, ReadLibsvm and ReadPackageGraph;
+// Errors: of DeviceGroup::Open and the readers of the data;
 //         INVALID_ARGUMENT when the model's layers do not fit the data, or all
 //         held-out examples have one label.
 absl::StatusOr<Workload> OpenWorkload(JobFile job,

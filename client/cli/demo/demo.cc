@@ -9,6 +9,7 @@
 #include "absl/strings/str_split.h"
 #include "absl/time/clock.h"
 #include "client/cli/commands.h"
+#include "client/cli/demo/demo_clicks.h"
 #include "client/cli/demo/demo_graph.h"
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/demo/demo_restore.h"
@@ -81,12 +82,14 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
                                  {"restored_shards", restore.shards},
                                  {"weights_identical", restore.identical}});
   }
+  if (options.job.name == "ctr") fields.emplace_back("synthetic_data", true);
   return JsonObject(fields);
 }
 
 // "bsp", "bsp, 4 local steps"
 std::string Manner(const DemoJob& job) {
   const std::string& name = job.strategy == "ps" ? job.sync : job.strategy;
+  if (job.name == "ctr") return "synthetic clicks, " + name;
   return job.local_steps == 0
              ? name
              : absl::StrCat(name, ", ", job.local_steps, " local steps");
@@ -161,6 +164,11 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
     printer.Note("writing what `apt-cache dumpavail` knows to a file");
     job.data = workplace->directory() + "/dumpavail";
     PARAMO_RETURN_IF_ERROR(DumpPackages(job.data));
+  }
+  if (job.name == "ctr") {
+    printer.Note("generating synthetic clicks (not real data)");
+    job.data = workplace->directory() + "/synthetic_clicks.csv";
+    PARAMO_RETURN_IF_ERROR(WriteSyntheticClicks(job.data));
   }
   PARAMO_ASSIGN_OR_RETURN(std::string job_file, DemoJobFile(job));
   printer.Note(absl::StrFormat("starting %d servers", options.cluster.servers));
@@ -260,9 +268,10 @@ int RunDemo(const Args& args) {
   DemoFlags flags;
   Config config("paramo demo",
                 "a local cluster, a real training job on it, and a verdict");
-  config.OptionalPositional("job", flags.name,
-                            "fashion (images, the default) or debgraph "
-                            "(which Debian package needs which)");
+  config.OptionalPositional(
+      "job", flags.name,
+      "fashion (images, the default), ctr (synthetic clicks) or debgraph "
+      "(Debian package dependencies)");
   config.Int("servers", options.cluster.servers, {1, 64}, "server processes");
   config.Int("replicas", options.cluster.replicas, {0, 7},
              "replicas of every shard; 0: two, or one on one server");
@@ -278,20 +287,18 @@ int RunDemo(const Args& args) {
   config.Int("workers", options.job.workers, {1, 64}, "worker processes");
   config
       .Text("sync", flags.sync,
-            "when pushes are applied: bsp (per round), bsp+1 (not waiting "
-            "for the last), ssp:2 (at most 2 steps apart), async; "
-            "default: bsp for fashion, async for debgraph")
+            "bsp, bsp+1, ssp:2 or async (docs/consistency.md); default: bsp, "
+            "but async for debgraph")
       .Unit("POLICY");
   config.Int("epochs", flags.epochs, {0, 1000},
-             "passes over the data; 0: 5 for fashion, 10 for debgraph");
+             "passes over the data; 0: 5, but 10 for debgraph");
   config.Int("local-steps", flags.local_steps, {0, 64},
-             "fashion: steps of a worker between two rounds, which average "
-             "the workers' models; 0: none, rounds average gradients");
+             "fashion: average the workers' models every N steps; 0: average "
+             "gradients");
   config.Choice("outer", flags.outer, {"sgd", "nesterov"},
-                "with --local-steps: the rule that applies the average");
+                "outer rule of --local-steps");
   config.Number("slow-factor", options.job.slow_factor, {1, 1000},
-                "for experiments: one worker takes this many times as long to "
-                "compute");
+                "slow one worker by this factor");
   config
       .Int("shards", options.cluster.shards, {0, kShardsMax},
            "shards, a power of two")
@@ -307,7 +314,7 @@ int RunDemo(const Args& args) {
       .Unit("PATH");
   config
       .Text("neighbours", flags.neighbours,
-            "debgraph: packages whose neighbours to show, comma-separated")
+            "debgraph: show packages similar to these")
       .Unit("NAMES");
   config.Text("dir", options.cluster.dir, "keep data and logs in this folder")
       .Unit("DIR");

@@ -21,6 +21,7 @@ constexpr char kFashionDir[] = "/usr/share/datasets/fashion-mnist";
 
 // Examples of a round, all workers together.
 constexpr uint32_t kFashionBatch = 128;
+constexpr uint32_t kClicksBatch = 512;
 constexpr uint32_t kGraphBatch = 1024;
 
 // The nearest multiple above, so that every worker gets the same share.
@@ -127,22 +128,38 @@ absl::StatusOr<std::string> GraphFile(const DemoJob& job) {
       Head(job), JsonString(job.data), BatchFor(job, kGraphBatch));
 }
 
+std::string ClicksFile(const DemoJob& job) {
+  return absl::StrFormat(
+      "%s"
+      "data:\n"
+      "  format: csv\n"
+      "  file: %s\n"
+      "  label: clicked\n"
+      "  numeric: [position]\n"
+      "  categorical: [user, ad, site, hour]\n"
+      "  scaling: standard\n"
+      "  global_batch: %d\n"
+      "model: {kind: deepfm, dim: 8, hidden: [64, 32]}\n"
+      "optimizer: {rule: adagrad, lr: 0.03}\n",
+      Head(job), JsonString(job.data), BatchFor(job, kClicksBatch));
+}
+
 }  // namespace
 
 absl::StatusOr<DemoJob> FindDemoJob(const std::string& name) {
   DemoJob job;
   job.name = name;
-  if (name == "fashion") return job;
+  if (name == "ctr" || name == "fashion") return job;
   if (name == "debgraph") {
     // Few rows are touched twice at the same time: nothing is won by waiting.
     job.sync = "async";
     job.epochs = 10;
     return job;
   }
-  const std::string suggestion = Suggest(name, {"fashion", "debgraph"});
+  const std::string suggestion = Suggest(name, {"fashion", "debgraph", "ctr"});
   return absl::InvalidArgumentError(absl::StrCat(
       "there is no demo `", Printable(name, 64), "`",
-      suggestion.empty() ? "; there are: fashion, debgraph" : suggestion));
+      suggestion.empty() ? "; there are: fashion, debgraph, ctr" : suggestion));
 }
 
 absl::Status CheckDemoJob(const DemoJob& job) {
@@ -163,15 +180,20 @@ absl::Status CheckDemoJob(const DemoJob& job) {
                                                    " requires `paramo demo ",
                                                    demo, "` with --sync bsp"));
   }
+  if (job.name == "ctr" && !job.data.empty()) {
+    return absl::InvalidArgumentError(
+        "--data: ctr generates its data; docs/data.md shows how to use yours");
+  }
   if (job.local_steps == 0) {
     return job.outer == "sgd" ? absl::OkStatus()
                               : absl::InvalidArgumentError(
                                     "--outer acts on the average of models: "
                                     "it goes with --local-steps");
   }
-  if (job.name == "debgraph") {
+  if (job.name != "fashion") {
     return absl::InvalidArgumentError(
-        "--local-steps: debgraph pulls the rows of one step only; it goes "
+        "--local-steps: " + job.name +
+        " pulls the rows of one step only; it goes "
         "with `paramo demo fashion`");
   }
   if (!sync->has_rounds()) {
@@ -184,6 +206,7 @@ absl::Status CheckDemoJob(const DemoJob& job) {
 
 absl::StatusOr<std::string> DemoJobFile(const DemoJob& job) {
   PARAMO_RETURN_IF_ERROR(FindDemoJob(job.name).status());
+  if (job.name == "ctr") return ClicksFile(job);
   return job.name == "debgraph" ? GraphFile(job) : FashionFile(job);
 }
 

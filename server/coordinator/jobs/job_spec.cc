@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -111,7 +112,8 @@ std::string DescribeDifference(const v1::JobSpec& there,
             asked.batches_per_data_shard());
   }
   compare("lease_ms", there.lease_ms(), asked.lease_ms());
-  if (there.definition() != asked.definition()) {
+  if (SplitDefinition(there.definition()).text !=
+      SplitDefinition(asked.definition()).text) {
     found.push_back(absl::StrCat("definition", ": the two differ"));
   }
   return absl::StrJoin(found, "; ");

@@ -12,6 +12,7 @@
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/jobs/job_spec.h"
 #include "server/coordinator/validate.h"
 
@@ -90,6 +91,15 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   absl::StatusOr<Job*> there = Find(wanted.name());
   if (there.ok()) {
     Job& job = **there;
+    if (!job.over() &&
+        SplitDefinition(job.spec().definition())
+            .DiffersOnlyInData(SplitDefinition(wanted.definition()))) {
+      return absl::AlreadyExistsError(absl::StrCat(
+          "this worker's data differ from those of job ", wanted.name(),
+          "; give every worker the same complete data, or end the job with "
+          "`paramo job stop ",
+          wanted.name(), "`"));
+    }
     std::string difference = DescribeDifference(job.spec(), wanted);
     const bool replaced = job.over() ? !job.HasLiveMembers()
                                      : job.IsAbandoned() && !difference.empty();

@@ -64,7 +64,7 @@ TEST(Value, ReadsNumbersWithinTheirRange) {
     EXPECT_FALSE(ParseNumber(text, {}).ok()) << text;
   }
   EXPECT_FALSE(ParseNumber("2", {0, 1}).ok());
-  EXPECT_FALSE(ParseBool("True").ok());
+  EXPECT_TRUE(*ParseBool("True"));
   EXPECT_FALSE(ParseBool("1").ok());
   EXPECT_TRUE(*ParseBool("true"));
 }

@@ -121,5 +121,19 @@ TEST(Partition, LabelsOfReadsAllExamples) {
       std::equal(labels.begin(), labels.end(), read->begin(), read->end()));
 }
 
+TEST(Partition, WindowsVisitEveryExampleOnce) {
+  std::vector<uint8_t> visits(kWindowExamples + 777);
+  const auto data = MakeIndexedDataset(visits, 1);
+  const BatchPlan plan = {1, visits.size(), 1000, 1, 1, Partition::kWindowed};
+  BatchReader reader(*data, plan);
+  Batch batch;
+  for (uint64_t shard = 0; shard < plan.data_shards(); ++shard) {
+    ASSERT_TRUE(reader.Read({shard, 0}, batch).ok());
+    EXPECT_FALSE(std::is_sorted(batch.indices.begin(), batch.indices.end()));
+    for (const uint32_t index : batch.indices) ++visits.at(index);
+  }
+  EXPECT_EQ(visits, std::vector<uint8_t>(visits.size(), 1));
+}
+
 }  // namespace
 }  // namespace paramo

@@ -10,6 +10,8 @@
 
 #include "common/base/random.h"
 #include "server/rule/initializer.h"
+#include "worker/data/indexed_dataset.h"
+#include "worker/model/classifier.h"
 #include "worker/model/initial_weights.h"
 #include "worker/model/sparse_math.h"
 
@@ -17,20 +19,26 @@ namespace paramo {
 namespace {
 
 // Sparse examples with features 10, 20, ..., some repeated over examples.
-LibsvmData MakeExamples() {
-  LibsvmData data;
+Batch MakeExamples(size_t count) {
+  Batch batch;
+  batch.size = count;
+  SparseFeatures& out = batch.sparse;
   BitGen random(3);
-  for (int e = 0; e < 12; ++e) {
-    SparseExamples& out = e < 8 ? data.train : data.held_out;
+  for (size_t e = 0; e < count; ++e) {
     for (uint64_t f = 0; f < 6; ++f) {
       if (random.Below(2) == 0) continue;
-      out.features.push_back(10 * (f + 1));
+      out.keys.push_back(10 * (f + 1));
       out.values.push_back(static_cast<float>(random.Uniform() * 2 - 1));
     }
-    out.labels.push_back(static_cast<uint8_t>(e % 2));
-    out.offsets.push_back(out.features.size());
+    batch.labels.push_back(e % 2 != 0);
+    out.offsets.push_back(out.keys.size());
   }
-  return data;
+  return batch;
+}
+
+std::unique_ptr<SparseModel> MakeLogistic() {
+  static const auto data = MakeIndexedDataset({0, 1}, 2);
+  return MakeClassifier(MakeFeatureModel({}), {*data, *data, {}});
 }
 
 // `nodes` packages; each needs the next three.
@@ -61,7 +69,7 @@ struct Buffers {
   Buffers(const SparseModel& model, const SparseStep& step) {
     BitGen random(11);
     for (size_t t = 0; t < step.parts.size(); ++t) {
-      rows.emplace_back(step.parts[t].rows.size() * model.tables()[t].dim);
+      rows.emplace_back(step.parts[t].keys.size() * model.tables()[t].dim);
       for (float& x : rows.back()) {
         x = static_cast<float>(random.Uniform() * 2 - 1);
       }
@@ -103,18 +111,17 @@ void ExpectGradientsMatchFiniteDifferences(SparseModel& model,
 }
 
 TEST(Logistic, GradientsMatchFiniteDifferences) {
-  const LibsvmData data = MakeExamples();
-  auto model = MakeLogistic(data);
-  ExpectGradientsMatchFiniteDifferences(*model, MakeBatch({1, 4, 0, 7}));
+  auto model = MakeLogistic();
+  ExpectGradientsMatchFiniteDifferences(*model, MakeExamples(4));
 }
 
 TEST(Logistic, NeedsTheFeaturesOfTheBatchOnce) {
-  const LibsvmData data = MakeExamples();
-  auto model = MakeLogistic(data);
+  auto model = MakeLogistic();
   SparseStep step;
-  model->Prepare(MakeBatch({0, 1, 2, 3, 4, 5, 6, 7}), step);
-  std::set<uint64_t> features(data.train.features.begin(),
-                              data.train.features.end());
+  const Batch batch = MakeExamples(8);
+  model->Prepare(batch, step);
+  std::set<uint64_t> features(batch.sparse.keys.begin(),
+                              batch.sparse.keys.end());
   EXPECT_EQ(step.parts[0].keys.size(), features.size());
   EXPECT_EQ(
       std::set<uint64_t>(step.parts[0].keys.begin(), step.parts[0].keys.end()),
@@ -123,14 +130,18 @@ TEST(Logistic, NeedsTheFeaturesOfTheBatchOnce) {
 }
 
 TEST(Logistic, LossOfZeroWeightsIsLogTwo) {
-  const LibsvmData data = MakeExamples();
-  auto model = MakeLogistic(data);
+  auto model = MakeLogistic();
   SparseStep step;
-  const Batch batch = MakeBatch({0, 3});
+  const Batch batch = MakeExamples(2);
   model->Prepare(batch, step);
   Buffers buffers(*model, step);
   for (auto& rows : buffers.rows) std::fill(rows.begin(), rows.end(), 0.0f);
   EXPECT_NEAR(buffers.Gradients(*model, batch, step), std::log(2.0), 1e-6);
+}
+
+TEST(Auc, IsNanIfAScoreIsNan) {
+  std::vector<std::pair<float, bool>> scored = {{1, true}, {NAN, false}};
+  EXPECT_TRUE(std::isnan(Auc(scored)));
 }
 
 TEST(LogisticTerm, IsFiniteForAnyScore) {

@@ -1,0 +1,27 @@
+// Finds the delimiter of a CSV file and the positions of the job's columns.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/data/example.h"
+
+namespace paramo {
+
+struct CsvLayout {
+  char delimiter = ',';
+  std::vector<std::string> names;  // of all columns of the file
+  std::vector<size_t> fields;      // the column of each field
+  std::optional<size_t> label;     // absent if no label is needed
+};
+
+// Reads up to the header, or up to the first row if format.columns replaces
+// the header, and leaves that line in `line`. Returns nothing for a blank file.
+// Errors: INVALID_ARGUMENT for a missing or duplicate column; those of
+//         `reader`.
+absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
+    LineReader& reader, const ExampleFormat& format, absl::string_view& line);
+
+}  // namespace paramo

@@ -1,0 +1,52 @@
+// Parsed examples with random access, in bounded memory.
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <memory>
+#include <string>
+
+#include "worker/data/dataset.h"
+#include "worker/data/example.h"
+#include "worker/data/feature_scaler.h"
+#include "worker/data/spill_buffer.h"
+
+namespace paramo {
+
+// Life: Append all examples, call set_positive, then read.
+class ExampleStore final : public Dataset {
+ public:
+  // The training store and the held-out store share `scaler`.
+  ExampleStore(const std::string& cache_dir,
+               std::shared_ptr<const FeatureScaler> scaler);
+
+  // `label_id` comes from a LabelSet.
+  // Errors: RESOURCE_EXHAUSTED at 2^32 examples; those of the file system.
+  absl::Status Append(uint8_t label_id, absl::Span<const Feature> features);
+  void set_positive(uint8_t label_id) { positive_ = label_id; }
+
+  size_t positives() const { return counts_[positive_]; }
+  const FeatureScaler& scaler() const { return *scaler_; }
+
+  size_t examples() const override { return index_.size() / sizeof(Entry); }
+  size_t features() const override { return 0; }
+  size_t classes() const override { return 2; }
+  absl::Status Read(absl::Span<const uint32_t> indices, absl::Span<float>,
+                    absl::Span<int32_t> labels) const override;
+  absl::Status Fill(Batch& batch) const override;
+
+ private:
+  struct Entry {
+    uint64_t offset;  // in features_
+    uint32_t count;   // of features
+    uint32_t label_id;
+  };
+
+  const std::shared_ptr<const FeatureScaler> scaler_;
+  SpillBuffer index_;                  // an Entry per example
+  SpillBuffer features_;               // unscaled Feature records
+  std::array<size_t, 3> counts_ = {};  // by label id
+  uint8_t positive_ = 0;
+};
+
+}  // namespace paramo

@@ -1,0 +1,76 @@
+#include "worker/data/label_set.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "absl/strings/ascii.h"
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "worker/data/line_reader.h"
+
+namespace paramo {
+
+absl::StatusOr<uint8_t> LabelSet::Add(absl::string_view text,
+                                      const LineReader& reader) {
+  for (size_t id = 0; id < texts_.size(); ++id) {
+    if (texts_[id] == text) return id;
+  }
+  const Value value = ValueOf(text);
+  const size_t id = std::ranges::find(values_, value) - values_.begin();
+  if (id < values_.size()) return id;
+  values_.push_back(value);
+  texts_.emplace_back(text);
+  if (id >= 2) {
+    // LIBSVM files that mix -1 and 0 are valid input to version 0.1.0.
+    const auto is_sign = [](const Value& v) {
+      return v == Value(-1.0) || v == Value(0.0) || v == Value(1.0);
+    };
+    if (format_.csv() || !std::ranges::all_of(values_, is_sign)) {
+      return reader.Error(absl::StrCat("found the labels ", List(),
+                                       ", but the model has two classes"));
+    }
+    LogWarning(
+        "%s:%d: found three labels (%s); the two that are not the "
+        "positive label form one class",
+        reader.path(), reader.line(), List());
+  }
+  if (std::holds_alternative<std::string>(value) && format_.positive.empty()) {
+    return reader.Error(absl::StrCat(
+        "the label is ", Quoted(text),
+        "; for text labels, name the positive one in data.positive"));
+  }
+  return id;
+}
+
+absl::StatusOr<uint8_t> LabelSet::Positive() const {
+  const auto found =
+      format_.positive.empty()
+          ? std::ranges::max_element(values_)
+          : std::ranges::find(values_, ValueOf(format_.positive));
+  if (found == values_.end()) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("data.positive is ", Quoted(format_.positive),
+                     ", but the labels are ", List()));
+  }
+  const size_t id = found - values_.begin();
+  LogInfo("the positive label is %s", Quoted(texts_[id]));
+  return id;
+}
+
+LabelSet::Value LabelSet::ValueOf(absl::string_view text) {
+  double number = 0;
+  if (absl::SimpleAtod(text, &number) && std::isfinite(number)) return number;
+  if (bool yes = false; absl::SimpleAtob(text, &yes)) return yes ? 1.0 : 0.0;
+  return absl::AsciiStrToLower(text);
+}
+
+std::string LabelSet::List() const {
+  std::string list;
+  for (const std::string& text : texts_) {
+    absl::StrAppend(&list, list.empty() ? "" : ", ", Quoted(text));
+  }
+  return list;
+}
+
+}  // namespace paramo

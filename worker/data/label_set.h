@@ -1,0 +1,38 @@
+// Collects the labels of a data set and decides which one is positive.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <variant>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/data/example.h"
+
+namespace paramo {
+
+// Borrows the format. Threads: one.
+class LabelSet {
+ public:
+  explicit LabelSet(const ExampleFormat& format) : format_(format) {}
+
+  // Returns the label's id, 0 to 2. Spellings of one label share an id.
+  // Errors: INVALID_ARGUMENT for a third label, or for a text label without
+  //         data.positive.
+  absl::StatusOr<uint8_t> Add(absl::string_view text, const LineReader& reader);
+
+  // Returns the id of the positive label. Requires at least one label.
+  // Errors: INVALID_ARGUMENT if data.positive does not occur.
+  absl::StatusOr<uint8_t> Positive() const;
+
+ private:
+  using Value = std::variant<double, std::string>;
+  static Value ValueOf(absl::string_view text);
+  std::string List() const;
+
+  const ExampleFormat& format_;
+  std::vector<std::string> texts_;  // by id, as first written
+  std::vector<Value> values_;       // by id
+};
+
+}  // namespace paramo

@@ -1,0 +1,101 @@
+#include "worker/step/cluster_tables.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "common/base/status.h"
+#include "worker/step/client_status.h"
+
+namespace paramo {
+namespace {
+
+// Floats fetched at once: 4 MiB, one message to each server.
+constexpr size_t kFetchFloats = size_t{1} << 20;
+
+TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
+                      size_t index) {
+  TableSpec spec = job.SpecOf(table.name, index);
+  spec.dim = static_cast<uint32_t>(table.dim);
+  if (table.dense && job.model_kind == "deepfm") {
+    spec.shape = {table.keys.size(), table.dim};
+  }
+  if (table.uniform > 0) {
+    spec.initializer.kind = Initializer::Kind::kUniform;
+    spec.initializer.a = table.uniform;
+  }
+  return spec;
+}
+
+}  // namespace
+
+absl::Status ClusterTables::Create(Cluster& cluster, const JobFile& job,
+                                   const std::vector<SparseTable>& tables) {
+  for (size_t t = 0; t < tables.size(); ++t) {
+    const TableSpec spec = TableSpecOf(job, tables[t], t);
+    PARAMO_RETURN_IF_ERROR(spec.shape.empty()
+                               ? Add(cluster.CreateTable(spec), spec)
+                               : Add(cluster.CreateTensor(spec), spec));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status ClusterTables::Open(Cluster& cluster, const JobFile& job,
+                                 const std::vector<SparseTable>& tables) {
+  for (size_t t = 0; t < tables.size(); ++t) {
+    const TableSpec spec = TableSpecOf(job, tables[t], t);
+    PARAMO_RETURN_IF_ERROR(spec.shape.empty()
+                               ? Add(cluster.OpenTable(spec.name), spec)
+                               : Add(cluster.OpenTensor(spec.name), spec));
+  }
+  return absl::OkStatus();
+}
+
+std::vector<Tensor> ClusterTables::Tensors(size_t count) const {
+  std::vector<Tensor> tensors;
+  for (size_t t = 0; t < count; ++t) {
+    if (const auto* tensor = std::get_if<Tensor>(&tables_[t])) {
+      tensors.push_back(*tensor);
+    }
+  }
+  return tensors;
+}
+
+RowSource ClusterTables::source() const {
+  return [this](size_t table, const std::vector<uint64_t>& keys) {
+    return Fetch(table, keys);
+  };
+}
+
+template <typename T>
+absl::Status ClusterTables::Add(Result<T> table, const TableSpec& spec) {
+  if (!table.ok()) return FromClient(table.status());
+  const TableSpec& actual = table->info().spec;
+  if (actual.dim != spec.dim || actual.shape != spec.shape) {
+    return absl::InvalidArgumentError(
+        "the shape of table " + spec.name +
+        " does not match the model; use the job file that trained it");
+  }
+  tables_.emplace_back(*std::move(table));
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<float>> ClusterTables::Fetch(
+    size_t index, std::span<const uint64_t> keys) const {
+  if (const auto* tensor = std::get_if<Tensor>(&tables_[index])) {
+    std::vector<float> values(tensor->size());
+    PARAMO_RETURN_IF_ERROR(FromClient(tensor->Pull(values)));
+    return values;
+  }
+  const Table& table = std::get<Table>(tables_[index]);
+  const size_t dim = table.dim();
+  std::vector<float> rows(keys.size() * dim);
+  const size_t step = kFetchFloats / dim;
+  for (size_t at = 0; at < keys.size(); at += step) {
+    const size_t count = std::min(step, keys.size() - at);
+    PARAMO_RETURN_IF_ERROR(FromClient(
+        table.Pull(keys.subspan(at, count), {&rows[at * dim], count * dim})));
+  }
+  return rows;
+}
+
+}  // namespace paramo

@@ -1,0 +1,15 @@
+// Ensures that all workers of a job train on the same data.
+#pragma once
+
+#include <string>
+#include "absl/status/statusor.h"
+#include "worker/step/workload.h"
+
+namespace paramo {
+
+// Returns the job file followed by a comment with a fingerprint of the data.
+// The coordinator refuses a worker whose fingerprint differs from the job's.
+// Errors: those of the data set.
+absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work);
+
+}  // namespace paramo
