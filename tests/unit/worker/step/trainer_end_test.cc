@@ -21,7 +21,9 @@ TEST_F(TrainerTest, AMembershipThatIsOverIsLost) {
     return clock == 1 ? not_a_member : Status();
   };
   ExpectEnding(Ending::kLost);
-  EXPECT_EQ(events_.back(), "pull 1");
+  EXPECT_EQ(Count("pull 1"), 1u);
+  EXPECT_EQ(Count("compute 1"), 0u);
+  EXPECT_EQ(Count("push 1"), 0u);
 }
 
 TEST_F(TrainerTest, ARefusedPushOfOneWhoIsNoMemberIsLost) {
