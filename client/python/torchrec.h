@@ -1,4 +1,4 @@
-// The plug of torchrec's dynamic embeddings: what it passes to the four
+// The plug of torchrec's dynamic embeddings: what it passes to the
 // functions of a parameter server's shared library. The layout is torchrec's
 // (BSD licence, contrib/dynamic_embedding).
 //
@@ -56,9 +56,11 @@ extern const char* IO_type;
 void* IO_Initialize(const char* cfg);
 void IO_Finalize(void* instance);
 
-// Both answer before they return. The interface has no way to say that a call
+// All answer before they return. The interface has no way to say that a call
 // failed: the reason goes to stderr, and rows that could not be fetched are
-// left out.
+// left out, as are rows that lack one of the requested states.
 void IO_Pull(void* instance, IOPullParameter cfg);
+// The name of IO_Pull in torchrec/csrc/dynamic_embedding.
+void IO_Fetch(void* instance, IOPullParameter cfg);
 void IO_Push(void* instance, IOPushParameter cfg);
 }

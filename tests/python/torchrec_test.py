@@ -118,3 +118,30 @@ def test_bad_rows_are_complained_of(library, io, name, capfd):
 def test_no_cluster_is_no_instance(library, capfd):
     assert library.IO_Initialize(b"nonsense") is None
     assert "nonsense" in capfd.readouterr().err
+
+
+def test_calls_after_a_failed_connect_complete(library, capfd):
+    push(library, None, "t", [1], [], np.ones((1, 1, 1, 1), np.float32))
+    assert pull(library, None, "t", [1], [], 1) == {}
+    assert capfd.readouterr().err.count("IO_Initialize failed") == 2
+
+
+def test_any_name_is_overwritten_exactly(library, io, monkeypatch):
+    library.IO_Fetch.argtypes = library.IO_Pull.argtypes
+    monkeypatch.setattr(library, "IO_Pull", library.IO_Fetch)
+    names = ["ebc.C1", "ebc.c1", "_a/b", "x" * 200]
+    for i, table in enumerate(names):
+        for value in (1, i * 2.0**-30):
+            push(library, io, table, [7, 7], [],
+                 np.array([9, value], np.float32).reshape(2, 1, 1, 1))
+    for i, table in enumerate(names):
+        assert pull(library, io, table, [7], [], 1) == {(0, 0): [i * 2.0**-30]}
+
+
+def test_weights_never_come_without_their_state(library, io, name, capfd):
+    push(library, io, name, [1], [], np.ones((1, 1, 1, 1), np.float32))
+    for row in ([1, 2], [3, np.nan]):
+        push(library, io, name, [2], [],
+             np.array(row, np.float32).reshape(1, 1, 2, 1))
+    assert pull(library, io, name, [1, 2], [], 2) == {(1, 0): [1], (1, 1): [2]}
+    assert "lack a state" in capfd.readouterr().err
