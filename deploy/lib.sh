@@ -112,15 +112,18 @@ add_tools_to_path() { export PATH=$PATH:$cache/minio-server/bin; }
 # part that the tests import.
 install_python_tools() {
   local requirements=$root/deploy/requirements.txt wanted
-  wanted=$(/usr/bin/python3 --version && cat "$requirements")
+  local torchrec=$root/deploy/requirements-torchrec.txt
+  wanted=$(/usr/bin/python3 --version && cat "$requirements" "$torchrec")
   [ "$wanted" != "$(cat "$venv/installed" 2>/dev/null)" ] || return 0
   say "installing PyTorch, ruff and mypy into $venv (about 5 GB)"
   {
     /usr/bin/python3 -m venv --system-site-packages "$venv" &&
       "$venv/bin/python" -m pip install --no-cache-dir --no-compile \
         -r "$requirements" &&
+      "$venv/bin/python" -m pip install --no-cache-dir --no-compile \
+        --no-deps -r "$torchrec" &&
       PYTHONDONTWRITEBYTECODE='' "$venv/bin/python" -c \
-        'import torch; torch.optim.SGD([torch.zeros(1)]).step()'
+        'import torch, torchrec; torch.optim.SGD([torch.zeros(1)]).step()'
   } >"$log" 2>&1 || die_with_log "installing $requirements failed"
   echo "$wanted" >"$venv/installed"
 }

@@ -21,7 +21,7 @@ if(CUDAToolkit_FOUND)
   target_include_directories(paramo_python SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})
 endif()
 # Beside other users of the same libraries in one process (torch): show nothing
-# but the module's entry and torchrec's four functions.
+# but the module's entry and torchrec's functions.
 target_link_options(paramo_python PRIVATE -Wl,--exclude-libs,ALL)
 # The package as it will be installed, its Python files linked to the source.
 set(package ${PROJECT_BINARY_DIR}/python/paramo)
@@ -32,6 +32,13 @@ foreach(file ${files})
   get_filename_component(name ${file} NAME)
   file(MAKE_DIRECTORY ${package})
   file(CREATE_LINK ${file} ${package}/${name} SYMBOLIC)
+endforeach()
+file(REMOVE ${package}/torch.py)  # the link that a build of 0.1.0 leaves
+file(GLOB files CONFIGURE_DEPENDS paramo/torch/*.py)
+file(MAKE_DIRECTORY ${package}/torch)
+foreach(file ${files})
+  get_filename_component(name ${file} NAME)
+  file(CREATE_LINK ${file} ${package}/torch/${name} SYMBOLIC)
 endforeach()
 if(PARAMO_HAS_NCCL)
   file(CREATE_LINK ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/libparamo_nccl.so

@@ -5,6 +5,7 @@
 #include <pybind11/stl.h>
 
 #include <algorithm>
+#include <array>
 #include <chrono>
 #include <string>
 #include <utility>
@@ -50,6 +51,11 @@ TableSpec SpecOf(const py::dict& in) {
   Take(in, "init_fan_out", spec.initializer.fan_out);
   TakeEnum(in, "non_finite", spec.non_finite.policy);
   Take(in, "non_finite_clip", spec.non_finite.clip);
+  TakeEnum(in, "schedule", spec.schedule.kind);
+  Take(in, "warmup", spec.schedule.warmup);
+  Take(in, "period", spec.schedule.period);
+  Take(in, "decay", spec.schedule.decay);
+  Take(in, "floor", spec.schedule.floor);
   Take(in, "seed", spec.seed);
   Take(in, "clip_value", spec.clipping.value);
   Take(in, "clip_norm", spec.clipping.norm);
@@ -75,6 +81,11 @@ py::dict DictOf(const TableInfo& info) {
   out["codec"] = spec.codec;
   out["admit_after"] = std::max(spec.admit_after, 1u);
   out["expire_after"] = spec.expire_after_seconds;
+  constexpr std::array kKinds = {"constant", "step", "cosine"};
+  const auto& schedule = spec.schedule;
+  out["schedule"] = py::make_tuple(
+      kKinds.at(static_cast<size_t>(schedule.kind)), schedule.warmup,
+      schedule.period, schedule.decay, schedule.floor);
   py::dict slots;
   for (const Slot& slot : SlotsOf(spec)) slots[slot.name.c_str()] = slot.floats;
   out["slots"] = slots;

@@ -39,7 +39,7 @@ set_tests_properties(python.storage_memory PROPERTIES RUN_SERIAL ON TIMEOUT 600)
 
 # The examples in docstrings.
 paramo_python_test(doctest -p conftest --doctest-modules
-  --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch.py ${PROJECT_BINARY_DIR}/python/paramo)
+  --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch ${PROJECT_BINARY_DIR}/python/paramo)
 
 # Runs only with `ctest -C soak`.
 add_test(NAME soak.snapshot_chaos CONFIGURATIONS soak

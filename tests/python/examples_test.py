@@ -54,13 +54,13 @@ def test_the_notebook_runs():
     assert names["cluster"].closed
 
 
-def test_the_two_dlrms_differ_by_at_most_15_added_lines():
+def test_the_two_dlrms_differ_by_at_most_3_added_lines():
     local, remote = (
         (FOLDER / name).read_text(encoding="utf-8").splitlines()
         for name in ("dlrm_local.py", "dlrm_paramo.py"))
     added = [line for line in difflib.ndiff(local, remote)
              if line.startswith("+ ") and line[2:].strip()]
-    assert 5 <= len(added) <= 15, "\n".join(added)
+    assert 1 <= len(added) <= 3, "\n".join(added)
 
 
 @needs_torch

@@ -120,8 +120,6 @@ def test_refuses_what_is_no_key(cluster, name):
     offsets = torch.tensor([0])
     with pytest.raises(paramo.InvalidArgument, match="float"):
         emb({name: (torch.tensor([1.0]), offsets)})
-    with pytest.raises(paramo.InvalidArgument, match="negative"):
-        emb({name: (torch.tensor([-1]), offsets)})
     with pytest.raises(paramo.InvalidArgument, match="no table"):
         emb({"other": (torch.tensor([1]), offsets)})
     with pytest.raises(paramo.InvalidArgument, match="mode"):
@@ -180,8 +178,8 @@ def test_workers_begin_at_the_first_ones_values(cluster, name):
 
 
 @pytest.mark.parametrize("make", [
-    lambda p: torch.optim.RMSprop(p),
-    lambda p: torch.optim.SGD(p, lr=0.1, weight_decay=0.1),
+    lambda p: torch.optim.RMSprop(p, centered=True),
+    lambda p: torch.optim.Adadelta(p),
     lambda p: torch.optim.Adam(p, amsgrad=True),
 ])
 def test_refuses_other_optimizers_with_the_list(cluster, name, make):
@@ -190,14 +188,14 @@ def test_refuses_other_optimizers_with_the_list(cluster, name, make):
     assert "AdamW" in error.value.hint
 
 
-def test_a_scheduler_of_torch_is_refused(cluster, name):
+def test_a_changed_momentum_is_refused(cluster, name):
     model = mlp()
     ours = DistributedOptimizer(torch.optim.SGD(model.parameters(), lr=1),
                                 cluster, name=name)
-    ours.optimizer.param_groups[0]["lr"] = 0.5
+    ours.optimizer.param_groups[0]["momentum"] = 0.5
     with pytest.raises(paramo.InvalidArgument, match="changed") as error:
         ours.step()
-    assert "schedules" in error.value.hint
+    assert "cycle_momentum" in error.value.hint
 
 
 def test_forked_workers_of_a_data_loader_are_told_what_to_do(address):

@@ -1,8 +1,10 @@
-"""A small DLRM on synthetic clicks, its embeddings in this process.
+"""A small DLRM on synthetic clicks.
 
     python3 dlrm_local.py [--examples 400000] [--batch 2048]
+    PARAMO_ADDRESS=... OMP_NUM_THREADS=1 python3 dlrm_paramo.py
 
-dlrm_paramo.py is the same with the embeddings in a cluster.
+dlrm_local.py trains in one process; dlrm_paramo.py keeps the weights in a
+cluster. OMP_NUM_THREADS should leave a core for each server on this machine.
 """
 
 import argparse
@@ -66,15 +68,16 @@ def main(options: argparse.Namespace) -> None:
     train = data.part(slice(options.examples))
     test = data.part(slice(options.examples, None))
     model = Dlrm().to(options.device)
-    optimizer = torch.optim.Adagrad(model.parameters(), lr=0.02)
-
     tables = nn.ModuleDict({
         f"f{i}": nn.EmbeddingBag(options.vocabulary, DIM, mode="sum",
                                  sparse=True)
         for i in range(clicks.FEATURES)}).to(options.device)
     for weight in tables.parameters():
         nn.init.uniform_(weight, -0.1, 0.1)
-    sparse = torch.optim.Adagrad(tables.parameters(), lr=0.05)
+    optimizer: torch.optim.Optimizer = torch.optim.Adagrad([
+        {"params": model.parameters(), "lr": 0.02},
+        {"params": tables.parameters(), "lr": 0.05}])
+    model.add_module("tables", tables)
 
     def embed(bags: Bags) -> dict[str, torch.Tensor]:
         return {name: tables[name](*bag) for name, bag in bags.items()}
@@ -84,10 +87,8 @@ def main(options: argparse.Namespace) -> None:
         scores = model(dense, embed(bags).values())
         loss = nn.functional.binary_cross_entropy_with_logits(scores, labels)
         optimizer.zero_grad()
-        sparse.zero_grad()
         loss.backward()
         optimizer.step()
-        sparse.step()
     rate = options.examples / (time.monotonic() - begun)
 
     with torch.no_grad():

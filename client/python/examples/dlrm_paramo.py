@@ -1,8 +1,10 @@
-"""A small DLRM on synthetic clicks, its embeddings in a cluster.
+"""A small DLRM on synthetic clicks.
 
-    PARAMO_ADDRESS=... python3 dlrm_paramo.py [--examples 400000] [--batch 2048]
+    python3 dlrm_local.py [--examples 400000] [--batch 2048]
+    PARAMO_ADDRESS=... OMP_NUM_THREADS=1 python3 dlrm_paramo.py
 
-dlrm_local.py is the same with the embeddings in its own process.
+dlrm_local.py trains in one process; dlrm_paramo.py keeps the weights in a
+cluster. OMP_NUM_THREADS should leave a core for each server on this machine.
 """
 
 import argparse
@@ -12,9 +14,8 @@ from typing import Iterable, Iterator
 import torch
 from torch import nn
 
-import paramo
 from paramo import clicks
-from paramo.torch import EmbeddingBags, prefetch
+from paramo.torch import distribute
 
 DIM = 16
 parser = argparse.ArgumentParser()
@@ -63,29 +64,33 @@ def loader(data: clicks.Clicks, options: argparse.Namespace
 
 def main(options: argparse.Namespace) -> None:
     torch.manual_seed(options.seed)
-    torch.set_num_threads(torch.get_num_threads() - 1 or 1)  # servers need one
     data = clicks.generate(options.examples * 5 // 4, seed=options.seed,
                            vocabulary=options.vocabulary)
     train = data.part(slice(options.examples))
     test = data.part(slice(options.examples, None))
     model = Dlrm().to(options.device)
-    optimizer = torch.optim.Adagrad(model.parameters(), lr=0.02)
+    tables = nn.ModuleDict({
+        f"f{i}": nn.EmbeddingBag(options.vocabulary, DIM, mode="sum",
+                                 sparse=True)
+        for i in range(clicks.FEATURES)}).to(options.device)
+    for weight in tables.parameters():
+        nn.init.uniform_(weight, -0.1, 0.1)
+    optimizer: torch.optim.Optimizer = torch.optim.Adagrad([
+        {"params": model.parameters(), "lr": 0.02},
+        {"params": tables.parameters(), "lr": 0.05}])
+    model.add_module("tables", tables)
+    optimizer = distribute(model, optimizer, name="dlrm", existing="reset")
 
-    cluster = paramo.connect()
-    embed = EmbeddingBags(cluster, {f"f{i}": DIM
-                                    for i in range(clicks.FEATURES)},
-                          rule=paramo.Adagrad(lr=0.05),
-                          init=paramo.Uniform(0.1), seed=options.seed)
+    def embed(bags: Bags) -> dict[str, torch.Tensor]:
+        return {name: tables[name](*bag) for name, bag in bags.items()}
 
     begun = time.monotonic()
-    for (_, dense, labels), bags in prefetch(loader(train, options),
-                                             embed, depth=1):
+    for bags, dense, labels in loader(train, options):
         scores = model(dense, embed(bags).values())
         loss = nn.functional.binary_cross_entropy_with_logits(scores, labels)
         optimizer.zero_grad()
         loss.backward()
         optimizer.step()
-    embed.flush()
     rate = options.examples / (time.monotonic() - begun)
 
     with torch.no_grad():
@@ -93,7 +98,6 @@ def main(options: argparse.Namespace) -> None:
                             for bags, dense, _ in loader(test, options)])
     print(f"AUC {clicks.auc(test.labels, scores.cpu().numpy()):.4f}, "
           f"{rate:.0f} samples/s")
-    cluster.close()
 
 
 if __name__ == "__main__":

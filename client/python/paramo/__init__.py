@@ -24,8 +24,8 @@ from paramo.nccl import Nccl
 from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
-                          RMSprop, Round, RowwiseAdagrad, Rule, Sync, Uniform,
-                          Xavier, Zeros)
+                          RMSprop, Round, RowwiseAdagrad, Rule, Schedule, Sync,
+                          Uniform, Xavier, Zeros)
 from paramo.snapshot import (CreatedSnapshot, SnapshotInfo, SnapshotProgress,
                              SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table
@@ -49,7 +49,8 @@ __all__ = [
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
     "RMSprop", "ResourceExhausted", "Round", "RowBatch", "RowwiseAdagrad",
-    "Rule", "SGD", "SSP", "SchemaMismatch", "SessionExpired", "Shard",
+    "Rule", "SGD", "SSP", "Schedule", "SchemaMismatch", "SessionExpired",
+    "Shard",
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
     "StaleRead", "Sync", "Table", "Unauthenticated", "Unavailable", "Uniform",
     "Xavier", "Zeros", "connect", "torchrec_library",

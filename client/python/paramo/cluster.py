@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import atexit
+import concurrent.futures
 import math
 import os
+import warnings
 import weakref
 from html import escape
 from types import TracebackType
@@ -13,20 +15,21 @@ from typing import Any, Mapping, TypeVar
 import numpy as np
 
 from paramo import _core, gpu
-from paramo.arrays import Context, array_of
+from paramo.arrays import Context, Rows, array_of
 from paramo.dense import Dense
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.futures import Future
 from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
-from paramo.rules import BSP, SGD, Initializer, Rule, Sync, Zeros
+from paramo.rules import BSP, SGD, Initializer, Rule, Schedule, Sync, Zeros
 from paramo.snapshot import SnapshotMethods
 from paramo.table import Ack, Table
 
 T = TypeVar("T")
 
 _NON_FINITE = {"reject": 0, "skip-row": 1, "clip": 2}
+_SCHEDULES = {"constant": 0, "step": 1, "cosine": 2}
 _DURABILITY = {"logged": 0, "replicated": 1, "synced": 2}
 
 # Connections are closed before the interpreter goes: their threads call back.
@@ -94,6 +97,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._core = core
         self._local = local
         self._job: Job | None = None  # whose steps pulls and pushes belong to
+        self._awaited: set[Future[Ack]] = set()  # by close()
         self.address = address
         _open.add(self)
 
@@ -105,7 +109,8 @@ class Cluster(GroupMethods, SnapshotMethods):
               non_finite: str = "reject", clip: float = 0.0,
               durability: str = "logged", codec: str = "f32",
               memory_budget: int = 0, admit_after: int = 1,
-              expire_after: float = 0) -> Table:
+              expire_after: float = 0,
+              schedule: Schedule | None = None) -> Table:
         """Creates a table, or opens one that has an equal spec; without `dim`
         it only opens.
 
@@ -125,6 +130,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                 are discarded.
             expire_after: seconds without a push or assign after which a row
                 is deleted; 0: never.
+            schedule: of the learning rate; constant if not given.
 
         Raises:
             SchemaMismatch: it is there with another spec; with the difference.
@@ -139,7 +145,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         """
         if dim is None:
             if (rule is not None or init is not None or admit_after != 1
-                    or expire_after):
+                    or expire_after or schedule is not None):
                 raise InvalidArgument(
                     f"table {name!r} is to be created without a width",
                     action=f"create table {name}", hint="dim=16, say")
@@ -156,6 +162,14 @@ class Cluster(GroupMethods, SnapshotMethods):
             expire_after = math.ceil(expire_after)
         spec.update(admit_after=_count(admit_after, "admit_after"),
                     expire_after=_count(expire_after, "expire_after", least=0))
+        if schedule is not None:
+            if not isinstance(schedule, Schedule):
+                raise InvalidArgument(f"schedule is {schedule!r}",
+                                      hint="pass paramo.Schedule(warmup=100)")
+            spec.update(schedule=_choice(schedule.kind, "kind", _SCHEDULES),
+                        warmup=_count(schedule.warmup, "warmup", 0, 2**64),
+                        period=_count(schedule.period, "period", 0, 2**64),
+                        decay=float(schedule.decay), floor=float(schedule.floor))
         return Table(self, self._core.create_table(spec))
 
     def dense(self, name: str, values: Mapping[str, Any], *,
@@ -191,6 +205,26 @@ class Cluster(GroupMethods, SnapshotMethods):
                                   hint='values={"w0": w0, ...}')
         self._core.push(firsts, initial=True)
         return Dense(self, name, tensors)
+
+    def pull(self, keys: Mapping[Table, Any], *, deadline: float | None = None,
+             codec: str = "") -> dict[Table, Rows]:
+        """Pulls keys [n] from several tables, in one request per server.
+
+        Returns float32 [n, dim] by table. Options and errors: as `Table.pull`.
+        """
+        pulls = {table: self._own(table)._pull_part(ids, None)
+                 for table, ids in keys.items()}
+        self._pull([part for part, _ in pulls.values()], deadline, codec=codec)
+        return {table: rows for table, (_, rows) in pulls.items()}
+
+    def push(self, grads: Mapping[Table, tuple[Any, Any]], *,
+             lr_scale: float = 1.0, deadline: float | None = None,
+             codec: str = "") -> Ack:
+        """Pushes (keys [n], gradients [n, dim]) to several tables, in one
+        request per server. Options and errors: as `Table.push`."""
+        return self._push(
+            [self._own(table)._push_part(keys, rows, lr_scale)
+             for table, (keys, rows) in grads.items()], deadline, codec=codec)
 
     def tables(self) -> list[dict[str, Any]]:
         """Name, dim, shape, rule of every table there is."""
@@ -242,9 +276,15 @@ class Cluster(GroupMethods, SnapshotMethods):
         """Waits for calls that block, cancels the others, disconnects. Every
         future is then ready, and its callbacks are over, unless one of them
         calls this."""
+        pushes = [] if self._core.forked else list(self._awaited)
+        concurrent.futures.wait(pushes)
         self._core.close()
         if self._local is not None and not self._core.forked:
             self._local.close()
+        for push in pushes:
+            if error := push.exception():
+                warnings.warn(f"a push of embedding gradients failed: {error}",
+                              RuntimeWarning, stacklevel=2)
 
     def __enter__(self) -> Cluster:
         return self
@@ -302,6 +342,20 @@ class Cluster(GroupMethods, SnapshotMethods):
               **more: Any) -> Ack:
         caller, options = self._caller(deadline, push=True, **more)
         return _ack(caller.push(parts, **options), options["clock"])
+
+    def _push_before_close(self, parts: list[Any]) -> Future[Ack]:
+        """Starts a push that `close` waits for instead of cancelling it."""
+        future = self._push_async(parts, None)
+        self._awaited.add(future)
+        future.add_done_callback(self._awaited.discard)
+        return future
+
+    def _own(self, table: Table) -> Table:
+        if not isinstance(table, Table) or table._cluster is not self:
+            raise InvalidArgument(
+                f"{table!r} is not a table of this connection",
+                hint="use the result of cluster.table(name) as the key")
+        return table
 
     def _edit(self, parts: list[Any], deadline: float | None) -> Ack:
         """Assigns or deletes, which is never part of a job's step."""

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from html import escape
-from typing import TYPE_CHECKING, Any, Mapping
+from typing import Any, Mapping
 
 import numpy as np
 
 from paramo.arrays import Context, Rows, out_of, rows_of
+from paramo.connection import Ack, Connection
 from paramo.futures import Future
 from paramo.row_state import State, StateLayout, with_lr_scale
-from paramo.table import Ack
-
-if TYPE_CHECKING:
-    from paramo.cluster import Cluster
 
 
 class Dense:
@@ -29,7 +26,7 @@ class Dense:
     array([-0.5, -0.5, -0.5], dtype=float32)
     """
 
-    def __init__(self, cluster: Cluster, name: str,
+    def __init__(self, cluster: Connection, name: str,
                  tensors: dict[str, Any]) -> None:
         self._cluster = cluster
         self.name = name

@@ -5,17 +5,14 @@ from __future__ import annotations
 import contextlib
 import warnings
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Iterator, NamedTuple, Sized
+from typing import Any, Iterator, NamedTuple, Sized
 
 import numpy as np
 import numpy.typing as npt
 
+from paramo.connection import Ack, Connection
 from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
-from paramo.table import Ack
-
-if TYPE_CHECKING:
-    from paramo.cluster import Cluster
-    from paramo.rules import Sync
+from paramo.rules import Sync
 
 # Stands for an infinite timeout: about 30 years, in seconds.
 _FOREVER = 1e9
@@ -53,7 +50,7 @@ class Job:
     -10.0
     """
 
-    def __init__(self, cluster: Cluster, name: str, sync: Sync, workers: int,
+    def __init__(self, cluster: Connection, name: str, sync: Sync, workers: int,
                  lease: float, timeout: float = 1800.0) -> None:
         self._cluster = cluster
         self.name = name

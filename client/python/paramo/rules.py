@@ -91,6 +91,25 @@ class FTRL(Rule):
 
 
 @dataclass(frozen=True)
+class Schedule:
+    """A factor on a table's learning rate, by the job's clock (docs/rules.md).
+
+    Attributes:
+        kind: "constant", "step" or "cosine".
+        warmup: steps of linear warm-up.
+        period: steps between decays, or the length of the cosine.
+        decay: the factor per period, for "step".
+        floor: the final factor, for "cosine".
+    """
+
+    kind: str = "constant"
+    warmup: int = 0
+    period: int = 0
+    decay: float = 0.0
+    floor: float = 0.0
+
+
+@dataclass(frozen=True)
 class Initializer:
     """The value of a row that no push has touched: a pure function of the
     table's seed and the key."""

@@ -3,42 +3,17 @@
 from __future__ import annotations
 
 from html import escape
-from typing import TYPE_CHECKING, Any, Iterator, Mapping, NamedTuple
+from typing import Any, Iterator, Mapping
 
 import numpy as np
 
 from paramo.arrays import Context, Keys, Rows, keys_of, out_of, rows_of
+from paramo.connection import Ack as Ack
+from paramo.connection import Connection
 from paramo.futures import Future
 from paramo.row_state import (RowBatch, StateLayout, scanned_batch,
                               with_lr_scale)
-
-if TYPE_CHECKING:
-    from paramo.cluster import Cluster
-
-
-class Ack(NamedTuple):
-    """The answer to a push.
-
-    Attributes:
-        lsn: highest log position over the shards that it touched.
-        replicas: lowest number of servers that have it.
-        staleness: steps that the pusher was ahead of the slowest worker of its
-            job; 0 outside a job.
-        clock: lowest clock that all live workers have finished.
-        applied, accumulated, dropped: sections (one per table and shard) by
-            outcome: done; kept for an open round; too late for their round.
-        rows_skipped: rows left as they were, because the gradient was not
-            finite.
-    """
-
-    lsn: int
-    replicas: int
-    staleness: int
-    clock: int
-    applied: int
-    accumulated: int
-    dropped: int
-    rows_skipped: int
+from paramo.rules import Schedule
 
 
 class Table:
@@ -57,7 +32,7 @@ class Table:
            [ 0. ,  0. ]], dtype=float32)
     """
 
-    def __init__(self, cluster: Cluster, core: Any) -> None:
+    def __init__(self, cluster: Connection, core: Any) -> None:
         info = core.info
         self._cluster = cluster
         self._core = core
@@ -66,6 +41,7 @@ class Table:
         self.rule: str = info["rule"]
         self.rule_params: dict[str, float] = info["rule_params"]
         self.codec: str = info["codec"]
+        self.schedule = Schedule(*info["schedule"])
         # Floats per row of each part of the optimizer state.
         self.slots: dict[str, int] = info["slots"]
         self._pulling = Context("pull", self.name)

@@ -1,0 +1,210 @@
+"""Several embedding tables that are pulled in one request."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.futures import Future
+from paramo.rules import SGD, Initializer, Rule
+from paramo.table import Ack, Table
+from paramo.torch.messages import invalid, warn
+from paramo.torch.module import Gradients, Lookup, TableModule
+from paramo.torch.registry import registry
+from paramo.torch.rows import Rows, digest, find_table, table_name
+from paramo.torch.translate import array, key_array
+
+# The arguments of nn.EmbeddingBag.forward, by feature.
+Bags = Mapping[str, tuple[Any, ...]]
+
+
+@dataclass
+class Pulled:
+    """The requested rows of one batch; see `EmbeddingBags.fetch`."""
+
+    bags: Bags
+    lookups: dict[str, Lookup]
+    rows: Future[dict[str, Tensor]]
+
+    @property
+    def keys(self) -> dict[str, Tensor]:
+        return {name: lookup.keys for name, lookup in self.lookups.items()}
+
+    @property
+    def inverse(self) -> dict[str, Tensor]:
+        return {name: lookup.inverse for name, lookup in self.lookups.items()}
+
+
+class EmbeddingBags(TableModule):
+    """Pooled embeddings of several features, updated by the tables' own rule.
+
+    While the connection has an open `DistributedOptimizer`, gradients
+    accumulate until its `step`. Otherwise each backward pass pushes them, and
+    the next `forward` or `flush` raises any error.
+
+    Args:
+        dims: the row width of each feature.
+        rule, init, seed, options: as for `Cluster.table`.
+        mode: "sum" or "mean".
+        scaler: the loop's GradScaler, if no optimizer drives the step. A batch
+            with a non-finite gradient is counted in `skipped` and not pushed.
+        in_flight: the most pushes that may await a response.
+        padding_idx, include_last_offset: as for `nn.EmbeddingBag`.
+        snapshots: a URL; `state_dict` then holds snapshot references.
+    """
+
+    def __init__(self, cluster: Cluster, dims: Mapping[str, int], *,
+                 rule: Rule | None = None, init: Initializer | None = None,
+                 mode: str = "sum", seed: int = 0, scaler: Any = None,
+                 in_flight: int = 8, padding_idx: int | None = None,
+                 include_last_offset: bool = False,
+                 snapshots: str | None = None, **options: Any) -> None:
+        super().__init__(cluster, snapshots)
+        if mode not in ("sum", "mean"):
+            raise invalid(f"mode is {mode!r}", 'use "sum" or "mean"')
+        self._check_zeros = init is None
+        self.mode = mode
+        self.scaler = scaler
+        self.skipped = 0
+        self.padding_idx = padding_idx
+        self.include_last_offset = include_last_offset
+        self._in_flight = in_flight
+        self._pushes: deque[Future[Ack]] = deque()
+        for name, dim in dims.items():
+            found = find_table(cluster, table_name(name))
+            # 0.1.0 gave all tables of a module the same seed.
+            keep = not seed or (found._core.info["seed"] == seed if found
+                                else name == min(dims))
+            rows = self._rows[f"{name}."] = Rows(
+                cluster, name, dim, rule or SGD(),
+                {**options, "init": init,
+                 "seed": seed if keep else digest(f"{seed} {name}")})
+            rows.pushes_in_backward, rows.unscaled = True, scaler is not None
+            rows.open()
+        registry(cluster).bags.add(self)
+        self._attach()
+
+    @property
+    def tables(self) -> dict[str, Table]:
+        """The table of each feature."""
+        return {name[:-1]: rows.table or rows.create()
+                for name, rows in self._rows.items()}
+
+    def fetch(self, bags: Bags) -> Pulled:
+        """Starts to pull a batch's rows; pass the result to `forward`."""
+        if hasattr(bags, "length_per_key") and hasattr(bags, "to_dict"):
+            end = None if self.include_last_offset else -1
+            bags = {name: (x.values(), x.offsets()[:end], x.weights_or_none())
+                    for name, x in bags.to_dict().items()}
+        bags = {name: (bag,) if isinstance(bag, Tensor) else bag
+                for name, bag in bags.items()}
+        lookups = {
+            name: Lookup(self._feature(name), ids.reshape(-1)
+                         if rest and rest[0] is not None else ids)
+            for name, (ids, *rest) in bags.items()}
+        return Pulled(bags, lookups, self.cluster._pull_async(
+            [lookup.part for lookup in lookups.values()],
+            {name: lookup.values for name, lookup in lookups.items()}, None))
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def forward(self, bags: Bags | Pulled) -> dict[str, Tensor]:
+        """Returns float32 [bags, dim] by feature.
+
+        `bags` is a KeyedJaggedTensor, or maps features to (values [n], offsets
+        [bags]) with optional weights [n], or to values [bags, length].
+        """
+        if not isinstance(bags, Pulled):
+            self.flush()
+            bags = self.fetch(bags)
+        bags.rows.result()
+        values = self._track(list(bags.lookups.values()), self._receive)
+        return {name: lookup.pool(values[index], *bags.bags[name][1:],
+                                  mode=self.mode, padding_idx=self.padding_idx,
+                                  include_last_offset=self.include_last_offset)
+                for index, (name, lookup) in enumerate(bags.lookups.items())}
+
+    def flush(self) -> None:
+        """Waits for all pushes and raises the first error."""
+        while self._pushes:
+            self._pushes.popleft().result()
+
+    def export(self, rows: Mapping[str, int]) -> nn.ModuleDict:
+        """Returns `nn.EmbeddingBag`s with the keys 0 to rows[name] - 1."""
+        self.flush()
+        return nn.ModuleDict({name: nn.EmbeddingBag.from_pretrained(
+            self._feature(name).pull(torch.arange(count)), freeze=False,
+            mode=self.mode, padding_idx=self.padding_idx,
+            include_last_offset=self.include_last_offset)
+            for name, count in rows.items()})
+
+    def requires_grad_(self, requires_grad: bool = True) -> EmbeddingBags:
+        for rows in self._rows.values():
+            rows.gradient.handle.requires_grad_(requires_grad)
+        return self
+
+    def extra_repr(self) -> str:
+        return ", ".join(f"{name[:-1]}={rows.dim}"
+                         for name, rows in self._rows.items())
+
+    def _attach(self) -> None:
+        """Hands the tables to the connection's oldest open optimizer.
+
+        Until then the module has no parameters, so that checkpoints of plain
+        optimizers from 0.1.0 keep loading.
+        """
+        for optimizer in registry(self.cluster).open_optimizers()[:1]:
+            for index, rows in enumerate(self._rows.values()):
+                self.register_parameter(f"rows{index}", rows.gradient.handle)
+                optimizer._adopt(rows)
+
+    def _feature(self, name: str) -> Rows:
+        if f"{name}." not in self._rows:
+            raise invalid(f"there is no table {name!r} in this module",
+                          f"use one of {self.extra_repr()}")
+        return self._rows[f"{name}."]
+
+    def _receive(self, grads: Gradients) -> None:
+        check, self._check_zeros = self._check_zeros, False
+        if check and any(len(grad) and not grad.any() and not x.values.any()
+                         for x, grad in grads):
+            warn("rows start at zero and get no gradient there; pass "
+                 "init=paramo.Normal(1) for PyTorch's default")
+        if self.scaler is not None:
+            grads = [(x, grad / self.scaler.get_scale()) for x, grad in grads]
+            if not all(grad.isfinite().all() for _, grad in grads):
+                self.skipped += 1
+                return
+        parts = []
+        for lookup, grad in grads:
+            rows = lookup.rows
+            if rows.owner() is not None:
+                rows.gradient.add(lookup.keys, grad)
+            else:
+                parts.append((rows.table or rows.create())._push_part(
+                    key_array(lookup.keys), array(grad)))
+        if parts:
+            while len(self._pushes) >= self._in_flight:
+                self._pushes.popleft().result()
+            self._pushes.append(self.cluster._push_before_close(parts))
+
+
+def prefetch(loader: Iterable[Any], embeddings: EmbeddingBags, depth: int = 2,
+             bags: Callable[[Any], Bags] = lambda batch: batch[0]
+             ) -> Iterator[tuple[Any, Pulled]]:
+    """Yields (batch, pulled), pulling up to `depth` batches ahead.
+
+    The rows are up to `depth` steps old. `bags` extracts the module's input
+    from a batch.
+    """
+    waiting: deque[tuple[Any, Pulled]] = deque()
+    for batch in loader:
+        waiting.append((batch, embeddings.fetch(bags(batch))))
+        if len(waiting) > depth:
+            yield waiting.popleft()
+    yield from waiting

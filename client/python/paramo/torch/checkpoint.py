@@ -1,0 +1,113 @@
+"""Saves and loads a table's rows and moments as entries of a state_dict."""
+
+import json
+import uuid
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from paramo.rules import Constant, Zeros
+from paramo.torch import peers, translate
+from paramo.torch.messages import invalid, warn
+from paramo.torch.rows import Rows
+
+ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
+_INLINE_BYTES_MAX = 1 << 30
+
+
+def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
+    """Returns all of PyTorch's indices, if they cover `keys` and are few."""
+    if (rows.count and rows.count * rows.dim * 4 <= _INLINE_BYTES_MAX
+            and ((keys >= 0) & (keys < rows.count)).all()):
+        return torch.arange(rows.count)
+    return None
+
+
+def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
+    """Uses PyTorch's format where possible."""
+    if snapshots is not None and rows.source().name == rows.name:
+        name = f"torch-{uuid.uuid4().hex}"
+        rows.source()._await_steps(None)
+        rows.cluster.snapshot(name, snapshots, tables=rows.name)
+        reference = json.dumps([name, str(snapshots), rows.name]).encode()
+        return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8)}
+    stored = rows.stored(_INLINE_BYTES_MAX)
+    if stored is None:
+        warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
+             "snapshots=URL to the module to save a snapshot reference")
+        return {}
+    keys, values = stored
+    if (ids := _dense_keys(rows, keys)) is not None:
+        return {"weight": rows.pull(ids)}
+    return {"keys": keys, "values": values,
+            "seed": torch.tensor(rows.seed % 2**63)}
+
+
+def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
+    if "snapshot" in entries:
+        name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
+        peers.once(rows.cluster, lambda: rows.cluster.restore(
+            name, url, tables=table, rename={table: rows.name}, overwrite=True,
+            jobs=False))
+        restored = rows.cluster.table(rows.name)
+        rows.options["seed"] = restored._core.info["seed"]
+        rows.staged, rows._initial, rows.existing = None, restored, "resume"
+        if rows.table is not None:
+            rows.open()
+        return
+    values = entries.get("weight", entries.get("values", torch.empty(0)))
+    keys = entries.get("keys", torch.arange(len(values)))
+    if values.shape != (len(keys), rows.dim):
+        raise invalid(f"the rows for {rows.name} have shape {values.shape}",
+                      f"load rows of shape [{len(keys)}, {rows.dim}]")
+    init = rows.options["init"] or Zeros()
+    if ("seed" in entries and int(entries["seed"]) != rows.seed % 2**63
+            and not isinstance(init, (Zeros, Constant))):
+        warn(f"{rows.name} has another seed than the saved table, so untrained "
+             "keys differ; give both the same name and a nonzero seed=")
+    rows.replace(keys, values)
+
+
+def save_moments(rows: Rows) -> dict[str, Tensor]:
+    """Returns PyTorch's format where it is exact, or slots and steps by key."""
+    table = rows.source()
+    batches, size = [], 0
+    for batch in table.scan(state=True) if table.slots else ():
+        batches.append({"keys": batch.keys.view("int64"), **batch.state,
+                        "step": batch.state["step"].astype("int64")})
+        size += batch.values.nbytes
+        if size > _INLINE_BYTES_MAX:
+            warn(f"the optimizer's state_dict omits {rows.name}, which exceeds "
+                 "1 GiB; a module with snapshots=URL saves its moments")
+            return {"omitted": torch.tensor(True)}
+    state = {name: torch.from_numpy(np.concatenate([b[name] for b in batches]))
+             for name in ("keys", "step", *table.slots) if batches}
+    # Adam counts steps per row, which PyTorch's format cannot hold.
+    if (state and not rows.has_own_rule and not state["step"].any()
+            and (ids := _dense_keys(rows, state["keys"])) is not None):
+        return translate.to_torch(table.rule, table.read(ids).state,
+                                  torch.Size([len(ids), rows.dim]))
+    return state
+
+
+def load_moments(rows: Rows, state: dict[str, Any]) -> None:
+    """Accepts the result of `save_moments` or PyTorch's own state."""
+    table = rows.source()
+    if not table.slots or "omitted" in state:
+        return
+    for keys, values, old in table.scan(state=True):
+        table.assign(keys, values, {name: np.zeros_like(old[name])
+                                    for name in ("step", *table.slots)})
+    if "keys" in state:
+        ids = state["keys"]
+        slots = {name: state[name].cpu().numpy()
+                 for name in ("step", *table.slots)}
+    elif state:
+        shape = next(v.shape for name, v in state.items() if name != "step")
+        ids = torch.arange(shape[0])
+        slots = translate.from_torch(table.rule, state, shape)
+    else:
+        return
+    table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)

@@ -1,0 +1,145 @@
+"""Replacements for nn.Embedding and nn.EmbeddingBag."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.rules import Initializer, Normal, Rule
+from paramo.torch import plain_step
+from paramo.torch.messages import check_existing, invalid
+from paramo.torch.module import Gradients, Lookup, TableModule
+from paramo.torch.registry import default_cluster, registry
+from paramo.torch.rows import Rows, digest
+
+
+class _SingleTable(TableModule):
+    def __init__(self, num_embeddings: int | None, embedding_dim: int,
+                 padding_idx: int | None = None, max_norm: float | None = None,
+                 norm_type: float = 2.0, scale_grad_by_freq: bool = False,
+                 sparse: bool = False, _weight: Tensor | None = None,
+                 _freeze: bool = False, device: Any = None, dtype: Any = None,
+                 *, cluster: Cluster | None = None, name: str | None = None,
+                 rule: Rule | None = None, init: Initializer | None = None,
+                 seed: int = 0, existing: str | None = None,
+                 snapshots: str | None = None, **options: Any) -> None:
+        check_existing(existing)
+        if max_norm is not None or scale_grad_by_freq:
+            raise invalid("tables lack max_norm and scale_grad_by_freq",
+                          "keep torch.nn's module as a dense parameter")
+        if _weight is not None and _weight.shape != (num_embeddings,
+                                                     embedding_dim):
+            raise invalid(f"the weight has shape {_weight.shape}",
+                          "pass [num_embeddings, embedding_dim]")
+        super().__init__(cluster or default_cluster(), snapshots)
+        if padding_idx is not None and padding_idx < 0 and num_embeddings:
+            padding_idx += num_embeddings
+        self.num_embeddings, self.embedding_dim = num_embeddings, embedding_dim
+        self.padding_idx = padding_idx
+        self.norm_type, self.sparse = norm_type, sparse
+        name = name or registry(self.cluster).unused_name("embedding")
+        rows = self._rows[""] = Rows(self.cluster, name, embedding_dim, rule, {
+            **options, "init": init or Normal(1),
+            "seed": digest(f"{seed} {name}")})
+        rows.existing, rows.count = existing, num_embeddings
+        if _weight is not None:
+            rows.staged = (torch.arange(len(_weight)),
+                           _weight.detach().cpu().float())
+        elif padding_idx is not None:
+            rows.staged = (torch.tensor([padding_idx]),
+                           torch.zeros(1, embedding_dim, dtype=torch.float32))
+        self.rows = rows.gradient.handle.requires_grad_(not _freeze)
+        self.to(device=device, dtype=dtype)
+        plain_step.install_hooks()
+
+    @classmethod
+    def from_pretrained(cls, embeddings: Tensor, freeze: bool = True,
+                        *args: Any, **kwargs: Any) -> Any:
+        """Starts from `embeddings`, [n, dim], as the keys 0 to n - 1."""
+        kwargs["_weight"] = embeddings
+        module = cls(len(embeddings), embeddings.shape[-1], *args, **kwargs)
+        return module.requires_grad_(not freeze)
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "weight":
+            raise AttributeError(
+                "the weight is in the cluster; use parameters(), state_dict(), "
+                "load_state_dict(), from_pretrained() or init=")
+        return super().__getattr__(name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "weight":
+            raise invalid("a table's weight cannot be replaced or tied",
+                          "use load_state_dict, or keep torch.nn's module")
+        super().__setattr__(name, value)
+
+    def extra_repr(self) -> str:
+        return (f"{self.num_embeddings}, {self.embedding_dim}, "
+                f"name={self._rows[''].name!r}")
+
+    def _look_up(self, ids: Tensor) -> tuple[Lookup, Tensor]:
+        lookup = Lookup(self._rows[""], ids)
+        self.cluster._pull([lookup.part], None)
+        return lookup, self._track([lookup], _accumulate)[0].to(self.rows.dtype)
+
+
+def _accumulate(grads: Gradients) -> None:
+    for lookup, grad in grads:
+        lookup.rows.gradient.add(lookup.keys, grad)
+        plain_step.average_after_backward(lookup.rows)
+
+
+class Embedding(_SingleTable):
+    """`nn.Embedding` in a cluster. Any int64 is a key.
+
+    Args:
+        num_embeddings: sizes the weight in `state_dict`; may be None.
+        cluster: by default, a connection to $PARAMO_ADDRESS.
+        name: of the table; by default numbered in order of construction.
+        rule: by default, that of the optimizer that holds `parameters()`.
+        init, seed: initial rows depend on these and on the name.
+        existing: "resume" or "reset" a table that has rows. The default
+            resumes with a warning.
+        snapshots: a URL; `state_dict` then holds a snapshot reference.
+        options: further arguments of `Cluster.table`.
+
+    Raises:
+        InvalidArgument: `max_norm` or `scale_grad_by_freq` is set.
+    """
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def forward(self, input: Tensor) -> Tensor:
+        """Returns [..., dim] for integer keys of any shape."""
+        lookup, values = self._look_up(input)
+        return nn.functional.embedding(lookup.inverse, values,
+                                       lookup.position(self.padding_idx))
+
+
+class EmbeddingBag(_SingleTable):
+    """`nn.EmbeddingBag` in a cluster, with the options of `Embedding`."""
+
+    def __init__(self, num_embeddings: int | None, embedding_dim: int,
+                 max_norm: float | None = None, norm_type: float = 2.0,
+                 scale_grad_by_freq: bool = False, mode: str = "mean",
+                 sparse: bool = False, _weight: Tensor | None = None,
+                 include_last_offset: bool = False,
+                 padding_idx: int | None = None, device: Any = None,
+                 dtype: Any = None, **options: Any) -> None:
+        if mode not in ("sum", "mean", "max"):
+            raise invalid(f"mode is {mode!r}", 'use "sum", "mean" or "max"')
+        super().__init__(num_embeddings, embedding_dim, padding_idx, max_norm,
+                         norm_type, scale_grad_by_freq, sparse, _weight,
+                         device=device, dtype=dtype, **options)
+        self.mode, self.include_last_offset = mode, include_last_offset
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def forward(self, input: Tensor, offsets: Tensor | None = None,
+                per_sample_weights: Tensor | None = None) -> Tensor:
+        """Returns [bags, dim] for keys [n] with offsets, or [bags, length]."""
+        lookup, values = self._look_up(input)
+        return lookup.pool(values, offsets, per_sample_weights, mode=self.mode,
+                           padding_idx=self.padding_idx,
+                           include_last_offset=self.include_last_offset)

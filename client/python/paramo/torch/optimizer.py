@@ -1,0 +1,394 @@
+"""An optimizer whose updates run on the servers."""
+
+from __future__ import annotations
+
+import gc
+import re
+import weakref
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.job import Job
+from paramo.rules import Sync
+from paramo.torch import checkpoint, peers, translate
+from paramo.torch.messages import check_existing, invalid, warn, warn_resumed
+from paramo.torch.parameter import RemoteParameter
+from paramo.torch.registry import default_cluster, registry
+from paramo.torch.rows import Rows, all_rows, by_handle
+from paramo.torch.translate import Group
+
+
+class DistributedOptimizer(torch.optim.Optimizer):
+    """Pushes dense and row gradients at `step`, then pulls the parameters.
+
+    All workers start from the first one's values.
+
+    Args:
+        optimizer: supplies the rule, the moments and the shared `param_groups`.
+        cluster: by default, a connection to $PARAMO_ADDRESS.
+        sync: joins a job with this policy. Without it, steps belong to the
+            enclosing `cluster.job`, if there is one.
+        name: of the job and the tensors. A connection's open optimizers are
+            called "dense", "dense-2" and so on by default.
+        workers, timeout: as for `Cluster.job`.
+        existing: "resume" or "reset" weights that the cluster already has. The
+            default resumes with a warning.
+        options: `durability` and `codec`, as for `Cluster.dense`.
+
+    Raises:
+        InvalidArgument: the servers have no rule for the optimizer.
+        SchemaMismatch: existing weights have another shape or rule.
+    """
+
+    def __init__(self, optimizer: torch.optim.Optimizer,
+                 cluster: Cluster | None = None, *, sync: Sync | None = None,
+                 name: str | None = None, workers: int = 1,
+                 timeout: float = 1800.0, existing: str | None = None,
+                 **options: Any) -> None:
+        check_existing(existing)
+        for group in optimizer.param_groups:
+            translate.rule_of(optimizer, group)
+        super().__init__(optimizer.param_groups, optimizer.defaults)
+        self.param_groups = optimizer.param_groups
+        self.optimizer = optimizer
+        self._cluster = cluster or default_cluster()
+        self._registry = registry(self._cluster)
+        self.name = name or self._registry.unused_name("dense")
+        self._registry.names.add(self.name)
+        self._existing, self._options = existing, options
+        self._dense: dict[Tensor, RemoteParameter] = {}
+        self._adopted: list[Rows] = []  # not given to any optimizer by the user
+        self._averaged = self._buffers_checked = False
+        self._job: Job | None = None
+        self._registry.optimizers.append(weakref.ref(self))
+        try:
+            if sync is not None:
+                self._join(sync, workers, timeout)
+            self._start()
+        except BaseException as error:
+            self.__exit__(type(error), error, None)
+            raise
+
+    def step(self, closure: Any = None, examples: int = 1) -> Any:
+        """Applies the gradients, which are a mean over `examples` examples.
+
+        Returns the closure's result, or the push's `Ack` without a closure. A
+        number as the first argument is taken as `examples`.
+        """
+        if closure is not None and not callable(closure):
+            closure, examples = None, closure
+        with torch.enable_grad():
+            loss = closure() if closure else None
+        self._bind_tables()
+        self._upload_changes()
+        self._warn_of_differences()
+        parts = [part for rows, group in self._tables().items()
+                 for part in rows.push_parts(self.optimizer, group)]
+        for group in self.param_groups:
+            rule = translate.rule_of(self.optimizer, group)
+            for parameter in group["params"]:
+                if remote := self._dense.get(parameter):
+                    parts += remote.push_parts(rule, group)
+        if job := self._cluster._job:
+            job._examples = examples
+            ack = job._end_step(parts, 0.0, None)
+        else:
+            ack = self._cluster._push(parts, None)
+        self._clear_adopted()
+        self._pull()
+        # A scheduler of the wrapped optimizer checks that it has stepped.
+        vars(self.optimizer)["_opt_called"] = True
+        return loss if closure else ack
+
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        self.optimizer.zero_grad(set_to_none)
+        self._clear_adopted()
+
+    def average_gradients(self, examples: int = 1) -> None:
+        """Replaces the gradients with their mean over a BSP job's workers.
+
+        All workers call it before they clip or unscale.
+        """
+        dense = [parameter for _, parameter, _ in self._parameters()]
+        tables = {rows.name: rows.gradient for rows in self._tables()}
+        ranks = peers.gather(self._cluster, (
+            int(examples),
+            [None if p.grad is None else p.grad.to_dense() for p in dense],
+            {name: gradient.get() for name, gradient in tables.items()}))
+        counts = [rank[0] for rank in ranks]
+        for index, parameter in enumerate(dense):
+            terms = [grads[index].to(parameter.device) * (count / sum(counts))
+                     for count, grads, _ in ranks if grads[index] is not None]
+            parameter.grad = torch.stack(terms).sum(0) if terms else None
+        for name, gradient in tables.items():
+            gradient.set_mean([rank[2].get(name) for rank in ranks], counts)
+        self._averaged = True
+
+    def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
+        """Copies tensors, or a module's buffers and frozen parameters, from
+        the lowest rank. All workers call it at the same step."""
+        if isinstance(source, nn.Module):
+            self._buffers_checked = True
+            source = [*source.buffers(),
+                      *(p for p in source.parameters() if not p.requires_grad)]
+        if tensors := [tensor.data for tensor in source]:
+            for index, value in enumerate(
+                    peers.gather(self._cluster, tensors)[0]):
+                tensors[index].copy_(value)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns PyTorch's format, with the moments from the servers."""
+        self._bind_tables()
+        saved: dict[str, Any] = {"state": {}, "param_groups": []}
+        first = 0
+        for group in self.param_groups:
+            given = self._given(group)
+            for index, parameter in enumerate(given, first):
+                if rows := by_handle.get(id(parameter)):
+                    state = checkpoint.save_moments(rows)
+                elif remote := self._dense.get(parameter):
+                    state = remote.moments()
+                else:
+                    state = self.optimizer.state.get(parameter, {})
+                if state:
+                    saved["state"][index] = state
+            saved["param_groups"].append(
+                {**group, "params": list(range(first, first + len(given)))})
+            first += len(given)
+        if self._adopted:
+            saved["tables"] = {rows.name: checkpoint.save_moments(rows)
+                               for rows in self._adopted}
+        return saved
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        """Loads the state of this class or of the wrapped one.
+
+        Raises:
+            InvalidArgument: the groups have other sizes.
+        """
+        saved = state_dict["param_groups"]
+        if ([len(group["params"]) for group in saved]
+                != [len(self._given(group)) for group in self.param_groups]):
+            raise invalid("the saved parameter groups have other sizes",
+                          "build the optimizer as it was when it was saved")
+        self._bind_tables()
+        peers.before_assign(self._cluster)
+        for number, group in enumerate(self.param_groups):
+            group.update(saved[number], params=group["params"])
+            for at, parameter in enumerate(self._given(group)):
+                state = state_dict["state"].get(saved[number]["params"][at], {})
+                if rows := by_handle.get(id(parameter)):
+                    checkpoint.load_moments(rows, state)
+                elif remote := self._dense.get(parameter):
+                    remote.assign(state)
+                else:
+                    self.optimizer.state[parameter] = state
+        for rows in self._adopted:
+            if rows.name in state_dict.get("tables", ()):
+                checkpoint.load_moments(rows, state_dict["tables"][rows.name])
+
+    def close(self) -> None:
+        """Releases the name and leaves the job that `sync` joined."""
+        self.__exit__(None, None, None)
+
+    def __enter__(self) -> DistributedOptimizer:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        if weakref.ref(self) not in self._registry.optimizers:
+            return
+        self._registry.optimizers.remove(weakref.ref(self))
+        self._registry.names.discard(self.name)
+        unsent = any(rows.gradient.get() for rows in self._adopted)
+        self._clear_adopted()
+        for rows in self._tables():
+            self._release(rows)
+        for remote in self._dense.values():
+            remote.close()
+        for module in self._registry.bags:
+            module._attach()
+        if self._job is not None:
+            self._registry.job_users[self._job] -= 1
+            if not self._registry.job_users[self._job]:
+                self._job.__exit__(*error)
+        if unsent and error[0] is None:
+            warn("embedding gradients were discarded; while an optimizer is "
+                 "open, only its step() applies them")
+
+    def _join(self, sync: Sync, workers: int, timeout: float) -> None:
+        """A connection is in one job at a time, so its optimizers share it."""
+        job, users = self._cluster._job, self._registry.job_users
+        if (job is None or job not in users
+                or (job.sync, job._spec["workers"]) != (sync, workers)):
+            job = self._cluster.job(f"{self.name}-job", sync=sync,
+                                    workers=workers, timeout=timeout)
+            job.__enter__()
+        self._job, users[job] = job, users.get(job, 0) + 1
+
+    def _start(self) -> None:
+        if self._existing == "reset":
+            peers.once(self._cluster, self._drop_tensors)
+        self._open_tensors()
+        resumed = any(remote.was_updated() for remote in self._dense.values())
+        if resumed and self._existing is None:
+            warn_resumed(self.name)
+        if self._job is not None:
+            self._job.barrier("begin")
+            self._share([p for _, p, _ in self._parameters()
+                         if not p.requires_grad])
+        self._pull()
+        self._bind_tables()
+        for module in self._registry.bags:
+            module._attach()
+        for parameter in self._dense if resumed else ():
+            self.optimizer.state.pop(parameter, None)
+        self._upload_changes()
+        self.optimizer.register_state_dict_pre_hook(lambda _: warn(
+            "the moments are on the servers; call state_dict on the "
+            "DistributedOptimizer"))
+        wrapper = weakref.ref(self)
+        self.optimizer.register_load_state_dict_post_hook(
+            lambda inner: (outer := wrapper()) and setattr(  # type: ignore
+                outer, "param_groups", inner.param_groups))
+
+    def _share(self, tensors: list[Tensor]) -> None:
+        """Gives all workers the same initial values of untrained tensors."""
+        if not peers.is_rejoining(self._cluster):
+            self.broadcast(tensors)
+        elif tensors:
+            warn("a worker that rejoins a job keeps its own buffers and frozen "
+                 "parameters; load them from a checkpoint or use a fixed seed")
+
+    def _parameters(self) -> Iterator[tuple[str, Tensor, Group]]:
+        """Yields the dense parameters with their names in the cluster."""
+        for number, group in enumerate(self.param_groups):
+            dense = (p for p in group["params"] if id(p) not in by_handle)
+            for index, parameter in enumerate(dense):
+                yield f"{self.name}.{number}.{index}", parameter, group
+
+    def _drop_tensors(self) -> None:
+        for table in self._cluster.tables():
+            if re.fullmatch(re.escape(self.name) + r"\.\d+\.\d+",
+                            table["name"]):
+                self._cluster.drop(table["name"])
+
+    def _open_tensors(self) -> list[RemoteParameter]:
+        """Opens and returns the parameters that have become trainable."""
+        new = [(name, p, group) for name, p, group in self._parameters()
+               if p not in self._dense and p.numel()
+               and (p.requires_grad or p.grad is not None)]
+        rates = {table["name"]: table["rule_params"].get("lr")
+                 for table in (self._cluster.tables() if new else ())}
+        for name, parameter, group in new:
+            if isinstance(self.optimizer, torch.optim.SparseAdam):
+                raise invalid("SparseAdam holds a local parameter",
+                              "use Adam, or paramo.torch.distribute")
+            rule = translate.rule_of(self.optimizer, group)
+            if rates.get(name):
+                rule = translate.with_lr(rule, rates[name])
+            self._dense[parameter] = RemoteParameter(
+                self._cluster, name, parameter, rule, self._options)
+        return [self._dense[parameter] for _, parameter, _ in new]
+
+    def _upload_changes(self) -> None:
+        """Uploads modified weights and the wrapped optimizer's state."""
+        if new := self._open_tensors():
+            self._cluster._pull([remote.pull_part() for remote in new], None)
+        changed = []
+        for parameter, remote in self._dense.items():
+            state = self.optimizer.state.pop(parameter, None)
+            if not state or not any(torch.is_tensor(value) and value.any()
+                                    for value in state.values()):
+                state = None
+            if state or remote.modified():
+                changed.append((remote, state))
+        if changed:
+            peers.before_assign(self._cluster)
+        for remote, state in changed:
+            remote.assign(state)
+
+    def _pull(self) -> None:
+        if self._dense:
+            self._cluster._pull(
+                [remote.pull_part() for remote in self._dense.values()], None)
+        for remote in self._dense.values():
+            remote.accept_pull()
+
+    def _tables(self) -> dict[Rows, Group]:
+        return dict.fromkeys(self._adopted, self.param_groups[0]) | {
+            rows: group for group in self.param_groups for p in group["params"]
+            if (rows := by_handle.get(id(p)))}
+
+    def _bind_tables(self) -> None:
+        for rows, group in self._tables().items():
+            if rows.cluster is not self._cluster:
+                raise invalid(f"{rows.name} uses another connection",
+                              "pass the same cluster to module and optimizer")
+            owner = rows.owner()
+            if owner is not self and isinstance(owner, DistributedOptimizer):
+                owner._release(rows)
+            rows.owner = weakref.ref(self)
+            rows.existing = rows.existing or self._existing
+            rows.bind(self.optimizer, group)
+            self.optimizer.state.pop(rows.gradient.handle, None)
+        for rows in all_rows():
+            if (rows.cluster is self._cluster and rows.has_own_rule
+                    and not rows.pushes_in_backward and not rows.is_copy):
+                self._adopt(rows)
+
+    def _adopt(self, rows: Rows) -> None:
+        """Drives a table that has its own rule and no optimizer."""
+        if rows.owner() is None:
+            rows.owner = weakref.ref(self)
+            rows.existing = rows.existing or self._existing
+            rows.bind(self.optimizer, self.param_groups[0])
+            self._adopted.append(rows)
+            if not rows.unscaled:  # GradScaler finds gradients in the groups
+                self.param_groups[0]["params"].append(rows.gradient.handle)
+
+    def _release(self, rows: Rows) -> None:
+        rows.owner = lambda: None
+        if rows in self._adopted:
+            self._adopted.remove(rows)
+            group = self.param_groups[0]
+            group["params"] = [p for p in group["params"]
+                               if p is not rows.gradient.handle]
+
+    def _given(self, group: Group) -> list[Tensor]:
+        return [p for p in group["params"]
+                if by_handle.get(id(p)) not in self._adopted]
+
+    def _clear_adopted(self) -> None:
+        for rows in self._adopted:
+            rows.gradient.set(None)
+
+    def _warn_of_differences(self) -> None:
+        averaged, self._averaged = self._averaged, False
+        if self._adopted and len(self._registry.open_optimizers()) > 1:
+            warn(f"of several optimizers, {self.name!r} drives the embeddings; "
+                 "to choose, put their parameters() into a later optimizer")
+        if not peers.shared_job(self._cluster):
+            return
+        if not averaged and (
+                any(x.gradient_modified() for x in self._dense.values())
+                or any(rows.gradient.modified() for rows in self._tables())):
+            warn("each worker clips or scales its own gradient, not the mean; "
+                 "call optimizer.average_gradients() after backward()")
+        if not averaged and any(
+                p.requires_grad and p.grad is None and group.get("weight_decay")
+                and translate.rule_of(self.optimizer, group).name != "adamw"
+                for _, p, group in self._parameters()):
+            warn("a parameter that only some workers use gets less weight "
+                 "decay; call optimizer.average_gradients() after backward()")
+        # An optimizer has no reference to the modules that it trains.
+        if not self._buffers_checked and any(
+                issubclass(type(x), nn.modules.batchnorm._NormBase)
+                and getattr(x, "weight", None) in self._dense
+                and x.track_running_stats for x in gc.get_objects()):
+            warn("running statistics differ between workers; call "
+                 "optimizer.broadcast(model) before evaluating or saving")
+        self._buffers_checked = True

@@ -1,0 +1,83 @@
+"""Keeps one dense parameter equal to its tensor in the cluster."""
+
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.cluster import Cluster
+from paramo.rules import Rule
+from paramo.torch import translate
+from paramo.torch.messages import invalid
+from paramo.torch.translate import Group, array
+
+
+class RemoteParameter:
+    """Holds the last pulled value, which reveals local modifications."""
+
+    def __init__(self, cluster: Cluster, name: str, parameter: Tensor,
+                 rule: Rule, options: dict[str, Any]) -> None:
+        if parameter.dtype != torch.float32:
+            raise invalid(f"parameter {name} has type {parameter.dtype}",
+                          "keep parameters in float32 and use torch.autocast")
+        self._parameter = parameter
+        self._rule = rule
+        prefix, self._key = name.rsplit(".", 1)
+        self._pulled = torch.atleast_1d(parameter.detach()).clone(
+            memory_format=torch.contiguous_format)
+        self._dense = cluster.dense(prefix, {self._key: self._pulled.cpu()},
+                                    rule=rule, **options)
+        version = self._grad_version = [
+            getattr(parameter.grad, "_version", 0)]
+
+        def record(tensor: Any) -> None:
+            version[0] = tensor.grad._version
+
+        self._hook = (parameter.register_post_accumulate_grad_hook(record)
+                      if parameter.requires_grad else None)
+
+    def close(self) -> None:
+        if self._hook is not None:
+            self._hook.remove()
+
+    def pull_part(self) -> Any:
+        return self._dense._pull_parts({self._key: array(self._pulled)})[0][0]
+
+    def accept_pull(self) -> None:
+        self._parameter.data.copy_(self._pulled.view_as(self._parameter))
+
+    def modified(self) -> bool:
+        return not self._local().equal(self._pulled)
+
+    def gradient_modified(self) -> bool:
+        grad = self._parameter.grad
+        return (grad is not None and grad._version != self._grad_version[0]
+                and bool(grad.any()))
+
+    def was_updated(self) -> bool:
+        return bool(self._dense.read()[1][self._key]["count"].max() > 1)
+
+    def assign(self, moments: dict[str, Any] | None = None) -> None:
+        """Uploads the local value and, if given, PyTorch's optimizer state."""
+        state = None if moments is None else {self._key: translate.from_torch(
+            self._rule.name, moments, self._pulled.shape)}
+        self._dense.assign({self._key: array(self._local().cpu())}, state)
+        self._pulled.copy_(self._local())
+
+    def moments(self) -> dict[str, Tensor]:
+        return translate.to_torch(self._rule.name,
+                                  self._dense.read()[1][self._key],
+                                  self._parameter.shape)
+
+    def push_parts(self, rule: Rule, group: Group) -> list[Any]:
+        scale = translate.lr_scale(self._rule, rule, group)
+        if self._parameter.grad is None:
+            return []
+        grad = translate.effective_gradient(
+            self._parameter.grad.to_dense(), self._parameter.detach, rule,
+            group)
+        return self._dense._push_parts(
+            {self._key: array(grad.reshape(self._pulled.shape))}, scale)
+
+    def _local(self) -> Tensor:
+        return self._parameter.detach().view_as(self._pulled).to(self._pulled)

@@ -1,0 +1,99 @@
+"""Coordination among the workers of a job or of torch.distributed."""
+
+import io
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import torch
+from torch import distributed
+
+from paramo.cluster import Cluster
+from paramo.job import Job
+
+_ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
+
+
+def shared_job(cluster: Cluster) -> Job | None:
+    """Returns the current job if it has several workers."""
+    job = cluster._job
+    return job if job is not None and job._spec["workers"] > 1 else None
+
+
+def is_rejoining(cluster: Cluster) -> bool:
+    """Whether the peers may be training, and so never reach a setup barrier."""
+    job = shared_job(cluster)
+    return job is not None and 0 < job.step == job._core.first_clock
+
+
+def uses_ddp(cluster: Cluster) -> bool:
+    return (cluster._job is None and distributed.is_available()
+            and distributed.is_initialized()
+            and distributed.get_world_size() > 1)
+
+
+def once(cluster: Cluster, action: Callable[[], object]) -> None:
+    """Runs `action` on rank 0 while the other workers wait."""
+    if job := shared_job(cluster):
+        job.barrier("torch-before")
+        if job.rank == 0:
+            action()
+        job.barrier("torch-after")
+    elif uses_ddp(cluster):
+        distributed.barrier()
+        if distributed.get_rank() == 0:
+            action()
+        distributed.barrier()
+    else:
+        action()
+
+
+def before_assign(cluster: Cluster) -> None:
+    """Ends an empty step, which the following assign waits for.
+
+    Otherwise a slow peer could pull the assigned weights and modify them
+    again. Unlike a barrier, this also works if only one worker assigns.
+    """
+    if job := shared_job(cluster):
+        job._skip_to(job.step + 1)
+
+
+def gather(cluster: Cluster, value: Any) -> list[Any]:
+    """Returns the live workers' values (containers of tensors) by rank."""
+    if job := shared_job(cluster):
+        return _gather_in_job(cluster, job, value)
+    if not uses_ddp(cluster):
+        return [value]
+    values = [None] * distributed.get_world_size()
+    distributed.all_gather_object(values, value)
+    return values
+
+
+def _gather_in_job(cluster: Cluster, job: Job, value: Any) -> list[Any]:
+    # A key is rank << 32 | index. A message starts with its length and step.
+    table = cluster.table(f"{job.name}.exchange", _ROW_BYTES // 2, seed=1)
+    stream = io.BytesIO()
+    torch.save(value, stream)
+    data = np.array([stream.tell(), job.step], "<u8").tobytes()
+    data += stream.getvalue()
+    data += bytes(-len(data) % _ROW_BYTES)
+    rows = np.frombuffer(data, "<u2").reshape(-1, table.dim).astype("f4")
+    keys = np.arange(len(rows)) + (job.rank << 32)
+    table.assign(keys, rows)
+    job.barrier("torch-written")
+    messages: dict[int, bytearray] = {}
+    stored = {int(key): batch.values[index] for batch in table.scan()
+              for index, key in enumerate(batch.keys)}
+    for key in sorted(stored):
+        if key % 2**32 == 0 or key >> 32 in messages:
+            messages.setdefault(key >> 32, bytearray()).extend(
+                stored[key].astype("<u2").tobytes())
+    job.barrier("torch-read")
+    table.delete(keys)
+    values = []
+    for message in messages.values():
+        size, step = np.frombuffer(message[:16], "<u8").tolist()
+        if step == job.step:  # a crashed worker may have left an older one
+            values.append(torch.load(io.BytesIO(message[16:16 + size]),
+                                     map_location="cpu", weights_only=True))
+    return values

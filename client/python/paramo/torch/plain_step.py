@@ -1,0 +1,114 @@
+"""Lets an unwrapped PyTorch optimizer drive embeddings, also beside DDP."""
+
+import functools
+import weakref
+from typing import Any
+
+from torch.autograd import Variable
+from torch.optim.optimizer import (
+    Optimizer,
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
+
+from paramo.cluster import Cluster
+from paramo.torch import peers
+from paramo.torch.gradient import Sparse
+from paramo.torch.messages import invalid, warn
+from paramo.torch.optimizer import DistributedOptimizer
+from paramo.torch.rows import Rows, all_rows, by_handle
+from paramo.torch.translate import Group
+
+# Gradients that are hidden from an optimizer while it steps.
+_hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Sparse | None]] = (
+    weakref.WeakKeyDictionary())
+_unaveraged: weakref.WeakSet[Cluster] = weakref.WeakSet()
+
+
+@functools.cache
+def install_hooks() -> None:
+    register_optimizer_step_pre_hook(_before_step)
+    register_optimizer_step_post_hook(_after_step)
+
+
+def average_after_backward(rows: Rows) -> None:
+    """Averages as DDP does, so that all ranks clip and skip steps alike."""
+    if (peers.uses_ddp(rows.cluster)
+            and not isinstance(rows.owner(), DistributedOptimizer)):
+        _unaveraged.add(rows.cluster)
+        Variable._execution_engine.queue_callback(
+            lambda: _average(rows.cluster))
+
+
+def _average(cluster: Cluster) -> None:
+    if cluster not in _unaveraged:
+        return
+    _unaveraged.remove(cluster)
+    tables = {rows.name: rows.gradient for rows in all_rows()
+              if rows.cluster is cluster}
+    ranks = peers.gather(cluster, {name: x.get() for name, x in tables.items()})
+    for name, gradient in tables.items():
+        gradient.set_mean([rank.get(name) for rank in ranks], [1] * len(ranks))
+
+
+def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
+    if isinstance(optimizer, DistributedOptimizer):
+        return None
+    tables = {rows: group for group in optimizer.param_groups
+              for parameter in group["params"]
+              if (rows := by_handle.get(id(parameter)))}
+    for rows, group in tables.items():
+        rows.bind(optimizer, group)
+        if rows.owner() is None and not rows.pushes_in_backward:
+            rows.owner = weakref.ref(optimizer)
+            if rows.source().slots:
+                optimizer.register_state_dict_pre_hook(lambda _: warn(
+                    "this state_dict omits the embeddings' moments; pass "
+                    "snapshots=URL to save them with the module"))
+    for rows in all_rows():
+        if (rows.has_own_rule and rows.owner() is None
+                and not rows.pushes_in_backward and rows.gradient.get()):
+            tables[rows] = optimizer.param_groups[0]
+            rows.bind(optimizer, tables[rows])
+    closure = args[1] if len(args) > 1 else kwargs.get("closure")
+    if not tables or closure is None:
+        _push(optimizer, tables)
+        return None
+    _hidden.pop(optimizer, None)
+
+    def evaluate() -> Any:
+        if optimizer in _hidden:
+            raise invalid("the optimizer evaluates its closure repeatedly",
+                          "give the embeddings a separate optimizer")
+        loss = closure()
+        _push(optimizer, tables)
+        return loss
+
+    return args[:1], {**kwargs, "closure": evaluate}
+
+
+def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
+    # GradScaler leaves unscaling and skipping to a fused optimizer.
+    scale = getattr(optimizer, "grad_scale", None)
+    parts: dict[Cluster, list[Any]] = {}
+    hidden = _hidden[optimizer] = {}
+    for rows, group in tables.items():
+        held = rows.gradient.get()
+        if held and not getattr(optimizer, "found_inf", False):
+            if scale is not None:
+                held[1].div_(float(scale))
+            parts.setdefault(rows.cluster, []).extend(
+                rows.push_parts(optimizer, group))
+        if rows.owner() is not None:
+            hidden[rows] = held
+        rows.gradient.set(None)
+    for cluster, request in parts.items():
+        if peers.uses_ddp(cluster):
+            peers.once(cluster, functools.partial(cluster._push, request, None))
+        else:
+            cluster._push(request, None)
+
+
+def _after_step(optimizer: Optimizer, *_: Any) -> None:
+    for rows, gradient in _hidden.pop(optimizer, {}).items():
+        rows.gradient.set(gradient)

@@ -1,0 +1,228 @@
+"""The table behind an embedding module."""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import re
+import uuid
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.cluster import Cluster
+from paramo.errors import NotFound
+from paramo.rules import Rule
+from paramo.table import Table
+from paramo.torch import peers, translate
+from paramo.torch.gradient import RowGradient, Sparse
+from paramo.torch.messages import warn, warn_resumed
+from paramo.torch.translate import Group, array, key_array
+
+# All live tables, by the id of their placeholder parameter.
+by_handle: weakref.WeakValueDictionary[int, Rows] = (
+    weakref.WeakValueDictionary())
+
+
+def all_rows() -> list[Rows]:
+    """Returns the live tables; other threads may add some meanwhile."""
+    return [rows for ref in by_handle.valuerefs()
+            if (rows := ref()) and not rows.cluster.closed]
+
+
+def digest(text: str) -> int:
+    return int(hashlib.sha256(text.encode()).hexdigest()[:15], 16)
+
+
+def table_name(name: str) -> str:
+    """Maps any feature name to a valid, distinct table name."""
+    if re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,127}", name):
+        return name
+    stem = re.sub(r"[^a-z0-9._-]", "_", name.lower()).lstrip("._-")
+    return f"{stem[:80] or 't'}-{digest(name):x}"
+
+
+def find_table(cluster: Cluster, name: str) -> Table | None:
+    try:
+        return cluster.table(name)
+    except NotFound:
+        return None
+
+
+class Rows:
+    """One table with its gradient.
+
+    A table cannot be created before its rule is known, which may be at the
+    first step. Until then, loaded rows are `staged` in this process, and other
+    keys are read from an empty table with the same initializer.
+    """
+
+    def __init__(self, cluster: Cluster, name: str, dim: int,
+                 rule: Rule | None, options: dict[str, Any]) -> None:
+        self.cluster = cluster
+        self.name = table_name(name)
+        self.dim = dim
+        self.options = options
+        self.rule = rule
+        self.has_own_rule = rule is not None
+        self.existing: str | None = None
+        self.table: Table | None = None
+        self.staged: Sparse | None = None  # sorted by key
+        # Returns the optimizer that pushes the gradient, if it is known.
+        self.owner: Callable[[], Any] = lambda: None
+        self.pushes_in_backward = False  # while it has no owner
+        self.unscaled = False  # the module removes the loss scale itself
+        self.is_copy = False
+        self.count: int | None = None  # num_embeddings
+        self.gradient = RowGradient()
+        self._initial: Table | None = None
+        self._first_lr = 0.0
+        by_handle[id(self.gradient.handle)] = self
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
+        other = Rows(self.cluster, f"copy-{uuid.uuid4().hex}", self.dim,
+                     self.rule if self.has_own_rule else None,
+                     {**self.options, "seed": self.seed})
+        other.staged, other.is_copy = self.stored(), True
+        other.count = self.count
+        other.pushes_in_backward = self.pushes_in_backward
+        handle = self.gradient.handle
+        memo[id(handle)] = other.gradient.handle.requires_grad_(
+            handle.requires_grad)
+        return other
+
+    @property
+    def seed(self) -> int:
+        return int(self.source()._core.info["seed"])
+
+    def source(self) -> Table:
+        """Returns the table that lookups read."""
+        if self.table is not None:
+            return self.table
+        if self._initial is None and self.existing != "reset":
+            found = find_table(self.cluster, self.name)
+            if found is not None and self._resumes(found):
+                self._initial, self.staged = found, None
+        if self._initial is None:
+            spec = {key: self.options[key] for key in ("init", "seed")}
+            self._initial = self.cluster.table(
+                f"initial-{digest(repr((self.dim, spec))):x}", self.dim, **spec)
+        return self._initial
+
+    def open(self) -> Table:
+        """Creates or opens the table. An existing one keeps its schedule."""
+        options = copy.copy(self.options)
+        if found := find_table(self.cluster, self.name):
+            options.setdefault("schedule", found.schedule)
+            if not self.has_own_rule:
+                self.rule = translate.with_lr(self.rule,
+                                              found.rule_params["lr"])
+        self.table = self.cluster.table(self.name, self.dim, rule=self.rule,
+                                        **options)
+        return self.table
+
+    def create(self, moments: dict[str, Any] | None = None) -> Table:
+        """Opens the table and, unless it resumes, uploads the staged rows."""
+        if self.existing == "reset" and find_table(self.cluster, self.name):
+            self.cluster.drop(self.name)
+        table = self.open()
+        if not self._resumes(table) and self.staged is not None:
+            keys, values = self.staged
+            table.assign(key_array(keys), array(values), translate.from_torch(
+                table.rule, moments or {}, values.shape))
+        self.staged = None
+        return table
+
+    def bind(self, optimizer: torch.optim.Optimizer, group: Group) -> None:
+        """Creates the table for an optimizer. All workers call this."""
+        self._first_lr = self._first_lr or float(group.get("lr") or 0)
+        if self.table is not None:
+            return
+        if not self.has_own_rule:
+            self.rule = translate.rule_of(optimizer, group)
+            if translate.updates_unused_rows(self.rule, group):
+                warn(f"{self.name}: moments and weight decay advance only in "
+                     "the rows that a step uses. Pass rule= to accept this, "
+                     "or keep torch.nn's module as a dense parameter")
+        moments = (None if self.has_own_rule or self.staged is None
+                   else optimizer.state.get(self.gradient.handle))
+        if moments and any(getattr(moment, "shape", ()) == (1, 1)
+                           for moment in moments.values()):
+            moments = None  # allocated for the placeholder
+        if (self.existing != "reset" and peers.is_rejoining(self.cluster)
+                and find_table(self.cluster, self.name)):
+            self.create(moments)
+        else:
+            peers.once(self.cluster, lambda: self.create(moments))
+        self.open()
+        self.staged = None
+
+    def pull(self, keys: Tensor) -> Tensor:
+        """Returns exact rows [n, dim] on the CPU."""
+        return self.overlay(keys, torch.from_numpy(
+            self.source().pull(key_array(keys), codec="f32")))
+
+    def overlay(self, keys: Tensor, rows: Tensor) -> Tensor:
+        """Replaces pulled rows with staged ones."""
+        if self.staged is not None and len(self.staged[0]):
+            known, values = self.staged
+            at = torch.searchsorted(known, keys.cpu()).clamp(max=len(known) - 1)
+            found = known[at] == keys.cpu()
+            rows[found] = values[at[found]].to(rows.device)
+        return rows
+
+    def stored(self, bytes_max: float = float("inf")) -> Sparse | None:
+        """Returns all stored rows by key, or None if they exceed the limit."""
+        table = self.source()
+        if self.staged is not None:
+            return self.staged
+        keys = [torch.empty(0, dtype=torch.int64)]
+        values = [torch.empty(0, self.dim, dtype=torch.float32)]
+        for batch in table.scan():
+            bytes_max -= batch.values.nbytes
+            if bytes_max < 0:
+                return None
+            keys.append(torch.from_numpy(batch.keys.view("int64")))
+            values.append(torch.from_numpy(batch.values))
+        ordered, order = torch.cat(keys).sort()
+        return ordered, torch.cat(values)[order]
+
+    def replace(self, keys: Tensor, values: Tensor) -> None:
+        """Makes these the only stored rows."""
+        keys, order = keys.cpu().sort()
+        values = values.detach().cpu().float()[order]
+        if self.table is None:
+            self.staged, self._initial = (keys, values), None
+            self.existing = "reset"
+            return
+        peers.before_assign(self.cluster)
+        self.table.assign(key_array(keys), array(values))
+        for batch in self.table.scan():
+            found = torch.from_numpy(batch.keys.view("int64"))
+            self.table.delete(key_array(found[~torch.isin(found, keys)]))
+
+    def push_parts(self, optimizer: torch.optim.Optimizer,
+                   group: Group) -> list[Any]:
+        """Returns this table's share of a step's push."""
+        held = self.gradient.get()
+        if held is None:
+            return []
+        keys, grad = held
+        if self.has_own_rule or self.rule is None:
+            first = float(group.get("initial_lr", self._first_lr))
+            scale = float(group["lr"]) / first if first else 1.0
+        else:
+            scale = translate.lr_scale(
+                self.rule, translate.rule_of(optimizer, group), group)
+            grad = translate.effective_gradient(
+                grad, lambda: self.pull(keys), self.rule, group)
+        return [self.source()._push_part(key_array(keys), array(grad), scale)]
+
+    def _resumes(self, table: Table) -> bool:
+        found = next(table.scan(batch_rows=1), None) is not None
+        if found and self.existing is None:
+            warn_resumed(self.name)
+        return found

@@ -1,0 +1,113 @@
+"""Translates PyTorch's optimizers and their state to the servers' rules."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+import torch
+from torch import Tensor, optim
+
+from paramo import rules
+from paramo.torch.messages import invalid
+
+Group = dict[str, Any]
+
+_UNSUPPORTED = ("dampening", "lr_decay", "amsgrad", "centered",
+                "initial_accumulator_value")
+# PyTorch's name for each slot, by rule.
+_SLOTS = {
+    "momentum": {"velocity": "momentum_buffer"},
+    "nesterov": {"velocity": "momentum_buffer"},
+    "adagrad": {"square_sum": "sum"},
+    "rmsprop": {"mean_square": "square_avg"},
+    "adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+    "adamw": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+}
+
+
+def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
+    """Returns the group's rule. Steps scale its rate, which is never zero."""
+    kind = type(optimizer)
+    lr = float(group.get("initial_lr", group.get("lr")) or 1)
+    if not any(group.get(option) for option in _UNSUPPORTED):
+        if kind is optim.SGD:
+            rule = rules.Nesterov if group["nesterov"] else rules.Momentum
+            momentum = group["momentum"]
+            return rule(lr, momentum) if momentum else rules.SGD(lr)
+        if kind is optim.Adagrad:
+            return rules.Adagrad(lr, group["eps"])
+        if kind is optim.RMSprop and not group["momentum"]:
+            return rules.RMSprop(lr, group["alpha"], group["eps"])
+        if kind in (optim.Adam, optim.AdamW, optim.SparseAdam):
+            beta1, beta2 = map(float, group["betas"])
+            if kind is optim.AdamW or group.get("decoupled_weight_decay"):
+                return rules.AdamW(lr, beta1, beta2, group["eps"],
+                                   group["weight_decay"])
+            return rules.Adam(lr, beta1, beta2, group["eps"])
+    options = {key: value for key, value in group.items() if key != "params"}
+    raise invalid(
+        f"the servers have no rule for {kind.__name__} with {options}",
+        "use SGD, Adagrad, Adam, AdamW or momentum-free RMSprop, without "
+        f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
+        "give each embedding a rule=")
+
+
+def with_lr(rule: Any, lr: float) -> rules.Rule:
+    changed: rules.Rule = replace(rule, lr=lr)
+    return changed
+
+
+def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
+    """Returns the factor that gives `stored` the group's learning rate."""
+    lr = stored.params()["lr"]
+    if with_lr(wanted, lr) != stored:
+        raise invalid(
+            f"the optimizer changed to {wanted}; the servers have {stored}",
+            "schedule only the learning rate, as with cycle_momentum=False")
+    return float(group["lr"]) / lr
+
+
+def effective_gradient(grad: Tensor, weights: Callable[[], Tensor],
+                       rule: rules.Rule, group: Group) -> Tensor:
+    """Applies the options that the servers' rules lack."""
+    if group.get("maximize"):
+        grad = -grad
+    if group.get("weight_decay") and not isinstance(rule, rules.AdamW):
+        grad = grad.add(weights().to(grad.device), alpha=group["weight_decay"])
+    return grad
+
+
+def updates_unused_rows(rule: rules.Rule, group: Group) -> bool:
+    return rule.name not in ("sgd", "adagrad") or bool(group["weight_decay"])
+
+
+def to_torch(rule: str, state: Mapping[str, Any],
+             shape: torch.Size) -> dict[str, Tensor]:
+    moments = {name: torch.from_numpy(state[slot]).reshape(shape)
+               for slot, name in _SLOTS.get(rule, {}).items()}
+    if moments and "momentum_buffer" not in moments:
+        moments["step"] = torch.tensor(float(state["step"].max()))
+    return moments
+
+
+def from_torch(rule: str, state: Mapping[str, Any],
+               shape: torch.Size) -> dict[str, Any]:
+    """Returns the state for an assign; missing moments are zero."""
+    slots: dict[str, Any] = {
+        slot: array(torch.zeros(shape) if state.get(name) is None
+                    else state[name].to_dense().reshape(shape).cpu())
+        for slot, name in _SLOTS.get(rule, {}).items()}
+    if "mean" in slots:
+        slots["step"] = int(state.get("step", 0))
+    return slots
+
+
+def array(tensor: Tensor) -> Any:
+    """Returns contiguous data, through NumPy where that is cheaper."""
+    tensor = tensor.detach().contiguous()
+    return tensor.numpy() if tensor.is_cpu else tensor
+
+
+def key_array(keys: Tensor) -> Any:
+    """Reinterprets signed keys as the servers' unsigned ones."""
+    return array(keys.cpu()).view("uint64")

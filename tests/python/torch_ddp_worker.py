@@ -1,0 +1,32 @@
+"""Run by torchrun: two DDP ranks must match one process on both batches."""
+
+import torch
+from torch import distributed, nn
+
+import paramo.torch
+
+
+def train(embedding, share, wrap):
+    torch.manual_seed(1)
+    model = nn.Sequential(
+        embedding.from_pretrained(torch.randn(9, 2), freeze=False),
+        nn.Linear(2, 1))
+    wrapped = wrap(model)
+    optimizers = [torch.optim.Adagrad(model[0].parameters(), lr=0.1),
+                  torch.optim.NAdam(model[1].parameters(), lr=0.1)]
+    for ids in torch.randint(9, (4, 2, 3)):
+        wrapped.zero_grad()
+        wrapped(ids[share]).square().mean().backward()
+        nn.utils.clip_grad_norm_(wrapped.parameters(), 0.2)
+        for optimizer in optimizers:
+            optimizer.step()
+    return model.state_dict()
+
+
+if __name__ == "__main__":
+    distributed.init_process_group("gloo")
+    torch.testing.assert_close(
+        train(paramo.torch.Embedding, distributed.get_rank(),
+              nn.parallel.DistributedDataParallel),
+        train(nn.Embedding, slice(None), lambda model: model))
+    distributed.destroy_process_group()
