@@ -163,6 +163,13 @@ Future<Result<PushAck>> JobCore::Push(std::span<const PushPart> parts,
   call.deadline = step.deadline;
   call.end_of_clock = step.ends_step;
   call.codec = step.codec;
+  // Edits use the member's session, which fences them, but begin no step.
+  if (!step.ends_step && !parts.empty() &&
+      std::all_of(parts.begin(), parts.end(), [](const PushPart& part) {
+        return part.kind != PushPart::Kind::kGradient;
+      })) {
+    return core_.Push(parts, {}, session_, call);
+  }
   // Servers hold back a push this far ahead until the peers catch up.
   if (call.deadline.count() <= 0 && spec_.sync.has_rounds() &&
       step.clock >= ledger_->steps().visible + kRoundsAheadMax) {

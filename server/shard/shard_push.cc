@@ -169,6 +169,7 @@ Refusal Shard::CheckExtras(const SectionTask& task,
   const DecodeError error = paramo::CheckExtras(task, table.config());
   if (!error.status.ok()) return {error.status, error.reason};
   if (task.form().edits()) {
+    if (!task.header().end_of_clock()) return {};
     const JobMember* member = jobs_.MemberOf(task.header().session);
     if (member == nullptr || !member->job->has_rounds()) return {};
     return {absl::InvalidArgumentError(

@@ -58,6 +58,7 @@ class Job:
         layers=(16, 3),
         extra="",
         sparse=False,
+        checkpoint_steps=7,
     ):
         source = f"format: idx, dir: {self.data}"
         model = f"kind: mlp, layers: {list(layers)}"
@@ -66,7 +67,8 @@ class Job:
             model = "kind: deepfm, dim: 4, hidden: [8]"
         (self.root / "job.yaml").write_text(
             f"version: 1\njob: {self.name}\nstrategy: {strategy}\n"
-            f"epochs: {epochs}\nworkers: {WORKERS}\ncheckpoint_steps: 7\n"
+            f"epochs: {epochs}\nworkers: {WORKERS}\n"
+            f"checkpoint_steps: {checkpoint_steps}\n"
             f"data: {{{source}, global_batch: 48}}\nmodel: {{{model}}}\n"
             f"optimizer: {{{rule}}}\n{extra}\n"
         )
@@ -183,6 +185,21 @@ def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
         (victim,) = job.start(count=1)
     job.check([victim, *survivors], tolerance)
     assert job.state_from("a worker", victim) > 0
+
+
+def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
+    """Rank 0 saves at every step, so it is usually stopped during a save."""
+    job.write("allreduce", layers=(16, 300, 300, 3), checkpoint_steps=1)
+    workers = job.start()
+    wait_until(lambda: any("after epoch 1" in job.log(w) for w in workers))
+    victim, *rest = sorted(workers, key=lambda w: "after " not in job.log(w))
+    victim.send_signal(signal.SIGSTOP)
+    job.finish(rest)
+    checkpoint = cluster.table(f"{name}.checkpoint")
+    final = checkpoint.pull([0, 1])
+    victim.send_signal(signal.SIGCONT)
+    victim.wait(TIMEOUT)
+    np.testing.assert_array_equal(checkpoint.pull([0, 1]), final)
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,10 @@ absl::StatusOr<Checkpoint> Checkpoint::Open(Cluster& cluster,
   Result<Table> table = cluster.CreateTable(spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   Checkpoint checkpoint(*std::move(table));
-  if (job_created) PARAMO_RETURN_IF_ERROR(checkpoint.WriteRecord({}));
+  if (job_created) {
+    PARAMO_RETURN_IF_ERROR(
+        FromClient(checkpoint.table_.Assign(kRecordKey, Encode({})).status()));
+  }
   return checkpoint;
 }
 
@@ -49,18 +52,20 @@ absl::StatusOr<uint64_t> Checkpoint::Load(LocalReplica& replica) const {
   return record.step;
 }
 
-absl::Status Checkpoint::Save(LocalReplica& replica, uint64_t step) const {
+absl::Status Checkpoint::Save(Membership& job, LocalReplica& replica,
+                              uint64_t step) const {
   PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
-  return Write(replica, {step, !record.in_spare});
+  return Write(job, replica, {step, !record.in_spare});
 }
 
-absl::Status Checkpoint::Publish(LocalReplica& replica, uint64_t step) const {
+absl::Status Checkpoint::Publish(Membership& job, LocalReplica& replica,
+                                 uint64_t step) const {
   PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
   if (!record.in_spare) {
     if (record.step >= step) return absl::OkStatus();
-    PARAMO_RETURN_IF_ERROR(Write(replica, {step, /*in_spare=*/true}));
+    PARAMO_RETURN_IF_ERROR(Write(job, replica, {step, /*in_spare=*/true}));
   }
-  return Write(replica, {step, /*in_spare=*/false});
+  return Write(job, replica, {step, /*in_spare=*/false});
 }
 
 absl::StatusOr<Checkpoint::Record> Checkpoint::ReadRecord() const {
@@ -75,24 +80,30 @@ absl::StatusOr<Checkpoint::Record> Checkpoint::ReadRecord() const {
       row[0] != 0};
 }
 
-absl::Status Checkpoint::WriteRecord(Record record) const {
+std::vector<float> Checkpoint::Encode(Record record) {
   const uint64_t fields[] = {record.in_spare, record.step % kDigit,
                              record.step / kDigit};
   std::vector<float> row(kRowFloats);
   std::ranges::copy(fields, row.begin());
-  return FromClient(table_.Assign(kRecordKey, row).status());
+  return row;
 }
 
-absl::Status Checkpoint::Write(LocalReplica& replica, Record record) const {
+absl::Status Checkpoint::Write(Membership& job, LocalReplica& replica,
+                               Record record) const {
+  const auto send = [&job](const PushPart& part) {
+    const Result<PushAck> ack =
+        job.Push({&part, 1}, {.ends_step = false}).get();
+    return FromClient(ack.status());
+  };
   if (record.in_spare) {
     const std::vector<uint64_t> keys = SpareKeys(replica.state().size());
     std::vector<float> rows(keys.size() * kRowFloats);
     std::ranges::copy(replica.state(), rows.begin());
-    PARAMO_RETURN_IF_ERROR(FromClient(table_.Assign(keys, rows).status()));
+    PARAMO_RETURN_IF_ERROR(send(PushPart(table_, keys, rows).AsAssign()));
   } else {
-    PARAMO_RETURN_IF_ERROR(replica.Store());
+    PARAMO_RETURN_IF_ERROR(replica.Store(send));
   }
-  return WriteRecord(record);
+  return send(PushPart(table_, kRecordKey, Encode(record)).AsAssign());
 }
 
 }  // namespace paramo

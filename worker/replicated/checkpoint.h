@@ -3,11 +3,13 @@
 
 #include <cstdint>
 #include <utility>
+#include <vector>
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
 #include "worker/replicated/local_replica.h"
 #include "worker/step/job_file.h"
+#include "worker/step/membership.h"
 
 namespace paramo {
 
@@ -24,10 +26,13 @@ class Checkpoint {
   // Returns the step to continue at.
   absl::StatusOr<uint64_t> Load(LocalReplica& replica) const;
 
-  absl::Status Save(LocalReplica& replica, uint64_t step) const;
+  // Writes as a member of `job`, so servers refuse a worker that was replaced.
+  absl::Status Save(Membership& job, LocalReplica& replica,
+                    uint64_t step) const;
 
   // Saves so that the model's tensors hold the state.
-  absl::Status Publish(LocalReplica& replica, uint64_t step) const;
+  absl::Status Publish(Membership& job, LocalReplica& replica,
+                       uint64_t step) const;
 
  private:
   struct Record {
@@ -37,8 +42,9 @@ class Checkpoint {
 
   explicit Checkpoint(Table table) : table_(std::move(table)) {}
   absl::StatusOr<Record> ReadRecord() const;
-  absl::Status WriteRecord(Record record) const;
-  absl::Status Write(LocalReplica& replica, Record record) const;
+  static std::vector<float> Encode(Record record);
+  absl::Status Write(Membership& job, LocalReplica& replica,
+                     Record record) const;
 
   Table table_;
 };

@@ -105,7 +105,8 @@ absl::Status LocalReplica::Load() {
   return absl::OkStatus();
 }
 
-absl::Status LocalReplica::Store() const {
+absl::Status LocalReplica::Store(
+    absl::FunctionRef<absl::Status(const PushPart&)> send) const {
   for (size_t tensor = 0; const Part& part : parts_) {
     const TableSpec& spec = part.tensor.info().spec;
     RowBatch rows;
@@ -117,7 +118,7 @@ absl::Status LocalReplica::Store() const {
       rows.counters.push_back({std::bit_cast<uint32_t>(record[kStepIndex])});
     }
     PARAMO_RETURN_IF_ERROR(
-        FromClient(part.tensor.Assign(rows.values, rows.state()).status()));
+        send(PushPart(part.tensor, rows.values).AsAssign(rows.state())));
   }
   return absl::OkStatus();
 }

@@ -6,6 +6,7 @@
 #include <span>
 #include <vector>
 
+#include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "paramo/tensor.h"
 #include "server/rule/rule.h"
@@ -30,7 +31,8 @@ class LocalReplica {
 
   // Copy the state from and to the cluster's tensors, one tensor at a time.
   absl::Status Load();
-  absl::Status Store() const;
+  absl::Status Store(
+      absl::FunctionRef<absl::Status(const PushPart&)> send) const;
 
  private:
   struct Part {

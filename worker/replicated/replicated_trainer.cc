@@ -61,6 +61,8 @@ absl::Status ReplicatedTrainer::Join(Cluster& cluster, GroupOptions options) {
   options.max_size = file_.workers;
   options.joins_snapshots = true;
   options.rank = job_.rank();
+  // The job fences a silent rank 0 before the group replaces it.
+  options.lease = JobSpec().lease * 3 / 2;
   options.timeout = kJobTimeoutDefault;
   options.interrupted = [this] { return !CheckJob().ok(); };
   options.log = [](const std::string& line) { LogWarning("%s", line); };
@@ -152,13 +154,13 @@ absl::Status ReplicatedTrainer::Lead(uint64_t epoch) {
   if (step < work_.first_step()) return absl::OkStatus();
   absl::Status status;
   if (group_->snapshot_pending()) {
-    status = checkpoint_.Publish(work_.replica(), step);
+    status = checkpoint_.Publish(job_, work_.replica(), step);
     if (status.ok()) group_->AwaitSnapshot(step);
   }
   if (step > 0 && epoch > work_.EpochOf(step - 1)) {
     status.Update(Evaluate(epoch));
   } else if (step > 0 && step % file_.checkpoint_steps == 0) {
-    status.Update(checkpoint_.Save(work_.replica(), step));
+    status.Update(checkpoint_.Save(job_, work_.replica(), step));
   }
   if (!IsTransient(status)) return status;
   LogWarning("skipping the checkpoint of step %d: %s", step, ToString(status));
@@ -166,7 +168,7 @@ absl::Status ReplicatedTrainer::Lead(uint64_t epoch) {
 }
 
 absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done) {
-  PARAMO_RETURN_IF_ERROR(checkpoint_.Publish(work_.replica(), *step_));
+  PARAMO_RETURN_IF_ERROR(checkpoint_.Publish(job_, work_.replica(), *step_));
   PARAMO_RETURN_IF_ERROR(work_.LoadModel(*step_));
   PARAMO_ASSIGN_OR_RETURN(const double metric, options_.step->Evaluate());
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
@@ -200,7 +202,8 @@ void ReplicatedTrainer::SaveBeforeStopping() {
   if (!step_ || !job_.member()) return;
   work_.Flush(*step_).IgnoreError();  // leaving the job waits for the response
   if (group_->rank() != 0) return;
-  const absl::Status status = checkpoint_.Publish(work_.replica(), *step_);
+  const absl::Status status =
+      checkpoint_.Publish(job_, work_.replica(), *step_);
   if (!status.ok())
     LogWarning("cannot save step %d: %s", *step_, ToString(status));
 }

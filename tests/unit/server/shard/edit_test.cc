@@ -221,9 +221,10 @@ TEST(EditTest, RefusesMalformedForms) {
           ->reason(),
       Reason::kKeys);
   h.Join(0, 100);
-  EXPECT_THAT(
-      h.Push(h.First(100, Form::kAssign), {key}, {1, 1, 1})->reply.message,
-      HasSubstr("part of a round"));
+  wire::SectionHeader ends_step = h.First(100, Form::kAssign);
+  ends_step.flags = wire::kFlagEndOfClock;
+  EXPECT_THAT(h.Push(ends_step, {key}, {1, 1, 1})->reply.message,
+              HasSubstr("part of a round"));
   EXPECT_EQ(h.table().rows(), 0U);
 }
 
