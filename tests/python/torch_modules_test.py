@@ -134,9 +134,21 @@ def test_moments_move_both_ways(cluster, name, kind):
     close(models[2].state_dict(), first.state_dict())
 
 
-def test_workers_are_warned_and_can_broadcast(address, name):
+def test_bags_warn_of_a_frozen_parent_and_can_be_frozen(cluster, name):
+    bags = remote.EmbeddingBags(cluster, {name: 2})
+    body, head = nn.ModuleList([bags, nn.Linear(2, 2)]), nn.Linear(2, 1)
+    body.requires_grad_(False)
+    with warns("freezing a parent"), remote.DistributedOptimizer(
+            optim.SGD(head.parameters()), cluster, name=name) as optimizer:
+        bags.requires_grad_(False)
+        step(lambda ids: head(bags({name: ids})[name]), optimizer)
+    assert not bags.tables[name].pull([0, 1, 3]).any()
+
+
+@pytest.mark.parametrize("affine", [True, False])
+def test_workers_are_warned_and_can_broadcast(address, name, affine):
     def work(rank):
-        model = nn.BatchNorm1d(1)
+        model = nn.Sequential(nn.BatchNorm1d(1, affine=affine), nn.Linear(1, 1))
         with paramo.connect(address) as cluster, remote.DistributedOptimizer(
                 optim.SGD(model.parameters()), cluster, name=name,
                 sync=paramo.BSP(), workers=2) as optimizer:

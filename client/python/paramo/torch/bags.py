@@ -16,7 +16,7 @@ from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
 from paramo.torch.messages import invalid, warn
 from paramo.torch.module import Gradients, Lookup, TableModule
-from paramo.torch.registry import registry
+from paramo.torch.registry import live_modules, registry
 from paramo.torch.rows import Rows, digest, find_table, table_name
 from paramo.torch.translate import array, key_array
 
@@ -69,6 +69,7 @@ class EmbeddingBags(TableModule):
         if mode not in ("sum", "mean"):
             raise invalid(f"mode is {mode!r}", 'use "sum" or "mean"')
         self._check_zeros = init is None
+        self._check_parents = True
         self.mode = mode
         self.scaler = scaler
         self.skipped = 0
@@ -144,6 +145,7 @@ class EmbeddingBags(TableModule):
             for name, count in rows.items()})
 
     def requires_grad_(self, requires_grad: bool = True) -> EmbeddingBags:
+        self._check_parents = False
         for rows in self._rows.values():
             rows.gradient.handle.requires_grad_(requires_grad)
         return self
@@ -159,9 +161,20 @@ class EmbeddingBags(TableModule):
         optimizers from 0.1.0 keep loading.
         """
         for optimizer in registry(self.cluster).open_optimizers()[:1]:
+            self._warn_of_frozen_parent()
             for index, rows in enumerate(self._rows.values()):
                 self.register_parameter(f"rows{index}", rows.gradient.handle)
                 optimizer._adopt(rows)
+
+    def _warn_of_frozen_parent(self) -> None:
+        check, self._check_parents = self._check_parents, False
+        if check and any(
+                not parameter.requires_grad for parent in live_modules()
+                if self in parent._modules.values()
+                for parameter in parent.parameters()):
+            warn("freezing a parent module does not freeze EmbeddingBags; call "
+                 "its own requires_grad_(False), or requires_grad_(True) to "
+                 "confirm that it trains")
 
     def _feature(self, name: str) -> Rows:
         if f"{name}." not in self._rows:
@@ -170,6 +183,7 @@ class EmbeddingBags(TableModule):
         return self._rows[f"{name}."]
 
     def _receive(self, grads: Gradients) -> None:
+        self._warn_of_frozen_parent()
         check, self._check_zeros = self._check_zeros, False
         if check and any(len(grad) and not grad.any() and not x.values.any()
                          for x, grad in grads):

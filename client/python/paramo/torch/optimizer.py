@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import re
 import weakref
 from collections.abc import Iterable, Iterator
@@ -17,7 +16,7 @@ from paramo.rules import Sync
 from paramo.torch import checkpoint, peers, translate
 from paramo.torch.messages import check_existing, invalid, warn, warn_resumed
 from paramo.torch.parameter import RemoteParameter
-from paramo.torch.registry import default_cluster, registry
+from paramo.torch.registry import default_cluster, live_modules, registry
 from paramo.torch.rows import Rows, all_rows, by_handle
 from paramo.torch.translate import Group
 
@@ -384,11 +383,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 for _, p, group in self._parameters()):
             warn("a parameter that only some workers use gets less weight "
                  "decay; call optimizer.average_gradients() after backward()")
-        # An optimizer has no reference to the modules that it trains.
         if not self._buffers_checked and any(
-                issubclass(type(x), nn.modules.batchnorm._NormBase)
-                and getattr(x, "weight", None) in self._dense
-                and x.track_running_stats for x in gc.get_objects()):
+                isinstance(x, nn.modules.batchnorm._NormBase)
+                and hasattr(x, "running_mean")  # constructed
+                and x.training and x.track_running_stats
+                and (x.weight is None or not x.weight.requires_grad
+                     or x.weight in self._dense) for x in live_modules()):
             warn("running statistics differ between workers; call "
                  "optimizer.broadcast(model) before evaluating or saving")
         self._buffers_checked = True
