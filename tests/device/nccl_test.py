@@ -25,15 +25,19 @@ class GpuArray:
         self._data = ctypes.c_void_p()
         assert cuda.cudaMalloc(ctypes.byref(self._data), self._bytes) == 0
         self._copy(self._data, self._host.ctypes)
-        self.__cuda_array_interface__ = {**self._host.__array_interface__,
-                                         "data": (self._data.value or 0, False)}
+        self.__cuda_array_interface__ = {
+            **self._host.__array_interface__,
+            "data": (self._data.value or 0, False),
+        }
 
     def get(self):
         self._copy(self._host.ctypes, self._data)
         return self._host.tolist()
 
     def _copy(self, to, source):
-        assert self._cuda.cudaMemcpy(to, source, self._bytes, MEMCPY_DEFAULT) == 0
+        assert (
+            self._cuda.cudaMemcpy(to, source, self._bytes, MEMCPY_DEFAULT) == 0
+        )
 
 
 @pytest.fixture
@@ -46,7 +50,9 @@ def on_ranks(cuda, local):
     def run(body):
         def member(rank):
             with paramo.connect(local.address) as cluster:
-                group = cluster.group(name, size, rank=rank, timeout=60, lease=20)
+                group = cluster.group(
+                    name, size, rank=rank, timeout=60, lease=20
+                )
             try:
                 body(group, paramo.Nccl(group, device=rank))
             except Exception:
@@ -57,6 +63,7 @@ def on_ranks(cuda, local):
 
         with ThreadPoolExecutor(size) as pool:
             list(pool.map(member, range(size)))
+
     return run
 
 
@@ -72,7 +79,9 @@ def test_operations_give_the_results_of_numpy(cuda, on_ranks):
             mine = inputs[rank]
             for op in ["sum", "min", "max"] + ["mean"] * (dtype[0] == "f"):
                 expected = getattr(inputs, op)(axis=0)
-                assert np.allclose(nccl.all_reduce(gpu(mine), op).get(), expected)
+                assert np.allclose(
+                    nccl.all_reduce(gpu(mine), op).get(), expected
+                )
                 part = nccl.reduce_scatter(gpu(mine), op, out=gpu([0] * 5))
                 assert np.allclose(part.get(), expected[rank])
             gathered = nccl.all_gather(gpu(mine), out=gpu(inputs * 0))
@@ -83,6 +92,7 @@ def test_operations_give_the_results_of_numpy(cuda, on_ranks):
             elif rank == 0:
                 assert nccl.receive(gpu(mine), 1).get() == inputs[1].tolist()
             assert nccl.all_reduce(gpu([])).get() == []
+
     on_ranks(body)
 
 
@@ -111,11 +121,14 @@ def test_bad_calls_name_their_cause_and_leave_the_group_usable(cuda, on_ranks):
         with refused("in GPU memory"):
             nccl.all_reduce(host)
         for pattern, change in [
-                ("not contiguous", {"strides": (8,)}),
-                ("float16", {"typestr": "<f2"}),
-                ("read-only", {"data": (1, True)}),
-                ("not in the memory of GPU 1",
-                 host.__array_interface__ if group.rank == 1 else {})]:
+            ("not contiguous", {"strides": (8,)}),
+            ("float16", {"typestr": "<f2"}),
+            ("read-only", {"data": (1, True)}),
+            (
+                "not in the memory of GPU 1",
+                host.__array_interface__ if group.rank == 1 else {},
+            ),
+        ]:
             array = GpuArray(cuda, [1, 1])
             array.__cuda_array_interface__.update(change)
             with refused(pattern):
@@ -123,6 +136,7 @@ def test_bad_calls_name_their_cause_and_leave_the_group_usable(cuda, on_ranks):
         with pytest.raises(paramo.FailedPrecondition, match="no GPU 99"):
             paramo.Nccl(group, device=group.rank or 99)
         assert nccl.all_reduce(ones).get() == [group.size] * 2
+
     on_ranks(body)
 
 
@@ -139,6 +153,7 @@ def test_survivors_reconnect_after_a_rank_leaves(cuda, on_ranks):
             nccl.all_reduce(array)
         paramo.Nccl(group, device).all_reduce(array)
         assert array.get() == [size * (size - 1)]
+
     on_ranks(body)
 
 

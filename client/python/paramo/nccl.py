@@ -1,4 +1,4 @@
-"""Collective operations on GPU arrays. docs/gpu.md says what has been tested."""
+"""Collective operations on GPU arrays; see docs/gpu.md."""
 
 from __future__ import annotations
 
