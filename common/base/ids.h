@@ -1,4 +1,4 @@
-// The numbers that name things. One word per idea; docs/data_path.md is the
+// The numbers that name things. One word per idea; docs/glossary.md is the
 // glossary. They are plain integers because they cross the wire as such.
 #pragma once
 

@@ -1,5 +1,5 @@
 # Every third-party package, found in one place. All come from the
-# distribution; README.md says why each is there.
+# distribution; deploy/packages.txt says why each is there.
 
 set(THREADS_PREFER_PTHREAD_FLAG ON)
 find_package(Threads REQUIRED)

@@ -1,6 +1,6 @@
 // Replication of one shard: steps 3 and 4 of the data path, as a pure state
 // machine. No threads, clock, socket or disk: messages and time in, effects
-// out. Rules: docs/replication.md. Split by verb:
+// out. Rules: docs/internals/replication.md. Split by verb:
 //   replica.cc             life, dispatch, log reports, applying, stopping
 //   replica_append.cc      primary: append, send, commit
 //   replica_ack.cc         primary: acknowledgements, catching up

@@ -1,6 +1,6 @@
 // A push on its shard, up to its record. The order of the checks is part of
-// the specification (docs/data_path.md): fence, checksum, session, sequence,
-// shape, values; then append. What the record does: shard_apply.cc.
+// the specification (docs/internals/data_path.md): fence, checksum, session,
+// sequence, shape, values; then append. What the record does: shard_apply.cc.
 #include <algorithm>
 #include <utility>
 

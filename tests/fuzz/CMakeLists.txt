@@ -1,7 +1,7 @@
 # Fuzz targets: one NAME_fuzz.cc with a LLVMFuzzerTestOneInput each, and inputs
 # in corpus/NAME. With clang and PARAMO_FUZZ (preset fuzz) they are libFuzzer
 # programs; otherwise they replay their corpus and mutations of it, as CTest
-# tests with the label fuzz. docs/hacking.md says how to run longer.
+# tests with the label fuzz. docs/internals/testing.md says how to run longer.
 add_custom_target(fuzz)
 
 if(NOT PARAMO_FUZZ)

@@ -1,5 +1,5 @@
 // Writes the first inputs of every fuzz target: DIR/NAME/seed-*. What fuzzing
-// finds beyond them is merged into the corpus (docs/hacking.md).
+// finds beyond them is merged into the corpus (docs/internals/testing.md).
 #include <cstdio>
 #include <filesystem>
 #include <fstream>

@@ -135,7 +135,8 @@ class Cluster {
 
   // Creates a job, or opens one of the same name and spec that is not over;
   // `true` when it was created. To take part: Job::Join (job.h).
-  // Errors: ALREADY_EXISTS  same name and another spec, or the job is over
+  // Errors: ALREADY_EXISTS  same name and another spec, or the job is stopped
+  //                         and still has live workers
   Result<bool> CreateJob(const JobSpec& spec);
 
   // ---- About ----------------------------------------------------------------
