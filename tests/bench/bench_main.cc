@@ -62,13 +62,11 @@ constexpr char kReading[] = R"(
 Servers are started for it, as processes of their own. A floor moves the same
 bytes in as many messages, and does nothing else. Each case and its floor, in
 turns, is a round; there are --rounds of them. A row shows
-
   value      the median of the rounds
   CPU        of all processes, client and servers
   spread     (largest - smallest) / median
   of floor   the floor's median, and its CPU
   ratio      value / of floor; beside it what is asked, and whether it is met
-
 Noisy is a row during which others used the machine. The exit status is 0 also
 when targets are missed. docs/benchmarks.md has results and how to read them.
 
