@@ -3,9 +3,11 @@ file(GLOB parts RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} CONFIGURE_DEPENDS */CMakeLi
 foreach(part ${parts})
   get_filename_component(dir ${part} DIRECTORY)
   add_subdirectory(${dir})
+  list(APPEND worker_libraries paramo::worker_${dir})
 endforeach()
 
 paramo_binary(paramo-worker
   SOURCES worker_main.cc worker.cc output_paths.cc predict_run.cc reference_run.cc
-  DEPS paramo::worker_replicated paramo::client_core paramo::common_config
+          federated_run.cc gossip_run.cc parallel_run.cc
+  DEPS ${worker_libraries} paramo::client_core paramo::common_config
        paramo::common_clock paramo::common_base absl::cleanup)

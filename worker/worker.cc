@@ -43,8 +43,127 @@ JobSpec SpecOf(const JobFile& file, size_t examples) {
   return spec;
 }
 
-absl::StatusOr<Trainer::Ending> Leave(Job& job,
-                                      absl::StatusOr<Trainer::Ending> ending) {
+absl::StatusOr<Trainer::Ending> JoinAndTrain(
+    Cluster& cluster, const JobFile& file,
+    const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train) {
+  Result<std::unique_ptr<Job>> joined = Job::Join(cluster, file.job);
+  if (absl::Status status = FromClient(joined.status()); !status.ok()) {
+    if (!absl::IsUnavailable(status)) return status;
+    // A server is away, whom a running job needs to say where we begin.
+    LogWarning("joining: %s", ToString(status));
+    absl::SleepFor(kJoinAgain);
+    return Trainer::Ending::kLost;
+  }
+  std::unique_ptr<Job> job = *std::move(joined);
+  LogInfo("joined job %s as rank %d of %d, first step %d", file.job,
+          job->rank(), file.workers, job->first_clock());
+  return train(*job);
+}
+
+absl::StatusOr<Trainer::Ending> TrainAsMember(
+    Cluster& cluster, Job& job, const TrainerOptions& common,
+    const std::optional<Checkpoint>& checkpoint, const GroupOptions& network) {
+  TrainerOptions options = common;
+  const std::unique_ptr<Membership> membership = MakeMembership(cluster, job);
+  options.job = membership.get();
+  // Leave before the trainer's destructor waits for its requests: a pull may be
+  // parked for a round that waits for this worker.
+  if (checkpoint.has_value()) {
+    ReplicatedTrainer trainer(options, *checkpoint);
+    return LeaveJob(job, trainer.Run(cluster, network));
+  }
+  Trainer trainer(options);
+  return LeaveJob(job, trainer.Run());
+}
+
+// Strategies ps, allreduce and hybrid.
+absl::Status RunDataParallel(const WorkerOptions& options,
+                             const std::atomic<bool>& stop) {
+  PARAMO_ASSIGN_OR_RETURN(Workload work,
+                          OpenWorkload(options.job, options.device));
+  std::unique_ptr<StepWork> step = MakeStepWork(work);  // outlives the cluster
+
+  PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
+  PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
+  TrainerOptions common;
+  common.work = &work;
+  common.step = step.get();
+  common.stop = &stop;
+  common.weights_file = options.weights_file;
+  common.slow_factor = options.slow_factor;
+  std::optional<Checkpoint> checkpoint;
+  if (work.job.strategy != Strategy::kPs) {
+    PARAMO_ASSIGN_OR_RETURN(checkpoint,
+                            Checkpoint::Open(*cluster, work.job, created));
+  }
+  PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
+
+  return RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+    return TrainAsMember(*cluster, job, common, checkpoint, options.network);
+  });
+}
+
+}  // namespace
+
+absl::Status RunWorker(const WorkerOptions& options,
+                       const std::atomic<bool>& stop) {
+  switch (options.job.strategy) {
+    case Strategy::kFederated:
+      return RunFederated(options, stop);
+    case Strategy::kGossip:
+      return RunGossip(options, stop);
+    case Strategy::kPipeline:
+    case Strategy::kTensor:
+      return RunParallel(options, stop);
+    default:
+      return RunDataParallel(options, stop);
+  }
+}
+
+absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
+    const WorkerOptions& options) {
+  ConnectOptions connect;
+  connect.addresses = absl::StrJoin(options.addresses, ",");
+  connect.log = [](const std::string& line) { LogWarning("%s", line); };
+  auto connected = Cluster::Connect(connect);
+  if (!connected.ok()) return FromClient(connected.status());
+  return *std::move(connected);
+}
+
+absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
+  JobSpec spec = SpecOf(work.job, work.train->examples());
+  PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
+  auto created = cluster.CreateJob(spec);
+  if (!created.ok()) return FromClient(created.status());
+  return *created;
+}
+
+absl::Status RunMemberships(
+    Cluster& cluster, const JobFile& file, const std::atomic<bool>& stop,
+    const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train) {
+  for (int membership = 1; !stop; ++membership) {
+    PARAMO_ASSIGN_OR_RETURN(const Trainer::Ending ending,
+                            JoinAndTrain(cluster, file, train));
+    if (ending == Trainer::Ending::kDone) return absl::OkStatus();
+    if (stop) break;
+    if (ending == Trainer::Ending::kStopped) {
+      LogInfo("job %s was stopped by `paramo job stop`", file.job);
+      return absl::OkStatus();
+    }
+    if (membership == kMembershipsMax) {
+      return absl::AbortedError(absl::StrCat(
+          "job ", file.job, " has given this worker up ", membership,
+          " times; is the machine overloaded or the network slow?"));
+    }
+    LogWarning("joining again");
+  }
+  return absl::CancelledError(
+      absl::StrCat("stopped by a signal before job ", file.job,
+                   " was done; start the worker again to resume"));
+}
+
+absl::StatusOr<Trainer::Ending> LeaveJob(
+    Job& job, absl::StatusOr<Trainer::Ending> ending) {
   std::string error;
   if (!ending.ok()) {
     error = ToString(ending.status());
@@ -58,88 +177,6 @@ absl::StatusOr<Trainer::Ending> Leave(Job& job,
     LogWarning("leaving: %s", ToString(FromClient(left)));
   }
   return ending;
-}
-
-absl::StatusOr<Trainer::Ending> TrainAsMember(
-    Cluster& cluster, const TrainerOptions& common,
-    const std::optional<Checkpoint>& checkpoint, const GroupOptions& network) {
-  const std::string& name = common.work->job.job;
-  Result<std::unique_ptr<Job>> joined = Job::Join(cluster, name);
-  if (absl::Status status = FromClient(joined.status()); !status.ok()) {
-    if (!absl::IsUnavailable(status)) return status;
-    // A server is away, whom a running job needs to say where we begin.
-    LogWarning("joining: %s", ToString(status));
-    absl::SleepFor(kJoinAgain);
-    return Trainer::Ending::kLost;
-  }
-  std::unique_ptr<Job> job = *std::move(joined);
-  LogInfo("joined job %s as rank %d of %d, first step %d", name, job->rank(),
-          common.work->job.workers, job->first_clock());
-  TrainerOptions options = common;
-  const std::unique_ptr<Membership> membership = MakeMembership(cluster, *job);
-  options.job = membership.get();
-  // Leave before the trainer's destructor waits for its requests: a pull may be
-  // parked for a round that waits for this worker.
-  if (checkpoint.has_value()) {
-    ReplicatedTrainer trainer(options, *checkpoint);
-    return Leave(*job, trainer.Run(cluster, network));
-  }
-  Trainer trainer(options);
-  return Leave(*job, trainer.Run());
-}
-
-}  // namespace
-
-absl::Status RunWorker(const WorkerOptions& options,
-                       const std::atomic<bool>& stop) {
-  PARAMO_ASSIGN_OR_RETURN(Workload work,
-                          OpenWorkload(options.job, options.device));
-  std::unique_ptr<StepWork> step = MakeStepWork(work);  // outlives the cluster
-
-  ConnectOptions connect;
-  connect.addresses = absl::StrJoin(options.addresses, ",");
-  connect.log = [](const std::string& line) { LogWarning("%s", line); };
-  auto connected = Cluster::Connect(connect);
-  if (!connected.ok()) return FromClient(connected.status());
-  std::unique_ptr<Cluster> cluster = *std::move(connected);
-
-  JobSpec spec = SpecOf(work.job, work.train->examples());
-  PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
-  auto created = cluster->CreateJob(spec);
-  if (!created.ok()) return FromClient(created.status());
-  TrainerOptions common;
-  common.work = &work;
-  common.step = step.get();
-  common.stop = &stop;
-  common.weights_file = options.weights_file;
-  common.slow_factor = options.slow_factor;
-  std::optional<Checkpoint> checkpoint;
-  if (work.job.strategy != Strategy::kPs) {
-    PARAMO_ASSIGN_OR_RETURN(checkpoint,
-                            Checkpoint::Open(*cluster, work.job, *created));
-  }
-  PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
-
-  for (int membership = 1; !stop; ++membership) {
-    PARAMO_ASSIGN_OR_RETURN(
-        const Trainer::Ending ending,
-        TrainAsMember(*cluster, common, checkpoint, options.network));
-    if (ending == Trainer::Ending::kDone) return absl::OkStatus();
-    if (stop) break;
-    if (ending == Trainer::Ending::kStopped) {
-      LogInfo("job %s was stopped by `paramo job stop`", work.job.job);
-      return absl::OkStatus();
-    }
-    if (membership == kMembershipsMax) {
-      return absl::AbortedError(absl::StrCat(
-          "job ", work.job.job, " has given this worker up ", membership,
-          " times; is the machine overloaded or the network slow?"));
-    }
-    LogWarning("joining again");
-  }
-  return absl::CancelledError(
-      absl::StrCat("stopped by a signal before job ", work.job.job,
-                   " was done; start the worker again to resume"));
 }
 
 }  // namespace paramo

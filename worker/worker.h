@@ -2,6 +2,8 @@
 #pragma once
 
 #include <atomic>
+#include <functional>
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -9,6 +11,7 @@
 #include "paramo/group.h"
 #include "worker/compute/device_group.h"
 #include "worker/step/job_file.h"
+#include "worker/step/trainer.h"
 
 namespace paramo {
 
@@ -33,6 +36,31 @@ struct WorkerOptions {
 //         and what the data set and the cluster report.
 absl::Status RunWorker(const WorkerOptions& options,
                        const std::atomic<bool>& stop);
+
+// RunWorker for the strategies that have their own *_run.cc.
+absl::Status RunFederated(const WorkerOptions& options,
+                          const std::atomic<bool>& stop);
+absl::Status RunGossip(const WorkerOptions& options,
+                       const std::atomic<bool>& stop);
+absl::Status RunParallel(const WorkerOptions& options,
+                         const std::atomic<bool>& stop);
+
+// Connects to the cluster at `options.addresses`.
+absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
+    const WorkerOptions& options);
+
+// Creates the job unless it exists, and returns whether it did.
+absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work);
+
+// Joins the job and calls `train`, again whenever the membership is lost.
+// `train` must end with LeaveJob. Errors: as RunWorker.
+absl::Status RunMemberships(
+    Cluster& cluster, const JobFile& file, const std::atomic<bool>& stop,
+    const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train);
+
+// Leaves with the reason that `ending` gives, and returns `ending`.
+absl::StatusOr<Trainer::Ending> LeaveJob(
+    Job& job, absl::StatusOr<Trainer::Ending> ending);
 
 // Trains the same model in this process alone (worker/step/reference.h) and
 // prints a line per epoch.

@@ -175,6 +175,8 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
       .Required();
   map.Map("averaging", [&](YamlMap& part) { ReadAveraging(part, job); });
   map.Map("tables", [&](YamlMap& tables) { ReadTables(tables, job); });
+  ReadStrategySettings(map, job);
+  ReadCompress(map, job);
   PARAMO_RETURN_IF_ERROR(map.Finish());
 
   Result<Sync> parsed = Sync::Parse(sync);
@@ -182,7 +184,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
     return root.Find("sync")->Error(parsed.status().message());
   }
   job.sync = *parsed;
-  if (job.global_batch % job.workers != 0) {
+  if (job.parallel.parts == 1 && job.global_batch % job.workers != 0) {
     return root.Find("data")
         ->Find("global_batch")
         ->Error(absl::StrCat(job.global_batch, " examples cannot be shared by ",
@@ -191,6 +193,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   }
   PARAMO_RETURN_IF_ERROR(CheckAveraging(root, job));
   PARAMO_RETURN_IF_ERROR(CheckStrategy(root, job));
+  PARAMO_RETURN_IF_ERROR(CheckCompress(root, job));
   if (job.table_prefix.empty()) {
     job.table_prefix = job.job;
     if (job.table_prefix.size() > kPrefixBytesMax) {

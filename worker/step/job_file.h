@@ -14,6 +14,10 @@
 #include "worker/data/batch_plan.h"
 #include "worker/data/example.h"
 #include "worker/model/feature_model.h"
+#include "worker/step/job_compress.h"
+#include "worker/step/job_federated.h"
+#include "worker/step/job_gossip.h"
+#include "worker/step/job_parallel.h"
 
 namespace paramo {
 
@@ -26,13 +30,25 @@ struct Averaging {
 };
 
 // Where gradients are summed and applied (docs/strategies.md).
-enum class Strategy { kPs, kAllReduce, kHybrid };
+enum class Strategy {
+  kPs,
+  kAllReduce,
+  kHybrid,
+  kFederated,
+  kGossip,
+  kPipeline,
+  kTensor,
+};
 
 struct JobFile {
   std::string job;
   Sync sync;
   Strategy strategy = Strategy::kPs;
   uint64_t checkpoint_steps = 200;  // unused by ps
+  FederatedSettings federated;
+  GossipSettings gossip;
+  ParallelSettings parallel;
+  CompressSettings compress;
   size_t epochs = 0;
   uint64_t seed = 1;
   size_t workers = 0;
@@ -70,7 +86,9 @@ struct JobFile {
   // Whether the model's parameters are whole tensors.
   bool dense() const { return data_format.empty() || data_format == "idx"; }
   bool classifier() const { return !dense() && data_format != "debgraph"; }
-  size_t worker_batch() const { return global_batch / workers; }
+  // The copies of the model that share a global batch.
+  size_t replicas() const { return workers / parallel.parts; }
+  size_t worker_batch() const { return global_batch / replicas(); }
   // What a worker's steps between two rounds take each.
   size_t step_examples() const {
     return worker_batch() / averaging.local_steps;

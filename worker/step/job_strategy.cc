@@ -1,6 +1,8 @@
 #include "worker/step/job_strategy.h"
 
+#include <algorithm>
 #include <string>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 
@@ -9,18 +11,7 @@ namespace {
 
 constexpr size_t kWorkersMax = 256;  // the largest group
 
-}  // namespace
-
-void ReadStrategy(YamlMap& map, JobFile& job) {
-  std::string name = "ps";
-  map.Choice("strategy", name, {"ps", "allreduce", "hybrid"});
-  if (name == "allreduce") job.strategy = Strategy::kAllReduce;
-  if (name == "hybrid") job.strategy = Strategy::kHybrid;
-  map.Int("checkpoint_steps", job.checkpoint_steps, {1, INT64_MAX});
-}
-
-absl::Status CheckStrategy(const YamlNode& root, const JobFile& job) {
-  if (job.strategy == Strategy::kPs) return absl::OkStatus();
+absl::Status CheckReplicated(const YamlNode& root, const JobFile& job) {
   const YamlNode& node = *root.Find("strategy");
   const bool mixed = job.model_kind == "deepfm";
   if (job.strategy == Strategy::kHybrid ? !mixed : !job.dense()) {
@@ -41,6 +32,49 @@ absl::Status CheckStrategy(const YamlNode& root, const JobFile& job) {
         absl::StrCat("supports at most ", kWorkersMax, " workers"));
   }
   return absl::OkStatus();
+}
+
+struct StrategyEntry {
+  const char* name;
+  Strategy strategy;
+  void (*read)(YamlMap&, JobFile&);                        // may be null
+  absl::Status (*check)(const YamlNode&, const JobFile&);  // may be null
+};
+
+constexpr StrategyEntry kStrategies[] = {
+    {"ps", Strategy::kPs, nullptr, nullptr},
+    {"allreduce", Strategy::kAllReduce, nullptr, CheckReplicated},
+    {"hybrid", Strategy::kHybrid, nullptr, CheckReplicated},
+    {"federated", Strategy::kFederated, ReadFederated, CheckFederated},
+    {"gossip", Strategy::kGossip, ReadGossip, CheckGossip},
+    {"pipeline", Strategy::kPipeline, ReadParallel, CheckParallel},
+    {"tensor", Strategy::kTensor, ReadParallel, CheckParallel},
+};
+
+const StrategyEntry& EntryOf(Strategy strategy) {
+  return *std::ranges::find(kStrategies, strategy, &StrategyEntry::strategy);
+}
+
+}  // namespace
+
+void ReadStrategy(YamlMap& map, JobFile& job) {
+  std::vector<std::string> names;
+  for (const StrategyEntry& entry : kStrategies) names.emplace_back(entry.name);
+  std::string name = "ps";
+  map.Choice("strategy", name, names);
+  for (const StrategyEntry& entry : kStrategies) {
+    if (name == entry.name) job.strategy = entry.strategy;
+  }
+  map.Int("checkpoint_steps", job.checkpoint_steps, {1, INT64_MAX});
+}
+
+void ReadStrategySettings(YamlMap& map, JobFile& job) {
+  if (const auto read = EntryOf(job.strategy).read) read(map, job);
+}
+
+absl::Status CheckStrategy(const YamlNode& root, const JobFile& job) {
+  const auto check = EntryOf(job.strategy).check;
+  return check != nullptr ? check(root, job) : absl::OkStatus();
 }
 
 }  // namespace paramo

@@ -9,6 +9,9 @@ namespace paramo {
 
 void ReadStrategy(YamlMap& map, JobFile& job);
 
+// Reads the chosen strategy's own keys, after all common keys.
+void ReadStrategySettings(YamlMap& map, JobFile& job);
+
 // Checks the strategy against the rest of the file.
 absl::Status CheckStrategy(const YamlNode& root, const JobFile& job);
 

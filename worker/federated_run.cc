@@ -1,0 +1,9 @@
+#include "worker/worker.h"
+
+namespace paramo {
+
+absl::Status RunFederated(const WorkerOptions&, const std::atomic<bool>&) {
+  return absl::UnimplementedError("this strategy is not implemented");
+}
+
+}  // namespace paramo
