@@ -1,0 +1,50 @@
+#include "server/service/server_gauges.h"
+
+#include <functional>
+#include <utility>
+
+namespace paramo {
+
+std::vector<MetricsRegistry::Token> ExportServerGauges(
+    MetricsRegistry& metrics, const ServerOptions& options,
+    ServerStorage& storage, const Budget& held, const Budget& replies) {
+  std::vector<MetricsRegistry::Token> gauges;
+  auto gauge = [&](const char* name, const char* help,
+                   std::function<double()> read) {
+    gauges.push_back(metrics.AddGaugeFunction(name, help, {}, std::move(read)));
+  };
+  gauge("paramo_held_bytes", "Memory held by requests, by backing slice",
+        [&] { return static_cast<double>(held.held()); });
+  gauge("paramo_reply_bytes", "Memory of replies begun and not handed over",
+        [&] { return static_cast<double>(replies.held()); });
+  gauge("paramo_memory_limit_bytes", "Memory limit of the server",
+        [&] { return static_cast<double>(options.memory_limit); });
+  gauge("paramo_row_memory_limit_bytes", "Part of the limit that is for rows",
+        [&] { return static_cast<double>(storage.row_memory().capacity()); });
+  gauge("paramo_row_memory_bytes", "Memory of rows, indexes and evicted keys",
+        [&] { return static_cast<double>(storage.row_memory().used()); });
+  gauge("paramo_dirty_rows", "Rows that the store does not have yet", [&] {
+    return static_cast<double>(storage.write_behind().Stats().dirty_rows);
+  });
+  gauge("paramo_flush_failures", "Rounds of write-behind that failed", [&] {
+    return static_cast<double>(storage.write_behind().Stats().failures);
+  });
+  gauge("paramo_flushed_rows", "Rows stored since the start", [&] {
+    return static_cast<double>(storage.write_behind().Stats().rows);
+  });
+  gauge("paramo_store_bytes", "Bytes of row files",
+        [&] { return static_cast<double>(storage.rows().Stats().bytes); });
+  gauge("paramo_log_bytes", "Bytes of log segments on disk", [&] {
+    return storage.log() == nullptr
+               ? 0.0
+               : static_cast<double>(storage.log()->Stats().segment_bytes);
+  });
+  gauge("paramo_log_buffered_bytes", "Bytes of records not written yet", [&] {
+    return storage.log() == nullptr
+               ? 0.0
+               : static_cast<double>(storage.log()->Stats().buffered_bytes);
+  });
+  return gauges;
+}
+
+}  // namespace paramo
