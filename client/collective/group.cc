@@ -1,6 +1,7 @@
 // Combines the rendezvous with one ring per generation.
 #include "paramo/group.h"
 
+#include <atomic>
 #include <optional>
 #include <utility>
 
@@ -49,27 +50,23 @@ Status ToStatus(const absl::Status& status, const std::string& group) {
   return {code, std::move(details)};
 }
 
-class RingGroup final : public Group {
+// What a group shares with its subgroups.
+struct Member {
+  Member(GroupOptions group_options,
+         const std::vector<std::string>& coordinators,
+         const std::string& address)
+      : options(std::move(group_options)),
+        rendezvous(coordinators, options, address) {}
+
+  const GroupOptions options;
+  Rendezvous rendezvous;
+  std::atomic<uint64_t> bytes_sent = 0;  // a statistic; orders nothing
+};
+
+// The calls of Collective on one ring.
+template <typename Interface>
+class RingCalls : public Interface {
  public:
-  RingGroup(GroupOptions options, link::Endpoint endpoint,
-            const std::vector<std::string>& coordinators,
-            const std::string& address)
-      : options_(std::move(options)),
-        endpoint_(std::move(endpoint)),
-        rendezvous_(coordinators, options_, address),
-        waiter_(absl::FromChrono(options_.timeout),
-                [this] { return Check(); }) {}
-
-  uint32_t rank() const override { return current_.topology.rank; }
-  uint32_t size() const override { return current_.topology.addresses.size(); }
-  uint64_t generation() const override { return current_.generation; }
-  uint64_t step() const override { return current_.step; }
-  uint32_t source() const override { return current_.source; }
-  uint64_t bytes_sent() const override { return bytes_sent_; }
-  Status status() const override {
-    return ToStatus(rendezvous_.status(), options_.name);
-  }
-
   Status AllReduce(ConstElements input, Elements output, ReduceOp op) override {
     return Run(Operation::Of(Kind::kAllReduce, input, output, op), input.data,
                output.data);
@@ -100,6 +97,100 @@ class RingGroup final : public Group {
     rendezvous_.End("this member aborted the generation");
   }
 
+ protected:
+  explicit RingCalls(std::shared_ptr<Member> member)
+      : member_(std::move(member)),
+        waiter_(absl::FromChrono(options_.timeout),
+                [this] { return Check(); }) {}
+
+  void Attach(Mesh mesh) {
+    ring_.emplace(std::move(mesh), waiter_, call_bytes_);
+  }
+
+  absl::Status Check() const {
+    if (options_.interrupted && options_.interrupted())
+      return absl::CancelledError("interrupted");
+    return rendezvous_.status();
+  }
+
+  // Closing the links fails the neighbours' calls, and so on around the ring.
+  void Disconnect(const absl::Status& cause) {
+    rendezvous_.End(std::string(cause.message()));
+    ring_.reset();
+  }
+
+  Status Run(const Operation& call, const void* input, void* output) {
+    absl::Status status = rendezvous_.status();
+    if (status.ok() && !ring_)
+      status =
+          absl::AbortedError("the subgroup belongs to an earlier generation");
+    if (status.ok()) status = ring_->Run(call, input, output);
+    member_->bytes_sent += std::exchange(call_bytes_, 0);
+    if (!status.ok() && !absl::IsInvalidArgument(status)) Disconnect(status);
+    return ToStatus(status, options_.name);
+  }
+
+  const std::shared_ptr<Member> member_;  // of the group and its subgroups
+  const GroupOptions& options_ = member_->options;
+  Rendezvous& rendezvous_ = member_->rendezvous;
+  link::Waiter waiter_;
+
+ private:
+  uint64_t call_bytes_ = 0;
+  std::optional<Ring> ring_;  // absent after a failure
+};
+
+class Subgroup final : public RingCalls<Collective> {
+ public:
+  Subgroup(std::shared_ptr<Member> member, Mesh mesh)
+      : RingCalls(std::move(member)),
+        rank_(mesh.rank),
+        size_(mesh.peers.size()) {
+    Attach(std::move(mesh));
+  }
+
+  uint32_t rank() const override { return rank_; }
+  uint32_t size() const override { return size_; }
+
+ private:
+  const uint32_t rank_;
+  const uint32_t size_;
+};
+
+class RingGroup final : public RingCalls<Group> {
+ public:
+  RingGroup(std::shared_ptr<Member> member, link::Endpoint endpoint)
+      : RingCalls(std::move(member)), endpoint_(std::move(endpoint)) {}
+
+  uint32_t rank() const override { return current_.topology.rank; }
+  uint32_t size() const override { return current_.topology.addresses.size(); }
+  uint64_t generation() const override { return current_.generation; }
+  uint64_t step() const override { return current_.step; }
+  uint32_t source() const override { return current_.source; }
+  uint64_t bytes_sent() const override { return member_->bytes_sent; }
+  Status status() const override {
+    return ToStatus(rendezvous_.status(), options_.name);
+  }
+
+  Result<std::unique_ptr<Collective>> Split(int32_t color) override {
+    // The gather also shows that all ranks have accepted their earlier links.
+    std::vector<int32_t> colors(size());
+    PARAMO_RETURN_IF_ERROR(AllGather(std::span(&color, 1), colors));
+    Topology topology = {++current_.topology.token, 0, {}};
+    for (uint32_t other = 0; other < size(); ++other) {
+      if (colors[other] != color) continue;
+      if (other < rank()) ++topology.rank;
+      topology.addresses.push_back(current_.topology.addresses[other]);
+    }
+    absl::StatusOr<Mesh> mesh = Mesh::Connect(topology, endpoint_, waiter_);
+    if (!mesh.ok()) {
+      Disconnect(mesh.status());
+      return ToStatus(mesh.status(), options_.name);
+    }
+    return std::unique_ptr<Collective>(
+        std::make_unique<Subgroup>(member_, *std::move(mesh)));
+  }
+
   Status Reform(uint64_t step) override {
     Disconnect(absl::AbortedError("this member is re-forming the group"));
     const absl::Status status = Connect(step);
@@ -115,12 +206,6 @@ class RingGroup final : public Group {
   }
 
  private:
-  absl::Status Check() const {
-    if (options_.interrupted && options_.interrupted())
-      return absl::CancelledError("interrupted");
-    return rendezvous_.status();
-  }
-
   absl::Status Connect(uint64_t step) {
     link::Waiter waiter(kConnectTimeout, [this] { return Check(); });
     for (int attempt = 1;; ++attempt) {
@@ -130,7 +215,7 @@ class RingGroup final : public Group {
       absl::StatusOr<Mesh> mesh =
           Mesh::Connect(current_.topology, endpoint_, waiter);
       if (mesh.ok()) {
-        ring_.emplace(*std::move(mesh), waiter_, bytes_sent_);
+        Attach(*std::move(mesh));
         return absl::OkStatus();
       }
       if (absl::IsCancelled(mesh.status())) return mesh.status();
@@ -141,26 +226,8 @@ class RingGroup final : public Group {
     }
   }
 
-  // Closing the links fails the neighbours' calls, and so on around the ring.
-  void Disconnect(const absl::Status& cause) {
-    rendezvous_.End(std::string(cause.message()));
-    ring_.reset();
-  }
-
-  Status Run(const Operation& call, const void* input, void* output) {
-    absl::Status status = rendezvous_.status();
-    if (status.ok()) status = ring_->Run(call, input, output);
-    if (!status.ok() && !absl::IsInvalidArgument(status)) Disconnect(status);
-    return ToStatus(status, options_.name);
-  }
-
-  const GroupOptions options_;
   link::Endpoint endpoint_;
-  Rendezvous rendezvous_;
-  link::Waiter waiter_;
-  uint64_t bytes_sent_ = 0;
   Assignment current_;
-  std::optional<Ring> ring_;  // present while rendezvous_.status() is OK
 };
 
 absl::StatusOr<std::unique_ptr<Group>> Listen(
@@ -174,8 +241,9 @@ absl::StatusOr<std::unique_ptr<Group>> Listen(
       const Address address,
       ChooseAdvertisedAddress(options.advertise, endpoint.address(),
                               coordinators));
-  return std::make_unique<RingGroup>(options, std::move(endpoint), coordinators,
-                                     address.ToString());
+  return std::make_unique<RingGroup>(
+      std::make_shared<Member>(options, coordinators, address.ToString()),
+      std::move(endpoint));
 }
 
 }  // namespace

@@ -35,6 +35,12 @@ class DeviceCompute final : public Compute {
     device_->Gemm(ta, tb, m, n, k, Up(a, m * k), Up(b, k * n), out);
     device_->CopyToHost(out, {c, m * n});
   }
+  void AddOuterProducts(size_t m, size_t n, size_t k, const float* a,
+                        const float* b, float* c) override {
+    std::vector<float> product(m * n);
+    Gemm(Transpose::kYes, Transpose::kNo, m, n, k, a, b, product.data());
+    AddBias(1, m * n, product.data(), c);
+  }
   void AddBias(size_t m, size_t n, const float* bias, float* x) override {
     const kernel::AddBias k{n, Up(bias, n), Up(x, m * n)};
     Run(m * n, k, k.x, x);

@@ -24,6 +24,11 @@ class Compute {
                     size_t n, size_t k, const float* a, const float* b,
                     float* c) = 0;
 
+  // c += a^T * b, which accumulates a weight gradient.
+  // Shapes: a [k, m], b [k, n], c [m, n].
+  virtual void AddOuterProducts(size_t m, size_t n, size_t k, const float* a,
+                                const float* b, float* c) = 0;
+
   // x[i, :] += bias.  Shapes: x [m, n], bias [n].
   virtual void AddBias(size_t m, size_t n, const float* bias, float* x) = 0;
 

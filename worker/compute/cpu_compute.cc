@@ -25,6 +25,15 @@ class CpuCompute final : public Compute {
         static_cast<blasint>(b_columns), 0.0f, c, static_cast<blasint>(n));
   }
 
+  void AddOuterProducts(size_t m, size_t n, size_t k, const float* a,
+                        const float* b, float* c) override {
+    const auto rows = static_cast<blasint>(m);
+    const auto columns = static_cast<blasint>(n);
+    cblas_sgemm(CblasRowMajor, CblasTrans, CblasNoTrans, rows, columns,
+                static_cast<blasint>(k), 1.0f, a, rows, b, columns, 1.0f, c,
+                columns);
+  }
+
   void AddBias(size_t m, size_t n, const float* bias, float* x) override {
     for (size_t i = 0; i < m; ++i, x += n) {
       for (size_t j = 0; j < n; ++j) x[j] += bias[j];

@@ -64,6 +64,13 @@ class Group : public Collective {
   // Errors: as Join; FAILED_PRECONDITION  the leases of all members expired
   virtual Status Reform(uint64_t step) = 0;
 
+  // Returns the subgroup of the ranks that pass the same `color`, in rank
+  // order. All ranks call this. Destroy the subgroup before Reform.
+  // Errors:  as Collective; a failure in a subgroup ends the whole generation
+  // Threads: a subgroup has its own links, so another thread may use it while
+  //          the group is in use. `interrupted` must then be thread-safe.
+  virtual Result<std::unique_ptr<Collective>> Split(int32_t color) = 0;
+
   virtual uint64_t generation() const = 0;  // starts at 1
   // The highest step passed to Reform, and a rank that passed it.
   virtual uint64_t step() const = 0;
@@ -72,7 +79,7 @@ class Group : public Collective {
   // ABORTED, with the cause, once the generation has ended. Threads: any.
   virtual Status status() const = 0;
 
-  // Of the completed calls since Join, headers included.
+  // Of the completed calls since Join, headers and subgroups included.
   virtual uint64_t bytes_sent() const = 0;
 
   // With joins_snapshots, rank 0 checks snapshot_pending between steps. If it
