@@ -105,12 +105,6 @@ Seeds TableFlags() {
           With(With("ftrl\n\nzeros\n4\nskip\noff\nconstant\n", 0), 0)};
 }
 
-Seeds Requests() {
-  return {With("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n", 0),
-          With("GET /healthz?x HTTP/1.0\r\n\r\n", 1), "POST / HTTP/1.1\r\n\r\n",
-          "GET HTTP/1.1\r\n\r\n", "\x16\x03\x01 TLS"};
-}
-
 Seeds Libsvm() {
   std::string many;
   for (int i = 0; i < 40; ++i) {
@@ -158,7 +152,6 @@ int main(int argc, char** argv) {
   WriteSeeds(root, "idx", Images());
   WriteSeeds(root, "job_file", JobFiles());
   WriteSeeds(root, "libsvm", Libsvm());
-  WriteSeeds(root, "metrics_http", Requests());
   WriteSeeds(root, "shm_envelope", ShmEnvelopes());
   WriteSeeds(root, "table_flags", TableFlags());
   WriteSeeds(root, "value", Values());

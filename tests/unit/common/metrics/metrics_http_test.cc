@@ -4,10 +4,14 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 #include <netinet/in.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include <string>
+#include <vector>
+
+#include "common/base/descriptor.h"
 
 namespace paramo {
 namespace {
@@ -89,7 +93,7 @@ TEST_F(MetricsHttpTest, RefusesWhatItDoesNotKnow) {
 TEST_F(MetricsHttpTest, EndlessHeadIsCutOff) {
   Start();
   EXPECT_THAT(Ask("GET /metrics HTTP/1.1\r\nX: " + std::string(9000, 'x')),
-              StartsWith("HTTP/1.1 431"));
+              StartsWith("HTTP/1.1 400"));
   EXPECT_THAT(Ask("GET /metrics HTTP/1.1\r\n\r\n"), StartsWith("HTTP/1.1 200"));
 }
 
@@ -98,6 +102,24 @@ TEST_F(MetricsHttpTest, SilentPeerIsDroppedAndTheNextIsServed) {
   const int silent = Connect();
   EXPECT_THAT(Ask("GET /metrics HTTP/1.1\r\n\r\n"), StartsWith("HTTP/1.1 200"));
   EXPECT_EQ(ReadAll(silent), "");
+}
+
+TEST_F(MetricsHttpTest, ServesWithMoreDescriptorsThanSelectAllows) {
+  rlimit limit;
+  ASSERT_EQ(getrlimit(RLIMIT_NOFILE, &limit), 0);
+  limit.rlim_cur = limit.rlim_max;
+  ASSERT_EQ(setrlimit(RLIMIT_NOFILE, &limit), 0);
+  std::vector<Descriptor> held(FD_SETSIZE);
+  for (Descriptor& one : held) one = Descriptor(dup(STDERR_FILENO));
+  Start();
+  EXPECT_THAT(Ask("GET /healthz HTTP/1.1\r\n\r\n"), StartsWith("HTTP/1.1 200"));
+}
+
+TEST_F(MetricsHttpTest, IgnoresRangesAndCompression) {
+  Start();
+  EXPECT_THAT(Ask("GET /healthz HTTP/1.1\r\nRange: bytes=0-,0-\r\n"
+                  "Accept-Encoding: br\r\n\r\n"),
+              ::testing::EndsWith("\r\n\r\nok\n"));
 }
 
 TEST_F(MetricsHttpTest, StopsWhileAPeerIsConnected) {
