@@ -19,6 +19,7 @@
 #include "worker/step/job_identity.h"
 #include "worker/step/membership.h"
 #include "worker/step/step_work.h"
+#include "worker/step/trace.h"
 #include "worker/step/trainer.h"
 #include "worker/step/workload.h"
 
@@ -99,6 +100,9 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
 
   return RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+    const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
+    if (!trace.ok()) return LeaveJob(job, trace.status());
+    common.trace = trace->get();
     return TrainAsMember(*cluster, job, common, checkpoint, options.network);
   });
 }

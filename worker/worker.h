@@ -23,6 +23,7 @@ struct WorkerOptions {
   bool reference = false;              // train alone, without a cluster
   std::string json_file;  // the reference's figures as JSON Lines; "-" = stdout
   std::string weights_file;  // .npz of the final weights
+  std::string trace_dir;     // for Trace::Open; empty: no trace
   std::string predict_file;  // examples to score instead of training
   std::string load_file;     // .npz to predict with; empty: the cluster
   double slow_factor = 1;    // for experiments: stretches every computation

@@ -95,6 +95,8 @@ int Main(int argc, char** argv) {
   AddPredictFlags(config, options);
   config.Text("cache-dir", cache_dir, "temporary space for large data sets")
       .Unit("DIR");
+  config.Text("trace-dir", options.trace_dir, "write a Chrome trace here")
+      .Unit("DIR");
   config.Number("slow-factor", options.slow_factor, {1, 1000},
                 "for experiments with a slow worker: sleep after computing, "
                 "until it took this many times as long");

@@ -117,13 +117,13 @@ absl::StatusOr<ReplicatedStep::Outcome> ReplicatedStep::Compute(
     if (embeddings_) embeddings_->Add(work_.PushParts(kSide), share);
     outcome.loss += share * loss;
     absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - began));
-    outcome.times.compute += time_.Now() - began;
+    outcome.times.Add(StepPhase::kCompute, began, time_.Now());
   }
   // If the all-reduce fails only here, the step counts and needs these rows.
   if (embeddings_) embeddings_->Seal(step, outcome.examples);
   const absl::Duration waiting = time_.Now();
   PARAMO_RETURN_IF_ERROR(FromClient(reducer_.Finish()));
-  outcome.times.wait = time_.Now() - waiting;
+  outcome.times.Add(StepPhase::kWait, waiting, time_.Now());
   return outcome;
 }
 
@@ -155,13 +155,13 @@ absl::Status ReplicatedStep::Load(BatchId id, std::optional<BatchId> following,
     if (part.whole) unadded_.push_back(part.grads);
   }
   const absl::Duration pulling = time_.Now();
-  times.input += pulling - reading;
+  times.Add(StepPhase::kInput, reading, pulling);
   const std::vector<PullPart>& parts = work_.PullParts(kSide);
   for (size_t tensor = 0; const PullPart& part : parts) {
     if (part.whole) replica_.CopyValues(tensor++, part.rows);
   }
   if (embeddings_) PARAMO_RETURN_IF_ERROR(embeddings_->Pull(parts, step));
-  times.pull += time_.Now() - pulling;
+  times.Add(StepPhase::kPull, pulling, time_.Now());
   return absl::OkStatus();
 }
 

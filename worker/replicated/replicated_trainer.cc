@@ -93,9 +93,11 @@ absl::Status ReplicatedTrainer::RunGeneration() {
   while (const std::optional<uint64_t> epoch = work_.EpochOf(*step_)) {
     PARAMO_RETURN_IF_ERROR(Check());
     const absl::Duration began = time_.Now();
-    PARAMO_ASSIGN_OR_RETURN(const auto outcome, work_.Compute(*group_, *step_));
+    PARAMO_ASSIGN_OR_RETURN(auto outcome, work_.Compute(*group_, *step_));
     if (group_->rank() == 0) PARAMO_RETURN_IF_ERROR(Lead(*epoch));
+    const absl::Duration applying = time_.Now();
     PARAMO_RETURN_IF_ERROR(work_.Apply(*step_));
+    outcome.times.Add(StepPhase::kCompute, applying, time_.Now());
     progress_.clock = (*step_)++;
     progress_.examples += outcome.examples;
     const absl::Duration now = time_.Now();

@@ -53,7 +53,7 @@ class ReplicatedTrainer {
   ReplicatedStep work_;
   std::optional<uint64_t> step_;  // of the replica; none until it has state
 
-  StepMeter meter_;
+  StepMeter meter_{options_.trace};
   WorkerProgress progress_;
   absl::Duration reported_at_ = -absl::InfiniteDuration();
 };

@@ -3,7 +3,7 @@ paramo_library(worker/step
           job_optimizer.cc membership.cc reference.cc reference_rounds.cc
           reference_table.cc schedule_factor.cc sparse_reference.cc
           sparse_work.cc step_meter.cc trainer.cc trainer_finish.cc
-          job_strategy.cc weights_file.cc workload.cc
+          job_strategy.cc trace.cc weights_file.cc workload.cc
           cluster_tables.cc job_data.cc job_identity.cc saved_tables.cc
           job_compress.cc job_federated.cc job_gossip.cc job_parallel.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock

@@ -3,10 +3,13 @@
 #include <algorithm>
 #include <vector>
 
+#include "worker/step/trace.h"
+
 namespace paramo {
 namespace {
 
 constexpr size_t kStepsMax = 1024;
+constexpr size_t kSpansMax = 4096;
 constexpr absl::Duration kWindow = absl::Seconds(1);
 
 // Nearest rank: the smallest value that at least `share` of them do not exceed.
@@ -18,8 +21,15 @@ double Percentile(const std::vector<double>& sorted, double share) {
 
 }  // namespace
 
+void StepTimes::Add(StepPhase phase, absl::Duration from, absl::Duration to) {
+  absl::Duration* const sums[] = {&input, &pull, &compute, &push, &wait};
+  *sums[static_cast<int>(phase)] += to - from;
+  if (to > from && spans.size() < kSpansMax) spans.push_back({phase, from, to});
+}
+
 void StepMeter::Add(absl::Duration now, double loss, absl::Duration step,
                     const StepTimes& times) {
+  if (trace_ != nullptr) trace_->AddStep(now - step, now, loss, times);
   steps_.push_back({now, loss, absl::ToDoubleMilliseconds(step), times});
   if (steps_.size() > kStepsMax) steps_.pop_front();
 }

@@ -4,10 +4,15 @@
 
 #include <cstdint>
 #include <deque>
+#include <vector>
 
 #include "absl/time/time.h"
 
 namespace paramo {
+
+class Trace;
+
+enum class StepPhase { kInput, kPull, kCompute, kPush, kWait };
 
 // Where the time of one step went. Computing hides what overlaps with it, so
 // the parts need not add up to the step.
@@ -17,9 +22,19 @@ struct StepTimes {
   absl::Duration compute;
   absl::Duration push;  // waiting for the answer to the last push
   absl::Duration wait;  // waiting for other workers
+
+  struct Span {
+    StepPhase phase;
+    absl::Duration from;
+    absl::Duration to;
+  };
+  std::vector<Span> spans = {};  // the first 4,096, for the trace
+
+  // Adds an interval of SteadyClock time to the phase's sum and to `spans`.
+  void Add(StepPhase phase, absl::Duration from, absl::Duration to);
 };
 
-// Pure: time is an argument. Threads: one.
+// Time is an argument. Threads: one.
 class StepMeter {
  public:
   struct Summary {
@@ -32,6 +47,10 @@ class StepMeter {
     double step_ms_p50 = 0;
     double step_ms_p99 = 0;
   };
+
+  StepMeter() = default;
+  // Also writes each step to `trace`, unless it is null.
+  explicit StepMeter(Trace* trace) : trace_(trace) {}
 
   void Add(absl::Duration now, double loss, absl::Duration step,
            const StepTimes& times);
@@ -47,6 +66,7 @@ class StepMeter {
     double ms;
     StepTimes times;
   };
+  Trace* trace_ = nullptr;
   std::deque<Step> steps_;  // oldest first
 };
 

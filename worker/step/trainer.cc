@@ -63,13 +63,13 @@ absl::StatusOr<Trainer::Ending> Trainer::Run() {
 
 absl::Status Trainer::Loop() {
   PARAMO_RETURN_IF_ERROR(MeetAt("start"));
-  if (work_.pulls_ahead()) StartPull(clock_);
   last_step_at_ = time_.Now();
+  if (work_.pulls_ahead()) StartPull(clock_);
   while (!stopping()) {
     ReportProgress();
     const absl::Duration asked = time_.Now();
     const Result<BatchFeed::Item> item = job_.feed().Next(clock_, kSlice);
-    times_.input += time_.Now() - asked;
+    times_.Add(StepPhase::kInput, asked, time_.Now());
     if (item.status().code() == Code::kNotFound) {
       return absl::AbortedError(item.status().message());
     }
@@ -101,9 +101,9 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
   if (item.following.has_value()) following = IdOf(*item.following);
   const absl::Duration reading = time_.Now();
   PARAMO_RETURN_IF_ERROR(reader_.Read(id, following, batch_));
-  times_.input += time_.Now() - reading;
-
   work_.Prepare(batch_, side_);
+  times_.Add(StepPhase::kInput, reading, time_.Now());
+
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   if (!pull_.valid()) StartPull(clock_);
   PARAMO_RETURN_IF_ERROR(AwaitPull());
@@ -119,7 +119,7 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
   if (options_.slow_factor > 1) {
     absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - computing));
   }
-  times_.compute += time_.Now() - computing;
+  times_.Add(StepPhase::kCompute, computing, time_.Now());
   if (!std::isfinite(loss)) {
     return absl::OutOfRangeError(
         absl::StrCat("the loss is not finite at step ", clock_,
@@ -152,7 +152,9 @@ absl::Status Trainer::SkipTo(uint64_t clock) {
 void Trainer::StartPull(uint64_t clock) {
   PARAMO_CHECK(!pull_.valid());
   pull_clock_ = clock;
+  const absl::Duration sending = time_.Now();
   pull_ = job_.Pull(work_.PullParts(side_), clock);
+  times_.Add(StepPhase::kPull, sending, time_.Now());
 }
 
 // What was pulled is in the buffers after this. A pull that fails for the
@@ -183,8 +185,9 @@ void Trainer::CountPull(absl::Duration stood) {
   const absl::Duration parked = absl::FromChrono(job_.stats().parked);
   const absl::Duration wait =
       std::min(stood, parked - std::exchange(parked_before_, parked));
-  times_.wait += wait;
-  times_.pull += stood - wait;
+  const absl::Duration now = time_.Now();
+  times_.Add(StepPhase::kWait, now - stood, now - stood + wait);
+  times_.Add(StepPhase::kPull, now - stood + wait, now);
 }
 
 // Sends step clock_ and goes on to the next.
@@ -196,7 +199,9 @@ void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
   step.codec = file_.push_codec;
   step.examples = examples;
   step.data_position = data_position;
+  const absl::Duration sending = time_.Now();
   push_ = job_.Push(parts, step);
+  times_.Add(StepPhase::kPush, sending, time_.Now());
   push_has_batch_ = false;
   progress_.clock = clock_;
   ++clock_;
@@ -209,7 +214,7 @@ absl::Status Trainer::SettlePush() {
   while (!push_.wait_for(kSlice)) {
     if (stopping()) return absl::CancelledError("asked to stop");
   }
-  times_.push += time_.Now() - waiting;
+  times_.Add(StepPhase::kPush, waiting, time_.Now());
   const Result<PushAck> ack = push_.get();
   if (!ack.ok()) return FromClient(ack.status());
   if (push_has_batch_) job_.feed().FinishBatch();

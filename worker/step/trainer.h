@@ -39,6 +39,7 @@ struct TrainerOptions {
   const std::atomic<bool>* stop = nullptr;  // set: end after this step
   std::string weights_file;                 // of the final weights, or empty
   double slow_factor = 1;                   // how often its computing time
+  Trace* trace = nullptr;                   // optional
 };
 
 // Life: made for a membership, Run once. Threads: one; borrows all it is given.
@@ -98,7 +99,7 @@ class Trainer {
   std::optional<uint64_t> epoch_;  // of the batch before
   StepTimes times_;                // of the step under way
   absl::Duration parked_before_;   // ClusterStats::parked, last time
-  StepMeter meter_;
+  StepMeter meter_{options_.trace};
   WorkerProgress progress_;
   absl::Duration last_step_at_;
   absl::Duration last_report_at_ = -absl::InfiniteDuration();
