@@ -20,9 +20,9 @@ const char* NameOf(Enum value, std::initializer_list<const char*> names) {
 }
 
 std::string Shape(ElementType type, uint64_t count) {
-  return absl::StrCat(
-      NameOf(type, {"float32", "float64", "int32", "int64", "uint8"}), "[",
-      count, "]");
+  return absl::StrCat(NameOf(type, {"float32", "float64", "int32", "int64",
+                                    "uint8", "float16", "bfloat16"}),
+                      "[", count, "]");
 }
 
 // For example "all_reduce(float32[10], sum)".
@@ -59,11 +59,12 @@ absl::Status Mismatch(const std::map<uint32_t, Operation>& calls) {
 
 // Returns null if the arguments are valid.
 const char* FindProblem(const Operation& call, size_t ranks) {
-  if (call.input_type > ElementType::kU8 || call.op > ReduceOp::kMax) {
+  if (call.input_type > ElementType::kBf16 || call.op > ReduceOp::kMax) {
     return "unknown type or reduction";
   }
   if (call.input_type != call.output_type) return "the types must be equal";
-  if (call.op == ReduceOp::kMean && call.input_type > ElementType::kF64) {
+  if (call.op == ReduceOp::kMean && call.input_type > ElementType::kF64 &&
+      call.input_type < ElementType::kF16) {
     return "mean requires a floating-point type";
   }
   if (call.rank >= ranks) return "there is no such rank";

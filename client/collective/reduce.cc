@@ -4,10 +4,20 @@
 #include <cmath>
 #include <span>
 #include <type_traits>
+#include <vector>
 
 namespace paramo::collective {
 namespace {
 
+std::vector<float> Widen(ConstElements halves) {
+  std::vector<float> floats(halves.count);
+  HalfCodec(halves.type)
+      ->decode(static_cast<const uint8_t*>(halves.data), halves.count,
+               floats.data());
+  return floats;
+}
+
+// 16-bit elements are visited as f32, and rounded afterwards.
 template <typename Visitor>
 void Visit(Elements elements, Visitor visit) {
   const auto as = [&]<typename T>(T) {
@@ -24,6 +34,13 @@ void Visit(Elements elements, Visitor visit) {
       return as(int64_t{});
     case ElementType::kU8:
       return as(uint8_t{});
+    case ElementType::kF16:
+    case ElementType::kBf16:
+      std::vector<float> floats = Widen(elements);
+      visit(std::span(floats));
+      HalfCodec(elements.type)
+          ->encode(floats.data(), elements.count, /*seed=*/0,
+                   static_cast<uint8_t*>(elements.data));
   }
 }
 
@@ -38,7 +55,17 @@ T Add(T a, T b) {
 
 }  // namespace
 
+const Codec* HalfCodec(ElementType type) {
+  if (type == ElementType::kF16) return *FindCodec("f16");
+  return type == ElementType::kBf16 ? *FindCodec("bf16") : nullptr;
+}
+
 void Accumulate(ReduceOp op, Elements total, const void* terms) {
+  std::vector<float> widened;
+  if (HalfCodec(total.type) != nullptr) {
+    widened = Widen({terms, total.count, total.type});
+    terms = widened.data();
+  }
   Visit(total, [&]<typename T>(std::span<T> values) {
     const auto apply = [&](auto combine) {
       std::transform(values.begin(), values.end(), static_cast<const T*>(terms),

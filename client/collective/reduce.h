@@ -3,9 +3,13 @@
 
 #include <cstdint>
 
+#include "common/codec/codec.h"
 #include "paramo/collective.h"
 
 namespace paramo::collective {
+
+// The codec of kF16 or kBf16; null for other types.
+const Codec* HalfCodec(ElementType type);
 
 // total[i] = op(total[i], terms[i]), where kMean adds. A NaN always propagates.
 void Accumulate(ReduceOp op, Elements total, const void* terms);

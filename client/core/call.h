@@ -23,6 +23,7 @@
 
 namespace paramo::client {
 
+class ErrorFeedback;
 class Session;
 
 // Of a section or its answer, without what the blocks hold
@@ -52,10 +53,16 @@ struct Part {
   std::span<float> slots;           // pulls
   std::span<RowCounters> counters;  // pulls
 
+  // Compressed pushes are encoded when the call starts.
+  std::shared_ptr<ErrorFeedback> feedback;  // shared with the PushCompressor
+  std::vector<uint8_t> encoded;             // [blocks, encoded_row_bytes]
+  size_t encoded_row_bytes = 0;
+
   const Split& split() const { return blocks ? *blocks : key_split; }
   uint32_t dim() const { return handle->info.spec.dim; }
   // Bytes of a row on the wire.
   size_t value_bytes() const {
+    if (feedback != nullptr) return encoded_row_bytes;
     return form.RowBytes(codec->row_bytes(dim()) * (pulled.empty() ? 1 : 2),
                          slot_floats);
   }

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/error_feedback.h"
 #include "client/core/errors.h"
 #include "client/core/part_form.h"
 #include "client/core/wire_request.h"
@@ -202,6 +203,10 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
     if (Status bad = AddPart(part, options.codec, *call); !bad.ok()) {
       return Ready<Result<PushAck>>(bad);
     }
+  }
+  // Only now, so that an invalid part changes no residual.
+  for (Part& part : call->parts) {
+    if (part.feedback != nullptr) part.feedback->Encode(part);
   }
   pushes_.fetch_add(1, std::memory_order_relaxed);
   if (!pulls.empty()) pulls_.fetch_add(1, std::memory_order_relaxed);

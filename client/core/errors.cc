@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
+#include "client/core/error_feedback.h"
 #include "client/core/tried.h"
 #include "common/base/status.h"
 
@@ -45,6 +46,41 @@ struct Tally {
   int unknown = 0;
 };
 
+// Whether a parcel that failed may have been applied.
+bool MayBeApplied(const Progress& progress) {
+  // A refusal is the answer to the number, so earlier attempts that left
+  // are refused with it; other errors leave their outcome open.
+  const bool answered = progress.answer.code != 0 &&
+                        progress.error.code() ==
+                            static_cast<absl::StatusCode>(progress.answer.code);
+  const auto reason = static_cast<Reason>(progress.answer.reason);
+  const bool final_answer =
+      answered && reason != Reason::kSessionExpired &&
+      reason != Reason::kSessionFenced && reason != Reason::kNotAMember &&
+      reason != Reason::kDeadline && reason != Reason::kSeqMismatch;
+  return progress.left && !final_answer;
+}
+
+// Returns what the servers certainly did not use to the residuals.
+void SettleResiduals(const Call& call) {
+  using Gradient = ErrorFeedback::Gradient;
+  for (size_t i = 0; i < call.parcels.size(); ++i) {
+    const Parcel& parcel = call.parcels[i];
+    if (parcel.part == Parcel::kNoPart) continue;
+    const Part& part = call.parts[parcel.part];
+    if (part.feedback == nullptr) continue;
+    const Progress& progress = call.progress[i];
+    const auto outcome = static_cast<Outcome>(progress.answer.outcome);
+    // A round ignores a step without examples.
+    const bool ignored = outcome == Outcome::kAccumulated && call.examples == 0;
+    if (progress.error.ok() ? ignored : !MayBeApplied(progress)) {
+      part.feedback->TakeBack(part, parcel, Gradient::kDiscard);
+    } else if (outcome == Outcome::kDropped) {
+      part.feedback->TakeBack(part, parcel, Gradient::kKeep);
+    }
+  }
+}
+
 Tally Count(const Call& call) {
   Tally tally;
   for (uint32_t i = 0; i < call.parcels.size(); ++i) {
@@ -54,18 +90,7 @@ Tally Count(const Call& call) {
       ++tally.taken;
       continue;
     }
-    // A refusal is the answer to the number, so earlier attempts that left
-    // are refused with it; other errors leave their outcome open.
-    const bool answered =
-        progress.answer.code != 0 &&
-        progress.error.code() ==
-            static_cast<absl::StatusCode>(progress.answer.code);
-    const auto reason = static_cast<Reason>(progress.answer.reason);
-    const bool final_answer =
-        answered && reason != Reason::kSessionExpired &&
-        reason != Reason::kSessionFenced && reason != Reason::kNotAMember &&
-        reason != Reason::kDeadline && reason != Reason::kSeqMismatch;
-    if (progress.left && !final_answer) {
+    if (MayBeApplied(progress)) {
       ++tally.unknown;
     } else {
       ++tally.refused;
@@ -194,6 +219,7 @@ void KeepPromise(Call& call, absl::Duration now) {
   if (auto* pull = std::get_if<Promise<Status>>(&promise)) {
     pull->Set(MakeStatus(call, now));
   } else if (auto* push = std::get_if<Promise<Result<PushAck>>>(&promise)) {
+    SettleResiduals(call);
     Status status = MakeStatus(call, now);
     if (status.ok()) {
       push->Set(MakeAck(call));

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/error_feedback.h"
 #include "common/base/status.h"
 
 namespace paramo::client {
@@ -70,6 +71,8 @@ absl::Status SetForm(const PullPart& in, Part& part) {
 }
 
 absl::Status SetForm(const PushPart& in, Part& part) {
+  if (in.feedback != nullptr) PARAMO_RETURN_IF_ERROR(in.feedback->Check(in));
+  part.feedback = in.feedback;
   if (in.kind == PushPart::Kind::kGradient) {
     if (!wire::IsValidLrScale(in.lr_scale)) {
       return absl::InvalidArgumentError(

@@ -117,6 +117,13 @@ void WriteValues(const Part& part, const Parcel& parcel,
   out += part.form.prefix_bytes();
   const size_t dim = part.dim();
   const Split& split = part.split();
+  if (part.feedback != nullptr) {
+    for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
+      out = WriteState<uint8_t>(part.encoded, part.encoded_row_bytes,
+                                split.First(u), out);
+    }
+    return;
+  }
   RowWriter writer(*part.codec, part.dim());
   for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
     if (u + kRowsAhead < parcel.end) {
@@ -243,12 +250,14 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   result.header = section.header;
   result.message = section.message;
   if (section.header.reason == static_cast<uint32_t>(Reason::kCodec) &&
-      parcel.part != Parcel::kNoPart && !call.parts[parcel.part].form.plain()) {
+      parcel.part != Parcel::kNoPart &&
+      (!call.parts[parcel.part].form.plain() ||
+       call.parts[parcel.part].feedback != nullptr)) {
     result.header.code =
         static_cast<uint32_t>(absl::StatusCode::kFailedPrecondition);
     result.message =
-        "the server runs release 0.1.0, which lacks assign, delete, read, scan "
-        "and lr_scale; upgrade every server first";
+        "the server runs release 0.1.0, which lacks assign, delete, read, "
+        "scan, compression and lr_scale; upgrade every server first";
   }
   if (section.header.code != 0) return result;
   if (section.header.shard != parcel.shard) {

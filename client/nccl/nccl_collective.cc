@@ -109,7 +109,8 @@ class NcclCollective final : public Collective {
       return Error(Code::kAborted,
                    "the group was re-formed; connect NCCL again on all ranks");
     }
-    call.type = static_cast<NcclCall::Type>(input.type);
+    call.type =
+        static_cast<NcclCall::Type>(std::min(input.type, ElementType::kU8));
     call.count = std::min(input.count, output.count);
     call.input = input.data;
     call.output = output.data;
@@ -130,6 +131,9 @@ class NcclCollective final : public Collective {
                      Elements output) const {
     const size_t gathered = call.kind == NcclCall::kAllGather ? size() : 1;
     const size_t scattered = call.kind == NcclCall::kReduceScatter ? size() : 1;
+    if (input.type > ElementType::kU8) {
+      return absl::InvalidArgumentError("f16 and bf16 require host memory");
+    }
     if (input.type != output.type) {
       return absl::InvalidArgumentError("input and output differ in type");
     }

@@ -40,8 +40,8 @@ struct Codec {
   bool linear;
   // With a seed, the expectation of decode(encode(x)) over seeds is x.
   bool unbiased;
-  // The sender must remember what encoding dropped (error feedback). No codec
-  // here does; a client that is to send one keeps the memory beside the table.
+  // The sender must remember what encoding dropped (error feedback). Such
+  // codecs are in compressed.h, and the invariants above do not apply to them.
   bool needs_memory;
   // Values can be used where they lie, as unaligned little-endian floats.
   bool in_place;

@@ -1,9 +1,12 @@
 #include "server/shard/decode.h"
 
+#include <algorithm>
 #include <cstring>
+#include <functional>
 
 #include "absl/strings/str_cat.h"
-#include "common/codec/codec.h"
+#include "common/base/limits.h"
+#include "common/codec/compressed.h"
 #include "common/routing/routing.h"
 #include "server/rule/finite.h"
 #include "server/table/table_shard.h"
@@ -47,7 +50,10 @@ DecodeError CheckRows(const SectionTask& task, uint32_t dim, size_t per_key) {
   for (size_t i = 0; i < task.rows.size(); ++i) {
     const auto* row = reinterpret_cast<const uint8_t*>(task.rows[i]);
     for (size_t at = 0; at < per_key; ++at, row += codec.row_bytes(dim)) {
-      if (codec.valid(row, dim)) continue;
+      if (EncodedBytes(codec, row, dim) * per_key == task.row_bytes &&
+          codec.valid(row, dim)) {
+        continue;
+      }
       return Wrong(wire::Reason::kCodec,
                    absl::StrCat("the values of key ", task.keys[i], " (row ", i,
                                 " of ", task.rows.size(), ") are no row in ",
@@ -55,6 +61,38 @@ DecodeError CheckRows(const SectionTask& task, uint32_t dim, size_t per_key) {
     }
   }
   return {};
+}
+
+// Bounds what a top-k or sign section expands to. Summing duplicate keys would
+// decode all its rows at once.
+DecodeError CheckCompressed(const SectionTask& task, uint32_t dim) {
+  if (task.header().with_pulled() || task.header().initial()) {
+    return Wrong(wire::Reason::kUnsupported,
+                 "pulled and initial values cannot be compressed");
+  }
+  if (task.keys.size() * dim * sizeof(float) > kPushBytesMax) {
+    return Wrong(wire::Reason::kDimensions,
+                 absl::StrCat(task.keys.size(), " compressed rows of dim ", dim,
+                              " decode to more than ", kPushBytesMax,
+                              " bytes; send fewer keys at a time"));
+  }
+  if (std::ranges::adjacent_find(task.keys, std::greater_equal()) !=
+      task.keys.end()) {
+    return Wrong(wire::Reason::kKeys,
+                 "the keys of compressed rows must be strictly ascending");
+  }
+  return {};
+}
+
+// The encoded size that every row of the section must have.
+size_t FirstRowBytes(const SectionTask& task, uint32_t dim) {
+  uint8_t head[kTopKHeaderBytes] = {};
+  const size_t prefix = task.form().prefix_bytes();
+  const wire::ByteRange values = task.section.values;
+  if (task.codec->id == kCodecTopK && values.size >= prefix + sizeof(head)) {
+    task.data->rope.Copy(values.offset + prefix, sizeof(head), head);
+  }
+  return EncodedBytes(*task.codec, head, dim);
 }
 
 }  // namespace
@@ -144,6 +182,7 @@ absl::StatusOr<const Codec*> CodecOf(const wire::SectionHeader& header,
   const bool valid =
       (is_pull ? form.IsValidForPull() : form.IsValidForPush()) &&
       (id == kCodecF32 || !form.has(~wire::Form::kLrScale));
+  if (valid && !is_pull) return FindPushCodec(id);
   return FindCodec(valid ? id : header.codec);  // no codec has a form's bits
 }
 
@@ -152,10 +191,14 @@ DecodeError DecodeRows(SectionTask& task, uint32_t dim, size_t slot_floats) {
   auto codec = CodecOf(task.header(), /*is_pull=*/false);
   if (!codec.ok()) return {codec.status(), wire::Reason::kCodec};
   task.codec = *codec;
+  if (task.codec->needs_memory) {
+    DecodeError error = CheckCompressed(task, dim);
+    if (!error.status.ok()) return error;
+  }
   const size_t per_key = task.header().with_pulled() ? 2 : 1;
   const wire::Form form = task.form();
   const size_t row_bytes =
-      form.RowBytes(per_key * (*codec)->row_bytes(dim), slot_floats);
+      form.RowBytes(per_key * FirstRowBytes(task, dim), slot_floats);
   task.row_bytes = row_bytes;
   // No overflow: keys are bounded by kKeysMax and dim by kDimMax.
   size_t expected = form.prefix_bytes() + task.keys.size() * row_bytes;

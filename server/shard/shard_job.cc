@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/codec/compressed.h"
 #include "paramo/v1/shard_state.pb.h"
 
 namespace paramo {
@@ -24,7 +25,7 @@ void SaveContribution(const Contribution& part, uint32_t dim,
   std::string& values = *out.mutable_values();
   for (const float* row : part.rows) {
     values.append(reinterpret_cast<const char*>(row),
-                  part.codec->row_bytes(dim));
+                  EncodedBytes(*part.codec, row, dim));
   }
   out.set_codec(part.codec->id);
   if (part.lr_scale != 1) out.set_lr_scale(part.lr_scale);
@@ -52,7 +53,7 @@ absl::StatusOr<Contribution> RestoreContribution(const v1::Contribution& in) {
   if (in.has_lr_scale()) part.lr_scale = in.lr_scale();
   part.keys = data->keys;
   part.rows = data->rows;
-  PARAMO_ASSIGN_OR_RETURN(part.codec, FindCodec(in.codec()));
+  PARAMO_ASSIGN_OR_RETURN(part.codec, FindPushCodec(in.codec()));
   part.data = std::move(data);
   return part;
 }
@@ -122,8 +123,8 @@ void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
   part.lr_scale = push.lr_scale;
   part.data = push.data;
   part.seams = push.seams;
-  context_.memory.Keep(
-      part, part.codec->row_bytes(context_.tables.DimOf(part.table)));
+  context_.memory.Keep(part, EncodedBytes(*part.codec, part.rows[0],
+                                          context_.tables.DimOf(part.table)));
   rounds_.Add(push.header().clock, worker, std::move(part));
 }
 

@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
+#include "common/codec/compressed.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/decode.h"
 #include "server/shard/push_record.h"
@@ -158,12 +159,14 @@ Refusal Shard::Validate(SectionTask& task) const {
 // compensate. And a mean of first values is none.
 Refusal Shard::CheckExtras(const SectionTask& task,
                            const TableShard& table) const {
-  if ((!task.form().plain() || table.config().admit_after > 1) &&
+  const uint32_t codec = task.header().codec;
+  if ((!task.form().plain() || codec == kCodecTopK || codec == kCodecSign ||
+       table.config().admit_after > 1) &&
       view_->shards[options_.id].has_old_replica) {
     return {absl::FailedPreconditionError(absl::StrCat(
                 "a replica of shard ", options_.id,
-                " runs release 0.1.0, which lacks assign, delete, admission "
-                "and lr_scale; upgrade every server first")),
+                " runs release 0.1.0, which lacks assign, delete, admission, "
+                "compression and lr_scale; upgrade every server first")),
             wire::Reason::kUnsupported};
   }
   const DecodeError error = paramo::CheckExtras(task, table.config());

@@ -4,8 +4,10 @@
 // header says, and is the bytes of the message.
 #include "server/shard/decode.h"
 
+#include <algorithm>
 #include <cmath>
 
+#include "common/codec/compressed.h"
 #include "common/routing/routing.h"
 #include "tests/fuzz/fuzz_input.h"
 
@@ -29,6 +31,10 @@ void CheckDecoded(const Codec& codec, const float* row, uint32_t dim) {
   codec.decode(bytes, dim, vector.data());
   codec.decode_scalar(bytes, dim, scalar.data());
   PARAMO_CHECK(std::memcmp(vector.data(), scalar.data(), 4 * dim) == 0);
+  PARAMO_CHECK(
+      codec.finite(bytes, dim) ==
+      std::ranges::all_of(vector, [](float x) { return std::isfinite(x); }));
+  if (codec.encode == nullptr) return;
   std::vector<uint8_t> again(codec.row_bytes(dim));
   codec.encode(vector.data(), dim, 0, again.data());
   codec.decode(again.data(), dim, scalar.data());
@@ -43,7 +49,8 @@ void CheckRows(const SectionTask& task, const std::string& bytes,
   const Codec& codec = *task.codec;
   PARAMO_CHECK(task.header().codec == codec.id);
   const uint32_t per_key = task.header().with_pulled() ? 2 : 1;
-  const size_t row_bytes = per_key * codec.row_bytes(dim);
+  const size_t row_bytes =
+      task.rows.empty() ? 0 : per_key * EncodedBytes(codec, task.rows[0], dim);
   PARAMO_CHECK(task.section.values.size == task.keys.size() * row_bytes);
   for (size_t i = 0; i < task.rows.size(); ++i) {
     PARAMO_CHECK(

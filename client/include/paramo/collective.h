@@ -11,13 +11,15 @@
 namespace paramo {
 inline namespace sdk {
 
-enum class ElementType : uint8_t { kF32, kF64, kI32, kI64, kU8 };
+// kF16 and kBf16 are for host memory only. Their sums saturate.
+enum class ElementType : uint8_t { kF32, kF64, kI32, kI64, kU8, kF16, kBf16 };
 
 // Integer sums wrap around. kMean requires a floating-point type.
 enum class ReduceOp : uint8_t { kSum, kMean, kMin, kMax };
 
 constexpr size_t ElementBytes(ElementType type) {
   if (type == ElementType::kU8) return 1;
+  if (type == ElementType::kF16 || type == ElementType::kBf16) return 2;
   return type == ElementType::kF32 || type == ElementType::kI32 ? 4 : 8;
 }
 

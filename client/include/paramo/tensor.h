@@ -11,7 +11,14 @@
 #include "paramo/table.h"
 
 namespace paramo {
+
+namespace client {
+class ErrorFeedback;
+}
+
 inline namespace sdk {
+
+class PushCompressor;
 
 // Block width of a tensor when TableSpec::dim is 0: 16 KiB per row. Each shard
 // that a request touches costs some 15 us, so small blocks are dear; larger
@@ -112,6 +119,12 @@ struct PushPart {
     return *this;
   }
 
+  // Sends a tensor's gradient in compressed form (paramo/compression.h),
+  // whatever the call's codec.
+  // Errors: INVALID_ARGUMENT     not a tensor's gradient, or another size
+  //         FAILED_PRECONDITION  a server of the shard runs release 0.1.0
+  PushPart& Compressed(const PushCompressor& compressor);
+
   // `grads` are values that overwrite the rows, as in Table::Assign.
   PushPart& AsAssign(const RowState& row_state = {}) {
     kind = Kind::kAssign;
@@ -136,6 +149,7 @@ struct PushPart {
   Kind kind = Kind::kGradient;
   double lr_scale = 1;
   RowState state;
+  std::shared_ptr<client::ErrorFeedback> feedback;  // the compressor's, or null
 };
 
 }  // namespace sdk

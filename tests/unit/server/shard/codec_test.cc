@@ -248,7 +248,7 @@ TEST(UnknownCodecTest, IsRefusedWithThoseThereAre) {
   header.session = 9;
   header.session_epoch = 1;
   header.seq = 1;
-  header.codec = 4;
+  header.codec = 99;
   const Key key = KeysOf(2, 1)[0];
   const auto push = h.Push(header, {key}, {1, 1, 1});
   EXPECT_EQ(push->code(), absl::StatusCode::kInvalidArgument);
