@@ -8,6 +8,8 @@
 #   WHOLE, all together one: for tests that share something dear to start.
 #   Built by the target `tests`, not by `all`, and with PARAMO_QUICK_OPTIONS; what
 #   is tested is built as ever.
+# A library or test also takes ALONE a.cc; see paramo_unity.cmake.
+include(paramo_unity)
 
 # Headers that nearly every file parses; compiled once for the whole tree.
 set(PARAMO_PCH_HEADERS
@@ -55,13 +57,14 @@ function(_paramo_make_pch_owner name)
 endfunction()
 
 function(paramo_library dir)
-  cmake_parse_arguments(ARG "COLD" "" "SOURCES;DEPS;PRIVATE_DEPS" ${ARGN})
+  cmake_parse_arguments(ARG "COLD" "" "SOURCES;DEPS;PRIVATE_DEPS;ALONE" ${ARGN})
   string(REPLACE "/" "_" name ${dir})
   if(ARG_SOURCES)
     add_library(paramo_${name} STATIC ${ARG_SOURCES})
     target_include_directories(paramo_${name} PUBLIC ${PROJECT_SOURCE_DIR})
     target_link_libraries(paramo_${name}
       PUBLIC ${ARG_DEPS} Threads::Threads PRIVATE ${ARG_PRIVATE_DEPS})
+    _paramo_unity(paramo_${name} ${ARG_ALONE})
     set(pch paramo_pch)
     if(ARG_COLD)
       set(pch paramo_cold_pch)
@@ -89,11 +92,12 @@ function(paramo_binary name)
 endfunction()
 
 function(paramo_test name)
-  cmake_parse_arguments(ARG "WHOLE" "TIMEOUT" "SOURCES;DEPS;LABELS;DEFINES" ${ARGN})
+  cmake_parse_arguments(ARG "WHOLE" "TIMEOUT" "SOURCES;DEPS;LABELS;DEFINES;ALONE" ${ARGN})
   if(NOT ARG_TIMEOUT)
     set(ARG_TIMEOUT 120)
   endif()
   add_executable(${name}_test EXCLUDE_FROM_ALL ${ARG_SOURCES})
+  _paramo_unity(${name}_test ${ARG_ALONE})
   add_dependencies(tests ${name}_test)
   target_include_directories(${name}_test PRIVATE ${PROJECT_SOURCE_DIR})
   target_link_libraries(${name}_test PRIVATE ${ARG_DEPS} paramo_test_main Threads::Threads)
