@@ -44,4 +44,4 @@ if(PARAMO_HAS_NCCL)
   file(CREATE_LINK ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/libparamo_nccl.so
     ${package}/libparamo_nccl.so SYMBOLIC)
 endif()
-install(TARGETS paramo_python LIBRARY DESTINATION paramo COMPONENT python)
+install(TARGETS paramo_python LIBRARY DESTINATION paramo COMPONENT python EXCLUDE_FROM_ALL)

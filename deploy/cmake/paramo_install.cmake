@@ -1,0 +1,58 @@
+# Install rules; docs/install.md lists the components.
+include(GNUInstallDirs)
+include(CMakePackageConfigHelpers)
+
+# libparamo.so: the whole C++ SDK, so that users need no third-party headers.
+set(sdk)
+get_property(folders DIRECTORY client PROPERTY SUBDIRECTORIES)
+foreach(folder ${folders})
+  get_filename_component(name ${folder} NAME)
+  if(TARGET paramo_client_${name} AND NOT name MATCHES "^(cli|include)$")
+    list(APPEND sdk paramo_client_${name})
+  endif()
+endforeach()
+list(TRANSFORM sdk REPLACE ".+" "$<TARGET_OBJECTS:\\0>" OUTPUT_VARIABLE objects)
+add_library(paramo_client SHARED ${objects})
+target_link_libraries(paramo_client PRIVATE ${sdk})
+target_link_options(paramo_client PRIVATE -Wl,--exclude-libs,ALL)
+target_compile_features(paramo_client INTERFACE cxx_std_20)
+target_include_directories(paramo_client INTERFACE
+  $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}/client/include>
+  $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}>)
+set_target_properties(paramo_client PROPERTIES
+  OUTPUT_NAME paramo EXPORT_NAME client LINKER_LANGUAGE CXX VERSION ${PROJECT_VERSION}
+  SOVERSION ${PROJECT_VERSION_MAJOR}.${PROJECT_VERSION_MINOR})
+
+set(programs paramo paramo-coordinator paramo-server paramo-worker)
+install(TARGETS ${programs} COMPONENT runtime)
+install(TARGETS paramo-bench COMPONENT bench)
+install(TARGETS ${programs} paramo-bench
+  DESTINATION paramo/bin COMPONENT wheel EXCLUDE_FROM_ALL)
+
+set(package_dir ${CMAKE_INSTALL_LIBDIR}/cmake/paramo)
+write_basic_package_version_file(paramo-config-version.cmake COMPATIBILITY AnyNewerVersion)
+install(TARGETS paramo_client EXPORT paramo COMPONENT sdk)
+install(EXPORT paramo NAMESPACE paramo:: FILE paramoConfig.cmake
+  DESTINATION ${package_dir} COMPONENT sdk)
+install(FILES ${PROJECT_BINARY_DIR}/paramo-config-version.cmake
+  RENAME paramoConfigVersion.cmake DESTINATION ${package_dir} COMPONENT sdk)
+install(DIRECTORY client/include/paramo TYPE INCLUDE COMPONENT sdk)
+install(DIRECTORY proto/paramo DESTINATION ${CMAKE_INSTALL_DATADIR}/paramo/proto COMPONENT sdk)
+
+install(FILES deploy/systemd/paramo-coordinator.service deploy/systemd/paramo-server.service
+  DESTINATION lib/systemd/system COMPONENT systemd)
+install(FILES deploy/systemd/paramo.conf DESTINATION lib/sysusers.d COMPONENT systemd)
+install(FILES deploy/helm/paramo/files/alerts.yaml
+  DESTINATION ${CMAKE_INSTALL_DATADIR}/paramo COMPONENT runtime)
+
+# A module is loaded from the directory of its user (common/cuda/module.h).
+foreach(module paramo_cuda paramo_nccl)
+  if(TARGET ${module})
+    install(TARGETS ${module} DESTINATION ${CMAKE_INSTALL_BINDIR} COMPONENT cuda)
+    install(TARGETS ${module} DESTINATION paramo/bin COMPONENT wheel EXCLUDE_FROM_ALL)
+  endif()
+endforeach()
+if(PARAMO_HAS_NCCL)
+  install(TARGETS paramo_nccl DESTINATION ${CMAKE_INSTALL_LIBDIR} COMPONENT cuda)
+  install(TARGETS paramo_nccl DESTINATION paramo COMPONENT wheel EXCLUDE_FROM_ALL)
+endif()

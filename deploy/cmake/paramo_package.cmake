@@ -1,0 +1,17 @@
+# The Debian package that `cpack` builds.
+set(CPACK_GENERATOR DEB)
+set(CPACK_PACKAGE_CONTACT "Paramo maintainers")
+set(CPACK_PACKAGE_DESCRIPTION_SUMMARY "Sharded, replicated parameter server")
+set(CPACK_PACKAGE_DESCRIPTION
+  "The server, coordinator, worker, command-line tool and C++ SDK of Paramo.")
+set(CPACK_STRIP_FILES ON)
+set(CPACK_COMPONENTS_ALL runtime bench sdk systemd)
+set(CPACK_COMPONENTS_GROUPING ALL_COMPONENTS_IN_ONE)
+set(CPACK_DEB_COMPONENT_INSTALL ON)
+set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
+set(CPACK_DEBIAN_PACKAGE_SECTION science)
+set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
+set(CPACK_DEBIAN_PACKAGE_RECOMMENDS dataset-fashion-mnist)
+set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
+file(GLOB CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA ${PROJECT_SOURCE_DIR}/deploy/debian/*)
+include(CPack)

@@ -1,0 +1,132 @@
+"""Installed packages train a model outside the checkout."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SOURCE = Path(os.environ["PARAMO_SOURCE"])
+BUILD = Path(os.environ["PARAMO_BIN"]).parent
+CLEAN = {name: value for name, value in os.environ.items()
+         if not name.startswith(("PARAMO_", "PYTHONPATH"))}
+CLEAN["PATH"] = "/usr/sbin:/usr/bin:/sbin:/bin"
+
+# Both programs fit y = 3x - 1.
+PYTHON_TRAINER = """
+import numpy as np, paramo
+with paramo.connect(paramo.LocalCluster(servers=2)) as cluster:
+    table = cluster.table("line", dim=2, rule=paramo.SGD(lr=0.2))
+    for x in [-1, 0, 1] * 40:
+        error = table.pull([0])[0] @ [x, 1] - (3 * x - 1)
+        table.push([0], np.float32([[error * x, error]]))
+    print("%.3f %.3f" % tuple(table.pull([0])[0]))
+"""
+CPP_TRAINER = r"""
+int main() {
+  auto cluster = paramo::Cluster::Connect();
+  if (!cluster.ok()) return 1;
+  paramo::TableSpec spec;
+  spec.name = "line";
+  spec.dim = 2;
+  spec.rule = {"sgd", {{"lr", 0.2}}};
+  auto table = (*cluster)->CreateTable(spec);
+  if (!table.ok()) return 2;
+  const std::vector<uint64_t> key = {0};
+  std::vector<float> w(2);
+  for (int i = 0; i < 120; ++i) {
+    const float x = i % 3 - 1, error = w[0] * x + w[1] - (3 * x - 1);
+    if (!table->Push(key, std::vector{error * x, error}).ok()) return 3;
+    if (!table->Pull(key, w).ok()) return 4;
+  }
+  std::printf("%.3f %.3f\n", w[0], w[1]);
+}
+"""
+FITTED = "3.000 -1.000\n"
+
+
+@pytest.fixture(autouse=True)
+def outside_the_checkout(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(*command, **environment):
+    done = subprocess.run(command, env=CLEAN | environment, text=True,
+                          capture_output=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@contextlib.contextmanager
+def dev_cluster(program):
+    with subprocess.Popen([program, "dev", "--output", "json"], env=CLEAN,
+                          stdout=subprocess.PIPE) as process:
+        try:
+            yield json.loads(process.stdout.readline())["address"]
+        finally:
+            process.terminate()
+
+
+def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
+    run("cpack", "--config", BUILD / "CPackConfig.cmake", "-B", tmp_path,
+        "-D", "CPACK_DEBIAN_COMPRESSION_TYPE=zstd")
+    (package,) = tmp_path.glob("paramo_*.deb")
+    assert "librocksdb" in run("dpkg-deb", "-f", package, "Depends")
+    run("dpkg-deb", "-x", package, ".")
+    usr = tmp_path / "usr"
+
+    headers = [f"paramo/{h.name}" for h in (usr / "include/paramo").iterdir()]
+    Path("main.cc").write_text("".join(
+        f"#include <{h}>\n" for h in [*headers, "cstdio"]) + CPP_TRAINER)
+    Path("CMakeLists.txt").write_text(
+        "cmake_minimum_required(VERSION 3.22)\nproject(user CXX)\n"
+        "add_executable(my_trainer main.cc)\n" + re.findall(
+            "```cmake\n([^`]*)", (SOURCE / "docs/install.md").read_text())[0])
+    run("cmake", "-GNinja", "-Bbuild", f"-DCMAKE_PREFIX_PATH={usr}")
+    run("cmake", "--build", "build")
+    with dev_cluster(usr / "bin/paramo") as address:
+        assert run("build/my_trainer", PARAMO_ADDRESS=address) == FITTED
+
+    for name in ("paramo-server", "paramo-coordinator"):
+        unit = (usr / f"lib/systemd/system/{name}.service").read_text()
+        assert f"ExecStart={name}\n" in unit
+        run(usr / "bin" / name, "--check-config",
+            **dict(re.findall(r"Environment=(\w+)=(.*)", unit)))
+
+
+def test_a_default_install_uses_only_standard_directories(tmp_path):
+    run("cmake", "--install", BUILD, "--prefix", tmp_path)
+    assert set(os.listdir()) == {"bin", "include", "lib", "share"}
+
+
+def test_the_files_of_the_wheel_train(tmp_path):
+    shutil.copytree(SOURCE / "client/python/paramo", "paramo")
+    for part in ("python", "wheel"):
+        run("cmake", "--install", BUILD, "--prefix", tmp_path,
+            "--component", part)
+    assert run(sys.executable, "-c", PYTHON_TRAINER) == FITTED
+
+
+def test_the_packages_have_the_version_of_the_programs():
+    for name in ("pyproject.toml", "client/python/pyproject.toml"):
+        version = re.findall('\nversion = "(.*)"', (SOURCE / name).read_text())
+        assert version[0] in run(BUILD / "bin/paramo", "--version").split()
+
+
+# Each case compiles the product again, so only soak.install collects this.
+@pytest.mark.parametrize("origin", ["wheel", "git"])
+def soak_pip_installs_a_working_cluster(origin):
+    package = f"git+file://{SOURCE}"
+    if origin == "wheel":
+        run(SOURCE / "deploy/wheel")
+        (package,) = SOURCE.glob("build/dist/paramo-*.whl")
+    run("python3", "-m", "venv", "venv")
+    run("venv/bin/pip", "install", package)
+    assert run("venv/bin/python", "-c", PYTHON_TRAINER) == FITTED
+    with dev_cluster("venv/bin/paramo") as address:
+        run("venv/bin/paramo", "status", PARAMO_ADDRESS=address)
