@@ -1,9 +1,56 @@
+// Sets up a worker for strategies pipeline and tensor.
+#include <utility>
+
+#include "common/base/status.h"
+#include "worker/parallel/parallel_trainer.h"
+#include "worker/step/client_status.h"
+#include "worker/step/step_work.h"
+#include "worker/step/trace.h"
 #include "worker/worker.h"
 
 namespace paramo {
+namespace {
 
-absl::Status RunParallel(const WorkerOptions&, const std::atomic<bool>&) {
-  return absl::UnimplementedError("this strategy is not implemented");
+// Opens the tensors as tables of blocks, so that no request needs a whole one.
+absl::StatusOr<std::vector<Table>> CreateBlockTables(Cluster& cluster,
+                                                     const Workload& work) {
+  std::vector<Table> tables;
+  for (const TensorInfo& tensor : work.model->tensors()) {
+    Result<Table> table =
+        cluster.CreateTable(TensorSpecOf(work.job, tensor, tables.size()));
+    PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+    tables.push_back(*std::move(table));
+  }
+  return tables;
+}
+
+}  // namespace
+
+absl::Status RunParallel(const WorkerOptions& options,
+                         const std::atomic<bool>& stop) {
+  if (!options.device.ordinals.empty() && !options.device.optional) {
+    return absl::InvalidArgumentError(
+        "strategies pipeline and tensor run on the CPU; omit --device");
+  }
+  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(options.job));
+  PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
+  PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
+  PARAMO_ASSIGN_OR_RETURN(const Checkpoint checkpoint,
+                          Checkpoint::Open(*cluster, work.job, created));
+  PARAMO_ASSIGN_OR_RETURN(const auto tables, CreateBlockTables(*cluster, work));
+  return RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+    const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
+    if (!trace.ok()) return LeaveJob(job, trace.status());
+    const auto membership = MakeMembership(*cluster, job);
+    const TrainerOptions common = {.work = &work,
+                                   .job = membership.get(),
+                                   .stop = &stop,
+                                   .weights_file = options.weights_file,
+                                   .slow_factor = options.slow_factor,
+                                   .trace = trace->get()};
+    ParallelTrainer trainer(common, checkpoint, tables);
+    return LeaveJob(job, trainer.Run(*cluster, options.network));
+  });
 }
 
 }  // namespace paramo

@@ -38,7 +38,9 @@ JobSpec SpecOf(const JobFile& file, size_t examples) {
   spec.workers = static_cast<uint32_t>(file.workers);
   spec.epochs = static_cast<uint32_t>(file.epochs);
   spec.examples = examples;
-  spec.batch = static_cast<uint32_t>(file.worker_batch());
+  // Workers that share a model each report a share of its batch.
+  spec.batch = static_cast<uint32_t>(
+      std::max<size_t>(1, file.worker_batch() / file.parallel.parts));
   spec.batches_per_data_shard =
       static_cast<uint32_t>(file.batches_per_data_shard);
   return spec;

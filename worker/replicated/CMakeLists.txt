@@ -1,4 +1,4 @@
 paramo_library(worker/replicated
   SOURCES checkpoint.cc embedding_rounds.cc gradient_reducer.cc local_replica.cc
-          replicated_step.cc replicated_trainer.cc
+          group_trainer.cc replicated_step.cc replicated_trainer.cc
   DEPS paramo::worker_step paramo::client_collective paramo::server_rule)

@@ -103,7 +103,13 @@ absl::Status Checkpoint::Write(Membership& job, LocalReplica& replica,
   } else {
     PARAMO_RETURN_IF_ERROR(replica.Store(send));
   }
-  return send(PushPart(table_, kRecordKey, Encode(record)).AsAssign());
+  return Commit(job, record);
+}
+
+absl::Status Checkpoint::Commit(Membership& job, Record record) const {
+  const std::vector<float> row = Encode(record);
+  const PushPart part = PushPart(table_, kRecordKey, row).AsAssign();
+  return FromClient(job.Push({&part, 1}, {.ends_step = false}).get().status());
 }
 
 }  // namespace paramo

@@ -34,14 +34,17 @@ class Checkpoint {
   absl::Status Publish(Membership& job, LocalReplica& replica,
                        uint64_t step) const;
 
- private:
+  // For callers that write the copies themselves.
   struct Record {
     uint64_t step = 0;
     bool in_spare = false;
   };
-
-  explicit Checkpoint(Table table) : table_(std::move(table)) {}
   absl::StatusOr<Record> ReadRecord() const;
+  absl::Status Commit(Membership& job, Record record) const;
+  const Table& table() const { return table_; }
+
+ private:
+  explicit Checkpoint(Table table) : table_(std::move(table)) {}
   static std::vector<float> Encode(Record record);
   absl::Status Write(Membership& job, LocalReplica& replica,
                      Record record) const;

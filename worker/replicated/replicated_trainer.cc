@@ -3,77 +3,26 @@
 #include <algorithm>
 #include <utility>
 
-#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
-#include "worker/step/progress.h"
 
 namespace paramo {
-namespace {
-
-constexpr absl::Duration kReportInterval = absl::Milliseconds(100);
-constexpr absl::Duration kWorkersPoll = absl::Milliseconds(20);
-
-bool IsTransient(const absl::Status& status) {
-  return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status);
-}
-
-}  // namespace
 
 ReplicatedTrainer::ReplicatedTrainer(const TrainerOptions& options,
                                      const Checkpoint& checkpoint)
-    : options_(options),
-      file_(options.work->job),
-      job_(*options.job),
+    : GroupTrainer(options),
       checkpoint_(checkpoint),
-      stats_at_start_(job_.stats()),
       work_(options, [this] { return Check(); }) {}
 
-absl::StatusOr<Trainer::Ending> ReplicatedTrainer::Run(
-    Cluster& cluster, const GroupOptions& network) {
-  absl::Status status = MeetAt("start");
-  if (status.ok()) {
-    status = Join(cluster, network);
-    // Joining the job again would not fix a wrong address.
-    if (!status.ok() && CheckJob().ok()) return status;
-  }
-  if (status.ok()) status = Train();
+absl::Status ReplicatedTrainer::Train() {
+  absl::Status status = RunGenerations();
   if (absl::IsCancelled(CheckJob())) SaveBeforeStopping();
-  if (group_ != nullptr) Report();
-  group_ = nullptr;
-  // The job is done only if its last member leaves cleanly, so this also waits
-  // for the lease of a worker that has just died.
-  if (status.ok()) status = MeetAt("finished");
-
-  if (status.ok()) return Trainer::Ending::kDone;
-  if (absl::IsCancelled(CheckJob())) return Trainer::Ending::kStopped;
-  if (job_.member() && !IsTransient(status) &&
-      !absl::IsFailedPrecondition(status)) {
-    return status;
-  }
-  LogWarning("leaving the job: %s", ToString(status));
-  return Trainer::Ending::kLost;
-}
-
-absl::Status ReplicatedTrainer::Join(Cluster& cluster, GroupOptions options) {
-  options.name = file_.job;
-  options.max_size = file_.workers;
-  options.joins_snapshots = true;
-  options.rank = job_.rank();
-  // The job fences a silent rank 0 before the group replaces it.
-  options.lease = JobSpec().lease * 3 / 2;
-  options.timeout = kJobTimeoutDefault;
-  options.interrupted = [this] { return !CheckJob().ok(); };
-  options.log = [](const std::string& line) { LogWarning("%s", line); };
-  auto joined = Group::Join(cluster, std::move(options));
-  if (!joined.ok()) return FromClient(joined.status());
-  group_ = *std::move(joined);
-  return absl::OkStatus();
+  return status;
 }
 
 // The group's step is this worker's plus one; 0 means that it has no state.
-absl::Status ReplicatedTrainer::Train() {
+absl::Status ReplicatedTrainer::RunGenerations() {
   while (true) {
     absl::Status status = RunGeneration();
     if (!absl::IsAborted(status)) return status;
@@ -103,24 +52,9 @@ absl::Status ReplicatedTrainer::RunGeneration() {
     const absl::Duration now = time_.Now();
     if (outcome.examples > 0)
       meter_.Add(now, outcome.loss, now - began, outcome.times);
-    if (now - reported_at_ >= kReportInterval) Report();
+    ReportIfDue();
   }
   return Finish();
-}
-
-// Waits for all live members of the job, so that runs sum in the same order.
-// Returns true if other workers have already finished the job.
-absl::StatusOr<bool> ReplicatedTrainer::AwaitWorkers() {
-  while (true) {
-    PARAMO_RETURN_IF_ERROR(Check());
-    const Result<JobReport> report = job_.Describe();
-    PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-    if (report->metric_epoch >= static_cast<double>(file_.epochs)) return true;
-    const auto live =
-        std::ranges::count_if(report->workers, &WorkerReport::live);
-    if (live <= group_->size()) return false;
-    absl::SleepFor(kWorkersPoll);
-  }
 }
 
 // Gives every rank the state of the most advanced one, or of the checkpoint.
@@ -208,39 +142,6 @@ void ReplicatedTrainer::SaveBeforeStopping() {
       checkpoint_.Publish(job_, work_.replica(), *step_);
   if (!status.ok())
     LogWarning("cannot save step %d: %s", *step_, ToString(status));
-}
-
-absl::Status ReplicatedTrainer::MeetAt(const std::string& barrier) {
-  while (true) {
-    PARAMO_RETURN_IF_ERROR(CheckJob());
-    absl::Status status =
-        FromClient(job_.Barrier(barrier, std::chrono::seconds(2)));
-    if (absl::IsNotFound(status))
-      return absl::FailedPreconditionError(status.message());
-    if (!IsTransient(status)) return status;
-    LogInfo("still at barrier %s: %s", barrier, status.message());
-  }
-}
-
-absl::Status ReplicatedTrainer::CheckJob() const {
-  if (*options_.stop || job_.phase() == JobPhase::kStopped) {
-    return absl::CancelledError("asked to stop");
-  }
-  return job_.member() ? absl::OkStatus()
-                       : absl::FailedPreconditionError("the lease has expired");
-}
-
-absl::Status ReplicatedTrainer::Check() const {
-  PARAMO_RETURN_IF_ERROR(CheckJob());
-  return group_ == nullptr ? absl::OkStatus() : FromClient(group_->status());
-}
-
-void ReplicatedTrainer::Report() {
-  reported_at_ = time_.Now();
-  UpdateProgress(meter_.Summarize(reported_at_), stats_at_start_, job_.stats(),
-                 progress_);
-  progress_.push_bytes += group_->bytes_sent();
-  job_.Report(progress_);
 }
 
 }  // namespace paramo

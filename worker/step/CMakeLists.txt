@@ -6,6 +6,7 @@ paramo_library(worker/step
           job_strategy.cc trace.cc weights_file.cc workload.cc
           cluster_tables.cc job_data.cc job_identity.cc saved_tables.cc
           job_compress.cc job_federated.cc job_gossip.cc job_parallel.cc
+          pipeline_plan.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_model
   PRIVATE_DEPS paramo::common_tensor_file paramo::client_core paramo::common_hash

@@ -10,19 +10,6 @@
 namespace paramo {
 namespace {
 
-TableSpec TensorSpecOf(const JobFile& file, const TensorInfo& tensor,
-                       size_t index) {
-  TableSpec spec = file.SpecOf(tensor.name, index);
-  spec.dim = static_cast<uint32_t>(file.table_block);
-  spec.shape = tensor.shape;
-  if (tensor.init == TensorInfo::Init::kXavier) {
-    spec.initializer.kind = Initializer::Kind::kXavier;
-    spec.initializer.fan_in = tensor.fan_in;
-    spec.initializer.fan_out = tensor.fan_out;
-  }
-  return spec;
-}
-
 class DenseWork final : public StepWork {
  public:
   explicit DenseWork(Workload& work)
@@ -93,6 +80,19 @@ class DenseWork final : public StepWork {
 };
 
 }  // namespace
+
+TableSpec TensorSpecOf(const JobFile& file, const TensorInfo& tensor,
+                       size_t index) {
+  TableSpec spec = file.SpecOf(tensor.name, index);
+  spec.dim = static_cast<uint32_t>(file.table_block);
+  spec.shape = tensor.shape;
+  if (tensor.init == TensorInfo::Init::kXavier) {
+    spec.initializer.kind = Initializer::Kind::kXavier;
+    spec.initializer.fan_in = tensor.fan_in;
+    spec.initializer.fan_out = tensor.fan_out;
+  }
+  return spec;
+}
 
 std::unique_ptr<StepWork> MakeDenseWork(Workload& work) {
   return std::make_unique<DenseWork>(work);

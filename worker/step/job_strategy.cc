@@ -11,29 +11,6 @@ namespace {
 
 constexpr size_t kWorkersMax = 256;  // the largest group
 
-absl::Status CheckReplicated(const YamlNode& root, const JobFile& job) {
-  const YamlNode& node = *root.Find("strategy");
-  const bool mixed = job.model_kind == "deepfm";
-  if (job.strategy == Strategy::kHybrid ? !mixed : !job.dense()) {
-    return node.Error(absl::StrCat(
-        "model ", job.model_kind,
-        job.dense() ? " has only dense layers; use allreduce or ps"
-        : mixed     ? " keeps embeddings on the servers; use hybrid or ps"
-                    : " has no dense layers; use ps"));
-  }
-  if (job.sync.kind != Sync::kBsp || job.sync.backup_workers > 0) {
-    return node.Error("an all-reduce waits for all workers; set sync to bsp");
-  }
-  if (job.push_codec != "f32") {
-    return node.Error("tables.push_codec requires strategy ps");
-  }
-  if (job.workers > kWorkersMax) {
-    return node.Error(
-        absl::StrCat("supports at most ", kWorkersMax, " workers"));
-  }
-  return absl::OkStatus();
-}
-
 struct StrategyEntry {
   const char* name;
   Strategy strategy;
@@ -43,8 +20,8 @@ struct StrategyEntry {
 
 constexpr StrategyEntry kStrategies[] = {
     {"ps", Strategy::kPs, nullptr, nullptr},
-    {"allreduce", Strategy::kAllReduce, nullptr, CheckReplicated},
-    {"hybrid", Strategy::kHybrid, nullptr, CheckReplicated},
+    {"allreduce", Strategy::kAllReduce, nullptr, CheckGroupStrategy},
+    {"hybrid", Strategy::kHybrid, nullptr, CheckGroupStrategy},
     {"federated", Strategy::kFederated, ReadFederated, CheckFederated},
     {"gossip", Strategy::kGossip, ReadGossip, CheckGossip},
     {"pipeline", Strategy::kPipeline, ReadParallel, CheckParallel},
@@ -75,6 +52,29 @@ void ReadStrategySettings(YamlMap& map, JobFile& job) {
 absl::Status CheckStrategy(const YamlNode& root, const JobFile& job) {
   const auto check = EntryOf(job.strategy).check;
   return check != nullptr ? check(root, job) : absl::OkStatus();
+}
+
+absl::Status CheckGroupStrategy(const YamlNode& root, const JobFile& job) {
+  const YamlNode& node = *root.Find("strategy");
+  const bool mixed = job.model_kind == "deepfm";
+  if (job.strategy == Strategy::kHybrid ? !mixed : !job.dense()) {
+    return node.Error(absl::StrCat(
+        "model ", job.model_kind,
+        job.dense() ? " has only dense layers; use allreduce or ps"
+        : mixed     ? " keeps embeddings on the servers; use hybrid or ps"
+                    : " has no dense layers; use ps"));
+  }
+  if (job.sync.kind != Sync::kBsp || job.sync.backup_workers > 0) {
+    return node.Error("each step waits for all workers; set sync to bsp");
+  }
+  if (job.push_codec != "f32") {
+    return node.Error("tables.push_codec requires strategy ps");
+  }
+  if (job.workers > kWorkersMax) {
+    return node.Error(
+        absl::StrCat("supports at most ", kWorkersMax, " workers"));
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

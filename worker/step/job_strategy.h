@@ -15,4 +15,7 @@ void ReadStrategySettings(YamlMap& map, JobFile& job);
 // Checks the strategy against the rest of the file.
 absl::Status CheckStrategy(const YamlNode& root, const JobFile& job);
 
+// The checks of all strategies whose workers form a Group.
+absl::Status CheckGroupStrategy(const YamlNode& root, const JobFile& job);
+
 }  // namespace paramo

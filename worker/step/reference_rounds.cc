@@ -37,10 +37,10 @@ class Rank {
 // All of them, round by round.
 class Ranks {
  public:
-  Ranks(const JobFile& job, const Dataset& train) : batches_(job.workers) {
+  Ranks(const JobFile& job, const Dataset& train) : batches_(job.replicas()) {
     const BatchPlan plan = job.Plan(train.examples());
-    for (size_t rank = 0; rank < job.workers; ++rank) {
-      ranks_.emplace_back(train, plan, rank, job.workers);
+    for (size_t rank = 0; rank < job.replicas(); ++rank) {
+      ranks_.emplace_back(train, plan, rank, job.replicas());
     }
   }
 
