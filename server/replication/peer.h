@@ -35,12 +35,16 @@ struct Peer {
   bool asked = false;     // to join, in this epoch
   bool leaving = false;   // to be removed: the coordinator is asked
   bool ready = false;     // its state is whole
+  bool owes = false;      // a response to the last heartbeat
+  bool copied = false;    // a checkpoint was sent
 
   Lsn have = 0;
   Lsn next = 0;         // to send
   Lsn resend_from = 0;  // where it last asked us to begin
   Lsn join_at = 0;      // the end of the log when it became required
   Lsn told_commit = 0;
+  Lsn known_commit = 0;        // as its last acknowledgement reported
+  Lsn commit_limit = ~Lsn{0};  // applies while a learner paces the primary
   Source source = Source::kMemory;
   std::deque<InFlight> in_flight;
   size_t in_flight_bytes = 0;
@@ -55,6 +59,7 @@ struct Peer {
   absl::Duration asked_at = -absl::InfiniteDuration();
   absl::Duration silence;  // time we were awake for and heard nothing
   absl::Duration stall;    // likewise, with records outstanding
+  absl::Duration chase;    // likewise, since it was added or got a checkpoint
 
   void Acknowledge(Lsn lsn) {
     have = lsn;

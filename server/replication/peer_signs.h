@@ -25,6 +25,29 @@ class PeerSigns {
     return alive_[server % kServers].load(std::memory_order_relaxed);
   }
 
+  // The server has shut down in order, so no response will come.
+  void SetStopped(uint32_t server, bool stopped) {
+    stopped_[server % kServers].store(stopped, std::memory_order_relaxed);
+  }
+  bool HasStopped(uint32_t server) const {
+    return stopped_[server % kServers].load(std::memory_order_relaxed);
+  }
+
+  // How long a backup may be silent, or store nothing, before it is dropped.
+  struct Timeouts {
+    uint32_t silence_ms;
+    uint32_t stall_ms;
+  };
+  static constexpr Timeouts kDefaultTimeouts = {kPeerSilenceMs, kPeerStallMs};
+  void SetTimeouts(Timeouts timeouts) {
+    silence_ms_.store(timeouts.silence_ms, std::memory_order_relaxed);
+    stall_ms_.store(timeouts.stall_ms, std::memory_order_relaxed);
+  }
+  Timeouts timeouts() const {
+    return {silence_ms_.load(std::memory_order_relaxed),
+            stall_ms_.load(std::memory_order_relaxed)};
+  }
+
   // It has stored records, of whichever shard. `now` is steady time.
   void NoteStored(uint32_t server, absl::Duration now) {
     stored_at_[server % kServers].store(absl::ToInt64Nanoseconds(now),
@@ -40,7 +63,10 @@ class PeerSigns {
  private:
   static constexpr size_t kServers = kServersMax + 1;  // ids begin with 1
   std::array<std::atomic<bool>, kServers> alive_{};
+  std::array<std::atomic<bool>, kServers> stopped_{};
   std::array<std::atomic<int64_t>, kServers> stored_at_{};  // ns; 0: never
+  std::atomic<uint32_t> silence_ms_{kPeerSilenceMs};
+  std::atomic<uint32_t> stall_ms_{kPeerStallMs};
 };
 
 }  // namespace paramo

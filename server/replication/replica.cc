@@ -12,7 +12,7 @@ namespace {
 
 constexpr Lsn kPrefetchedRecords = 64;
 
-// A primary says something twenty times a second, and one that is down is
+// A primary says something at least once a second, and one that is down is
 // replaced within one, if anybody can take over.
 constexpr absl::Duration kSilentForLong = absl::Seconds(10);
 
@@ -209,8 +209,15 @@ void Replica::RestartLog() {
   }
 }
 
+bool Replica::ExpectCheckpoint(Lsn lsn) {
+  expects_checkpoint_ =
+      role_ == Role::kLearner && !installing_ && lsn > committed_;
+  return expects_checkpoint_;
+}
+
 void Replica::OnCheckpointInstalled(const LogPosition& at,
                                     absl::Duration /*now*/) {
+  expects_checkpoint_ = false;
   if (role_ != Role::kLearner || at.lsn <= committed_) return;
   RestartLog();
   installing_ = at;

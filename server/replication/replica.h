@@ -173,6 +173,10 @@ class Replica {
   void LeaveLog();
   // This server cannot store well any more: a backup asks to be dropped.
   void Leave() { leaving_ = true; }
+  // Returns whether a checkpoint of `lsn` can be installed. If so, that stays
+  // true: nothing is committed until OnCheckpointInstalled or CancelCheckpoint.
+  bool ExpectCheckpoint(Lsn lsn);
+  void CancelCheckpoint() { expects_checkpoint_ = false; }
   // A checkpoint's state is installed; Apply goes on behind `at`, which must
   // be above committed(). Only for a learner.
   void OnCheckpointInstalled(const LogPosition& at, absl::Duration now);
@@ -223,6 +227,11 @@ class Replica {
   std::string Describe() const;
   // The log must keep records from here on, for peers that catch up.
   Lsn oldest_needed() const;
+  // A responsive learner needs the log that follows its checkpoint. Releasing
+  // that log would start the copy again, without end under sustained load.
+  bool IsCopying() const;
+  // No timeout is running, so Tick may be called ten times less often.
+  bool IsIdle() const;
 
  private:
   // replica.cc
@@ -290,6 +299,8 @@ class Replica {
   void TickPeer(Peer& peer, absl::Duration awake, absl::Duration now);
   void JudgePeer(Peer& peer, absl::Duration now);
   bool IsBad(const Peer& peer, absl::Duration now) const;
+  bool IsAtRest(const Peer& peer) const;
+  bool SetsPace(const Peer& peer) const;
   void TickReports(absl::Duration now);
   void Report(ReplicaReport::Kind kind, const ReplicaId& peer = {});
   std::optional<ReplicaId> PrimaryId() const;
@@ -343,6 +354,7 @@ class Replica {
   std::optional<LogPosition> installing_;  // a checkpoint; the log is not quiet
   Lsn sum_lsn_ = 0;                        // to compare there; 0 = nothing
   uint64_t sum_ = 0;
+  bool expects_checkpoint_ = false;
 
   // Leading.
   std::map<ReplicaId, Peer> peers_;

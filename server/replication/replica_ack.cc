@@ -32,7 +32,12 @@ PeerVerdict Replica::OnAck(const ReplicaId& from, const PeerMessage& message,
   if (message.position > last()) return PeerVerdict::kMalformed;
   peer->silence = absl::ZeroDuration();
   peer->ready = message.has(PeerMessage::kReady);
+  peer->owes = false;
+  peer->known_commit = message.committed;
   if (message.position > peer->have) {
+    // One commit for every two records acknowledged, so that the gap closes.
+    peer->commit_limit = std::max(
+        message.position, committed_ + message.position / 2 - peer->have / 2);
     peer->Acknowledge(message.position);
     peer->progress_at = now;
     peer->stall = absl::ZeroDuration();
@@ -117,6 +122,8 @@ void Replica::OnCheckpointSent(const ReplicaId& learner, Lsn lsn,
   if (!peer || peer->source != Peer::Source::kCheckpoint) return;
   peer->source = Peer::Source::kMemory;
   peer->seeded_at = now;
+  peer->copied = true;
+  peer->stall = peer->chase = absl::ZeroDuration();
   peer->resend_from = lsn + 1;
   peer->SendFrom(lsn + 1);
   Pump(*peer, now);

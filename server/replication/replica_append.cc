@@ -42,7 +42,10 @@ void Replica::AdvanceCommit() {
   const SeededBugs& bugs = options_.bugs;
   Lsn commit = stored_;
   for (const auto& [id, peer] : peers_) {
-    if (!peer.member && !peer.required) continue;
+    if (!peer.member && !peer.required) {
+      if (SetsPace(peer)) commit = std::min(commit, peer.commit_limit);
+      continue;
+    }
     if (bugs.commit_alone) continue;
     if (bugs.commit_without_joiner && !peer.member) continue;
     if (bugs.takeover_alone && role_ == Role::kTakingOver) continue;
@@ -117,6 +120,7 @@ void Replica::SendHeartbeat(Peer& peer, std::optional<uint64_t> sum,
     message.sum_lsn = applied_;
     message.sum = *sum;
   }
+  peer.owes = true;
   peer.told_commit = committed_;
   peer.sent_at = now;
   effects_.Send(peer.id, std::move(message));

@@ -42,7 +42,7 @@ PeerVerdict Replica::OnAppend(const ReplicaId& from,
     sum_lsn_ = message.sum_lsn;
     sum_ = message.sum;
   }
-  CommitTo(std::min(message.committed, matched_));
+  if (!expects_checkpoint_) CommitTo(std::min(message.committed, matched_));
   CompareSum();
   if (role_ == Role::kStopped) return PeerVerdict::kDiverged;
   if (have() > acked_ || message.records.empty()) SendAck(0);

@@ -15,8 +15,16 @@ constexpr absl::Duration kAwakeMax = absl::Milliseconds(20);
 // Of the time between two attempts to send the same records.
 constexpr absl::Duration kPatienceMax = absl::Milliseconds(1600);
 
-// How many times as long as others a shard waits for a server that is busy.
+// How many times as long as others a shard waits for a server that is busy,
+// at the default timeouts. Longer timeouts get the same extra time.
 constexpr int kBusyFactor = 10;
+
+// A learner that has not caught up by itself in this time slows its primary.
+constexpr absl::Duration kPaceAfter = absl::Seconds(1);
+// The longest that commits wait for such a learner's next acknowledgement.
+constexpr absl::Duration kPaceWaitMax = absl::Seconds(2);
+// The log is not kept for a learner that makes no progress for this long.
+constexpr absl::Duration kCopyPatience = absl::Seconds(10);
 
 }  // namespace
 
@@ -66,13 +74,16 @@ void Replica::Tick(absl::Duration now) {
   ticked_at_ = now;
   if (leads()) {
     std::optional<uint64_t> sum;
-    if (!peers_.empty() && now - sum_at_ >= absl::Milliseconds(kPeerSumMs)) {
-      sum_at_ = now;
+    constexpr absl::Duration kSumPeriod = absl::Milliseconds(kPeerSumMs);
+    const bool due = !peers_.empty() && now - sum_at_ >= kSumPeriod;
+    if (due) {
+      // Aligned, so that all shards share one message per peer.
+      sum_at_ = absl::Floor(now, kSumPeriod);
       sum = listener_.Checksum();
     }
     for (auto& [id, peer] : peers_) {
-      TickPeer(peer, awake, now);
-      if (sum) SendHeartbeat(peer, sum, now);
+      if (!IsAtRest(peer)) TickPeer(peer, awake, now);
+      if (due) SendHeartbeat(peer, sum, now);
     }
     AdvanceCommit();
     if (listener_.IsShortOfMemory()) Trim();
@@ -84,6 +95,7 @@ void Replica::Tick(absl::Duration now) {
 
 void Replica::TickPeer(Peer& peer, absl::Duration awake, absl::Duration now) {
   peer.silence += awake;
+  peer.chase += awake;
   peer.stall = peer.have < last() ? peer.stall + awake : absl::ZeroDuration();
   JudgePeer(peer, now);
   if (peer.source == Peer::Source::kMemory && peer.have + 1 < peer.next &&
@@ -105,13 +117,55 @@ void Replica::TickPeer(Peer& peer, absl::Duration awake, absl::Duration now) {
 bool Replica::IsBad(const Peer& peer, absl::Duration now) const {
   const PeerSigns* signs = options_.signs;
   const uint32_t server = peer.id.server;
-  absl::Duration silence = absl::Milliseconds(kPeerSilenceMs);
-  absl::Duration stall = absl::Milliseconds(kPeerStallMs);
-  if (signs != nullptr && signs->StoredWithin(server, stall, now)) {
-    stall *= kBusyFactor;
+  if (signs != nullptr && signs->HasStopped(server) && peer.have < last()) {
+    return true;
   }
-  if (signs != nullptr && signs->IsAlive(server)) silence *= kBusyFactor;
+  const PeerSigns::Timeouts timeouts =
+      signs != nullptr ? signs->timeouts() : PeerSigns::kDefaultTimeouts;
+  absl::Duration silence = absl::Milliseconds(timeouts.silence_ms);
+  absl::Duration stall = absl::Milliseconds(timeouts.stall_ms);
+  if (signs != nullptr && signs->StoredWithin(server, stall, now)) {
+    stall += (kBusyFactor - 1) * absl::Milliseconds(kPeerStallMs);
+  }
+  if (signs != nullptr && signs->IsAlive(server)) {
+    silence += (kBusyFactor - 1) * absl::Milliseconds(kPeerSilenceMs);
+  }
   return peer.silence > silence || peer.stall > stall;
+}
+
+// A backup that has everything, on a server that the coordinator reaches, needs
+// no heartbeat besides the checksum.
+bool Replica::IsAtRest(const Peer& peer) const {
+  return peer.member && !peer.leaving && !peer.owes && peer.have == last() &&
+         peer.known_commit == last() && options_.signs != nullptr &&
+         options_.signs->IsAlive(peer.id.server);
+}
+
+bool Replica::IsIdle() const {
+  if (pending_) return false;
+  if (role_ != Role::kPrimary) {
+    return role_ == Role::kNone || role_ == Role::kBackup;
+  }
+  return std::all_of(peers_.begin(), peers_.end(), [this](const auto& peer) {
+    return IsAtRest(peer.second);
+  });
+}
+
+// Rule 3.12.
+bool Replica::SetsPace(const Peer& peer) const {
+  return role_ == Role::kPrimary && !peer.leaving &&
+         peer.source != Peer::Source::kCheckpoint && peer.chase > kPaceAfter &&
+         peer.stall < kPaceWaitMax && !IsBad(peer, ticked_at_);
+}
+
+bool Replica::IsCopying() const {
+  return std::any_of(peers_.begin(), peers_.end(), [](const auto& entry) {
+    const Peer& peer = entry.second;
+    if (peer.source == Peer::Source::kCheckpoint) {
+      return peer.silence < kCopyPatience;
+    }
+    return peer.copied && !peer.member && peer.stall < kCopyPatience;
+  });
 }
 
 // Whose acknowledgements are needed must give them.

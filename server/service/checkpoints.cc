@@ -237,6 +237,10 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
 
 // Rows are in the store: the state follows, and then the shard has both.
 absl::Status CheckpointTaker::End(Shard& shard, Incoming& incoming) {
+  // Promises are saved on this thread, so the role cannot change from here on.
+  absl::Status confirmed;
+  RunOn(shard, [&] { confirmed = shard.ConfirmInstall(incoming.state.lsn()); });
+  PARAMO_RETURN_IF_ERROR(confirmed);
   ShardFlush flush;
   flush.shard = shard.id();
   flush.state = incoming.state.SerializeAsString();

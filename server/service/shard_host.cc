@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/base/together.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/in_parallel.h"
@@ -18,6 +19,9 @@ namespace {
 // How often replicas get the time, and how late a parked request may learn that
 // its deadline has passed.
 constexpr absl::Duration kTickPeriod = absl::Milliseconds(10);
+// The period once nothing has been logged or awaited for kIdleAfter.
+constexpr absl::Duration kIdleTickPeriod = absl::Milliseconds(100);
+constexpr absl::Duration kIdleAfter = absl::Milliseconds(500);
 
 constexpr absl::Duration kDropAgainAfter = absl::Seconds(10);
 
@@ -77,14 +81,27 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
                      ": their number never changes; is this another "
                      "cluster?"));
   }
-  for (const v1::Server& server : view->state->servers()) {
-    peer_signs_.SetAlive(server.id(), server.status() == v1::SERVER_STATUS_UP &&
-                                          !server.out_of_reach());
-  }
+  NotePeers(*view->state);
   for (Shard* shard : shards()) {
     RunOn(*shard, [&] { shard->ApplyView(view); });
   }
+  {
+    MutexLock lock(mu_);
+    active_.store(true, std::memory_order_relaxed);
+    wake_.NotifyAll();
+  }
   return NoteVanishedTables(*view);
+}
+
+void ShardHost::NotePeers(const v1::ClusterState& state) {
+  for (const v1::Server& server : state.servers()) {
+    const bool up = server.status() == v1::SERVER_STATUS_UP;
+    peer_signs_.SetAlive(server.id(), up && !server.out_of_reach());
+    peer_signs_.SetStopped(server.id(), !up && server.stopping());
+  }
+  if (!state.has_failure_detection()) return;
+  peer_signs_.SetTimeouts({state.failure_detection().failure_timeout_ms(),
+                           state.failure_detection().stall_timeout_ms()});
 }
 
 absl::Status ShardHost::MakeShards(const ClusterView& view,
@@ -112,6 +129,7 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
   }
   PARAMO_RETURN_IF_ERROR(FindVoid(view, self));
   PARAMO_RETURN_IF_ERROR(LoadAll(shards));
+  ticked_lsns_.resize(shards.size());
   log_->Start(pointers);
   PARAMO_RETURN_IF_ERROR(MakeAnew(view));
   io_->Start(std::move(pointers));
@@ -366,10 +384,13 @@ void ShardHost::StopServing() {
 }
 
 void ShardHost::Tick() {
+  absl::Duration active_at = clock_.Now();
   for (;;) {
     {
       MutexLock lock(mu_);
-      if (!stopping_) wake_.WaitFor(mu_, kTickPeriod);
+      const bool idle = clock_.Now() - active_at > kIdleAfter &&
+                        !active_.load(std::memory_order_relaxed);
+      if (!stopping_) wake_.WaitFor(mu_, idle ? kIdleTickPeriod : kTickPeriod);
       if (stopping_) return;
     }
     const bool waiting = counters_.parked_pulls.Value() != 0 ||
@@ -380,15 +401,26 @@ void ShardHost::Tick() {
     const uint64_t version = VersionInForce();
     if (version != told_version_ && on_in_force_) on_in_force_();
     told_version_ = version;
+    const Together together;  // one message per peer for all heartbeats
     for (Shard* shard : shards()) {
-      shard->Post([shard, waiting] {
-        shard->WithReplica(
-            [](Replica& replica, absl::Duration now) { replica.Tick(now); });
-        if (waiting) shard->ExpireNow();
-        shard->ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
-      });
+      shard->Post([this, shard, waiting] { TickShard(*shard, waiting); });
+    }
+    if (active_.exchange(false, std::memory_order_relaxed) || waiting) {
+      active_at = clock_.Now();
     }
   }
+}
+
+void ShardHost::TickShard(Shard& shard, bool waiting) {
+  const Lsn last = shard.replica().last();
+  if (std::exchange(ticked_lsns_[shard.id()], last) != last ||
+      !shard.replica().IsIdle()) {
+    active_.store(true, std::memory_order_relaxed);
+  }
+  shard.WithReplica(
+      [](Replica& replica, absl::Duration now) { replica.Tick(now); });
+  if (waiting) shard.ExpireNow();
+  shard.ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
 }
 
 }  // namespace paramo

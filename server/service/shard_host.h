@@ -102,7 +102,9 @@ class ShardHost {
                     const LogRecovery& recovery) const;
   absl::Status NoteVanishedTables(const ClusterView& view);
   absl::Status ForgetTable(TableId table);
+  void NotePeers(const v1::ClusterState& state);
   void Tick();
+  void TickShard(Shard& shard, bool waiting);
 
   RowStore& rows_;
   std::vector<StoredShard> stored_;  // until the shards are made
@@ -119,6 +121,9 @@ class ShardHost {
   ShardCounters& counters_;
   const std::function<void()> on_in_force_;
   uint64_t told_version_ = 0;  // of the ticking thread
+  // Something happened since the last tick. Relaxed: it only sets the period.
+  std::atomic<bool> active_{false};
+  std::vector<Lsn> ticked_lsns_;  // by shard; each is used on its strand
   PeerSigns peer_signs_;
   std::atomic<size_t> parked_{0};  // shared by all shards
   RoundBoard round_board_;         // likewise

@@ -138,11 +138,11 @@ bool FlushProgress::Finished(const Outcome& outcome) {
   return true;
 }
 
-Lsn FlushProgress::ReleasableLsn(Lsn needed, uint64_t shard_bytes) {
+Lsn FlushProgress::ReleasableLsn(Lsn needed, uint64_t shard_bytes, bool keep) {
   while (PeerCaughtUp(needed)) swept_.pop_front();
   uint64_t lacking = log_bytes_;
   for (const Swept& swept : swept_) lacking += swept.log_bytes;
-  if (lacking > std::max(kPeerLogBytesMin, 4 * shard_bytes)) {
+  if (!keep && lacking > std::max(kPeerLogBytesMin, 4 * shard_bytes)) {
     swept_.clear();
     return stored_lsn_;
   }

@@ -63,7 +63,8 @@ class FlushProgress {
   }
   // The lsn up to which the log can be deleted. A peer that lacks several times
   // `shard_bytes` of log gets a checkpoint instead.
-  Lsn ReleasableLsn(Lsn needed, uint64_t shard_bytes);
+  // With `keep`, the log is kept however far the peer lags.
+  Lsn ReleasableLsn(Lsn needed, uint64_t shard_bytes, bool keep = false);
 
  private:
   struct Sweep {

@@ -200,6 +200,9 @@ class Shard final : public ReplicaListener, public FlushSource {
   }
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);
+  // Precedes the store's last write, which deletes rows that the replica's own
+  // state may need. After it succeeds, Install does not refuse the checkpoint.
+  absl::Status ConfirmInstall(Lsn lsn);
   void AbortInstall();
   absl::Status Install(const v1::ShardState& state,
                        std::vector<std::unique_ptr<TableShard>> tables);

@@ -45,7 +45,15 @@ absl::Status Shard::BeginInstall(HistoryId history, Epoch epoch) {
   return absl::OkStatus();
 }
 
+absl::Status Shard::ConfirmInstall(Lsn lsn) {
+  if (bootstrap_.installing() && replica_->ExpectCheckpoint(lsn)) {
+    return absl::OkStatus();
+  }
+  return absl::FailedPreconditionError("the checkpoint is not needed");
+}
+
 void Shard::AbortInstall() {
+  replica_->CancelCheckpoint();
   bootstrap_.AbortInstall();
   UpdateDirty();
 }

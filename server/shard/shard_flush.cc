@@ -90,7 +90,8 @@ void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
 // has that, more will have come.
 void Shard::ReleaseLog() {
   options_.port->Release(flush_.ReleasableLsn(
-      replica_->oldest_needed(), tables_.bytes() + jobs_.round_bytes()));
+      replica_->oldest_needed(), tables_.bytes() + jobs_.round_bytes(),
+      replica_->IsCopying()));
 }
 
 // Whether the records that are not applied go with the state. Those of a
