@@ -1,5 +1,7 @@
 #include "server/coordinator/loop.h"
 
+#include <algorithm>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -8,10 +10,14 @@
 namespace paramo {
 
 Loop::Loop(Core& core, AwakeTime& time,
-           std::function<void(const absl::Status&)> on_failed)
+           std::function<void(const absl::Status&)> on_failed,
+           const FailureTimes& times)
     : core_(core),
       time_(time),
       on_failed_(std::move(on_failed)),
+      tick_period_(std::clamp(times.ByHeartbeat(kDetectorPeriod),
+                              kDetectorPeriod,
+                              kAwakeStepMax - kDetectorPeriod)),
       loop_([this] { Run(); }),
       detector_([this] { Detect(); }) {}
 
@@ -69,7 +75,7 @@ void Loop::Run() {
 void Loop::Detect() {
   MutexLock lock(mu_);
   while (!stopping_) {
-    stopped_.WaitFor(mu_, kDetectorPeriod);
+    stopped_.WaitFor(mu_, tick_period_);
     absl::Duration now = time_.Now();
     // One tick at a time: a busy loop is not helped by a queue of them.
     if (stopping_ || std::exchange(tick_posted_, true)) continue;

@@ -2,7 +2,7 @@
 // and the detector, which makes time pass for it.
 //
 //   any thread --Post--> inbox --> loop: run all that is there, Commit once
-//   detector, every 20 ms: Core::Tick --> inbox
+//   detector, every 20 to 80 ms: Core::Tick --> inbox
 //
 // The detector is a thread of its own so that waking time goes on while the
 // loop waits for a slow disk; heartbeats reach Liveness without either.
@@ -31,7 +31,8 @@ class Loop {
   // All outlive the loop. `on_failed` is called once, from the loop, when the
   // store has failed: the process should end.
   Loop(Core& core, AwakeTime& time,
-       std::function<void(const absl::Status&)> on_failed);
+       std::function<void(const absl::Status&)> on_failed,
+       const FailureTimes& times = {});
   ~Loop();
 
   // Runs `command` in the next step.
@@ -54,6 +55,7 @@ class Loop {
   Core& core_;  // touched by the loop's thread only
   AwakeTime& time_;
   const std::function<void(const absl::Status&)> on_failed_;
+  const absl::Duration tick_period_;
 
   Mutex mu_;
   CondVar posted_;  // or stopping

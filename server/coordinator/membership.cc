@@ -20,6 +20,8 @@ ReplicaSetsOptions SetsOptions(const MembershipOptions& options) {
   sets.replicas = options.replicas;
   sets.servers_expected = options.servers_expected;
   sets.balance_after = options.balance_after;
+  sets.restart_grace = options.restart_grace;
+  sets.fence_wait = options.times.ByFailure(sets.fence_wait);
   // One past per cluster incarnation; never 0.
   sets.history = Mix64(options.cluster_incarnation) | 1;
   return sets;
@@ -37,6 +39,14 @@ std::vector<ServerLife> LivesOf(
 void ToProto(const ServerLife& life, v1::Replica* replica) {
   replica->set_server(life.server);
   replica->set_incarnation(life.incarnation);
+}
+
+uint32_t WholeMilliseconds(absl::Duration time) {
+  return static_cast<uint32_t>(absl::ToInt64Milliseconds(time));
+}
+
+std::set<ShardId> ReservedShards(const v1::Server& server) {
+  return {server.reserved_shards().begin(), server.reserved_shards().end()};
 }
 
 }  // namespace
@@ -99,11 +109,15 @@ void Membership::Reconcile(absl::Duration now) {
   ForEachUp([&](const v1::Server& server) {
     ServerUp(server, now, /*continues=*/0);
   });
+  for (const auto& [id, server] : servers_) {
+    if (server->stopping()) sets_.SetStopping(id, ReservedShards(*server), now);
+  }
   StoreChangedSets();
 }
 
 void Membership::ServerUp(const v1::Server& server, absl::Duration now,
                           uint64_t continues) {
+  sets_.SetZone(server.id(), server.zone());
   sets_.ServerUp(
       {server.id(), server.incarnation()}, now,
       {server.damaged_shards().begin(), server.damaged_shards().end()},
@@ -130,6 +144,11 @@ absl::Status Membership::CheckIdentity(
   }
   PARAMO_RETURN_IF_ERROR(
       ValidateText("build", request.build(), kBuildBytesMax));
+  constexpr size_t kLabelBytesMax = 253;  // of a DNS name
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("--name", request.name(), kLabelBytesMax));
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("--zone", request.zone(), kLabelBytesMax));
   if (request.server_id() == 0) return absl::OkStatus();
 
   const v1::Server* known = Find(request.server_id());
@@ -183,8 +202,18 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_status(v1::SERVER_STATUS_UP);
   server->clear_out_of_reach();
   *server->mutable_damaged_shards() = request.damaged_shards();
+  server->set_name(request.name());
+  server->set_zone(request.zone());
+  server->clear_stopping();
+  server->clear_reserved_shards();
+  if (server->replaced_by() != 0) {  // its disk was not lost after all
+    server->clear_replaced_by();
+    server->clear_drained();
+    sets_.SetDrained(server->id(), false);
+  }
   Store(*server);
   ServerUp(*server, now, request.continues());
+  DrainReplaced(server->name());
   StoreChangedSets();
 
   reply->set_cluster_id(options_.cluster_id);
@@ -203,7 +232,45 @@ bool Membership::MarkDown(uint32_t server, uint64_t incarnation,
   it->second->set_status(v1::SERVER_STATUS_DOWN);
   Store(*it->second);
   sets_.ServerDown({server, incarnation}, now);
+  DrainReplaced(it->second->name());
   return true;
+}
+
+// A server that is down while another runs under its name has lost its disk.
+// Drained, it stops counting as a failed server once no shard names it.
+void Membership::DrainReplaced(const std::string& name) {
+  if (name.empty()) return;
+  uint32_t successor = 0;
+  ForEachUp([&](const v1::Server& server) {
+    if (server.name() == name) successor = server.id();
+  });
+  if (successor == 0) return;
+  for (const auto& [id, server] : servers_) {
+    if (server->status() == v1::SERVER_STATUS_UP || server->drained() ||
+        server->name() != name) {
+      continue;
+    }
+    server->set_replaced_by(successor);
+    server->set_drained(true);
+    Store(*server);
+    sets_.SetDrained(id, true);
+    LogInfo("server %d replaces server %d as %s", successor, id, name);
+  }
+}
+
+void Membership::MarkStopping(uint32_t id, absl::Duration now) {
+  v1::Server& server = *servers_.at(id);
+  if (server.stopping() || server.status() != v1::SERVER_STATUS_UP) return;
+  server.set_stopping(true);
+  for (ShardId shard = 0; shard < options_.shard_count; ++shard) {
+    const std::vector<uint32_t> holders = ServersOf(shard);
+    if (std::find(holders.begin(), holders.end(), id) != holders.end()) {
+      server.add_reserved_shards(shard);
+    }
+  }
+  Store(server);
+  sets_.SetStopping(id, ReservedShards(server), now);
+  LogInfo("server %d is stopping", id);
 }
 
 absl::Status Membership::Transfer(ShardId shard, uint32_t server) {
@@ -244,6 +311,7 @@ absl::Status Membership::SetDrained(uint32_t id, bool drained) {
         "what it holds; start or undrain another one first"));
   }
   server.set_drained(drained);
+  server.clear_replaced_by();
   Store(server);
   sets_.SetDrained(id, drained);
   LogInfo("server %d is %s", id, drained ? "drained" : "drained no longer");
@@ -270,6 +338,7 @@ void Membership::SetReach(const std::map<ServerLife, Reach>& reach,
 
 void Membership::OnReports(const v1::HeartbeatRequest& beat,
                            absl::Duration now) {
+  if (beat.stopping()) MarkStopping(beat.server_id(), now);
   for (const v1::ReplicaReport& report : beat.replicas()) {
     ReplicaNews news;
     switch (report.kind()) {
@@ -317,6 +386,11 @@ void Membership::TellIfItWaits(const ReplicaNews& news) {
 void Membership::Tick(absl::Duration now) {
   sets_.Tick(now);
   StoreChangedSets();
+  for (const auto& [id, server] : servers_) {
+    if (server->reserved_shards().empty() || sets_.HasReservation(id)) continue;
+    server->clear_reserved_shards();
+    Store(*server);
+  }
   if (sets_.safe_mode() && !alarmed_) {
     LogError(
         "more than half of the servers look dead: nothing is moved until half "
@@ -394,6 +468,10 @@ void Membership::FillState(v1::ClusterState* state) const {
   state->set_cluster_incarnation(options_.cluster_incarnation);
   state->set_shard_count(options_.shard_count);
   state->set_replicas(options_.replicas);
+  v1::FailureDetection& times = *state->mutable_failure_detection();
+  times.set_heartbeat_interval_ms(WholeMilliseconds(options_.times.heartbeat));
+  times.set_failure_timeout_ms(WholeMilliseconds(options_.times.failure));
+  times.set_stall_timeout_ms(WholeMilliseconds(options_.times.stall));
   for (const auto& [id, server] : servers_) *state->add_servers() = *server;
   for (ShardId id = 0; id < options_.shard_count; ++id) {
     FillShard(id, state->add_shards());

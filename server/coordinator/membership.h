@@ -15,6 +15,7 @@
 #include "absl/strings/string_view.h"
 #include "absl/time/time.h"
 #include "server/coordinator/changes.h"
+#include "server/coordinator/placement/failure_times.h"
 #include "server/coordinator/placement/replica_sets.h"
 
 namespace paramo {
@@ -35,6 +36,8 @@ struct MembershipOptions {
   uint32_t replicas = 1;         // of a shard
   uint32_t min_insync = 1;       // fewer: pulls only
   absl::Duration balance_after;  // as in ReplicaSetsOptions
+  absl::Duration restart_grace = absl::ZeroDuration();  // likewise
+  FailureTimes times = {};
 };
 
 // Estimates the replication factor of a store that does not record it, from the
@@ -83,7 +86,7 @@ class Membership {
   // Of the servers that are up, those that do not answer where they serve.
   void SetReach(const std::map<ServerLife, Reach>& reach, absl::Duration now);
 
-  // What the replicas of a live server tell.
+  // What the replicas of a live server tell, and whether it is stopping.
   void OnReports(const v1::HeartbeatRequest& beat, absl::Duration now);
 
   // Time has passed: completes fences, replaces replicas.
@@ -109,6 +112,8 @@ class Membership {
   absl::Status CheckIdentity(const v1::RegisterServerRequest& request) const;
   // The server that asks, by id or, for a lost first reply, by incarnation.
   v1::Server* FindRegistered(const v1::RegisterServerRequest& request);
+  void MarkStopping(uint32_t id, absl::Duration now);
+  void DrainReplaced(const std::string& name);
   void TellIfItWaits(const ReplicaNews& news);
   void Store(const v1::Server& server);
   void ServerUp(const v1::Server& server, absl::Duration now,

@@ -18,6 +18,8 @@ namespace paramo {
 // leads no more: the next term starts from the store. Alone over an embedded
 // store, it has one term as long as the process.
 struct Term {
+  explicit Term(const FailureTimes& times = {}) : liveness(times) {}
+
   Liveness liveness;
   std::unique_ptr<Core> core;
   std::unique_ptr<Loop> loop;  // stopped before the term goes

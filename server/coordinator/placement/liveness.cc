@@ -15,8 +15,9 @@ constexpr size_t kProbesRemembered = 64;
 void Liveness::Track(uint32_t server, uint64_t incarnation, absl::Duration now,
                      absl::Duration grace) {
   MutexLock lock(mu_);
+  if (!servers_.contains(server)) applied_.insert(0);
   Server& entry = servers_[server];
-  if (entry.incarnation != incarnation) entry.applied_version = 0;
+  if (entry.incarnation != incarnation) SetApplied(entry, 0);
   entry.incarnation = incarnation;
   entry.last_heard = now;
   entry.grace = grace;
@@ -34,7 +35,20 @@ Liveness::Server* Liveness::Find(uint32_t server, uint64_t incarnation) {
 
 void Liveness::Forget(uint32_t server, uint64_t incarnation) {
   MutexLock lock(mu_);
-  if (Find(server, incarnation) != nullptr) servers_.erase(server);
+  const Server* const entry = Find(server, incarnation);
+  if (entry == nullptr) return;
+  applied_.erase(applied_.find(entry->applied_version));
+  servers_.erase(server);
+}
+
+void Liveness::SetApplied(Server& server, uint64_t version) {
+  applied_.erase(applied_.find(server.applied_version));
+  applied_.insert(server.applied_version = version);
+}
+
+uint64_t Liveness::AppliedByAll() const {
+  MutexLock lock(mu_);
+  return applied_.empty() ? ~uint64_t{0} : *applied_.begin();
 }
 
 absl::StatusOr<bool> Liveness::Hear(
@@ -58,7 +72,7 @@ absl::StatusOr<bool> Liveness::Hear(
     entry->worked_at = now;
   }
   if (applied_version <= entry->applied_version) return false;
-  entry->applied_version = applied_version;
+  SetApplied(*entry, applied_version);
   return true;
 }
 
@@ -103,11 +117,12 @@ size_t Liveness::Count() const {
 std::vector<Liveness::Silent> Liveness::FindSilent(absl::Duration now) const {
   std::vector<Silent> silent;
   MutexLock lock(mu_);
-  absl::Duration patience = kSuspicionTime;
+  const absl::Duration overdue = times_.ByHeartbeat(kOverdueTime);
+  absl::Duration patience = times_.failure;
   for (const auto& [id, server] : servers_) {
     const absl::Duration silence = server.SilentFor(now);
-    if (silence > kSuspicionTime - kOverdueTime && silence <= kSuspicionTime) {
-      patience = kSuspicionTime + kOverdueTime;
+    if (silence > times_.failure - overdue && silence <= times_.failure) {
+      patience = times_.failure + overdue;
     }
   }
   for (const auto& [id, server] : servers_) {
@@ -122,11 +137,12 @@ std::vector<Liveness::Silent> Liveness::FindSilent(absl::Duration now) const {
 std::vector<Liveness::Silent> Liveness::FindUnanswering(
     absl::Duration now) const {
   std::vector<Silent> unanswering;
+  const absl::Duration late = times_.ByHeartbeat(kProbeLate);
   MutexLock lock(mu_);
   for (const auto& [id, server] : servers_) {
     const absl::Duration silence =
         server.UnansweredFor(std::min(now, answer_at_));
-    if (silence > kProbeLate) {
+    if (silence > late) {
       unanswering.push_back({id, server.incarnation, silence});
     }
   }

@@ -7,36 +7,16 @@
 #include <cstdint>
 #include <deque>
 #include <map>
+#include <set>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
+#include "server/coordinator/placement/failure_times.h"
 
 namespace paramo {
-
-inline constexpr absl::Duration kHeartbeatPeriod = absl::Milliseconds(50);
-// Six heartbeats. A false suspicion costs a registration, never safety.
-inline constexpr absl::Duration kSuspicionTime = absl::Milliseconds(300);
-// While another server is overdue too, the silent ones get up to so much more:
-// whoever is cut off hears the last of all within a heartbeat's period, and is
-// to find them silent together.
-inline constexpr absl::Duration kOverdueTime = absl::Milliseconds(100);
-// A server hears of its registration once that is stored, and has things to do
-// before its first heartbeat: until then it is given so much more.
-inline constexpr absl::Duration kBeatGrace = absl::Seconds(1);
-// A probe passes through more threads than a heartbeat, so that a server, or a
-// coordinator, that starves is to be found silent before it is out of reach.
-inline constexpr absl::Duration kProbeSuspicion = absl::Milliseconds(350);
-// A server that has just registered may not serve yet, or its first connection
-// take a while: until it has answered once it is given so much more.
-inline constexpr absl::Duration kProbeGrace = absl::Seconds(2);
-// One that others reach, as its work shows, is busy: it is waited for so long.
-inline constexpr absl::Duration kBusyPatience = absl::Seconds(10);
-// Two probes and the way of one. A healthy server is late sometimes, which has
-// no consequence but that its primaries drop nobody meanwhile.
-inline constexpr absl::Duration kProbeLate = absl::Milliseconds(120);
 
 // Holds the servers that are up, and no others. Threads: any. Time is the
 // coordinator's waking time.
@@ -47,6 +27,11 @@ class Liveness {
     uint64_t incarnation;
     absl::Duration silence;
   };
+
+  Liveness() = default;
+  explicit Liveness(const FailureTimes& times) : times_(times) {}
+
+  const FailureTimes& times() const { return times_; }
 
   // The server registered at `now`, or was up when the coordinator started. Its
   // first heartbeat may take `grace` longer than others. Replaces an earlier
@@ -87,6 +72,8 @@ class Liveness {
 
   // Servers that are up and have not reported `version` as applied.
   std::vector<uint32_t> FindBehind(uint64_t version) const;
+  // The newest version that no server is behind.
+  uint64_t AppliedByAll() const;
 
  private:
   struct Server {
@@ -111,7 +98,12 @@ class Liveness {
   Server* Find(uint32_t server, uint64_t incarnation)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
+  void SetApplied(Server& server, uint64_t version)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+
+  const FailureTimes times_;
   mutable Mutex mu_;
+  std::multiset<uint64_t> applied_ ABSL_GUARDED_BY(mu_);  // one per server
   std::map<uint32_t, Server> servers_ ABSL_GUARDED_BY(mu_);
   absl::Duration answer_at_ ABSL_GUARDED_BY(mu_);  // the last one, of anybody
   std::map<uint32_t, uint64_t> open_rounds_ ABSL_GUARDED_BY(mu_);  // by job

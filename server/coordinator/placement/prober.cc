@@ -13,8 +13,6 @@
 namespace paramo {
 namespace {
 
-constexpr absl::Duration kProbePeriod = kHeartbeatPeriod;
-
 // A connection that was cut off comes back when TCP sends again, which it does
 // ever more rarely: a silent server is connected to anew this often.
 constexpr absl::Duration kReconnect = absl::Milliseconds(500);
@@ -50,7 +48,7 @@ void Prober::Run() {
   for (;;) {
     {
       MutexLock lock(mu_);
-      if (!stopping_) wake_.WaitFor(mu_, kProbePeriod);
+      if (!stopping_) wake_.WaitFor(mu_, liveness_.times().heartbeat);
       if (stopping_) return;
     }
     AskAll();
@@ -76,10 +74,12 @@ void Prober::Ask(uint64_t cluster_id, const v1::Server& server) {
   const absl::Duration now = time_.Now();
   const absl::Duration silence =
       liveness_.Asked(server.id(), server.incarnation(), now);
+  const FailureTimes& times = liveness_.times();
+  const absl::Duration timeout = times.ByFailure(kReconnect);
   Target& target = targets_[server.id()];
   if (target.channel == nullptr || target.incarnation != server.incarnation() ||
       target.channel->address() != server.address() ||
-      (silence > kSuspicionTime && now - target.connected_at > kReconnect)) {
+      (silence > times.failure && now - target.connected_at > timeout)) {
     target.incarnation = server.incarnation();
     target.connected_at = now;
     target.channel = Connect(cluster_id, server, now);
@@ -88,7 +88,7 @@ void Prober::Ask(uint64_t cluster_id, const v1::Server& server) {
   wire::RequestWriter nothing(id, cluster_id, kDeadlineMaxMs);
   nothing.Allocate();
   target.channel->Send(
-      id, nothing.Take(), kReconnect,
+      id, nothing.Take(), timeout,
       [this, now, server = server.id(),
        incarnation = server.incarnation()](const absl::StatusOr<Rope>& reply) {
         // A refusal is an answer too.
@@ -103,7 +103,7 @@ std::unique_ptr<DataChannel> Prober::Connect(uint64_t cluster_id,
   DataChannel::Options options;
   options.address = server.address();
   options.lane = "probe";
-  options.connect_timeout = 2 * kReconnect;
+  options.connect_timeout = 2 * liveness_.times().ByFailure(kReconnect);
   options.hello = [cluster_id] {
     wire::Hello hello;
     hello.cluster_id = cluster_id;

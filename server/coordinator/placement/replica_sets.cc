@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <functional>
+#include <tuple>
 #include <utility>
 
 #include "common/base/check.h"
@@ -9,9 +10,6 @@
 
 namespace paramo {
 namespace {
-
-// Answers after the first are awaited for so long.
-constexpr absl::Duration kFenceWait = absl::Milliseconds(100);
 
 // A server that went down n times of late gets no new replicas for
 // 100 ms x 2^n, at most hold_down_max; after the second it is as good as new.
@@ -35,7 +33,7 @@ ReplicaSets::ReplicaSets(const ReplicaSetsOptions& options)
 
 void ReplicaSets::Load(ShardId shard, ReplicaSet set) {
   PARAMO_CHECK(shard < sets_.size());
-  sets_[shard] = std::move(set);
+  Put(shard, std::move(set));
 }
 
 void ReplicaSets::Resume() {
@@ -53,7 +51,7 @@ void ReplicaSets::ServerUp(const ServerLife& life, absl::Duration now,
   }
   server.incarnation = life.incarnation;
   server.late = server.out_of_reach = false;  // until it is known
-  server.retired = false;
+  server.retired = server.stopping = false;
   AdoptAlone(life, damaged, continues);
   PlaceWhenComplete();
 }
@@ -66,9 +64,10 @@ void ReplicaSets::AdoptAlone(const ServerLife& life,
                              const std::set<ShardId>& damaged,
                              uint64_t continues) {
   for (ShardId shard = 0; shard < sets_.size(); ++shard) {
+    if (sets_[shard].in_sync.size() != 1) continue;
     ReplicaSet set = sets_[shard];
-    if (set.in_sync.size() != 1 || set.in_sync[0].server != life.server ||
-        set.in_sync[0] == life || damaged.contains(shard)) {
+    if (set.in_sync[0].server != life.server || set.in_sync[0] == life ||
+        damaged.contains(shard)) {
       continue;
     }
     if (options_.replicas > 1 && set.in_sync[0].incarnation != continues) {
@@ -93,7 +92,11 @@ void ReplicaSets::ServerDown(const ServerLife& life, absl::Duration now) {
   // It answers fences again when it is back. Of servers that stop one after the
   // other a shard would else go on with the one that answered first, alone.
   for (auto& [shard, fence] : fences_) fence.erase(life);
-  NoteFlap(it->second, now);
+  if (it->second.stopping) {
+    it->second.reserved_until = now + options_.restart_grace;
+  } else {
+    NoteFlap(it->second, now);
+  }
 }
 
 void ReplicaSets::NoteFlap(Server& server, absl::Duration now) {
@@ -167,12 +170,13 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
 
 void ReplicaSets::Tick(absl::Duration now) {
   NoteRetired();
+  ExpireReservations(now);
   const std::map<ShardId, Fence> under_way = fences_;
   for (const auto& [shard, fence] : under_way) TryCompleteFence(shard, now);
-  if (safe_mode()) return;
+  if (safe_mode()) return HandOverInSafeMode();
   FenceWherePrimaryIsGone();
   for (ShardId shard = 0; shard < sets_.size(); ++shard) {
-    LeaveDrainedPrimary(shard);
+    ReplaceLeavingPrimary(shard);
     EnsureReplicas(shard, now);
   }
   Balance(now);
@@ -197,12 +201,7 @@ bool ReplicaSets::safe_mode() const {
 void ReplicaSets::NoteRetired() {
   for (auto& [id, server] : servers_) {
     if (server.incarnation || !server.drained || server.retired) continue;
-    const uint32_t retiring = id;
-    server.retired =
-        std::none_of(sets_.begin(), sets_.end(), [&](const ReplicaSet& set) {
-          return NamesServer(set.in_sync, retiring) ||
-                 NamesServer(set.learners, retiring);
-        });
+    server.retired = counts_.Held(id) == 0;
   }
 }
 
@@ -266,8 +265,23 @@ std::optional<ServerLife> ReplicaSets::MemberOf(const ReplicaSet& set,
 void ReplicaSets::Change(ShardId shard, ReplicaSet set) {
   PARAMO_CHECK(!set.in_sync.empty());
   ++set.epoch;
-  sets_[shard] = std::move(set);
+  Put(shard, std::move(set));
   changed_.insert(shard);
+}
+
+void ReplicaSets::Put(ShardId shard, ReplicaSet set) {
+  Count(sets_[shard], -1);
+  Count(set, 1);
+  sets_[shard] = std::move(set);
+}
+
+void ReplicaSets::Count(const ReplicaSet& set, int change) {
+  counts_.AddPrimary(set.primary, change);
+  for (const auto* lives : {&set.in_sync, &set.learners}) {
+    for (const ServerLife& life : *lives) {
+      counts_.AddReplica(life.server, set.primary, change);
+    }
+  }
 }
 
 // Empty replicas are equal, so all of them are in sync from the beginning.
@@ -276,7 +290,7 @@ void ReplicaSets::PlaceWhenComplete() {
   size_t up = 0;
   for (const auto& [id, server] : servers_) {
     up += server.incarnation.has_value();
-    if (IsUp(server) && !server.drained) takers.push_back(id);
+    if (TakesShards(server)) takers.push_back(id);
   }
   if (takers.empty() || up < options_.servers_expected) return;
   // A crash may have left some shards placed: those stay where they are.
@@ -288,12 +302,13 @@ void ReplicaSets::PlaceWhenComplete() {
   // Backups are chosen when all primaries are there to be counted.
   const Assignment primaries = PlaceShards(takers, placed);
   for (ShardId shard = 0; shard < sets_.size(); ++shard) {
-    ReplicaSet& set = sets_[shard];
+    ReplicaSet set = sets_[shard];
     if (set.epoch != 0) continue;
     set.history = options_.history;
     set.primary = primaries[shard];
     set.term = 1;
     set.in_sync = {{set.primary, *servers_[set.primary].incarnation}};
+    Put(shard, std::move(set));
   }
   for (ShardId shard = 0; shard < sets_.size(); ++shard) {
     ReplicaSet set = sets_[shard];
@@ -314,8 +329,7 @@ void ReplicaSets::FenceWherePrimaryIsGone() {
     if (set.epoch == 0 || set.fencing) continue;
     const std::optional<ServerLife> primary = PrimaryOf(set);
     // With nobody to answer a fence, whoever comes back first starts one.
-    if (Offline(shard)) continue;
-    if (!primary || !IsUp(*primary)) StartFence(shard);
+    if ((!primary || !IsUp(*primary)) && !Offline(shard)) StartFence(shard);
   }
 }
 
@@ -347,7 +361,7 @@ void ReplicaSets::TryCompleteFence(ShardId shard, absl::Duration now) {
       std::min_element(answers.begin(), answers.end(), [](auto& a, auto& b) {
         return a.second.at < b.second.at;
       })->second.at;
-  if (!all && now - first < kFenceWait) return;
+  if (!all && now - first < options_.fence_wait) return;
   set.primary = ChoosePrimary(answers).server;
   set.fencing = false;
   set.term = set.epoch + 1;
@@ -366,31 +380,15 @@ void ReplicaSets::TryCompleteFence(ShardId shard, absl::Duration now) {
 // shards.
 ServerLife ReplicaSets::ChoosePrimary(const Fence& fence) const {
   const auto rank = [&](const std::pair<const ServerLife, Answer>& answer) {
-    return std::make_tuple(answer.second.last_epoch, answer.second.last_lsn,
-                           IsUp(answer.first), !IsDrained(answer.first),
-                           -CountLed(answer.first.server));
+    return std::make_tuple(
+        answer.second.last_epoch, answer.second.last_lsn, IsUp(answer.first),
+        !IsDrained(answer.first) && !IsStopping(answer.first),
+        -counts_.Led(answer.first.server));
   };
   const auto best = std::max_element(
       fence.begin(), fence.end(),
       [&](const auto& a, const auto& b) { return rank(a) < rank(b); });
   return best->first;
-}
-
-ptrdiff_t ReplicaSets::CountLed(uint32_t server) const {
-  return std::count_if(sets_.begin(), sets_.end(), [&](const ReplicaSet& set) {
-    return set.primary == server;
-  });
-}
-
-std::map<uint32_t, size_t> ReplicaSets::CountHeld(
-    std::optional<uint32_t> primary) const {
-  std::map<uint32_t, size_t> held;
-  for (const ReplicaSet& set : sets_) {
-    if (primary.value_or(set.primary) != set.primary) continue;
-    for (const ServerLife& life : set.in_sync) ++held[life.server];
-    for (const ServerLife& life : set.learners) ++held[life.server];
-  }
-  return held;
 }
 
 void ReplicaSets::Join(ShardId shard, const ServerLife& learner) {
@@ -414,6 +412,7 @@ void ReplicaSets::Drop(ShardId shard, const ServerLife& peer) {
 // One step towards the wanted number of live replicas on servers that stay.
 // Whoever is drained goes once they are there.
 void ReplicaSets::EnsureReplicas(ShardId shard, absl::Duration now) {
+  if (sets_[shard].learners.empty() && IsWhole(shard)) return;
   ReplicaSet set = sets_[shard];
   if (set.epoch == 0 || set.fencing || Offline(shard)) return;
   const auto useful = [&](const ServerLife& life) {
@@ -434,7 +433,9 @@ void ReplicaSets::EnsureReplicas(ShardId shard, absl::Duration now) {
   const bool unsettled = std::any_of(
       set.in_sync.begin(), set.in_sync.end(),
       [&](const ServerLife& life) { return OutOfReach(life.server); });
-  while (!unsettled && members + set.learners.size() < options_.replicas) {
+  const size_t awaited = CountAwaited(shard, UsefulServers(shard, set));
+  while (!unsettled &&
+         members + awaited + set.learners.size() < options_.replicas) {
     const std::optional<ServerLife> next = ChooseLearner(set, shard, now);
     if (!next) break;
     set.learners.push_back(*next);
@@ -444,22 +445,22 @@ void ReplicaSets::EnsureReplicas(ShardId shard, absl::Duration now) {
 
 // The live server without a replica of the shard that holds fewest replicas;
 // of equals, the one with fewest of its primary's shards, so that what a server
-// led is spread over the others when it dies.
+// led is spread over the others when it dies. Another zone, and then a
+// reservation, take precedence.
 std::optional<ServerLife> ReplicaSets::ChooseLearner(const ReplicaSet& set,
                                                      ShardId shard,
                                                      absl::Duration now) const {
-  std::map<uint32_t, size_t> held = CountHeld();
-  std::map<uint32_t, size_t> behind = CountHeld(set.primary);
+  const std::vector<uint32_t> present = UsefulServers(shard, set);
   std::optional<ServerLife> best;
-  std::pair<size_t, size_t> best_rank;
+  std::tuple<int, bool, int, int> best_rank;
   for (const auto& [id, server] : servers_) {
-    if (!IsUp(server) || server.drained || IsHeldDown(server, now)) {
-      continue;
-    }
+    if (!TakesShards(server) || IsHeldDown(server, now)) continue;
     const ServerLife life = {id, *server.incarnation};
     if (Names(set.in_sync, life) || NamesServer(set.learners, id)) continue;
     if (HasStopped(shard, life)) continue;
-    const std::pair<size_t, size_t> rank = {held[id], behind[id]};
+    const std::tuple rank = {zones_.CountSharing(id, present),
+                             !server.reserved.contains(shard), counts_.Held(id),
+                             counts_.HeldFor(id, set.primary)};
     if (!best || rank < best_rank) {
       best = life;
       best_rank = rank;

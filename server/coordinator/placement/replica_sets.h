@@ -12,6 +12,7 @@
 //   transfer -> primary = another of in_sync, a new term, + 1
 //   server drained -> its shards are transferred; a learner elsewhere, which
 //                     joins; out of in_sync, + 1
+//   server stopping -> its shards are transferred, and wait for its return
 //   nothing has failed for long -> primaries are balanced by transfers
 //   nobody is left, and an operator says from whom -> another history, + 1
 //
@@ -23,6 +24,7 @@
 #include <map>
 #include <optional>
 #include <set>
+#include <string>
 #include <utility>
 #include <vector>
 
@@ -30,6 +32,7 @@
 #include "absl/time/time.h"
 #include "common/base/ids.h"
 #include "server/coordinator/placement/balance.h"
+#include "server/coordinator/placement/replica_counts.h"
 
 namespace paramo {
 
@@ -83,6 +86,11 @@ struct ReplicaSetsOptions {
   // Replicas and primaries are spread evenly again when every shard has had all
   // its replicas for so long; 0 = never.
   absl::Duration balance_after;
+  // The replicas of a server that stopped in order are not replaced for so
+  // long.
+  absl::Duration restart_grace;
+  // After the first response to a fence, the others are awaited for so long.
+  absl::Duration fence_wait = absl::Milliseconds(100);
   // Seeded bugs, for tests/sim only.
   bool promote_lagging = false;   // a takeover chooses a learner
   bool transfer_lagging = false;  // a transfer goes to one
@@ -150,6 +158,19 @@ class ReplicaSets {
   // has been up once.
   void SetDrained(uint32_t server, bool drained);
 
+  // Replicas of a shard avoid sharing a zone. Call it before ServerUp.
+  void SetZone(uint32_t server, const std::string& zone) {
+    zones_.Set(server, zone);
+  }
+
+  // Until its next ServerUp the server gets nothing new and hands over what it
+  // leads. Once it is down, the `reserved` shards wait restart_grace for it.
+  void SetStopping(uint32_t server, std::set<ShardId> reserved,
+                   absl::Duration now);
+  bool HasReservation(uint32_t server) const {
+    return !servers_.at(server).reserved.empty();
+  }
+
   // ---- Reading --------------------------------------------------------------
 
   const std::vector<ReplicaSet>& sets() const { return sets_; }
@@ -175,6 +196,9 @@ class ReplicaSets {
     bool retired = false;  // as of the last tick
     int flaps = 0;         // times it went down of late
     absl::Duration flapped_at = -absl::InfiniteDuration();
+    bool stopping = false;
+    std::set<ShardId> reserved;
+    absl::Duration reserved_until;
   };
   struct Answer {
     Epoch last_epoch = 0;
@@ -187,6 +211,9 @@ class ReplicaSets {
   bool IsUp(const ServerLife& life) const;
   static bool IsUp(const Server& server) {
     return server.incarnation && !server.out_of_reach;
+  }
+  static bool TakesShards(const Server& server) {
+    return IsUp(server) && !server.drained && !server.stopping;
   }
   bool Answers(const ServerLife& life) const;
   void NoteRetired();
@@ -207,6 +234,8 @@ class ReplicaSets {
 
   // Every change of a set goes through here.
   void Change(ShardId shard, ReplicaSet set);
+  void Put(ShardId shard, ReplicaSet set);
+  void Count(const ReplicaSet& set, int change);
   void PlaceWhenComplete();
   void AdoptAlone(const ServerLife& life, const std::set<ShardId>& damaged,
                   uint64_t continues);
@@ -214,10 +243,6 @@ class ReplicaSets {
   void StartFence(ShardId shard);
   void TryCompleteFence(ShardId shard, absl::Duration now);
   ServerLife ChoosePrimary(const Fence& fence) const;
-  ptrdiff_t CountLed(uint32_t server) const;
-  // Replicas by server: of all shards, or of those that `primary` leads.
-  std::map<uint32_t, size_t> CountHeld(
-      std::optional<uint32_t> primary = std::nullopt) const;
   void Join(ShardId shard, const ServerLife& learner);
   void Drop(ShardId shard, const ServerLife& peer);
   void EnsureReplicas(ShardId shard, absl::Duration now);
@@ -230,7 +255,15 @@ class ReplicaSets {
   // replica_sets_move.cc
   absl::Status CheckExists(ShardId shard) const;
   void HandOver(ShardId shard, const ServerLife& successor);
-  void LeaveDrainedPrimary(ShardId shard);
+  void ReplaceLeavingPrimary(ShardId shard);
+  void HandOverInSafeMode();
+  bool IsStopping(const ServerLife& life) const;
+  void ExpireReservations(absl::Duration now);
+  // Counts the servers that are expected back with a replica of the shard.
+  size_t CountAwaited(ShardId shard,
+                      const std::vector<uint32_t>& present) const;
+  std::vector<uint32_t> UsefulServers(ShardId shard,
+                                      const ReplicaSet& set) const;
   void Balance(absl::Duration now);
   bool IsWhole(ShardId shard) const;
   std::vector<ShardLead> Leads() const;
@@ -247,6 +280,8 @@ class ReplicaSets {
   std::map<ShardId, Fence> fences_;     // under way
   std::set<std::pair<ShardId, ServerLife>> stopped_;
   std::set<ShardId> changed_;
+  ReplicaCounts counts_;  // of sets_
+  Zones zones_;
   std::optional<absl::Duration> whole_since_;  // every shard
   absl::Duration balanced_at_ = -absl::InfiniteDuration();
   // A learner that is to take the place of a backup on a fuller server.

@@ -6,7 +6,6 @@
 // that takes the successor's acknowledgement. So its log has all that is
 // committed, and its takeover goes on as after a fence.
 #include <algorithm>
-#include <map>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -48,7 +47,7 @@ absl::Status ReplicaSets::Transfer(ShardId shard, uint32_t server) {
         "server ", server, " has no replica of shard ", shard,
         " that is in sync; `paramo shard describe ", shard, "` says who has"));
   }
-  if (!IsUseful(shard, *successor)) {
+  if (!IsUseful(shard, *successor) || IsStopping(*successor)) {
     return absl::FailedPreconditionError(absl::StrCat(
         "the replica of shard ", shard, " on server ", server,
         " is down, out of reach, drained or has stopped; choose another"));
@@ -73,21 +72,74 @@ void ReplicaSets::SetDrained(uint32_t server, bool drained) {
   if (!drained) servers_[server].retired = false;
 }
 
+void ReplicaSets::SetStopping(uint32_t server, std::set<ShardId> reserved,
+                              absl::Duration now) {
+  Server& entry = servers_[server];
+  entry.stopping = true;
+  entry.reserved = std::move(reserved);
+  entry.reserved_until = now + options_.restart_grace;
+}
+
+bool ReplicaSets::IsStopping(const ServerLife& life) const {
+  const auto server = servers_.find(life.server);
+  return server != servers_.end() && server->second.stopping;
+}
+
+// The grace begins when the server is down.
+void ReplicaSets::ExpireReservations(absl::Duration now) {
+  for (auto& [id, server] : servers_) {
+    if (server.stopping && server.incarnation) continue;
+    if (server.drained || now >= server.reserved_until) server.reserved.clear();
+  }
+}
+
+size_t ReplicaSets::CountAwaited(ShardId shard,
+                                 const std::vector<uint32_t>& present) const {
+  size_t awaited = 0;
+  for (const auto& [id, server] : servers_) {
+    awaited += server.stopping && server.reserved.contains(shard) &&
+               std::find(present.begin(), present.end(), id) == present.end();
+  }
+  return awaited;
+}
+
+std::vector<uint32_t> ReplicaSets::UsefulServers(ShardId shard,
+                                                 const ReplicaSet& set) const {
+  std::vector<uint32_t> servers;
+  for (const auto* lives : {&set.in_sync, &set.learners}) {
+    for (const ServerLife& life : *lives) {
+      if (IsUseful(shard, life)) servers.push_back(life.server);
+    }
+  }
+  return servers;
+}
+
 // To the member that leads fewest. Where all others are missing or behind, this
 // waits for a learner to join.
-void ReplicaSets::LeaveDrainedPrimary(ShardId shard) {
+void ReplicaSets::ReplaceLeavingPrimary(ShardId shard) {
   const ReplicaSet& set = sets_[shard];
   if (set.fencing) return;
   const std::optional<ServerLife> primary = PrimaryOf(set);
-  if (!primary || !IsDrained(*primary)) return;
+  if (!primary || !(IsDrained(*primary) || IsStopping(*primary))) return;
   std::optional<ServerLife> successor;
   for (const ServerLife& life : set.in_sync) {
-    if (!IsUseful(shard, life)) continue;
-    if (!successor || CountLed(life.server) < CountLed(successor->server)) {
+    if (!IsUseful(shard, life) || IsStopping(life)) continue;
+    if (!successor ||
+        counts_.Led(life.server) < counts_.Led(successor->server)) {
       successor = life;
     }
   }
   if (successor) HandOver(shard, *successor);
+}
+
+// The primary itself asks for this, so it rests on no suspicion (rule 3.9).
+void ReplicaSets::HandOverInSafeMode() {
+  for (ShardId shard = 0; shard < sets_.size(); ++shard) {
+    const std::optional<ServerLife> primary = PrimaryOf(sets_[shard]);
+    if (primary && IsUp(*primary) && IsStopping(*primary)) {
+      ReplaceLeavingPrimary(shard);
+    }
+  }
 }
 
 // One step at a time, each only while everything is well.
@@ -118,30 +170,36 @@ bool ReplicaSets::IsWhole(ShardId shard) const {
   return set.epoch != 0 && !set.fencing &&
          (set.learners.empty() || IsMoving(shard)) &&
          set.in_sync.size() >= options_.replicas &&
-         std::all_of(
-             set.in_sync.begin(), set.in_sync.end(),
-             [&](const ServerLife& life) { return IsUseful(shard, life); });
+         std::all_of(set.in_sync.begin(), set.in_sync.end(),
+                     [&](const ServerLife& life) {
+                       return IsUseful(shard, life) && !IsStopping(life);
+                     });
 }
 
 // A replica that has moved, or a drain that was called off, leaves one more
 // than wanted, which every push waits for. The one on the fullest server goes;
-// of equals, the youngest.
+// of equals, the youngest. One that shares a zone goes before those.
 bool ReplicaSets::DropSurplus() {
   for (ShardId shard = 0; shard < sets_.size(); ++shard) {
     if (sets_[shard].in_sync.size() <= options_.replicas) continue;
     ReplicaSet set = sets_[shard];
-    std::map<uint32_t, size_t> held = CountHeld();
+    const std::vector<uint32_t> present = UsefulServers(shard, set);
+    const auto crowding = [&](uint32_t server) {
+      return std::pair(zones_.CountSharing(server, present),
+                       counts_.Held(server));
+    };
     auto surplus = set.in_sync.end();
     for (auto it = set.in_sync.begin(); it != set.in_sync.end(); ++it) {
       if (it->server == set.primary) continue;
       if (surplus == set.in_sync.end() ||
-          held[it->server] >= held[surplus->server]) {
+          crowding(it->server) >= crowding(surplus->server)) {
         surplus = it;
       }
     }
     // A shard's only replica moves by handing over first; the next step drops
     // the former primary.
-    if (options_.replicas == 1 && held[set.primary] > held[surplus->server]) {
+    if (options_.replicas == 1 &&
+        crowding(set.primary) > crowding(surplus->server)) {
       HandOver(shard, *surplus);
       return true;
     }
@@ -169,10 +227,10 @@ std::vector<ShardLead> ReplicaSets::Leads() const {
 bool ReplicaSets::MoveReplica(absl::Duration now) {
   std::vector<uint32_t> takers;
   for (const auto& [id, server] : servers_) {
-    if (!IsUp(server) || server.drained) continue;
-    if (!IsHeldDown(server, now)) takers.push_back(id);
+    if (TakesShards(server) && !IsHeldDown(server, now)) takers.push_back(id);
   }
-  const std::optional<ReplicaMove> move = NextReplicaMove(takers, Leads());
+  const std::optional<ReplicaMove> move =
+      NextReplicaMove(takers, Leads(), zones_);
   if (!move) return false;
   const ServerLife to = {move->to, *servers_[move->to].incarnation};
   if (HasStopped(move->shard, to)) return false;
@@ -186,7 +244,7 @@ bool ReplicaSets::MoveReplica(absl::Duration now) {
 void ReplicaSets::MovePrimary() {
   std::vector<uint32_t> servers;
   for (const auto& [id, server] : servers_) {
-    if (IsUp(server) && !server.drained) servers.push_back(id);
+    if (TakesShards(server)) servers.push_back(id);
   }
   const std::optional<PrimaryMove> move = NextPrimaryMove(servers, Leads());
   if (!move) return;
