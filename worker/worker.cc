@@ -75,6 +75,11 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
     ReplicatedTrainer trainer(options, *checkpoint);
     return LeaveJob(job, trainer.Run(cluster, network));
   }
+  std::optional<PushCompression> compression;
+  if (options.residuals != nullptr) {
+    options.compression = &compression.emplace(cluster, options.work->job,
+                                               *membership, *options.residuals);
+  }
   Trainer trainer(options);
   return LeaveJob(job, trainer.Run());
 }
@@ -100,6 +105,12 @@ absl::Status RunDataParallel(const WorkerOptions& options,
                             Checkpoint::Open(*cluster, work.job, created));
   }
   PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
+  std::optional<ResidualStore> residuals;
+  if (work.job.compress.has_residuals) {
+    PARAMO_ASSIGN_OR_RETURN(residuals,
+                            ResidualStore::Open(*cluster, work.job, created));
+    common.residuals = &*residuals;
+  }
 
   return RunMemberships(*cluster, work.job, stop, [&](Job& job) {
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());

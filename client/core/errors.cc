@@ -64,6 +64,10 @@ bool MayBeApplied(const Progress& progress) {
 // Returns what the servers certainly did not use to the residuals.
 void SettleResiduals(const Call& call) {
   using Gradient = ErrorFeedback::Gradient;
+  // A round ignores a step that ends without examples.
+  const bool empty_step =
+      call.examples == 0 &&
+      std::ranges::any_of(call.parcels, &Parcel::end_of_clock);
   for (size_t i = 0; i < call.parcels.size(); ++i) {
     const Parcel& parcel = call.parcels[i];
     if (parcel.part == Parcel::kNoPart) continue;
@@ -71,8 +75,7 @@ void SettleResiduals(const Call& call) {
     if (part.feedback == nullptr) continue;
     const Progress& progress = call.progress[i];
     const auto outcome = static_cast<Outcome>(progress.answer.outcome);
-    // A round ignores a step without examples.
-    const bool ignored = outcome == Outcome::kAccumulated && call.examples == 0;
+    const bool ignored = outcome == Outcome::kAccumulated && empty_step;
     if (progress.error.ok() ? ignored : !MayBeApplied(progress)) {
       part.feedback->TakeBack(part, parcel, Gradient::kDiscard);
     } else if (outcome == Outcome::kDropped) {

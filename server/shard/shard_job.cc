@@ -1,5 +1,6 @@
 #include "server/shard/shard_job.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -16,8 +17,7 @@ bool TakesPart(const MemberView& member) {
   return member.live() || (member.left && member.undecided());
 }
 
-void SaveContribution(const Contribution& part, uint32_t dim,
-                      v1::Contribution& out) {
+void SaveContribution(const Contribution& part, v1::Contribution& out) {
   out.set_table(part.table);
   out.set_examples(part.examples);
   out.set_keys(reinterpret_cast<const char*>(part.keys.data()),
@@ -25,7 +25,7 @@ void SaveContribution(const Contribution& part, uint32_t dim,
   std::string& values = *out.mutable_values();
   for (const float* row : part.rows) {
     values.append(reinterpret_cast<const char*>(row),
-                  EncodedBytes(*part.codec, row, dim));
+                  part.bytes / part.keys.size() - sizeof(Key));
   }
   out.set_codec(part.codec->id);
   if (part.lr_scale != 1) out.set_lr_scale(part.lr_scale);
@@ -56,6 +56,17 @@ absl::StatusOr<Contribution> RestoreContribution(const v1::Contribution& in) {
   PARAMO_ASSIGN_OR_RETURN(part.codec, FindPushCodec(in.codec()));
   part.data = std::move(data);
   return part;
+}
+
+// Compressed rows contain sizes and indices, which decoding trusts. `dim` is 0
+// for a dropped table, whose rows are never decoded.
+bool IsDecodable(const Contribution& part, size_t row_bytes, uint32_t dim) {
+  if (!part.codec->needs_memory || dim == 0) return true;
+  return row_bytes >= kTopKHeaderBytes &&
+         std::ranges::all_of(part.rows, [&](const float* row) {
+           return EncodedBytes(*part.codec, row, dim) == row_bytes &&
+                  part.codec->valid(reinterpret_cast<const uint8_t*>(row), dim);
+         });
 }
 
 }  // namespace
@@ -251,7 +262,7 @@ void ShardJob::Save(v1::JobSyncState& proto) const {
         const TableShard* table = context_.tables.Find(part.table);
         if (table == nullptr) continue;
         v1::Contribution& out = *proto.add_contributions();
-        SaveContribution(part, table->config().dim, out);
+        SaveContribution(part, out);
         out.set_clock(clock);
         out.set_worker(worker);
       }
@@ -289,7 +300,11 @@ absl::Status ShardJob::Restore(const v1::JobSyncState& proto) {
       continue;
     }
     PARAMO_ASSIGN_OR_RETURN(Contribution part, RestoreContribution(saved));
-    context_.memory.Keep(part, saved.values().size() / part.rows.size());
+    const size_t row_bytes = saved.values().size() / part.rows.size();
+    if (!IsDecodable(part, row_bytes, context_.tables.DimOf(part.table))) {
+      return absl::DataLossError("saved contribution has an invalid row");
+    }
+    context_.memory.Keep(part, row_bytes);
     rounds_.Add(saved.clock(), saved.worker(), std::move(part));
   }
   return absl::OkStatus();

@@ -11,10 +11,27 @@ constexpr size_t kBucketFloatsMin = 32 << 10;
 
 }  // namespace
 
-GradientReducer::GradientReducer(const std::vector<size_t>& sizes)
+GradientReducer::GradientReducer(const std::vector<Tensor>& tensors,
+                                 const CompressSettings& compress)
     : offsets_{0} {
-  for (const size_t size : sizes) offsets_.push_back(offsets_.back() + size);
+  for (const Tensor& tensor : tensors) {
+    offsets_.push_back(offsets_.back() + tensor.size());
+  }
   sum_.resize(offsets_.back());
+  size_t end = sum_.size();
+  std::vector<CompressedAllReduce::Shape> shapes;
+  for (size_t first = tensors.size(); first-- > 0;) {
+    shapes.insert(shapes.begin(), tensors[first].shape());
+    const auto bucket = sum().first(end).subspan(offsets_[first]);
+    // PowerSGD's messages are small enough for a single bucket.
+    const bool full =
+        !compress.has_residuals && bucket.size() >= kBucketFloatsMin;
+    if (first > 0 && !full) continue;
+    buckets_.push_back(
+        {first, bucket, *CompressedAllReduce::Create(compress.method, shapes)});
+    shapes.clear();
+    end = offsets_[first];
+  }
 }
 
 void GradientReducer::Clear() { std::ranges::fill(sum_, 0.0F); }
@@ -27,10 +44,10 @@ void GradientReducer::Add(size_t tensor, float weight,
   }
 }
 
-void GradientReducer::Start(Collective& collective) {
+void GradientReducer::Start(Collective& collective, uint64_t step) {
   Release(offsets_.size() - 1);
-  reducing_ = std::async(std::launch::async, [this, &collective] {
-    return ReduceBuckets(collective);
+  reducing_ = std::async(std::launch::async, [this, &collective, step] {
+    return ReduceBuckets(collective, step);
   });
 }
 
@@ -45,18 +62,14 @@ Status GradientReducer::Finish() {
   return reducing_.get();
 }
 
-Status GradientReducer::ReduceBuckets(Collective& collective) {
-  size_t end = sum_.size();
-  for (size_t first = offsets_.size() - 1; first-- > 0;) {
-    const auto bucket = sum().first(end).subspan(offsets_[first]);
-    if (first > 0 && bucket.size() < kBucketFloatsMin) continue;
+Status GradientReducer::ReduceBuckets(Collective& collective, uint64_t step) {
+  for (const Bucket& bucket : buckets_) {
     {
       MutexLock lock(mu_);
-      while (released_ > first) changed_.Wait(mu_);
+      while (released_ > bucket.first) changed_.Wait(mu_);
     }
-    Status status = collective.AllReduce(bucket, bucket, ReduceOp::kSum);
+    Status status = bucket.reducer->Sum(collective, bucket.sum, step);
     if (!status.ok()) return status;
-    end = offsets_[first];
   }
   return {};
 }

@@ -4,11 +4,13 @@
 
 #include <cstddef>
 #include <future>
+#include <memory>
 #include <span>
 #include <vector>
 
 #include "common/base/mutex.h"
-#include "paramo/collective.h"
+#include "paramo/compression.h"
+#include "worker/step/job_compress.h"
 
 namespace paramo {
 
@@ -20,13 +22,13 @@ namespace paramo {
 // Threads: one. From Start to Finish another thread uses the collective.
 class GradientReducer {
  public:
-  // `sizes` has the number of elements of each tensor.
-  explicit GradientReducer(const std::vector<size_t>& sizes);
+  GradientReducer(const std::vector<Tensor>& tensors,
+                  const CompressSettings& compress);
 
   void Clear();
   void Add(size_t tensor, float weight, std::span<const float> gradient);
 
-  void Start(Collective& collective);
+  void Start(Collective& collective, uint64_t step);
   // Declares that tensor `first` and all later ones get no further Add.
   void Release(size_t first);
   // Releases all tensors and waits. Errors: those of AllReduce.
@@ -35,11 +37,23 @@ class GradientReducer {
   // Of all tensors in order. Valid after Finish has succeeded.
   std::span<float> sum() { return sum_; }
 
+  // As CompressedAllReduce::StateAt. Not between Start and Finish.
+  std::span<float> ResidualsAt(uint64_t step) {
+    return buckets_[0].reducer->StateAt(step);
+  }
+
  private:
-  Status ReduceBuckets(Collective& collective);
+  struct Bucket {
+    size_t first;  // tensor
+    std::span<float> sum;
+    std::unique_ptr<CompressedAllReduce> reducer;
+  };
+
+  Status ReduceBuckets(Collective& collective, uint64_t step);
 
   std::vector<size_t> offsets_;  // of each tensor in sum_, then its size
   std::vector<float> sum_;
+  std::vector<Bucket> buckets_;
 
   Mutex mu_;
   CondVar changed_;

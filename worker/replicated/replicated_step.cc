@@ -15,12 +15,6 @@ namespace {
 // Gradients are copied out of the StepWork, so one of its sides is enough.
 constexpr int kSide = 0;
 
-std::vector<size_t> SizesOf(const std::vector<Tensor>& tensors) {
-  std::vector<size_t> sizes(tensors.size());
-  std::ranges::transform(tensors, sizes.begin(), &Tensor::size);
-  return sizes;
-}
-
 absl::Status CheckLoss(const Workload& work, double loss, uint64_t step) {
   PARAMO_RETURN_IF_ERROR(work.device_status());
   if (std::isfinite(loss)) return absl::OkStatus();
@@ -39,7 +33,7 @@ ReplicatedStep::ReplicatedStep(const TrainerOptions& options,
              options.work->job.workers),
       reader_(*options.work->train, lanes_.plan()),
       replica_(work_.tensors()),
-      reducer_(SizesOf(work_.tensors())) {
+      reducer_(work_.tensors(), options.work->job.compress) {
   if (options.work->job.strategy == Strategy::kHybrid) {
     embeddings_.emplace(*options.job, std::move(check));
   }
@@ -94,7 +88,7 @@ absl::StatusOr<ReplicatedStep::Outcome> ReplicatedStep::Compute(
   outcome.examples = lanes_.CountExamples(own);
   if (own.empty()) {
     PARAMO_RETURN_IF_ERROR(Flush(step));
-    reducer_.Start(group);
+    reducer_.Start(group, step);
   }
   for (size_t i = 0; i < own.size(); ++i) {
     const bool last = i + 1 == own.size();
@@ -104,7 +98,7 @@ absl::StatusOr<ReplicatedStep::Outcome> ReplicatedStep::Compute(
 
     const absl::Duration began = time_.Now();
     weight_ = static_cast<float>(batch_.size) / total;
-    if (last) reducer_.Start(group);
+    if (last) reducer_.Start(group, step);
     const double loss = work_.Gradients(batch_, step, kSide);
     if (absl::Status status = CheckLoss(*options_.work, loss, step);
         !status.ok()) {

@@ -34,6 +34,9 @@ class ReplicatedStep {
   ~ReplicatedStep();
 
   LocalReplica& replica() { return replica_; }
+  std::span<float> ResidualsAt(uint64_t step) {
+    return reducer_.ResidualsAt(step);
+  }
 
   // The epoch that `step` belongs to, or nothing after the last step.
   std::optional<uint64_t> EpochOf(uint64_t step);

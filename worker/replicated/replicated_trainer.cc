@@ -43,7 +43,9 @@ absl::Status ReplicatedTrainer::RunGeneration() {
     PARAMO_RETURN_IF_ERROR(Check());
     const absl::Duration began = time_.Now();
     PARAMO_ASSIGN_OR_RETURN(auto outcome, work_.Compute(*group_, *step_));
-    if (group_->rank() == 0) PARAMO_RETURN_IF_ERROR(Lead(*epoch));
+    bool snapshot = group_->snapshot_pending();
+    PARAMO_RETURN_IF_ERROR(SaveResiduals(*epoch, snapshot));
+    if (group_->rank() == 0) PARAMO_RETURN_IF_ERROR(Lead(*epoch, snapshot));
     const absl::Duration applying = time_.Now();
     PARAMO_RETURN_IF_ERROR(work_.Apply(*step_));
     outcome.times.Add(StepPhase::kCompute, applying, time_.Now());
@@ -70,6 +72,7 @@ absl::Status ReplicatedTrainer::Synchronize() {
   PARAMO_RETURN_IF_ERROR(
       FromClient(group_->Broadcast(work_.replica().state(), source)));
   step_ = std::max<uint64_t>(step[0], first);
+  PARAMO_RETURN_IF_ERROR(LoadResiduals(step[0]));
   if (std::cmp_less(step[0], first)) {
     LogWarning(
         "the embeddings are at step %d; the dense layers continue from their "
@@ -82,14 +85,46 @@ absl::Status ReplicatedTrainer::Synchronize() {
   return absl::OkStatus();
 }
 
+// Residuals of another step than the dense state's would apply gradients twice.
+absl::Status ReplicatedTrainer::LoadResiduals(uint64_t step) {
+  const ResidualStore* store = options_.residuals;
+  if (store == nullptr) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto saved, store->FetchStep(job_));
+  const bool handed_over = saved == ResidualStore::kAnyStep;
+  if (!handed_over && saved != step) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(store->Load(job_, work_.ResidualsAt(*step_)));
+  return handed_over ? store->Clear(job_) : absl::OkStatus();
+}
+
+// Every rank saves its residuals before rank 0 saves a checkpoint. Replaces
+// `snapshot` with rank 0's.
+absl::Status ReplicatedTrainer::SaveResiduals(uint64_t epoch, bool& snapshot) {
+  if (options_.residuals == nullptr) return absl::OkStatus();
+  uint8_t pending[] = {snapshot};
+  PARAMO_RETURN_IF_ERROR(FromClient(group_->Broadcast(pending, /*root=*/0)));
+  snapshot = pending[0] != 0;
+  const uint64_t step = *step_;
+  const bool due = step > 0 && (snapshot || epoch > work_.EpochOf(step - 1) ||
+                                step % file_.checkpoint_steps == 0);
+  if (!due) return absl::OkStatus();
+  absl::Status status =
+      options_.residuals->Save(job_, step, work_.ResidualsAt(step));
+  if (!status.ok()) {
+    if (!IsTransient(status)) return status;
+    LogWarning("cannot save residuals: %s", ToString(status));
+  }
+  const std::span<float> barrier;
+  return FromClient(group_->AllGather(barrier, barrier));
+}
+
 // Rank 0's duties between Compute and Apply. All ranks have pushed the previous
 // step and this rank holds back the current round, so the embeddings are at the
 // same step as the replica.
-absl::Status ReplicatedTrainer::Lead(uint64_t epoch) {
+absl::Status ReplicatedTrainer::Lead(uint64_t epoch, bool snapshot) {
   const uint64_t step = *step_;
   if (step < work_.first_step()) return absl::OkStatus();
   absl::Status status;
-  if (group_->snapshot_pending()) {
+  if (snapshot) {
     status = checkpoint_.Publish(job_, work_.replica(), step);
     if (status.ok()) group_->AwaitSnapshot(step);
   }
@@ -137,9 +172,14 @@ absl::Status ReplicatedTrainer::Finish() {
 void ReplicatedTrainer::SaveBeforeStopping() {
   if (!step_ || !job_.member()) return;
   work_.Flush(*step_).IgnoreError();  // leaving the job waits for the response
-  if (group_->rank() != 0) return;
-  const absl::Status status =
-      checkpoint_.Publish(job_, work_.replica(), *step_);
+  absl::Status status;
+  if (group_->rank() == 0) {
+    status = checkpoint_.Publish(job_, work_.replica(), *step_);
+  }
+  if (status.ok() && options_.residuals != nullptr) {
+    status = options_.residuals->Save(job_, ResidualStore::kAnyStep,
+                                      work_.ResidualsAt(*step_));
+  }
   if (!status.ok())
     LogWarning("cannot save step %d: %s", *step_, ToString(status));
 }

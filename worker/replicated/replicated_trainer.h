@@ -22,7 +22,9 @@ class ReplicatedTrainer final : public GroupTrainer {
   absl::Status RunGenerations();
   absl::Status RunGeneration();
   absl::Status Synchronize();
-  absl::Status Lead(uint64_t epoch);
+  absl::Status LoadResiduals(uint64_t step);
+  absl::Status SaveResiduals(uint64_t epoch, bool& snapshot);
+  absl::Status Lead(uint64_t epoch, bool snapshot);
   absl::Status Evaluate(uint64_t epochs_done);
   absl::Status Finish();
   void SaveBeforeStopping();

@@ -7,7 +7,8 @@ paramo_library(worker/step
           cluster_tables.cc job_data.cc job_identity.cc saved_tables.cc
           job_compress.cc job_federated.cc job_gossip.cc job_parallel.cc
           pipeline_plan.cc
+          push_compression.cc residual_store.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_model
-  PRIVATE_DEPS paramo::common_tensor_file paramo::client_core paramo::common_hash
+  PRIVATE_DEPS paramo::common_tensor_file paramo::client_collective paramo::common_hash
                paramo::common_config)

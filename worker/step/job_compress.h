@@ -1,6 +1,8 @@
 // The job file's key `compress`.
 #pragma once
 
+#include <string>
+
 #include "absl/status/status.h"
 
 namespace paramo {
@@ -9,7 +11,10 @@ struct JobFile;
 struct YamlNode;
 class YamlMap;
 
-struct CompressSettings {};
+struct CompressSettings {
+  std::string method = "none";  // as Compression::Parse takes it
+  bool has_residuals = false;
+};
 
 // `map` is the top level of the file.
 void ReadCompress(YamlMap& map, JobFile& job);

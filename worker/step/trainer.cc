@@ -49,7 +49,10 @@ bool Trainer::stopping() const {
 absl::StatusOr<Trainer::Ending> Trainer::Run() {
   const absl::Status status = Loop();
   if (status.ok()) return Ending::kDone;
-  if (stopping() || absl::IsCancelled(status)) return Ending::kStopped;
+  if (stopping() || absl::IsCancelled(status)) {
+    SaveResiduals();
+    return Ending::kStopped;
+  }
   // What a new membership mends: this one is over (a data or control call says
   // NOT_FOUND or FAILED_PRECONDITION), or a push is half done.
   if (!job_.member() || absl::IsAborted(status) ||
@@ -63,10 +66,14 @@ absl::StatusOr<Trainer::Ending> Trainer::Run() {
 
 absl::Status Trainer::Loop() {
   PARAMO_RETURN_IF_ERROR(MeetAt("start"));
+  if (options_.compression != nullptr) {
+    PARAMO_RETURN_IF_ERROR(options_.compression->Start(work_.tensors()));
+  }
   last_step_at_ = time_.Now();
   if (work_.pulls_ahead()) StartPull(clock_);
   while (!stopping()) {
     ReportProgress();
+    PARAMO_RETURN_IF_ERROR(JoinSnapshot());
     const absl::Duration asked = time_.Now();
     const Result<BatchFeed::Item> item = job_.feed().Next(clock_, kSlice);
     times_.Add(StepPhase::kInput, asked, time_.Now());
@@ -165,6 +172,7 @@ absl::Status Trainer::AwaitPull() {
     const absl::Duration waiting = time_.Now();
     while (!pull_.wait_for(kSlice)) {
       if (stopping()) return absl::CancelledError("asked to stop");
+      PARAMO_RETURN_IF_ERROR(JoinSnapshot());  // a peer may be pausing for it
     }
     CountPull(time_.Now() - waiting);
     const absl::Status status = FromClient(pull_.get());
@@ -200,7 +208,9 @@ void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
   step.examples = examples;
   step.data_position = data_position;
   const absl::Duration sending = time_.Now();
-  push_ = job_.Push(parts, step);
+  push_ = options_.compression == nullptr || parts.empty()
+              ? job_.Push(parts, step)
+              : job_.Push(options_.compression->Compress(parts, clock_), step);
   times_.Add(StepPhase::kPush, sending, time_.Now());
   push_has_batch_ = false;
   progress_.clock = clock_;
@@ -224,6 +234,24 @@ absl::Status Trainer::SettlePush() {
     clock_ = ack->clock;
   }
   return absl::OkStatus();
+}
+
+absl::Status Trainer::JoinSnapshot() {
+  PushCompression* compression = options_.compression;
+  if (compression == nullptr || !compression->snapshot_pending() ||
+      (push_.valid() && !push_.wait_for(kStopGrace))) {
+    return absl::OkStatus();
+  }
+  return compression->JoinSnapshot();
+}
+
+void Trainer::SaveResiduals() {
+  if (options_.compression == nullptr || !job_.member()) return;
+  const absl::Status status =
+      push_.valid() && !push_.wait_for(kStopGrace)
+          ? absl::DeadlineExceededError("the last push has no response")
+          : options_.compression->SaveForSuccessor();
+  if (!status.ok()) LogWarning("cannot save residuals: %s", ToString(status));
 }
 
 absl::Status Trainer::MeetAt(const std::string& barrier) {

@@ -25,6 +25,7 @@
 #include "common/clock/clock.h"
 #include "paramo/job.h"
 #include "worker/step/membership.h"
+#include "worker/step/push_compression.h"
 #include "worker/step/read_ahead.h"
 #include "worker/step/step_meter.h"
 #include "worker/step/step_work.h"
@@ -40,6 +41,9 @@ struct TrainerOptions {
   std::string weights_file;                 // of the final weights, or empty
   double slow_factor = 1;                   // how often its computing time
   Trace* trace = nullptr;                   // optional
+  // Set if the job's compression has residuals; the second only for ps.
+  const ResidualStore* residuals = nullptr;
+  PushCompression* compression = nullptr;
 };
 
 // Life: made for a membership, Run once. Threads: one; borrows all it is given.
@@ -70,6 +74,8 @@ class Trainer {
   void StartPush(const std::vector<PushPart>& parts, uint32_t examples,
                  uint64_t data_position);
   absl::Status SettlePush();
+  absl::Status JoinSnapshot();
+  void SaveResiduals();
   absl::Status MeetAt(const std::string& barrier);
 
   absl::Status EvaluateIfLowest(uint64_t epochs_done);

@@ -40,6 +40,7 @@ absl::Status CheckNotStopped(const JobReport& report) {
 // step C for all, and the barrier tells when that has happened.
 absl::Status Trainer::Finish() {
   PARAMO_RETURN_IF_ERROR(SettlePush());
+  if (options_.compression != nullptr) options_.compression->Finish();
   // A stopped job has no more data for anybody either.
   const Result<JobReport> report = job_.Describe();
   if (report.ok()) PARAMO_RETURN_IF_ERROR(CheckNotStopped(*report));
