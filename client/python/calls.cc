@@ -14,6 +14,7 @@
 #include "client/python/handle.h"
 #include "client/python/wait.h"
 #include "paramo/cluster.h"
+#include "paramo/compression.h"
 #include "paramo/job.h"
 
 namespace py = pybind11;
@@ -71,6 +72,9 @@ std::shared_ptr<Call<PushPart>> PushCall(const py::list& parts, bool initial) {
     const py::dict extra = part[3];
     if (extra.contains("lr_scale")) {
       push.WithLrScale(extra["lr_scale"].cast<double>());
+      if (extra.contains("compressor")) {
+        push.Compressed(extra["compressor"].cast<const PushCompressor&>());
+      }
     } else if (extra.contains("delete")) {
       push.AsDelete();
     } else {

@@ -10,8 +10,10 @@
 #include <tuple>
 
 #include "client/python/bind.h"
+#include "client/python/buffer.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
+#include "paramo/compression.h"
 #include "paramo/nccl.h"
 
 namespace paramo::python {
@@ -150,6 +152,14 @@ void BindGroup(py::module_& module) {
            [](GroupHandle& self, const std::string& name, const RawArray& from,
               const RawArray& to, uint32_t argument) {
              RunCollective(self.group(), name, from, to, argument);
+           })
+      .def("sum_compressed",
+           [](GroupHandle& self, CompressedAllReduce& reducer, py::handle array,
+              uint64_t step) {
+             Borrowed memory;
+             const std::span<float> values = memory.WritableFloats(array);
+             GroupHandle::Block(
+                 [&] { return reducer.Sum(self.group(), values, step); });
            })
       .def("open_nccl", &GroupHandle::OpenNccl)
       .def("run_nccl",

@@ -9,6 +9,7 @@
 """
 
 from paramo.cluster import Cluster, connect
+from paramo.compression import CompressedAllReduce
 from paramo.dense import Dense
 from paramo.errors import (Aborted, AlreadyExists, Cancelled, DataLoss,
                            DeadlineExceeded, FailedPrecondition,
@@ -43,7 +44,8 @@ def torchrec_library() -> str:
 
 __all__ = [
     "Aborted", "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
-    "Cancelled", "Cluster", "Constant", "CreatedSnapshot", "DataLoss",
+    "Cancelled", "Cluster", "CompressedAllReduce", "Constant",
+    "CreatedSnapshot", "DataLoss",
     "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition", "Future",
     "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",

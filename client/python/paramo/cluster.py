@@ -174,7 +174,7 @@ class Cluster(GroupMethods, SnapshotMethods):
 
     def dense(self, name: str, values: Mapping[str, Any], *,
               rule: Rule | None = None, durability: str = "logged",
-              codec: str = "f32") -> Dense:
+              codec: str = "f32", compress: str | None = None) -> Dense:
         """Creates tensors `name`.key with these first values, or opens them.
 
         Whoever comes first decides the values; those of later comers are left
@@ -184,15 +184,20 @@ class Cluster(GroupMethods, SnapshotMethods):
             values: float arrays by name, [a-z0-9._-]*.
             rule: SGD(lr=0.01) if not given.
             durability, codec: as of `table`; first values are exact whatever it is.
+            compress: "topk:RATIO" or "sign". The returned object compresses
+                its pushes, and keeps what they leave out for later ones.
 
         Raises:
             SchemaMismatch: a tensor is there with another shape or rule.
         """
-        tensors, firsts = {}, []
+        tensors, compressors, firsts = {}, {}, []
         for key, value in values.items():
             first = np.ascontiguousarray(
                 array_of(value, key, Context("create", f"{name}.{key}")),
                 np.float32)
+            if compress not in (None, "none"):
+                compressors[key] = _core.PushCompressor(str(compress),
+                                                        first.size)
             spec = self._spec(f"{name}.{key}", rule, None)
             spec.update(
                 shape=list(first.shape) or [1], seed=1, codec=codec,
@@ -204,7 +209,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                                   action=f"create dense {name}",
                                   hint='values={"w0": w0, ...}')
         self._core.push(firsts, initial=True)
-        return Dense(self, name, tensors)
+        return Dense(self, name, tensors, compressors)
 
     def pull(self, keys: Mapping[Table, Any], *, deadline: float | None = None,
              codec: str = "") -> dict[Table, Rows]:

@@ -27,10 +27,12 @@ class Dense:
     """
 
     def __init__(self, cluster: Connection, name: str,
-                 tensors: dict[str, Any]) -> None:
+                 tensors: dict[str, Any],
+                 compressors: dict[str, Any] | None = None) -> None:
         self._cluster = cluster
         self.name = name
         self._tensors = tensors
+        self._compressors = compressors or {}
         self.shapes: dict[str, tuple[int, ...]] = {
             key: tuple(core.info["shape"]) for key, core in tensors.items()}
 
@@ -109,6 +111,31 @@ class Dense:
         return values, {key: layout.unpack(part[3])
                         for key, layout, part in zip(values, layouts, parts)}
 
+    def residuals(self) -> dict[str, Rows]:
+        """Returns what compressed pushes have left out so far, by tensor.
+
+        The arrays are float32 copies in their tensors' shapes. Without
+        `compress`, the result is empty.
+        """
+        return {key: np.frombuffer(compressor.residual(),
+                                   np.float32).reshape(self.shapes[key])
+                for key, compressor in self._compressors.items()}
+
+    def set_residuals(self, residuals: Mapping[str, Any]) -> None:
+        """Restores the result of `residuals`, while no push is in flight.
+
+        Raises:
+            InvalidArgument: a tensor is unknown or not compressed, or its
+                residual has another shape or is not finite.
+        """
+        for key, value in residuals.items():
+            context = self._context("set the residual of", key)
+            if key not in self._compressors:
+                raise context.invalid(f"{key!r} is not a compressed tensor",
+                                      "pass compress= to Cluster.dense")
+            self._compressors[key].set_residual(
+                rows_of(value, key, self.shapes[key], context))
+
     def __repr__(self) -> str:
         shapes = ", ".join(f"{key}{list(shape)}"
                            for key, shape in self.shapes.items())
@@ -143,7 +170,13 @@ class Dense:
 
     def _push_parts(self, grads: Mapping[str, Any],
                     lr_scale: float = 1.0) -> list[Any]:
-        return [with_lr_scale((self._known(key, "push"), None,
-                               rows_of(grad, key, self.shapes[key],
-                                       self._context("push", key))), lr_scale)
-                for key, grad in grads.items()]
+        parts: list[Any] = []
+        for key, grad in grads.items():
+            part = (self._known(key, "push"), None, rows_of(
+                grad, key, self.shapes[key], self._context("push", key)))
+            if key in self._compressors:
+                parts.append((*part, {"lr_scale": float(lr_scale),
+                                      "compressor": self._compressors[key]}))
+            else:
+                parts.append(with_lr_scale(part, lr_scale))
+        return parts

@@ -10,6 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from paramo import _core
 from paramo.cluster import Cluster
 from paramo.job import Job
 from paramo.rules import Sync
@@ -36,6 +37,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         workers, timeout: as for `Cluster.job`.
         existing: "resume" or "reset" weights that the cluster already has. The
             default resumes with a warning.
+        compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
+            then includes this worker's residuals.
         options: `durability` and `codec`, as for `Cluster.dense`.
 
     Raises:
@@ -47,8 +50,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  cluster: Cluster | None = None, *, sync: Sync | None = None,
                  name: str | None = None, workers: int = 1,
                  timeout: float = 1800.0, existing: str | None = None,
-                 **options: Any) -> None:
+                 compress: str | None = None, **options: Any) -> None:
         check_existing(existing)
+        if compress not in (None, "none"):
+            _core.PushCompressor(str(compress), 0)  # raises before joining
+            options["compress"] = compress
         for group in optimizer.param_groups:
             translate.rule_of(optimizer, group)
         super().__init__(optimizer.param_groups, optimizer.defaults)
@@ -161,6 +167,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if self._adopted:
             saved["tables"] = {rows.name: checkpoint.save_moments(rows)
                                for rows in self._adopted}
+        if compressed := self._compressed():
+            saved["residuals"] = {
+                "rank": peers.rank(self._cluster),
+                "values": {index: remote.residual()
+                           for index, remote in compressed.items()}}
         return saved
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
@@ -189,6 +200,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         for rows in self._adopted:
             if rows.name in state_dict.get("tables", ()):
                 checkpoint.load_moments(rows, state_dict["tables"][rows.name])
+        # If all workers load one checkpoint, its residuals must count once.
+        residuals = state_dict.get("residuals", {"rank": None, "values": {}})
+        own = peers.rank(self._cluster) in (None, residuals["rank"] or 0)
+        for index, remote in self._compressed().items():
+            remote.set_residual(residuals["values"].get(index) if own else None)
 
     def close(self) -> None:
         """Releases the name and leaves the job that `sync` joined."""
@@ -268,6 +284,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
             dense = (p for p in group["params"] if id(p) not in by_handle)
             for index, parameter in enumerate(dense):
                 yield f"{self.name}.{number}.{index}", parameter, group
+
+    def _compressed(self) -> dict[int, RemoteParameter]:
+        return {index: self._dense[parameter]
+                for index, (_, parameter, _) in enumerate(self._parameters())
+                if parameter in self._dense and "compress" in self._options}
 
     def _drop_tensors(self) -> None:
         for table in self._cluster.tables():

@@ -69,6 +69,14 @@ class RemoteParameter:
                                   self._dense.read()[1][self._key],
                                   self._parameter.shape)
 
+    def residual(self) -> Tensor:
+        """Returns what compressed pushes have left out."""
+        return torch.from_numpy(self._dense.residuals()[self._key])
+
+    def set_residual(self, residual: Tensor | None) -> None:
+        value = torch.zeros_like(self._pulled) if residual is None else residual
+        self._dense.set_residuals({self._key: array(value.cpu())})
+
     def push_parts(self, rule: Rule, group: Group) -> list[Any]:
         scale = translate.lr_scale(self._rule, rule, group)
         if self._parameter.grad is None:

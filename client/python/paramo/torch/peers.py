@@ -32,6 +32,13 @@ def uses_ddp(cluster: Cluster) -> bool:
             and distributed.get_world_size() > 1)
 
 
+def rank(cluster: Cluster) -> int | None:
+    """Returns this worker's rank, or None if it has no peers."""
+    if job := shared_job(cluster):
+        return job.rank
+    return distributed.get_rank() if uses_ddp(cluster) else None
+
+
 def once(cluster: Cluster, action: Callable[[], object]) -> None:
     """Runs `action` on rank 0 while the other workers wait."""
     if job := shared_job(cluster):
