@@ -12,7 +12,7 @@ namespace {
 
 void Check(const JobFile& job) {
   PARAMO_CHECK(job.workers >= 1 && job.workers <= kWorkersPerJobMax);
-  PARAMO_CHECK(job.worker_batch() * job.workers == job.global_batch);
+  PARAMO_CHECK(job.worker_batch() * job.replicas() == job.global_batch);
   PARAMO_CHECK(job.worker_batch() >= 1 && job.epochs >= 1);
   PARAMO_CHECK(!job.job.empty() && job.job.size() <= kTableNameBytesMax);
   PARAMO_CHECK(!job.table_prefix.empty());

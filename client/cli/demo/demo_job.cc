@@ -84,6 +84,17 @@ std::string FashionAveraging(const DemoJob& job) {
                               : job.outer);
 }
 
+// The model has three layers. Further workers form further pipelines.
+uint32_t FashionStages(const DemoJob& job) {
+  return job.workers % 3 == 0 ? 3 : 2;
+}
+
+std::string FashionPipeline(const DemoJob& job) {
+  if (job.strategy != "pipeline") return "";
+  return absl::StrFormat("pipeline: {stages: %d, micro_batches: 4}\n",
+                         FashionStages(job));
+}
+
 // Paths are JSON strings, which are YAML strings.
 absl::StatusOr<std::string> FashionFile(const DemoJob& job) {
   const std::string dir = job.data.empty() ? kFashionDir : job.data;
@@ -101,8 +112,8 @@ absl::StatusOr<std::string> FashionFile(const DemoJob& job) {
       "  kind: mlp\n"
       "  layers: [784, 256, 128, 10]\n"
       "%s",
-      Head(job), JsonString(dir), BatchFor(job, kFashionBatch) * steps,
-      std::max<uint32_t>(1, 4 / steps),
+      Head(job) + FashionPipeline(job), JsonString(dir),
+      BatchFor(job, kFashionBatch) * steps, std::max<uint32_t>(1, 4 / steps),
       job.local_steps > 0 ? FashionAveraging(job) : kFashionOptimizer);
 }
 
@@ -179,6 +190,14 @@ absl::Status CheckDemoJob(const DemoJob& job) {
     return absl::InvalidArgumentError(absl::StrCat("--strategy ", job.strategy,
                                                    " requires `paramo demo ",
                                                    demo, "` with --sync bsp"));
+  }
+  if (job.strategy == "pipeline" && job.workers % FashionStages(job) != 0) {
+    return absl::InvalidArgumentError(
+        "--strategy pipeline has 2 or 3 stages; --workers must be a multiple");
+  }
+  if (job.splits_model() && job.local_steps > 0) {
+    return absl::InvalidArgumentError(
+        "--local-steps needs the whole model in one worker; omit --strategy");
   }
   if (job.name == "ctr" && !job.data.empty()) {
     return absl::InvalidArgumentError(

@@ -26,6 +26,11 @@ struct DemoJob {
   // How far the metric may be from that of one process. Two runs of the same
   // model with other rounding differ by about 0.003 in accuracy.
   double tolerance = 0.01;
+
+  // Whether each worker holds only a part of the model.
+  bool splits_model() const {
+    return strategy == "pipeline" || strategy == "tensor";
+  }
 };
 
 // The job of that name with its own sync and epochs.

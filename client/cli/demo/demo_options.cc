@@ -34,7 +34,8 @@ void AddClusterFlags(Config& config, LocalClusterOptions& cluster) {
 
 void AddTrainingFlags(Config& config, DemoFlags& flags, DemoJob& job) {
   config.Int("workers", job.workers, {1, 64}, "worker processes");
-  config.Choice("strategy", job.strategy, {"ps", "allreduce", "hybrid"},
+  config.Choice("strategy", job.strategy,
+                {"ps", "allreduce", "hybrid", "pipeline", "tensor"},
                 "see docs/strategies.md");
   config
       .Text("sync", flags.sync,

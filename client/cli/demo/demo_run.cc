@@ -83,23 +83,50 @@ absl::Status DemoRun::StartWorkers(const std::string& job_file) {
   PARAMO_RETURN_IF_ERROR(WriteFile(job_path_, job_file));
   std::string pids;
   for (uint32_t i = 1; i <= job_.workers; ++i) {
-    const std::string name = absl::StrCat("worker-", i);
-    std::vector<std::string> args = {"--job", job_path_, "--address",
-                                     cluster_.address()};
-    if (i == job_.workers && job_.slow_factor > 1) {
-      args.insert(args.end(),
-                  {"--slow-factor", absl::StrCat(job_.slow_factor)});
-    }
-    PARAMO_ASSIGN_OR_RETURN(
-        auto worker,
-        workplace_.Start(name, "paramo-worker", args,
-                         absl::StrCat(cluster_.dir(), "/log/", name, ".log")));
-    absl::StrAppend(&pids, "  ", name, " (pid ", worker->pid(), ")");
-    workers_.push_back(std::move(worker));
-    noted_.push_back(false);
+    PARAMO_RETURN_IF_ERROR(StartWorker());
+    const Process& worker = *workers_.back();
+    absl::StrAppend(&pids, "  ", worker.name(), " (pid ", worker.pid(), ")");
   }
   printer_.Note(
       absl::StrCat("started", pids, "; kill one, and the job goes on"));
+  return absl::OkStatus();
+}
+
+absl::Status DemoRun::StartWorker() {
+  const size_t i = workers_.size() + 1;
+  const std::string name = absl::StrCat("worker-", i);
+  std::vector<std::string> args = {"--job", job_path_, "--address",
+                                   cluster_.address()};
+  if (i == job_.workers && job_.slow_factor > 1) {
+    args.insert(args.end(), {"--slow-factor", absl::StrCat(job_.slow_factor)});
+  }
+  PARAMO_ASSIGN_OR_RETURN(
+      auto worker,
+      workplace_.Start(name, "paramo-worker", args,
+                       absl::StrCat(cluster_.dir(), "/log/", name, ".log")));
+  workers_.push_back(std::move(worker));
+  noted_.push_back(false);
+  return absl::OkStatus();
+}
+
+absl::Status DemoRun::ReplaceKilledWorkers() {
+  if (!job_.splits_model()) return absl::OkStatus();
+  uint32_t running = 0;
+  Process* failed = nullptr;
+  for (const auto& worker : workers_) {
+    running += worker->Running();
+    if (worker->succeeded()) return absl::OkStatus();
+    if (worker->failed()) failed = worker.get();
+  }
+  for (; running < job_.workers; ++running) {
+    // SIGTERM and errors have the same exit status, but an error repeats.
+    if (failed != nullptr && workers_.size() >= 3 * job_.workers) {
+      return EndedError(*failed);
+    }
+    PARAMO_RETURN_IF_ERROR(StartWorker());
+    printer_.Note(absl::StrCat("started ", workers_.back()->name(),
+                               " to take over the missing part"));
+  }
   return absl::OkStatus();
 }
 
@@ -135,6 +162,7 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
   absl::Time last_staleness = absl::InfinitePast();
   Staleness staleness;
   while (WatchWorkers()) {
+    PARAMO_RETURN_IF_ERROR(ReplaceKilledWorkers());
     PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     if (interrupt_.Wait(kAskEvery)) return Interrupted();
     auto report = control_->DescribeJob(job_.name, kAskWithin);
@@ -178,6 +206,7 @@ absl::Status DemoRun::TrainUntil(const std::string& job_file, double share) {
   const absl::Time start = absl::Now();
   PARAMO_RETURN_IF_ERROR(StartWorkers(job_file));
   while (WatchWorkers()) {
+    PARAMO_RETURN_IF_ERROR(ReplaceKilledWorkers());
     PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     if (interrupt_.Wait(kAskEvery / 10)) return Interrupted();
     auto report = control_->DescribeJob(job_.name, kAskWithin);

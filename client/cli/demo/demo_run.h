@@ -85,6 +85,9 @@ class DemoRun {
 
  private:
   absl::Status StartWorkers(const std::string& job_file);
+  absl::Status StartWorker();
+  // A model that is split over the workers needs all of them.
+  absl::Status ReplaceKilledWorkers();
   // Notes workers that have ended; false when none runs any more.
   bool WatchWorkers();
   absl::Status CheckSomeWorkerFinished();
