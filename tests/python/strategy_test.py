@@ -59,7 +59,10 @@ class Job:
         extra="",
         sparse=False,
         checkpoint_steps=7,
+        workers=WORKERS,
+        batch=48,
     ):
+        self.size = workers
         source = f"format: idx, dir: {self.data}"
         model = f"kind: mlp, layers: {list(layers)}"
         if sparse or strategy == "hybrid":
@@ -67,18 +70,21 @@ class Job:
             model = "kind: deepfm, dim: 4, hidden: [8]"
         (self.root / "job.yaml").write_text(
             f"version: 1\njob: {self.name}\nstrategy: {strategy}\n"
-            f"epochs: {epochs}\nworkers: {WORKERS}\n"
+            f"epochs: {epochs}\nworkers: {workers}\n"
             f"checkpoint_steps: {checkpoint_steps}\n"
-            f"data: {{{source}, global_batch: 48}}\nmodel: {{{model}}}\n"
+            f"data: {{{source}, global_batch: {batch}}}\n"
+            f"model: {{{model}}}\n"
             f"optimizer: {{{rule}}}\n{extra}\n"
         )
 
-    def start(self, *flags, count=WORKERS):
+    def start(self, *flags, count=None, launcher=()):
+        count = count or self.size
         for _ in range(count):
             with open(self.root / f"{len(self.workers)}.log", "w") as log:
                 self.workers.append(
                     subprocess.Popen(
                         [
+                            *launcher,
                             binary("paramo-worker"),
                             "--job=job.yaml",
                             *flags,
