@@ -2,6 +2,8 @@
 #include <atomic>
 #include <csignal>
 #include <cstdio>
+#include <cstdlib>
+#include <new>
 
 #include "common/base/cpu.h"
 #include "common/base/log.h"
@@ -25,6 +27,14 @@ void CatchStopSignals() {
   action.sa_flags = SA_RESETHAND;
   sigaction(SIGTERM, &action, nullptr);
   sigaction(SIGINT, &action, nullptr);
+}
+
+void ExitOutOfMemory() {
+  std::fputs(
+      "paramo-worker: out of memory; reduce data.global_batch, or split the "
+      "model over more workers (docs/strategies.md)\n",
+      stderr);
+  std::_Exit(kExitFailure);
 }
 
 void AddPredictFlags(Config& config, WorkerOptions& options) {
@@ -55,6 +65,7 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
 }
 
 int Main(int argc, char** argv) {
+  std::set_new_handler(ExitOutOfMemory);
   WorkerOptions options;
   std::string job_file;
   std::string log_level = "info";

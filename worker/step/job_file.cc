@@ -191,8 +191,8 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
                              job.workers,
                              " workers evenly; give a multiple of `workers`"));
   }
-  PARAMO_RETURN_IF_ERROR(CheckAveraging(root, job));
   PARAMO_RETURN_IF_ERROR(CheckStrategy(root, job));
+  PARAMO_RETURN_IF_ERROR(CheckAveraging(root, job));
   PARAMO_RETURN_IF_ERROR(CheckCompress(root, job));
   if (job.table_prefix.empty()) {
     job.table_prefix = job.job;
