@@ -12,7 +12,7 @@ paramo_library(client/cli COLD
     demo/demo.cc demo/demo_graph.cc demo/demo_job.cc demo/demo_run.cc
     demo/json_lines.cc demo/progress.cc demo/staleness.cc demo/witness.cc
     demo/demo_clicks.cc demo/demo_restore.cc
-    demo/demo_options.cc demo/demo_report.cc
+    demo/demo_options.cc demo/demo_report.cc demo/demo_compress.cc
     snapshot/cluster_commands.cc snapshot/store_commands.cc snapshot/support.cc
     local/janitor.cc local/local_cluster.cc local/process.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash

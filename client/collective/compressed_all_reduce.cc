@@ -1,4 +1,5 @@
 // Chooses a CompressedAllReduce, and implements the stateless ones.
+#include <algorithm>
 #include <numeric>
 
 #include "client/collective/power_sgd.h"
@@ -21,10 +22,16 @@ class CastAllReduce final : public CompressedAllReduce {
     }
     halves_.resize(2 * gradients.size());
     const Elements halves(halves_.data(), gradients.size(), type_);
-    codec->encode(gradients.data(), halves.count, /*seed=*/0, halves_.data());
+    constexpr size_t kRun = size_t{1} << 30;  // codecs take 32-bit counts
+    for (size_t at = 0; at < halves.count; at += kRun) {
+      codec->encode(&gradients[at], std::min(kRun, halves.count - at),
+                    /*seed=*/0, &halves_[2 * at]);
+    }
     Status status = group.AllReduce(halves, halves, ReduceOp::kSum);
-    if (status.ok())
-      codec->decode(halves_.data(), halves.count, gradients.data());
+    for (size_t at = 0; status.ok() && at < halves.count; at += kRun) {
+      codec->decode(&halves_[2 * at], std::min(kRun, halves.count - at),
+                    &gradients[at]);
+    }
     return status;
   }
 
@@ -50,9 +57,9 @@ Result<std::unique_ptr<CompressedAllReduce>> CompressedAllReduce::Create(
     elements +=
         std::accumulate(shape.begin(), shape.end(), 1.0, std::multiplies());
   }
-  if (parsed->kind != Kind::kNone && elements > INT32_MAX) {
+  if (elements > 0x1p40) {
     return client::InvalidCompression(
-        "the shapes have 2^31 elements or more; split the gradients");
+        "the shapes have more than 2^40 elements");
   }
   if (parsed->kind == Kind::kPowerSgd) {
     return {std::make_unique<collective::PowerSgd>(parsed->rank, shapes)};

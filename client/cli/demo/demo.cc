@@ -9,6 +9,7 @@
 #include "absl/time/clock.h"
 #include "client/cli/commands.h"
 #include "client/cli/demo/demo_clicks.h"
+#include "client/cli/demo/demo_compress.h"
 #include "client/cli/demo/demo_graph.h"
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/demo/demo_options.h"
@@ -63,6 +64,10 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
     if (options.kill_worker) run.KillOneWorker();
     PARAMO_RETURN_IF_ERROR(run.Train(job_file, result));
     PARAMO_RETURN_IF_ERROR(run.Reference(result));
+  }
+  if (job.compresses()) {
+    PARAMO_RETURN_IF_ERROR(TrainUncompressed(job, options, *workplace,
+                                             interrupt, printer, result));
   }
   if (options.snapshot_and_restore) {
     const RestoreDemo demo = {job,       job_file, *workplace,

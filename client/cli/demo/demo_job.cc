@@ -58,9 +58,10 @@ std::string Head(const DemoJob& job) {
       "sync: %s\n"
       "epochs: %d\n"
       "seed: 1\n"
-      "workers: %d\n%s",
+      "workers: %d\n%s%s",
       job.name, job.sync, job.epochs, job.workers,
-      job.strategy == "ps" ? "" : "strategy: " + job.strategy + "\n");
+      job.strategy == "ps" ? "" : "strategy: " + job.strategy + "\n",
+      job.compresses() ? "compress: " + JsonString(job.compress) + "\n" : "");
 }
 
 constexpr char kFashionOptimizer[] =
@@ -231,15 +232,17 @@ absl::StatusOr<std::string> DemoJobFile(const DemoJob& job) {
 
 std::string Allowed(const DemoJob& job) {
   const std::string most = absl::StrFormat("%.4f", job.tolerance);
-  return job.sync == "bsp" ? absl::StrCat("allowed ", most)
-                           : absl::StrCat("allowed: at most ", most, " worse");
+  return job.sync == "bsp" && !job.compresses()
+             ? absl::StrCat("allowed ", most)
+             : absl::StrCat("allowed: at most ", most, " worse");
 }
 
 bool Passes(const DemoJob& job, double metric, double reference) {
   const double difference = metric - reference;
   if (!std::isfinite(difference)) return false;
-  return job.sync == "bsp" ? std::abs(difference) <= job.tolerance
-                           : difference >= -job.tolerance;
+  return job.sync == "bsp" && !job.compresses()
+             ? std::abs(difference) <= job.tolerance
+             : difference >= -job.tolerance;
 }
 
 }  // namespace paramo::cli

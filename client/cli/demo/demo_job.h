@@ -12,6 +12,7 @@ struct DemoJob {
   std::string name = "fashion";
   std::string sync = "bsp";
   std::string strategy = "ps";
+  std::string compress = "none";
   uint32_t workers = 2;
   uint32_t epochs = 5;
   // Above 0: workers take so many steps between two rounds, whose average the
@@ -26,6 +27,8 @@ struct DemoJob {
   // How far the metric may be from that of one process. Two runs of the same
   // model with other rounding differ by about 0.003 in accuracy.
   double tolerance = 0.01;
+
+  bool compresses() const { return compress != "none"; }
 
   // Whether each worker holds only a part of the model.
   bool splits_model() const {
@@ -51,7 +54,8 @@ absl::StatusOr<std::string> DemoJobFile(const DemoJob& job);
 std::string Allowed(const DemoJob& job);
 
 // Whether `metric` passes against the reference. bsp computes the reference's
-// own rounds, so it must be near on both sides; async may also be better.
+// own rounds, so it must be near on both sides; async and compressed jobs may
+// also be better.
 bool Passes(const DemoJob& job, double metric, double reference);
 
 }  // namespace paramo::cli

@@ -1,6 +1,7 @@
 #include "client/cli/demo/demo_options.h"
 
 #include "absl/strings/str_split.h"
+#include "client/cli/demo/demo_compress.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 
@@ -42,6 +43,11 @@ void AddTrainingFlags(Config& config, DemoFlags& flags, DemoJob& job) {
             "bsp, bsp+1, ssp:2 or async (docs/consistency.md)")
       .Unit("POLICY")
       .Default("bsp; async for debgraph");
+  config
+      .Text("compress", job.compress,
+            "topk:0.01, sign, powersgd:4, f16 or bf16")
+      .Unit("METHOD")
+      .Default("");
   config.Int("epochs", flags.epochs, {0, 1000}, "passes over the data")
       .Default("5; 10 for debgraph");
 }
@@ -90,6 +96,7 @@ absl::Status CompleteOptions(const DemoFlags& flags, DemoOptions& options) {
   job.sync = flags.sync.empty() ? defaults.sync : flags.sync;
   job.epochs = flags.epochs == 0 ? defaults.epochs : flags.epochs;
   PARAMO_RETURN_IF_ERROR(CheckDemoJob(job));
+  PARAMO_RETURN_IF_ERROR(CheckDemoCompression(job));
   if (options.kill_worker &&
       (job.workers < 2 || options.snapshot_and_restore)) {
     return absl::InvalidArgumentError(

@@ -39,6 +39,23 @@ std::string Restored(const RestoreResult& restore) {
       restore.identical ? "bit-identical to" : "DIFFER from");
 }
 
+// Bytes that the workers sent without compression, per byte sent with it.
+double CompressionRatio(const DemoResult& result) {
+  return result.push_bytes == 0
+             ? 0
+             : static_cast<double>(result.uncompressed_push_bytes) /
+                   static_cast<double>(result.push_bytes);
+}
+
+std::string Compared(const DemoJob& job, const DemoResult& result) {
+  if (!job.compresses()) return "";
+  return absl::StrFormat(
+      "%-20s %.4f, %s pushed: %.1f times as much as %s\n", "uncompressed",
+      result.uncompressed_metric,
+      HumanBytes(static_cast<double>(result.uncompressed_push_bytes)),
+      CompressionRatio(result), job.compress);
+}
+
 }  // namespace
 
 std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
@@ -68,6 +85,14 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
        {"pull_bytes", result.pull_bytes},
        {"pass", result.pass},
        {"error", result.error}});
+  if (options.job.compresses()) {
+    fields.insert(
+        fields.end(),
+        {{"compress", options.job.compress},
+         {"compression_ratio", CompressionRatio(result)},
+         {"uncompressed_metric", result.uncompressed_metric},
+         {"uncompressed_push_bytes", result.uncompressed_push_bytes}});
+  }
   if (options.snapshot_and_restore) {
     const RestoreResult& restore = result.restore;
     fields.insert(fields.end(), {{"snapshot_seconds", restore.snapshot_seconds},
@@ -104,7 +129,8 @@ std::string Verdict(const DemoOptions& options, const DemoResult& result) {
       Thousands(static_cast<uint64_t>(result.examples_per_second)),
       HumanBytes(static_cast<double>(result.push_bytes)),
       HumanBytes(static_cast<double>(result.pull_bytes)),
-      Witnessed(result) + Restored(result.restore),
+      Compared(options.job, result) + Witnessed(result) +
+          Restored(result.restore),
       result.pass ? "PASS" : "FAIL");
 }
 

@@ -41,6 +41,8 @@ struct DemoResult {
   uint64_t pulls = 0;
   uint64_t push_bytes = 0;
   uint64_t pull_bytes = 0;
+  double uncompressed_metric = 0;  // these two only with --compress
+  uint64_t uncompressed_push_bytes = 0;
   uint32_t deaths = 0;
   std::string killed;       // the server that was, and its pid
   double recovery_ms = -1;  // from its death until others lead; -1: none
