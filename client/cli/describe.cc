@@ -181,12 +181,12 @@ Records ServerRecords(const v1::ClusterState& state) {
     }
   }
   Records records({"server", "address", "status", "drained", "shards",
-                   "replicas", "damaged", "metrics", "build"});
+                   "replicas", "damaged", "metrics", "build", "name", "zone"});
   for (const v1::Server& server : state.servers()) {
     records.Add({server.id(), server.address(), ServerState(server),
                  server.drained(), led[server.id()], held[server.id()],
                  server.damaged_shards_size(), server.metrics_address(),
-                 server.build()});
+                 server.build(), server.name(), server.zone()});
   }
   return records;
 }

@@ -131,6 +131,8 @@ struct Coordinator::Parts {
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
   std::atomic<uint64_t> cluster_id = 0;
+  // It has led or seen a leader, which shows that its store works.
+  std::atomic<bool> has_joined = false;
   std::unique_ptr<grpc::Service> coordinator_service;
   std::unique_ptr<grpc::Service> snapshot_service;
   std::unique_ptr<grpc::Service> rendezvous_service;
@@ -201,6 +203,9 @@ absl::Status Coordinator::Parts::BeginTerm(
     watch.Withdraw(why);
   };
   core_options.balance_after = options.balance_after;
+  core_options.restart_grace = options.restart_grace;
+  // A change must outlast the detection of a server that will not apply it.
+  core_options.applied_wait += options.times.failure - kSuspicionTime;
   core_options.rule_check = options.rule_check;
   core_options.fence = fence;
   core_options.cluster_id = cluster_id;
@@ -208,16 +213,18 @@ absl::Status Coordinator::Parts::BeginTerm(
     if (!state->servers().empty()) cluster_id = state->cluster_id();
     watch.Publish(std::move(state));
   };
-  auto term = std::make_shared<Term>();
+  auto term = std::make_shared<Term>(options.times);
   auto core =
       Core::Open(core_options, *kv, term->liveness, time.Now(), publish);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(core.status()));
   term->core = *std::move(core);
-  term->loop = std::make_unique<Loop>(*term->core, time, std::move(on_failed));
+  term->loop = std::make_unique<Loop>(*term->core, time, std::move(on_failed),
+                                      options.times);
   term->prober = std::make_unique<Prober>(term->liveness, time,
                                           [this] { return watch.state(); });
   auto holds = fence.absent() ? [] { return true; } : fence.holds;
   leadership.Begin(std::move(term), std::move(holds));
+  has_joined = true;
   return absl::OkStatus();
 }
 
@@ -241,6 +248,7 @@ void Coordinator::Parts::Campaign() {
   hooks.end = [this] { EndTerm(); };
   hooks.follow = [this](const std::string& leader) {
     leadership.Follow(leader);
+    if (!leader.empty()) has_joined = true;
     watch.Withdraw(leader.empty()
                        ? "no coordinator leads; try again"
                        : absl::StrCat("the coordinator at ", leader, " leads"));
@@ -286,6 +294,12 @@ absl::StatusOr<std::string> Coordinator::Parts::ServeMetrics() {
   http.host = bound.host == "localhost" ? "127.0.0.1" : bound.host;
   http.port = bound.port;
   http.registry = &metrics;
+  http.probes["/startupz"] = http.probes["/livez"] = absl::OkStatus;
+  http.probes["/readyz"] = [this] {
+    return has_joined ? absl::OkStatus()
+                      : absl::UnavailableError(
+                            "no leader has been elected; check etcd");
+  };
   PARAMO_ASSIGN_OR_RETURN(metrics_http, MetricsHttp::Start(std::move(http)));
   bound.port = metrics_http->port();
   return bound.ToString();

@@ -14,6 +14,7 @@
 #include "common/base/limits.h"
 #include "common/etcd/security.h"
 #include "common/metrics/metrics.h"
+#include "server/coordinator/placement/failure_times.h"
 #include "server/coordinator/tables/table_spec.h"
 
 namespace paramo {
@@ -39,6 +40,8 @@ struct CoordinatorOptions {
   uint32_t replicas = 0;          // of every shard; 0: as in CoreOptions
   // Primaries are balanced when nothing has failed for so long; 0 = never.
   absl::Duration balance_after = absl::Seconds(10);
+  absl::Duration restart_grace;  // as in ReplicaSetsOptions
+  FailureTimes times;
   bool insecure_listen = false;  // allows addresses beyond loopback
   bool reflection = false;
   size_t connections_per_peer_max = kConnectionsPerPeerMax;

@@ -33,6 +33,52 @@ struct Flags {
   int parent_fd = -1;
 };
 
+void DeclareFailureTimes(Config& config, CoordinatorOptions& options) {
+  FailureTimes& times = options.times;
+  times.heartbeat = times.stall = absl::ZeroDuration();
+  config
+      .Duration("failure-timeout", times.failure,
+                {absl::Milliseconds(100), absl::Minutes(1)},
+                "a server that is silent for this long is down")
+      .Rare();
+  config
+      .Duration(
+          "heartbeat-interval", times.heartbeat, {},
+          "of servers' heartbeats and probes; 0s = 1/6 of --failure-timeout")
+      .Rare();
+  config
+      .Duration("stall-timeout", times.stall,
+                {absl::ZeroDuration(), absl::Minutes(10)},
+                "drop a backup that stores nothing for this long; 0s = 700ms "
+                "more than --failure-timeout")
+      .Rare();
+  config
+      .Duration("restart-grace", options.restart_grace,
+                {absl::ZeroDuration(), absl::Hours(24)},
+                "wait this long for a server stopped by SIGTERM before copying "
+                "its shards elsewhere")
+      .Rare();
+  config.Check([&times] {
+    const FailureTimes defaults;
+    if (times.heartbeat == absl::ZeroDuration()) {
+      times.heartbeat = times.ByFailure(defaults.heartbeat);
+    }
+    if (times.stall == absl::ZeroDuration()) {
+      times.stall = times.failure + defaults.stall - defaults.failure;
+    }
+    if (times.heartbeat < absl::Milliseconds(10) ||
+        3 * times.heartbeat > times.failure) {
+      return absl::InvalidArgumentError(
+          "--heartbeat-interval must be between 10ms and a third of "
+          "--failure-timeout");
+    }
+    return times.stall >= times.failure
+               ? absl::OkStatus()
+               : absl::InvalidArgumentError(
+                     "--stall-timeout must be at least --failure-timeout");
+  });
+}
+
 std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
   CoordinatorOptions& options = flags.coordinator;
   Config config("paramo-coordinator",
@@ -76,6 +122,7 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
                 "once every shard has had all its replicas for so long; "
                 "0s = never")
       .Rare();
+  DeclareFailureTimes(config, options);
   config.Int("shards", options.shards, {0, kShardsMax},
              "of a new cluster, a power of two; 0 = 64, or as stored");
   config

@@ -85,7 +85,8 @@ absl::Status Core::Load(absl::Duration now) {
   jobs_.Resume(now);
   // Two suspicion periods of grace: servers have to find this process first.
   membership_->ForEachUp([&](const v1::Server& server) {
-    liveness_.Track(server.id(), server.incarnation(), now, kSuspicionTime);
+    liveness_.Track(server.id(), server.incarnation(), now,
+                    liveness_.times().failure);
   });
   versions_.BeginRun();
   return absl::OkStatus();
@@ -141,6 +142,8 @@ absl::Status Core::LoadCluster(
   options.servers_expected = options_.servers_expected;
   options.replicas = cluster.replicas();
   options.balance_after = options_.balance_after;
+  options.restart_grace = options_.restart_grace;
+  options.times = liveness_.times();
   options.min_insync = cluster.replicas() > 2 ? 2 : 1;
   membership_ = std::make_unique<Membership>(options, changes_);
   catalogue_ = std::make_unique<Catalogue>(cluster.cluster_id(),
@@ -321,19 +324,14 @@ void Core::Send(std::vector<Answer> answers, absl::Duration now) {
         {std::move(answer), version_, now + options_.applied_wait});
   }
   // Most often nobody is behind (no server yet, or nothing changed).
-  for (size_t i = 0; i < waits_.size();) {
-    if (store_failed_.ok() && !Decided(waits_[i])) {
-      ++i;
+  const uint64_t applied = liveness_.AppliedByAll();
+  for (auto wait = waits_.begin(); wait != waits_.end();) {
+    if (store_failed_.ok() && (!Decided(*wait) || wait->version > applied)) {
+      ++wait;
       continue;
     }
-    bool behind = !liveness_.FindBehind(waits_[i].version).empty();
-    if (store_failed_.ok() && behind) {
-      ++i;
-      continue;
-    }
-    Answer answer = std::move(waits_[i].answer);
-    waits_.erase(waits_.begin() + static_cast<ptrdiff_t>(i));
-    answer.done(store_failed_);
+    wait->answer.done(store_failed_);
+    wait = waits_.erase(wait);
   }
   has_applied_waits_.store(!waits_.empty() || jobs_.undecided(),
                            std::memory_order_relaxed);
@@ -365,14 +363,16 @@ void Core::ReplyWhenApplied(Answer answer) {
 
 // Gives up on waits past their deadline; Send finds those that are satisfied.
 void Core::CheckApplied(absl::Duration now) {
-  std::vector<AppliedWait> waits = std::exchange(waits_, {});
-  for (AppliedWait& wait : waits) {
-    std::vector<uint32_t> behind = liveness_.FindBehind(wait.version);
-    const bool satisfied = behind.empty() && !wait.answer.decided;
-    if (satisfied || wait.deadline > now) {
-      waits_.push_back(std::move(wait));
+  const uint64_t applied = liveness_.AppliedByAll();
+  for (auto next = waits_.begin(); next != waits_.end();) {
+    const bool satisfied = next->version <= applied && !next->answer.decided;
+    if (satisfied || next->deadline > now) {
+      ++next;
       continue;
     }
+    AppliedWait wait = std::move(*next);
+    next = waits_.erase(next);
+    const std::vector<uint32_t> behind = liveness_.FindBehind(wait.version);
     if (wait.answer.undo) wait.answer.undo(now);
     Reply(std::move(wait.answer.done),
           absl::UnavailableError(absl::StrCat(
@@ -410,7 +410,9 @@ void Core::CheckReach(absl::Duration now) {
   std::map<ServerLife, Reach> reach;
   for (const Liveness::Silent& silent : liveness_.FindUnanswering(now)) {
     reach[{silent.server, silent.incarnation}] =
-        silent.silence > kProbeSuspicion ? Reach::kNone : Reach::kLate;
+        silent.silence > liveness_.times().ByFailure(kProbeSuspicion)
+            ? Reach::kNone
+            : Reach::kLate;
   }
   membership_->SetReach(reach, now);
 }
@@ -425,7 +427,7 @@ void Core::OnReports(const v1::HeartbeatRequest& beat, absl::Duration now) {
 // Also by servers that are down: what their shards had closed before is known
 // when they are back, and until then no round of a job closes anyway.
 bool Core::AppliedEverywhere(uint64_t version) const {
-  return membership_->AllPrimariesUp() && liveness_.FindBehind(version).empty();
+  return liveness_.AppliedByAll() >= version && membership_->AllPrimariesUp();
 }
 
 void Core::ServerGone(uint32_t server, uint64_t incarnation,

@@ -17,6 +17,7 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <list>
 #include <memory>
 #include <string>
 #include <vector>
@@ -80,6 +81,7 @@ struct CoreOptions {
   std::function<void(const std::string&)> withdraw = [](const std::string&) {};
   // Primaries are balanced when nothing has failed for so long; 0 = never.
   absl::Duration balance_after;
+  absl::Duration restart_grace;  // as in ReplicaSetsOptions
   RuleCheck rule_check;
   // How long a change waits for every live server to have it.
   absl::Duration applied_wait = absl::Seconds(2);
@@ -278,7 +280,7 @@ class Core {
   uint64_t version_ = 0;         // of the state published last
   absl::Status store_failed_;    // sticky
   std::vector<Answer> answers_;  // of this step
-  std::vector<AppliedWait> waits_;
+  std::list<AppliedWait> waits_;
   // Written by the one thread that runs steps; a hint for heartbeats.
   std::atomic<bool> has_applied_waits_{false};
 };

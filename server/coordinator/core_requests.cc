@@ -25,8 +25,8 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
   if (status.ok()) {
     has_registration_ = true;
     liveness_.Track(reply->server_id(), request.incarnation(), now, kBeatGrace);
-    reply->set_heartbeat_ms(
-        static_cast<uint32_t>(absl::ToInt64Milliseconds(kHeartbeatPeriod)));
+    reply->set_heartbeat_ms(static_cast<uint32_t>(
+        absl::ToInt64Milliseconds(liveness_.times().heartbeat)));
   }
   Reply(std::move(done), std::move(status));
 }

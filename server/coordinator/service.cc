@@ -132,11 +132,13 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     for (const v1::JobClock& job : request->jobs()) {
       open_rounds[job.job()] = job.open_round();
     }
+    const uint64_t applied = term.liveness.AppliedByAll();
     absl::StatusOr<bool> advanced =
         term.liveness.Hear(request->server_id(), request->incarnation(),
                            request->applied_version(), parts_.time.Now(),
                            open_rounds, request->data_progress());
-    if (advanced.ok() && !request->replicas().empty()) {
+    if (advanced.ok() &&
+        (request->stopping() || !request->replicas().empty())) {
       // Dropped when the inbox is full: replicas say it again.
       (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
         core.OnReports(beat, now);
@@ -150,7 +152,8 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
               Core& core, absl::Duration now) {
             core.ServerGone(server, incarnation, "it said goodbye", now);
           });
-    } else if (status.ok() && *advanced && term.core->has_applied_waits()) {
+    } else if (status.ok() && *advanced && term.core->has_applied_waits() &&
+               term.liveness.AppliedByAll() > applied) {
       // Somebody may wait for just this; when the inbox is full, the next tick
       // finds it.
       (void)term.loop->Post(

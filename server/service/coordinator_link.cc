@@ -138,6 +138,8 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_incarnation(options_.incarnation);
     request.set_address(options_.address);
     request.set_metrics_address(options_.metrics_address);
+    request.set_name(options_.name);
+    request.set_zone(options_.zone);
     request.set_build(kBuild);
     for (const uint32_t shard : options_.damaged_shards) {
       request.add_damaged_shards(shard);
@@ -197,6 +199,16 @@ void CoordinatorLink::BeatNow() {
   wake_.NotifyAll();
 }
 
+void CoordinatorLink::AnnounceStop() {
+  stop_announced_.store(true, std::memory_order_relaxed);
+  BeatNow();
+}
+
+absl::Duration CoordinatorLink::LostFor() {
+  MutexLock lock(mu_);
+  return std::max(absl::Now() - lost_at_, absl::ZeroDuration());
+}
+
 void CoordinatorLink::Start(OnState on_state, FillBeat fill_beat) {
   on_state_ = std::move(on_state);
   fill_beat_ = std::move(fill_beat);
@@ -242,16 +254,21 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
   request.set_server_id(registration_.server_id);
   request.set_incarnation(options_.incarnation);
   request.set_leaving(leaving);
+  request.set_stopping(stop_announced_.load(std::memory_order_relaxed));
   fill_beat_(request);
+  absl::Duration timeout =
+      rpc_->channels.size() == 1 ? kBeatTime : kBeatTimeOfSeveral;
   if (const auto last = LastState()) {
     const StateStamp seen = StampOf(*last);
     request.set_seen_version(seen.version);
     request.set_seen_run(seen.run);
+    timeout = std::max(
+        timeout,
+        absl::Milliseconds(last->failure_detection().failure_timeout_ms()) / 2);
   }
   v1::HeartbeatReply reply;
   grpc::ClientContext context;
-  SetDeadline(context,
-              rpc_->channels.size() == 1 ? kBeatTime : kBeatTimeOfSeveral);
+  SetDeadline(context, timeout);
   ControlChannel& channel = rpc_->channels[coordinator];
   PARAMO_RETURN_IF_ERROR(
       channel.Report(FromGrpc(v1::Coordinator::NewStub(channel.Get())
@@ -259,15 +276,34 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
   return reply.version();
 }
 
+// A coordinator may restart with another interval. While none responds, the
+// next one is tried soon.
+absl::Duration CoordinatorLink::BeatInterval() {
+  const auto last = LastState();
+  const uint32_t told_ms =
+      last == nullptr ? 0 : last->failure_detection().heartbeat_interval_ms();
+  if (told_ms > 0 && applied_version_.load(std::memory_order_relaxed) > 0) {
+    heartbeat_ = absl::Milliseconds(told_ms);
+  }
+  return lost_.load(std::memory_order_relaxed)
+             ? std::min(heartbeat_, absl::Milliseconds(100))
+             : heartbeat_;
+}
+
 void CoordinatorLink::Beat() {
   int failures = 0;
   int behind = 0;  // beats in a row that told of a state not seen yet
   uint64_t seen_before = 0;
-  while (WaitUnlessStopping(heartbeat_)) {
+  while (WaitUnlessStopping(BeatInterval())) {
     const size_t coordinator = ThisCoordinator();
     const absl::StatusOr<uint64_t> newest =
         SendHeartbeat(coordinator, /*leaving=*/false);
     const absl::Status& status = newest.status();
+    {
+      MutexLock lock(mu_);
+      lost_at_ = status.ok() ? absl::InfiniteFuture()
+                             : std::min(lost_at_, absl::Now());
+    }
     const bool refused = refused_.exchange(false, std::memory_order_relaxed);
     if (status.ok() && !refused) {
       // A watch damaged on the way may wait for ever for the rest of a message.

@@ -43,6 +43,8 @@ class CoordinatorLink {
     std::function<bool()> cancelled = nullptr;
     // The newest state accepted in an earlier run; null if there is none.
     std::shared_ptr<const v1::ClusterState> last_state = nullptr;
+    std::string name = {};
+    std::string zone = {};
   };
 
   struct Registration {
@@ -77,6 +79,11 @@ class CoordinatorLink {
   // There is something to tell that should not wait for the next beat.
   void BeatNow();
 
+  // From now on, heartbeats ask for this server's primaries to be handed over.
+  void AnnounceStop();
+  // How long no coordinator has responded; zero while one does.
+  absl::Duration LostFor();
+
   // Says goodbye when `leaving`, then stops both threads.
   void Stop(bool leaving);
 
@@ -84,6 +91,7 @@ class CoordinatorLink {
   struct Rpc;  // stubs and the running watch
 
   void Beat();
+  absl::Duration BeatInterval();
   void Watch();
   absl::Status WatchCoordinator(size_t coordinator);
   absl::Status WatchPeer(const std::string& address);
@@ -111,6 +119,7 @@ class CoordinatorLink {
   std::atomic<bool> lost_{false};
   // A state was refused; registering again tells the coordinator. Relaxed.
   std::atomic<bool> refused_{false};
+  std::atomic<bool> stop_announced_{false};  // relaxed: a flag on its own
   // Data planes of the other servers that are up, in the newest state. Of the
   // watching thread.
   std::vector<std::string> peers_;
@@ -118,6 +127,7 @@ class CoordinatorLink {
   Mutex mu_;
   CondVar wake_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+  absl::Time lost_at_ ABSL_GUARDED_BY(mu_) = absl::InfiniteFuture();
   bool beat_now_ ABSL_GUARDED_BY(mu_) = false;
   // Only successors of this state are accepted. Shared with the shards' view.
   std::shared_ptr<const v1::ClusterState> last_state_ ABSL_GUARDED_BY(mu_);

@@ -26,6 +26,7 @@
 #include "server/service/peer_links.h"
 #include "server/service/peer_service.h"
 #include "server/service/report_board.h"
+#include "server/service/restart.h"
 #include "server/service/server_gauges.h"
 #include "server/service/server_storage.h"
 #include "server/service/stored_rows.h"
@@ -52,6 +53,9 @@ struct Server::Parts {
   Parts(ServerOptions o, std::function<void(absl::Status)> fatal)
       : options(WithDerivedSizes(std::move(o))), on_fatal(std::move(fatal)) {}
 
+  absl::Status ServeProbes();
+  absl::Status CheckServing() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu);
+  absl::Status CheckReady();
   void OfferShm();
   absl::Status Listen();
   absl::Status Join();
@@ -104,20 +108,72 @@ struct Server::Parts {
   CondVar changed;
   // Set when the coordinator has taken this server; a peer may speak first.
   ServerIdentity identity ABSL_GUARDED_BY(mu);
+  bool started ABSL_GUARDED_BY(mu) = false;  // local data has been read
   bool ready ABSL_GUARDED_BY(mu) = false;
+  bool caught_up ABSL_GUARDED_BY(mu) = false;
   bool stopping ABSL_GUARDED_BY(mu) = false;
 };
+
+// Runs first, because reading the stores may take minutes. A server that cannot
+// go on exits, so one that responds is live.
+absl::Status Server::Parts::ServeProbes() {
+  PARAMO_ASSIGN_OR_RETURN(const Address page,
+                          ParseAddress(options.metrics_listen));
+  MetricsHttp::Options http;
+  http.host = page.host;
+  http.port = page.port;
+  http.registry = &metrics;
+  http.health = [this] {
+    MutexLock lock(mu);
+    return CheckServing();
+  };
+  http.probes["/livez"] = absl::OkStatus;
+  http.probes["/readyz"] = [this] { return CheckReady(); };
+  http.probes["/startupz"] = [this] {
+    MutexLock lock(mu);
+    return started ? absl::OkStatus()
+                   : absl::UnavailableError("reading the data directory");
+  };
+  PARAMO_ASSIGN_OR_RETURN(metrics_http, MetricsHttp::Start(std::move(http)));
+  return absl::OkStatus();
+}
+
+absl::Status Server::Parts::CheckServing() const {
+  if (stopping) return absl::UnavailableError("stopping");
+  return ready ? absl::OkStatus()
+               : absl::UnavailableError("no cluster state yet");
+}
+
+// Once ready, it stays so: one failure must not make all servers unready.
+absl::Status Server::Parts::CheckReady() {
+  MutexLock lock(mu);  // keeps Stop from closing the storage
+  PARAMO_RETURN_IF_ERROR(CheckServing());
+  if (caught_up) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(CheckCaughtUp(
+      *state_watch.state(), {identity.server_id, identity.incarnation}));
+  caught_up = VersionInForce() > 0;
+  return caught_up ? absl::OkStatus()
+                   : absl::UnavailableError("taking over its shards");
+}
 
 // Clients that get no shared memory, for whatever reason, use gRPC.
 void Server::Parts::OfferShm() {
   if (!options.shm) return;
   ShmLanes::Options lanes;
   lanes.directory = std::filesystem::absolute(options.data_dir) / "shm";
-  auto started = ShmLanes::Start(lanes, metrics);
-  if (!started.ok())
+  // Kubernetes' fsGroup opens all of a volume to a group whenever it is
+  // mounted.
+  std::error_code reported_by_start;
+  std::filesystem::permissions(lanes.directory,
+                               std::filesystem::perms::owner_all,
+                               std::filesystem::perm_options::replace |
+                                   std::filesystem::perm_options::nofollow,
+                               reported_by_start);
+  auto offered = ShmLanes::Start(lanes, metrics);
+  if (!offered.ok())
     return LogWarning("no shared memory with clients: %s",
-                      ToString(started.status()));
-  shm = *std::move(started);
+                      ToString(offered.status()));
+  shm = *std::move(offered);
   data_service->OfferShm(shm->directory(), shm->token());
 }
 
@@ -166,21 +222,12 @@ absl::Status Server::Parts::Listen() {
   address = advertised.ToString();
 
   PARAMO_ASSIGN_OR_RETURN(Address page, ParseAddress(options.metrics_listen));
-  MetricsHttp::Options http;
-  http.host = page.host;
-  http.port = page.port;
-  http.registry = &metrics;
-  http.health = [this] {
-    MutexLock lock(mu);
-    if (stopping) return absl::UnavailableError("stopping");
-    return ready ? absl::OkStatus()
-                 : absl::UnavailableError("no cluster state yet");
-  };
-  PARAMO_ASSIGN_OR_RETURN(metrics_http, MetricsHttp::Start(std::move(http)));
   page.port = metrics_http->port();
   if (IsWildcard(page)) page.host = advertised.host;
   metrics_address = page.ToString();
   gauges = ExportServerGauges(metrics, options, storage, held, replies);
+  MutexLock lock(mu);
+  started = true;
   return absl::OkStatus();
 }
 
@@ -189,6 +236,8 @@ absl::Status Server::Parts::Join() {
   joining.coordinators = options.coordinators;
   joining.address = address;
   joining.metrics_address = metrics_address;
+  joining.name = options.name;
+  joining.zone = options.zone;
   joining.incarnation = storage.data_dir().incarnation();
   joining.cluster_id = storage.data_dir().cluster_id();
   joining.server_id = storage.data_dir().server_id();
@@ -307,7 +356,8 @@ absl::StatusOr<std::unique_ptr<Server>> Server::Start(
     ServerOptions options, std::function<void(absl::Status)> on_fatal) {
   auto server = std::unique_ptr<Server>(new Server(
       std::make_unique<Parts>(std::move(options), std::move(on_fatal))));
-  absl::Status status = server->parts_->storage.Open();
+  absl::Status status = server->parts_->ServeProbes();
+  if (status.ok()) status = server->parts_->storage.Open();
   if (status.ok()) status = server->parts_->Listen();
   if (status.ok()) status = server->parts_->Join();
   if (!status.ok()) {
@@ -332,6 +382,24 @@ bool Server::WaitUntilReady(absl::Duration timeout) {
   return true;
 }
 
+void Server::HandOver(absl::Duration timeout) {
+  Parts& parts = *parts_;
+  const absl::Duration deadline = parts.clock.Now() + timeout;
+  MutexLock lock(parts.mu);
+  parts.stopping = true;
+  parts.link->AnnounceStop();
+  while (parts.ready) {
+    const size_t left = CountShardsToHandOver(
+        *parts.state_watch.state(),
+        {parts.identity.server_id, parts.identity.incarnation});
+    if (left == 0) return;
+    if (parts.clock.Now() >= deadline || parts.link->LostFor() >= timeout / 5) {
+      return LogWarning("stopping with %d shards not handed over", left);
+    }
+    parts.changed.WaitFor(parts.mu, absl::Milliseconds(50));
+  }
+}
+
 absl::Status Server::Stop() {
   std::unique_ptr<Parts> parts = std::move(parts_);
   if (parts == nullptr) return absl::OkStatus();
@@ -346,7 +414,9 @@ absl::Status Server::Stop() {
   if (parts->data_server != nullptr) parts->data_server->Shutdown(kDrainTime);
   parts->snapshots.reset();
   parts->gauges.clear();
-  return parts->storage.Close();
+  absl::Status closed = parts->storage.Close();
+  parts->metrics_http.reset();  // its probes use the other parts
+  return closed;
 }
 
 }  // namespace paramo

@@ -19,6 +19,8 @@ struct ServerOptions {
   std::string advertise;  // host:port told to others; empty: derived
   std::string metrics_listen = "127.0.0.1:0";
   std::string data_dir;
+  std::string name;  // outlives the data directory; may be empty
+  std::string zone;  // may be empty
   std::vector<std::string> coordinators;
   // In this group 0 stands for a value derived from the available CPUs and
   // memory (memory_plan.h).
@@ -59,6 +61,11 @@ class Server {
 
   // Blocks until the first cluster state is in force here, or `timeout`.
   bool WaitUntilReady(absl::Duration timeout);
+
+  // Precedes Stop in a planned shutdown. Keeps serving until other replicas
+  // have taken over, for at most `timeout`, or a fifth of it without a
+  // coordinator.
+  void HandOver(absl::Duration timeout);
 
   // Refuses new work, answers what waits, stores every row, marks the data
   // directory clean.

@@ -26,6 +26,7 @@ struct Options {
   std::string ready_file;
   std::string log_level = "info";
   std::string shm = "on";
+  absl::Duration handover_timeout = absl::Seconds(5);
   bool insecure_listen = false;
   int parent_fd = -1;
 };
@@ -63,6 +64,20 @@ void DeclareResources(Config& config, ServerOptions& server) {
        "all the time");
 }
 
+void DeclarePlacement(Config& config, Options& options) {
+  config.Text("zone", options.server.zone, "replicas avoid sharing a zone")
+      .Unit("NAME");
+  config
+      .Text("name", options.server.name,
+            "unique name; an empty server replaces a lost one of the same name")
+      .Unit("NAME")
+      .Rare();
+  config
+      .Duration("handover-timeout", options.handover_timeout, {},
+                "at SIGTERM, serve for up to this long while others take over")
+      .Rare();
+}
+
 void Declare(Config& config, Options& options) {
   ServerOptions& server = options.server;
   config.Addresses("coordinator", server.coordinators,
@@ -79,6 +94,7 @@ void Declare(Config& config, Options& options) {
       .Unit("HOST:PORT");
   config.Address("metrics-listen", server.metrics_listen,
                  "Prometheus page here");
+  DeclarePlacement(config, options);
   DeclareResources(config, server);
   config
       .Int("connections-per-peer", server.connections_per_peer_max,
@@ -211,6 +227,7 @@ int Main(int argc, char** argv) {
   absl::Status why = stop.Wait();
   if (!why.ok()) LogError("%s", ToString(why));
   LogInfo("stopping");
+  if (why.ok()) (*server)->HandOver(options.handover_timeout);
   absl::Status stopped = (*server)->Stop();
   if (!stopped.ok()) LogError("%s", ToString(stopped));
   return why.ok() && stopped.ok() ? kExitOk : kExitFailure;

@@ -73,6 +73,10 @@ int RunDev(const Args& args) {
       .Default("8 for each server");
   config.Text("dir", options.cluster.dir, "keep data and logs in this folder")
       .Unit("DIR");
+  config
+      .Duration("failure-timeout", options.cluster.failure_timeout, {},
+                "a server that is silent for this long is down")
+      .Default("3s");
   config.Choice("log-level", options.cluster.log_level,
                 {"debug", "info", "warning", "error"}, "of the processes");
   config
@@ -85,6 +89,12 @@ int RunDev(const Args& args) {
   config.Example("paramo dev");
   config.Example("paramo dev --servers 5 --dir /tmp/my-cluster");
   if (auto status = config.ParseMain(args)) return *status;
+  // A cluster in a terminal is mostly idle, and heartbeats are its main cost.
+  // One that a program starts keeps the coordinator's fast default.
+  if (options.parent_fd < 0 &&
+      options.cluster.failure_timeout == absl::ZeroDuration()) {
+    options.cluster.failure_timeout = absl::Seconds(3);
+  }
   const absl::Status status = Dev(options);
   return status.ok() ? kExitOk : Fail(status);
 }

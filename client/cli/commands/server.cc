@@ -1,4 +1,7 @@
 // `paramo server ...`: who is there, and who is to go.
+#include <algorithm>
+
+#include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/cli/commands.h"
@@ -23,12 +26,36 @@ struct ServerArgument {
   uint32_t server = 0;
 
   void AddTo(Config& config) {
-    config.Positional("server", text, "the server's number");
+    config.Positional("server", text, "the server's number or --name");
     config.Check([this] {
+      if (std::any_of(text.begin(), text.end(), absl::ascii_isalpha)) {
+        return absl::OkStatus();
+      }
       auto number = ParseInt(text, {1, kServersMax});
       if (number.ok()) server = static_cast<uint32_t>(*number);
       return number.status();
     });
+  }
+
+  // Looks a name up among the servers that have not been replaced.
+  absl::Status Resolve(client::Control& control, absl::Duration timeout) {
+    if (server != 0) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(auto state, control.State(timeout));
+    int up = 0;
+    for (const v1::Server& one : state->servers()) {
+      if (one.name() != text) continue;
+      const bool is_up = one.status() == v1::SERVER_STATUS_UP;
+      if (is_up || (up == 0 && one.replaced_by() == 0)) server = one.id();
+      up += is_up ? 1 : 0;
+    }
+    if (up > 1) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          up, " servers are named ", Printable(text), "; give the number"));
+    }
+    if (server != 0) return absl::OkStatus();
+    return absl::NotFoundError(
+        absl::StrCat("no server is named ", Printable(text),
+                     "; `paramo server list` shows them"));
   }
 };
 
@@ -121,8 +148,9 @@ int RunServerDrain(const Args& args) {
   config.Example("paramo server drain 2 --within 30m");
   if (auto status = config.ParseMain(args)) return *status;
   client::Control control(flags.address);
-  absl::Status status =
-      control.DrainServer(which.server, /*undo=*/false, flags.timeout);
+  absl::Status status = which.Resolve(control, flags.timeout);
+  if (!status.ok()) return Fail(status);
+  status = control.DrainServer(which.server, /*undo=*/false, flags.timeout);
   if (status.ok() && within > absl::ZeroDuration()) {
     status = AwaitDrain(control, flags, which.server, within);
   }
@@ -140,8 +168,9 @@ int RunServerUndrain(const Args& args) {
   config.Example("paramo server undrain 2");
   if (auto status = config.ParseMain(args)) return *status;
   client::Control control(flags.address);
-  const absl::Status status =
-      control.DrainServer(which.server, /*undo=*/true, flags.timeout);
+  absl::Status status = which.Resolve(control, flags.timeout);
+  if (!status.ok()) return Fail(status);
+  status = control.DrainServer(which.server, /*undo=*/true, flags.timeout);
   if (!status.ok()) return Fail(status);
   return flags.json() ? ShowServers(control, flags) : kExitOk;
 }

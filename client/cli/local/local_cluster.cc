@@ -125,11 +125,18 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
   PARAMO_RETURN_IF_ERROR(MakeDirectory(absl::StrCat(dir, "/log")));
   std::unique_ptr<LocalCluster> cluster(
       new LocalCluster(dir, options.StopGrace(), workplace, interrupt));
+  std::vector<std::string> coordinator_args = {
+      "--servers",   absl::StrCat(options.servers),
+      "--replicas",  absl::StrCat(options.Replicas()),
+      "--shards",    absl::StrCat(shards),
+      "--log-level", options.log_level};
+  if (options.failure_timeout > absl::ZeroDuration()) {
+    coordinator_args.push_back(
+        absl::StrCat("--failure-timeout=",
+                     absl::ToInt64Milliseconds(options.failure_timeout), "ms"));
+  }
   PARAMO_RETURN_IF_ERROR(cluster->StartMember(
-      "coordinator", "paramo-coordinator",
-      {"--servers", absl::StrCat(options.servers), "--replicas",
-       absl::StrCat(options.Replicas()), "--shards", absl::StrCat(shards),
-       "--log-level", options.log_level}));
+      "coordinator", "paramo-coordinator", coordinator_args));
   PARAMO_RETURN_IF_ERROR(cluster->WaitUntilReady());
   std::vector<std::string> server_args = {"--coordinator", cluster->address(),
                                           "--log-level", options.log_level};

@@ -27,6 +27,7 @@ struct LocalClusterOptions {
   // Keeps data and logs here; empty: in the workplace, gone at the end.
   std::string dir;
   std::string log_level = "info";
+  absl::Duration failure_timeout;        // zero: the coordinator's default
   std::vector<std::string> server_args;  // more flags, for every server
 
   // INVALID_ARGUMENT unless `shards` is a power of two, or 0, and there is a
