@@ -105,12 +105,24 @@ void Leave(JobHandle& handle, const std::string& error) {
   RaiseUnlessOk(Ask(handle, [error](Job& job) { return job.Leave(error); }));
 }
 
+// `summary` is a result of StepMeter.summarize in step_meter.py.
 void ReportProgress(JobHandle& handle, uint64_t clock, uint64_t examples,
-                    double loss) {
+                    const py::dict& summary) {
   WorkerProgress progress;
   progress.clock = clock;
   progress.examples = examples;
-  progress.loss = loss;
+  progress.loss = summary["loss"].cast<double>();
+  progress.step_ms_p50 = summary["p50"].cast<double>();
+  progress.step_ms_p99 = summary["p99"].cast<double>();
+  progress.input_ms = summary["input"].cast<double>();
+  progress.pull_ms = summary["pull"].cast<double>();
+  progress.compute_ms = summary["compute"].cast<double>();
+  progress.push_ms = summary["push"].cast<double>();
+  progress.wait_ms = summary["wait"].cast<double>();
+  progress.pushes = summary["pushes"].cast<uint64_t>();
+  progress.pulls = summary["pulls"].cast<uint64_t>();
+  progress.push_bytes = summary["bytes_sent"].cast<uint64_t>();
+  progress.pull_bytes = summary["bytes_received"].cast<uint64_t>();
   handle.job()->Report(progress);
 }
 

@@ -60,7 +60,7 @@ def train(number: int, options: argparse.Namespace, answers: Any) -> None:
                     model(images[batch] / 255.0), labels[batch])
                 optimizer.zero_grad()
                 loss.backward()
-                optimizer.step(examples=share)
+                optimizer.step(examples=share, loss=loss)
     parameters = torch.cat([p.detach().reshape(-1) for p in model.parameters()])
     answers.put((number, loss.item(), parameters.numpy()))
 

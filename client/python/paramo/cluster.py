@@ -24,6 +24,7 @@ from paramo.job import Job
 from paramo.local import LocalCluster
 from paramo.rules import BSP, SGD, Initializer, Rule, Schedule, Sync, Zeros
 from paramo.snapshot import SnapshotMethods
+from paramo.step_meter import Phase, StepMeter
 from paramo.table import Ack, Table
 
 T = TypeVar("T")
@@ -242,7 +243,8 @@ class Cluster(GroupMethods, SnapshotMethods):
     # ---- Jobs ---------------------------------------------------------------
 
     def job(self, name: str, *, sync: Sync = BSP(), workers: int = 1,
-            lease: float = 3.0, timeout: float = 1800.0) -> Job:
+            lease: float = 3.0, timeout: float = 1800.0,
+            trace_dir: str | os.PathLike[str] | None = None) -> Job:
         """Takes part in a training job, whose other workers name it equally.
 
         Inside `with cluster.job(...) as job` every pull and push of this
@@ -256,11 +258,14 @@ class Cluster(GroupMethods, SnapshotMethods):
             lease: seconds of silence after which a worker counts as dead.
             timeout: seconds that this worker waits for a slow or late peer in
                 a pull, a barrier or `shards`, unless the call has a deadline.
+            trace_dir: receives a Chrome trace of this worker's steps; by
+                default $PARAMO_TRACE_DIR, if it is set.
         """
         if not isinstance(timeout, (int, float)) or not timeout > 0:
             raise InvalidArgument(f"timeout is {timeout!r}",
                                   hint="timeout=1800, seconds above 0")
-        return Job(self, name, sync, _count(workers, "workers"), lease, timeout)
+        return Job(self, name, sync, _count(workers, "workers"), lease, timeout,
+                   trace_dir or os.environ.get("PARAMO_TRACE_DIR"))
 
     def delete_job(self, name: str) -> None:
         """Removes a job with its clock and data position. Its tables stay.
@@ -340,13 +345,18 @@ class Cluster(GroupMethods, SnapshotMethods):
     def _pull(self, parts: list[Any], deadline: float | None,
               **more: Any) -> None:
         caller, options = self._caller(deadline, **more)
-        caller.pull(parts, **options)
-        gpu.deliver(parts)
+        with Phase(self._meter(), "pull"):
+            caller.pull(parts, **options)
+            gpu.deliver(parts)
 
     def _push(self, parts: list[Any], deadline: float | None,
               **more: Any) -> Ack:
         caller, options = self._caller(deadline, push=True, **more)
-        return _ack(caller.push(parts, **options), options["clock"])
+        with Phase(self._meter(), "push"):
+            return _ack(caller.push(parts, **options), options["clock"])
+
+    def _meter(self) -> StepMeter | None:
+        return job._meter if (job := self._job) else None
 
     def _push_before_close(self, parts: list[Any]) -> Future[Ack]:
         """Starts a push that `close` waits for instead of cancelling it."""
@@ -380,7 +390,7 @@ class Cluster(GroupMethods, SnapshotMethods):
     def _pull_async(self, parts: list[Any], answer: T,
                     deadline: float | None, **more: Any) -> Future[T]:
         caller, options = self._caller(deadline, **more)
-        future: Future[T] = Future()
+        future: Future[T] = Future(self._meter(), "pull")
 
         def settle(_: Any, error: BaseException | None) -> None:
             try:
@@ -396,7 +406,7 @@ class Cluster(GroupMethods, SnapshotMethods):
     def _push_async(self, parts: list[Any], deadline: float | None,
                     **more: Any) -> Future[Ack]:
         caller, options = self._caller(deadline, push=True, **more)
-        future: Future[Ack] = Future()
+        future: Future[Ack] = Future(self._meter(), "push")
 
         def settle(ack: Any, error: BaseException | None) -> None:
             future._settle(

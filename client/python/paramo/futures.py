@@ -5,6 +5,8 @@ from __future__ import annotations
 import concurrent.futures
 from typing import Any, Generator, Generic, TypeVar, cast
 
+from paramo.step_meter import Phase, StepMeter
+
 T = TypeVar("T")
 
 
@@ -20,9 +22,14 @@ class Future(concurrent.futures.Future, Generic[T]):  # type: ignore[type-arg]
     (3, 2)
     """
 
-    def __init__(self) -> None:
+    def __init__(self, meter: StepMeter | None = None, phase: str = "") -> None:
         super().__init__()
+        self._meter, self._phase = meter, phase
         self.set_running_or_notify_cancel()
+
+    def result(self, timeout: float | None = None) -> T:
+        with Phase(self._meter, self._phase):
+            return cast(T, super().result(timeout))
 
     def __await__(self) -> Generator[Any, None, T]:
         import asyncio  # costs 30 ms to import, and not everybody awaits

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import warnings
+from pathlib import Path
 from types import TracebackType
-from typing import Any, Iterator, NamedTuple, Sized
+from typing import Any, Iterable, Iterator, NamedTuple, Sized, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -13,6 +15,10 @@ import numpy.typing as npt
 from paramo.connection import Ack, Connection
 from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
 from paramo.rules import Sync
+from paramo.step_meter import PHASES, Phase, StepMeter
+from paramo.trace import Trace
+
+T = TypeVar("T")
 
 # Stands for an infinite timeout: about 30 years, in seconds.
 _FOREVER = 1e9
@@ -51,7 +57,8 @@ class Job:
     """
 
     def __init__(self, cluster: Connection, name: str, sync: Sync, workers: int,
-                 lease: float, timeout: float = 1800.0) -> None:
+                 lease: float, timeout: float = 1800.0,
+                 trace_dir: str | os.PathLike[str] | None = None) -> None:
         self._cluster = cluster
         self.name = name
         self.sync = sync
@@ -68,6 +75,11 @@ class Job:
         self._pushed = False  # in the current step
         # The data shard being trained, and the step in which it began.
         self._batch: tuple[int, int] | None = None
+        self._meter: StepMeter | None = None  # while it is a member
+        self._local_steps = 0  # calls of report() since the last clock()
+        self._trace_dir = Path(trace_dir) if trace_dir else None
+        if self._trace_dir:
+            self._trace_dir.mkdir(parents=True, exist_ok=True)
 
     # ---- Membership ---------------------------------------------------------
 
@@ -87,8 +99,14 @@ class Job:
         core, self._core = self._core, None
         batch, self._batch = self._batch, None
         self._pushed = False
+        meter, self._meter = self._meter, None
+        if meter:
+            meter.close()
         if core is None or self._cluster.closed:
             return
+        if meter and (summary := meter.summarize()):
+            core.report(self._clock + self._local_steps, self._examples_done,
+                        summary)
         if batch is not None and self._clock > batch[1]:
             core.finish_batch()
         if kind is None:
@@ -123,31 +141,76 @@ class Job:
         Raises:
             DeadlineExceeded: with the ranks that are missing.
         """
-        self._joined().barrier(name, round((deadline or 0) * 1000))
+        with self.measure("wait"):
+            self._core.barrier(name, round((deadline or 0) * 1000))
 
     # ---- Steps --------------------------------------------------------------
 
-    def clock(self, examples: int | None = None, *, loss: float = 0.0,
+    def clock(self, examples: int | None = None, *, loss: Any = None,
               deadline: float | None = None) -> Ack:
         """Ends the current step: its pushes are this worker's contribution.
 
         Args:
             examples: that its gradients are the mean of; those of the shard,
                 or 1. Rounds weigh workers by it.
-            loss: for `paramo status`.
+            loss: a number or a tensor of one element, for the dashboard and
+                `paramo status`.
         """
         self._joined()
         if examples is not None:
             self._examples = examples
         return self._end_step([], loss, deadline)
 
-    def _end_step(self, parts: list[Any], loss: float,
+    def report(self, loss: Any = None, examples: int = 1) -> None:
+        """Takes the place of `clock` in a loop that does not push.
+
+        It records a step for the dashboard and the trace, and sends no request.
+        """
+        self._joined()
+        # Other policies derive a new member's first step from reported clocks.
+        self._local_steps += self._spec["sync"] == "async"
+        self._record_step(_loss_value(loss), examples)
+
+    def measure(self, phase: str) -> Phase:
+        """Counts a `with` block as "input", "pull", "compute", "push" or "wait".
+
+        Pulls, pushes, barriers and `shards` are measured without it, and all
+        other time counts as "compute".
+
+        Raises:
+            InvalidArgument: another phase.
+        """
+        if phase not in PHASES:
+            raise InvalidArgument(f"phase is {phase!r}",
+                                  hint=f"use one of {', '.join(PHASES)}")
+        self._joined()
+        return Phase(self._meter, phase)
+
+    def timed(self, batches: Iterable[T]) -> Iterator[T]:
+        """Yields the batches and counts the wait for each as "input"."""
+        iterator = iter(batches)
+        while True:
+            with self.measure("input"):
+                try:
+                    batch = next(iterator)
+                except StopIteration:
+                    return
+            yield batch
+
+    def _record_step(self, loss: float | None, examples: int) -> None:
+        self._examples_done += examples
+        if self._meter:
+            self._core.report(self._clock + self._local_steps,
+                              self._examples_done, self._meter.end_step(loss))
+
+    def _end_step(self, parts: list[Any], loss: Any,
                   deadline: float | None) -> Ack:
+        loss = _loss_value(loss)
         ack = self._cluster._push(parts, deadline, ends_step=True)
         self._clock += 1
         self._pushed = False
-        self._examples_done += self._examples
-        self._core.report(self._clock, self._examples_done, loss)
+        self._local_steps = 0
+        self._record_step(loss, self._examples)
         return ack
 
     def _skip_to(self, clock: int) -> None:
@@ -179,6 +242,9 @@ class Job:
             self._core = self._cluster._core.join(self._spec)
             self._core.set_timeout(max(1, round(self._timeout * 1000)))
             self._clock = self._core.first_clock
+            self._meter = StepMeter(self._cluster._core, Trace(
+                self._trace_dir, self.name, self._core.rank)
+                if self._trace_dir else None)
         return self._core
 
     # ---- Data ---------------------------------------------------------------
@@ -225,7 +291,8 @@ class Job:
             if self._batch is not None:
                 self._batch = None
                 core.finish_batch()
-            state, value = core.next_batch(self._clock)
+            with Phase(self._meter, "input"):
+                state, value = core.next_batch(self._clock)
             if state == "batch":
                 self._batch = (value, self._clock)
                 yield value
@@ -233,6 +300,16 @@ class Job:
                 self._skip_to(value)
             elif state == "end":
                 return
+
+
+def _loss_value(loss: Any) -> float | None:
+    if loss is None:
+        return None
+    try:
+        return float(loss.item() if hasattr(loss, "item") else loss)
+    except (TypeError, ValueError, RuntimeError) as error:
+        raise InvalidArgument(f"loss is not a single number: {error}",
+                              hint="pass the mean loss of the step") from None
 
 
 class Shards:

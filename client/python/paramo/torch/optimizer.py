@@ -78,16 +78,26 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self.__exit__(type(error), error, None)
             raise
 
-    def step(self, closure: Any = None, examples: int = 1) -> Any:
+    @property
+    def job(self) -> Job | None:
+        """The job that the steps belong to, for `timed` and `measure`."""
+        return self._cluster._job
+
+    def step(self, closure: Any = None, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any:
         """Applies the gradients, which are a mean over `examples` examples.
 
         Returns the closure's result, or the push's `Ack` without a closure. A
-        number as the first argument is taken as `examples`.
+        number as the first argument is taken as `examples`. In a job, `loss`
+        or the closure's result is shown on the dashboard.
         """
         if closure is not None and not callable(closure):
             closure, examples = None, closure
         with torch.enable_grad():
-            loss = closure() if closure else None
+            result = closure() if closure else None
+        if loss is None and (isinstance(result, float) or (
+                isinstance(result, Tensor) and result.numel() == 1)):
+            loss = result
         self._bind_tables()
         self._upload_changes()
         self._warn_of_differences()
@@ -100,14 +110,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
                     parts += remote.push_parts(rule, group)
         if job := self._cluster._job:
             job._examples = examples
-            ack = job._end_step(parts, 0.0, None)
+            ack = job._end_step(parts, loss, None)
         else:
             ack = self._cluster._push(parts, None)
         self._clear_adopted()
         self._pull()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = True
-        return loss if closure else ack
+        return result if closure else ack
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         self.optimizer.zero_grad(set_to_none)
