@@ -52,11 +52,10 @@ Status ToStatus(const absl::Status& status, const std::string& group) {
 
 // What a group shares with its subgroups.
 struct Member {
-  Member(GroupOptions group_options,
-         const std::vector<std::string>& coordinators,
+  Member(GroupOptions group_options, const client::Control& control,
          const std::string& address)
       : options(std::move(group_options)),
-        rendezvous(coordinators, options, address) {}
+        rendezvous(control, options, address) {}
 
   const GroupOptions options;
   Rendezvous rendezvous;
@@ -230,19 +229,21 @@ class RingGroup final : public RingCalls<Group> {
   Assignment current_;
 };
 
-absl::StatusOr<std::unique_ptr<Group>> Listen(
-    const std::vector<std::string>& coordinators, const GroupOptions& options) {
+absl::StatusOr<std::unique_ptr<Group>> Listen(const client::Control& control,
+                                              const GroupOptions& options) {
   if (options.timeout.count() <= 0)
     return absl::InvalidArgumentError("timeout must be positive");
-  PARAMO_RETURN_IF_ERROR(CheckListen(options.listen, options.insecure_listen));
-  PARAMO_ASSIGN_OR_RETURN(auto endpoint,
-                          link::Endpoint::Listen(options.listen));
+  PARAMO_RETURN_IF_ERROR(CheckListen(
+      options.listen, options.insecure_listen || control.tls() != nullptr));
+  PARAMO_ASSIGN_OR_RETURN(
+      auto endpoint,
+      link::Endpoint::Listen(options.listen, {control.tls(), options.name}));
   PARAMO_ASSIGN_OR_RETURN(
       const Address address,
       ChooseAdvertisedAddress(options.advertise, endpoint.address(),
-                              coordinators));
+                              control.addresses()));
   return std::make_unique<RingGroup>(
-      std::make_shared<Member>(options, coordinators, address.ToString()),
+      std::make_shared<Member>(options, control, address.ToString()),
       std::move(endpoint));
 }
 
@@ -251,8 +252,7 @@ absl::StatusOr<std::unique_ptr<Group>> Listen(
 
 Result<std::unique_ptr<Group>> Group::Join(Cluster& cluster,
                                            GroupOptions options) {
-  auto group =
-      collective::Listen(cluster.core().control().addresses(), options);
+  auto group = collective::Listen(cluster.core().control(), options);
   if (!group.ok()) return collective::ToStatus(group.status(), options.name);
   PARAMO_RETURN_IF_ERROR((*group)->Reform(0));
   return *std::move(group);

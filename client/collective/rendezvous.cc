@@ -47,10 +47,10 @@ client::Answer<v1::PollGroupReply> Poll(client::Control& control,
 
 }  // namespace
 
-Rendezvous::Rendezvous(std::vector<std::string> coordinators,
+Rendezvous::Rendezvous(const client::Control& cluster,
                        const GroupOptions& options, const std::string& address)
     : options_(options),
-      control_(std::move(coordinators)),
+      control_(cluster.addresses(), cluster.tls()),
       request_(FirstRequest(options, address)),
       thread_([this] { Run(); }) {}
 

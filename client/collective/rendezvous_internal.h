@@ -28,7 +28,7 @@ struct Assignment {
 class Rendezvous {
  public:
   // Starts to join. Borrows `options`; peers will connect to `address`.
-  Rendezvous(std::vector<std::string> coordinators, const GroupOptions& options,
+  Rendezvous(const client::Control& cluster, const GroupOptions& options,
              const std::string& address);
   ~Rendezvous();
 

@@ -1,5 +1,6 @@
 paramo_library(client/core
-  SOURCES batch_feed.cc call.cc cluster.cc control.cc convert.cc core.cc core_connect.cc
+  SOURCES batch_feed.cc call.cc cluster.cc control.cc control_calls.cc
+    convert.cc core.cc core_connect.cc
     delivery.cc delivery_reply.cc delivery_send.cc errors.cc job.cc job_core.cc
     peer_wait.cc part_form.cc rows.cc sent_lists.cc session.cc split.cc status.cc sync.cc table.cc tried.cc view.cc wire_request.cc
     compression.cc error_feedback.cc

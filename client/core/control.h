@@ -82,10 +82,12 @@ class StateStream {
 // Threads: any.
 class Control {
  public:
-  explicit Control(std::vector<std::string> addresses);
+  explicit Control(std::vector<std::string> addresses,
+                   tls::CredentialsPtr tls = nullptr);
   ~Control();
 
   const std::vector<std::string>& addresses() const { return addresses_; }
+  const tls::CredentialsPtr& tls() const { return tls_; }
 
   // ---- Cluster state --------------------------------------------------------
 
@@ -180,7 +182,7 @@ class Control {
   ControlChannel& ChannelTo(const std::string& address);
 
   // Calls `method` of the Coordinator's stub; an error knows what was tried.
-  // In control.cc only.
+  // Defined in control_internal.h.
   template <typename Reply, typename Request, typename Method>
   Answer<Reply> Ask(Method method, const Request& request,
                     absl::Duration timeout, Repeat repeat = Repeat::kYes);
@@ -193,6 +195,7 @@ class Control {
                          const Request& request, absl::Duration timeout);
 
   const std::vector<std::string> addresses_;
+  const tls::CredentialsPtr tls_;
   // Index of the coordinator found last. Relaxed: a hint.
   std::atomic<size_t> preferred_{0};
   Mutex mu_;

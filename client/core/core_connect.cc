@@ -9,6 +9,7 @@
 #include "client/core/errors.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/tls/credentials.h"
 #include "common/transport/address.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/tune.h"
@@ -86,6 +87,10 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
                   "ConnectOptions: threads must be 1 to 64, timeout and "
                   "deadline above 0");
   }
+  const char* tls_dir = std::getenv("PARAMO_TLS_DIR");
+  const auto credentials = tls::Credentials::Open(
+      options.tls_dir.value_or(tls_dir == nullptr ? "" : tls_dir));
+  if (!credentials.ok()) return FromAbsl(credentials.status(), "connect");
   const char* shm = std::getenv("PARAMO_SHM");
   if (shm != nullptr && std::string_view(shm) == "off") options.shm = false;
   if (options.keep_memory) KeepMemory();
@@ -99,7 +104,7 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
 
   std::unique_ptr<Core> core(new Core(std::move(options)));
   Core* self = core.get();
-  core->control_ = std::make_unique<Control>(std::move(seeds));
+  core->control_ = std::make_unique<Control>(std::move(seeds), *credentials);
   View::Options view;
   view.log = core->options_.log;
   view.on_map = [self](std::shared_ptr<const ShardMap> map) {
@@ -193,6 +198,7 @@ std::unique_ptr<DataChannel> Core::MakeChannel(
     const std::shared_ptr<SentLists>& sent_lists) {
   DataChannel::Options options;
   options.shm = shm;
+  options.tls = control_->tls();
   options.address = address;
   options.lane = lane;
   // By value: a stream that is being cancelled may still ask for its Hello.

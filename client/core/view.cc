@@ -118,6 +118,7 @@ void View::WatchOne(Watcher& me) {
   me.stream.reset();
   if (!stopping_ && !status.ok() && !absl::IsCancelled(status)) {
     last_failure_ = status;
+    if (absl::IsPermissionDenied(status)) changed_.NotifyAll();
   }
 }
 
@@ -161,6 +162,7 @@ absl::Status View::WaitComplete(absl::Duration timeout) {
   const absl::Time deadline = absl::Now() + timeout;
   MutexLock lock(mu_);
   while (map_ == nullptr || !map_->complete()) {
+    if (absl::IsPermissionDenied(last_failure_)) return last_failure_;
     const absl::Duration left = deadline - absl::Now();
     if (left > absl::ZeroDuration()) {
       changed_.WaitFor(mu_, left);

@@ -88,8 +88,10 @@ absl::StatusOr<Descriptor> OpenSocket(int family, const Address& address) {
 
 }  // namespace
 
-absl::StatusOr<Endpoint> Endpoint::Listen(const std::string& address) {
+absl::StatusOr<Endpoint> Endpoint::Listen(const std::string& address,
+                                          Security security) {
   Endpoint endpoint;
+  endpoint.security_ = std::move(security);
   PARAMO_ASSIGN_OR_RETURN(endpoint.address_, ParseAddress(address));
   PARAMO_ASSIGN_OR_RETURN(SocketAddress local,
                           Resolve(endpoint.address_, AF_INET));
@@ -111,7 +113,10 @@ absl::StatusOr<Endpoint> Endpoint::Listen(const std::string& address) {
 absl::StatusOr<std::unique_ptr<Link>> Endpoint::Accept() {
   Descriptor socket(
       ::accept4(socket_.get(), nullptr, nullptr, SOCK_NONBLOCK | SOCK_CLOEXEC));
-  if (socket.valid()) return std::make_unique<TcpLink>(std::move(socket));
+  if (socket.valid()) {
+    return Secure(std::make_unique<TcpLink>(std::move(socket)), security_,
+                  Side::kAccepting);
+  }
   if (errno == EAGAIN || errno == EINTR || errno == ECONNABORTED) {
     return std::unique_ptr<Link>();
   }
@@ -128,7 +133,8 @@ absl::StatusOr<std::unique_ptr<Link>> Endpoint::Connect(
       errno != EINPROGRESS) {
     return ErrnoStatus(errno, "cannot connect");
   }
-  return std::make_unique<TcpLink>(std::move(socket));
+  return Secure(std::make_unique<TcpLink>(std::move(socket)), security_,
+                Side::kConnecting);
 }
 
 }  // namespace paramo::link

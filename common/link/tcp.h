@@ -1,4 +1,4 @@
-// Creates links over plain TCP.
+// Creates links over TCP, with or without TLS.
 #pragma once
 
 #include <memory>
@@ -7,6 +7,7 @@
 #include "absl/status/statusor.h"
 #include "common/base/descriptor.h"
 #include "common/link/link.h"
+#include "common/link/tls_link.h"
 #include "common/transport/address.h"
 
 namespace paramo::link {
@@ -16,7 +17,8 @@ namespace paramo::link {
 class Endpoint {
  public:
   // `address` is host:port; port 0 selects a free one.
-  static absl::StatusOr<Endpoint> Listen(const std::string& address);
+  static absl::StatusOr<Endpoint> Listen(const std::string& address,
+                                         Security security = {});
 
   const Address& address() const { return address_; }
 
@@ -32,6 +34,7 @@ class Endpoint {
   Descriptor socket_;
   int family_ = 0;
   Address address_;
+  Security security_;
 };
 
 }  // namespace paramo::link

@@ -2,8 +2,6 @@
 
 #include <grpc/compression.h>
 #include <grpc/grpc.h>
-#include <grpcpp/create_channel.h>
-#include <grpcpp/security/credentials.h>
 #include <grpcpp/server_builder.h>
 #include <grpcpp/support/channel_arguments.h>
 
@@ -12,7 +10,7 @@
 #include <utility>
 
 #include "common/base/limits.h"
-#include "common/transport/resolver.h"
+#include "common/transport/grpc_tls.h"
 
 namespace paramo {
 namespace {
@@ -103,15 +101,15 @@ void ApplyClientSettings(grpc::ChannelArguments& arguments,
                    kLookupIntervalMinMs);
 }
 
-std::shared_ptr<grpc::Channel> MakeControlChannel(const std::string& address) {
+std::shared_ptr<grpc::Channel> MakeControlChannel(
+    const std::string& address, const tls::CredentialsPtr& tls) {
   KeepGrpcInitialised();
   grpc::ChannelArguments arguments;
   ApplyClientSettings(arguments, kControlMessageBytesMax,
                       absl::Milliseconds(kHandshakeTimeoutMs));
   arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, kReconnectMinMs);
   arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, kReconnectMaxMs);
-  return grpc::CreateCustomChannel(
-      GrpcTarget(address), grpc::InsecureChannelCredentials(), arguments);
+  return DialNode(address, arguments, tls);
 }
 
 }  // namespace paramo

@@ -7,6 +7,7 @@
 #include <string>
 
 #include "absl/time/time.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace grpc {
 class Channel;
@@ -29,6 +30,7 @@ void ApplyClientSettings(grpc::ChannelArguments& arguments,
 
 // A channel for control-plane stubs (Coordinator, Admin): connects by itself,
 // and again when the connection breaks.
-std::shared_ptr<grpc::Channel> MakeControlChannel(const std::string& address);
+std::shared_ptr<grpc::Channel> MakeControlChannel(
+    const std::string& address, const tls::CredentialsPtr& tls = nullptr);
 
 }  // namespace paramo

@@ -49,6 +49,9 @@ struct ConnectOptions {
   // Gets a line when a call has waited for more than 5 s, saying for what.
   // Called from any thread; must not call back. Empty: stderr.
   std::function<void(const std::string& line)> log;
+  // The directory with ca.crt, tls.crt and tls.key (docs/security.md).
+  // Unset: $PARAMO_TLS_DIR. Empty: no TLS.
+  std::optional<std::string> tls_dir = std::nullopt;
 };
 
 // Counters since Connect. Bytes are of messages, without gRPC's framing.
@@ -73,7 +76,9 @@ struct ClusterStats {
 // Threads: all methods from any.
 class Cluster {
  public:
-  // Errors: INVALID_ARGUMENT  no address, or one that is not host:port
+  // Errors: INVALID_ARGUMENT  no address, or one that is not host:port;
+  //                           an invalid TLS directory
+  //         PERMISSION_DENIED the role of the certificate
   //         UNAVAILABLE       nobody answered within `timeout`, or some shard
   //                           has no server yet
   static Result<std::unique_ptr<Cluster>> Connect(ConnectOptions options = {});

@@ -35,7 +35,8 @@ struct GroupOptions {
   std::optional<uint32_t> rank = std::nullopt;
   // How long a call waits for live or missing peers without progress.
   std::chrono::milliseconds timeout = std::chrono::minutes(5);
-  // Where peers connect. Any address but loopback requires insecure_listen.
+  // Where peers connect. Any address but loopback requires TLS or
+  // insecure_listen.
   std::string listen = "127.0.0.1:0";
   std::string advertise = {};  // host:port; empty = derived from listen
   bool insecure_listen = false;

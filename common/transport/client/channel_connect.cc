@@ -53,8 +53,9 @@ void ChannelCore::Connect(absl::Duration now) {
   state_ = State::kConnecting;
   refusal_ = absl::OkStatus();
   writing_ = true;  // the Hello
-  stream_ = MakeClientStream(loop_, shared_from_this(), options_.address,
-                             options_.method, options_.connect_timeout);
+  stream_ =
+      MakeClientStream(loop_, shared_from_this(), options_.address,
+                       options_.method, options_.connect_timeout, options_.tls);
   connect_by_ = now + options_.connect_timeout;
   WakeBy(connect_by_);
   stream_->Start();  // answers on the loop, never from in here

@@ -2,9 +2,7 @@
 
 #include <grpcpp/channel.h>
 #include <grpcpp/client_context.h>
-#include <grpcpp/create_channel.h>
 #include <grpcpp/generic/generic_stub.h>
-#include <grpcpp/security/credentials.h>
 #include <grpcpp/support/channel_arguments.h>
 
 #include <utility>
@@ -13,7 +11,7 @@
 #include "common/transport/byte_buffer.h"
 #include "common/transport/client/client_loop.h"
 #include "common/transport/completion.h"
-#include "common/transport/resolver.h"
+#include "common/transport/grpc_tls.h"
 #include "common/transport/settings.h"
 #include "common/wire/seal.h"
 
@@ -24,11 +22,11 @@ namespace {
 // decided in one place (ChannelCore) and not by gRPC's own backoff too, and so
 // that a server's name is resolved again.
 std::shared_ptr<grpc::Channel> MakeChannel(const std::string& address,
-                                           absl::Duration connect_timeout) {
+                                           absl::Duration connect_timeout,
+                                           const tls::CredentialsPtr& tls) {
   grpc::ChannelArguments arguments;
   ApplyClientSettings(arguments, kMessageBytesMax, connect_timeout);
-  return grpc::CreateCustomChannel(
-      GrpcTarget(address), grpc::InsecureChannelCredentials(), arguments);
+  return DialNode(address, arguments, tls);
 }
 
 class GrpcClientStream final
@@ -108,9 +106,10 @@ class GrpcClientStream final
 std::shared_ptr<ClientStream> MakeClientStream(
     ClientLoop& loop, std::shared_ptr<ClientStreamEvents> events,
     const std::string& address, const std::string& method,
-    absl::Duration connect_timeout) {
+    absl::Duration connect_timeout, const tls::CredentialsPtr& tls) {
   return std::make_shared<GrpcClientStream>(
-      loop, std::move(events), MakeChannel(address, connect_timeout), method);
+      loop, std::move(events), MakeChannel(address, connect_timeout, tls),
+      method);
 }
 
 }  // namespace paramo

@@ -9,6 +9,7 @@
 #include "absl/time/time.h"
 #include "common/mem/buffer.h"
 #include "common/mem/rope.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace grpc {
 class Channel;
@@ -46,6 +47,6 @@ class ClientStream {
 std::shared_ptr<ClientStream> MakeClientStream(
     ClientLoop& loop, std::shared_ptr<ClientStreamEvents> events,
     const std::string& address, const std::string& method,
-    absl::Duration connect_timeout);
+    absl::Duration connect_timeout, const tls::CredentialsPtr& tls);
 
 }  // namespace paramo

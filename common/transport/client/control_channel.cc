@@ -6,6 +6,8 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
+#include "common/tls/credentials.h"
+#include "common/transport/grpc_tls.h"
 #include "common/transport/resolver.h"
 #include "common/transport/settings.h"
 
@@ -23,13 +25,20 @@ bool IsReady(grpc::Channel& channel) {
 
 }  // namespace
 
-ControlChannel::ControlChannel(std::string address)
+ControlChannel::ControlChannel(std::string address, tls::CredentialsPtr tls)
     : address_(std::move(address)),
       has_host_name_(HasHostName(address_)),
-      channel_(MakeControlChannel(address_)) {}
+      tls_(std::move(tls)),
+      material_(tls_ == nullptr ? nullptr : tls_->Current()),
+      channel_(MakeControlChannel(address_, tls_)) {}
 
 std::shared_ptr<grpc::Channel> ControlChannel::Get() {
+  const auto material = tls_ == nullptr ? nullptr : tls_->Current();
   MutexLock lock(mu_);
+  if (std::exchange(material_, material) != material) {
+    channel_ = MakeControlChannel(address_, tls_);
+    candidate_ = nullptr;
+  }
   if (candidate_ != nullptr && IsReady(*candidate_)) {
     channel_ = std::exchange(candidate_, nullptr);
   }
@@ -49,7 +58,7 @@ absl::Status ControlChannel::Report(absl::Status result) {
   const bool resolving = IsResolving(*channel, address_);
   // The connection to a host that vanished still looks ready.
   if (has_host_name_ && !resolving && (timed_out || !connected)) Redial();
-  if (!timed_out || connected) return result;
+  if (!timed_out || connected) return ExplainHandshake(result, tls_);
   return absl::DeadlineExceededError(absl::StrCat(
       address_, ": ", resolving ? kNameNotResolved : result.message()));
 }
@@ -62,7 +71,7 @@ void ControlChannel::Redial() {
     if (candidate_ != nullptr && IsResolving(*candidate_, address_)) {
       redial_at_ = now + kRedialPeriod;
     } else if (now >= redial_at_) {
-      candidate_ = MakeControlChannel(address_);
+      candidate_ = MakeControlChannel(address_, tls_);
       redial_at_ = now + kRedialPeriod;
     }
     candidate = candidate_;

@@ -7,6 +7,7 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace grpc {
 class Channel;
@@ -21,7 +22,8 @@ namespace paramo {
 // outage never costs a working address. Threads: any.
 class ControlChannel {
  public:
-  explicit ControlChannel(std::string address);
+  explicit ControlChannel(std::string address,
+                          tls::CredentialsPtr tls = nullptr);
 
   // The channel for the next call, shared with the calls in progress.
   std::shared_ptr<grpc::Channel> Get();
@@ -36,8 +38,11 @@ class ControlChannel {
 
   const std::string address_;
   const bool has_host_name_;
+  const tls::CredentialsPtr tls_;
 
   Mutex mu_;
+  // The certificates that channel_ was made with.
+  std::shared_ptr<const tls::Material> material_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<grpc::Channel> channel_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<grpc::Channel> candidate_ ABSL_GUARDED_BY(mu_);  // or null
   absl::Time redial_at_ ABSL_GUARDED_BY(mu_) = absl::InfinitePast();

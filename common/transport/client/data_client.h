@@ -15,6 +15,7 @@
 #include "common/base/limits.h"
 #include "common/mem/buffer.h"
 #include "common/mem/rope.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace paramo {
 
@@ -90,6 +91,7 @@ class DataChannel {
     // Requests in blocks of MakeBlock then lie there, and their replies too;
     // whatever is in the way of that, they go by gRPC.
     bool shm = false;
+    tls::CredentialsPtr tls = nullptr;
   };
 
   // Since the channel was made.

@@ -56,6 +56,7 @@ struct DataServer::Impl {
   LiveCalls live;
   MetricsRegistry unseen;  // used when the options name none
   std::unique_ptr<StreamCounters> counters;
+  std::unique_ptr<AccessControl> access;  // null without TLS
   std::atomic<size_t> stream_count{0};
   std::vector<std::unique_ptr<ServerLoop>> loops;
   std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> external;
@@ -121,6 +122,9 @@ absl::StatusOr<std::vector<int>> DataServer::Impl::OpenPorts() {
   MetricsRegistry& metrics =
       options.metrics != nullptr ? *options.metrics : unseen;
   counters = std::make_unique<StreamCounters>(metrics);
+  if (options.tls != nullptr) {
+    PARAMO_ASSIGN_OR_RETURN(access, AccessControl::Start(options.tls, metrics));
+  }
   acceptor = std::make_unique<Acceptor>(
       std::move(listening), WithinDescriptors(options.connections), metrics);
   return ports;
@@ -137,7 +141,8 @@ absl::Status DataServer::Impl::Build() {
   builder.SetResourceQuota(quota.Resize(options.receive_bytes_max));
   external = builder.experimental().AddExternalConnectionAcceptor(
       grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD,
-      grpc::InsecureServerCredentials());
+      access == nullptr ? grpc::InsecureServerCredentials()
+                        : access->MakeServerCredentials());
   for (grpc::Service* service : options.services)
     builder.RegisterService(service);
   if (options.handler) builder.RegisterService(&service);
@@ -152,6 +157,7 @@ absl::Status DataServer::Impl::Build() {
                                                    service,
                                                    live,
                                                    *counters,
+                                                   access.get(),
                                                    stream_count,
                                                    builder.AddCompletionQueue(),
                                                    std::thread(),

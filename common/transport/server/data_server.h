@@ -10,6 +10,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/limits.h"
+#include "common/tls/credentials_ptr.h"
 #include "common/transport/server/connections.h"
 #include "common/transport/server/incoming_call.h"
 #include "common/transport/server/side_call.h"
@@ -68,6 +69,8 @@ class DataServer {
     // Where to count open streams, those that this side ended, and
     // connections; may be nullptr. Outlives the server.
     MetricsRegistry* metrics = nullptr;
+    // If set, every call needs a certificate and a permission.
+    tls::CredentialsPtr tls = nullptr;
   };
 
   // Serves at once; grpc.health.v1 included.

@@ -11,6 +11,7 @@
 #include "absl/time/time.h"
 #include "common/mem/buffer.h"
 #include "common/mem/rope.h"
+#include "common/tls/identity.h"
 
 namespace paramo {
 
@@ -28,6 +29,9 @@ class ReplySink {
   virtual void Fail(const absl::Status& status) = 0;
   virtual bool cancelled() const = 0;
   virtual std::string peer() const = 0;
+  virtual const tls::Identity& identity() const {
+    return tls::Identity::Anonymous();
+  }
 };
 
 // Answered exactly once, by Reply or Fail, from any thread; one at a time. One
@@ -66,6 +70,8 @@ class IncomingCall {
   bool cancelled() const { return sink_ == nullptr || sink_->cancelled(); }
   // "ipv4:10.0.0.7:51234", for people.
   std::string peer() const { return sink_ == nullptr ? "" : sink_->peer(); }
+  // Valid until the call is answered.
+  const tls::Identity& identity() const { return sink_->identity(); }
 
   Buffer MakeBlock(size_t bytes) { return sink_->MakeBlock(bytes); }
   void Reply(Message reply) {

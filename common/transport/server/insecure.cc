@@ -19,8 +19,9 @@ absl::Status CheckListen(const std::string& listen, bool insecure_listen) {
   if (insecure_listen || !IsExposed(listen)) return absl::OkStatus();
   return absl::FailedPreconditionError(absl::StrCat(
       listen,
-      " can be reached from other machines, and there is no TLS yet: anyone "
-      "who reaches it can read and change parameters. Listen on 127.0.0.1, or "
+      " can be reached from other machines, and TLS is off: anyone "
+      "who reaches it can read and change parameters. Listen on 127.0.0.1, "
+      "set --tls-dir (docs/security.md), or "
       "pass --insecure-listen if the network itself is trusted"));
 }
 

@@ -1,4 +1,4 @@
-// Until there is TLS, listening beyond this machine takes a word of consent,
+// Without TLS, listening beyond this machine takes a word of consent,
 // and is complained about for as long as it lasts.
 #pragma once
 

@@ -12,6 +12,7 @@
 
 #include "absl/container/flat_hash_map.h"
 #include "common/metrics/metrics.h"
+#include "common/transport/server/access_control.h"
 #include "common/transport/server/data_server.h"
 #include "common/transport/server/live_calls.h"
 #include "common/transport/server/side_call.h"
@@ -63,6 +64,7 @@ struct ServerLoop {
   RawDataService& service;
   LiveCalls& live;
   StreamCounters& counters;
+  const AccessControl* access;  // null without TLS
   std::atomic<size_t>& stream_count;
   std::unique_ptr<grpc::ServerCompletionQueue> queue;
   std::thread thread;
@@ -76,7 +78,8 @@ void AcceptStream(ServerLoop& loop, DataMethod method);
 void AcceptUnary(ServerLoop& loop, DataMethod method);
 void AcceptSide(ServerLoop& loop, RawSideService& service, size_t method);
 
-// Ends the streams whose current write is older than the write timeout.
+// Ends the streams whose current write is older than the write timeout, and
+// those whose certificate is no longer trusted.
 void SweepStreams(ServerLoop& loop);
 
 inline grpc::Status ToGrpc(const absl::Status& status) {

@@ -58,6 +58,7 @@ class ServerSide final : public SideCall,
   void WhenOver(std::function<void()> over) override {
     when_over_ = std::move(over);
   }
+  const tls::Identity& identity() const override { return identity_; }
 
  private:
   // The gRPC side, gone when nothing of it is outstanding any more.
@@ -77,8 +78,10 @@ class ServerSide final : public SideCall,
       return;
     }
     AcceptSide(loop_, service_, method_);
-    if (Parts* parts = Use())
+    if (Parts* parts = Use()) {
+      identity_ = CallerOf(parts->context);
       parts->stream.Read(&parts->incoming, read_op_.Start(shared_from_this()));
+    }
   }
   void OnRead(bool ok) {
     if (ok) {
@@ -126,6 +129,7 @@ class ServerSide final : public SideCall,
   ServerLoop& loop_;
   RawSideService& service_;
   const size_t method_;
+  tls::Identity identity_;
   std::function<void(bool)> sent_;   // of the write outstanding
   std::function<void()> when_over_;  // set before OnRead has returned
 

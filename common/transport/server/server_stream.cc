@@ -55,8 +55,10 @@ class ServerStream final : public ReplySink,
     return cancelled_.load(std::memory_order_acquire);
   }
   std::string peer() const override { return peer_; }
+  const tls::Identity& identity() const override { return identity_; }
 
   void EndIfStalled(absl::Time now);
+  void EndIfUntrusted();
 
  private:
   // The gRPC side. Exists until nothing of it is outstanding; everything after
@@ -97,6 +99,7 @@ class ServerStream final : public ReplySink,
   // Fixed at construction. The loop is gone once parts_ is, at shutdown.
   ServerLoop& loop_;
   const DataMethod method_;
+  tls::Identity identity_;
   std::string peer_;  // set when accepted, before anybody else has `this`
 
   // Release when set, acquire when read: whoever sees it sees the call ended.
@@ -138,8 +141,12 @@ void AcceptStream(ServerLoop& loop, DataMethod method) {
 
 void SweepStreams(ServerLoop& loop) {
   const absl::Time now = absl::Now();
-  for (const auto& entry : loop.streams)
-    if (auto stream = entry.second.lock()) stream->EndIfStalled(now);
+  for (const auto& entry : loop.streams) {
+    const auto stream = entry.second.lock();
+    if (stream == nullptr) continue;
+    stream->EndIfStalled(now);
+    if (loop.access != nullptr) stream->EndIfUntrusted();
+  }
 }
 
 void ServerStream::OnAccepted(bool ok) {
@@ -151,6 +158,7 @@ void ServerStream::OnAccepted(bool ok) {
   }
   AcceptStream(loop_, method_);
   peer_ = parts_->context.peer();
+  identity_ = CallerOf(parts_->context);
   loop_.streams[this] = weak_from_this();
   loop_.stream_count.fetch_add(1, std::memory_order_relaxed);
   loop_.counters.open.Add(1);
@@ -269,6 +277,13 @@ void ServerStream::EndIfStalled(absl::Time now) {
   }
   broken_ = true;
   parts_->context.TryCancel();
+}
+
+// Only the loop's thread releases parts_, so this needs no lock.
+void ServerStream::EndIfUntrusted() {
+  if (parts_ != nullptr && !loop_.access->IsStillTrusted(parts_->context)) {
+    parts_->context.TryCancel();
+  }
 }
 
 void ServerStream::DropReplies() {

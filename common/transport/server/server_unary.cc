@@ -33,6 +33,7 @@ class ServerUnary final : public ReplySink,
     return cancelled_.load(std::memory_order_acquire);
   }
   std::string peer() const override { return peer_; }
+  const tls::Identity& identity() const override { return identity_; }
 
  private:
   // The gRPC side, gone when nothing of it is outstanding any more.
@@ -54,6 +55,7 @@ class ServerUnary final : public ReplySink,
   // Fixed at construction, or before anybody else has `this`.
   ServerLoop& loop_;
   const DataMethod method_;
+  tls::Identity identity_;
   std::string peer_;
 
   std::atomic<bool> cancelled_{false};  // release when set, acquire when read
@@ -108,6 +110,7 @@ void ServerUnary::OnAccepted(bool ok) {
   }
   AcceptUnary(loop_, method_);
   peer_ = parts_->context.peer();
+  identity_ = CallerOf(parts_->context);
   loop_.options.handler(std::make_unique<IncomingCall>(
       shared_from_this(), ToRope(parts_->incoming), method_, /*first=*/false,
       TimeLeft(parts_->context)));

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "common/tls/identity.h"
 
 namespace paramo {
 
@@ -29,6 +30,10 @@ class SideCall {
   // `over` is called when the client has all or wants no more. To be set by
   // the handler, before it returns.
   virtual void WhenOver(std::function<void()> over) = 0;
+
+  virtual const tls::Identity& identity() const {
+    return tls::Identity::Anonymous();
+  }
 };
 
 // To gRPC a call with one answer is a stream of one message, so all methods are

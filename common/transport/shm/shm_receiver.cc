@@ -58,6 +58,7 @@ class ShmReplySink final : public ReplySink {
   void Fail(const absl::Status& status) override { stream_->Fail(status); }
   bool cancelled() const override { return stream_->cancelled(); }
   std::string peer() const override { return stream_->peer(); }
+  const tls::Identity& identity() const override { return stream_->identity(); }
 
  private:
   const std::shared_ptr<ReplySink> stream_;  // shared with its operations
