@@ -1,6 +1,6 @@
 # Messages (paramo::proto) and services (paramo::proto_grpc), generated at
 # build time. Only .cc files include them: the headers cost seconds to parse.
-set(protos data cluster control admin stored shard_state log_record manifest snapshot rendezvous)
+set(protos data cluster control admin stored shard_state log_record manifest snapshot monitor rendezvous)
 set(out ${PROJECT_BINARY_DIR}/gen)
 set(messages)
 set(services)
@@ -17,7 +17,7 @@ foreach(name ${protos})
             ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/control.proto
     COMMENT "protoc ${name}.proto")
   list(APPEND messages ${stem}.pb.cc)
-  if(NOT name MATCHES "^(cluster|stored|shard_state|log_record|manifest)$")
+  if(NOT name MATCHES "^(cluster|stored|shard_state|log_record|monitor|manifest)$")
     list(APPEND services ${stem}.grpc.pb.cc)
   endif()
 endforeach()

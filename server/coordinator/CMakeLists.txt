@@ -8,13 +8,14 @@ paramo_library(server/coordinator COLD
     kv/embedded_kv.cc kv/embedded_kv_lease.cc kv/etcd_client.cc kv/etcd_kv.cc
     kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc
     leader/election.cc leader/leader_loop.cc leader/leadership.cc
+    monitor/cluster_events.cc monitor/job_history.cc monitor/monitor.cc
     placement/balance.cc placement/liveness.cc placement/placement.cc
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
     placement/replica_sets_promote.cc
     recovery/rebuild.cc recovery/recovery.cc state_version.cc
     snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
-    snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
+    snapshots/history.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_snapshot paramo::common_transport paramo::common_wire

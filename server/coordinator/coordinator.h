@@ -22,6 +22,8 @@ namespace paramo {
 struct CoordinatorOptions {
   std::string listen = "127.0.0.1:7700";  // port 0 takes a free one
   std::string metrics_listen;  // host:port of the Prometheus page; "" = none
+  std::string dashboard_listen;         // host:port; "" = no dashboard
+  std::string dashboard_password_file;  // required beyond loopback
   // Where other processes reach it; "" = where it listens.
   std::string advertise;
 
@@ -75,6 +77,7 @@ class Coordinator {
 
   const std::string& address() const { return address_; }  // host:port
   const std::string& metrics_address() const { return metrics_address_; }
+  std::string dashboard_address() const;  // empty if there is none
 
  private:
   struct Parts;

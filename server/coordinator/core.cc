@@ -185,6 +185,7 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   if (absl::StartsWith(key, Schedules::kKeyPrefix)) {
     return schedules_.Load(value);
   }
+  if (key == SnapshotHistory::kKey) return snapshot_history_.Load(value);
   if (key == kClusterKey) return absl::OkStatus();
   if (key == Catalogue::kDroppedKey) return catalogue_->LoadDropped(value);
   if (key == StateVersion::kKey) return versions_.Load(value);

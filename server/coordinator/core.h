@@ -31,6 +31,7 @@
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/recovery/recovery.h"
+#include "server/coordinator/snapshots/history.h"
 #include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/state_store.h"
 #include "server/coordinator/state_version.h"
@@ -185,6 +186,7 @@ class Core {
   const Jobs& jobs() const { return jobs_; }
   Groups& groups() { return groups_; }
   Schedules& schedules() { return schedules_; }
+  SnapshotHistory& snapshot_history() { return snapshot_history_; }
 
   // Not OK while the store is known to be lost or stale. The only requests
   // allowed then are RegisterServer and RecoverCluster.
@@ -271,6 +273,7 @@ class Core {
   std::unique_ptr<Catalogue> catalogue_;
   Jobs jobs_;
   Schedules schedules_{changes_};
+  SnapshotHistory snapshot_history_{changes_};
   Groups groups_{MakeRandomId()};
   StateVersion versions_{changes_};
   Recovery recovery_;

@@ -9,6 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "paramo/v1/monitor.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/validate.h"
 
@@ -169,6 +170,7 @@ void SnapshotDriver::RunDueSchedule() {
 
 absl::Status SnapshotDriver::Take(Task& task, const std::string& schedule) {
   deposed_ = false;
+  const absl::Time started = absl::Now();
   leveler_.ExcuseDelay();
   const auto store = OpenBlobStore(task.request.url());
   absl::Status status = Annotate(store.status(), "coordinator");
@@ -184,6 +186,7 @@ absl::Status SnapshotDriver::Take(Task& task, const std::string& schedule) {
              std::bind_front(&SnapshotDriver::Report, this, std::ref(task))});
   }
   (status.ok() ? committed_ : failed_).Add();
+  Record(task, started, status);
   if (status.ok()) {
     LogInfo("committed snapshot %s to %s", task.request.name(),
             (*store)->url());
@@ -191,6 +194,25 @@ absl::Status SnapshotDriver::Take(Task& task, const std::string& schedule) {
     LogError("snapshot %s failed: %s", task.request.name(), ToString(status));
   }
   return status;
+}
+
+void SnapshotDriver::Record(const Task& task, absl::Time started,
+                            const absl::Status& status) {
+  v1::StoredSnapshots::Entry entry;
+  entry.set_name(task.request.name());
+  entry.set_url(task.request.url());
+  entry.set_started(absl::ToDoubleSeconds(started - absl::UnixEpoch()));
+  entry.set_seconds(absl::ToDoubleSeconds(absl::Now() - started));
+  entry.set_error(Printable(status.message(), kErrorBytesMax));
+  {
+    MutexLock lock(mu_);
+    entry.set_rows(task.progress.rows_total());
+    entry.set_bytes_written(task.progress.bytes_written());
+  }
+  WithCore([&](Core& core) {
+    core.snapshot_history().Add(entry);
+    return absl::OkStatus();
+  }).IgnoreError();
 }
 
 absl::Status SnapshotDriver::Report(Task& task,

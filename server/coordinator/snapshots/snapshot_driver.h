@@ -33,6 +33,7 @@ class SnapshotDriver {
   void RunNextRequest();
   void RunDueSchedule();
   absl::Status Take(Task& task, const std::string& schedule);
+  void Record(const Task& task, absl::Time started, const absl::Status& status);
   absl::Status Report(Task& task, const v1::SnapshotProgress& progress,
                       absl::Duration wait);
   absl::Status WithCore(CoreStep step);

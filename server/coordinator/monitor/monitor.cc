@@ -1,0 +1,207 @@
+#include "server/coordinator/monitor/monitor.h"
+
+#include <algorithm>
+#include <cmath>
+#include <future>
+#include <set>
+#include <thread>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "common/base/build.h"
+#include "server/coordinator/monitor/cluster_events_internal.h"
+#include "server/coordinator/monitor/job_history_internal.h"
+
+namespace paramo {
+namespace {
+
+constexpr absl::Duration kSamplePeriod = absl::Seconds(1);
+
+double UnixSecondsNow() { return absl::GetCurrentTimeNanos() / 1e9; }
+
+class SamplingMonitor final : public Monitor {
+ public:
+  explicit SamplingMonitor(const Options& options);
+  ~SamplingMonitor() override;
+
+  void OnState(const v1::ClusterState& state) override;
+  v1::Overview ComputeOverview(const std::string& job) const override;
+
+ private:
+  struct TrackedJob {
+    JobHistory history;
+    uint32_t deaths = 0;
+  };
+
+  void AddShardGauges();
+  void AddSnapshotGauges();
+  void Run();
+  v1::Overview FetchSample() const;
+  void TrackJobs() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+
+  const Options options_;
+
+  mutable Mutex mu_;
+  CondVar wake_;
+  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+  v1::Overview sample_ ABSL_GUARDED_BY(mu_);  // jobs, snapshots and schedules
+  ClusterEvents events_ ABSL_GUARDED_BY(mu_);
+  std::map<uint32_t, TrackedJob> jobs_ ABSL_GUARDED_BY(mu_);
+
+  std::vector<MetricsRegistry::Token> gauges_;
+  std::thread thread_;
+};
+
+SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
+  AddShardGauges();
+  AddSnapshotGauges();
+  thread_ = std::thread([this] { Run(); });
+}
+
+SamplingMonitor::~SamplingMonitor() {
+  {
+    MutexLock lock(mu_);
+    stopping_ = true;
+    wake_.NotifyAll();
+  }
+  thread_.join();
+}
+
+void SamplingMonitor::AddShardGauges() {
+  const auto add = [this](const char* name, const char* help,
+                          std::set<v1::ShardHealth> counted) {
+    gauges_.push_back(options_.metrics.AddGaugeFunction(
+        name, help, {}, [this, counted]() -> double {
+          const auto state = options_.watch.state();
+          if (state == nullptr) return 0;
+          return std::ranges::count_if(
+              ComputeShardHealth(*state),
+              [&](v1::ShardHealth health) { return counted.contains(health); });
+        }));
+  };
+  add("paramo_coordinator_shards_offline", "Shards that no primary serves.",
+      {v1::SHARD_HEALTH_OFFLINE, v1::SHARD_HEALTH_NO_PRIMARY});
+  add("paramo_coordinator_shards_read_only",
+      "Served shards with too few replicas to accept pushes.",
+      {v1::SHARD_HEALTH_READ_ONLY});
+  add("paramo_coordinator_shards_under_replicated",
+      "Served shards with fewer in-sync replicas than configured.",
+      {v1::SHARD_HEALTH_UNDER_REPLICATED, v1::SHARD_HEALTH_READ_ONLY});
+}
+
+void SamplingMonitor::AddSnapshotGauges() {
+  gauges_.push_back(options_.metrics.AddGaugeFunction(
+      "paramo_coordinator_snapshot_age_seconds",
+      "Age of the newest committed snapshot; NaN if none, and on a standby.",
+      {}, [this] {
+        MutexLock lock(mu_);
+        const double newest = sample_.snapshots().newest_committed();
+        return newest == 0 ? NAN : UnixSecondsNow() - newest;
+      }));
+  gauges_.push_back(options_.metrics.AddGaugeFunction(
+      "paramo_coordinator_snapshot_schedules_failing",
+      "Snapshot schedules whose last run failed.", {}, [this]() -> double {
+        MutexLock lock(mu_);
+        return std::ranges::count_if(sample_.schedules(), [](const auto& one) {
+          return !one.last_error().empty();
+        });
+      }));
+}
+
+void SamplingMonitor::OnState(const v1::ClusterState& state) {
+  if (!options_.dashboard) return;
+  MutexLock lock(mu_);
+  events_.Observe(state, UnixSecondsNow());
+}
+
+void SamplingMonitor::Run() {
+  pthread_setname_np(pthread_self(), "monitor");
+  while (true) {
+    v1::Overview sample = FetchSample();
+    MutexLock lock(mu_);
+    sample_ = std::move(sample);
+    if (sample_.now() > 0) TrackJobs();
+    if (!stopping_) wake_.WaitFor(mu_, kSamplePeriod);
+    if (stopping_) return;
+  }
+}
+
+// Empty while this coordinator does not lead.
+v1::Overview SamplingMonitor::FetchSample() const {
+  const auto term = options_.leadership.Current();
+  if (!term.ok()) return {};
+  // Shared with the loop, which may still be in set_value when this returns.
+  auto result = std::make_shared<std::promise<v1::Overview>>();
+  std::future<v1::Overview> done = result->get_future();
+  const auto read = [this, result](Core& core, absl::Duration now) {
+    v1::ListJobsReply jobs;
+    if (options_.dashboard) core.jobs().FillList(now, &jobs);
+    v1::ListSchedulesReply schedules;
+    core.schedules().FillList(&schedules);
+    v1::Overview sample;
+    sample.set_now(UnixSecondsNow());
+    sample.mutable_jobs()->Swap(jobs.mutable_jobs());
+    sample.mutable_schedules()->Swap(schedules.mutable_schedules());
+    *sample.mutable_snapshots() = core.snapshot_history().Read();
+    sample.set_unavailable(std::string(core.suspension().message()));
+    result->set_value(std::move(sample));
+  };
+  return (*term)->loop->Post(read).ok() ? done.get() : v1::Overview();
+}
+
+void SamplingMonitor::TrackJobs() {
+  std::map<uint32_t, TrackedJob> before = std::exchange(jobs_, {});
+  for (v1::JobReport& job : *sample_.mutable_jobs()) {
+    job.mutable_state()->clear_members();  // session ids are not for display
+    const uint32_t id = job.state().id();
+    const bool known = jobs_.insert(before.extract(id)).inserted;
+    TrackedJob& tracked = jobs_[id];
+    tracked.history.Observe(job, sample_.now());
+    if (std::exchange(tracked.deaths, job.deaths()) < job.deaths() && known) {
+      events_.Add(ClusterEvents::Kind::kFailure,
+                  absl::StrCat("Job ", job.spec().name(), " lost a worker"),
+                  sample_.now());
+    }
+  }
+}
+
+v1::Overview SamplingMonitor::ComputeOverview(const std::string& job) const {
+  const auto state = options_.watch.state();
+  const absl::Status leading = options_.leadership.Current().status();
+  v1::Overview overview;
+  {
+    MutexLock lock(mu_);
+    overview = sample_;
+    overview.mutable_events()->Add(events_.events().begin(),
+                                   events_.events().end());
+    if (!sample_.jobs().empty()) {
+      *overview.mutable_job() =
+          *std::ranges::max_element(sample_.jobs(), {}, [&](const auto& one) {
+            return std::tuple(one.spec().name() == job,
+                              one.state().phase() == v1::JOB_PHASE_RUNNING,
+                              one.state().id());
+          });
+      jobs_.at(overview.job().state().id()).history.Fill(overview);
+    }
+  }
+  for (v1::JobReport& listed : *overview.mutable_jobs()) listed.clear_workers();
+  overview.set_build(kBuild);
+  overview.set_now(UnixSecondsNow());
+  if (!leading.ok()) overview.set_unavailable(std::string(leading.message()));
+  if (!leading.ok() || state == nullptr) return overview;
+  *overview.mutable_state() = *state;
+  overview.mutable_state()->clear_jobs();
+  for (const v1::ShardHealth health : ComputeShardHealth(*state)) {
+    overview.add_shard_health(health);
+  }
+  return overview;
+}
+
+}  // namespace
+
+std::unique_ptr<Monitor> Monitor::Start(const Options& options) {
+  return std::make_unique<SamplingMonitor>(options);
+}
+
+}  // namespace paramo

@@ -1,0 +1,36 @@
+// The coordinator's record of the cluster, for its metrics and its dashboard.
+#pragma once
+
+#include <memory>
+#include <string>
+
+#include "common/metrics/metrics.h"
+#include "common/transport/client/state_watch.h"
+#include "server/coordinator/leader/leadership.h"
+
+namespace paramo {
+namespace v1 {
+class Overview;
+}
+
+// Its thread samples the core once a second, so that readers never wait for
+// the coordinator's loop. Threads: any.
+class Monitor {
+ public:
+  struct Options {
+    const Leadership& leadership;
+    const StateWatch& watch;
+    MetricsRegistry& metrics;
+    bool dashboard;  // also record jobs and events
+  };
+
+  static std::unique_ptr<Monitor> Start(const Options& options);
+  virtual ~Monitor() = default;
+
+  // To be called with every published state.
+  virtual void OnState(const v1::ClusterState& state) = 0;
+
+  virtual v1::Overview ComputeOverview(const std::string& job) const = 0;
+};
+
+}  // namespace paramo
