@@ -3,7 +3,7 @@ paramo_library(common/transport
     address.cc byte_buffer.cc grpc_tls.cc resolver.cc settings.cc tune.cc
     client/channel_connect.cc client/channel_core.cc client/client_loop.cc
     client/client_stream.cc client/control_channel.cc client/data_client.cc
-    client/state_reader.cc client/state_watch.cc
+    client/state_delta.cc client/state_reader.cc client/state_watch.cc
     server/access_control.cc
     server/acceptor.cc server/advertise.cc server/broadcast.cc server/connections.cc
     server/data_server.cc server/health.cc server/insecure.cc server/listen.cc

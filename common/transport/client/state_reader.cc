@@ -10,7 +10,7 @@
 #include "common/transport/byte_buffer.h"
 #include "common/transport/client/client_loop.h"
 #include "common/transport/client/data_client.h"
-#include "common/wire/seal.h"
+#include "common/transport/client/state_delta.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo {
@@ -42,7 +42,8 @@ class Step final : public Completion {
   bool ok_ ABSL_GUARDED_BY(mu_) = false;
 };
 
-grpc::ByteBuffer ToBytes(const v1::WatchRequest& request) {
+grpc::ByteBuffer ToBytes(v1::WatchRequest request) {
+  request.set_accept_deltas(true);
   const grpc::Slice slice(request.SerializeAsString());
   return grpc::ByteBuffer(&slice, 1);
 }
@@ -76,6 +77,7 @@ struct StateReader::Impl {
   grpc::GenericStub stub;
   const std::unique_ptr<grpc::GenericClientAsyncReaderWriter> stream;
   Step step;
+  StateDecoder decoder;
   bool started = false;
   bool damaged = false;
 };
@@ -93,9 +95,7 @@ bool StateReader::Read(v1::ClusterState& state) {
   grpc::ByteBuffer bytes;
   impl_->stream->Read(&bytes, impl_->step.tag());
   if (!impl_->step.Wait()) return false;
-  Rope rope = ToRope(bytes);
-  impl_->damaged = wire::TakeSeal(rope) == wire::SealState::kBroken ||
-                   !state.ParseFromString(rope.Flatten());
+  impl_->damaged = !impl_->decoder.Decode(ToRope(bytes).Flatten(), state);
   if (impl_->damaged) impl_->context.TryCancel();
   return !impl_->damaged;
 }

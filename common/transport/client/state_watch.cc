@@ -3,30 +3,16 @@
 #include <string>
 #include <utility>
 
-#include "common/mem/buffer.h"
-#include "common/wire/seal.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo {
-namespace {
-
-// Everybody gets the same bytes, which are made once.
-std::string Sealed(const v1::ClusterState& state) {
-  std::string bytes(state.ByteSizeLong() + wire::kSealBytes, '\0');
-  auto* data = reinterpret_cast<uint8_t*>(bytes.data());
-  state.SerializeWithCachedSizesToArray(data);
-  wire::Seal(data, bytes.size() - wire::kSealBytes);
-  return bytes;
-}
-
-}  // namespace
 
 void StateWatch::Publish(std::shared_ptr<const v1::ClusterState> state) {
   MutexLock lock(mu_);
   if (stopped_) return;
   if (state_ != nullptr && state->version() <= state_->version()) return;
-  broadcast_.Publish(state->version(), Sealed(*state));
+  broadcast_.Publish(state->version(), encoder_.Add(*state));
   state_ = std::move(state);
 }
 
@@ -39,6 +25,7 @@ void StateWatch::Withdraw(const std::string& why) {
   MutexLock lock(mu_);
   if (stopped_) return;
   state_ = nullptr;
+  encoder_.Clear();
   broadcast_.Close(absl::UnavailableError(why));
 }
 
@@ -69,7 +56,12 @@ void StateWatch::Watch(std::shared_ptr<SideCall> call,
     return call->Finish(absl::FailedPreconditionError(
         "this is another cluster: check the address"));
   }
-  broadcast_.Follow(std::move(call), request.after_version(), request.once());
+  Broadcast::Delta delta;
+  if (request.accept_deltas()) {
+    delta = std::bind_front(&StateEncoder::Between, &encoder_);
+  }
+  broadcast_.Follow(std::move(call), request.after_version(), request.once(),
+                    std::move(delta));
 }
 
 }  // namespace paramo

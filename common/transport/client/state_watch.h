@@ -6,6 +6,7 @@
 #include <string>
 
 #include "common/base/mutex.h"
+#include "common/transport/client/state_delta.h"
 #include "common/transport/server/broadcast.h"
 #include "common/transport/server/side_call.h"
 
@@ -41,6 +42,7 @@ class StateWatch {
   mutable Mutex mu_;  // held while the broadcast is told, for the order
   std::shared_ptr<const v1::ClusterState> state_ ABSL_GUARDED_BY(mu_);
   bool stopped_ ABSL_GUARDED_BY(mu_) = false;
+  StateEncoder encoder_;
   Broadcast broadcast_;
 };
 

@@ -31,8 +31,9 @@ void Broadcast::Close(const absl::Status& why) {
 }
 
 void Broadcast::Follow(std::shared_ptr<SideCall> call, uint64_t after,
-                       bool once) {
-  auto follower = std::make_shared<Follower>(Follower{call, after, once});
+                       bool once, Delta delta) {
+  auto follower =
+      std::make_shared<Follower>(Follower{call, after, once, std::move(delta)});
   {
     MutexLock lock(mu_);
     if (count_ < kStateWatchersMax) {
@@ -67,6 +68,12 @@ void Broadcast::Next(const std::shared_ptr<Follower>& follower) {
     }
     closed = closed_;
     message = message_;
+    if (std::exchange(follower->has_base, true) && follower->delta &&
+        closed.ok()) {
+      if (auto delta = follower->delta(follower->version, version_)) {
+        message = std::move(delta);
+      }
+    }
     follower->version = version_;
   }
   // Outside the lock: either may call back at once.

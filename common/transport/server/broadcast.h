@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <set>
 #include <string>
@@ -17,6 +18,9 @@ namespace paramo {
 // they are. Threads: any.
 class Broadcast {
  public:
+  // Returns a shorter message for a follower that was sent `from`, or null.
+  using Delta = std::function<SideCall::Bytes(uint64_t from, uint64_t to)>;
+
   // Sent to everybody who has an older one.
   void Publish(uint64_t version, std::string message) ABSL_LOCKS_EXCLUDED(mu_);
   // Ends every call with `why`, and those to come, until the next Publish.
@@ -25,8 +29,8 @@ class Broadcast {
   // Answers with what is newer than `after`: once, or as long as the client
   // wants.
   // Errors: RESOURCE_EXHAUSTED  too many follow
-  void Follow(std::shared_ptr<SideCall> call, uint64_t after, bool once)
-      ABSL_LOCKS_EXCLUDED(mu_);
+  void Follow(std::shared_ptr<SideCall> call, uint64_t after, bool once,
+              Delta delta = nullptr) ABSL_LOCKS_EXCLUDED(mu_);
 
  private:
   // Either waits in idle_, or has a message under way, or is over.
@@ -34,6 +38,8 @@ class Broadcast {
     std::shared_ptr<SideCall> call;
     uint64_t version;  // the newest sent
     bool once;
+    Delta delta;
+    bool has_base = false;  // `version` was sent on this call; guarded by mu_
     bool over = false;  // guarded by mu_
   };
   using Followers = std::set<std::shared_ptr<Follower>>;
