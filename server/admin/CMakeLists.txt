@@ -1,4 +1,4 @@
 paramo_library(server/admin
   SOURCES admin_service.cc
-  DEPS paramo::common_metrics paramo::server_shard
+  DEPS paramo::common_metrics paramo::common_tls paramo::server_shard
   PRIVATE_DEPS paramo::proto_grpc)

@@ -65,26 +65,29 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
 }
 
 absl::Status AdminService::Checksum(const v1::ChecksumRequest& request,
-                                    v1::ChecksumReply& reply) {
-  bool found = false;
+                                    v1::ChecksumReply& reply,
+                                    const tls::Identity& caller) {
+  absl::Status found = NoTable(request.table());
   uint64_t rows = 0;
   uint64_t sum = 0;
   for_each_([&](Shard& shard) {
     if (!shard.Report().serving) return;  // its primary tells
     const TableShard* table = shard.table(request.table());
     if (table == nullptr) return;
-    found = true;
+    found = caller.CheckName(table->config().name);
+    if (!found.ok()) return;
     rows += table->rows();
     sum += table->Checksum();
   });
-  if (!found) return NoTable(request.table());
+  PARAMO_RETURN_IF_ERROR(denials_.Record(caller, "Checksum", found));
   reply.set_rows(rows);
   reply.set_sum(sum);
   return absl::OkStatus();
 }
 
 absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
-                                    v1::ListKeysReply& reply) {
+                                    v1::ListKeysReply& reply,
+                                    const tls::Identity& caller) {
   uint32_t limit = request.limit() == 0
                        ? kListedKeysMax
                        : std::min(request.limit(), kListedKeysMax);
@@ -95,11 +98,12 @@ absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
     // Of a replica that does not serve, the newest rows may be missing.
     if (shard.id() != request.shard() || !shard.Report().serving) return;
     const TableShard* table = shard.table(request.table());
-    found = table == nullptr ? NoTable(request.table()) : absl::OkStatus();
-    if (table == nullptr) return;
+    found = table == nullptr ? NoTable(request.table())
+                             : caller.CheckName(table->config().name);
+    if (!found.ok()) return;
     keys = table->UnsortedKeys(request.from(), size_t{limit} + 1);
   });
-  PARAMO_RETURN_IF_ERROR(found);
+  PARAMO_RETURN_IF_ERROR(denials_.Record(caller, "ListKeys", found));
   std::sort(keys.begin(), keys.end());
   reply.set_more(keys.size() > limit);
   keys.resize(std::min<size_t>(keys.size(), limit));

@@ -7,6 +7,7 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "common/metrics/metrics.h"
+#include "common/tls/denial_log.h"
 #include "common/transport/server/live_calls.h"
 #include "common/transport/server/side_call.h"
 #include "server/shard/shard.h"
@@ -42,13 +43,14 @@ class AdminService {
  private:
   absl::Status Stats(const v1::StatsRequest& request, v1::StatsReply& reply);
   absl::Status Checksum(const v1::ChecksumRequest& request,
-                        v1::ChecksumReply& reply);
+                        v1::ChecksumReply& reply, const tls::Identity& caller);
   absl::Status ListKeys(const v1::ListKeysRequest& request,
-                        v1::ListKeysReply& reply);
+                        v1::ListKeysReply& reply, const tls::Identity& caller);
 
   MetricsRegistry& metrics_;
   const ForEachShard for_each_;
   const absl::Time started_;
+  tls::DenialLog denials_{metrics_};
   LiveCalls running_;
 };
 

@@ -1,7 +1,7 @@
 paramo_library(server/coordinator COLD
   SOURCES
     changes.cc coordinator.cc core.cc core_requests.cc loop.cc membership.cc
-    service.cc state_store.cc stats_service.cc validate.cc
+    request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
     groups/groups.cc groups/roster.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
     jobs/job_report.cc jobs/job_spec.cc jobs/jobs.cc

@@ -28,6 +28,7 @@
 #include "server/coordinator/kv/etcd_kv.h"
 #include "server/coordinator/leader/leader_loop.h"
 #include "server/coordinator/leader/leadership.h"
+#include "server/coordinator/request_policy.h"
 #include "server/coordinator/service.h"
 #include "server/coordinator/validate.h"
 
@@ -126,7 +127,8 @@ struct Coordinator::Parts {
   StateWatch watch;
   std::unique_ptr<KvStore> kv;
   Leadership leadership;
-  SnapshotDriver snapshots{leadership, clock, metrics};
+  SnapshotDriver snapshots{leadership, clock, metrics, options.tls,
+                           options.snapshot_locations};
   std::string address;  // that others reach
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
@@ -175,6 +177,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.connections.per_peer = options.connections_per_peer_max;
   server_options.tcp_congestion = options.tcp_congestion;
   server_options.metrics = &metrics;
+  server_options.tls = options.tls;
   PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(server_options));
   bound.port = server->port();
   const absl::StatusOr<Address> advertised =
@@ -198,7 +201,9 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.servers_expected = options.servers_expected;
   core_options.replicas = options.replicas;
   core_options.session_floor =
-      static_cast<SessionId>(absl::ToUnixMicros(absl::Now()));
+      options.tls != nullptr
+          ? BoundSessionFloor(absl::Now())
+          : static_cast<SessionId>(absl::ToUnixMicros(absl::Now()));
   core_options.withdraw = [this](const std::string& why) {
     watch.Withdraw(why);
   };
@@ -220,8 +225,8 @@ absl::Status Coordinator::Parts::BeginTerm(
   term->core = *std::move(core);
   term->loop = std::make_unique<Loop>(*term->core, time, std::move(on_failed),
                                       options.times);
-  term->prober = std::make_unique<Prober>(term->liveness, time,
-                                          [this] { return watch.state(); });
+  term->prober = std::make_unique<Prober>(
+      term->liveness, time, [this] { return watch.state(); }, options.tls);
   auto holds = fence.absent() ? [] { return true; } : fence.holds;
   leadership.Begin(std::move(term), std::move(holds));
   has_joined = true;
@@ -310,9 +315,9 @@ absl::StatusOr<std::string> Coordinator::Parts::ServeMetrics() {
 absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
     CoordinatorOptions options) {
   if (!options.on_failed) options.on_failed = [](const absl::Status&) {};
-  PARAMO_RETURN_IF_ERROR(CheckListen(options.listen, options.insecure_listen));
-  PARAMO_RETURN_IF_ERROR(
-      CheckListen(options.metrics_listen, options.insecure_listen));
+  const bool may_expose = options.insecure_listen || options.tls != nullptr;
+  PARAMO_RETURN_IF_ERROR(CheckListen(options.listen, may_expose));
+  PARAMO_RETURN_IF_ERROR(CheckListen(options.metrics_listen, may_expose));
   // Made first: whatever fails below, its destructor stops what has started.
   std::unique_ptr<Coordinator> coordinator(
       new Coordinator(std::make_unique<Parts>(std::move(options))));

@@ -14,6 +14,7 @@
 #include "common/base/limits.h"
 #include "common/etcd/security.h"
 #include "common/metrics/metrics.h"
+#include "common/tls/credentials_ptr.h"
 #include "server/coordinator/placement/failure_times.h"
 #include "server/coordinator/tables/table_spec.h"
 
@@ -46,6 +47,8 @@ struct CoordinatorOptions {
   FailureTimes times;
   bool insecure_listen = false;  // allows addresses beyond loopback
   bool reflection = false;
+  tls::CredentialsPtr tls;
+  std::vector<std::string> snapshot_locations;  // empty: any
   size_t connections_per_peer_max = kConnectionsPerPeerMax;
   std::string tcp_congestion;  // by the kernel's name; empty: its default
   RuleCheck rule_check;

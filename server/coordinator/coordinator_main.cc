@@ -12,7 +12,9 @@
 #include "common/base/log.h"
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
+#include "common/blob/store_locations.h"
 #include "common/config/config.h"
+#include "common/tls/flags.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "server/coordinator/coordinator.h"
@@ -139,9 +141,10 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
             "congestion control, as the kernel calls it; empty = its default")
       .Unit("NAME")
       .Rare();
+  tls::DeclareDirectory(config, options.tls);
+  DeclareStoreLocations(config, options.snapshot_locations);
   config.Switch("insecure-listen", options.insecure_listen,
-                "allow addresses that other machines reach, without "
-                "encryption or passwords");
+                "allow non-loopback addresses without TLS");
   config
       .Switch("reflection", options.reflection,
               "describe the services to tools such as grpcurl")
@@ -211,8 +214,10 @@ int Run(int argc, char** argv) {
 
   StopSignal stop;
   ParentWatch parent(flags.parent_fd, kStopGrace, [&stop] { stop.Request(); });
-  InsecureWarning warning(
-      {flags.coordinator.listen, flags.coordinator.metrics_listen});
+  InsecureWarning warning(flags.coordinator.tls != nullptr
+                              ? std::vector<std::string>()
+                              : std::vector{flags.coordinator.listen,
+                                            flags.coordinator.metrics_listen});
 
   flags.coordinator.rule_check = CheckRule;
   flags.coordinator.on_failed = [&stop](const absl::Status& why) {

@@ -184,6 +184,7 @@ class Core {
     return version == version_ && !changes_.state_changed();
   }
   const Jobs& jobs() const { return jobs_; }
+  IdCounter& sessions() { return jobs_.sessions(); }
   Groups& groups() { return groups_; }
   Schedules& schedules() { return schedules_; }
   SnapshotHistory& snapshot_history() { return snapshot_history_; }

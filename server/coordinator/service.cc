@@ -12,10 +12,14 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/routing/lineage.h"
+#include "common/tls/denial_log.h"
+#include "common/tls/permissions.h"
 #include "common/transport/not_leading.h"
+#include "common/transport/server/access_control.h"
 #include "paramo/v1/control.grpc.pb.h"
 #include "paramo/v1/rendezvous.grpc.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
+#include "server/coordinator/request_policy.h"
 
 namespace paramo {
 namespace {
@@ -58,6 +62,10 @@ bool RunsWhileSuspended(absl::string_view method) {
          method == "PollGroup";
 }
 
+bool OpensSession(absl::string_view method) {
+  return method == "OpenSession" || method == "JoinJob";
+}
+
 using Context = grpc::CallbackServerContext;
 using Reactor = grpc::ServerUnaryReactor;
 
@@ -66,24 +74,35 @@ class LoopService {
  protected:
   explicit LoopService(const ServiceParts& parts) : parts_(parts) {}
 
-  template <typename Call>
-  Reactor* Run(const char* method, Context* context, Call call) {
+  template <typename Request, typename Call>
+  Reactor* Run(const char* method, Context* context, const Request* request,
+               Call call) {
     Reactor* reactor = context->DefaultReactor();
     absl::StatusOr<std::shared_ptr<Term>> term = parts_.leadership.Current();
     if (!term.ok()) return Refuse(method, context, reactor, term.status());
-    absl::Status posted = (*term)->loop->Post(
-        [this, method, context, reactor, call](Core& core, absl::Duration now) {
-          // The caller gave up while this waited: do nothing for nobody.
-          const absl::Status awaited = CheckAwaited(*context);
-          if (!awaited.ok()) return Finish(method, reactor, awaited);
-          if (!core.suspension().ok() && !RunsWhileSuspended(method)) {
-            return Finish(method, reactor, core.suspension());
-          }
-          call(core, now, [this, method, reactor](const absl::Status& status) {
-            Finish(method, reactor, status);
-          });
-        });
-    if (!posted.ok()) Finish(method, reactor, posted);
+    const tls::Identity caller = CallerOf(*context);
+    const Core::Done done = [=, this](const absl::Status& status) {
+      if (!absl::IsPermissionDenied(status) && tls::IsAudited(method)) {
+        audit_.Record(
+            {caller, context->peer(), method, DescribeForAudit(*request)},
+            status);
+      }
+      Finish(method, reactor, denials_.Record(caller, method, status));
+    };
+    absl::Status posted = CheckRequestScope(caller, *request);
+    if (posted.ok()) {
+      posted = (*term)->loop->Post([=](Core& core, absl::Duration now) {
+        // The caller gave up while this waited: do nothing for nobody.
+        const absl::Status awaited = CheckAwaited(*context);
+        if (!awaited.ok()) return done(awaited);
+        if (!core.suspension().ok() && !RunsWhileSuspended(method)) {
+          return done(core.suspension());
+        }
+        if (OpensSession(method)) BindNextSession(caller, core.sessions());
+        call(core, now, done);
+      });
+    }
+    if (!posted.ok()) done(posted);
     return reactor;
   }
 
@@ -106,6 +125,8 @@ class LoopService {
   }
 
   const ServiceParts parts_;
+  tls::DenialLog denials_{parts_.metrics};
+  AuditLog audit_;
 };
 
 class CoordinatorService final : public v1::Coordinator::CallbackService,
@@ -167,10 +188,35 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
                    v1::BarrierReply*) override {
     absl::Duration timeout = TimeLeft(*context);
     return Run(
-        "Barrier", context,
+        "Barrier", context, request,
         [request, timeout](Core& core, absl::Duration now, Core::Done done) {
           core.Barrier(*request, timeout, now, std::move(done));
         });
+  }
+
+  Reactor* ListTables(Context* context, const v1::ListTablesRequest* request,
+                      v1::ListTablesReply* reply) override {
+    return Run("ListTables", context, request,
+               [=](Core& core, absl::Duration now, Core::Done done) {
+                 core.ListTables(*request, reply, now,
+                                 [=](const absl::Status& status) {
+                                   KeepInScope(CallerOf(*context),
+                                               *reply->mutable_tables());
+                                   done(status);
+                                 });
+               });
+  }
+
+  Reactor* ListJobs(Context* context, const v1::ListJobsRequest* request,
+                    v1::ListJobsReply* reply) override {
+    return Run("ListJobs", context, request,
+               [=](Core& core, absl::Duration now, Core::Done done) {
+                 core.ListJobs(
+                     *request, reply, now, [=](const absl::Status& status) {
+                       KeepInScope(CallerOf(*context), *reply->mutable_jobs());
+                       done(status);
+                     });
+               });
   }
 
 // The rest: Core has a method of the same name for each.
@@ -178,7 +224,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
   Reactor* method(Context* context, const v1::Request* request,             \
                   v1::ReplyType* reply) override {                          \
     return Run(                                                             \
-        #method, context,                                                   \
+        #method, context, request,                                          \
         [request, reply](Core& core, absl::Duration now, Core::Done done) { \
           core.method(*request, reply, now, std::move(done));               \
         });                                                                 \
@@ -188,7 +234,6 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
   PARAMO_FORWARD(DescribeTable, DescribeTableRequest, Table)
   PARAMO_FORWARD(AlterTable, AlterTableRequest, Table)
   PARAMO_FORWARD(DropTable, DropTableRequest, DropTableReply)
-  PARAMO_FORWARD(ListTables, ListTablesRequest, ListTablesReply)
   PARAMO_FORWARD(OpenSession, OpenSessionRequest, OpenSessionReply)
   PARAMO_FORWARD(CreateJob, CreateJobRequest, CreateJobReply)
   PARAMO_FORWARD(JoinJob, JoinJobRequest, JoinJobReply)
@@ -196,7 +241,6 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
   PARAMO_FORWARD(WorkerHeartbeat, WorkerHeartbeatRequest, WorkerHeartbeatReply)
   PARAMO_FORWARD(LeaseData, LeaseDataRequest, LeaseDataReply)
   PARAMO_FORWARD(DescribeJob, DescribeJobRequest, JobReport)
-  PARAMO_FORWARD(ListJobs, ListJobsRequest, ListJobsReply)
   PARAMO_FORWARD(StopJob, StopJobRequest, StopJobReply)
   PARAMO_FORWARD(DeleteJob, DeleteJobRequest, DeleteJobReply)
   PARAMO_FORWARD(TransferShard, TransferShardRequest, TransferShardReply)
@@ -214,12 +258,21 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
   Reactor* CreateSnapshot(Context* context,
                           const v1::CreateSnapshotRequest* request,
                           v1::SnapshotProgress* reply) override {
-    return Run("CreateSnapshot", context,
+    return Run("CreateSnapshot", context, request,
                [this, request, reply](Core&, absl::Duration, Core::Done done) {
                  done(driver_.Submit(*request, reply));
                });
   }
-  PARAMO_FORWARD(SetSchedule, SnapshotSchedule, ScheduleStatus)
+  Reactor* SetSchedule(Context* context, const v1::SnapshotSchedule* request,
+                       v1::ScheduleStatus* reply) override {
+    return Run("SetSchedule", context, request,
+               [=, this](Core& core, absl::Duration now, Core::Done done) {
+                 const absl::Status allowed =
+                     CheckStoreLocation(driver_.locations(), request->url());
+                 if (!allowed.ok()) return done(allowed);
+                 core.SetSchedule(*request, reply, now, std::move(done));
+               });
+  }
   PARAMO_FORWARD(DeleteSchedule, DeleteScheduleRequest, DeleteScheduleReply)
   PARAMO_FORWARD(ListSchedules, ListSchedulesRequest, ListSchedulesReply)
   PARAMO_FORWARD(PublishRestore, PublishRestoreRequest, PublishRestoreReply)
@@ -237,7 +290,7 @@ class RendezvousService final : public v1::Rendezvous::CallbackService,
   Reactor* PollGroup(Context* context, const v1::PollGroupRequest* request,
                      v1::PollGroupReply* reply) override {
     return Run(
-        "PollGroup", context,
+        "PollGroup", context, request,
         [request, reply](Core& core, absl::Duration now, Core::Done done) {
           done(core.groups().Poll(*request, now, *reply));
         });

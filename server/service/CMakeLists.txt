@@ -2,7 +2,7 @@ paramo_library(server/service
   SOURCES checkpoints.cc coordinator_link.cc data_service.cc helpers.cc key_lists.cc
     memory_plan.cc peer_links.cc peer_service.cc plan.cc
     replica_io.cc replica_port.cc request.cc restart.cc row_fetcher.cc server.cc
-    server_gauges.cc server_log.cc server_storage.cc shard_host.cc stored_rows.cc
+    section_access.cc server_gauges.cc server_log.cc server_storage.cc shard_host.cc stored_rows.cc
   DEPS paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
   PRIVATE_DEPS paramo::common_config paramo::common_routing

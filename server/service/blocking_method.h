@@ -14,11 +14,13 @@
 namespace paramo {
 
 // Runs each call on its own thread, at most kAdminCallsMax at once. The service
-// must call running.WaitForNone() before it is destroyed.
-template <typename Service, typename Request, typename Reply>
+// must call running.WaitForNone() before it is destroyed. `handle` may take
+// the caller's identity as a third argument.
+template <typename Service, typename Request, typename Reply,
+          typename... Caller>
 SideMethod BlockingMethod(const char* name, Service* service,
                           absl::Status (Service::*handle)(const Request&,
-                                                          Reply&),
+                                                          Reply&, Caller...),
                           LiveCalls& running) {
   auto handler = [service, handle, &running](std::shared_ptr<SideCall> call,
                                              const std::string& bytes) {
@@ -35,7 +37,8 @@ SideMethod BlockingMethod(const char* name, Service* service,
     std::thread([service, handle, call = std::move(call),
                  request = std::move(request), token = std::move(token)] {
       Reply reply;
-      const absl::Status status = (service->*handle)(request, reply);
+      const absl::Status status = (service->*handle)(
+          request, reply, static_cast<Caller>(call->identity())...);
       if (!status.ok()) return call->Finish(status);
       call->Finish(status, std::make_shared<const std::string>(
                                reply.SerializeAsString()));

@@ -109,7 +109,7 @@ CoordinatorLink::CoordinatorLink(Options options)
       rpc_(std::make_unique<Rpc>()),
       last_state_(options_.last_state) {
   for (const std::string& address : options_.coordinators) {
-    rpc_->channels.emplace_back(address);
+    rpc_->channels.emplace_back(address, options_.tls);
   }
   registration_.cluster_id = options_.cluster_id;
   registration_.server_id = options_.server_id;
@@ -367,8 +367,8 @@ absl::Status CoordinatorLink::WatchCoordinator(size_t coordinator) {
 absl::Status CoordinatorLink::WatchPeer(const std::string& address) {
   grpc::ClientContext context;
   SetDeadline(context, kPeerWatchTime);
-  return rpc_->Follow(*this, MakeControlChannel(address), kNoCoordinator,
-                      context);
+  return rpc_->Follow(*this, MakeControlChannel(address, options_.tls),
+                      kNoCoordinator, context);
 }
 
 absl::Status CoordinatorLink::Rpc::Follow(

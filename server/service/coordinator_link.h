@@ -16,6 +16,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace paramo {
 
@@ -43,6 +44,7 @@ class CoordinatorLink {
     std::function<bool()> cancelled = nullptr;
     // The newest state accepted in an earlier run; null if there is none.
     std::shared_ptr<const v1::ClusterState> last_state = nullptr;
+    tls::CredentialsPtr tls = nullptr;
     std::string name = {};
     std::string zone = {};
   };

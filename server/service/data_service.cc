@@ -8,6 +8,7 @@
 #include "common/base/limits.h"
 #include "common/wire/reply.h"
 #include "server/service/plan.h"
+#include "server/service/section_access.h"
 #include "server/shard/refusal.h"
 
 namespace paramo {
@@ -49,7 +50,8 @@ DataService::DataService(const Clock& clock, Budget& held, Budget& replies,
                                     1e-9)),
       kept_requests_(kKeptRequests, kKeptBytesMax),
       kept_data_(kKeptRequests, kKeptBytesMax),
-      key_lists_(metrics) {}
+      key_lists_(metrics),
+      denials_(metrics) {}
 
 void DataService::SetIdentity(const ServerIdentity& identity) {
   MutexLock lock(mu_);
@@ -110,6 +112,12 @@ void DataService::Handle(std::unique_ptr<IncomingCall> call) {
   if (!request.canonical) fallback_.Add();
   wire::Reason reason = wire::Reason::kNone;
   absl::Status status = CheckRequest(*call, request, routing, reason);
+  if (status.ok()) {
+    status = denials_.Record(
+        call->identity(), request.push.empty() ? "Pull" : "Push",
+        CheckSectionAccess(call->identity(), request, *routing.view));
+    if (absl::IsNotFound(status)) reason = wire::Reason::kUnknownTable;
+  }
   std::shared_ptr<RequestData> data;
   if (status.ok()) {
     key_lists_.Expand(request);

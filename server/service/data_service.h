@@ -15,6 +15,7 @@
 #include "common/mem/budget.h"
 #include "common/mem/pool.h"
 #include "common/metrics/metrics.h"
+#include "common/tls/denial_log.h"
 #include "common/transport/server/incoming_call.h"
 #include "common/wire/request.h"
 #include "server/service/key_lists.h"
@@ -110,6 +111,7 @@ class DataService {
   Pool<ServedRequest> kept_requests_;
   Pool<RequestData> kept_data_;
   KeyLists key_lists_;  // has its own lock
+  tls::DenialLog denials_;
   QueueAge queue_age_;
   std::atomic<uint64_t> progress_{0};  // relaxed: a number on its own
 

@@ -80,8 +80,10 @@ absl::StatusOr<std::vector<PeerMessage>> MessagesIn(
 
 }  // namespace
 
-PeerLinks::PeerLinks(int threads, OnReply on_reply)
-    : on_reply_(std::move(on_reply)), executor_(threads) {}
+PeerLinks::PeerLinks(int threads, OnReply on_reply, tls::CredentialsPtr tls)
+    : on_reply_(std::move(on_reply)),
+      tls_(std::move(tls)),
+      executor_(threads) {}
 
 PeerLinks::~PeerLinks() { Stop(); }
 
@@ -123,6 +125,7 @@ std::shared_ptr<PeerLinks::Link> PeerLinks::LinkTo(const ReplicaId& to) {
   options.address = address->second;
   options.lane = "replication";
   options.method = kMethod;
+  options.tls = tls_;
   options.hello = [identity = identity_] {
     wire::Hello hello;
     hello.cluster_id = identity.cluster_id;

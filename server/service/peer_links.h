@@ -31,7 +31,7 @@ class PeerLinks {
   // Takes the reply to messages for `from`. Must not block.
   using OnReply = std::function<void(const ReplicaId& from, const Rope& reply)>;
 
-  PeerLinks(int threads, OnReply on_reply);
+  PeerLinks(int threads, OnReply on_reply, tls::CredentialsPtr tls = nullptr);
   ~PeerLinks();
   PeerLinks(const PeerLinks&) = delete;
   PeerLinks& operator=(const PeerLinks&) = delete;
@@ -82,6 +82,7 @@ class PeerLinks {
                  const Rope& body) const;
 
   const OnReply on_reply_;
+  const tls::CredentialsPtr tls_;
   ClientExecutor executor_;
 
   mutable Mutex mu_;

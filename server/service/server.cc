@@ -81,7 +81,8 @@ struct Server::Parts {
   PeerLinks links{options.threads,
                   [this](const ReplicaId& from, const Rope& reply) {
                     peer_service->HandleReply(from, reply);
-                  }};
+                  },
+                  options.tls};
   ServerStorage storage{{.options = options,
                          .clock = clock,
                          .counters = counters,
@@ -191,7 +192,8 @@ absl::Status Server::Parts::Listen() {
       .shards = [this] { return storage.shards().shards(); },
       .rows = &storage.rows(),
       .counters = &counters,
-      .clock = &clock});
+      .clock = &clock,
+      .locations = options.snapshot_locations});
 
   OfferShm();
   DataServer::Options listening;
@@ -213,6 +215,7 @@ absl::Status Server::Parts::Listen() {
   listening.shm = shm.get();
   listening.tcp_congestion = options.tcp_congestion;
   listening.metrics = &metrics;
+  listening.tls = options.tls;
   PARAMO_ASSIGN_OR_RETURN(data_server, DataServer::Start(std::move(listening)));
   PARAMO_ASSIGN_OR_RETURN(Address bound, ParseAddress(options.listen));
   bound.port = data_server->port();
@@ -234,6 +237,7 @@ absl::Status Server::Parts::Listen() {
 absl::Status Server::Parts::Join() {
   CoordinatorLink::Options joining;
   joining.coordinators = options.coordinators;
+  joining.tls = options.tls;
   joining.address = address;
   joining.metrics_address = metrics_address;
   joining.name = options.name;

@@ -11,6 +11,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/limits.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace paramo {
 
@@ -42,6 +43,8 @@ struct ServerOptions {
   // Polled during registration; if true, Start returns CANCELLED. May be null.
   std::function<bool()> cancelled;
   bool reflection = false;
+  tls::CredentialsPtr tls;
+  std::vector<std::string> snapshot_locations;  // empty: any
   bool keep_log = false;  // never cut: whole logs, for proofs
 };
 

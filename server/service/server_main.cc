@@ -9,8 +9,10 @@
 #include "common/base/log.h"
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
+#include "common/blob/store_locations.h"
 #include "common/config/config.h"
 #include "common/config/value.h"
+#include "common/tls/flags.h"
 #include "common/transport/address.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
@@ -128,8 +130,10 @@ void Declare(Config& config, Options& options) {
       .Rare();
   config.Switch("reflection", server.reflection, "serve gRPC reflection")
       .Rare();
+  tls::DeclareDirectory(config, server.tls);
+  DeclareStoreLocations(config, server.snapshot_locations);
   config.Switch("insecure-listen", options.insecure_listen,
-                "allow addresses that other machines can reach (no TLS yet)");
+                "allow non-loopback addresses without TLS");
   config.Choice("log-level", options.log_level,
                 {"debug", "info", "warning", "error"}, "lines to write");
   config
@@ -154,6 +158,7 @@ void Declare(Config& config, Options& options) {
           "--coordinator is required (or PARAMO_ADDRESS), for example "
           "--coordinator 127.0.0.1:7700");
     }
+    if (options.server.tls != nullptr) return absl::OkStatus();
     PARAMO_RETURN_IF_ERROR(
         CheckListen(options.server.listen, options.insecure_listen));
     return CheckListen(options.server.metrics_listen, options.insecure_listen);
@@ -197,7 +202,9 @@ int Main(int argc, char** argv) {
   ParentWatch parent(options.parent_fd, kServerStopMax,
                      [&stop] { stop.Request(); });
   InsecureWarning warning(
-      {options.server.listen, options.server.metrics_listen});
+      options.server.tls != nullptr
+          ? std::vector<std::string>()
+          : std::vector{options.server.listen, options.server.metrics_listen});
   options.server.cancelled = [&stop] { return stop.requested(); };
   auto server = Server::Start(options.server, [&stop](absl::Status why) {
     stop.Request(std::move(why));

@@ -74,7 +74,8 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
 absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
                                 v1::CutReply& reply) {
   SnapshotWriter::Options work;
-  PARAMO_ASSIGN_OR_RETURN(work.store, OpenBlobStore(request.url()));
+  PARAMO_ASSIGN_OR_RETURN(work.store,
+                          OpenAllowedStore(options_.locations, request.url()));
   work.snapshot_id = request.snapshot_id();
   work.rows = options_.rows;
   work.counters = options_.counters;

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "common/base/mutex.h"
+#include "common/blob/store_locations.h"
 #include "common/clock/clock.h"
 #include "common/transport/server/live_calls.h"
 #include "common/transport/server/side_call.h"
@@ -35,6 +36,7 @@ class SnapshotAgent {
     const RowStore* rows = nullptr;
     const ShardCounters* counters = nullptr;
     const Clock* clock = nullptr;
+    StoreLocations locations = {};
   };
 
   explicit SnapshotAgent(Options options);

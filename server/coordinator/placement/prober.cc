@@ -29,10 +29,12 @@ absl::Status CheckHello(const Rope& rope, uint32_t server,
 
 }  // namespace
 
-Prober::Prober(Liveness& liveness, AwakeTime& time, ReadState state)
+Prober::Prober(Liveness& liveness, AwakeTime& time, ReadState state,
+               tls::CredentialsPtr tls)
     : liveness_(liveness),
       time_(time),
       state_(std::move(state)),
+      tls_(std::move(tls)),
       thread_([this] { Run(); }) {}
 
 Prober::~Prober() {
@@ -103,6 +105,7 @@ std::unique_ptr<DataChannel> Prober::Connect(uint64_t cluster_id,
   DataChannel::Options options;
   options.address = server.address();
   options.lane = "probe";
+  options.tls = tls_;
   options.connect_timeout = 2 * liveness_.times().ByFailure(kReconnect);
   options.hello = [cluster_id] {
     wire::Hello hello;

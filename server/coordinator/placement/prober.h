@@ -29,7 +29,8 @@ class Prober {
   using ReadState = std::function<std::shared_ptr<const v1::ClusterState>()>;
 
   // `liveness` and `time` outlive it.
-  Prober(Liveness& liveness, AwakeTime& time, ReadState state);
+  Prober(Liveness& liveness, AwakeTime& time, ReadState state,
+         tls::CredentialsPtr tls = nullptr);
   ~Prober();
 
  private:
@@ -49,6 +50,7 @@ class Prober {
   Liveness& liveness_;
   AwakeTime& time_;
   const ReadState state_;
+  const tls::CredentialsPtr tls_;
   ClientExecutor executor_{/*threads=*/1};
   std::map<uint32_t, Target> targets_;  // of the thread alone, by server
 

@@ -76,7 +76,7 @@ absl::StatusOr<std::vector<Reply>> Agents::CallAll(Method method,
 }
 
 absl::StatusOr<std::unique_ptr<Agents>> Agents::Connect(
-    const v1::ClusterState& state) {
+    const v1::ClusterState& state, const tls::CredentialsPtr& tls) {
   std::map<uint32_t, std::string> up;
   for (const v1::Server& server : state.servers()) {
     if (server.status() == v1::SERVER_STATUS_UP) {
@@ -93,7 +93,7 @@ absl::StatusOr<std::unique_ptr<Agents>> Agents::Connect(
   }
   for (auto& [id, agent] : agents->agents_) {
     agent.address = up[id];
-    agent.channel = MakeControlChannel(agent.address);
+    agent.channel = MakeControlChannel(agent.address, tls);
   }
   PARAMO_RETURN_IF_ERROR(agents->Poll().status());
   agents->attempt_ = MakeRandomId();

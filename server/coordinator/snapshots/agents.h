@@ -9,6 +9,7 @@
 
 #include "absl/status/statusor.h"
 #include "common/base/ids.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace grpc {
 class Channel;
@@ -37,7 +38,7 @@ class Agents {
   // Checks that every shard has a primary that responds, so that no push is
   // held for an attempt that cannot succeed.
   static absl::StatusOr<std::unique_ptr<Agents>> Connect(
-      const v1::ClusterState& state);
+      const v1::ClusterState& state, const tls::CredentialsPtr& tls);
   ~Agents();
 
   absl::StatusOr<std::vector<v1::HoldReply>> Hold(

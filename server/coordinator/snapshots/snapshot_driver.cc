@@ -69,9 +69,13 @@ struct SnapshotDriver::Task {
 };
 
 SnapshotDriver::SnapshotDriver(const Leadership& leadership, const Clock& clock,
-                               MetricsRegistry& metrics)
+                               MetricsRegistry& metrics,
+                               tls::CredentialsPtr tls,
+                               StoreLocations locations)
     : leadership_(leadership),
       clock_(clock),
+      tls_(std::move(tls)),
+      locations_(std::move(locations)),
       committed_(SnapshotCounter(metrics, "committed")),
       failed_(SnapshotCounter(metrics, "failed")),
       thread_([this] { Run(); }) {}
@@ -88,6 +92,7 @@ SnapshotDriver::~SnapshotDriver() {
 absl::Status SnapshotDriver::Submit(const v1::CreateSnapshotRequest& request,
                                     v1::SnapshotProgress* progress) {
   PARAMO_RETURN_IF_ERROR(ValidateRequest(request));
+  PARAMO_RETURN_IF_ERROR(CheckStoreLocation(locations_, request.url()));
   MutexLock lock(mu_);
   for (std::list<Task>* tasks : {&queue_, &finished_}) {
     for (Task& task : *tasks) {
@@ -172,7 +177,7 @@ absl::Status SnapshotDriver::Take(Task& task, const std::string& schedule) {
   deposed_ = false;
   const absl::Time started = absl::Now();
   leveler_.ExcuseDelay();
-  const auto store = OpenBlobStore(task.request.url());
+  const auto store = OpenAllowedStore(locations_, task.request.url());
   absl::Status status = Annotate(store.status(), "coordinator");
   if (status.ok()) {
     status = TakeSnapshot(
@@ -181,6 +186,7 @@ absl::Status SnapshotDriver::Take(Task& task, const std::string& schedule) {
          .repository = SnapshotRepository(**store),
          .clock = clock_,
          .leveler = leveler_,
+         .tls = tls_,
          .with_core = std::bind_front(&SnapshotDriver::WithCore, this),
          .report =
              std::bind_front(&SnapshotDriver::Report, this, std::ref(task))});

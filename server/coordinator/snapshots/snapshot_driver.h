@@ -5,6 +5,7 @@
 #include <thread>
 
 #include "common/base/mutex.h"
+#include "common/blob/store_locations.h"
 #include "common/metrics/metrics.h"
 #include "server/coordinator/leader/leadership.h"
 #include "server/coordinator/snapshots/take_snapshot.h"
@@ -19,12 +20,15 @@ namespace paramo {
 class SnapshotDriver {
  public:
   SnapshotDriver(const Leadership& leadership, const Clock& clock,
-                 MetricsRegistry& metrics);
+                 MetricsRegistry& metrics, tls::CredentialsPtr tls,
+                 StoreLocations locations);
   ~SnapshotDriver();
 
   // Snapshots.CreateSnapshot of snapshot.proto. Does not block.
   absl::Status Submit(const v1::CreateSnapshotRequest& request,
                       v1::SnapshotProgress* progress);
+
+  const StoreLocations& locations() const { return locations_; }
 
  private:
   struct Task;
@@ -41,6 +45,8 @@ class SnapshotDriver {
 
   const Leadership& leadership_;
   const Clock& clock_;
+  const tls::CredentialsPtr tls_;
+  const StoreLocations locations_;
   Counter& committed_;
   Counter& failed_;
 

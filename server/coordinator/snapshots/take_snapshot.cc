@@ -159,7 +159,7 @@ class Attempt {
   absl::Status TryHold(absl::Duration waited) {
     PARAMO_RETURN_IF_ERROR(StartManifest());
     plan_ = InheritLayers(parent_, *state_, manifest_);
-    auto agents = Agents::Connect(*state_);
+    auto agents = Agents::Connect(*state_, context_.tls);
     if (!agents.ok()) context_.leveler.ExcuseDelay();
     PARAMO_ASSIGN_OR_RETURN(agents_, std::move(agents));
     held_at_ = Now();

@@ -8,6 +8,7 @@
 #include "absl/functional/function_ref.h"
 #include "common/clock/clock.h"
 #include "common/snapshot/repository.h"
+#include "common/tls/credentials_ptr.h"
 #include "server/coordinator/core.h"
 #include "server/coordinator/snapshots/leveler.h"
 
@@ -25,6 +26,7 @@ struct SnapshotContext {
   const SnapshotRepository& repository;
   const Clock& clock;
   Leveler& leveler;
+  tls::CredentialsPtr tls;
   // Runs a step on the coordinator's loop and waits. Fails when not leading.
   std::function<absl::Status(CoreStep)> with_core;
   // Publishes the progress, then waits. Fails when the snapshot is cancelled.

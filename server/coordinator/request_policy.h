@@ -1,0 +1,79 @@
+// The access rules that depend on the contents of a coordinator request, and
+// the audit log. The transport has already checked the caller's role.
+#pragma once
+
+#include <algorithm>
+#include <deque>
+#include <string>
+
+#include "absl/status/status.h"
+#include "absl/time/time.h"
+#include "common/base/ids.h"
+#include "common/base/mutex.h"
+#include "common/blob/store_locations.h"
+#include "common/tls/identity.h"
+#include "server/coordinator/changes.h"
+
+namespace paramo {
+
+// A request refers to a session, or else names a table, job or group.
+// Errors: PERMISSION_DENIED
+template <typename Request>
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const Request& request) {
+  if constexpr (requires { request.session(); }) {
+    return caller.CheckSession(request.session());
+  } else if constexpr (requires { request.spec(); }) {
+    return caller.CheckName(request.spec().name());
+  } else if constexpr (requires { request.job(); }) {
+    return caller.CheckName(request.job());
+  } else if constexpr (requires { request.name(); }) {
+    return caller.CheckName(request.name());
+  } else {
+    return absl::OkStatus();
+  }
+}
+
+// Removes the tables or jobs that are outside the caller's prefix.
+template <typename List>
+void KeepInScope(const tls::Identity& caller, List& list) {
+  const auto outside = [&](const auto& entry) {
+    return !caller.CheckName(entry.spec().name()).ok();
+  };
+  list.erase(std::remove_if(list.begin(), list.end(), outside), list.end());
+}
+
+// Advances `sessions` so that its next id belongs to `caller`.
+void BindNextSession(const tls::Identity& caller, IdCounter& sessions);
+
+// CoreOptions::session_floor for a cluster that binds its sessions.
+SessionId BoundSessionFloor(absl::Time now);
+
+// The request on one line, with users' text escaped.
+template <typename Request>
+std::string DescribeForAudit(Request request) {
+  if constexpr (requires { request.url(); }) {
+    // An invalid URL may contain a password.
+    if (!NormalizeStoreUrl(request.url()).ok()) request.set_url("(invalid)");
+  }
+  return request.ShortDebugString();
+}
+
+// Logs administrative calls. Threads: any.
+class AuditLog {
+ public:
+  struct Call {
+    const tls::Identity& caller;
+    std::string peer;
+    absl::string_view method;
+    std::string request;
+  };
+  void Record(const Call& call, const absl::Status& result);
+
+ private:
+  Mutex mu_;
+  // Clients poll a snapshot by repeating its request, which is logged once.
+  std::deque<std::string> snapshots_ ABSL_GUARDED_BY(mu_);
+};
+
+}  // namespace paramo
