@@ -81,6 +81,7 @@ absl::Status RunPrediction(const WorkerOptions& options) {
   }
   ConnectOptions connect;
   connect.addresses = absl::StrJoin(options.addresses, ",");
+  connect.tls_dir = tls::DirectoryOf(options.tls);
   auto cluster = Cluster::Connect(connect);
   if (!cluster.ok()) return FromClient(cluster.status());
   ClusterTables tables;

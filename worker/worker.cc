@@ -141,6 +141,7 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
     const WorkerOptions& options) {
   ConnectOptions connect;
   connect.addresses = absl::StrJoin(options.addresses, ",");
+  connect.tls_dir = tls::DirectoryOf(options.tls);
   connect.log = [](const std::string& line) { LogWarning("%s", line); };
   auto connected = Cluster::Connect(connect);
   if (!connected.ok()) return FromClient(connected.status());

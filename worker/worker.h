@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "common/tls/credentials_ptr.h"
 #include "paramo/group.h"
 #include "worker/compute/device_group.h"
 #include "worker/step/job_file.h"
@@ -18,6 +19,7 @@ namespace paramo {
 struct WorkerOptions {
   JobFile job;
   DeviceChoice device;
+  tls::CredentialsPtr tls;
   GroupOptions network;                // where other workers reach this one
   std::vector<std::string> addresses;  // of the cluster
   bool reference = false;              // train alone, without a cluster

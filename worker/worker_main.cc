@@ -10,6 +10,7 @@
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
 #include "common/config/config.h"
+#include "common/tls/flags.h"
 #include "worker/worker.h"
 
 namespace paramo {
@@ -87,8 +88,9 @@ int Main(int argc, char** argv) {
       .Text("advertise", options.network.advertise,
             "tell other workers this address instead")
       .Unit("HOST:PORT");
+  tls::DeclareDirectory(config, options.tls);
   config.Switch("insecure-listen", options.network.insecure_listen,
-                "allow a --listen address other than loopback (no TLS)");
+                "allow non-loopback addresses without TLS");
   config
       .Text("save-weights", options.weights_file,
             "write the final weights here, as .npz; of several workers, the "

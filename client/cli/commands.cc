@@ -3,11 +3,13 @@
 #include <cstdio>
 
 #include "absl/strings/str_join.h"
+#include "common/tls/flags.h"
 
 namespace paramo::cli {
 
 void ClusterFlags::AddTo(Config& config) {
   config.Addresses("address", address, "any address of the cluster");
+  tls::DeclareDirectory(config, tls);
   config.Duration("timeout", timeout,
                   {absl::Milliseconds(1), absl::Minutes(10)},
                   "give up after this");

@@ -9,6 +9,7 @@
 #include "absl/status/status.h"
 #include "client/cli/output.h"
 #include "common/config/config.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace paramo::cli {
 
@@ -19,6 +20,10 @@ int RunDemo(const Args& args);
 int RunBench(const Args& args);
 int RunStatus(const Args& args);
 int RunDoctor(const Args& args);
+int RunCertsInit(const Args& args);
+int RunCertsIssue(const Args& args);
+int RunCertsRevoke(const Args& args);
+int RunCertsDescribe(const Args& args);
 int RunConfigShow(const Args& args);
 int RunTableCreate(const Args& args);
 int RunTableList(const Args& args);
@@ -56,6 +61,7 @@ struct ClusterFlags {
   std::vector<std::string> address;  // --address, PARAMO_ADDRESS
   std::string output = "table";      // table or json
   absl::Duration timeout = absl::Seconds(10);
+  tls::CredentialsPtr tls;  // --tls-dir
 
   void AddTo(Config& config);
   bool json() const { return output == "json"; }

@@ -84,6 +84,11 @@ constexpr Command kCommands[] = {
     {"job", "describe", "show one job and its workers", RunJobDescribe},
     {"job", "stop", "stop a job after the current step", RunJobStop},
     {"job", "delete", "remove a job and its progress", RunJobDelete},
+    {"certs", "init", "create a CA and a certificate for each role",
+     RunCertsInit},
+    {"certs", "issue", "issue or renew a certificate", RunCertsIssue},
+    {"certs", "revoke", "revoke a certificate", RunCertsRevoke},
+    {"certs", "describe", "check a TLS directory", RunCertsDescribe},
     {"config", "show", "settings in force, and where they come from",
      RunConfigShow},
     {"", "doctor", "what this machine lacks, and how to mend it", RunDoctor},
@@ -109,6 +114,12 @@ std::string Help(const std::string& group) {
         out +=
             "  snapshot ...          create, restore, list, verify, schedule "
             "and more\n";
+      }
+      continue;
+    }
+    if (group.empty() && absl::string_view(command.group) == "certs") {
+      if (command.run == RunCertsInit) {
+        out += "  certs ...             issue and revoke TLS certificates\n";
       }
       continue;
     }

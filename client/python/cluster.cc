@@ -107,13 +107,14 @@ py::dict DictOf(const ClusterStats& stats) {
 }
 
 Handle Connect(std::string addresses, int64_t timeout_ms, int64_t deadline_ms,
-               int threads, bool keep_memory) {
+               int threads, bool keep_memory, std::string tls_dir) {
   ConnectOptions options;
   options.addresses = std::move(addresses);
   options.timeout = Milliseconds(timeout_ms);
   options.deadline = Milliseconds(deadline_ms);
   options.threads = threads;
   options.keep_memory = keep_memory;
+  options.tls_dir = std::move(tls_dir);
   return std::make_shared<ClusterHandle>(ValueOrRaise(
       AwaitBlocking([options] { return Cluster::Connect(options); })));
 }

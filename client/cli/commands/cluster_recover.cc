@@ -34,11 +34,12 @@ struct Report {
 };
 
 std::map<uint32_t, v1::StatsReply> FetchStats(const v1::ClusterState& state,
-                                              absl::Duration timeout) {
+                                              absl::Duration timeout,
+                                              const tls::CredentialsPtr& tls) {
   std::map<uint32_t, v1::StatsReply> stats;
   for (const v1::Server& server : state.servers()) {
     if (server.status() != v1::SERVER_STATUS_UP) continue;
-    client::Control control({server.address()});
+    client::Control control({server.address()}, tls);
     // A server serves the state only once it has loaded its replicas.
     if (!control.State(timeout).ok()) continue;
     const auto reply =
@@ -82,7 +83,7 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
                            Report& report) {
   const absl::Duration timeout = flags.cluster.timeout;
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(timeout));
-  const auto stats = FetchStats(*state, timeout);
+  const auto stats = FetchStats(*state, timeout, control.tls());
   // Servers may have registered or failed while FetchStats waited.
   PARAMO_ASSIGN_OR_RETURN(state, control.State(timeout));
   const RecoveryPlan plan = PlanRecovery(*state, stats);
@@ -159,7 +160,7 @@ int RunClusterRecover(const Args& args) {
   config.Example("paramo cluster recover --yes-lose-data");
   if (auto status = config.ParseMain(args)) return *status;
 
-  client::Control control(flags.cluster.address);
+  client::Control control(flags.cluster.address, flags.cluster.tls);
   const auto store = control.RecoverCluster(flags.allow_missing_servers,
                                             flags.cluster.timeout);
   if (!store.ok()) return Fail(store.status());

@@ -28,11 +28,14 @@ struct DevOptions {
 std::string Announce(const DevOptions& options, const LocalCluster& cluster) {
   if (options.output == "json") {
     return absl::StrCat("{\"address\": ", JsonString(cluster.address()),
+                        ", \"tls_dir\": ", JsonString(cluster.TlsDir("admin")),
                         ", \"processes\": ", cluster.Processes().Json(), "}\n");
   }
   return absl::StrCat(
       cluster.Processes().Table(), "\nThe cluster is up. In another shell:\n\n",
-      "  export PARAMO_ADDRESS=", cluster.address(), "\n  paramo status\n\n",
+      "  export PARAMO_ADDRESS=", cluster.address(),
+      options.cluster.tls ? "\n  export PARAMO_TLS_DIR=" : "",
+      cluster.TlsDir("admin"), "\n  paramo status\n\n",
       options.cluster.dir.empty()
           ? "Ctrl-C stops it and removes its data (--dir keeps it)."
           : "Ctrl-C stops it; its data stays.",
@@ -77,6 +80,10 @@ int RunDev(const Args& args) {
       .Duration("failure-timeout", options.cluster.failure_timeout, {},
                 "a server that is silent for this long is down")
       .Default("3s");
+  config
+      .Switch("tls", options.cluster.tls,
+              "issue certificates and use mutual TLS")
+      .FlagOnly();
   config.Choice("log-level", options.cluster.log_level,
                 {"debug", "info", "warning", "error"}, "of the processes");
   config

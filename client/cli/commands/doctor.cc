@@ -25,6 +25,7 @@
 #include "client/core/control.h"
 #include "common/base/cpu.h"
 #include "common/base/status.h"
+#include "common/tls/flags.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::cli {
@@ -157,13 +158,14 @@ Finding Shards(const v1::ClusterState& state) {
 
 // Calls every server that is up, because a heartbeat does not show that clients
 // can reach the address that the server advertises.
-Finding Servers(const v1::ClusterState& state, absl::Duration timeout) {
+Finding Servers(const v1::ClusterState& state, absl::Duration timeout,
+                const tls::CredentialsPtr& tls) {
   std::vector<std::string> down;
   std::map<std::string, std::future<bool>> probes;
   for (const v1::Server& server : state.servers()) {
     if (server.status() == v1::SERVER_STATUS_UP) {
       probes[server.address()] = std::async(std::launch::async, [&] {
-        return client::Control({server.address()}).State(timeout).ok();
+        return client::Control({server.address()}, tls).State(timeout).ok();
       });
     } else if (!server.drained()) {
       down.push_back(server.address());
@@ -189,14 +191,14 @@ std::vector<Finding> AskCluster(const ClusterFlags& flags) {
   if (flags.address.empty()) {
     return {{"cluster", Verdict::kGood, "none named (PARAMO_ADDRESS)", ""}};
   }
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   auto state = control.State(flags.timeout);
   if (!state.ok()) {
     return {{"cluster", Verdict::kBad, "no answer from " + flags.Addresses(),
              std::string(state.status().message())}};
   }
   return {{"cluster", Verdict::kGood, flags.Addresses() + " answers", ""},
-          Servers(**state, flags.timeout),
+          Servers(**state, flags.timeout, flags.tls),
           Shards(**state)};
 }
 
@@ -238,6 +240,7 @@ int RunDoctor(const Args& args) {
   flags.timeout = absl::Seconds(3);
   Config config("paramo doctor", "what this machine lacks, and how to mend it");
   config.Addresses("address", flags.address, "also ask this cluster");
+  tls::DeclareDirectory(config, flags.tls);
   config.Addresses("etcd", etcd,
                    "also ask these members of the etcd that coordinators use");
   DeclareEtcdSecurity(config, etcd_security);

@@ -130,7 +130,7 @@ int RunServerList(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo server list");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   return ShowServers(control, flags);
 }
 
@@ -147,7 +147,7 @@ int RunServerDrain(const Args& args) {
   config.Example("paramo server drain 2");
   config.Example("paramo server drain 2 --within 30m");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   absl::Status status = which.Resolve(control, flags.timeout);
   if (!status.ok()) return Fail(status);
   status = control.DrainServer(which.server, /*undo=*/false, flags.timeout);
@@ -167,7 +167,7 @@ int RunServerUndrain(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo server undrain 2");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   absl::Status status = which.Resolve(control, flags.timeout);
   if (!status.ok()) return Fail(status);
   status = control.DrainServer(which.server, /*undo=*/true, flags.timeout);

@@ -84,7 +84,7 @@ int RunShardList(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo shard list --output json");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   auto state = control.State(flags.timeout);
   if (!state.ok()) return Fail(state.status());
   return ShowRecords(flags, ShardRecords(**state, /*only=*/-1));
@@ -98,7 +98,7 @@ int RunShardDescribe(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo shard describe 17");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   return ShowShard(flags, control, which.shard);
 }
 
@@ -119,7 +119,7 @@ int RunShardTransfer(const Args& args) {
   });
   config.Example("paramo shard transfer 17 --to 2");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   const absl::Status moved =
       control.TransferShard(which.shard, to, flags.timeout);
   if (!moved.ok()) return Fail(moved);

@@ -118,7 +118,7 @@ int RunShardUnsafePromote(const Args& args) {
   config.Example("paramo shard unsafe-promote 17 --server 2");
   config.Example("paramo shard unsafe-promote 17 --empty --yes-lose-data");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   auto state = control.State(flags.timeout);
   if (!state.ok()) return Fail(state.status());
   if (which.shard >= (*state)->shard_count()) {

@@ -55,7 +55,7 @@ int DropOldJobs(v1::ListJobsReply& list) {
 }
 
 absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(flags.timeout));
   // Any server has the rest, when the coordinator is away or is not named.
   const auto jobs = control.ListJobs(flags.timeout);
@@ -103,7 +103,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
 }
 
 absl::StatusOr<std::string> JobListText(const ClusterFlags& flags) {
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   PARAMO_ASSIGN_OR_RETURN(auto jobs, control.ListJobs(flags.timeout));
   const Records records = JobRecords(*jobs);
   if (flags.json()) return records.Json() + "\n";
@@ -112,7 +112,7 @@ absl::StatusOr<std::string> JobListText(const ClusterFlags& flags) {
 
 absl::StatusOr<std::string> JobText(const ClusterFlags& flags,
                                     const std::string& name) {
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   PARAMO_ASSIGN_OR_RETURN(auto job, control.DescribeJob(name, flags.timeout));
   v1::ListJobsReply one;
   *one.add_jobs() = *job;
@@ -187,7 +187,7 @@ int RunJobStop(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo job stop fashion");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   const absl::Status stopped = control.StopJob(name, flags.timeout);
   if (!stopped.ok()) return Fail(stopped);
   return ShowDone(
@@ -204,7 +204,7 @@ int RunJobDelete(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo job delete fashion");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   const absl::Status deleted = control.DeleteJob(name, flags.timeout);
   if (!deleted.ok()) return Fail(deleted);
   return ShowDone(flags, absl::StrCat("deleted job ", name),

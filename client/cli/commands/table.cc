@@ -90,7 +90,7 @@ int RunTableCreate(const Args& args) {
   config.Example(
       "paramo table create w0 --tensor 784,256 --init xavier:784,256");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   auto reply = control.CreateTable(spec, flags.timeout);
   if (!reply.ok()) return Fail(reply.status());
   return ShowTable(flags, (*reply)->table());
@@ -102,7 +102,7 @@ int RunTableList(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo table list --output json");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   auto reply = control.ListTables(flags.timeout);
   if (!reply.ok()) return Fail(reply.status());
   Records records = EmptyTableRecords();
@@ -124,7 +124,7 @@ int RunTableDescribe(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo table describe ads");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   auto table = control.DescribeTable(name, flags.timeout);
   if (!table.ok()) return Fail(table.status());
   return ShowTable(flags, **table);
@@ -181,7 +181,7 @@ int RunTableAlter(const Args& args) {
   config.Example("paramo table alter ads --param lr=0.01");
   config.Example("paramo table alter ads --schedule warmup:500+cosine:10000");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   if (request.has_rule() && request.rule().name().empty()) {
     // Parameters alone are for the rule that the table has.
     auto table = control.DescribeTable(name, flags.timeout);
@@ -211,7 +211,7 @@ int RunTableDrop(const Args& args) {
   });
   config.Example("paramo table drop ads --yes");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address);
+  client::Control control(flags.address, flags.tls);
   const absl::Status dropped = control.DropTable(name, flags.timeout);
   if (!dropped.ok()) return Fail(dropped);
   return ShowDone(flags, absl::StrCat("dropped ", name),

@@ -43,7 +43,7 @@ absl::Status Export(const ClusterFlags& flags, const std::string& name,
   std::vector<uint64_t> keys;
   uint64_t elements = client::Elements(layout.shape);
   if (layout.shape.empty()) {
-    client::Control control(flags.address);
+    client::Control control(flags.address, flags.tls);
     PARAMO_ASSIGN_OR_RETURN(keys,
                             ListKeys(control, table->info().id, flags.timeout));
     layout = {{{"keys", keys}}, "values", {keys.size(), dim}};

@@ -37,7 +37,7 @@ absl::StatusOr<Records> Answer(const Question& question,
   }
   PARAMO_ASSIGN_OR_RETURN(
       const TableRows rows,
-      ReadTable(flags.address, question.table, flags.timeout));
+      ReadTable(flags.address, question.table, flags.timeout, flags.tls));
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Neighbour> nearest,
                           Nearest(rows, key, question.k));
   Records records({"key", "name", "cosine"});

@@ -67,6 +67,7 @@ absl::Status FromClient(const Status& status) {
 absl::StatusOr<std::unique_ptr<Cluster>> ConnectTo(const ClusterFlags& flags) {
   ConnectOptions options;
   options.addresses = flags.Addresses();
+  options.tls_dir = tls::DirectoryOf(flags.tls);
   options.timeout = absl::ToChronoMilliseconds(flags.timeout);
   options.deadline = std::max(options.deadline, options.timeout);
   auto cluster = Cluster::Connect(options);
@@ -100,8 +101,9 @@ absl::StatusOr<std::vector<uint64_t>> ListKeys(client::Control& control,
 
 absl::StatusOr<TableRows> ReadTable(const std::vector<std::string>& addresses,
                                     const std::string& table,
-                                    absl::Duration timeout) {
-  client::Control control(addresses);
+                                    absl::Duration timeout,
+                                    const tls::CredentialsPtr& tls) {
+  client::Control control(addresses, tls);
   PARAMO_ASSIGN_OR_RETURN(auto described,
                           control.DescribeTable(table, timeout));
   if (described->spec().has_tensor()) {
@@ -112,6 +114,7 @@ absl::StatusOr<TableRows> ReadTable(const std::vector<std::string>& addresses,
   }
   ConnectOptions options;
   options.addresses = absl::StrJoin(addresses, ",");
+  options.tls_dir = tls::DirectoryOf(tls);
   options.timeout =
       std::chrono::milliseconds(absl::ToInt64Milliseconds(timeout));
   auto cluster = Cluster::Connect(options);

@@ -42,6 +42,7 @@ struct TableRows {
 //         and those of the cluster.
 absl::StatusOr<TableRows> ReadTable(const std::vector<std::string>& addresses,
                                     const std::string& table,
-                                    absl::Duration timeout);
+                                    absl::Duration timeout,
+                                    const tls::CredentialsPtr& tls = nullptr);
 
 }  // namespace paramo::cli

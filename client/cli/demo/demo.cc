@@ -84,7 +84,7 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
     PARAMO_ASSIGN_OR_RETURN(
         result.neighbours,
         NeighboursOf({cluster->address()}, job.name + ".target", job.data,
-                     options.neighbours));
+                     options.neighbours, cluster->tls()));
   }
   return absl::OkStatus();
 }

@@ -60,10 +60,11 @@ absl::Status DumpPackages(const std::string& file) {
 
 absl::StatusOr<std::string> NeighboursOf(
     const std::vector<std::string>& addresses, const std::string& table,
-    const std::string& dump, const std::vector<std::string>& packages) {
+    const std::string& dump, const std::vector<std::string>& packages,
+    const tls::CredentialsPtr& tls) {
   PARAMO_ASSIGN_OR_RETURN(const KeyNames names, KeyNames::Read(dump));
   PARAMO_ASSIGN_OR_RETURN(const TableRows rows,
-                          ReadTable(addresses, table, kReadWithin));
+                          ReadTable(addresses, table, kReadWithin, tls));
   std::string text = absl::StrFormat(
       "\nneighbours by cosine in table %s (packages needed by the same others)"
       "\n",

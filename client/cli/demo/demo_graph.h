@@ -7,6 +7,7 @@
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace paramo::cli {
 
@@ -19,6 +20,7 @@ absl::Status DumpPackages(const std::string& file);
 // Errors: of ReadTable and KeyNames::Read.
 absl::StatusOr<std::string> NeighboursOf(
     const std::vector<std::string>& addresses, const std::string& table,
-    const std::string& dump, const std::vector<std::string>& packages);
+    const std::string& dump, const std::vector<std::string>& packages,
+    const tls::CredentialsPtr& tls);
 
 }  // namespace paramo::cli

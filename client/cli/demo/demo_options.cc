@@ -30,6 +30,8 @@ void AddClusterFlags(Config& config, LocalClusterOptions& cluster) {
       .Rare();
   config.Text("dir", cluster.dir, "keep data and logs in this folder")
       .Unit("DIR");
+  config.Switch("tls", cluster.tls, "issue certificates and use mutual TLS")
+      .FlagOnly();
   config.Check([&cluster] { return cluster.Check(); });
 }
 

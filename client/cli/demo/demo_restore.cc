@@ -23,6 +23,7 @@ using Weights = std::map<std::string, std::string>;  // tensor -> its bytes
 absl::StatusOr<std::unique_ptr<Cluster>> ClientOf(const LocalCluster& cluster) {
   ClusterFlags flags;
   flags.address = {cluster.address()};
+  flags.tls = cluster.tls();
   return ConnectTo(flags);
 }
 

@@ -69,7 +69,7 @@ DemoRun::DemoRun(const DemoJob& job, Workplace& workplace,
       printer_(printer),
       json_(std::move(json)),
       control_(std::make_unique<client::Control>(
-          std::vector<std::string>{cluster.address()})) {}
+          std::vector<std::string>{cluster.address()}, cluster.tls())) {}
 
 DemoRun::~DemoRun() {
   std::vector<Process*> running;
@@ -97,6 +97,9 @@ absl::Status DemoRun::StartWorker() {
   const std::string name = absl::StrCat("worker-", i);
   std::vector<std::string> args = {"--job", job_path_, "--address",
                                    cluster_.address()};
+  if (cluster_.tls() != nullptr) {
+    args.push_back("--tls-dir=" + cluster_.TlsDir("trainer"));
+  }
   if (i == job_.workers && job_.slow_factor > 1) {
     args.insert(args.end(), {"--slow-factor", absl::StrCat(job_.slow_factor)});
   }
@@ -155,7 +158,9 @@ absl::Status DemoRun::CheckSomeWorkerFinished() {
 }
 
 absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
-  PARAMO_ASSIGN_OR_RETURN(auto witness, Witness::Start(cluster_.address()));
+  PARAMO_ASSIGN_OR_RETURN(
+      auto witness,
+      Witness::Start(cluster_.address(), cluster_.TlsDir("trainer")));
   const absl::Time start = absl::Now();
   PARAMO_RETURN_IF_ERROR(StartWorkers(job_file));
   double last_json = -kJsonLinesEvery;

@@ -33,9 +33,10 @@ std::vector<uint64_t> Keys() {
 }  // namespace
 
 absl::StatusOr<std::unique_ptr<Witness>> Witness::Start(
-    const std::string& address) {
+    const std::string& address, const std::string& tls_dir) {
   ConnectOptions options;
   options.addresses = address;
+  options.tls_dir = tls_dir;
   auto cluster = Cluster::Connect(options);
   PARAMO_RETURN_IF_ERROR(FromClient(cluster.status()));
   auto table = (*cluster)->CreateTable(CountingTable());

@@ -27,7 +27,7 @@ class Witness {
  public:
   // Makes the table `demo.witness`, and begins.
   static absl::StatusOr<std::unique_ptr<Witness>> Start(
-      const std::string& address);
+      const std::string& address, const std::string& tls_dir);
   ~Witness();
 
   // Ends the pushing and reads every row. Errors: the pull's.

@@ -18,6 +18,8 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/config/file.h"
+#include "common/tls/authority.h"
+#include "common/tls/credentials.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::cli {
@@ -125,6 +127,11 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
   PARAMO_RETURN_IF_ERROR(MakeDirectory(absl::StrCat(dir, "/log")));
   std::unique_ptr<LocalCluster> cluster(
       new LocalCluster(dir, options.StopGrace(), workplace, interrupt));
+  if (options.tls) {
+    PARAMO_RETURN_IF_ERROR(tls::IssueClusterCertificates(dir + "/certs"));
+    PARAMO_ASSIGN_OR_RETURN(cluster->tls_,
+                            tls::Credentials::Open(dir + "/certs/admin"));
+  }
   std::vector<std::string> coordinator_args = {
       "--servers",   absl::StrCat(options.servers),
       "--replicas",  absl::StrCat(options.Replicas()),
@@ -221,6 +228,7 @@ absl::Status LocalCluster::Run(Member& member, const std::string& name,
                                const std::string& address,
                                const std::string& metrics) {
   std::vector<std::string> args = member.args;
+  if (tls_ != nullptr) args.push_back("--tls-dir=" + TlsDir("node"));
   for (const std::string& arg :
        {std::string("--listen"), address, std::string("--metrics-listen"),
         metrics, std::string("--data-dir"), absl::StrCat(dir_, "/", name),
@@ -297,7 +305,7 @@ absl::Status LocalCluster::WaitUntilReady() {
 // Ready servers are registered; the coordinator places shards on all of them.
 absl::Status LocalCluster::WaitUntilPlaced(uint32_t servers) {
   const absl::Time deadline = absl::Now() + kReadyWithin;
-  client::Control control({address()});
+  client::Control control({address()}, tls_);
   while (true) {
     PARAMO_RETURN_IF_ERROR(CheckAlive());
     auto state = control.State(kAskWithin);
@@ -322,6 +330,10 @@ absl::Status LocalCluster::WaitUntilPlaced(uint32_t servers) {
     }
     if (interrupt_.Wait(kPollEvery)) return Interrupted();
   }
+}
+
+std::string LocalCluster::TlsDir(const char* role) const {
+  return tls_ == nullptr ? "" : absl::StrCat(dir_, "/certs/", role);
 }
 
 Records LocalCluster::Processes() const {

@@ -14,6 +14,7 @@
 #include "client/cli/local/janitor.h"
 #include "client/cli/local/process.h"
 #include "client/cli/output.h"
+#include "common/tls/credentials_ptr.h"
 
 namespace paramo::cli {
 
@@ -26,6 +27,7 @@ struct LocalClusterOptions {
   uint32_t shards = 0;
   // Keeps data and logs here; empty: in the workplace, gone at the end.
   std::string dir;
+  bool tls = false;  // issues certificates into certs/ of that directory
   std::string log_level = "info";
   absl::Duration failure_timeout;        // zero: the coordinator's default
   std::vector<std::string> server_args;  // more flags, for every server
@@ -55,6 +57,10 @@ class LocalCluster {
   // host:port of the coordinator: what PARAMO_ADDRESS takes.
   const std::string& address() const { return members_.front().address; }
   const std::string& dir() const { return dir_; }
+  // An admin's credentials, and the TLS directory of `role`. Null and empty
+  // without TLS.
+  const tls::CredentialsPtr& tls() const { return tls_; }
+  std::string TlsDir(const char* role) const;
   // process, pid, address, metrics, log
   Records Processes() const;
   std::vector<pid_t> Pids() const;
@@ -100,6 +106,7 @@ class LocalCluster {
   Interrupt& interrupt_;
   std::vector<Member> members_;  // the coordinator first
   std::string killed_address_;
+  tls::CredentialsPtr tls_;
 };
 
 // The `key=value` lines of a ready file; empty while it does not exist.

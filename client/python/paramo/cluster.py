@@ -41,7 +41,8 @@ _connected_in: int | None = None
 
 def connect(address: str | LocalCluster | None = None, *,
             timeout: float = 10.0, deadline: float = 30.0,
-            threads: int = 1, keep_memory: bool = True) -> Cluster:
+            threads: int = 1, keep_memory: bool = True,
+            tls_dir: str | os.PathLike[str] | None = None) -> Cluster:
     """Connects to a cluster.
 
     Args:
@@ -54,9 +55,12 @@ def connect(address: str | LocalCluster | None = None, *,
         threads: that receive answers and copy rows; one serves 2-3 GB/s.
         keep_memory: malloc keeps up to 512 MiB that are free, for the next
             large answer, in the whole process.
+        tls_dir: the directory with ca.crt, tls.crt and tls.key, or "" for no
+            TLS. Default: that of the LocalCluster, else $PARAMO_TLS_DIR.
 
     Raises:
-        InvalidArgument: no address, or one that is not host:port.
+        InvalidArgument: no address, or one that is not host:port; an invalid
+            TLS directory.
         Unavailable: nobody answered within `timeout`.
         FailedPrecondition: this process is a fork of a connected one.
 
@@ -76,12 +80,16 @@ def connect(address: str | LocalCluster | None = None, *,
     local = None
     if isinstance(address, LocalCluster):
         local = None if address.running else address
-        address = address.start().address
+        address.start()
+        tls_dir = address.tls_dir if tls_dir is None else tls_dir
+        address = address.address
+    if tls_dir is None:
+        tls_dir = os.environ.get("PARAMO_TLS_DIR", "")
     try:
         _connected_in = os.getpid()
         core = _core.connect(address or "", _milliseconds(timeout, "timeout"),
                              _milliseconds(deadline, "deadline"), threads,
-                             keep_memory)
+                             keep_memory, os.fspath(tls_dir))
         return Cluster(core, address or os.environ.get("PARAMO_ADDRESS", ""),
                        local)
     except BaseException:

@@ -51,7 +51,8 @@ class GroupMethods:
             timeout: seconds that a call waits for live or missing peers.
             listen: host:port at which peers connect.
             advertise: host:port to tell the peers, if it differs.
-            insecure_listen: allows a `listen` address other than loopback.
+            insecure_listen: allows a `listen` address other than loopback
+                without TLS.
 
         Raises:
             InvalidArgument: an argument is invalid or differs from the group's.

@@ -65,14 +65,19 @@ class LocalCluster:
             Each shard that a call touches costs some microseconds; a cluster
             that is to grow needs more of them, a local one does not.
         directory: keeps data and logs there; otherwise they go with it.
+        tls: issues certificates and requires mutual TLS. `tls_dir` is then
+            the admin's TLS directory, beside `trainer`, `reader` and `ca`.
     """
 
     def __init__(self, servers: int = 1, *, replicas: int = 0, shards: int = 0,
-                 directory: str | os.PathLike[str] | None = None) -> None:
+                 directory: str | os.PathLike[str] | None = None,
+                 tls: bool = False) -> None:
         if shards == 0:
             shards = max(8, 1 << (servers - 1).bit_length())
         self._args = ["--servers", str(servers), "--replicas", str(replicas),
                       "--shards", str(shards)]
+        if tls:
+            self._args.append("--tls")
         self._stop_within = _STOP_WITHIN
         if directory is not None:
             self._stop_within = _STOP_KEEPING_WITHIN
@@ -81,6 +86,7 @@ class LocalCluster:
         self._lifeline = -1
         self._owner = 0
         self.address = ""
+        self.tls_dir = ""
         # name, pid and address of each process: "coordinator", "server-1", ...
         self.processes: list[dict[str, Any]] = []
 
@@ -186,6 +192,7 @@ class LocalCluster:
             line += more
         up = json.loads(line)
         self.address = up["address"]
+        self.tls_dir = up.get("tls_dir", "")
         self.processes = up["processes"]
 
 
