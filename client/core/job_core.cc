@@ -16,7 +16,9 @@ namespace {
 
 // Several heartbeats fit into a lease, and progress is fresh for people.
 absl::Duration HeartbeatEvery(const JobSpec& spec) {
-  return std::min(absl::FromChrono(spec.lease) / 6, absl::Milliseconds(250));
+  // A large job sends 1,000 heartbeats a second, if its lease allows so few.
+  return std::min(absl::FromChrono(spec.lease) / 6,
+                  absl::Milliseconds(std::max<int64_t>(250, spec.workers)));
 }
 
 // A heartbeat that takes longer is overtaken by the next one.
@@ -328,6 +330,7 @@ void JobCore::RunHeartbeats() {
 
 void JobCore::Beat() {
   auto request = MemberRequest<v1::WorkerHeartbeatRequest>();
+  request.set_omit_live_workers(true);
   request.set_ended_clock(ledger_->steps().ended);
   const uint64_t pulling = pulls_->PendingClock();
   request.set_awaited_clock(pulling -

@@ -275,6 +275,7 @@ absl::Status Core::Restore(const v1::ClusterState& state, absl::Duration now) {
 // ---- Ending a step ----------------------------------------------------------
 
 absl::Status Core::Commit(absl::Duration now) {
+  jobs_.StoreChangedData();
   // Reserved ids are published too, so that servers notice when they are lost.
   const bool publish = suspension().ok() && (changes_.state_changed() ||
                                              !changes_.reservations().empty());

@@ -31,6 +31,7 @@ void Barriers::Arrive(WorkerId worker, const std::string& name,
                        absl::AbortedError("the same worker asked again")});
   }
   arrivals[worker] = {deadline, std::move(done), generation};
+  next_deadline_ = std::min(next_deadline_, deadline);
 }
 
 void Barriers::Leave(WorkerId worker, const absl::Status& status,
@@ -55,30 +56,38 @@ void Barriers::Close(const absl::Status& status, std::vector<Answer>& answers) {
 bool Barriers::Settle(const std::set<WorkerId>& live, bool everybody_joined,
                       absl::Duration now, std::vector<Answer>& answers) {
   bool passed_any = false;
+  const bool any_late = next_deadline_ <= now;
+  if (any_late) next_deadline_ = absl::InfiniteDuration();
   for (auto it = open_.begin(); it != open_.end();) {
     Arrivals& arrivals = it->second;
+    if (!any_late && !arrivals.empty() &&
+        (!everybody_joined || arrivals.size() < live.size())) {
+      ++it;
+      continue;
+    }
     std::vector<WorkerId> missing;
     for (WorkerId worker : live) {
       if (arrivals.count(worker) == 0) missing.push_back(worker);
     }
     bool passed = missing.empty() && everybody_joined && !arrivals.empty();
+    const absl::Status status =
+        passed
+            ? absl::OkStatus()
+            : absl::DeadlineExceededError(absl::StrCat(
+                  "barrier ", it->first, " still misses ",
+                  missing.empty()
+                      ? "workers that have not joined"
+                      : absl::StrCat("rank ", absl::StrJoin(missing, ", "))));
     uint64_t generation = 0;
     for (auto arrival = arrivals.begin(); arrival != arrivals.end();) {
       generation = std::max(generation, arrival->second.generation);
       bool late = arrival->second.deadline <= now;
       if (!passed && !late) {
+        next_deadline_ = std::min(next_deadline_, arrival->second.deadline);
         ++arrival;
         continue;
       }
-      absl::Status status;
-      if (!passed) {
-        status = absl::DeadlineExceededError(absl::StrCat(
-            "barrier ", it->first, " still misses ",
-            missing.empty()
-                ? "workers that have not joined"
-                : absl::StrCat("rank ", absl::StrJoin(missing, ", "))));
-      }
-      answers.push_back({std::move(arrival->second.done), std::move(status)});
+      answers.push_back({std::move(arrival->second.done), status});
       arrival = arrivals.erase(arrival);
     }
     if (passed) {

@@ -64,6 +64,8 @@ class Barriers {
   using Arrivals = std::map<WorkerId, Arrival>;
 
   std::map<std::string, Arrivals> open_;
+  // No arrival has an earlier deadline.
+  absl::Duration next_deadline_ = absl::InfiniteDuration();
   std::deque<Passed> passed_;  // newest kBarriersPassedMax
 };
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
+#include "absl/types/span.h"
 #include "common/base/limits.h"
 #include "paramo/v1/stored.pb.h"
 
@@ -50,12 +51,12 @@ absl::Status DataShards::Report(WorkerId worker,
         plan_.batches_per_shard, " batches"));
   }
   for (const DataPlace& place : places) {
-    auto held = leased_.find(place.shard);
-    if (held == leased_.end() || held->second.worker != worker) continue;
+    auto held = leased_.find({worker, place.shard});
+    if (held == leased_.end()) continue;
     held->second.end_clock = std::max(held->second.end_clock, place.end_clock);
     held->second.finished |= place.finished;
     if (place.finished && held->second.end_clock == 0) {
-      leased_.erase(held);
+      Release(held);
       ++finished_;
     } else {
       held->second.batches_done =
@@ -70,22 +71,24 @@ absl::Status DataShards::Report(WorkerId worker,
 // oldest count as finished, which bounds the stored entry.
 void DataShards::LimitUnconfirmed(WorkerId worker) {
   size_t held = HeldBy(worker);
-  for (auto it = leased_.begin();
-       it != leased_.end() && held > 2 * kRoundsAheadMax;) {
-    if (it->second.worker != worker || !it->second.finished) {
+  for (auto it = FirstOf(worker);
+       it != FirstOf(worker + 1) && held > 2 * kRoundsAheadMax;) {
+    if (!it->second.finished) {
       ++it;
       continue;
     }
-    it = leased_.erase(it);
+    it = Release(it);
     ++finished_;
     --held;
   }
 }
 
 void DataShards::Confirm(WorkerClock open_round) {
-  finished_ += std::erase_if(leased_, [open_round](const auto& lease) {
-    return lease.second.finished && lease.second.end_clock <= open_round;
-  });
+  for (auto it = leased_.begin(); it != leased_.end();) {
+    const bool done = it->second.finished && it->second.end_clock <= open_round;
+    finished_ += done ? 1 : 0;
+    it = done ? Release(it) : std::next(it);
+  }
 }
 
 std::vector<DataPlace> DataShards::Lease(WorkerId worker,
@@ -93,8 +96,10 @@ std::vector<DataPlace> DataShards::Lease(WorkerId worker,
                                          size_t want, const IsGone& is_gone) {
   std::vector<DataPlace> leases;
   size_t held_count = 0;
-  for (const auto& [shard, held] : leased_) {
-    if (held.worker != worker || held.finished) continue;
+  for (auto it = FirstOf(worker); it != FirstOf(worker + 1); ++it) {
+    const uint64_t shard = it->first.second;
+    const Held& held = it->second;
+    if (held.finished) continue;
     ++held_count;
     uint64_t wanted = shard;
     bool known = std::any_of(
@@ -112,7 +117,8 @@ std::vector<DataPlace> DataShards::Lease(WorkerId worker,
 
 bool DataShards::MayTake(WorkerId worker, uint64_t shard,
                          const IsGone& is_gone) const {
-  return !plan_.owned || OwnerOf(shard) == worker || is_gone(OwnerOf(shard));
+  return !plan_.owned || OwnerOf(shard) == worker ||
+         (is_gone && is_gone(OwnerOf(shard)));
 }
 
 bool DataShards::TakeLowest(WorkerId worker, const IsGone& is_gone,
@@ -125,7 +131,9 @@ bool DataShards::TakeLowest(WorkerId worker, const IsGone& is_gone,
     batches_done = done;
     break;
   }
-  for (uint64_t shard : next_) {
+  absl::Span<const uint64_t> candidates = next_;
+  if (plan_.owned && !is_gone) candidates = candidates.subspan(worker, 1);
+  for (uint64_t shard : candidates) {
     if (shard < lowest && MayTake(worker, shard, is_gone)) {
       lowest = shard;
       batches_done = 0;
@@ -133,32 +141,32 @@ bool DataShards::TakeLowest(WorkerId worker, const IsGone& is_gone,
   }
   if (lowest == plan_.Shards()) return false;
   if (returned_.erase(lowest) == 0) next_[OwnerOf(lowest)] += next_.size();
-  leased_[lowest] = {worker, batches_done, batches_done};
+  Hold(worker, lowest, {batches_done, batches_done});
   taken = {lowest, batches_done, false};
   return true;
 }
 
 void DataShards::Return(WorkerId worker) {
-  for (auto it = leased_.begin(); it != leased_.end();) {
-    if (it->second.worker != worker || it->second.end_clock != 0) {
+  for (auto it = FirstOf(worker); it != FirstOf(worker + 1);) {
+    if (it->second.end_clock != 0) {
       ++it;
       continue;
     }
     uint32_t done = it->second.batches_done;
-    batches_repeated_ += plan_.BatchesOf(it->first) - done;
-    returned_[it->first] = done;
-    it = leased_.erase(it);
+    batches_repeated_ += plan_.BatchesOf(it->first.second) - done;
+    returned_[it->first.second] = done;
+    it = Release(it);
   }
 }
 
 void DataShards::Rewind(WorkerId worker, WorkerClock first_without) {
-  for (auto it = leased_.begin(); it != leased_.end();) {
+  for (auto it = FirstOf(worker); it != FirstOf(worker + 1);) {
     const Held& held = it->second;
-    if (held.worker != worker || held.end_clock == 0) {
+    if (held.end_clock == 0) {
       ++it;
       continue;
     }
-    const uint32_t batches = plan_.BatchesOf(it->first);
+    const uint32_t batches = plan_.BatchesOf(it->first.second);
     const uint64_t unapplied =
         held.end_clock - std::min(held.end_clock, first_without);
     uint32_t done = batches - static_cast<uint32_t>(std::min<uint64_t>(
@@ -171,22 +179,25 @@ void DataShards::Rewind(WorkerId worker, WorkerClock first_without) {
     if (done == batches) {
       ++finished_;
     } else {
-      returned_[it->first] = done;
+      returned_[it->first.second] = done;
     }
-    it = leased_.erase(it);
+    it = Release(it);
   }
 }
 
-std::set<WorkerId> DataShards::Holders() const {
-  std::set<WorkerId> holders;
-  for (const auto& [shard, held] : leased_) holders.insert(held.worker);
-  return holders;
+void DataShards::Hold(WorkerId worker, uint64_t shard, const Held& held) {
+  leased_[{worker, shard}] = held;
+  holders_.insert(worker);
+}
+
+DataShards::Leases::iterator DataShards::Release(Leases::iterator lease) {
+  if (HeldBy(lease->first.first) == 1) holders_.erase(lease->first.first);
+  return leased_.erase(lease);
 }
 
 size_t DataShards::HeldBy(WorkerId worker) const {
-  return static_cast<size_t>(std::count_if(
-      leased_.begin(), leased_.end(),
-      [worker](const auto& held) { return held.second.worker == worker; }));
+  return static_cast<size_t>(std::distance(
+      leased_.lower_bound({worker, 0}), leased_.lower_bound({worker + 1, 0})));
 }
 
 bool DataShards::Exhausted(WorkerId worker) const {
@@ -196,9 +207,10 @@ bool DataShards::Exhausted(WorkerId worker) const {
 std::string DataShards::Serialise() const {
   v1::StoredDataShards stored;
   for (uint64_t next : next_) stored.add_next(next);
-  for (const auto& [shard, held] : leased_) {
+  for (const auto& [key, held] : leased_) {
+    const auto [worker, shard] = key;
     v1::StoredDataShards::Lease* lease = stored.add_leases();
-    lease->set_worker(held.worker);
+    lease->set_worker(worker);
     lease->mutable_position()->set_data_shard(shard);
     lease->mutable_position()->set_batches_done(held.batches_done);
     lease->mutable_position()->set_end_clock(held.end_clock);
@@ -224,11 +236,12 @@ absl::Status DataShards::Load(absl::string_view bytes) {
   }
   next_.assign(stored.next().begin(), stored.next().end());
   leased_.clear();
+  holders_.clear();
   returned_.clear();
   for (const v1::StoredDataShards::Lease& lease : stored.leases()) {
-    leased_[lease.position().data_shard()] = {
-        lease.worker(), lease.position().batches_done(), lease.first_batch(),
-        lease.position().end_clock(), lease.position().finished()};
+    Hold(lease.worker(), lease.position().data_shard(),
+         {lease.position().batches_done(), lease.first_batch(),
+          lease.position().end_clock(), lease.position().finished()});
   }
   for (const v1::DataPosition& position : stored.returned()) {
     returned_[position.data_shard()] = position.batches_done();

@@ -20,6 +20,7 @@
 #include <memory>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -61,6 +62,7 @@ class DataShards {
   explicit DataShards(const DataPlan& plan);
 
   // Whether a rank has no live worker, so that others may take its shards.
+  // May be null if every rank has one.
   using IsGone = std::function<bool(WorkerId)>;
 
   // Takes in what `worker` says of its leases. Places of shards it does not
@@ -91,7 +93,7 @@ class DataShards {
   void RaiseClock(WorkerClock clock) { clock_ = std::max(clock_, clock); }
 
   // The workers that hold a lease.
-  std::set<WorkerId> Holders() const;
+  const std::set<WorkerId>& holders() const { return holders_; }
 
   // Nothing is left for `worker` to ask for: every unfinished shard is leased
   // to itself. What others hold may still come back, should they die.
@@ -112,13 +114,21 @@ class DataShards {
 
  private:
   struct Held {
-    WorkerId worker;
     uint32_t batches_done;
     uint32_t first_batch;  // batches_done when it was leased
     WorkerClock end_clock = 0;
     bool finished = false;  // read, but its last round may still be open
   };
 
+  // By worker, then by shard.
+  using Leases = std::map<std::pair<WorkerId, uint64_t>, Held>;
+
+  // The leases of a worker lie between its first and that of the next rank.
+  Leases::iterator FirstOf(WorkerId worker) {
+    return leased_.lower_bound({worker, 0});
+  }
+  void Hold(WorkerId worker, uint64_t shard, const Held& held);
+  Leases::iterator Release(Leases::iterator lease);  // returns the next one
   WorkerId OwnerOf(uint64_t shard) const;
   bool MayTake(WorkerId worker, uint64_t shard, const IsGone& is_gone) const;
   // The lowest shard that `worker` may take; false when there is none.
@@ -128,7 +138,8 @@ class DataShards {
 
   DataPlan plan_;
   std::vector<uint64_t> next_;  // per owner: first shard never handed out
-  std::map<uint64_t, Held> leased_;
+  Leases leased_;
+  std::set<WorkerId> holders_;             // of leased_
   std::map<uint64_t, uint32_t> returned_;  // shard -> batches done
   uint64_t finished_ = 0;
   uint64_t batches_repeated_ = 0;

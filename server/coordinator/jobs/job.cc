@@ -41,17 +41,9 @@ absl::Duration Job::Lease() const {
   return absl::Milliseconds(spec_->lease_ms());
 }
 
-bool Job::HasLiveMembers() const {
-  return std::any_of(workers_.begin(), workers_.end(),
-                     [](const auto& entry) { return !entry.second->left; });
-}
-
-std::set<WorkerId> Job::Live() const {
-  std::set<WorkerId> live;
-  for (const auto& [rank, worker] : workers_) {
-    if (!worker->left) live.insert(rank);
-  }
-  return live;
+void Job::Index(const Worker& worker) {
+  if (worker.left) return live_.Remove(worker.rank);
+  live_.Set(worker.rank, std::max(worker.first_clock, worker.ended_clock));
 }
 
 std::vector<const Job::Worker*> Job::Active() const {
@@ -81,7 +73,7 @@ void Job::SetData(const v1::JobSpec& spec) {
 // ---- Phases -----------------------------------------------------------------
 
 void Job::Settle(absl::Duration now) {
-  std::set<WorkerId> live = Live();
+  const std::set<WorkerId>& live = Live();
   if (stored_->phase() == v1::JOB_PHASE_WAITING &&
       HasGathered(live.size(), now)) {
     stored_->clear_early_ranks();
@@ -180,7 +172,10 @@ void Job::StoreState() {
   changes_.Put(Key("state"), stored_->SerializeAsString());
 }
 
-void Job::StoreData() { changes_.Put(Key("data"), data_.Serialise()); }
+void Job::StoreChangedData() {
+  if (!std::exchange(data_changed_, false)) return;
+  changes_.Put(Key("data"), data_.Serialise());
+}
 
 void Job::StoreBarriers() {
   stored_->clear_passed_barriers();
@@ -193,6 +188,7 @@ void Job::StoreBarriers() {
 }
 
 void Job::StoreWorker(const Worker& worker) {
+  Index(worker);
   v1::StoredWorker stored;
   stored.mutable_member()->set_worker(worker.rank);
   stored.mutable_member()->set_session(worker.session);
@@ -264,6 +260,7 @@ absl::Status Job::LoadWorker(absl::string_view value) {
   worker->left_because = stored.left_because();
   *worker->progress = stored.progress();
   if (worker->undecided()) MarkUndecided();
+  Index(*worker);
   workers_[worker->rank] = std::move(worker);
   return absl::OkStatus();
 }

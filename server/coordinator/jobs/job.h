@@ -31,6 +31,7 @@
 #include "server/coordinator/changes.h"
 #include "server/coordinator/jobs/barrier.h"
 #include "server/coordinator/jobs/data_shards.h"
+#include "server/coordinator/jobs/live_ranks.h"
 
 namespace paramo {
 namespace v1 {
@@ -78,6 +79,9 @@ class Job {
   void StoreAll();
   // Takes everything of the job out of the store.
   void Erase();
+  // Ends a step. The data entry holds all workers' leases, so it is written
+  // once for all requests.
+  void StoreChangedData();
 
   // ---- Requests -------------------------------------------------------------
 
@@ -142,7 +146,7 @@ class Job {
   const v1::StoredJob& stored() const { return *stored_; }
   const DataShards& data() const { return data_; }
   bool over() const;
-  bool HasLiveMembers() const;
+  bool HasLiveMembers() const { return !Live().empty(); }
   // All data is read and the workers have begun to leave.
   bool IsFinishing() const;
   // Its workers left before it ever ran, so it has no progress to lose.
@@ -199,14 +203,15 @@ class Job {
   void PrepareToResume();
   bool HasGathered(size_t live, absl::Duration now);
   // For messages: `ranks`, or the workers that have yet to join.
-  std::string NameAwaited(const std::set<WorkerId>& ranks) const;
+  std::string NameAwaited(const RankSample& ranks) const;
   void Part(Worker& worker, const std::string& because,
             WorkerClock first_without);
   void AddToTotals(const v1::WorkerProgress& progress);
   void TakeMetric(const v1::WorkerProgress& progress);
   void FillWorker(const Worker& worker, absl::Duration now,
                   v1::WorkerReport* report) const;
-  std::set<WorkerId> Live() const;
+  const std::set<WorkerId>& Live() const { return live_.ranks(); }
+  void Index(const Worker& worker);  // after any change to it
   // Follows the picture above as far as it goes now.
   void Settle(absl::Duration now);
   void SetPhase(int phase);
@@ -215,7 +220,7 @@ class Job {
   void StoreState();
   void StoreWorker(const Worker& worker);
   void StoreGone(SessionId session);
-  void StoreData();
+  void StoreData() { data_changed_ = true; }
   void StoreBarriers();
 
   const uint32_t id_;
@@ -224,7 +229,9 @@ class Job {
   std::unique_ptr<v1::StoredJob> stored_;  // phase, totals, newest metric
   std::map<WorkerId, std::unique_ptr<Worker>> workers_;
   std::map<SessionId, Gone> gone_;
+  LiveRanks live_;
   DataShards data_;
+  bool data_changed_ = false;  // in this step
   Barriers barriers_;
   std::vector<Barriers::Answer> answers_;
   WorkerClock open_round_ = 0;

@@ -15,7 +15,7 @@ namespace paramo {
 namespace {
 
 // A reader takes its shards in order, so the shortest useful wait is about a
-// step.
+// step. Large jobs wait longer, for 8,000 requests a second in all.
 constexpr uint32_t kDataRetryMs = 50;
 
 }  // namespace
@@ -87,14 +87,16 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
   PARAMO_RETURN_IF_ERROR(
       ValidateText("host", request.host(), kWorkerHostBytesMax));
   PARAMO_RETURN_IF_ERROR(CheckMayJoin());
-  std::set<WorkerId> taken = Live();
-  if (taken.empty()) {  // the workers start their program from the top
+  const std::set<WorkerId>& live = Live();
+  if (live.empty()) {  // the workers start their program from the top
     barriers_ = Barriers();
     StoreBarriers();
   }
-  taken.insert(stored_->early_ranks().begin(), stored_->early_ranks().end());
-  WorkerId rank = 0;
-  while (taken.contains(rank)) ++rank;
+  const std::set<WorkerId> early(stored_->early_ranks().begin(),
+                                 stored_->early_ranks().end());
+  const bool no_gaps = !live.empty() && *live.rbegin() == live.size() - 1;
+  WorkerId rank = no_gaps ? *live.rbegin() : 0;
+  while (live.contains(rank) || early.contains(rank)) ++rank;
 
   auto worker = std::make_unique<Worker>();
   worker->rank = rank;
@@ -210,12 +212,13 @@ void Job::Decide() {
   const bool resumes =
       HasRounds() && !over() && HasLiveMembers() && Active().empty();
   if (resumes) PrepareToResume();
+  const WorkerClock first = resumes ? stored_->start_clock() : FirstClock();
   for (const auto& [rank, worker] : workers_) {
     if (!worker->undecided()) continue;
     if (worker->left) {
       worker->left_clock = decide_leave(rank, worker->first_clock);
     } else {
-      worker->first_clock = resumes ? stored_->start_clock() : FirstClock();
+      worker->first_clock = first;
     }
     LogInfo("job %s: rank %d %s round %d", spec_->name(), rank,
             worker->left ? "is out from" : "begins with",
@@ -278,16 +281,14 @@ absl::Status Job::Heartbeat(const v1::WorkerHeartbeatRequest& request,
   TakeMetric(request.progress());
   reply->set_phase(stored_->phase());
   worker->ended_clock = request.ended_clock();
-  std::set<WorkerId> behind;
-  for (const auto& [rank, peer] : workers_) {
-    if (peer->left) continue;
-    reply->add_live_workers(rank);
-    if (rank != worker->rank && std::max(peer->first_clock, peer->ended_clock) <
-                                    request.awaited_clock()) {
-      behind.insert(rank);
-    }
+  Index(*worker);
+  if (!request.omit_live_workers()) {
+    reply->mutable_live_workers()->Add(Live().begin(), Live().end());
   }
-  if (request.awaited_clock() > 0) reply->set_awaited(NameAwaited(behind));
+  if (request.awaited_clock() > 0) {
+    reply->set_awaited(
+        NameAwaited(live_.Behind(request.awaited_clock(), worker->rank)));
+  }
   return absl::OkStatus();
 }
 
@@ -315,9 +316,11 @@ absl::Status Job::LeaseData(const v1::LeaseDataRequest& request,
                        !(undecided_ && request.has_clock());
   if (running) reply->set_clock(data_.clock());
   if (running && request.want() > 0) {
-    std::set<WorkerId> live = Live();
     size_t want = std::max<size_t>(request.want(), kDataShardLeasesAhead);
-    auto is_gone = [&live](WorkerId rank) { return live.count(rank) == 0; };
+    DataShards::IsGone is_gone;
+    if (Live().size() < spec_->workers()) {
+      is_gone = [this](WorkerId rank) { return !Live().contains(rank); };
+    }
     for (const DataPlace& lease :
          data_.Lease(worker->rank, places, want, is_gone)) {
       v1::DataPosition* position = reply->add_leases();
@@ -327,12 +330,11 @@ absl::Status Job::LeaseData(const v1::LeaseDataRequest& request,
   }
   reply->set_exhausted(over() || (running && data_.Exhausted(worker->rank)));
   if (reply->leases().empty() && !reply->exhausted()) {
-    reply->set_retry_after_ms(kDataRetryMs);
-    std::set<WorkerId> holders = data_.Holders();
-    holders.erase(worker->rank);
-    if (holders.empty())
-      holders = Live();  // they have yet to lease their shards
-    holders.erase(worker->rank);
+    reply->set_retry_after_ms(std::max(kDataRetryMs, spec_->workers() / 8));
+    RankSample holders;
+    holders.Add(data_.holders(), worker->rank);
+    // Without holders, the others have yet to lease their shards.
+    if (holders.count == 0) holders.Add(Live(), worker->rank);
     reply->set_awaited(NameAwaited(holders));
   }
   if (clock_grew || !places.empty() || !reply->leases().empty()) StoreData();

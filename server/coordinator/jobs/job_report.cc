@@ -86,23 +86,21 @@ void Job::FillReport(absl::Duration now, v1::JobReport* report) const {
   }
 }
 
-std::string Job::NameAwaited(const std::set<WorkerId>& ranks) const {
+std::string Job::NameAwaited(const RankSample& ranks) const {
   if (stored_->phase() == v1::JOB_PHASE_WAITING) {
     return absl::StrCat(
         spec_->workers() - Live().size() - stored_->early_ranks().size(),
         " of ", spec_->workers(), " workers to join");
   }
-  constexpr size_t kNamedMax = 4;
   std::string text;
-  size_t named = 0;
-  for (const auto& [rank, worker] : workers_) {
-    if (!ranks.contains(rank)) continue;
-    if (named == kNamedMax)
-      return absl::StrCat(text, " and ", ranks.size() - named, " more");
-    absl::StrAppend(&text, named++ == 0 ? "" : ", ", "rank ", rank, " (",
-                    worker->host, ", pid ", worker->pid, ")");
+  for (const WorkerId rank : ranks.lowest) {
+    const auto worker = workers_.find(rank);
+    if (worker == workers_.end()) continue;
+    absl::StrAppend(&text, text.empty() ? "" : ", ", "rank ", rank, " (",
+                    worker->second->host, ", pid ", worker->second->pid, ")");
   }
-  return text;
+  const size_t more = ranks.count - ranks.lowest.size();
+  return more == 0 ? text : absl::StrCat(text, " and ", more, " more");
 }
 
 void Job::FillWorker(const Worker& worker, absl::Duration now,

@@ -189,6 +189,10 @@ void Jobs::Tick(absl::Duration now, const OpenRoundOf& open_round) {
   }
 }
 
+void Jobs::StoreChangedData() {
+  for (auto& [id, job] : jobs_) job->StoreChangedData();
+}
+
 void Jobs::Ask(uint64_t version) {
   for (auto& [id, job] : jobs_) job->Ask(version);
 }

@@ -63,6 +63,8 @@ class Jobs {
   // `open_round`: the highest round of a job that is open on some server.
   using OpenRoundOf = std::function<WorkerClock(uint32_t job)>;
   void Tick(absl::Duration now, const OpenRoundOf& open_round);
+  // Precedes every commit.
+  void StoreChangedData();
   // The state with every member's round, decided or not, is out.
   void Ask(uint64_t version);
   // Decides what every server has been asked. `applied`: every server has

@@ -47,7 +47,7 @@ absl::StatusOr<v1::JobCheckpoint> Parse(const v1::ManifestJob& saved) {
 v1::ManifestJob CheckpointJob(const Job& job, WorkerClock clock) {
   clock = std::max(clock, job.stored().start_clock());
   DataShards data = job.data();
-  for (const WorkerId worker : data.Holders()) {
+  for (const WorkerId worker : job.data().holders()) {
     data.Return(worker);
     data.Rewind(worker, clock);
   }
