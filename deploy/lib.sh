@@ -105,7 +105,9 @@ install_packages() {
 
 # ---- Test tools that the distribution lacks ----------------------------------
 
-add_tools_to_path() { export PATH=$PATH:$cache/minio-server/bin; }
+add_tools_to_path() {
+  export PATH=$PATH:$cache/minio-server/bin:$cache/kubernetes/bin
+}
 
 # The environment extends the distribution's Python, which the module is built
 # for. Byte-compiling all of PyTorch is slow; one optimizer step compiles the
@@ -128,21 +130,22 @@ install_python_tools() {
   echo "$wanted" >"$venv/installed"
 }
 
-# Debian has no MinIO server, so it comes from conda-forge.
-install_minio() {
-  if command -v minio >/dev/null; then return; fi
-  local client
+# install_from_conda NAME PROGRAM PACKAGE...  installs what Debian lacks into
+# $cache/NAME, unless PROGRAM is on the path.
+install_from_conda() {
+  local name=$1 program=$2 client
+  shift 2
+  if command -v "$program" >/dev/null; then return; fi
   for client in micromamba mamba conda; do
     command -v "$client" >/dev/null || continue
-    say "installing MinIO into $cache/minio-server"
-    rm -rf "$cache/minio-server"  # what an interrupted installation left
-    "$client" create -y -p "$cache/minio-server" --override-channels \
-      -c conda-forge minio-server=2025.01.20 >"$log" 2>&1 ||
-      die_with_log "installing MinIO failed"
+    say "installing $name into $cache/$name"
+    rm -rf "${cache:?}/$name"  # what an interrupted installation left
+    "$client" create -y -p "$cache/$name" --override-channels \
+      -c conda-forge "$@" >"$log" 2>&1 || die_with_log "installing $name failed"
     return
   done
-  say "the S3 tests will be skipped: put minio on PATH, or install" \
-    "micromamba, mamba or conda so that this script can fetch it"
+  say "the tests that need $program will be skipped: put it on PATH, or" \
+    "install micromamba, mamba or conda so that this script can fetch it"
 }
 
 install_test_tools() {
@@ -151,7 +154,9 @@ install_test_tools() {
   {
     flock 8
     install_python_tools
-    install_minio
+    install_from_conda minio-server minio minio-server=2025.01.20
+    install_from_conda kubernetes kube-apiserver kubernetes-server=1.34.3 \
+      kubernetes-helm=4.2.0
   } 8>"$cache/install.lock"
 }
 
