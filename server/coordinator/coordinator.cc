@@ -24,10 +24,12 @@
 #include "common/transport/server/data_server.h"
 #include "common/transport/server/insecure.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/coordinator/dashboard/dashboard.h"
 #include "server/coordinator/kv/embedded_kv.h"
 #include "server/coordinator/kv/etcd_kv.h"
 #include "server/coordinator/leader/leader_loop.h"
 #include "server/coordinator/leader/leadership.h"
+#include "server/coordinator/monitor/monitor.h"
 #include "server/coordinator/request_policy.h"
 #include "server/coordinator/service.h"
 #include "server/coordinator/validate.h"
@@ -129,6 +131,8 @@ struct Coordinator::Parts {
   Leadership leadership;
   SnapshotDriver snapshots{leadership, clock, metrics, options.tls,
                            options.snapshot_locations};
+  const std::unique_ptr<Monitor> monitor = Monitor::Start(
+      {leadership, watch, metrics, !options.dashboard_listen.empty()});
   std::string address;  // that others reach
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
@@ -143,6 +147,7 @@ struct Coordinator::Parts {
   std::unique_ptr<LeaderLoop> leader_loop;  // with etcd
   std::vector<MetricsRegistry::Token> gauges;
   std::unique_ptr<MetricsHttp> metrics_http;
+  std::unique_ptr<Dashboard> dashboard;
 
   absl::StatusOr<std::string> Serve();
   absl::Status BeginTerm(const StoreFence& fence,
@@ -216,7 +221,8 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.cluster_id = cluster_id;
   auto publish = [this](std::shared_ptr<const v1::ClusterState> state) {
     if (!state->servers().empty()) cluster_id = state->cluster_id();
-    watch.Publish(std::move(state));
+    watch.Publish(state);
+    monitor->OnState(*state);
   };
   auto term = std::make_shared<Term>(options.times);
   auto core =
@@ -322,6 +328,13 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
   std::unique_ptr<Coordinator> coordinator(
       new Coordinator(std::make_unique<Parts>(std::move(options))));
   Parts& parts = *coordinator->parts_;
+  if (!parts.options.dashboard_listen.empty()) {
+    PARAMO_ASSIGN_OR_RETURN(
+        parts.dashboard,
+        Dashboard::Start({parts.options.dashboard_listen,
+                          parts.options.dashboard_password_file,
+                          parts.options.tls, *parts.monitor, parts.watch}));
+  }
   auto store = OpenStore(parts.options, parts.clock);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(store.status()));
   parts.kv = *std::move(store);
@@ -339,6 +352,10 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
 
 Coordinator::Coordinator(std::unique_ptr<Parts> parts)
     : parts_(std::move(parts)) {}
+
+std::string Coordinator::dashboard_address() const {
+  return parts_->dashboard == nullptr ? "" : parts_->dashboard->address();
+}
 
 // Watches and waiting calls end first; the server then has nothing left to
 // wait for.

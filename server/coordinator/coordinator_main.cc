@@ -132,6 +132,15 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
             "serve Prometheus text here; empty = not at all")
       .Unit("HOST:PORT");
   config
+      .Text("dashboard-listen", options.dashboard_listen,
+            "serve the dashboard here")
+      .Unit("HOST:PORT");
+  config
+      .Text("dashboard-password-file", options.dashboard_password_file,
+            "the dashboard's password; required beyond loopback")
+      .Unit("FILE")
+      .Rare();
+  config
       .Int("connections-per-peer", options.connections_per_peer_max,
            {1, static_cast<int64_t>(kConnectionsMax)},
            "connections that one address may have open")
@@ -193,12 +202,17 @@ absl::Status Announce(const Coordinator& coordinator,
   if (!coordinator.metrics_address().empty()) {
     absl::StrAppend(&text, "metrics on ", coordinator.metrics_address(), "\n");
   }
+  const std::string dashboard = coordinator.dashboard_address();
+  if (!dashboard.empty()) {
+    absl::StrAppend(&text, "dashboard on http://", dashboard, "/\n");
+  }
   std::fputs(text.c_str(), stdout);
   std::fflush(stdout);
   if (ready_file.empty()) return absl::OkStatus();
   return WriteReadyFile(ready_file,
                         {{"address", coordinator.address()},
-                         {"metrics", coordinator.metrics_address()}});
+                         {"metrics", coordinator.metrics_address()},
+                         {"dashboard", dashboard}});
 }
 
 int Run(int argc, char** argv) {

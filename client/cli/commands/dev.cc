@@ -29,10 +29,13 @@ std::string Announce(const DevOptions& options, const LocalCluster& cluster) {
   if (options.output == "json") {
     return absl::StrCat("{\"address\": ", JsonString(cluster.address()),
                         ", \"tls_dir\": ", JsonString(cluster.TlsDir("admin")),
+                        ", \"dashboard_url\": ",
+                        JsonString(cluster.dashboard_url()),
                         ", \"processes\": ", cluster.Processes().Json(), "}\n");
   }
   return absl::StrCat(
-      cluster.Processes().Table(), "\nThe cluster is up. In another shell:\n\n",
+      cluster.Processes().Table(), "\nDashboard: ", cluster.dashboard_url(),
+      "\n\nThe cluster is up. In another shell:\n\n",
       "  export PARAMO_ADDRESS=", cluster.address(),
       options.cluster.tls ? "\n  export PARAMO_TLS_DIR=" : "",
       cluster.TlsDir("admin"), "\n  paramo status\n\n",

@@ -57,6 +57,7 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
       auto cluster,
       LocalCluster::Start(options.cluster, *workplace, interrupt));
   printer.Note(cluster->Processes().Table());
+  printer.Note("dashboard: " + cluster->dashboard_url());
   const auto write_json = [&](const std::string& line) { json.Write(line); };
   {
     DemoRun run(job, *workplace, *cluster, interrupt, printer, write_json);

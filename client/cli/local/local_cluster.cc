@@ -228,6 +228,7 @@ absl::Status LocalCluster::Run(Member& member, const std::string& name,
                                const std::string& address,
                                const std::string& metrics) {
   std::vector<std::string> args = member.args;
+  if (name == "coordinator") args.push_back("--dashboard-listen=" + dashboard_);
   if (tls_ != nullptr) args.push_back("--tls-dir=" + TlsDir("node"));
   for (const std::string& arg :
        {std::string("--listen"), address, std::string("--metrics-listen"),
@@ -289,6 +290,7 @@ absl::Status LocalCluster::WaitUntilReady() {
       auto ready = ReadReadyFile(member.ready_file);
       member.address = ready["address"];
       member.metrics = ready["metrics"];
+      if (ready.contains("dashboard")) dashboard_ = ready["dashboard"];
       if (!member.address.empty()) break;
       if (absl::Now() >= deadline) {
         return absl::DeadlineExceededError(absl::StrCat(

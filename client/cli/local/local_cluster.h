@@ -56,6 +56,7 @@ class LocalCluster {
 
   // host:port of the coordinator: what PARAMO_ADDRESS takes.
   const std::string& address() const { return members_.front().address; }
+  std::string dashboard_url() const { return "http://" + dashboard_ + "/"; }
   const std::string& dir() const { return dir_; }
   // An admin's credentials, and the TLS directory of `role`. Null and empty
   // without TLS.
@@ -106,6 +107,7 @@ class LocalCluster {
   Interrupt& interrupt_;
   std::vector<Member> members_;  // the coordinator first
   std::string killed_address_;
+  std::string dashboard_ = "127.0.0.1:0";  // its address, kept over restarts
   tls::CredentialsPtr tls_;
 };
 

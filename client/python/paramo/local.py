@@ -86,6 +86,7 @@ class LocalCluster:
         self._lifeline = -1
         self._owner = 0
         self.address = ""
+        self.dashboard_url = ""
         self.tls_dir = ""
         # name, pid and address of each process: "coordinator", "server-1", ...
         self.processes: list[dict[str, Any]] = []
@@ -192,6 +193,7 @@ class LocalCluster:
             line += more
         up = json.loads(line)
         self.address = up["address"]
+        self.dashboard_url = up.get("dashboard_url", "")
         self.tls_dir = up.get("tls_dir", "")
         self.processes = up["processes"]
 

@@ -1,0 +1,44 @@
+// Serves the dashboard: the files of page/ and the JSON that they poll.
+#pragma once
+
+#include <memory>
+#include <string>
+
+#include "common/http/http_server.h"
+#include "common/transport/address.h"
+#include "server/coordinator/dashboard/server_poller.h"
+#include "server/coordinator/monitor/monitor.h"
+
+namespace paramo {
+
+// The destructor waits for running requests. Threads: any.
+class Dashboard {
+ public:
+  struct Options {
+    std::string listen;         // host:port
+    std::string password_file;  // may be empty on loopback
+    tls::CredentialsPtr tls;    // for requests to servers
+    const Monitor& monitor;
+    const StateWatch& watch;
+  };
+
+  // Errors: those of CheckDashboardAccess and HttpServer::Start.
+  static absl::StatusOr<std::unique_ptr<Dashboard>> Start(
+      const Options& options);
+
+  std::string address() const { return address_.ToString(); }
+
+ private:
+  explicit Dashboard(const Options& options)
+      : options_(options), servers_(options.tls) {}
+
+  HttpResponse Respond(const HttpRequest& request);
+  HttpResponse Route(const HttpRequest& request);
+
+  const Options options_;
+  Address address_;
+  ServerPoller servers_;
+  std::unique_ptr<HttpServer> http_;
+};
+
+}  // namespace paramo

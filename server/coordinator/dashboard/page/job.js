@@ -1,0 +1,104 @@
+// The selected job: its plots, its workers' steps and its bottleneck.
+import {plot} from './plot.js';
+import {badge, box, byId, count, digits, duration, element, exact, show, span,
+  sum, table, words} from './view.js';
+
+const ADVICE = {
+  input: 'Workers wait for data. Prefetch it or use faster storage.',
+  pull: 'Workers wait for parameters. Try larger batches, a smaller codec or more servers.',
+  compute: 'Communication keeps up. More or faster workers would raise throughput.',
+  push: 'Workers wait to send gradients. Try larger batches, compression or more servers.',
+  wait: 'Workers wait for each other. Try larger batches or a looser sync policy.',
+};
+const PHASES = Object.keys(ADVICE);
+
+const time = (worker, phase) => +worker.progress[`${phase}Ms`] / 1000 || 0;
+const step = worker => sum(PHASES, phase => time(worker, phase));
+const busy = worker => step(worker) - time(worker, 'wait');
+const largest = (items, size) => items.reduce((a, b) => size(b) > size(a) ? b : a);
+const percent = fraction => `${Math.round(100 * fraction)}%`;
+const share = (workers, phase) =>
+  sum(workers, worker => time(worker, phase) / step(worker)) / workers.length;
+const longestPhase = workers => largest(PHASES, phase => share(workers, phase));
+
+// Returns the bottleneck's name and explanation. A straggler is busy 1.5 times
+// as long as its peers while they wait for a fifth of their step.
+function bottleneck(workers) {
+  const slowest = largest(workers, busy);
+  const peers = workers.filter(worker => worker !== slowest);
+  if (peers.length && share(peers, 'wait') >= 0.2 &&
+      busy(slowest) >= 1.5 * sum(peers, busy) / peers.length &&
+      longestPhase([slowest]) !== 'wait') {
+    return [`${longestPhase([slowest])} on worker ${slowest.worker}`,
+      `The other workers spend ${percent(share(peers, 'wait'))} of each step waiting.`];
+  }
+  const phase = longestPhase(workers);
+  return [phase, `It takes ${percent(share(workers, phase))} of a step. ${ADVICE[phase]}`];
+}
+
+function stepBar(worker, longest) {
+  return element('div', 'bar', ...PHASES.map(phase => {
+    const width = time(worker, phase) / longest;
+    const label = duration(time(worker, phase));
+    return box(phase, `${phase}: ${label}`, {width: `${100 * width}%`},
+      width > 0.11 ? label : '');
+  }));
+}
+
+function workerState({live, silentMs, leftBecause}) {
+  if (live) return silentMs > 2000 ? badge('warn', 'silent') : badge('good', 'live');
+  return leftBecause === 'done' ? badge('muted', 'done') : span('text bad', leftBecause);
+}
+
+function showWorkers(workers) {
+  const longest = Math.max(...workers.map(step));
+  show('workers', table(
+    ['Rank', 'Host', 'State', 'Step', 'Loss', 'Step time', 'Phases', 'Longest'],
+    workers.map(worker => [
+      worker.worker, span('text', worker.host, span('muted', ` pid ${worker.pid}`)),
+      workerState(worker), exact(worker.progress.clock),
+      worker.progress.loss ? digits(worker.progress.loss) : '–',
+      ...(step(worker) > 0
+        ? [duration(step(worker)), stepBar(worker, longest), longestPhase([worker])]
+        : ['–', span('muted', 'No step reported'), '–']),
+    ]), 'Workers appear here when they join a job.'));
+
+  const live = workers.filter(worker => worker.live);
+  const timed = (live.length ? live : workers).filter(worker => step(worker) > 0);
+  if (!timed.length) return show('bottleneck');
+  const [name, explanation] = bottleneck(timed);
+  show('bottleneck', element('b', '', `Bottleneck: ${name}. `), explanation);
+}
+
+export function showJob({jobs, job, history}) {
+  show('job', ...jobs.map(({state}) => new Option(
+    `${state.name} (${words(state.sync.kind, 0)}, ${words(state.phase, 2)})`,
+    state.name)));
+  const select = byId('job');
+  select.parentNode.hidden = !job;
+  if (select.value !== job?.state.name) select.value = job?.state.name;
+
+  const note = (field, format, otherwise) => {
+    const point = history.findLast(point => field in point);
+    return point ? format(point[field]) : job ? otherwise : 'no job';
+  };
+  show('loss-note', note('loss', digits, 'not reported'));
+  show('throughput-note',
+    note('examplesPerSecond', rate => `${count(rate)} examples/s`, 'examples/s'));
+  plot('loss', history, {loss: 'input'}, {beginAtZero: false});
+  plot('throughput', history, {examplesPerSecond: 'compute'});
+  showWorkers(job?.workers ?? []);
+}
+
+// Returns [label, value] pairs.
+export function jobSummary({job}) {
+  if (!job) return [];
+  return [
+    ['Live workers', `${sum(job.workers, w => w.live)} / ${job.spec.workers}`],
+    ['Examples trained', count(job.examples)],
+    job.dataShardsFinished > 0 &&
+      ['Job progress', percent(job.dataShardsFinished / job.dataShards)],
+    job.metricName &&
+      [`${job.metricName}, epoch ${digits(job.metricEpoch)}`, digits(job.metric)],
+  ].filter(Boolean);
+}

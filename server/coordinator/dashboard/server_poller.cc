@@ -1,0 +1,88 @@
+#include "server/coordinator/dashboard/server_poller.h"
+
+#include <grpcpp/grpcpp.h>
+
+#include <deque>
+#include <utility>
+
+#include "absl/time/clock.h"
+#include "common/clock/clock.h"
+#include "common/transport/settings.h"
+#include "paramo/v1/admin.grpc.pb.h"
+#include "paramo/v1/monitor.pb.h"
+
+namespace paramo {
+namespace {
+
+constexpr absl::Duration kFiguresTimeout = absl::Seconds(2);
+constexpr absl::Duration kFiguresFresh = absl::Milliseconds(900);
+
+struct StatsCall {
+  uint32_t server = 0;
+  grpc::ClientContext context;
+  grpc::Status status;
+  v1::StatsReply reply;
+  std::unique_ptr<grpc::ClientAsyncResponseReader<v1::StatsReply>> reader;
+};
+
+void AddFigures(const StatsCall& call, v1::ServerFigures::Entry& entry) {
+  entry.set_server(call.server);
+  entry.set_uptime_seconds(call.reply.uptime_s());
+  for (const v1::ShardStats& shard : call.reply.shards()) {
+    entry.set_rows(entry.rows() + shard.rows());
+  }
+  for (const v1::Metric& metric : call.reply.metrics()) {
+    if (!metric.labels().empty()) continue;
+    (*entry.mutable_metrics())[metric.name()] = metric.value();
+  }
+}
+
+}  // namespace
+
+ServerPoller::ServerPoller(tls::CredentialsPtr tls)
+    : tls_(std::move(tls)), latest_(std::make_unique<v1::ServerFigures>()) {}
+ServerPoller::~ServerPoller() = default;
+
+v1::ServerFigures ServerPoller::Fetch(const v1::ClusterState& state) {
+  const SteadyClock clock;
+  {
+    MutexLock lock(mu_);
+    if (clock.Now() < next_poll_) return *latest_;
+    next_poll_ = absl::InfiniteDuration();
+  }
+  v1::ServerFigures figures = Poll(state);
+  MutexLock lock(mu_);
+  next_poll_ = clock.Now() + kFiguresFresh;
+  *latest_ = figures;
+  return figures;
+}
+
+v1::ServerFigures ServerPoller::Poll(const v1::ClusterState& state) {
+  const absl::Time now = absl::Now();
+  auto previous = std::exchange(channels_, {});
+  grpc::CompletionQueue queue;
+  std::deque<StatsCall> calls;
+  for (const v1::Server& server : state.servers()) {
+    if (server.status() != v1::SERVER_STATUS_UP) continue;
+    std::shared_ptr<grpc::Channel>& channel = channels_[server.incarnation()];
+    channel = previous[server.incarnation()];
+    if (!channel) channel = MakeControlChannel(server.address(), tls_);
+    StatsCall& call = calls.emplace_back();
+    call.server = server.id();
+    call.context.set_deadline(absl::ToChronoTime(now + kFiguresTimeout));
+    call.reader =
+        v1::Admin::Stub(channel).AsyncStats(&call.context, {}, &queue);
+    call.reader->Finish(&call.reply, &call.status, &call);
+  }
+  v1::ServerFigures figures;
+  figures.set_time(absl::ToDoubleSeconds(now - absl::UnixEpoch()));
+  void* tag = nullptr;
+  bool ok = false;
+  for (size_t open = calls.size(); open > 0 && queue.Next(&tag, &ok); --open) {
+    const StatsCall& call = *static_cast<StatsCall*>(tag);
+    if (call.status.ok()) AddFigures(call, *figures.add_servers());
+  }
+  return figures;
+}
+
+}  // namespace paramo
