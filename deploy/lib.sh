@@ -56,6 +56,10 @@ wanted_packages() {
     cat "$root/deploy/packages.txt"
   else
     sed '/^# Only for deploy\/test/,$d' "$root/deploy/packages.txt"
+  fi | if grep -qs '^ID.*ubuntu' /etc/os-release; then
+    grep -v '(not on Ubuntu'
+  else
+    cat
   fi
 }
 
@@ -73,9 +77,21 @@ as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
 
+# Debian starts and enables the services of new packages, but the tests need only
+# their programs. A service that existed before is left alone.
 apt_install() {
+  local unit new=() status=0
+  for unit in etcd prometheus; do
+    systemctl cat "$unit" &>/dev/null || new+=("$unit")
+  done
   as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 \
-    install -y --no-install-recommends "$@" >>"$log" 2>&1
+    install -y --no-install-recommends "$@" >>"$log" 2>&1 || status=$?
+  for unit in "${new[@]}"; do
+    systemctl cat "$unit" &>/dev/null || continue
+    as_root systemctl disable --now "$unit" >>"$log" 2>&1 ||
+      say "cannot stop the new service $unit; Paramo does not need it"
+  done
+  return "$status"
 }
 
 # The package lists are fetched only when an install fails without it: on a
