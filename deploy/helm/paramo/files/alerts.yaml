@@ -1,0 +1,92 @@
+# Prometheus alert rules, explained in docs/runbook.md. Scrape jobs must have
+# "paramo" in their names, and the coordinators of a cluster must share one job.
+groups:
+  - name: paramo
+    rules:
+      - alert: ParamoProcessDown
+        expr: up{job=~".*paramo.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The process cannot be scraped.
+          runbook: docs/runbook.md#paramoprocessdown
+      - alert: ParamoNoLeader
+        expr: |
+          max by (namespace, job) (paramo_coordinator_state_version) == 0
+          or (0 * max by (namespace, job) (last_over_time(paramo_coordinator_state_version[1d]))
+              unless on (namespace, job) paramo_coordinator_state_version)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: No coordinator serves the cluster.
+          runbook: docs/runbook.md#paramonoleader
+      - alert: ParamoShardsOffline
+        expr: paramo_coordinator_shards_offline > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Shards serve neither pulls nor pushes.
+          runbook: docs/runbook.md#paramoshardsoffline
+      - alert: ParamoShardsReadOnly
+        expr: paramo_coordinator_shards_read_only > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Shards have too few replicas to accept pushes.
+          runbook: docs/runbook.md#paramoshardsreadonly
+      - alert: ParamoShardsUnderReplicated
+        expr: paramo_coordinator_shards_under_replicated > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Shards lack a replica.
+          runbook: docs/runbook.md#paramoshardsunderreplicated
+      - alert: ParamoServerOutOfReach
+        expr: paramo_coordinator_servers_out_of_reach > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A server does not respond at its advertised address.
+          runbook: docs/runbook.md#paramoserveroutofreach
+      - alert: ParamoSnapshotTooOld
+        expr: paramo_coordinator_snapshot_age_seconds > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The newest snapshot is over 26 hours old.
+          runbook: docs/runbook.md#paramosnapshottooold
+      - alert: ParamoSnapshotScheduleFailing
+        expr: paramo_coordinator_snapshot_schedules_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Scheduled snapshots fail.
+          runbook: docs/runbook.md#paramosnapshotschedulefailing
+      - alert: ParamoMemoryHigh
+        expr: paramo_resident_memory_bytes / paramo_memory_limit_bytes > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The server uses over 90% of its memory limit.
+          runbook: docs/runbook.md#paramomemoryhigh
+      - alert: ParamoFlushFailing
+        expr: increase(paramo_flush_failures[5m]) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The server cannot write rows to disk.
+          runbook: docs/runbook.md#paramoflushfailing
+      - alert: ParamoCertificateExpiring
+        expr: paramo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires within 14 days.
+          runbook: docs/runbook.md#paramocertificateexpiring
+      - alert: ParamoCertificateReloadFailing
+        expr: paramo_tls_reload_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: New TLS files are unusable.
+          runbook: docs/runbook.md#paramocertificatereloadfailing

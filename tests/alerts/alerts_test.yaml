@@ -1,0 +1,132 @@
+# For `promtool test rules`. Each series is healthy for 20 minutes and then
+# fails. Its alert must fire once its delay has passed, and no earlier.
+rule_files: [../../deploy/helm/paramo/files/alerts.yaml]
+tests:
+  - name: The process cannot be scraped
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paramo"}', values: 1x19 0x20}
+    promql_expr_test:
+      - {expr: &firing 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoProcessDown"}', value: 1}]
+  - name: No coordinator serves the cluster
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_state_version{job="paramo"}', values: 7x19 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 21m, exp_samples: []}
+      - expr: *firing
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="ParamoNoLeader"}', value: 1}]
+  - name: Shards serve neither pulls nor pushes
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_shards_offline{job="paramo"}', values: 0x19 3x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="ParamoShardsOffline"}', value: 1}]
+  - name: Shards have too few replicas to accept pushes
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_shards_read_only{job="paramo"}', values: 0x19 3x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 21m, exp_samples: []}
+      - expr: *firing
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="ParamoShardsReadOnly"}', value: 1}]
+  - name: Shards lack a replica
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_shards_under_replicated{job="paramo"}', values: 0x19 3x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 34m, exp_samples: []}
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="ParamoShardsUnderReplicated"}', value: 1}]
+  - name: A server does not respond at its advertised address
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_servers_out_of_reach{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoServerOutOfReach"}', value: 1}]
+  - name: The newest snapshot is over 26 hours old
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_snapshot_age_seconds{job="paramo"}', values: 90000x19 95000x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoSnapshotTooOld"}', value: 1}]
+  - name: Scheduled snapshots fail
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_snapshot_schedules_failing{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 34m, exp_samples: []}
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="ParamoSnapshotScheduleFailing"}', value: 1}]
+  - name: The server uses over 90% of its memory limit
+    interval: 1m
+    input_series:
+      - {series: 'paramo_resident_memory_bytes{job="paramo"}', values: 85x19 95x20}
+      - {series: 'paramo_memory_limit_bytes{job="paramo"}', values: 100x19 100x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="ParamoMemoryHigh"}', value: 1}]
+  - name: The server cannot write rows to disk
+    interval: 1m
+    input_series:
+      - {series: 'paramo_flush_failures{job="paramo"}', values: 0x19 1+1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="ParamoFlushFailing"}', value: 1}]
+  - name: A certificate expires within 14 days
+    interval: 1m
+    input_series:
+      - {series: 'paramo_tls_certificate_expiry_timestamp_seconds{job="paramo"}', values: 1296000x19 1123200x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoCertificateExpiring"}', value: 1}]
+  - name: New TLS files are unusable
+    interval: 1m
+    input_series:
+      - {series: 'paramo_tls_reload_failing{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoCertificateReloadFailing"}', value: 1}]
+  - name: The only coordinator is gone
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_state_version{job="paramo"}', values: 7x19 stale}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 21m, exp_samples: []}
+      - expr: *firing
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="ParamoNoLeader"}', value: 1}]
+  - name: A standby, a new leader, no snapshot and other software raise nothing
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_state_version{job="paramo",instance="a"}', values: 7x4 stale}
+      - {series: 'paramo_coordinator_state_version{job="paramo",instance="b"}', values: 0x4 8x20}
+      - {series: 'paramo_coordinator_state_version{job="paramo",instance="c"}', values: 0x20}
+      - {series: 'paramo_coordinator_snapshot_age_seconds{job="paramo"}', values: NaN+0x20}
+      - {series: 'up{job="other"}', values: 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
