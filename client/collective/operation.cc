@@ -25,24 +25,6 @@ std::string Shape(ElementType type, uint64_t count) {
                       "[", count, "]");
 }
 
-// For example "all_reduce(float32[10], sum)".
-std::string Describe(const Operation& call) {
-  const std::string input = Shape(call.input_type, call.input_count);
-  const std::string output = Shape(call.output_type, call.output_count);
-  std::string text = absl::StrCat(
-      NameOf(call.kind, {"all_reduce", "reduce_scatter", "all_gather",
-                         "broadcast", "send", "receive"}),
-      "(", input);
-  if (output != input) absl::StrAppend(&text, " -> ", output);
-  if (call.kind == Kind::kAllReduce || call.kind == Kind::kReduceScatter) {
-    absl::StrAppend(&text, ", ",
-                    NameOf(call.op, {"sum", "mean", "min", "max"}));
-  }
-  if (call.kind == Kind::kBroadcast)
-    absl::StrAppend(&text, ", root ", call.rank);
-  return text + ")";
-}
-
 absl::Status Mismatch(const std::map<uint32_t, Operation>& calls) {
   std::map<std::string, std::vector<uint32_t>> callers;
   for (const auto& [rank, call] : calls)
@@ -84,16 +66,37 @@ const char* FindProblem(const Operation& call, size_t ranks) {
 
 }  // namespace
 
+std::string Describe(const Operation& call) {
+  const std::string input = Shape(call.input_type, call.input_count);
+  const std::string output = Shape(call.output_type, call.output_count);
+  std::string text = absl::StrCat(
+      NameOf(call.kind, {"all_reduce", "reduce_scatter", "all_gather",
+                         "broadcast", "send", "receive"}),
+      "(", input);
+  if (output != input) absl::StrAppend(&text, " -> ", output);
+  if (call.kind == Kind::kAllReduce || call.kind == Kind::kReduceScatter) {
+    absl::StrAppend(&text, ", ",
+                    NameOf(call.op, {"sum", "mean", "min", "max"}));
+  }
+  if (call.kind == Kind::kBroadcast)
+    absl::StrAppend(&text, ", root ", call.rank);
+  return text + ")";
+}
+
+absl::Status CheckArguments(const Operation& call, size_t ranks) {
+  const char* problem = FindProblem(call, ranks);
+  if (problem == nullptr) return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      absl::StrCat(Describe(call), " in a group of ", ranks, ": ", problem));
+}
+
 absl::Status CheckCollective(std::span<const Operation> calls) {
   if (std::ranges::count(calls, calls[0]) != std::ssize(calls)) {
     std::map<uint32_t, Operation> by_rank;
     for (const Operation& call : calls) by_rank.emplace(by_rank.size(), call);
     return Mismatch(by_rank);
   }
-  const char* problem = FindProblem(calls[0], calls.size());
-  if (problem == nullptr) return absl::OkStatus();
-  return absl::InvalidArgumentError(absl::StrCat(
-      Describe(calls[0]), " in a group of ", calls.size(), ": ", problem));
+  return CheckArguments(calls[0], calls.size());
 }
 
 absl::Status CheckPair(uint32_t rank, const Operation& own,

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <span>
+#include <string>
 #include <type_traits>
 
 #include "absl/status/status.h"
@@ -37,6 +38,12 @@ struct Operation {
   uint64_t output_count;
 };
 static_assert(std::has_unique_object_representations_v<Operation>);
+
+// For example "all_reduce(float32[10], sum)".
+std::string Describe(const Operation& call);
+
+// Checks one call by itself. Errors: INVALID_ARGUMENT
+absl::Status CheckArguments(const Operation& call, size_t ranks);
 
 // Checks the calls of all ranks, in rank order.
 // Errors: INVALID_ARGUMENT, naming the ranks and their calls

@@ -1,4 +1,4 @@
 paramo_library(client/nccl COLD
   SOURCES nccl_collective.cc
-  DEPS paramo::client_core
+  DEPS paramo::client_collective
   PRIVATE_DEPS paramo::common_cuda)

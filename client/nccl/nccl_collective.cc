@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "client/collective/operation.h"
 #include "common/base/status.h"
 #include "common/cuda/communicator.h"
 #include "paramo/nccl.h"
@@ -16,12 +17,11 @@
 namespace paramo {
 namespace {
 
-// Indexed by the enums of NcclCall.
-constexpr const char* kKinds[] = {"all-reduce", "reduce-scatter", "all-gather",
-                                  "broadcast",  "transfer",       "transfer"};
-constexpr const char* kTypes[] = {"f32", "f64", "i32", "i64", "u8"};
-constexpr const char* kOps[] = {"sum", "mean", "min", "max"};
-static_assert(static_cast<int>(ElementType::kU8) == NcclCall::kU8 &&
+using collective::Operation;
+
+static_assert(static_cast<int>(Operation::Kind::kReceive) ==
+                  NcclCall::kReceive &&
+              static_cast<int>(ElementType::kU8) == NcclCall::kU8 &&
               static_cast<int>(ReduceOp::kMax) == NcclCall::kMax);
 
 constexpr size_t kNoteBytes = 160;
@@ -45,15 +45,11 @@ bool IsTransfer(const NcclCall& call) {
 }
 
 // Calls match if their descriptions are equal.
-std::string Describe(const NcclCall& call) {
-  std::string text = absl::StrCat(kKinds[call.kind], " of ", call.count, " ",
-                                  kTypes[call.type]);
-  if (call.kind == NcclCall::kBroadcast) {
-    absl::StrAppend(&text, " from rank ", call.peer);
-  } else if (call.kind <= NcclCall::kReduceScatter) {
-    absl::StrAppend(&text, " by ", kOps[call.op]);
-  }
-  return text;
+std::string DescribeForPeer(const Operation& call) {
+  const std::string text = Describe(call);
+  return call.kind < Operation::Kind::kSend
+             ? text
+             : "transfer" + text.substr(text.find('('));
 }
 
 class NcclCollective final : public Collective {
@@ -115,39 +111,19 @@ class NcclCollective final : public Collective {
     call.input = input.data;
     call.output = output.data;
     call.output_bytes = call.kind == NcclCall::kSend ? 0 : output.bytes();
-    absl::Status ready = Check(call, input, output);
+    const Operation operation =
+        Operation::Of(static_cast<Operation::Kind>(call.kind), input, output,
+                      static_cast<ReduceOp>(call.op), call.peer);
+    absl::Status ready = CheckArguments(operation, size());
     if (ready.ok()) ready = nccl_->Prepare(call);
     if (!absl::IsInvalidArgument(ready)) {
       PARAMO_RETURN_IF_ERROR(AbortOnError(ready));
     }
     PARAMO_RETURN_IF_ERROR(
-        Agree(call, ready, Describe(call), Code::kInvalidArgument));
+        Agree(call, ready, DescribeForPeer(operation), Code::kInvalidArgument));
     PARAMO_RETURN_IF_ERROR(AbortOnError(nccl_->Run(call, StartPolling())));
     PARAMO_RETURN_IF_ERROR(Agree(call, ready, "finished", Code::kInternal));
     return AbortOnError(nccl_->Commit(call));
-  }
-
-  absl::Status Check(const NcclCall& call, ConstElements input,
-                     Elements output) const {
-    const size_t gathered = call.kind == NcclCall::kAllGather ? size() : 1;
-    const size_t scattered = call.kind == NcclCall::kReduceScatter ? size() : 1;
-    if (input.type > ElementType::kU8) {
-      return absl::InvalidArgumentError("f16 and bf16 require host memory");
-    }
-    if (input.type != output.type) {
-      return absl::InvalidArgumentError("input and output differ in type");
-    }
-    if (input.count * gathered != output.count * scattered) {
-      return absl::InvalidArgumentError(
-          absl::StrCat(kKinds[call.kind], " on ", size(), " ranks cannot turn ",
-                       input.count, " elements into ", output.count));
-    }
-    if (call.op == NcclCall::kMean && call.type > NcclCall::kF64) {
-      return absl::InvalidArgumentError("mean needs a floating-point type");
-    }
-    if (call.peer < size()) return absl::OkStatus();
-    return absl::InvalidArgumentError(
-        absl::StrCat("there is no rank ", call.peer, " among ", size()));
   }
 
   // Fails unless all ranks of `call` pass the same `text` and an OK `local`.

@@ -103,18 +103,18 @@ def test_bad_calls_name_their_cause_and_leave_the_group_usable(cuda, on_ranks):
 
         ones, host = GpuArray(cuda, [1, 1]), np.ones(2, "f4")
         uneven = GpuArray(cuda, [1] * (4 + group.rank))
-        with refused("rank 0 has all-reduce of 4 f32"):
+        with refused(r"rank 0 has all_reduce\(float32\[4\]"):
             nccl.all_reduce(uneven)
-        with refused("rank 0 has broadcast of 2 f32 from rank 0"):
+        with refused(r"rank 0 has broadcast\(float32\[2\], root 0"):
             nccl.broadcast(ones, root=group.rank)
         if group.rank < 2:
-            with refused("rank 1 has transfer of 5 f32"):
+            with refused(r"rank 1 has transfer\(float32\[5\]"):
                 (nccl.send, nccl.receive)[group.rank](uneven, 1 - group.rank)
-        with refused("no rank 9"):
+        with refused("root 9.*no such rank"):
             nccl.broadcast(ones, root=9)
-        with refused("cannot turn 2 elements into 2"):
+        with refused("one input for each rank"):
             nccl.all_gather(ones, out=ones)
-        with refused("differ in type"):
+        with refused("types must be equal"):
             nccl.all_gather(ones, out=GpuArray(cuda, [1], "i4"))
         with refused("floating-point"):
             nccl.all_reduce(GpuArray(cuda, [1], "i4"), "mean")
