@@ -19,9 +19,21 @@ namespace {
 constexpr size_t kHeaderFloats = sizeof(RowHeader) / sizeof(float);
 constexpr size_t kStepIndex = offsetof(RowHeader, step) / sizeof(float);
 
-size_t BlocksOf(const Tensor& tensor) {
-  const size_t dim = tensor.info().spec.dim;
-  return (tensor.size() + dim - 1) / dim;
+std::vector<TableSpec> SpecsOf(const std::vector<Tensor>& tensors) {
+  std::vector<TableSpec> specs;
+  specs.reserve(tensors.size());
+  for (const Tensor& tensor : tensors) specs.push_back(tensor.info().spec);
+  return specs;
+}
+
+size_t ValueCount(const TableSpec& spec) {
+  size_t count = 1;
+  for (const uint64_t extent : spec.shape) count *= extent;
+  return count;
+}
+
+size_t BlocksOf(const TableSpec& spec) {
+  return (ValueCount(spec) + spec.dim - 1) / spec.dim;
 }
 
 // Records are 8-byte aligned.
@@ -38,29 +50,40 @@ std::span<T> TakeFront(std::span<T>& rest, size_t count) {
 
 }  // namespace
 
-LocalReplica::LocalReplica(const std::vector<Tensor>& tensors) {
+LocalReplica::LocalReplica(const std::vector<Tensor>& tensors)
+    : LocalReplica(SpecsOf(tensors)) {
+  tensors_ = tensors;
+}
+
+LocalReplica::LocalReplica(const std::vector<TableSpec>& specs) {
   size_t floats = 0;
-  for (const Tensor& tensor : tensors) {
-    floats += BlocksOf(tensor) * RecordFloats(tensor.info().spec);
+  for (const TableSpec& spec : specs) {
+    floats += BlocksOf(spec) * RecordFloats(spec);
   }
   state_.resize(floats);
   std::span<float> rest = state_;
-  for (const Tensor& tensor : tensors) {
-    const TableSpec& spec = tensor.info().spec;
+  for (const TableSpec& spec : specs) {
     auto rule = MakeRule(spec.rule.name, spec.rule.params);
-    PARAMO_CHECK(rule.ok());  // creating the tensor made the same check
-    std::vector<float*> records(BlocksOf(tensor));
+    PARAMO_CHECK(rule.ok());  // the caller has validated the spec
+    std::vector<float*> records(BlocksOf(spec));
     for (float*& record : records)
       record = TakeFront(rest, RecordFloats(spec)).data();
-    parts_.push_back({tensor, *std::move(rule), std::move(records)});
+    parts_.push_back({spec, *std::move(rule), std::move(records)});
   }
 }
 
 void LocalReplica::CopyValues(size_t tensor, std::span<float> values) const {
   const Part& part = parts_[tensor];
   for (const float* record : part.records) {
-    const auto block = TakeFront(values, part.tensor.info().spec.dim);
+    const auto block = TakeFront(values, part.spec.dim);
     std::copy_n(record + kHeaderFloats, block.size(), block.begin());
+  }
+}
+
+void LocalReplica::SetValues(size_t tensor, std::span<const float> values) {
+  const Part& part = parts_[tensor];
+  for (float* record : part.records) {
+    std::ranges::copy(TakeFront(values, part.spec.dim), record + kHeaderFloats);
   }
 }
 
@@ -68,9 +91,9 @@ absl::Status LocalReplica::Apply(std::span<const float> gradients,
                                  uint64_t step) {
   std::vector<float> padded;
   for (const Part& part : parts_) {
-    const TableSpec& spec = part.tensor.info().spec;
+    const TableSpec& spec = part.spec;
     const double factor = ScheduleFactor(spec.schedule, step);
-    std::span<const float> rest = TakeFront(gradients, part.tensor.size());
+    std::span<const float> rest = TakeFront(gradients, ValueCount(spec));
     for (float* record : part.records) {
       const auto block = TakeFront(rest, spec.dim);
       padded.assign(block.begin(), block.end());
@@ -89,9 +112,9 @@ absl::Status LocalReplica::Apply(std::span<const float> gradients,
 }
 
 absl::Status LocalReplica::Load() {
-  for (const Part& part : parts_) {
-    const TableSpec& spec = part.tensor.info().spec;
-    const Result<RowBatch> rows = part.tensor.Read();
+  for (size_t tensor = 0; const Part& part : parts_) {
+    const TableSpec& spec = part.spec;
+    const Result<RowBatch> rows = tensors_[tensor++].Read();
     PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
     std::span<const float> values = rows->values;
     std::span<const float> slots = rows->slots;
@@ -108,17 +131,17 @@ absl::Status LocalReplica::Load() {
 absl::Status LocalReplica::Store(
     absl::FunctionRef<absl::Status(const PushPart&)> send) const {
   for (size_t tensor = 0; const Part& part : parts_) {
-    const TableSpec& spec = part.tensor.info().spec;
+    const TableSpec& spec = part.spec;
     RowBatch rows;
-    rows.values.resize(part.tensor.size());
-    CopyValues(tensor++, rows.values);
+    rows.values.resize(ValueCount(spec));
+    CopyValues(tensor, rows.values);
     for (const float* record : part.records) {
       const float* slots = record + kHeaderFloats + spec.dim;
       rows.slots.insert(rows.slots.end(), slots, slots + SlotFloats(spec));
       rows.counters.push_back({std::bit_cast<uint32_t>(record[kStepIndex])});
     }
     PARAMO_RETURN_IF_ERROR(
-        send(PushPart(part.tensor, rows.values).AsAssign(rows.state())));
+        send(PushPart(tensors_[tensor++], rows.values).AsAssign(rows.state())));
   }
   return absl::OkStatus();
 }

@@ -18,12 +18,15 @@ namespace paramo {
 class LocalReplica {
  public:
   explicit LocalReplica(const std::vector<Tensor>& tensors);
+  // A replica without a cluster, which cannot Load or Store.
+  explicit LocalReplica(const std::vector<TableSpec>& specs);
   LocalReplica(const LocalReplica&) = delete;
   LocalReplica& operator=(const LocalReplica&) = delete;
 
   // Everything that another worker needs to continue, as one buffer.
   std::span<float> state() { return state_; }
   void CopyValues(size_t tensor, std::span<float> values) const;
+  void SetValues(size_t tensor, std::span<const float> values);
 
   // `gradients` holds those of all tensors in order.
   // Errors: OUT_OF_RANGE  an update is not finite; that block is unchanged
@@ -36,7 +39,7 @@ class LocalReplica {
 
  private:
   struct Part {
-    Tensor tensor;
+    TableSpec spec;
     std::unique_ptr<Rule> rule;
     // One row record per block (docs/formats/row.md); they point into state_.
     std::vector<float*> records;
@@ -44,6 +47,7 @@ class LocalReplica {
 
   std::vector<float> state_;
   std::vector<Part> parts_;
+  std::vector<Tensor> tensors_;
 };
 
 }  // namespace paramo
