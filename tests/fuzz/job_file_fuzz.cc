@@ -1,10 +1,15 @@
 // A job file. Oracle: an accepted job can be planned, and keeps the limits of
-// docs/job_file.md; an error names a place in the file.
+// docs/job_file.md; an error names a place in the file. The input is also
+// parsed as the worker's --device.
 #include "worker/step/job_file.h"
 
+#include <set>
+
 #include "absl/strings/match.h"
+#include "absl/strings/str_join.h"
 #include "common/base/limits.h"
 #include "tests/fuzz/fuzz_input.h"
+#include "worker/compute/device_group.h"
 #include "worker/model/rule_schema.h"
 
 namespace paramo {
@@ -24,12 +29,30 @@ void Check(const JobFile& job) {
   PARAMO_CHECK(plan.BatchesIn(0) >= 1);
 }
 
+// An accepted list names distinct GPUs, and parses again once printed.
+void CheckDevice(absl::string_view text) {
+  const auto choice = DeviceChoice::Parse(text);
+  if (!choice.ok()) {
+    PARAMO_CHECK(absl::IsInvalidArgument(choice.status()));
+    return;
+  }
+  const std::vector<int>& gpus = choice->ordinals;
+  PARAMO_CHECK(gpus.empty() == (text == "cpu"));
+  PARAMO_CHECK(choice->optional == (text == "auto"));
+  if (gpus.empty()) return;
+  const std::set<int> distinct(gpus.begin(), gpus.end());
+  PARAMO_CHECK(distinct.size() == gpus.size() && *distinct.begin() >= 0);
+  const auto again = DeviceChoice::Parse("cuda:" + absl::StrJoin(gpus, ","));
+  PARAMO_CHECK(again.ok() && again->ordinals == gpus);
+}
+
 }  // namespace
 }  // namespace paramo
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   using namespace paramo;
   const absl::string_view text(reinterpret_cast<const char*>(data), size);
+  CheckDevice(text);
   auto job = ParseJobFile(text, "f.yaml");
   if (job.ok()) {
     Check(*job);
