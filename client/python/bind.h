@@ -11,6 +11,7 @@ void BindCluster(pybind11::module_& module);  // connect, catalogue
 void BindCalls(pybind11::module_& module);    // pull, push
 void BindJob(pybind11::module_& module);
 void BindCompression(pybind11::module_& module);
+void BindGossip(pybind11::module_& module);
 void BindGroup(pybind11::module_& module);
 void BindSnapshot(pybind11::module_& module);
 void BindGpu(pybind11::module_& module);  // arrays of a GPU, pinned memory

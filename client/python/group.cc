@@ -10,6 +10,7 @@
 #include <tuple>
 
 #include "client/python/bind.h"
+#include "client/python/blocking.h"
 #include "client/python/buffer.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
@@ -79,26 +80,7 @@ class GroupHandle {
     group = nullptr;
   }
 
-  // Runs `call` without the GIL. Raises its error, or that of a signal handler.
-  template <typename Call>
-  static void Block(Call call) {
-    Status status;
-    {
-      const py::gil_scoped_release released;
-      status = call();
-    }
-    if (PyErr_Occurred() != nullptr) throw py::error_already_set();
-    RaiseUnlessOk(status);
-  }
-
  private:
-  // Python runs signal handlers only on the main thread.
-  bool SignalRaised() const {
-    if (gettid() != process_) return false;
-    const py::gil_scoped_acquire held;
-    return PyErr_Occurred() != nullptr || PyErr_CheckSignals() != 0;
-  }
-
   const pid_t process_ = getpid();
   std::atomic<bool> closing_ = false;
   std::unique_ptr<Group> group_;
@@ -109,7 +91,7 @@ class GroupHandle {
 void RunCollective(Collective& collective, const std::string& name,
                    const RawArray& from, const RawArray& to,
                    uint32_t argument) {
-  GroupHandle::Block([&] {
+  Block([&] {
     const Elements input = ElementsOf(from);
     const Elements output = ElementsOf(to);
     const auto op = static_cast<ReduceOp>(argument);
@@ -158,8 +140,7 @@ void BindGroup(py::module_& module) {
               uint64_t step) {
              Borrowed memory;
              const std::span<float> values = memory.WritableFloats(array);
-             GroupHandle::Block(
-                 [&] { return reducer.Sum(self.group(), values, step); });
+             Block([&] { return reducer.Sum(self.group(), values, step); });
            })
       .def("open_nccl", &GroupHandle::OpenNccl)
       .def("run_nccl",
@@ -169,7 +150,7 @@ void BindGroup(py::module_& module) {
            })
       .def("reform",
            [](GroupHandle& self, uint64_t step) {
-             GroupHandle::Block([&] { return self.group().Reform(step); });
+             Block([&] { return self.group().Reform(step); });
            })
       .def("describe",
            [](GroupHandle& self) {

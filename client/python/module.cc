@@ -9,6 +9,7 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindJob(module);
   paramo::python::BindCalls(module);
   paramo::python::BindCompression(module);
+  paramo::python::BindGossip(module);
   paramo::python::BindGroup(module);
   paramo::python::BindSnapshot(module);
   paramo::python::BindGpu(module);

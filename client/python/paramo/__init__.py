@@ -18,6 +18,7 @@ from paramo.errors import (Aborted, AlreadyExists, Cancelled, DataLoss,
                            SchemaMismatch, SessionExpired, StaleRead,
                            Unauthenticated, Unavailable)
 from paramo.futures import Future
+from paramo.gossip import Gossip, GossipState
 from paramo.group import Group
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
@@ -47,7 +48,7 @@ __all__ = [
     "Cancelled", "Cluster", "CompressedAllReduce", "Constant",
     "CreatedSnapshot", "DataLoss",
     "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition", "Future",
-    "Group",
+    "Gossip", "GossipState", "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
     "RMSprop", "ResourceExhausted", "Round", "RowBatch", "RowwiseAdagrad",

@@ -6,8 +6,10 @@ The rest of the package does not import PyTorch.
 from paramo.torch.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.convert import distribute
 from paramo.torch.embedding import Embedding, EmbeddingBag
+from paramo.torch.gossip import Gossip
 from paramo.torch.messages import DifferenceWarning
 from paramo.torch.optimizer import DistributedOptimizer
 
 __all__ = ["Bags", "DifferenceWarning", "DistributedOptimizer", "Embedding",
-           "EmbeddingBag", "EmbeddingBags", "Pulled", "distribute", "prefetch"]
+           "EmbeddingBag", "EmbeddingBags", "Gossip", "Pulled",
+           "distribute", "prefetch"]
