@@ -22,12 +22,13 @@ struct WorkerOptions {
   tls::CredentialsPtr tls;
   GroupOptions network;                // where other workers reach this one
   std::vector<std::string> addresses;  // of the cluster
+  std::vector<std::string> seeds;      // peers of strategy gossip
   bool reference = false;              // train alone, without a cluster
-  std::string json_file;  // the reference's figures as JSON Lines; "-" = stdout
+  std::string json_file;  // JSON Lines of the reference or gossip; "-" = stdout
   std::string weights_file;  // .npz of the final weights
   std::string trace_dir;     // for Trace::Open; empty: no trace
   std::string predict_file;  // examples to score instead of training
-  std::string load_file;     // .npz to predict with; empty: the cluster
+  std::string load_file;     // .npz to predict with or to start gossip from
   double slow_factor = 1;    // for experiments: stretches every computation
 };
 

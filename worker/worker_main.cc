@@ -46,14 +46,11 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .FlagOnly();
   config
       .Text("load-weights", options.load_file,
-            "with --predict: use this .npz, not the cluster")
+            "an .npz to predict with, or to start gossip from")
       .Unit("FILE")
       .FlagOnly();
   config.Check([&options]() -> absl::Status {
     const bool predicts = !options.predict_file.empty();
-    if (!predicts && !options.load_file.empty()) {
-      return absl::InvalidArgumentError("--load-weights needs --predict");
-    }
     if (predicts &&
         (options.reference || !options.weights_file.empty() ||
          (options.load_file.empty() && options.addresses.empty()))) {
@@ -63,6 +60,32 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
     }
     return absl::OkStatus();
   });
+}
+
+// Checks the flags whose meaning depends on the job's strategy.
+absl::Status CheckStrategyFlags(const WorkerOptions& options,
+                                const JobFile& job) {
+  const bool predicts = !options.predict_file.empty();
+  if (job.strategy == Strategy::kGossip && !predicts && !options.reference) {
+    return absl::OkStatus();
+  }
+  if (!predicts && !options.load_file.empty()) {
+    return absl::InvalidArgumentError(
+        "--load-weights needs --predict or a gossip worker");
+  }
+  if (options.reference) return absl::OkStatus();
+  if (!options.seeds.empty()) {
+    return absl::InvalidArgumentError(
+        "--seeds needs `strategy: gossip` in the job file");
+  }
+  if (options.load_file.empty() && options.addresses.empty()) {
+    return absl::InvalidArgumentError(
+        "--address HOST:PORT (or PARAMO_ADDRESS) is required, unless with "
+        "--reference or strategy gossip");
+  }
+  if (options.json_file.empty()) return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      "--json needs --reference or strategy gossip");
 }
 
 int Main(int argc, char** argv) {
@@ -77,6 +100,8 @@ int Main(int argc, char** argv) {
   Config config("paramo-worker", "trains a job's model with a cluster");
   config.Text("job", job_file, "the job file (docs/job_file.md)").Unit("FILE");
   config.Addresses("address", options.addresses, "where the cluster is");
+  config.Addresses("seeds", options.seeds,
+                   "strategy gossip: some other workers");
   config
       .Text("device", device,
             "cpu, auto, cuda, cuda:N, or several GPUs as in cuda:0,1 "
@@ -102,7 +127,7 @@ int Main(int argc, char** argv) {
       .FlagOnly();
   config
       .Text("json", options.json_file,
-            "with --reference: figures as JSON Lines; - is stdout")
+            "JSON Lines of --reference or gossip; - is stdout")
       .Unit("FILE")
       .FlagOnly();
   AddPredictFlags(config, options);
@@ -125,15 +150,6 @@ int Main(int argc, char** argv) {
     if (job_file.empty()) {
       return absl::InvalidArgumentError("--job FILE is required");
     }
-    if (options.load_file.empty() && !options.reference &&
-        options.addresses.empty()) {
-      return absl::InvalidArgumentError(
-          "--address HOST:PORT (or PARAMO_ADDRESS) is required, unless with "
-          "--reference");
-    }
-    if (!options.reference && !options.json_file.empty()) {
-      return absl::InvalidArgumentError("--json needs --reference");
-    }
     absl::StatusOr<DeviceChoice> choice = DeviceChoice::Parse(device);
     if (!choice.ok()) return Annotate(choice.status(), "--device");
     options.device = *std::move(choice);
@@ -141,8 +157,10 @@ int Main(int argc, char** argv) {
   });
   if (auto status = config.ParseMain(argc, argv)) return *status;
   absl::StatusOr<JobFile> job = ReadJobFile(job_file);
-  if (!job.ok()) {
-    std::fprintf(stderr, "paramo-worker: %s\n", ToString(job.status()).c_str());
+  if (const absl::Status valid =
+          job.ok() ? CheckStrategyFlags(options, *job) : job.status();
+      !valid.ok()) {
+    std::fprintf(stderr, "paramo-worker: %s\n", ToString(valid).c_str());
     return kExitConfig;
   }
   options.job = *std::move(job);

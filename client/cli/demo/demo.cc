@@ -10,6 +10,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/demo/demo_clicks.h"
 #include "client/cli/demo/demo_compress.h"
+#include "client/cli/demo/demo_gossip.h"
 #include "client/cli/demo/demo_graph.h"
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/demo/demo_options.h"
@@ -119,7 +120,8 @@ int RunDemo(const Args& args) {
   std::FILE* out = options.json == "-" ? stderr : stdout;
   ProgressPrinter printer(out);
   DemoResult result;
-  const absl::Status status = Demo(options, printer, json, result);
+  const auto run = options.job.strategy == "gossip" ? GossipDemo : Demo;
+  const absl::Status status = run(options, printer, json, result);
   result.error = std::string(status.message());
   if (status.ok()) {
     std::fputs(result.neighbours.c_str(), out);

@@ -187,10 +187,12 @@ absl::Status CheckDemoJob(const DemoJob& job) {
                      " needs more workers than --workers ", job.workers));
   }
   const char* demo = job.strategy == "hybrid" ? "ctr" : "fashion";
-  if (job.strategy != "ps" && (job.name != demo || job.sync != "bsp")) {
-    return absl::InvalidArgumentError(absl::StrCat("--strategy ", job.strategy,
-                                                   " requires `paramo demo ",
-                                                   demo, "` with --sync bsp"));
+  const bool gossip = job.strategy == "gossip";
+  const bool sync_fits = job.sync == "bsp" || (gossip && job.sync == "async");
+  if (job.strategy != "ps" && (job.name != demo || !sync_fits)) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("--strategy ", job.strategy, " requires `paramo demo ",
+                     demo, "` with --sync bsp", gossip ? " or async" : ""));
   }
   if (job.strategy == "pipeline" && job.workers % FashionStages(job) != 0) {
     return absl::InvalidArgumentError(

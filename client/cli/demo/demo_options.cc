@@ -2,6 +2,7 @@
 
 #include "absl/strings/str_split.h"
 #include "client/cli/demo/demo_compress.h"
+#include "client/cli/demo/demo_gossip.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 
@@ -38,7 +39,7 @@ void AddClusterFlags(Config& config, LocalClusterOptions& cluster) {
 void AddTrainingFlags(Config& config, DemoFlags& flags, DemoJob& job) {
   config.Int("workers", job.workers, {1, 64}, "worker processes");
   config.Choice("strategy", job.strategy,
-                {"ps", "allreduce", "hybrid", "pipeline", "tensor"},
+                {"ps", "allreduce", "hybrid", "gossip", "pipeline", "tensor"},
                 "see docs/strategies.md");
   config
       .Text("sync", flags.sync,
@@ -99,6 +100,9 @@ absl::Status CompleteOptions(const DemoFlags& flags, DemoOptions& options) {
   job.epochs = flags.epochs == 0 ? defaults.epochs : flags.epochs;
   PARAMO_RETURN_IF_ERROR(CheckDemoJob(job));
   PARAMO_RETURN_IF_ERROR(CheckDemoCompression(job));
+  if (job.strategy == "gossip") {
+    PARAMO_RETURN_IF_ERROR(CompleteGossipOptions(options));
+  }
   if (options.kill_worker &&
       (job.workers < 2 || options.snapshot_and_restore)) {
     return absl::InvalidArgumentError(

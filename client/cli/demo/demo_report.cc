@@ -107,6 +107,7 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
 }
 
 std::string Verdict(const DemoOptions& options, const DemoResult& result) {
+  const bool cluster = options.cluster.servers > 0;
   std::string shards;
   for (const auto& server : result.shards_per_server) {
     absl::StrAppend(&shards, shards.empty() ? "" : ", ", server.first, " ",
@@ -116,20 +117,20 @@ std::string Verdict(const DemoOptions& options, const DemoResult& result) {
       "\n%-20s %.4f   (%s, %d servers, %d workers, %s)\n"
       "%-20s %.4f   (one process, same batches)\n"
       "%-20s %+.4f  (%s)\n"
-      "%-20s %s\n"
-      "%-20s %.1f s, %s examples/s, %s pushed, %s pulled\n"
+      "%s%-20s %.1f s, %s examples/s, %s pushed, %s pulled\n"
       "%s%s\n",
       result.metric_name, result.metric, Manner(options.job),
       options.cluster.servers, options.job.workers,
       result.deaths == 0 ? std::string("no deaths")
                          : absl::StrCat("deaths: ", result.deaths),
       "reference", result.reference_metric, "difference",
-      result.metric - result.reference_metric, Allowed(options.job), "shards",
-      shards, "training", result.seconds,
+      result.metric - result.reference_metric, Allowed(options.job),
+      cluster ? absl::StrFormat("%-20s %s\n", "shards", shards) : "",
+      "training", result.seconds,
       Thousands(static_cast<uint64_t>(result.examples_per_second)),
       HumanBytes(static_cast<double>(result.push_bytes)),
       HumanBytes(static_cast<double>(result.pull_bytes)),
-      Compared(options.job, result) + Witnessed(result) +
+      Compared(options.job, result) + (cluster ? Witnessed(result) : "") +
           Restored(result.restore),
       result.pass ? "PASS" : "FAIL");
 }

@@ -31,13 +31,6 @@ constexpr size_t kReferenceBytesMax = 16 << 20;
 
 absl::Status Interrupted() { return absl::CancelledError("interrupted"); }
 
-absl::Status WriteFile(const std::string& path, const std::string& text) {
-  std::ofstream out(path, std::ios::binary);
-  out << text << std::flush;
-  if (out) return absl::OkStatus();
-  return absl::UnavailableError(absl::StrCat("cannot write ", path));
-}
-
 // The `metric` of the last line of a JSON Lines file.
 absl::StatusOr<double> ReadMetric(const std::string& path) {
   PARAMO_ASSIGN_OR_RETURN(std::string text,
@@ -57,6 +50,36 @@ absl::StatusOr<double> ReadMetric(const std::string& path) {
 }
 
 }  // namespace
+
+absl::StatusOr<std::string> WriteJobFile(const Workplace& workplace,
+                                         const std::string& text) {
+  std::string path = workplace.directory() + "/job.yaml";
+  std::ofstream out(path, std::ios::binary);
+  out << text << std::flush;
+  if (out) return path;
+  return absl::UnavailableError(absl::StrCat("cannot write ", path));
+}
+
+absl::StatusOr<double> TrainReferenceJob(const std::string& job_path,
+                                         const std::string& dir,
+                                         Workplace& workplace,
+                                         Interrupt& interrupt,
+                                         ProgressPrinter& printer) {
+  printer.Note("training the same model in one process, to compare");
+  const std::string answer =
+      absl::StrCat(workplace.directory(), "/reference.json");
+  PARAMO_ASSIGN_OR_RETURN(
+      auto reference,
+      workplace.Start("reference", "paramo-worker",
+                      {"--reference", "--job", job_path, "--json", answer},
+                      absl::StrCat(dir, "/log/reference.log")));
+  while (reference->Running()) {
+    if (interrupt.Wait(kAskEvery)) return Interrupted();
+  }
+  workplace.Forget(*reference);
+  if (!reference->succeeded()) return EndedError(*reference);
+  return ReadMetric(answer);
+}
 
 DemoRun::DemoRun(const DemoJob& job, Workplace& workplace,
                  LocalCluster& cluster, Interrupt& interrupt,
@@ -79,8 +102,7 @@ DemoRun::~DemoRun() {
 }
 
 absl::Status DemoRun::StartWorkers(const std::string& job_file) {
-  job_path_ = absl::StrCat(workplace_.directory(), "/job.yaml");
-  PARAMO_RETURN_IF_ERROR(WriteFile(job_path_, job_file));
+  PARAMO_ASSIGN_OR_RETURN(job_path_, WriteJobFile(workplace_, job_file));
   std::string pids;
   for (uint32_t i = 1; i <= job_.workers; ++i) {
     PARAMO_RETURN_IF_ERROR(StartWorker());
@@ -300,20 +322,9 @@ absl::Status DemoRun::Finish(absl::Duration took, DemoResult& result) {
 }
 
 absl::Status DemoRun::Reference(DemoResult& result) {
-  printer_.Note("training the same model in one process, to compare");
-  const std::string answer =
-      absl::StrCat(workplace_.directory(), "/reference.json");
-  PARAMO_ASSIGN_OR_RETURN(
-      auto reference,
-      workplace_.Start("reference", "paramo-worker",
-                       {"--reference", "--job", job_path_, "--json", answer},
-                       absl::StrCat(cluster_.dir(), "/log/reference.log")));
-  while (reference->Running()) {
-    if (interrupt_.Wait(kAskEvery)) return Interrupted();
-  }
-  workplace_.Forget(*reference);
-  if (!reference->succeeded()) return EndedError(*reference);
-  PARAMO_ASSIGN_OR_RETURN(result.reference_metric, ReadMetric(answer));
+  PARAMO_ASSIGN_OR_RETURN(result.reference_metric,
+                          TrainReferenceJob(job_path_, cluster_.dir(),
+                                            workplace_, interrupt_, printer_));
   return absl::OkStatus();
 }
 

@@ -54,6 +54,17 @@ struct DemoResult {
   std::string error;
 };
 
+// Writes the job file into the workplace, and returns its path.
+absl::StatusOr<std::string> WriteJobFile(const Workplace& workplace,
+                                         const std::string& text);
+
+// Trains the job in one process that logs to `dir`/log, and returns its metric.
+absl::StatusOr<double> TrainReferenceJob(const std::string& job_path,
+                                         const std::string& dir,
+                                         Workplace& workplace,
+                                         Interrupt& interrupt,
+                                         ProgressPrinter& printer);
+
 // Threads: one. Borrows everything.
 class DemoRun {
  public:
