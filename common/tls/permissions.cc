@@ -64,6 +64,13 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/DeleteJob", kAdmin, kScoped | kAudited},
     {"paramo.v1.Rendezvous/PollGroup", kWriters, kScoped},
 
+    {"paramo.v1.Federations/CreateFederation", kWriters, kScoped | kAudited},
+    {"paramo.v1.Federations/DeleteFederation", kAdmin, kScoped | kAudited},
+    {"paramo.v1.Federations/DescribeFederation", kClients, kScoped},
+    {"paramo.v1.Federations/FetchModel", kClients | kSite, kScoped},
+    {"paramo.v1.Federations/PollRound", kWriters | kSite, kScoped},
+    {"paramo.v1.Federations/Contribute", kWriters | kSite, kScoped},
+
     {"paramo.v1.Coordinator/TransferShard", kAdmin, kAudited},
     {"paramo.v1.Coordinator/UnsafePromote", kAdmin, kAudited},
     {"paramo.v1.Coordinator/DrainServer", kAdmin, kAudited},

@@ -5,6 +5,7 @@ paramo_library(server/coordinator COLD
     changes.cc coordinator.cc core.cc core_requests.cc loop.cc membership.cc
     request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
     dashboard/access.cc dashboard/dashboard.cc dashboard/server_poller.cc
+    federation_host.cc
     groups/groups.cc groups/roster.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
     jobs/job_report.cc jobs/job_spec.cc jobs/jobs.cc
@@ -23,7 +24,7 @@ paramo_library(server/coordinator COLD
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_snapshot paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::proto_etcd paramo::proto_grpc
-               paramo::common_config paramo_dashboard_files OpenSSL::Crypto RocksDB::rocksdb-shared)
+               paramo::common_config paramo_dashboard_files OpenSSL::Crypto paramo::server_federated RocksDB::rocksdb-shared)
 
 # The main also links the update rules, to check tables against them.
 paramo_binary(paramo-coordinator

@@ -25,6 +25,7 @@
 #include "common/transport/server/insecure.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/coordinator/dashboard/dashboard.h"
+#include "server/coordinator/federation_host.h"
 #include "server/coordinator/kv/embedded_kv.h"
 #include "server/coordinator/kv/etcd_kv.h"
 #include "server/coordinator/leader/leader_loop.h"
@@ -33,6 +34,7 @@
 #include "server/coordinator/request_policy.h"
 #include "server/coordinator/service.h"
 #include "server/coordinator/validate.h"
+#include "server/federated/service.h"
 
 namespace paramo {
 namespace {
@@ -143,6 +145,8 @@ struct Coordinator::Parts {
   std::unique_ptr<grpc::Service> snapshot_service;
   std::unique_ptr<grpc::Service> rendezvous_service;
   std::unique_ptr<grpc::Service> stats_service;
+  std::unique_ptr<FederationHost> federation_host;
+  std::unique_ptr<grpc::Service> federation_service;
   std::unique_ptr<DataServer> server;
   std::unique_ptr<LeaderLoop> leader_loop;  // with etcd
   std::vector<MetricsRegistry::Token> gauges;
@@ -169,6 +173,9 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   rendezvous_service =
       MakeRendezvousService({leadership, time, watch, metrics});
   stats_service = MakeStatsService(metrics);
+  federation_host = std::make_unique<FederationHost>(
+      leadership, watch, *kv, tls::DirectoryOf(options.tls));
+  federation_service = federated::MakeService(*federation_host, metrics);
 
   DataServer::Options server_options;
   server_options.listen = {options.listen};
@@ -176,7 +183,8 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.serving = false;
   server_options.side = {watch.Service()};
   server_options.services = {coordinator_service.get(), snapshot_service.get(),
-                             rendezvous_service.get(), stats_service.get()};
+                             rendezvous_service.get(), stats_service.get(),
+                             federation_service.get()};
   server_options.reflection = options.reflection;
   server_options.message_bytes_max = kControlMessageBytesMax;
   server_options.connections.per_peer = options.connections_per_peer_max;
@@ -185,6 +193,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.tls = options.tls;
   PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(server_options));
   bound.port = server->port();
+  federation_host->SetAddress(bound);
   const absl::StatusOr<Address> advertised =
       ChooseAdvertisedAddress(options.advertise, bound, options.etcd);
   if (!options.advertise.empty()) PARAMO_RETURN_IF_ERROR(advertised.status());
@@ -228,6 +237,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   auto core =
       Core::Open(core_options, *kv, term->liveness, time.Now(), publish);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(core.status()));
+  term->fence = fence;
   term->core = *std::move(core);
   term->loop = std::make_unique<Loop>(*term->core, time, std::move(on_failed),
                                       options.times);

@@ -15,6 +15,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
+#include "server/coordinator/federation_host.h"
 #include "server/coordinator/recovery/rebuild.h"
 
 namespace paramo {
@@ -187,6 +188,7 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   }
   if (key == SnapshotHistory::kKey) return snapshot_history_.Load(value);
   if (key == kClusterKey) return absl::OkStatus();
+  if (key.starts_with(FederationHost::kKeyPrefix)) return absl::OkStatus();
   if (key == Catalogue::kDroppedKey) return catalogue_->LoadDropped(value);
   if (key == StateVersion::kKey) return versions_.Load(value);
   for (IdCounter* ids : counters()) {

@@ -20,6 +20,7 @@ namespace paramo {
 struct Term {
   explicit Term(const FailureTimes& times = {}) : liveness(times) {}
 
+  StoreFence fence;
   Liveness liveness;
   std::unique_ptr<Core> core;
   std::unique_ptr<Loop> loop;  // stopped before the term goes

@@ -1,0 +1,128 @@
+// The owner's side of paramo/federated.h.
+#include "client/federated/connection_internal.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+
+namespace paramo {
+namespace {
+
+using federated::PublicStatus;
+
+FederatedRound RoundFromProto(const v1::RoundSummary& summary) {
+  FederatedRound round = {summary.round(),
+                          summary.sampled(),
+                          summary.accepted(),
+                          summary.error(),
+                          {}};
+  for (const v1::MetricSummary& m : summary.metrics()) {
+    round.metrics[m.name()] = {m.sites(), m.mean(), m.min(), m.p10(),
+                               m.p50(),   m.p90(),  m.max()};
+  }
+  return round;
+}
+
+std::string MetricLines(const FederatedRound& round) {
+  std::string text;
+  for (const auto& [name, m] : round.metrics) {
+    absl::StrAppendFormat(
+        &text, "  %s at %d sites: mean %.4f  p10 %.4f  p50 %.4f  p90 %.4f\n",
+        Printable(name), m.sites, m.mean, m.p10, m.p50, m.p90);
+  }
+  return text;
+}
+
+}  // namespace
+
+std::string FederationReport::ProgressSince(
+    const FederationReport& earlier) const {
+  std::string text;
+  const uint64_t seen = earlier.rounds + earlier.aborted;
+  uint64_t attempt = rounds + aborted - history.size();
+  for (const FederatedRound& one : history) {
+    if (++attempt > seen) {
+      absl::StrAppendFormat(&text, "round %d: %d of %d updates%s%s\n",
+                            one.round, one.accepted, one.sampled,
+                            one.error.empty() ? "" : "; aborted: ", one.error);
+      text += MetricLines(one);
+    } else if (attempt == seen && !earlier.history.empty() &&
+               earlier.history.back().metrics.empty()) {
+      text += MetricLines(one);
+    }
+  }
+  if (state == "waiting" && sites != earlier.sites) {
+    absl::StrAppendFormat(&text, "waiting; %d sites are connected\n", sites);
+  }
+  if (finished() && epsilon) {
+    absl::StrAppendFormat(
+        &text, "epsilon %.3f%s\n", *epsilon,
+        state == "done" ? "" : "; another round would exceed the budget");
+  }
+  return text;
+}
+
+Result<Federation> Federation::Open(FederationOptions options) {
+  auto connection = federated::Connection::Open(std::move(options));
+  PARAMO_RETURN_IF_ERROR(PublicStatus(connection.status()));
+  Federation federation;
+  federation.connection_ = *std::move(connection);
+  return federation;
+}
+
+Status Federation::Create(const std::string& settings,
+                          const std::string& layout,
+                          std::span<const float> model) const {
+  v1::CreateFederationRequest request;
+  request.set_federation(connection_->options().name);
+  request.mutable_definition()->set_settings(settings);
+  request.mutable_definition()->set_layout(layout);
+  request.mutable_definition()->set_parameters(model.size());
+  request.set_upload_id(MakeRandomId());
+  v1::UploadReply reply;
+  while (reply.verdict() == v1::UploadReply::CONTINUE) {
+    request.set_offset(reply.offset());
+    federated::CopyChunk(std::as_bytes(model), reply.offset(),
+                         *request.mutable_values());
+    PARAMO_RETURN_IF_ERROR(
+        PublicStatus(connection_->Call("CreateFederation", request, reply)));
+  }
+  return {};
+}
+
+Result<FederationReport> Federation::Describe(uint64_t known_version) const {
+  v1::DescribeFederationRequest request;
+  request.set_federation(connection_->options().name);
+  request.set_known_version(known_version);
+  v1::FederationStatus status;
+  PARAMO_RETURN_IF_ERROR(
+      PublicStatus(connection_->Call("DescribeFederation", request, status)));
+  FederationReport report;
+  report.version = status.version();
+  report.state = status.state();
+  report.settings = status.definition().settings();
+  report.layout = status.definition().layout();
+  report.rounds = status.rounds();
+  report.aborted = status.aborted();
+  report.sites = status.sites();
+  if (status.has_epsilon()) report.epsilon = status.epsilon();
+  report.rejected = {status.rejected().begin(), status.rejected().end()};
+  for (const v1::RoundSummary& summary : status.history()) {
+    report.history.push_back(RoundFromProto(summary));
+  }
+  return report;
+}
+
+Result<std::vector<float>> Federation::FetchModel() const {
+  std::vector<float> model;
+  PARAMO_RETURN_IF_ERROR(PublicStatus(connection_->FetchModel(model).status()));
+  return model;
+}
+
+Status Federation::Delete() const {
+  v1::DeleteFederationRequest request;
+  request.set_federation(connection_->options().name);
+  v1::DeleteFederationReply reply;
+  return PublicStatus(connection_->Call("DeleteFederation", request, reply));
+}
+
+}  // namespace paramo

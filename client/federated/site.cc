@@ -1,0 +1,301 @@
+// The site's side of paramo/federated.h.
+#include <algorithm>
+#include <cmath>
+#include <future>
+#include <thread>
+
+#include "absl/strings/ascii.h"
+#include "absl/strings/str_split.h"
+#include "client/federated/connection_internal.h"
+#include "client/federated/secure_round.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "common/federated/limits.h"
+
+namespace paramo::federated {
+namespace {
+
+using Upload = v1::UploadReply;
+
+constexpr absl::Duration kJoinRetryDelay = absl::Milliseconds(250);
+// Updates up to this size are sent without asking for an upload slot.
+constexpr size_t kSmallUpdateBytes = 32 << 10;
+
+absl::Status CompareLayouts(const std::string& ours,
+                            const std::string& theirs) {
+  if (ours == theirs) return absl::OkStatus();
+  const std::vector<std::string> a = absl::StrSplit(ours, '\n');
+  const std::vector<std::string> b = absl::StrSplit(theirs, '\n');
+  const auto [x, y] = std::mismatch(a.begin(), a.end(), b.begin(), b.end());
+  return absl::InvalidArgumentError(absl::StrCat(
+      "this site's model has '", x == a.end() ? "" : Printable(*x),
+      "' where the federation's has '", y == b.end() ? "" : Printable(*y),
+      "'; use the same model and the same local layers"));
+}
+
+// Keeps a site connected while it trains, and leaves in the destructor.
+class Heartbeat {
+ public:
+  Heartbeat(Connection& connection, const v1::PollRoundRequest& request)
+      : connection_(connection),
+        request_(request),
+        thread_([this] { Run(); }) {}
+
+  ~Heartbeat() {
+    stop_.set_value();
+    thread_.join();
+    Send(v1::PollRoundRequest::LEAVE, [] { return false; });
+  }
+
+ private:
+  void Run() {
+    while (!Stopped(kHeartbeatPeriod)) {
+      Send(v1::PollRoundRequest::HEARTBEAT, [this] { return Stopped({}); });
+    }
+  }
+
+  bool Stopped(absl::Duration wait) const {
+    return stopped_.wait_for(absl::ToChronoMilliseconds(wait)) ==
+           std::future_status::ready;
+  }
+
+  void Send(v1::PollRoundRequest::Kind kind,
+            const std::function<bool()>& interrupted) {
+    request_.set_kind(kind);
+    v1::RoundTask unused;
+    for (size_t i = 0; i < connection_.coordinators(); ++i) {
+      const absl::Status sent = connection_.CallOnce(
+          "PollRound", request_, unused, kHeartbeatPeriod, interrupted);
+      if (sent.ok() || absl::IsCancelled(sent)) return;
+    }
+  }
+
+  Connection& connection_;
+  v1::PollRoundRequest request_;
+  std::promise<void> stop_;
+  const std::future<void> stopped_ = stop_.get_future();
+  std::thread thread_;
+};
+
+class JoinedSite final : public Site {
+ public:
+  JoinedSite(std::unique_ptr<Connection> connection, SiteOptions options)
+      : connection_(std::move(connection)), options_(std::move(options)) {
+    poll_.set_federation(connection_->options().name);
+    poll_.mutable_site()->set_name(options_.name);
+    poll_.mutable_site()->set_incarnation(MakeRandomId());
+  }
+
+  absl::Status Start();
+
+  Result<SiteTask> Poll(std::chrono::milliseconds wait) override {
+    poll_.set_wait_ms(std::clamp<int64_t>(wait.count(), 0, UINT32_MAX));
+    return PublicResult(NextTask());
+  }
+  Result<bool> Submit(std::span<const float> update) override {
+    PARAMO_RETURN_IF_ERROR(TakeTask(v1::PHASE_UPDATE));
+    return PublicResult(settings_.secure ? SendMasked(update)
+                                         : Send({}, std::as_bytes(update)));
+  }
+  Result<bool> Report(const std::map<std::string, double>& metrics) override {
+    PARAMO_RETURN_IF_ERROR(TakeTask(v1::PHASE_EVALUATE));
+    v1::ContributeRequest request;
+    request.mutable_contribution()->mutable_metrics()->insert(metrics.begin(),
+                                                              metrics.end());
+    return PublicResult(Send(std::move(request)));
+  }
+
+ private:
+  absl::Status AcceptDefinition();
+  absl::StatusOr<SiteTask> NextTask();
+  absl::StatusOr<SiteTask> WithModel(SiteTask::Kind kind);
+  absl::Status RunSecureStep();
+  Status TakeTask(v1::RoundPhase phase);
+  absl::StatusOr<bool> SendMasked(std::span<const float> update);
+  absl::StatusOr<bool> Send(v1::ContributeRequest request,
+                            std::span<const std::byte> values = {});
+  absl::StatusOr<bool> Withdraw(Upload::Verdict cause = Upload::WITHDRAWN);
+  void Warn(absl::string_view text) const {
+    connection_->options().log(
+        absl::StrCat("round ", task_.round(), ": ", text));
+  }
+
+  const std::unique_ptr<Connection> connection_;
+  const SiteOptions options_;
+  v1::PollRoundRequest poll_;
+  Settings settings_;
+  std::vector<float> model_;
+  uint64_t model_version_ = 0;
+
+  v1::RoundTask task_;
+  bool task_open_ = false;    // the caller has yet to respond to task_
+  uint64_t given_round_ = 0;  // of the last task that the caller received
+  std::optional<SecureRound> secure_;
+  std::optional<Heartbeat> heartbeat_;
+};
+
+absl::Status JoinedSite::Start() {
+  if (!std::isfinite(options_.weight) || options_.weight < kWeightMin) {
+    return absl::InvalidArgumentError("a site's weight must be positive");
+  }
+  const FederationOptions& federation = connection_->options();
+  for (absl::Duration waited;; waited += kJoinRetryDelay) {
+    absl::Status found = connection_->Call("PollRound", poll_, task_);
+    if (found.ok()) break;
+    if (!absl::IsNotFound(found) ||
+        waited >= absl::FromChrono(federation.timeout)) {
+      return found;
+    }
+    if (waited == 4 * kJoinRetryDelay) {
+      federation.log("waiting for the owner to create " + federation.name);
+    }
+    PARAMO_RETURN_IF_ERROR(connection_->Sleep(kJoinRetryDelay));
+  }
+  PARAMO_RETURN_IF_ERROR(AcceptDefinition());
+  v1::PollRoundRequest first = poll_;
+  first.set_kind(v1::PollRoundRequest::HEARTBEAT);
+  PARAMO_RETURN_IF_ERROR(connection_->Call("PollRound", first, task_));
+  heartbeat_.emplace(*connection_, poll_);
+  return absl::OkStatus();
+}
+
+absl::Status JoinedSite::AcceptDefinition() {
+  const v1::FederationDefinition& definition = task_.definition();
+  PARAMO_RETURN_IF_ERROR(CompareLayouts(options_.layout, definition.layout()));
+  PARAMO_ASSIGN_OR_RETURN(Settings given, ParseSettings(definition.settings()));
+  const bool insecure = options_.require_secure && !given.secure;
+  if (insecure || (options_.require_privacy && !given.privacy)) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "this site requires `", insecure ? "secure" : "privacy",
+        "`, but federation ", poll_.federation(), " was created without it"));
+  }
+  settings_ = std::move(given);
+  poll_.set_definition_id(task_.definition_id());
+  return absl::OkStatus();
+}
+
+absl::StatusOr<SiteTask> JoinedSite::NextTask() {
+  if (std::exchange(task_open_, false)) {
+    PARAMO_RETURN_IF_ERROR(Withdraw().status());
+  }
+  PARAMO_RETURN_IF_ERROR(connection_->Call("PollRound", poll_, task_));
+  const v1::RoundPhase phase = task_.phase();
+  if (task_.has_definition()) {
+    PARAMO_RETURN_IF_ERROR(AcceptDefinition());
+  } else if (task_.finished()) {
+    return WithModel(SiteTask::Kind::kFinished);
+  } else if (phase == v1::PHASE_UPDATE || phase == v1::PHASE_EVALUATE) {
+    // A second update could mix with stored chunks of the first.
+    if (task_.round_id() != given_round_) {
+      return WithModel(phase == v1::PHASE_UPDATE ? SiteTask::Kind::kTrain
+                                                 : SiteTask::Kind::kEvaluate);
+    }
+    PARAMO_RETURN_IF_ERROR(Withdraw().status());
+  } else if (phase != v1::PHASE_NONE) {
+    PARAMO_RETURN_IF_ERROR(RunSecureStep());
+  }
+  return SiteTask();
+}
+
+absl::StatusOr<SiteTask> JoinedSite::WithModel(SiteTask::Kind kind) {
+  if (model_version_ != task_.model_version()) {
+    model_version_ = 0;
+    PARAMO_ASSIGN_OR_RETURN(model_version_, connection_->FetchModel(model_));
+    if (model_version_ != task_.model_version()) return SiteTask();
+  }
+  task_open_ = kind != SiteTask::Kind::kFinished;
+  given_round_ = task_.round_id();
+  return SiteTask{kind, task_.round(), model_};
+}
+
+absl::Status JoinedSite::RunSecureStep() {
+  const v1::RoundPhase phase = task_.phase();
+  if (settings_.secure && (!secure_ || secure_->id() != task_.round_id())) {
+    secure_.emplace(*settings_.secure, task_);
+  }
+  if (!secure_) return Withdraw().status();
+  v1::ContributeRequest request;
+  v1::SiteContribution& out = *request.mutable_contribution();
+  const absl::Status step =
+      phase == v1::PHASE_KEYS     ? secure_->Advertise(task_, out)
+      : phase == v1::PHASE_SHARES ? secure_->Share(task_, out)
+                                  : secure_->Reveal(task_, out);
+  if (step.ok()) return Send(std::move(request)).status();
+  Warn(step.message());
+  return Withdraw().status();
+}
+
+Status JoinedSite::TakeTask(v1::RoundPhase phase) {
+  if (task_.phase() == phase && std::exchange(task_open_, false)) return {};
+  return {Code::kFailedPrecondition,
+          "this site has no such task; it responds once to each task"};
+}
+
+// The coordinator cannot inspect a masked update, so the site checks it.
+absl::StatusOr<bool> JoinedSite::SendMasked(std::span<const float> update) {
+  if (!secure_) return Withdraw();
+  if (!std::all_of(update.begin(), update.end(),
+                   [](float value) { return std::isfinite(value); })) {
+    return Withdraw(Upload::NON_FINITE);
+  }
+  std::vector<uint32_t> words(update.size());
+  const size_t cut = EncodeUpdate(settings_, settings_.Weight(options_.weight),
+                                  task_.total_weight(), update, words);
+  if (cut > 0) {
+    Warn(absl::StrCat(cut, " values of the update were cut to secure.range, ",
+                      settings_.secure->range));
+  }
+  const absl::Status masked = secure_->Mask(task_, words);
+  if (masked.ok()) return Send({}, std::as_bytes(std::span(words)));
+  Warn(masked.message());
+  return Withdraw();
+}
+
+absl::StatusOr<bool> JoinedSite::Send(v1::ContributeRequest request,
+                                      std::span<const std::byte> values) {
+  request.set_federation(poll_.federation());
+  *request.mutable_site() = poll_.site();
+  request.set_round_id(task_.round_id());
+  request.set_phase(task_.phase());
+  request.mutable_contribution()->set_weight(
+      settings_.privacy ? 1 : options_.weight);
+  request.set_parameters(values.size() / sizeof(float));
+  Upload reply;
+  for (bool may_send = values.size() <= kSmallUpdateBytes;
+       reply.verdict() == Upload::CONTINUE; may_send = true) {
+    request.set_offset(reply.offset());
+    if (may_send) CopyChunk(values, reply.offset(), *request.mutable_values());
+    PARAMO_RETURN_IF_ERROR(connection_->Call("Contribute", request, reply));
+  }
+  const Upload::Verdict verdict = reply.verdict();
+  if (verdict == Upload::ACCEPTED || verdict == Upload::DUPLICATE) return true;
+  if (request.withdraw() != Upload::WITHDRAWN) {
+    Warn("this site's contribution was rejected as " +
+         absl::AsciiStrToLower(Upload::Verdict_Name(verdict)));
+  }
+  return false;
+}
+
+absl::StatusOr<bool> JoinedSite::Withdraw(Upload::Verdict cause) {
+  v1::ContributeRequest request;
+  request.set_withdraw(cause);
+  return Send(std::move(request));
+}
+
+}  // namespace
+}  // namespace paramo::federated
+
+namespace paramo {
+
+Result<std::unique_ptr<Site>> Site::Join(FederationOptions federation,
+                                         SiteOptions options) {
+  auto connection = federated::Connection::Open(std::move(federation));
+  PARAMO_RETURN_IF_ERROR(federated::PublicStatus(connection.status()));
+  auto site = std::make_unique<federated::JoinedSite>(*std::move(connection),
+                                                      std::move(options));
+  PARAMO_RETURN_IF_ERROR(federated::PublicStatus(site->Start()));
+  return std::unique_ptr<Site>(std::move(site));
+}
+
+}  // namespace paramo

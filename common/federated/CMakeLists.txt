@@ -1,0 +1,4 @@
+paramo_library(common/federated
+  SOURCES crypto.cc masking.cc settings.cc shamir.cc
+  DEPS paramo::common_base paramo::common_config
+  PRIVATE_DEPS OpenSSL::Crypto)

@@ -1,0 +1,224 @@
+#include "absl/strings/ascii.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/federated/limits.h"
+#include "common/hash/hash128.h"
+#include "server/federated/aggregator_internal.h"
+#include "server/federated/server_step.h"
+#include "server/rule/finite.h"
+
+namespace paramo::federated {
+namespace {
+
+constexpr int kDownloadsMax = 32;  // x 2 MiB in the coordinator's memory
+
+absl::StatusOr<std::unique_ptr<Cluster>> ConnectToOwnCluster(const Host& host) {
+  ConnectOptions options;
+  options.addresses = host.endpoint().address;
+  options.tls_dir = host.endpoint().tls_dir;
+  options.log = [](const std::string& line) { LogWarning("%s", line); };
+  auto cluster = Cluster::Connect(options);
+  PARAMO_RETURN_IF_ERROR(StorageStatus(cluster.status()));
+  return *std::move(cluster);
+}
+
+}  // namespace
+
+Aggregator::Aggregator(MetricsRegistry& metrics,
+                       std::unique_ptr<Cluster> cluster, DurableState state)
+    : metrics_(metrics),
+      cluster_(std::move(cluster)),
+      state_(std::move(state)) {}
+
+absl::StatusOr<std::unique_ptr<Aggregator>> Aggregator::Load(
+    Host& host, MetricsRegistry& metrics, const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const int64_t term, host.CurrentTerm());
+  PARAMO_ASSIGN_OR_RETURN(auto cluster, ConnectToOwnCluster(host));
+  PARAMO_ASSIGN_OR_RETURN(BlobTable table,
+                          BlobTable::Open(*cluster, StateTableName(name),
+                                          sdk::Durability::kSynced));
+  std::unique_ptr<Aggregator> self(new Aggregator(
+      metrics, std::move(cluster), {host, term, name, std::move(table)}));
+  PARAMO_RETURN_IF_ERROR(self->state_.Load());
+  if (self->state_.exists()) PARAMO_RETURN_IF_ERROR(self->Start());
+  return self;
+}
+
+absl::Status Aggregator::Delete(Host& host, const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectToOwnCluster(host));
+  for (const auto& table : {UpdatesTableName(name), StateTableName(name)}) {
+    const Status dropped = cluster->DropTable(table);
+    if (dropped.code() == Code::kNotFound) continue;
+    PARAMO_RETURN_IF_ERROR(StorageStatus(dropped));
+  }
+  return DurableState::Retire(host, name);
+}
+
+absl::Status Aggregator::Start() {
+  PARAMO_ASSIGN_OR_RETURN(Settings settings,
+                          ParseSettings(definition().settings()));
+  const size_t parameters = definition().parameters();
+  if (parameters > kParametersMax ||
+      state_.values.size() != parameters * StateArrays(settings)) {
+    return absl::DataLossError("its checkpoint has the wrong size");
+  }
+  const std::string bytes = definition().SerializeAsString();
+  definition_id_ = HashBytes64(bytes.data(), bytes.size());
+  PARAMO_ASSIGN_OR_RETURN(
+      BlobTable updates,
+      BlobTable::Open(*cluster_, UpdatesTableName(state_.name()),
+                      sdk::Durability::kLogged));
+  now_ = absl::ZeroDuration();
+  driver_.emplace(std::move(settings), state_, sites_, std::move(updates));
+  return driver_->Load();
+}
+
+absl::Status Aggregator::CheckHealth() const {
+  return health_.ok() ? state_.CheckCurrent() : health_;
+}
+
+void Aggregator::Tick(absl::Duration elapsed) {
+  now_ += elapsed;
+  sites_.Expire(now_);
+  if (exists()) health_.Update(driver_->Tick(now_));
+}
+
+Outcome Aggregator::Create(const v1::CreateFederationRequest& request,
+                           const Settings& settings, v1::UploadReply& reply) {
+  if (exists()) {
+    reply.set_verdict(v1::UploadReply::DUPLICATE);
+    return Reopen(request.definition(), settings);
+  }
+  if (initial_.upload_id != request.upload_id()) {
+    if (now_ < initial_.expires) return std::nullopt;  // another creator
+    initial_ = {};
+    initial_.upload_id = request.upload_id();
+  }
+  initial_.expires = now_ + kSiteTimeout;
+  std::vector<float>& model = initial_.values;
+  const std::span<const float> chunk = AsValues(request.values());
+  if (request.offset() == model.size()) {
+    model.insert(model.end(), chunk.begin(), chunk.end());
+  }
+  const size_t parameters = request.definition().parameters();
+  if (model.size() > parameters || !AllFinite(chunk.data(), chunk.size())) {
+    initial_ = {};
+    return absl::InvalidArgumentError(
+        "the initial model has a NaN, an infinity or too many values");
+  }
+  reply.set_offset(model.size());
+  if (model.size() < parameters) return absl::OkStatus();
+  reply.set_verdict(v1::UploadReply::ACCEPTED);
+  definition() = request.definition();
+  state_.values = std::move(model);
+  state_.values.resize(parameters * StateArrays(settings));
+  health_ = state_.Checkpoint();
+  if (health_.ok()) health_ = Start();
+  return health_;
+}
+
+absl::Status Aggregator::Reopen(const v1::FederationDefinition& given,
+                                const Settings& settings) {
+  Settings allowed = driver_->settings();
+  allowed.rounds = settings.rounds;
+  allowed.deadline = settings.deadline;
+  const bool same_model = given.layout() == definition().layout() &&
+                          given.parameters() == definition().parameters();
+  if (!same_model || settings != allowed) {
+    return absl::AlreadyExistsError(absl::StrCat(
+        "federation ", state_.name(), " exists with ",
+        same_model ? "the settings " + definition().settings()
+                   : "another model",
+        "; only rounds and deadline can change. Choose another name, or run "
+        "`paramo federation delete ",
+        state_.name(), "`"));
+  }
+  if (settings == driver_->settings()) return absl::OkStatus();
+  driver_->settings() = settings;
+  definition() = given;
+  return health_ = state_.Checkpoint();
+}
+
+Outcome Aggregator::Describe(const v1::DescribeFederationRequest& request,
+                             absl::Duration waited,
+                             v1::FederationStatus& reply) {
+  if (request.known_version() == state_.version() && waited < kLongPollMax) {
+    return std::nullopt;
+  }
+  reply = state_.checkpoint.status();
+  reply.set_state(driver_->state_name());
+  reply.set_sites(sites_.CountConnected());
+  *reply.mutable_rejected() = state_.record.rejected();
+  if (const auto& privacy = driver_->settings().privacy) {
+    reply.set_epsilon(ComputeEpsilon(state_.spent(), privacy->delta));
+  }
+  return absl::OkStatus();
+}
+
+Outcome Aggregator::Fetch(const v1::FetchModelRequest& request,
+                          std::shared_ptr<void>& ticket,
+                          v1::ModelChunk& reply) {
+  if (downloads_.use_count() > kDownloadsMax) return std::nullopt;
+  ticket = downloads_;
+  const size_t parameters = definition().parameters();
+  const size_t offset = std::min<size_t>(request.offset(), parameters);
+  reply.set_version(state_.version());
+  reply.set_parameters(parameters);
+  reply.mutable_values()->assign(
+      reinterpret_cast<const char*>(state_.values.data() + offset),
+      std::min(kChunkValues, parameters - offset) * sizeof(float));
+  return absl::OkStatus();
+}
+
+Outcome Aggregator::Poll(const v1::SiteId& site,
+                         const v1::PollRoundRequest& request,
+                         absl::Duration waited, v1::RoundTask& reply) {
+  const bool wants_task = request.kind() == v1::PollRoundRequest::TASK;
+  if (wants_task && request.definition_id() != definition_id_) {
+    *reply.mutable_definition() = definition();
+    reply.set_definition_id(definition_id_);
+    return absl::OkStatus();
+  }
+  PARAMO_RETURN_IF_ERROR(sites_.Hear(site, now_));
+  if (request.kind() == v1::PollRoundRequest::LEAVE) sites_.Leave(site);
+  if (!wants_task) return absl::OkStatus();
+  reply.set_round(state_.checkpoint.status().rounds());
+  reply.set_model_version(state_.version());
+  reply.set_finished(driver_->finished());
+  const bool has_task = driver_->FillTask(site, reply);
+  sites_.SetBusy(site, has_task);
+  const absl::Duration wait =
+      std::min(kLongPollMax, absl::Milliseconds(request.wait_ms()));
+  if (has_task || reply.finished() || waited >= wait) return absl::OkStatus();
+  return std::nullopt;
+}
+
+Outcome Aggregator::Contribute(const v1::SiteId& site,
+                               const v1::ContributeRequest& request,
+                               v1::UploadReply& reply) {
+  const bool asks = request.parameters() != 0 && request.values().empty();
+  if (asks && driver_->uploads_full()) return std::nullopt;
+  PARAMO_RETURN_IF_ERROR(sites_.Hear(site, now_));
+  health_ = driver_->Contribute(site, request, reply);
+  if (health_.ok() && reply.verdict() != v1::UploadReply::CONTINUE) {
+    sites_.SetBusy(site, false);
+    Count(reply.verdict());
+  }
+  return health_;
+}
+
+void Aggregator::Count(Verdict verdict) {
+  const std::string name =
+      absl::AsciiStrToLower(v1::UploadReply::Verdict_Name(verdict));
+  metrics_
+      .AddCounter("paramo_federated_contributions_total",
+                  "Contributions of sites to a round's phases, by verdict.",
+                  {{"verdict", name}})
+      .Add();
+  if (verdict != v1::UploadReply::ACCEPTED) {
+    ++(*state_.record.mutable_rejected())[name];
+  }
+}
+
+}  // namespace paramo::federated

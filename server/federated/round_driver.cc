@@ -1,0 +1,256 @@
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/federated/limits.h"
+#include "server/federated/aggregate.h"
+#include "server/federated/round_driver_internal.h"
+#include "server/federated/server_step.h"
+#include "server/rule/finite.h"
+
+namespace paramo::federated {
+namespace {
+
+constexpr int kHistoryMax = 256;
+constexpr size_t kUploadsMax = 32;  // x 2 MiB in the coordinator's memory
+// An upload that is silent for this long stops holding up others.
+constexpr absl::Duration kUploadStall = absl::Seconds(5);
+constexpr absl::Duration kPauseAfterAbort = absl::Seconds(1);
+// After a failover, the first sites to reconnect must not form a cohort alone.
+constexpr absl::Duration kReconnectTime = absl::Seconds(6);  // 2 heartbeats
+
+}  // namespace
+
+RoundDriver::RoundDriver(Settings settings, DurableState& state,
+                         SitePool& sites, BlobTable updates)
+    : settings_(std::move(settings)),
+      state_(state),
+      sites_(sites),
+      store_(std::move(updates)) {
+  if (!settings_.privacy) return;
+  round_loss_ =
+      ComputeRoundLoss(settings_.sampling_rate(), settings_.privacy->noise);
+}
+
+absl::Status RoundDriver::Load() {
+  PARAMO_RETURN_IF_ERROR(store_.Load());
+  if (status().rounds() > 0 || state_.record.has_round()) {
+    reconnected_at_ = kReconnectTime;
+  }
+  if (!state_.record.has_round()) {
+    PARAMO_RETURN_IF_ERROR(state_.Commit());
+    return store_.Clear();
+  }
+  round_.emplace(settings_, state_.record.round());
+  const absl::Status replayed = store_.Replay(*round_);
+  return absl::IsDataLoss(replayed) ? EndRound(replayed) : replayed;
+}
+
+absl::Status RoundDriver::Tick(absl::Duration now) {
+  now_ = now;
+  std::erase_if(uploading_, [&](const auto& upload) {
+    return now - upload.second > kUploadStall;
+  });
+  if (round_ && !round_->closed() && PhaseIsOver()) {
+    const absl::Status advanced = round_->Advance();
+    PARAMO_RETURN_IF_ERROR(advanced.ok() ? CommitPhase() : EndRound(advanced));
+  }
+  if (round_ && round_->closed()) {
+    absl::Status applied = Apply();
+    if (absl::IsUnavailable(applied)) return applied;
+    PARAMO_RETURN_IF_ERROR(EndRound(applied));
+  }
+  return MayOpen() ? OpenRound() : absl::OkStatus();
+}
+
+bool RoundDriver::OverBudget() const {
+  const std::optional<PrivacySettings>& privacy = settings_.privacy;
+  return privacy && ComputeEpsilon(Compose(state_.spent(), round_loss_),
+                                   privacy->delta) > privacy->epsilon;
+}
+
+bool RoundDriver::finished() const {
+  return !round_ && !state_.checkpoint.evaluation_due() &&
+         (status().rounds() >= settings_.rounds || OverBudget());
+}
+
+const char* RoundDriver::state_name() const {
+  if (!finished()) return round_ ? "running" : "waiting";
+  return status().rounds() >= settings_.rounds ? "done" : "budget_spent";
+}
+
+bool RoundDriver::MayOpen() const {
+  if (round_ || finished() || now_ < next_round_at_) return false;
+  const size_t available = sites_.CountAvailable();
+  if (available < settings_.sites && now_ < reconnected_at_) return false;
+  if (state_.checkpoint.evaluation_due()) return true;
+  return available >= settings_.quorum &&
+         (available >= settings_.min_sites || !status().history().empty());
+}
+
+// A private round is charged before any site learns of it.
+absl::Status RoundDriver::OpenRound() {
+  v1::RoundPhase phase = settings_.secure ? v1::PHASE_KEYS : v1::PHASE_UPDATE;
+  std::vector<v1::SiteId> cohort;
+  if (state_.checkpoint.evaluation_due()) {
+    phase = v1::PHASE_EVALUATE;
+    cohort = sites_.Sample(/*rate=*/1, kSitesMax);
+  } else if (settings_.privacy) {
+    state_.set_spent(Compose(state_.spent(), round_loss_));
+    cohort = sites_.Sample(settings_.sampling_rate(), kSitesMax);
+  } else {
+    const bool everybody = settings_.per_round == settings_.sites;
+    cohort =
+        sites_.Sample(/*rate=*/1, everybody ? kSitesMax : settings_.per_round);
+  }
+  round_.emplace(settings_, Round::Open(cohort, phase));
+  return CommitPhase();
+}
+
+bool RoundDriver::PhaseIsOver() const {
+  if (now_ - std::max(phase_began_, reconnected_at_) >= settings_.deadline) {
+    return true;
+  }
+  for (size_t member = 0; member < round_->size(); ++member) {
+    const v1::SiteId& site = round_->stored().members(member).site();
+    if (round_->Awaits(member) && !sites_.IsGone(site, now_)) return false;
+  }
+  return true;
+}
+
+absl::Status RoundDriver::CommitPhase() {
+  phase_began_ = now_;
+  received_.clear();
+  uploading_.clear();
+  *state_.record.mutable_round() = round_->stored();
+  return state_.Commit();
+}
+
+absl::Status RoundDriver::Apply() {
+  if (round_->phase() == v1::PHASE_EVALUATE) {
+    if (status().history().empty()) return absl::OkStatus();
+    SummarizeMetrics(*round_, *status().mutable_history()->rbegin());
+    return absl::OkStatus();
+  }
+  const Updates updates =
+      store_.Read(*round_, status().definition().parameters(),
+                  [this] { return state_.CheckCurrent(); });
+  PARAMO_ASSIGN_OR_RETURN(const std::vector<double> update,
+                          Aggregate(*round_, updates, state_.values));
+  PARAMO_ASSIGN_OR_RETURN(
+      state_.values,
+      ServerStep(settings_, status().rounds(), update, state_.values));
+  return absl::OkStatus();
+}
+
+absl::Status RoundDriver::EndRound(const absl::Status& outcome) {
+  if (round_->phase() == v1::PHASE_EVALUATE) {
+    state_.checkpoint.set_evaluation_due(!outcome.ok());
+  } else {
+    Summarize(outcome);
+  }
+  previous_ = std::exchange(round_, std::nullopt);
+  state_.record.clear_round();
+  PARAMO_RETURN_IF_ERROR(state_.Checkpoint());
+  return store_.Clear();
+}
+
+void RoundDriver::Summarize(const absl::Status& outcome) {
+  auto& history = *status().mutable_history();
+  if (history.size() >= kHistoryMax) history.erase(history.begin());
+  const uint64_t number = status().rounds() + 1;
+  v1::RoundSummary& summary = *history.Add();
+  summary.set_round(number);
+  summary.set_sampled(round_->size());
+  summary.set_accepted(round_->Survivors(v1::PHASE_UPDATE).size());
+  summary.set_error(std::string(outcome.message()));
+  if (!outcome.ok()) {
+    LogWarning("federation %s aborted round %d: %s", state_.name(), number,
+               outcome.message());
+    status().set_aborted(status().aborted() + 1);
+    next_round_at_ = now_ + kPauseAfterAbort;
+    return;
+  }
+  status().set_rounds(number);
+  const size_t every = settings_.evaluate_every;
+  state_.checkpoint.set_evaluation_due(
+      !settings_.privacy &&
+      (number >= settings_.rounds || (every != 0 && number % every == 0)));
+}
+
+bool RoundDriver::FillTask(const v1::SiteId& site, v1::RoundTask& task) const {
+  const auto member = round_ ? round_->Find(site) : std::nullopt;
+  if (!member || !round_->Awaits(*member)) return false;
+  round_->FillTask(*member, task);
+  task.set_round(status().rounds() + (task.phase() != v1::PHASE_EVALUATE));
+  return true;
+}
+
+bool RoundDriver::uploads_full() const {
+  return uploading_.size() >= kUploadsMax;
+}
+
+absl::Status RoundDriver::Contribute(const v1::SiteId& site,
+                                     const v1::ContributeRequest& request,
+                                     v1::UploadReply& reply) {
+  if (const std::optional<Verdict> refusal = Screen(site, request)) {
+    reply.set_verdict(*refusal);
+    return absl::OkStatus();
+  }
+  const size_t member = *round_->Find(site);
+  PARAMO_ASSIGN_OR_RETURN(const Verdict verdict, Receive(member, request));
+  reply.set_verdict(verdict);
+  uploading_.erase(member);
+  if (verdict == v1::UploadReply::CONTINUE) {
+    reply.set_offset(received_[member]);
+    uploading_[member] = now_;
+  } else if (verdict == v1::UploadReply::ACCEPTED) {
+    round_->Record(member, round_->phase(), request.contribution());
+    return store_.WriteContribution(*round_, member, request.contribution());
+  } else {
+    round_->Drop(member);
+  }
+  return absl::OkStatus();
+}
+
+// Returns a verdict unless the current phase waits for this request.
+std::optional<Verdict> RoundDriver::Screen(
+    const v1::SiteId& site, const v1::ContributeRequest& request) const {
+  const bool current = round_ && round_->id() == request.round_id();
+  const std::optional<Round>& round = current ? round_ : previous_;
+  if (!round || round->id() != request.round_id()) return v1::UploadReply::LATE;
+  const std::optional<size_t> member = round->Find(site);
+  if (!member) return v1::UploadReply::NOT_SAMPLED;
+  if (round->Passed(*member, request.phase())) {
+    return v1::UploadReply::DUPLICATE;
+  }
+  if (current && request.phase() == round->phase() && round->Awaits(*member)) {
+    return std::nullopt;
+  }
+  return v1::UploadReply::LATE;
+}
+
+absl::StatusOr<Verdict> RoundDriver::Receive(
+    size_t member, const v1::ContributeRequest& request) {
+  using Reply = v1::UploadReply;
+  if (request.withdraw() == Reply::NON_FINITE) return Reply::NON_FINITE;
+  if (request.withdraw() != Reply::CONTINUE) return Reply::WITHDRAWN;
+  const Verdict verdict =
+      round_->Check(member, round_->phase(), request.contribution());
+  if (verdict != Reply::ACCEPTED || round_->phase() != v1::PHASE_UPDATE) {
+    return verdict;
+  }
+  const size_t parameters = status().definition().parameters();
+  if (request.parameters() != parameters) return Reply::MISSHAPEN;
+  size_t& received = received_[member];
+  if (request.values().empty() || request.offset() != received) {
+    return Reply::CONTINUE;
+  }
+  const size_t count = std::min(kChunkValues, parameters - received);
+  if (request.values().size() != count * sizeof(float)) return Reply::MISSHAPEN;
+  const std::span<const float> values = AsValues(request.values());
+  if (!AllFinite(values.data(), count)) return Reply::NON_FINITE;
+  PARAMO_RETURN_IF_ERROR(store_.WriteChunk(*round_, member, received, values));
+  received += count;
+  return received == parameters ? Reply::ACCEPTED : Reply::CONTINUE;
+}
+
+}  // namespace paramo::federated

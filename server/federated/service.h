@@ -1,0 +1,19 @@
+// Service Federations (proto/paramo/v1/federated.proto).
+#pragma once
+
+#include <memory>
+
+#include "common/metrics/metrics.h"
+#include "server/federated/host.h"
+
+namespace grpc {
+class Service;
+}
+
+namespace paramo::federated {
+
+// Both arguments outlive the service, which outlives its gRPC server.
+std::unique_ptr<grpc::Service> MakeService(Host& host,
+                                           MetricsRegistry& metrics);
+
+}  // namespace paramo::federated
