@@ -77,7 +77,14 @@ absl::Status RunPrediction(const WorkerOptions& options) {
     const auto source =
         LoadSavedTables(options.load_file, job, model->tables());
     if (!source.ok()) return Annotate(source.status(), options.load_file);
-    return PrintPredictions(options, *model, devices.get(), *source);
+    const auto rows = [&](size_t table, std::vector<uint64_t> keys) {
+      if (job.strategy == Strategy::kFederated &&
+          !model->tables()[table].dense) {
+        for (uint64_t& key : keys) key %= job.federated.buckets;
+      }
+      return (*source)(table, keys);
+    };
+    return PrintPredictions(options, *model, devices.get(), rows);
   }
   ConnectOptions connect;
   connect.addresses = absl::StrJoin(options.addresses, ",");

@@ -27,6 +27,7 @@ struct WorkerOptions {
   std::string json_file;  // JSON Lines of the reference or gossip; "-" = stdout
   std::string weights_file;  // .npz of the final weights
   std::string trace_dir;     // for Trace::Open; empty: no trace
+  std::string site;          // strategy federated; empty: the owner
   std::string predict_file;  // examples to score instead of training
   std::string load_file;     // .npz to predict with or to start gossip from
   double slow_factor = 1;    // for experiments: stretches every computation
@@ -74,6 +75,9 @@ absl::Status RunReference(const WorkerOptions& options);
 // Errors: INVALID_ARGUMENT unless the model is a binary classifier; those of
 //         the data, the weights file and the cluster.
 absl::Status RunPrediction(const WorkerOptions& options);
+
+// Refuses --site without strategy federated, and the flags it does not support.
+absl::Status CheckFederatedFlags(const WorkerOptions& options);
 
 // Fails if the weights cannot be written or an output would replace an input.
 absl::Status CheckOutputPaths(const WorkerOptions& options,

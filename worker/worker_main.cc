@@ -100,6 +100,8 @@ int Main(int argc, char** argv) {
   Config config("paramo-worker", "trains a job's model with a cluster");
   config.Text("job", job_file, "the job file (docs/job_file.md)").Unit("FILE");
   config.Addresses("address", options.addresses, "where the cluster is");
+  config.Text("site", options.site, "strategy federated: train as this site")
+      .Unit("NAME");
   config.Addresses("seeds", options.seeds,
                    "strategy gossip: some other workers");
   config
@@ -170,6 +172,7 @@ int Main(int argc, char** argv) {
   ParseLogLevel(log_level, level);
   SetLog(level, "worker");
   absl::Status status = CheckCpu();
+  status.Update(CheckFederatedFlags(options));
   status.Update(CheckOutputPaths(options, job_file));
   if (status.ok() && !options.predict_file.empty()) {
     status = RunPrediction(options);

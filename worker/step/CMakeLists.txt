@@ -11,4 +11,4 @@ paramo_library(worker/step
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_model
   PRIVATE_DEPS paramo::common_tensor_file paramo::client_collective paramo::common_hash
-               paramo::common_config)
+               paramo::common_config paramo::common_federated)

@@ -59,7 +59,8 @@ void ReadData(YamlMap& data, JobFile& job) {
                   : partition == "contiguous" ? Partition::kContiguous
                   : partition == "windowed"   ? Partition::kWindowed
                                               : Partition::kRandom;
-  data.Int("global_batch", job.global_batch, {1, kBatchMax}).Required();
+  data.Int("global_batch", job.global_batch, {1, kBatchMax});
+  if (job.strategy != Strategy::kFederated) data.Required();
   data.Int("batches_per_data_shard", job.batches_per_data_shard,
            {1, kBatchMax});
 }
@@ -96,6 +97,9 @@ std::vector<std::string> KindsFor(const JobFile& job) {
 
 void ReadModel(YamlMap& model, JobFile& job) {
   model.Choice("kind", job.model_kind, KindsFor(job)).Required();
+  if (job.classifier() && job.strategy == Strategy::kFederated) {
+    model.Int("buckets", job.federated.buckets, {1, int64_t{1} << 27});
+  }
   if (job.dense()) {
     ReadLayers(model, job);
   } else if (job.model_kind == "deepfm") {
@@ -166,9 +170,11 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   CheckName(map, "job", job.job, kTableNameBytesMax);
   map.Text("sync", sync);
   ReadStrategy(map, job);
-  map.Int("epochs", job.epochs, {1, kEpochsMax}).Required();
+  map.Int("epochs", job.epochs, {1, kEpochsMax});
+  if (job.strategy != Strategy::kFederated) map.Required();
   map.Int("seed", job.seed, {0, INT64_MAX});
-  map.Int("workers", job.workers, {1, int64_t{kWorkersPerJobMax}}).Required();
+  map.Int("workers", job.workers, {1, int64_t{kWorkersPerJobMax}});
+  if (job.strategy != Strategy::kFederated) map.Required();
   map.Map("data", [&](YamlMap& data) { ReadData(data, job); }).Required();
   map.Map("model", [&](YamlMap& model) { ReadModel(model, job); }).Required();
   map.Map("optimizer", [&](YamlMap& rule) { ReadOptimizer(rule, job); })

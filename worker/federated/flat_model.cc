@@ -1,0 +1,102 @@
+#include "worker/federated/flat_model.h"
+
+#include <algorithm>
+#include <map>
+#include <numeric>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "common/base/status.h"
+#include "common/federated/limits.h"
+#include "common/tensor_file/npz.h"
+#include "worker/model/dense_layers.h"
+#include "worker/model/initial_weights.h"
+
+namespace paramo {
+namespace {
+
+std::vector<TensorInfo> FlatTensors(const JobFile& job) {
+  if (job.dense()) return LayerTensors(job.layers);
+  std::vector<TensorInfo> tensors;
+  for (const SparseTable& table : job.feature_model.Tables()) {
+    const size_t rows = table.dense ? table.keys.size() : job.federated.buckets;
+    tensors.push_back({.name = table.name, .shape = {rows, table.dim}});
+  }
+  return tensors;
+}
+
+std::vector<float> StartValues(const JobFile& job, const TensorInfo& tensor,
+                               size_t index) {
+  const uint64_t seed = job.TensorSeed(index);
+  if (job.dense()) return InitialWeights(tensor, seed, job.table_block);
+  const SparseTable table = job.feature_model.Tables()[index];
+  std::vector<float> values(tensor.elements());
+  for (size_t row = 0; table.uniform > 0 && row < tensor.shape[0]; ++row) {
+    UniformRow(table.uniform, seed, row, {&values[row * table.dim], table.dim});
+  }
+  return values;
+}
+
+}  // namespace
+
+absl::StatusOr<FlatModel> FlatModel::Make(const JobFile& job) {
+  FlatModel model;
+  model.sparse = !job.dense();
+  model.tensors = FlatTensors(job);
+  const std::vector<std::string>& local = job.federated.local_tensors;
+  std::map<std::pair<bool, std::string>, size_t> order;  // by (local, name)
+  std::vector<std::string> names;
+  size_t total = 0;
+  for (const TensorInfo& tensor : model.tensors) {
+    order[{std::count(local.begin(), local.end(), tensor.name) > 0,
+           tensor.name}] = names.size();
+    names.push_back(tensor.name);
+    total += tensor.elements();
+  }
+  for (const std::string& name : local) {
+    if (order.contains({true, name})) continue;
+    return absl::InvalidArgumentError(
+        absl::StrCat("local.tensors names `", name, "`, but the model has ",
+                     absl::StrJoin(names, ", ")));
+  }
+  if (total > federated::kParametersMax) {
+    return absl::InvalidArgumentError(absl::StrCat("the model has ", total,
+                                                   " parameters; the limit is ",
+                                                   federated::kParametersMax));
+  }
+  model.offsets.resize(order.size());
+  for (const auto& [key, index] : order) {
+    const TensorInfo& tensor = model.tensors[index];
+    const std::vector<float> values = StartValues(job, tensor, index);
+    model.offsets[index] = model.initial.size();
+    model.initial.insert(model.initial.end(), values.begin(), values.end());
+    if (key.first) continue;
+    model.shared = model.initial.size();
+    absl::StrAppend(&model.layout, tensor.name, " ",
+                    absl::StrJoin(tensor.shape, "x"), "\n");
+  }
+  return model;
+}
+
+absl::Status FlatModel::Save(const std::string& file,
+                             const std::vector<float>& values) const {
+  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
+  for (size_t t = 0; t < tensors.size(); ++t) {
+    const TensorInfo& tensor = tensors[t];
+    if (offsets[t] >= values.size()) continue;
+    if (sparse) {
+      std::vector<uint64_t> keys(tensor.shape[0]);
+      std::iota(keys.begin(), keys.end(), uint64_t{0});
+      PARAMO_RETURN_IF_ERROR(
+          npz->Begin(tensor.name + "_keys", "<u8", {keys.size()}));
+      PARAMO_RETURN_IF_ERROR(npz->Append(absl::MakeConstSpan(keys)));
+    }
+    PARAMO_RETURN_IF_ERROR(npz->Begin(tensor.name + (sparse ? "_values" : ""),
+                                      "<f4", tensor.shape));
+    PARAMO_RETURN_IF_ERROR(npz->Append(
+        absl::MakeConstSpan(&values[offsets[t]], tensor.elements())));
+  }
+  return npz->Finish();
+}
+
+}  // namespace paramo

@@ -1,0 +1,43 @@
+// Lays a built-in model out as one array: the shared tensors by name, then the
+// local ones. A classifier's sparse tables become matrices of model.buckets
+// rows, because a site must not reveal which keys it has.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/model/model.h"
+#include "worker/step/job_file.h"
+
+namespace paramo {
+
+struct FlatModel {
+  // Needs no data.
+  // Errors: INVALID_ARGUMENT  an unknown local tensor, or too many parameters
+  static absl::StatusOr<FlatModel> Make(const JobFile& job);
+
+  // One span per tensor, in the model's own order.
+  template <typename T>
+  std::vector<absl::Span<T>> Split(T* values) const {
+    std::vector<absl::Span<T>> spans(tensors.size());
+    for (size_t t = 0; t < spans.size(); ++t) {
+      spans[t] = {values + offsets[t], tensors[t].elements()};
+    }
+    return spans;
+  }
+
+  // Writes an .npz file as SaveWeights or SaveRows would. If `values` holds
+  // only the shared tensors, so does the file.
+  absl::Status Save(const std::string& file,
+                    const std::vector<float>& values) const;
+
+  bool sparse = false;
+  std::vector<TensorInfo> tensors;
+  std::vector<size_t> offsets;
+  std::vector<float> initial;
+  size_t shared = 0;   // values
+  std::string layout;  // of the shared tensors, as the Python client writes it
+};
+
+}  // namespace paramo
