@@ -17,6 +17,7 @@ using Args = std::vector<std::string>;
 
 int RunDev(const Args& args);
 int RunDemo(const Args& args);
+int RunFederatedDemo(const Args& args);
 int RunBench(const Args& args);
 int RunStatus(const Args& args);
 int RunDoctor(const Args& args);
@@ -51,6 +52,8 @@ int RunClusterRecover(const Args& args);
 int RunServerList(const Args& args);
 int RunServerDrain(const Args& args);
 int RunServerUndrain(const Args& args);
+int RunFederationDescribe(const Args& args);
+int RunFederationDelete(const Args& args);
 int RunJobList(const Args& args);
 int RunJobDescribe(const Args& args);
 int RunJobStop(const Args& args);

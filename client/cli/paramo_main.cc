@@ -89,6 +89,10 @@ constexpr Command kCommands[] = {
     {"certs", "issue", "issue or renew a certificate", RunCertsIssue},
     {"certs", "revoke", "revoke a certificate", RunCertsRevoke},
     {"certs", "describe", "check a TLS directory", RunCertsDescribe},
+    {"federation", "describe", "show rounds and the spent privacy budget",
+     RunFederationDescribe},
+    {"federation", "delete", "delete a federation and its model",
+     RunFederationDelete},
     {"config", "show", "settings in force, and where they come from",
      RunConfigShow},
     {"", "doctor", "what this machine lacks, and how to mend it", RunDoctor},
@@ -100,6 +104,15 @@ std::string FullName(const Command& command) {
                       command.name);
 }
 
+// These groups take one line of the overview, which has to fit one screen.
+const char* GroupSummary(absl::string_view group) {
+  if (group == "snapshot")
+    return "create, restore, list, verify, schedule and more";
+  if (group == "certs") return "issue and revoke TLS certificates";
+  if (group == "federation") return "describe and delete federations";
+  return nullptr;
+}
+
 std::string Help(const std::string& group) {
   std::string out =
       group.empty()
@@ -108,24 +121,12 @@ std::string Help(const std::string& group) {
           : absl::StrCat("Usage: paramo ", group, " COMMAND [FLAGS]\n\n");
   for (const Command& command : kCommands) {
     if (!group.empty() && group != command.group) continue;
-    // The overview has to fit one screen.
-    if (group.empty() && absl::string_view(command.group) == "snapshot") {
-      if (command.run == RunSnapshotCreate) {
-        out +=
-            "  snapshot ...          create, restore, list, verify, schedule "
-            "and more\n";
-      }
-      continue;
-    }
-    if (group.empty() && absl::string_view(command.group) == "certs") {
-      if (command.run == RunCertsInit) {
-        out += "  certs ...             issue and revoke TLS certificates\n";
-      }
-      continue;
-    }
-    std::string line = absl::StrCat("  ", FullName(command));
+    const char* folded = group.empty() ? GroupSummary(command.group) : nullptr;
+    std::string line = "  " + (folded ? absl::StrCat(command.group, " ...")
+                                      : FullName(command));
     line.resize(24, ' ');
-    absl::StrAppend(&out, line, command.summary, "\n");
+    absl::StrAppend(&line, folded ? folded : command.summary, "\n");
+    if (!out.ends_with(line)) out += line;
   }
   if (group.empty()) {
     out +=
@@ -133,7 +134,7 @@ std::string Help(const std::string& group) {
         "  paramo demo\n"
         "  paramo dev --servers 3\n"
         "  paramo status --address 127.0.0.1:7700\n"
-        "\n`paramo COMMAND --help` says more.\n";
+        "`paramo COMMAND --help` says more.\n";
   }
   return out;
 }

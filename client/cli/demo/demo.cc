@@ -106,6 +106,9 @@ void WriteMistake(const Args& args, const absl::Status& mistake,
 }  // namespace
 
 int RunDemo(const Args& args) {
+  if (!args.empty() && args[0] == "federated") {
+    return RunFederatedDemo({args.begin() + 1, args.end()});
+  }
   DemoOptions options;
   absl::Status mistake;
   if (auto status = ParseDemoOptions(args, options, mistake)) {

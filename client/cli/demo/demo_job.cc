@@ -98,8 +98,7 @@ std::string FashionPipeline(const DemoJob& job) {
 
 // Paths are JSON strings, which are YAML strings.
 absl::StatusOr<std::string> FashionFile(const DemoJob& job) {
-  const std::string dir = job.data.empty() ? kFashionDir : job.data;
-  PARAMO_RETURN_IF_ERROR(CheckImages(dir));
+  PARAMO_ASSIGN_OR_RETURN(const std::string dir, FindFashionData(job.data));
   // Steps as large as without averaging, and data shards too.
   const uint32_t steps = std::max<uint32_t>(1, job.local_steps);
   return absl::StrFormat(
@@ -158,6 +157,12 @@ std::string ClicksFile(const DemoJob& job) {
 
 }  // namespace
 
+absl::StatusOr<std::string> FindFashionData(const std::string& given) {
+  std::string dir = given.empty() ? kFashionDir : given;
+  PARAMO_RETURN_IF_ERROR(CheckImages(dir));
+  return dir;
+}
+
 absl::StatusOr<DemoJob> FindDemoJob(const std::string& name) {
   DemoJob job;
   job.name = name;
@@ -168,10 +173,16 @@ absl::StatusOr<DemoJob> FindDemoJob(const std::string& name) {
     job.epochs = 10;
     return job;
   }
-  const std::string suggestion = Suggest(name, {"fashion", "debgraph", "ctr"});
+  if (name == "federated") {
+    return absl::InvalidArgumentError(
+        "put the flags after `paramo demo federated`");
+  }
+  const std::string suggestion =
+      Suggest(name, {"fashion", "debgraph", "ctr", "federated"});
   return absl::InvalidArgumentError(absl::StrCat(
       "there is no demo `", Printable(name, 64), "`",
-      suggestion.empty() ? "; there are: fashion, debgraph, ctr" : suggestion));
+      suggestion.empty() ? "; there are: fashion, debgraph, ctr, federated"
+                         : suggestion));
 }
 
 absl::Status CheckDemoJob(const DemoJob& job) {

@@ -44,6 +44,10 @@ absl::StatusOr<DemoJob> FindDemoJob(const std::string& name);
 // Errors: INVALID_ARGUMENT  naming the flag to change
 absl::Status CheckDemoJob(const DemoJob& job);
 
+// The folder of Fashion-MNIST: `given`, or where the distribution installs it.
+// Errors: NOT_FOUND, with how to install it
+absl::StatusOr<std::string> FindFashionData(const std::string& given);
+
 // Checks that the data is there, and gives the text of the job file
 // (docs/job_file.md).
 // Errors: INVALID_ARGUMENT  no such job, with a suggestion

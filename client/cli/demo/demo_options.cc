@@ -21,21 +21,6 @@ struct DemoFlags {
   std::string neighbours;
 };
 
-void AddClusterFlags(Config& config, LocalClusterOptions& cluster) {
-  config.Int("servers", cluster.servers, {1, 64}, "server processes");
-  config.Int("replicas", cluster.replicas, {0, 7}, "replicas of every shard")
-      .Default("2");
-  config
-      .Int("shards", cluster.shards, {0, kShardsMax}, "shards, a power of two")
-      .Default("8 for each server")
-      .Rare();
-  config.Text("dir", cluster.dir, "keep data and logs in this folder")
-      .Unit("DIR");
-  config.Switch("tls", cluster.tls, "issue certificates and use mutual TLS")
-      .FlagOnly();
-  config.Check([&cluster] { return cluster.Check(); });
-}
-
 void AddTrainingFlags(Config& config, DemoFlags& flags, DemoJob& job) {
   config.Int("workers", job.workers, {1, 64}, "worker processes");
   config.Choice("strategy", job.strategy,
@@ -136,6 +121,21 @@ absl::Status CheckKillOne(const DemoOptions& options) {
 
 }  // namespace
 
+void AddDemoClusterFlags(Config& config, LocalClusterOptions& cluster) {
+  config.Int("servers", cluster.servers, {1, 64}, "server processes");
+  config.Int("replicas", cluster.replicas, {0, 7}, "replicas of every shard")
+      .Default("2");
+  config
+      .Int("shards", cluster.shards, {0, kShardsMax}, "shards, a power of two")
+      .Default("8 for each server")
+      .Rare();
+  config.Text("dir", cluster.dir, "keep data and logs in this folder")
+      .Unit("DIR");
+  config.Switch("tls", cluster.tls, "issue certificates and use mutual TLS")
+      .FlagOnly();
+  config.Check([&cluster] { return cluster.Check(); });
+}
+
 std::optional<int> ParseDemoOptions(const Args& args, DemoOptions& options,
                                     absl::Status& mistake) {
   const std::string topic =
@@ -144,13 +144,13 @@ std::optional<int> ParseDemoOptions(const Args& args, DemoOptions& options,
   Config config("paramo demo",
                 "a local cluster, a real training job on it, and a verdict");
   config
-      .OptionalPositional(
-          "job", flags.name,
-          "fashion (images, the default), ctr (synthetic clicks) or debgraph "
-          "(Debian package dependencies); `paramo demo JOB --help` lists a "
-          "job's own flags")
+      .OptionalPositional("job", flags.name,
+                          "fashion (images, the default), ctr (synthetic "
+                          "clicks), federated or debgraph "
+                          "(Debian packages); `paramo demo JOB --help` lists a "
+                          "job's own flags")
       .hidden = !topic.empty();
-  AddClusterFlags(config, options.cluster);
+  AddDemoClusterFlags(config, options.cluster);
   AddTrainingFlags(config, flags, options.job);
   AddFaultFlags(config, options);
   AddPerDemoFlags(config, topic, flags, options.job);

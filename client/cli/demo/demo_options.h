@@ -28,6 +28,8 @@ struct DemoOptions {
   }
 };
 
+void AddDemoClusterFlags(Config& config, LocalClusterOptions& cluster);
+
 // Fills `options`. Returns an exit status if the demo should not run, after
 // printing the help or an error. An error is also stored in `mistake`.
 std::optional<int> ParseDemoOptions(const Args& args, DemoOptions& options,
