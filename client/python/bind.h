@@ -13,6 +13,7 @@ void BindJob(pybind11::module_& module);
 void BindCompression(pybind11::module_& module);
 void BindGossip(pybind11::module_& module);
 void BindGroup(pybind11::module_& module);
+void BindFederated(pybind11::module_& module);
 void BindSnapshot(pybind11::module_& module);
 void BindGpu(pybind11::module_& module);  // arrays of a GPU, pinned memory
 

@@ -11,6 +11,7 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindCompression(module);
   paramo::python::BindGossip(module);
   paramo::python::BindGroup(module);
+  paramo::python::BindFederated(module);
   paramo::python::BindSnapshot(module);
   paramo::python::BindGpu(module);
 }

@@ -17,6 +17,7 @@ from paramo.errors import (Aborted, AlreadyExists, Cancelled, DataLoss,
                            ParamoError, PermissionDenied, ResourceExhausted,
                            SchemaMismatch, SessionExpired, StaleRead,
                            Unauthenticated, Unavailable)
+from paramo.federated import Federation
 from paramo.futures import Future
 from paramo.gossip import Gossip, GossipState
 from paramo.group import Group
@@ -47,7 +48,8 @@ __all__ = [
     "Aborted", "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
     "Cancelled", "Cluster", "CompressedAllReduce", "Constant",
     "CreatedSnapshot", "DataLoss",
-    "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition", "Future",
+    "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition",
+    "Federation", "Future",
     "Gossip", "GossipState", "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",

@@ -39,6 +39,19 @@ _open: weakref.WeakSet[Cluster] = weakref.WeakSet()
 _connected_in: int | None = None
 
 
+def _note_connection() -> None:
+    """Refuses to connect in a fork of a connected process."""
+    global _connected_in
+    if _connected_in is not None and _connected_in != os.getpid():
+        raise FailedPrecondition(
+            f"process {_connected_in} was connected when this one, "
+            f"{os.getpid()}, was forked from it; a connection needs threads "
+            "that a fork does not have", action="connect",
+            hint='start workers with multiprocessing\'s "spawn" or '
+            '"forkserver": DataLoader(multiprocessing_context="spawn")')
+    _connected_in = os.getpid()
+
+
 def connect(address: str | LocalCluster | None = None, *,
             timeout: float = 10.0, deadline: float = 30.0,
             threads: int = 1, keep_memory: bool = True,
@@ -69,14 +82,7 @@ def connect(address: str | LocalCluster | None = None, *,
     ...     cluster.shards
     8
     """
-    global _connected_in
-    if _connected_in is not None and _connected_in != os.getpid():
-        raise FailedPrecondition(
-            f"process {_connected_in} was connected when this one, "
-            f"{os.getpid()}, was forked from it; a connection needs threads "
-            "that a fork does not have", action="connect",
-            hint='start workers with multiprocessing\'s "spawn" or '
-            '"forkserver": DataLoader(multiprocessing_context="spawn")')
+    _note_connection()
     local = None
     if isinstance(address, LocalCluster):
         local = None if address.running else address
@@ -86,7 +92,6 @@ def connect(address: str | LocalCluster | None = None, *,
     if tls_dir is None:
         tls_dir = os.environ.get("PARAMO_TLS_DIR", "")
     try:
-        _connected_in = os.getpid()
         core = _core.connect(address or "", _milliseconds(timeout, "timeout"),
                              _milliseconds(deadline, "deadline"), threads,
                              keep_memory, os.fspath(tls_dir))
