@@ -110,7 +110,7 @@ int Main(int argc, char** argv) {
             "(docs/gpu.md)")
       .Unit("DEVICE");
   config.Address("listen", options.network.listen,
-                 "strategies allreduce and hybrid: other workers connect here");
+                 "other workers connect here (docs/strategies.md)");
   config
       .Text("advertise", options.network.advertise,
             "tell other workers this address instead")
