@@ -131,13 +131,15 @@ absl::Status Connection::Sleep(absl::Duration time) const {
   return absl::OkStatus();
 }
 
-absl::StatusOr<uint64_t> Connection::FetchModel(std::vector<float>& model) {
+absl::StatusOr<uint64_t> Connection::FetchModel(std::vector<float>& model,
+                                                std::string* layout) {
   v1::FetchModelRequest request;
   request.set_federation(options_.name);
   v1::ModelChunk chunk;
   for (size_t offset = 0;;) {
     const uint64_t version = chunk.version();
     request.set_offset(offset);
+    request.set_with_layout(layout != nullptr && offset == 0);
     PARAMO_RETURN_IF_ERROR(Call("FetchModel", request, chunk));
     if (offset != 0 && chunk.version() != version) {
       offset = 0;
@@ -148,6 +150,7 @@ absl::StatusOr<uint64_t> Connection::FetchModel(std::vector<float>& model) {
         chunk.parameters() > kParametersMax) {
       return absl::DataLossError("the coordinator sent a malformed model");
     }
+    if (request.with_layout()) *layout = chunk.layout();
     model.resize(chunk.parameters());
     std::memcpy(&model[offset], chunk.values().data(), count * sizeof(float));
     offset += count;

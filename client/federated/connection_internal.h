@@ -37,7 +37,8 @@ class Connection {
   absl::Status Sleep(absl::Duration time) const;
 
   // Returns the model's version.
-  absl::StatusOr<uint64_t> FetchModel(std::vector<float>& model);
+  absl::StatusOr<uint64_t> FetchModel(std::vector<float>& model,
+                                      std::string* layout = nullptr);
 
  private:
   Connection() = default;

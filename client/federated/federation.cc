@@ -100,7 +100,6 @@ Result<FederationReport> Federation::Describe(uint64_t known_version) const {
   report.version = status.version();
   report.state = status.state();
   report.settings = status.definition().settings();
-  report.layout = status.definition().layout();
   report.rounds = status.rounds();
   report.aborted = status.aborted();
   report.sites = status.sites();
@@ -112,9 +111,10 @@ Result<FederationReport> Federation::Describe(uint64_t known_version) const {
   return report;
 }
 
-Result<std::vector<float>> Federation::FetchModel() const {
+Result<std::vector<float>> Federation::FetchModel(std::string* layout) const {
   std::vector<float> model;
-  PARAMO_RETURN_IF_ERROR(PublicStatus(connection_->FetchModel(model).status()));
+  PARAMO_RETURN_IF_ERROR(
+      PublicStatus(connection_->FetchModel(model, layout).status()));
   return model;
 }
 

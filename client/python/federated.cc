@@ -53,8 +53,8 @@ py::tuple ReportTuple(const FederationReport& r) {
     history.append(py::make_tuple(one.round, one.sampled, one.accepted,
                                   one.error, metrics));
   }
-  return py::make_tuple(r.version, r.layout, r.state, r.rounds, r.aborted,
-                        r.sites, r.epsilon, r.rejected, history);
+  return py::make_tuple(r.version, r.state, r.rounds, r.aborted, r.sites,
+                        r.epsilon, r.rejected, history);
 }
 
 void BindFederation(py::module_& module) {
@@ -77,8 +77,10 @@ void BindFederation(py::module_& module) {
            })
       .def("model",
            [](Federation& self) {
-             return ModelBytes(ValueOrRaise(
-                 Interruptibly([&] { return self.FetchModel(); })));
+             std::string layout;
+             const auto model = ValueOrRaise(
+                 Interruptibly([&] { return self.FetchModel(&layout); }));
+             return py::make_tuple(layout, ModelBytes(model));
            })
       .def("delete", [](Federation& self) {
         RaiseUnlessOk(Interruptibly([&] { return self.Delete(); }));

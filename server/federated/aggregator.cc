@@ -165,6 +165,7 @@ Outcome Aggregator::Fetch(const v1::FetchModelRequest& request,
   const size_t offset = std::min<size_t>(request.offset(), parameters);
   reply.set_version(state_.version());
   reply.set_parameters(parameters);
+  if (request.with_layout()) reply.set_layout(definition().layout());
   reply.mutable_values()->assign(
       reinterpret_cast<const char*>(state_.values.data() + offset),
       std::min(kChunkValues, parameters - offset) * sizeof(float));

@@ -55,7 +55,6 @@ struct FederationReport {
   uint64_t version = 0;  // changes when a round or an evaluation ends
   std::string state;     // "waiting", "running", "done" or "budget_spent"
   std::string settings;
-  std::string layout;
   uint64_t rounds = 0;  // applied
   uint64_t aborted = 0;
   uint32_t sites = 0;                        // connected
@@ -85,7 +84,7 @@ class Federation {
 
   // If `known_version` is current, waits up to 5 s for a change.
   Result<FederationReport> Describe(uint64_t known_version = 0) const;
-  Result<std::vector<float>> FetchModel() const;
+  Result<std::vector<float>> FetchModel(std::string* layout = nullptr) const;
   // Deletes the model and stops the sites. The spent privacy budget stays.
   Status Delete() const;
 

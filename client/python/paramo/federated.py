@@ -15,9 +15,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from paramo import _core
-from paramo.cluster import _milliseconds, _note_connection
+from paramo.cluster import _note_connection
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.federated_model import Floats, SharedModel, assign, unflatten
+from paramo.group import _milliseconds
 from paramo.local import LocalCluster
 from paramo.partitions import dirichlet_partition, shard_partition
 
@@ -151,7 +152,7 @@ class Federation:
         """Yields a report now, after rounds and at least every 5 s, to the end."""
         version = 0
         while True:
-            version, _, *fields, history = self._core.describe(version)
+            version, *fields, history = self._core.describe(version)
             report = Report._make([*fields, [
                 RoundReport._make([*counts, {
                     name: Metric(*values) for name, values in metrics.items()}])
@@ -172,8 +173,8 @@ class Federation:
 
     def weights(self) -> dict[str, Floats]:
         """Returns the global model's tensors by name."""
-        values = np.frombuffer(self._core.model(), np.float32).copy()
-        return unflatten(self._core.describe(0)[1], values)
+        layout, values = self._core.model()
+        return unflatten(layout, np.frombuffer(values, np.float32).copy())
 
     def load(self, model: Any) -> None:
         """Copies the global tensors into `model`, or raises InvalidArgument."""
