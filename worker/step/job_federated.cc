@@ -62,6 +62,7 @@ void ReadFederated(YamlMap& map, JobFile& job) {
     ReadSimulation(part, out.sites, out.simulation);
   });
   job.workers = 1;
+  job.epochs = out.epochs;
   job.global_batch = out.batch;
 }
 
