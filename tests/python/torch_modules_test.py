@@ -145,6 +145,37 @@ def test_bags_warn_of_a_frozen_parent_and_can_be_frozen(cluster, name):
     assert not bags.tables[name].pull([0, 1, 3]).any()
 
 
+def test_state_dict_warns_of_a_table_over_the_limit(cluster, name, monkeypatch):
+    bags = remote.EmbeddingBags(cluster, {name: 2})
+    bags({name: IDS})[name].sum().backward()
+    monkeypatch.setattr("paramo.torch.checkpoint._INLINE_BYTES_MAX", 23)
+    with warns("pass snapshots=URL"):
+        assert not bags.state_dict()
+
+
+def freeze_in_a_loop(model):
+    for parameter in list(model.parameters()):
+        parameter.requires_grad = False
+
+
+def freeze_all_but_the_head(model):
+    model.requires_grad_(False)
+    model[1].requires_grad_(True)
+
+
+@pytest.mark.filterwarnings("error::paramo.torch.DifferenceWarning")
+@pytest.mark.parametrize("freeze", [freeze_in_a_loop, freeze_all_but_the_head])
+def test_bags_warn_of_a_freeze_that_leaves_no_trace(cluster, name, freeze):
+    bags = remote.EmbeddingBags(cluster, {name: 2})
+    model = nn.ModuleList([nn.ModuleList([bags]), nn.Linear(2, 1)])
+    optim.SGD(p for p in model.parameters() if p.requires_grad)
+    model.zero_grad()
+    bags({name: IDS})[name].sum().backward()
+    freeze(model)
+    with warns("freezing a parent"):
+        bags({name: IDS})[name].sum().backward()
+
+
 @pytest.mark.parametrize("affine", [True, False])
 def test_workers_are_warned_and_can_broadcast(address, name, affine):
     def work(rank):

@@ -14,9 +14,10 @@ from paramo.cluster import Cluster
 from paramo.futures import Future
 from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
+from paramo.torch import freezing
 from paramo.torch.messages import invalid, warn
 from paramo.torch.module import Gradients, Lookup, TableModule
-from paramo.torch.registry import live_modules, registry
+from paramo.torch.registry import registry
 from paramo.torch.rows import Rows, digest, find_table, table_name
 from paramo.torch.translate import array, key_array
 
@@ -70,6 +71,7 @@ class EmbeddingBags(TableModule):
             raise invalid(f"mode is {mode!r}", 'use "sum" or "mean"')
         self._check_zeros = init is None
         self._check_parents = True
+        self._maybe_frozen = self._confirmed = False
         self.mode = mode
         self.scaler = scaler
         self.skipped = 0
@@ -145,10 +147,15 @@ class EmbeddingBags(TableModule):
             for name, count in rows.items()})
 
     def requires_grad_(self, requires_grad: bool = True) -> EmbeddingBags:
-        self._check_parents = False
+        self._confirmed = True
         for rows in self._rows.values():
             rows.gradient.handle.requires_grad_(requires_grad)
         return self
+
+    def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        if not self._parameters:
+            self._maybe_frozen |= freezing.caller_sets_requires_grad()
+        yield from super().named_modules(*args, **kwargs)
 
     def extra_repr(self) -> str:
         return ", ".join(f"{name[:-1]}={rows.dim}"
@@ -168,10 +175,9 @@ class EmbeddingBags(TableModule):
 
     def _warn_of_frozen_parent(self) -> None:
         check, self._check_parents = self._check_parents, False
-        if check and any(
-                not parameter.requires_grad for parent in live_modules()
-                if self in parent._modules.values()
-                for parameter in parent.parameters()):
+        if not self._confirmed and (self._maybe_frozen or (
+                check and freezing.has_frozen_sibling(self))):
+            self._confirmed = True
             warn("freezing a parent module does not freeze EmbeddingBags; call "
                  "its own requires_grad_(False), or requires_grad_(True) to "
                  "confirm that it trains")
