@@ -13,23 +13,27 @@ from pathlib import Path
 # The first line of a finding. Source excerpts and notes follow it.
 FINDING = re.compile(r"^(?=.+?:\d+:\d+: (?:warning|error): )", re.MULTILINE)
 
+# Relative paths of the files that are parsed together.
+Unit = tuple[str, ...]
+
 
 class Tidy:
     """Checks files of the checkout in the working directory."""
 
     def __init__(self, build: Path, cache: Path) -> None:
         self._cache = cache
-        self._flags = read_flags(build)
+        self._units = read_units(build)
         self._version = subprocess.check_output(["clang-tidy", "--version"])
         cache.mkdir(parents=True, exist_ok=True)
 
     def check(self, files: list[str]) -> bool:
         """Prints the findings located in `files`. True if there are none."""
-        units = [name for name in files if name.endswith(".cc")]
+        units = self._group({name for name in files if name.endswith(".cc")})
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
             inputs = list(pool.map(self._inputs, units))
             # A header is parsed alone only if none of the sources includes it.
-            headers = sorted(set(files).difference(units, *inputs))
+            headers = [(name,) for name in
+                       sorted(set(files).difference(*units, *inputs))]
             inputs += pool.map(self._inputs, headers)
             results = list(pool.map(self._run, units + headers, inputs))
         findings = {
@@ -42,21 +46,33 @@ class Tidy:
             print(finding)
         return not findings
 
-    def _flags_of(self, name: str) -> list[str]:
-        """Headers and unity-build sources take the nearest file's flags."""
-        return self._flags[max(self._flags, key=lambda other: (
-            os.path.commonprefix([name, other]), -len(other)))]
+    def _group(self, left: set[str]) -> list[Unit]:
+        """Groups sources as the build does, to parse their headers once."""
+        units = []
+        for unit in self._units:
+            if wanted := tuple(name for name in unit if name in left):
+                units.append(wanted)
+                left = left.difference(wanted)
+        return units + [(name,) for name in sorted(left)]
 
-    def _inputs(self, name: str) -> list[str]:
-        """Returns the file and all it includes; nothing if that fails."""
-        rule = subprocess.run(["c++", "-M", *self._flags_of(name), name],
+    def _flags_of(self, unit: Unit) -> list[str]:
+        """A file that the build does not compile takes the nearest flags."""
+        nearest = max(self._units, key=lambda other: max(
+            (os.path.commonprefix([unit[0], name]), -len(name))
+            for name in other))
+        return self._units[nearest] + [f"-include{name}" for name in unit[:-1]]
+
+    def _inputs(self, unit: Unit) -> list[str]:
+        """Returns the files and all they include; nothing if that fails."""
+        rule = subprocess.run(["c++", "-M", *self._flags_of(unit), unit[-1]],
                               capture_output=True, text=True).stdout
         return [os.path.normpath(path)
                 for path in shlex.split(rule.replace("\\\n", " "))[1:]]
 
-    def _run(self, name: str, inputs: list[str]) -> tuple[bool, str]:
+    def _run(self, unit: Unit, inputs: list[str]) -> tuple[bool, str]:
         """Returns whether clang-tidy could parse the file, and its output."""
-        command = ["clang-tidy", "--quiet", name, "--", *self._flags_of(name)]
+        command = ["clang-tidy", "--quiet", unit[-1], "--",
+                   *self._flags_of(unit)]
         key = hashlib.sha256(self._version)
         key.update(shlex.join(command).replace(os.getcwd(), "").encode())
         for path in [".clang-tidy", *inputs]:
@@ -74,8 +90,8 @@ class Tidy:
         return True, output
 
 
-def read_flags(build: Path) -> dict[str, list[str]]:
-    """Returns the flags that affect parsing, by relative source path."""
+def read_units(build: Path) -> dict[Unit, list[str]]:
+    """Returns the flags that affect parsing, by translation unit."""
     source = re.findall(r"CMAKE_HOME_DIRECTORY:INTERNAL=(.*)",
                         (build / "CMakeCache.txt").read_text())[0]
     flags = {}
@@ -87,8 +103,10 @@ def read_flags(build: Path) -> dict[str, list[str]]:
                 kept.append(flag.replace(source, ".", 1))
             elif flag.startswith(("-D", "-I", "-isystem", "-std=", "-m")):
                 kept.append(flag)
-        name = entry["file"].removeprefix(f"{build}/")
-        flags[name.removeprefix(f"{source}/")] = kept
+        names = [entry["file"]]
+        if "/Unity/" in entry["file"]:
+            names = re.findall('#include "(.*)"', Path(names[0]).read_text())
+        flags[tuple(name.removeprefix(f"{source}/") for name in names)] = kept
     return flags
 
 

@@ -10,7 +10,7 @@ set(PARAMO_UNITY_GROUP_SIZE 8)
 # Relies on the code style: namespace-scope definitions start in column 1.
 function(_paramo_defined_names source result)
   file(READ ${source} text)
-  string(REGEX REPLACE "\n(namespace|template|using [a-z]*::)[^\n]*" "" text "${text}")
+  string(REGEX REPLACE "\n(namespace|template|using [a-z]*::)[^\n]*" "" text "\n${text}")
   string(REGEX REPLACE "\\[|\\]|;|\\(| =| ?{| : | final" "@" text "${text}")
   string(REGEX MATCHALL "\n[A-Za-z][^@\n]*@" lines "${text}")
   string(REGEX MATCHALL " [A-Za-z_0-9]+@" names "${lines}")

@@ -100,6 +100,20 @@ def test_tidy_reports_on_new_headers_only_and_notices_edits(repository):
     assert "clang-tidy failed" in lint().stdout
 
 
+def test_grouped_sources_build_and_are_all_linted(repository):
+    for name, helper in ("a", "Same"), ("b", "Same"), ("c", "Other"):
+        write(f"{name}.cc",
+              f"static double {helper}(int n) {{ return 1.0 * (n / 2); }}\n")
+    write("CMakeLists.txt", "cmake_minimum_required(VERSION 3.22)\n"
+          f"project(p CXX)\ninclude({SOURCE}/deploy/cmake/paramo_unity.cmake)\n"
+          "add_library(p a.cc b.cc c.cc)\n_paramo_unity(p)\n")
+    run("cmake", "-Bbuild", "-GNinja",
+        "-DCMAKE_EXPORT_COMPILE_COMMANDS=ON").check_returncode()
+    built = run("ninja", "-Cbuild")
+    assert (built.returncode, built.stdout.count("Building")) == (0, 2)
+    assert lint().stdout.count("[bugprone-integer-division]") == 3
+
+
 def test_missing_history_fails_only_under_ci(repository):
     git("tag", "--delete", "release")
     assert lint(CI="").returncode == 0
