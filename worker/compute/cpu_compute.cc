@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <vector>
 
 #include "worker/compute/compute.h"
 
@@ -89,7 +90,15 @@ class CpuCompute final : public Compute {
 
 std::unique_ptr<Compute> MakeCpuCompute() {
   openblas_set_num_threads(1);
-  return std::make_unique<CpuCompute>();
+  auto compute = std::make_unique<CpuCompute>();
+  // OpenBLAS maps its buffer at the first large product and retries forever if
+  // that fails. Map it before the model uses up a memory limit.
+  constexpr size_t kSide = 128;
+  const std::vector<float> zeros(kSide * kSide);
+  std::vector<float> product(zeros.size());
+  compute->Gemm(Transpose::kNo, Transpose::kNo, kSide, kSide, kSide,
+                zeros.data(), zeros.data(), product.data());
+  return compute;
 }
 
 }  // namespace paramo
