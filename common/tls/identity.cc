@@ -76,6 +76,13 @@ absl::string_view Identity::scope() const {
 }
 
 absl::Status Identity::CheckName(absl::string_view resource) const {
+  // These tables hold the updates of individual sites.
+  if (absl::StartsWith(resource, kNodeTablePrefix) &&
+      ((role & ~(kNode | kAdmin)) != 0 || !prefix.empty())) {
+    return absl::PermissionDeniedError(
+        absl::StrCat(ToString(), " may not use names that start with `",
+                     kNodeTablePrefix, "`, which are reserved"));
+  }
   if (absl::StartsWith(resource, scope())) return absl::OkStatus();
   return absl::PermissionDeniedError(
       absl::StrCat(ToString(), " may use only names that start with `", scope(),

@@ -15,6 +15,9 @@
 #include "server/coordinator/changes.h"
 
 namespace paramo {
+namespace v1 {
+class RegisterServerRequest;
+}
 
 // A request refers to a session, or else names a table, job or group.
 // Errors: PERMISSION_DENIED
@@ -32,6 +35,12 @@ absl::Status CheckRequestScope(const tls::Identity& caller,
   } else {
     return absl::OkStatus();
   }
+}
+
+// The name in a registration is the server's own.
+inline absl::Status CheckRequestScope(const tls::Identity&,
+                                      const v1::RegisterServerRequest&) {
+  return absl::OkStatus();
 }
 
 // Removes the tables or jobs that are outside the caller's prefix.

@@ -16,7 +16,7 @@ absl::Status CheckOneSection(const tls::Identity& caller,
   }
   // A section without keys touches no row. Clients send one to end a step, and
   // to use up the sequence number of a denied push.
-  if (caller.scope().empty() || (section.keys.size == 0 && !section.list)) {
+  if (section.keys.size == 0 && !section.list) {
     return absl::OkStatus();
   }
   if (const TableConfig* table = view.FindTable(header.table)) {
