@@ -1,0 +1,56 @@
+# Both Paramo images. Build from the repository root (docs/kubernetes.md):
+#
+#   docker build -f deploy/docker/Dockerfile -t paramo:0.2.0 .
+#   docker build -f deploy/docker/Dockerfile -t paramo:0.2.0-cuda --target cuda \
+#       --build-arg BASE=nvidia/cuda:13.0.1-devel-ubuntu24.04 .
+
+# The image that compiles the programs and provides their libraries.
+ARG BASE=debian:12-slim
+# `compiled`, or `prebuilt` to use what make-rootfs wrote to build/rootfs.
+ARG ROOTFS=compiled
+
+FROM ${BASE} AS toolchain
+COPY deploy/packages.txt /tmp/
+RUN apt-get update && \
+    DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        busybox ca-certificates \
+        $(sed '/^# Tests and the demo/,$d; s/#.*//' /tmp/packages.txt)
+
+FROM toolchain AS compiled
+WORKDIR /src
+COPY . .
+# Each compiler needs up to 1.5 GiB.
+ARG JOBS=4
+RUN --mount=type=cache,target=/root/.cache/ccache \
+    cmake --preset dist -DPARAMO_CUDA=$(command -v nvcc >/dev/null && echo ON || echo OFF) && \
+    cmake --build build/dist -j "$JOBS" && \
+    cmake --install build/dist --prefix /programs --component runtime && \
+    cmake --install build/dist --prefix /programs --component cuda && \
+    deploy/docker/make-rootfs /rootfs $(find /programs -type f)
+
+FROM scratch AS prebuilt
+COPY build/rootfs /rootfs
+
+FROM ${ROOTFS} AS rootfs
+
+FROM scratch AS runtime
+COPY --from=rootfs /rootfs /
+# A new Docker volume inherits the owner of its mount point.
+RUN ["/usr/bin/sh", "-c", "chmod 1777 /tmp /var/tmp && chown paramo:paramo /var/lib/paramo"]
+LABEL org.opencontainers.image.title=Paramo
+ENV PATH=/usr/bin
+USER 65532:65532
+WORKDIR /tmp
+
+# The container runtime adds the driver; some clusters mount it in
+# /usr/local/nvidia.
+FROM runtime AS cuda
+RUN test -f /usr/bin/libparamo_cuda.so || \
+    { echo "the cuda target needs a BASE with the CUDA toolkit" >&2; exit 1; }
+ENV NVIDIA_DRIVER_CAPABILITIES=compute,utility \
+    LD_LIBRARY_PATH=/usr/local/nvidia/lib64 \
+    PARAMO_DEVICE=cuda
+CMD ["paramo-worker", "--help"]
+
+FROM runtime AS cpu
+CMD ["paramo", "--help"]

@@ -1,0 +1,34 @@
+{{/* The prefix of all object names. */}}
+{{- define "paramo.name" -}}
+{{ .Release.Name }}{{ if not (contains "paramo" .Release.Name) }}-paramo{{ end }}
+{{- end }}
+
+{{/* Takes (list $ COMPONENT). An empty component selects the whole release. */}}
+{{- define "paramo.selector" -}}
+app.kubernetes.io/name: paramo
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+{{- with last . }}
+app.kubernetes.io/component: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes (list $ SUFFIX). It ends with the labels, so callers can add more. */}}
+{{- define "paramo.metadata" -}}
+{{- $ := first . -}}
+name: {{ include "paramo.name" $ }}{{ with last . }}-{{ . }}{{ end }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  {{- include "paramo.selector" (list $ "") | nindent 2 }}
+  app.kubernetes.io/version: {{ $.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ $.Release.Service }}
+{{- end }}
+
+{{- define "paramo.address" -}}
+{{- range $i := until (int .Values.coordinator.replicas) -}}
+{{ if $i }},{{ end }}{{ include "paramo.name" $ }}-coordinator-{{ $i }}.{{ $.Release.Namespace }}.svc:7700
+{{- end }}
+{{- end }}
+
+{{- define "paramo.snapshotStore" -}}
+{{ if .Values.snapshots.claim }}/snapshots{{ else }}{{ .Values.snapshots.url }}{{ end }}
+{{- end }}

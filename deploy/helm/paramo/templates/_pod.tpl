@@ -1,0 +1,136 @@
+{{/* Parts that all pods share. Each takes (list $ COMPONENT). */}}
+
+{{- define "paramo.podMetadata" -}}
+{{- $values := get (first .).Values (last .) -}}
+labels:
+  {{- merge (include "paramo.selector" . | fromYaml) ($values.podLabels | default dict) | toYaml | nindent 2 }}
+{{- with $values.podAnnotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* It ends with the volumes, so callers can add more. */}}
+{{- define "paramo.pod" -}}
+{{- $ := first . }}
+{{- $component := last . }}
+{{- $values := get $.Values $component -}}
+automountServiceAccountToken: false
+{{- /* Service links would define PARAMO_* variables, which are settings. */}}
+enableServiceLinks: false
+securityContext: {{- toYaml $.Values.podSecurityContext | nindent 2 }}
+{{- with $.Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with pick $values "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" "serviceAccountName" }}
+{{ toYaml . }}
+{{- end }}
+{{- if or $values.nodeAffinity $values.antiAffinity }}
+affinity:
+  {{- with $values.nodeAffinity }}
+  nodeAffinity: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
+{{- if $values.antiAffinity }}
+  {{- $peers := dict "matchLabels" (include "paramo.selector" . | fromYaml) }}
+  {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $peers }}
+  podAntiAffinity:
+    {{- if eq $values.antiAffinity "required" }}
+    requiredDuringSchedulingIgnoredDuringExecution: {{- list $term | toYaml | nindent 6 }}
+    {{- else }}
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm: {{- toYaml $term | nindent 10 }}
+    {{- end }}
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector: {{- toYaml $peers | nindent 6 }}
+{{- end }}
+volumes:
+  - {name: tmp, emptyDir: {}}
+  {{- if $.Values.tls.enabled }}
+  {{- $roles := dict "server" "node" "coordinator" "node" "worker" "trainer" "admin" "admin" }}
+  - name: tls
+    secret:
+      secretName: {{ include "paramo.name" $ }}-tls-{{ get $roles $component }}
+      defaultMode: 0440
+  {{- end }}
+  {{- if and $.Values.snapshots.claim (ne $component "worker") }}
+  - name: snapshots
+    persistentVolumeClaim: {claimName: {{ quote $.Values.snapshots.claim }}}
+  {{- end }}
+  {{- with $values.volumes }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
+
+{{/* It ends with the volume mounts, so callers can add more. */}}
+{{- define "paramo.container" -}}
+{{- $ := first . }}
+{{- $component := last . }}
+{{- $values := get $.Values $component }}
+{{- $image := printf "%s:%s" $.Values.image.repository ($.Values.image.tag | default $.Chart.AppVersion) }}
+{{- $resources := deepCopy ($values.resources | default dict) }}
+{{- with $values.gpus }}
+  {{- $image = print $image "-cuda" }}
+  {{- $resources = merge $resources (dict "limits" (dict "nvidia.com/gpu" .)) }}
+{{- end -}}
+image: {{ $values.image | default $image | quote }}
+imagePullPolicy: {{ $.Values.image.pullPolicy }}
+resources: {{- toYaml $resources | nindent 2 }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- if and $.Values.snapshots.credentialsSecret (ne $component "worker") }}
+envFrom:
+  - secretRef: {name: {{ quote $.Values.snapshots.credentialsSecret }}}
+{{- end }}
+env:
+  - name: POD_NAME
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  - name: POD_IP
+    valueFrom: {fieldRef: {fieldPath: status.podIP}}
+  {{- if eq $component "coordinator" }}
+  {{- /* A reference, so that scaling the servers restarts no coordinator. */}}
+  - name: PARAMO_SERVERS
+    valueFrom: {configMapKeyRef: {name: {{ include "paramo.name" $ }}, key: servers}}
+  {{- else }}
+  - name: PARAMO_ADDRESS
+    value: {{ include "paramo.address" $ }}
+  {{- end }}
+  {{- with $values.zoneFrom }}
+  - name: PARAMO_ZONE
+    valueFrom:
+      fieldRef:
+        fieldPath: {{ eq . "node" | ternary "spec.nodeName" "metadata.labels['topology.kubernetes.io/zone']" }}
+  {{- end }}
+  {{- if $.Values.tls.enabled }}
+  - {name: PARAMO_TLS_DIR, value: /etc/paramo/tls}
+  {{- else if ne $component "admin" }}
+  - {name: PARAMO_INSECURE_LISTEN, value: "true"}
+  {{- end }}
+  {{- with $values.env }}{{ toYaml . | nindent 2 }}{{ end }}
+volumeMounts:
+  - {name: tmp, mountPath: /tmp}
+  - {name: tmp, mountPath: /var/tmp}
+  {{- if $.Values.tls.enabled }}
+  - {name: tls, mountPath: /etc/paramo/tls, readOnly: true}
+  {{- end }}
+  {{- if and $.Values.snapshots.claim (ne $component "worker") }}
+  - {name: snapshots, mountPath: /snapshots}
+  {{- end }}
+  {{- with $values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
+
+{{/* Takes (list CHART_FLAGS USER_FLAGS). The user's flags take precedence. */}}
+{{- define "paramo.args" -}}
+args:
+  {{- range $flag, $value := mergeOverwrite (first .) (last . | default dict) }}
+  {{- /* toJson prints large numbers without an exponent. */}}
+  - {{ printf "--%s=%s" $flag (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,25 @@
+{{- if .Values.monitoring.enabled }}
+{{- $job := printf "paramo/%s/%s/" .Release.Namespace .Release.Name -}}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata: {{- include "paramo.metadata" (list . "") | nindent 2 }}
+    {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  selector:
+    matchLabels: {{- include "paramo.selector" (list . "") | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings:
+        # The alert rules expect job names that start with "paramo".
+        - sourceLabels: [__meta_kubernetes_pod_container_name]
+          targetLabel: job
+          replacement: {{ $job }}$1
+        - sourceLabels: [__meta_kubernetes_pod_name]
+          targetLabel: instance
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata: {{- include "paramo.metadata" (list . "") | nindent 2 }}
+    {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec: {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+{{- end }}

@@ -1,0 +1,34 @@
+{{- /* Rules that span several values. values.schema.json has the others. */}}
+{{- $name := include "paramo.name" . }}
+{{- /* A StatefulSet's name has at most 52 characters; "-coordinator" takes 12. */}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
+  {{- fail (printf "choose another release name: %q must start with a letter, and have no dots and at most 40 characters" $name) }}
+{{- end }}
+{{- with .Values }}
+{{- if gt (int .replicationFactor) (int .server.replicas) }}
+  {{- fail "replicationFactor must not exceed server.replicas" }}
+{{- end }}
+{{- if and (gt (int .coordinator.replicas) 1) (not .coordinator.etcd.endpoints) }}
+  {{- fail "several coordinators need coordinator.etcd.endpoints" }}
+{{- end }}
+{{- if ne (empty .coordinator.etcd.user) (empty .coordinator.etcd.passwordSecret) }}
+  {{- fail "set coordinator.etcd.user and coordinator.etcd.passwordSecret together" }}
+{{- end }}
+{{- if and .coordinator.etcd.clientSecret (not .coordinator.etcd.caSecret) }}
+  {{- fail "coordinator.etcd.clientSecret needs coordinator.etcd.caSecret" }}
+{{- end }}
+{{- if and .snapshots.url .snapshots.claim }}
+  {{- fail "set only one of snapshots.url and snapshots.claim" }}
+{{- end }}
+{{- if and .tls.enabled (eq .tls.source "cert-manager") (not .tls.issuerRef.name) }}
+  {{- fail "tls.source cert-manager needs tls.issuerRef.name" }}
+{{- end }}
+{{- if and .monitoring.enabled .networkPolicy.enabled (not .networkPolicy.metrics) }}
+  {{- fail "the NetworkPolicy would block Prometheus; list it in networkPolicy.metrics" }}
+{{- end }}
+{{- end }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
+  {{- if and .data.shards (ne .data.shards (toString $.Values.shards)) }}
+    {{- fail (printf "shards cannot change from %s; restore a snapshot into a new release" .data.shards) }}
+  {{- end }}
+{{- end }}

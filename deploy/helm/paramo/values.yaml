@@ -1,0 +1,106 @@
+# See docs/kubernetes.md.
+#
+# `server`, `coordinator`, `worker` and `admin` also accept these Kubernetes
+# fields: env, volumes, volumeMounts, nodeSelector, nodeAffinity, tolerations,
+# priorityClassName, runtimeClassName, serviceAccountName, podLabels and
+# podAnnotations. `flags` maps a program's flags, without dashes, to values.
+
+image:
+  repository: paramo
+  tag: ""  # Defaults to the chart's appVersion.
+  pullPolicy: IfNotPresent
+  pullSecrets: []  # Names of Secrets.
+
+shards: 64  # A power of two. It cannot change after installation.
+replicationFactor: 2  # Copies of each shard.
+
+server:
+  replicas: 3  # Drain the highest ordinals before you lower this.
+  storage:
+    size: 20Gi
+    className: ""  # Empty selects the default StorageClass.
+  # A server sizes its buffers and row cache from the memory limit.
+  resources:
+    requests: {cpu: 500m}
+    limits: {memory: 2Gi}
+  antiAffinity: preferred  # `required` never puts two servers on one node.
+  zoneFrom: zone  # Copies of a shard avoid sharing a `zone` or a `node`.
+  startupSeconds: 3600  # Time allowed for reading the data directory.
+  terminationGracePeriodSeconds: 600  # Covers the handover and the last flush.
+  flags:
+    # An upgrade restarts the coordinator at the same time as the first server,
+    # which waits a fifth of this time for it.
+    handover-timeout: 5m
+    register-timeout: 24h
+
+coordinator:
+  replicas: 1  # More than one needs etcd.
+  storage:  # Unused with etcd.
+    size: 1Gi
+    className: ""
+  etcd:
+    endpoints: []  # HOST:PORT of each member.
+    caSecret: ""  # A Secret with ca.crt. It enables TLS.
+    clientSecret: ""  # A Secret with tls.crt and tls.key.
+    user: ""
+    passwordSecret: ""  # A Secret with the key `password`.
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  antiAffinity: preferred
+  flags:
+    failure-timeout: 2s
+    restart-grace: 5m
+
+# The pod for `kubectl exec`. It also applies the snapshot schedule.
+admin:
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+
+worker:
+  job: {}  # The contents of a job file. If set, a Job trains it.
+  gpus: 0  # Per worker.
+  image: ""  # Defaults to the main image, with the tag suffix -cuda for GPUs.
+  backoffLimit: 20  # Failed pods before the Job fails.
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+  flags: {}
+
+tls:
+  enabled: true
+  # Who creates the Secrets NAME-tls-ROLE: `helm`, `cert-manager` or `external`.
+  source: helm
+  days: 1095  # Validity of the certificates.
+  issuerRef: {}  # For cert-manager, such as {name: paramo-ca, kind: Issuer}.
+
+# Setting either `url` or `claim` enables the schedule.
+snapshots:
+  url: ""  # s3://BUCKET/PREFIX
+  credentialsSecret: ""  # A Secret whose keys are AWS_* variables.
+  claim: ""  # A ReadWriteMany PersistentVolumeClaim, mounted at /snapshots.
+  every: 1h  # A duration, `adaptive` or `never`.
+  keep: 24
+
+dashboard:
+  # A Secret with the key `password`. Without it, the dashboard is reachable
+  # only through `kubectl port-forward`.
+  passwordSecret: ""
+
+networkPolicy:
+  enabled: true
+  # Lists of NetworkPolicy peers that may connect.
+  clients: []  # In addition to this namespace's pods labelled NAME-client=true.
+  metrics: []
+  dashboard: []
+
+# A PodMonitor and alert rules for the Prometheus Operator.
+monitoring:
+  enabled: false
+  labels: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
