@@ -9,6 +9,7 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/hash/crc32c.h"
+#include "common/wire/checksum.h"
 #include "common/wire/layout.h"
 
 namespace paramo {
@@ -206,9 +207,12 @@ absl::Status DecodeRecords(wire::Cursor& cursor, const Rope& bytes,
     SentRecord sent;
     sent.level = static_cast<Durability>(record.level);
     sent.record.header = record.header;
+    const uint32_t payload_crc =
+        wire::CrcOfRange(bytes, {cursor.offset(), record.header.length}, 0);
     sent.record.payload = TakeRope(cursor, bytes, record.header.length, owner);
-    if (!bugs.frame_unchecked &&
-        !CheckRecord(record.header, sent.record.payload.pieces())) {
+    RecordHeader expected = record.header;
+    SealRecord(expected, sent.record.payload.pieces(), payload_crc);
+    if (!bugs.frame_unchecked && expected.crc32c != record.header.crc32c) {
       return absl::DataLossError("peer message: crc32c of a record");
     }
     message.records.push_back(std::move(sent));
@@ -220,6 +224,26 @@ absl::Status DecodeRecords(wire::Cursor& cursor, const Rope& bytes,
 }
 
 }  // namespace
+
+bool MergeAppends(PeerMessage& message, PeerMessage& next) {
+  constexpr size_t kMergedRecordsMax = 64;
+  if (message.records.empty() || next.records.empty() || message.flags != 0 ||
+      next.flags != 0 || message.shard != next.shard ||
+      message.history != next.history || message.epoch != next.epoch ||
+      message.term != next.term ||
+      message.position + message.records.size() != next.position ||
+      message.records.size() + next.records.size() > kMergedRecordsMax) {
+    return false;
+  }
+  size_t bytes = 0;
+  for (const SentRecord& sent : message.records) bytes += sent.record.bytes();
+  for (const SentRecord& sent : next.records) bytes += sent.record.bytes();
+  if (bytes > kPeerAppendBytes) return false;
+  message.committed = next.committed;
+  std::move(next.records.begin(), next.records.end(),
+            std::back_inserter(message.records));
+  return true;
+}
 
 Rope EncodePeerMessages(absl::Span<const PeerMessage> messages) {
   PARAMO_CHECK(messages.size() <= kPeerMessagesMax);
@@ -246,8 +270,9 @@ Rope EncodePeerMessages(absl::Span<const PeerMessage> messages) {
 }
 
 absl::StatusOr<std::vector<PeerMessage>> DecodePeerMessages(
-    const Rope& bytes, const SeededBugs& bugs) {
+    const Rope& bytes, const SeededBugs& bugs, size_t offset) {
   wire::Cursor cursor(bytes);
+  if (!cursor.Skip(offset)) return Malformed("cut short");
   WireStart start;
   if (!cursor.Take(sizeof(start), &start)) return Malformed("cut short");
   if (start.version != kVersion) return Malformed("unknown version");

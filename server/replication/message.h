@@ -76,17 +76,21 @@ struct PeerMessage {
 // What a wire message with one record has beside the record's payload.
 inline constexpr size_t kPeerMessageOverheadBytes = 4 + 88 + 52;
 
+// Moves the records of `next` into `message`, if both are small appends of one
+// term and `next` continues it. Otherwise returns false and changes nothing.
+bool MergeAppends(PeerMessage& message, PeerMessage& next);
+
 // The bytes of one wire message; they share ownership of the payloads.
 // At most kPeerMessagesMax messages of kPeerRecordsMax records.
 Rope EncodePeerMessages(absl::Span<const PeerMessage> messages);
 
-// The payloads share ownership of `bytes`.
+// Decodes `bytes` from `offset` on. The payloads share ownership of `bytes`.
 //
 // Errors: INVALID_ARGUMENT  not such a message, cut short, or bytes left over
 //         DATA_LOSS         a crc32c is wrong
-// Cost:   one pass over all bytes for their crc32c; memory in proportion to
-//         the bytes that are there, whatever they claim.
+// Cost:   one pass over all bytes for their crc32c, unless the rope has sums;
+//         memory in proportion to the bytes that are there, whatever they claim.
 absl::StatusOr<std::vector<PeerMessage>> DecodePeerMessages(
-    const Rope& bytes, const SeededBugs& bugs = {});
+    const Rope& bytes, const SeededBugs& bugs = {}, size_t offset = 0);
 
 }  // namespace paramo

@@ -78,6 +78,8 @@ class ReplicaListener {
   // newer than the record (rule 4.5). Such a replica is not compared and does
   // not join.
   virtual std::optional<uint64_t> Checksum() = 0;
+  // Called for every acknowledgement, so it should avoid computing the sum.
+  virtual bool HasChecksum() { return Checksum().has_value(); }
   // Divergence or damage. The replica does nothing any more; it is never
   // repaired silently.
   virtual void OnStopped(const absl::Status& status) = 0;

@@ -181,7 +181,7 @@ void Replica::SendAck(uint8_t flags) {
   message.epoch = leader_.epoch;
   message.term = leader_.term;
   message.flags = flags;
-  if (listener_.Checksum()) message.flags |= PeerMessage::kReady;
+  if (listener_.HasChecksum()) message.flags |= PeerMessage::kReady;
   if (leaving_) message.flags |= PeerMessage::kLeaving;
   acked_ = have();
   message.position = acked_;

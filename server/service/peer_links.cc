@@ -69,13 +69,14 @@ Message WithHead(const uint8_t* head, const uint8_t* end, const Rope& body) {
   return message;
 }
 
-absl::StatusOr<std::vector<PeerMessage>> MessagesIn(
-    const Rope& rope, const wire::ByteRange& range) {
-  Rope::Pieces pieces;
-  rope.AddPieces(range.offset, range.size, pieces);
-  return DecodePeerMessages(Rope(std::move(pieces),
-                                 std::make_shared<const Rope>(rope),
-                                 rope.pinned_bytes()));
+// Merges `message` into its shard's last one, so that the peer acknowledges
+// once. A few messages of other threads' shards may lie between the two.
+bool MergeIntoQueue(std::vector<PeerMessage>& queue, PeerMessage& message) {
+  for (size_t back = 1; back <= std::min<size_t>(queue.size(), 4); ++back) {
+    PeerMessage& queued = queue[queue.size() - back];
+    if (queued.shard == message.shard) return MergeAppends(queued, message);
+  }
+  return false;
 }
 
 }  // namespace
@@ -151,8 +152,12 @@ void PeerLinks::Send(const ReplicaId& to, PeerMessage message) {
     const bool is_ack = message.kind == PeerMessage::Kind::kAck;
     // Every shard has a window of its own; all of them together have this one.
     if (!is_ack && link->queue_bytes + bytes > kClientQueueBytesMax) return;
-    link->queue_bytes += bytes;
-    (is_ack ? link->acks : link->queue).push_back(std::move(message));
+    if (!is_ack && MergeIntoQueue(link->queue, message)) {
+      link->queue_bytes += bytes - BytesOf(PeerMessage());
+    } else {
+      link->queue_bytes += bytes;
+      (is_ack ? link->acks : link->queue).push_back(std::move(message));
+    }
     if (is_ack && link->replying > 0) return;
   }
   if (!Together::Leave(link.get(), [this, link] { Pump(link); })) Pump(link);
@@ -300,7 +305,8 @@ absl::StatusOr<PeerRequestView> ParsePeerRequest(const Rope& rope) {
     rope.Copy(body.offset, body.size, view.checkpoint.data());
     return view;
   }
-  PARAMO_ASSIGN_OR_RETURN(view.messages, MessagesIn(rope, body));
+  PARAMO_ASSIGN_OR_RETURN(view.messages,
+                          DecodePeerMessages(rope, {}, body.offset));
   return view;
 }
 
@@ -329,7 +335,7 @@ absl::StatusOr<std::vector<PeerMessage>> ParsePeerReply(const Rope& rope) {
       cursor.left() != 0) {
     return absl::InvalidArgumentError("not the Reply to a PeerRequest");
   }
-  return MessagesIn(rope, body);
+  return DecodePeerMessages(rope, {}, body.offset);
 }
 
 }  // namespace paramo

@@ -236,6 +236,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void OnServing(Serving serving) override;
   void OnTruncated(Lsn lsn) override;
   std::optional<uint64_t> Checksum() override;
+  bool HasChecksum() override;
   void OnStopped(const absl::Status& status) override;
   void OnVoid() override;
   Lsn NewestChange() override { return tables_.newest_stored(); }

@@ -63,6 +63,11 @@ std::optional<uint64_t> Shard::Checksum() {
   return std::nullopt;
 }
 
+bool Shard::HasChecksum() {
+  if (applied_ < tables_.newest_stored()) return false;
+  return tables_.Checksum().has_value() || Checksum().has_value();
+}
+
 absl::Status Shard::Restore(Stored stored) {
   PARAMO_CHECK(applied_ == 0);
   PARAMO_RETURN_IF_ERROR(ReplaceState(stored.state, std::move(stored.tables)));

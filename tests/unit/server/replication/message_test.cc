@@ -71,6 +71,29 @@ void ExpectSame(const PeerMessage& a, const PeerMessage& b) {
   }
 }
 
+TEST(MergeAppends, MergesOnlyWhatContinuesTheMessage) {
+  PeerMessage whole = Append({"one", "two"});
+  whole.flags = 0;
+  PeerMessage first = whole, second = whole;
+  first.records.pop_back();
+  --first.committed;
+  second.records.erase(second.records.begin());
+  ++second.position;
+
+  std::vector<PeerMessage> others(8, second);
+  ++others[0].shard;
+  ++others[1].history;
+  ++others[2].epoch;
+  ++others[3].term;
+  ++others[4].position;
+  others[5].flags = PeerMessage::kWithSum;
+  others[6].records.clear();
+  others[7].records = Append({std::string(kPeerAppendBytes, 'x')}).records;
+  for (PeerMessage& other : others) EXPECT_FALSE(MergeAppends(first, other));
+  ASSERT_TRUE(MergeAppends(first, second));
+  ExpectSame(first, whole);
+}
+
 std::string Encoded() {
   const std::vector<PeerMessage> messages = {Append({"one", "", "three"}),
                                              Ack(), Append({})};
