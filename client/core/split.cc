@@ -102,6 +102,8 @@ Split SplitBy(TableId table, uint32_t n, uint32_t shard_count,
   split.order.resize(n);
   std::transform(entries.now.begin(), entries.now.end(), split.order.begin(),
                  [](const Entry& entry) { return entry.position; });
+  if (duplicates) split.starts.resize(size_t{n} + 1);
+  uint32_t* starts = split.starts.data();
   ShardRun* run = nullptr;
   uint32_t distinct = 0;
   for (uint32_t i = 0; i < n; ++i) {
@@ -109,11 +111,15 @@ Split SplitBy(TableId table, uint32_t n, uint32_t shard_count,
     if (run == nullptr || run->shard != entry.shard) {
       run = &split.runs.emplace_back(ShardRun{entry.shard, distinct, distinct});
     }
-    if (i > 0 && entry.key == entries.now[i - 1].key) continue;
-    if (duplicates) split.starts.push_back(i);
-    run->end = ++distinct;
+    // Without a branch: duplicates of skewed keys are unpredictable.
+    if (duplicates) starts[distinct] = i;
+    distinct += i == 0 || entry.key != entries.now[i - 1].key;
+    run->end = distinct;
   }
-  if (duplicates) split.starts.push_back(n);
+  if (duplicates) {
+    starts[distinct] = n;
+    split.starts.resize(size_t{distinct} + 1);
+  }
   return split;
 }
 

@@ -22,6 +22,19 @@ using wire::Reason;
 // asked for this many before it is needed.
 constexpr uint32_t kRowsAhead = 8;
 
+// Prefetches as many rows as key `u` has. It looks past the end of a section,
+// which may hold only a few keys, because the next one continues there.
+[[gnu::always_inline]] inline void PrefetchAhead(const Split& split, uint32_t u,
+                                                 const float* rows,
+                                                 size_t dim) {
+  const std::span<const uint32_t> now = split.Positions(u);
+  const size_t at = now.data() - split.order.data() + kRowsAhead;
+  const size_t end = std::min(at + now.size(), split.order.size());
+  for (size_t i = at; i < end; ++i) {
+    Prefetch(rows + split.order[i] * dim, 4 * dim);
+  }
+}
+
 // ---- Writing ----------------------------------------------------------------
 
 // Floats of the caller's row `position`: dim, or fewer at a tensor's end.
@@ -126,9 +139,7 @@ void WriteValues(const Part& part, const Parcel& parcel,
   }
   RowWriter writer(*part.codec, part.dim());
   for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
-    if (u + kRowsAhead < parcel.end) {
-      Prefetch(&part.grads[split.First(u + kRowsAhead) * dim], 4 * dim);
-    }
+    PrefetchAhead(split, u, part.grads.data(), dim);
     const std::span<const uint32_t> positions = split.Positions(u);
     // What is sent as it is needs none.
     const uint64_t seed =
@@ -210,9 +221,7 @@ void TakeRows(const Rope& rope, wire::ByteRange values, const Codec& codec,
   const Split& split = part.split();
   std::vector<float> decoded;
   for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
-    if (u + kRowsAhead < parcel.end) {
-      Prefetch(&part.rows[size_t{split.First(u + kRowsAhead)} * dim], 4 * dim);
-    }
+    PrefetchAhead(split, u, part.rows.data(), dim);
     const std::span<const uint32_t> positions = split.Positions(u);
     float* row = part.rows.data() + size_t{positions[0]} * dim;
     const size_t floats = RowFloats(part.rows.size(), dim, positions[0]);

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "common/base/together.h"
+#include "common/mem/prefetch.h"
 #include "server/service/helpers.h"
 #include "server/shard/shard.h"
 
@@ -16,7 +17,18 @@ namespace {
 constexpr size_t kHelpedBytesMin = size_t{192} << 10;
 // Rows that are read from the spill file take four times as long.
 constexpr size_t kHelpedColdBytesMin = kHelpedBytesMin / 4;
-constexpr size_t kParts = 8;
+
+[[gnu::always_inline]] inline void PrefetchPayload(const SectionTask& task) {
+  Prefetch(task.keys.data(), task.keys.size() * sizeof(Key));
+  if (task.is_pull) return;
+  size_t offset = task.section.keys.offset;
+  for (const Piece& piece : task.data->rope.pieces()) {
+    if (offset < piece.size) {
+      return Prefetch(piece.data + offset, piece.size - offset);
+    }
+    offset -= piece.size;
+  }
+}
 
 }  // namespace
 
@@ -76,12 +88,12 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
   }
   const size_t bytes =
       std::accumulate(pull_bytes.begin(), pull_bytes.end(), received_bytes);
+  GroupByShard();
   next_part_.store(0, std::memory_order_relaxed);
   left_.store(tasks.size() + 2, std::memory_order_relaxed);
   // One shard is one thread's work; a helper that takes it would leave this one
   // free to read request after request.
-  const bool shared =
-      !tasks.empty() && tasks.front().shard != tasks.back().shard;
+  const bool shared = part_count_ > 1;
   const bool helped =
       helpers != nullptr &&
       bytes >= (may_be_cold ? kHelpedColdBytesMin : kHelpedBytesMin) &&
@@ -98,6 +110,18 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
   TaskDone();
 }
 
+// Sections arrive table by table. Running them shard by shard keeps a shard's
+// state in the cache, and lets its records share a replication message.
+void ServedRequest::GroupByShard() {
+  parts_.fill(nullptr);
+  for (auto task = tasks.rbegin(); task != tasks.rend(); ++task) {
+    task->next_in_part =
+        std::exchange(parts_[task->shard->id() % parts_.size()], &*task);
+  }
+  part_count_ =
+      std::remove(parts_.begin(), parts_.end(), nullptr) - parts_.begin();
+}
+
 // The tasks are shared out by shard, so that those of one shard keep their
 // order. Their records leave for other servers together, at the end, and are
 // synced together.
@@ -105,9 +129,14 @@ void ServedRequest::Submit() {
   const Together together;
   for (;;) {
     const size_t part = next_part_.fetch_add(1, std::memory_order_relaxed);
-    if (part >= kParts) break;
-    for (ServedSection& task : tasks) {
-      if (task.shard->id() % kParts == part) task.shard->Submit(&task);
+    if (part >= part_count_) break;
+    for (ServedSection* next = parts_[part]; next != nullptr;) {
+      ServedSection* task = std::exchange(next, next->next_in_part);
+      if (next != nullptr) {
+        PrefetchPayload(*next);
+        if (next->next_in_part) Prefetch(next->next_in_part, sizeof(*next));
+      }
+      task->shard->Submit(task);
     }
   }
 }

@@ -2,6 +2,7 @@
 // the reply that is sent when the last of them is done.
 #pragma once
 
+#include <array>
 #include <atomic>
 #include <cstdint>
 #include <functional>
@@ -21,6 +22,7 @@ class ServedRequest;
 struct ServedSection : SectionTask {
   ServedSection();
   ServedRequest* request = nullptr;
+  ServedSection* next_in_part = nullptr;
 
  private:
   static void Begin(StrandTask* task);
@@ -76,6 +78,7 @@ class ServedRequest {
   void TaskDone();
 
  private:
+  void GroupByShard();
   void Submit();
   void Send();
   void Answer(const SectionSlot& slot, wire::SectionReply& answer);
@@ -86,6 +89,9 @@ class ServedRequest {
   // Tasks not done, and threads that submit. acq_rel: whoever takes it to
   // zero sees what every task wrote.
   std::atomic<size_t> left_{0};
+  // The first task of each part. A shard's tasks are all in one part.
+  std::array<ServedSection*, 64> parts_{};
+  size_t part_count_ = 0;
   std::atomic<size_t> next_part_{0};  // relaxed: who takes a part runs it
 };
 

@@ -17,8 +17,8 @@ struct Term {
   const Contribution* part;
 };
 
-// Rows summed at a time: 256 x 64 floats are 64 KiB, an L2 visit.
-constexpr size_t kRowsPerBatch = 256;
+// Floats summed at a time: 64 KiB, which stay in L2 until the rule reads them.
+constexpr size_t kFloatsPerBatch = 16384;
 
 float LoadFloat(const float* unaligned, size_t i) {
   float value;
@@ -59,7 +59,8 @@ void ApplyMean(TableId table, uint32_t dim, std::vector<Term>& terms,
   std::sort(terms.begin(), terms.end(), [](const Term& a, const Term& b) {
     return a.key != b.key ? a.key < b.key : a.order < b.order;
   });
-  std::vector<float> sums(std::min(kRowsPerBatch, terms.size()) * dim);
+  const size_t batch_rows = std::max<size_t>(1, kFloatsPerBatch / dim);
+  std::vector<float> sums(std::min(batch_rows, terms.size()) * dim);
   std::vector<float> scratch(dim);
   std::vector<Key> keys;
   std::vector<const float*> rows;
@@ -68,7 +69,7 @@ void ApplyMean(TableId table, uint32_t dim, std::vector<Term>& terms,
     keys.clear();
     rows.clear();
     double lr_scale = 1;
-    while (at < terms.size() && keys.size() < kRowsPerBatch) {
+    while (at < terms.size() && keys.size() < batch_rows) {
       size_t end = at + 1;
       while (end < terms.size() && terms[end].key == terms[at].key) ++end;
       const auto of_key = absl::MakeConstSpan(terms).subspan(at, end - at);

@@ -11,6 +11,7 @@
 namespace paramo {
 
 void Shard::Pull(SectionTask* task) {
+  tables_.PrefetchTable(task->header().table);
   Refusal refusal = Fence(*task);
   if (!refusal.refused()) refusal = CheckPull(*task);
   if (refusal.refused()) return Refuse(task, refusal);

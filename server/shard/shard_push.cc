@@ -45,6 +45,7 @@ std::string EncodeRefusal(const wire::SectionHeader& header,
 }  // namespace
 
 void Shard::Push(SectionTask* task) {
+  tables_.PrefetchTable(task->header().table);
   Refusal refusal = Fence(*task);
   if (refusal.refused()) return Refuse(task, refusal);
   absl::Status crc = wire::CheckCrc(task->data->rope, task->section);

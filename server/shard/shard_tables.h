@@ -3,11 +3,12 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <map>
 #include <memory>
 #include <optional>
 #include <vector>
 
+#include "absl/container/btree_map.h"
+#include "common/mem/prefetch.h"
 #include "server/shard/counters.h"
 #include "server/table/table_shard.h"
 
@@ -20,7 +21,7 @@ class ShardTables {
   ShardTables(ShardId shard, ShardCounters& counters)
       : shard_(shard), counters_(counters) {}
 
-  // Iterates over (id, table) in order of id.
+  // Iterates over (id, table) in order of id, until a Put or Drop.
   auto begin() const { return tables_.begin(); }
   auto end() const { return tables_.end(); }
 
@@ -28,6 +29,10 @@ class ShardTables {
   TableShard* Find(TableId id) const {
     const auto table = tables_.find(id);
     return table == tables_.end() ? nullptr : table->second.get();
+  }
+  // Overlaps the cache misses on a table's fields.
+  [[gnu::always_inline]] void PrefetchTable(TableId id) const {
+    if (const TableShard* table = Find(id)) Prefetch(table, sizeof(*table));
   }
   uint32_t DimOf(TableId id) const;  // 0: no such table
 
@@ -69,7 +74,7 @@ class ShardTables {
 
   const ShardId shard_;
   ShardCounters& counters_;
-  std::map<TableId, std::unique_ptr<TableShard>> tables_;
+  absl::btree_map<TableId, std::unique_ptr<TableShard>> tables_;
   Durability control_level_ = Durability::kSynced;
   Lsn newest_stored_ = 0;
   Lsn newest_deletion_ = 0;
