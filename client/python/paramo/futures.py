@@ -25,9 +25,12 @@ class Future(concurrent.futures.Future, Generic[T]):  # type: ignore[type-arg]
     def __init__(self, meter: StepMeter | None = None, phase: str = "") -> None:
         super().__init__()
         self._meter, self._phase = meter, phase
+        self._answer: T | None = None
         self.set_running_or_notify_cancel()
 
     def result(self, timeout: float | None = None) -> T:
+        if self._answer is not None:  # ready: no lock, and no wait to time
+            return self._answer
         with Phase(self._meter, self._phase):
             return cast(T, super().result(timeout))
 
@@ -41,3 +44,4 @@ class Future(concurrent.futures.Future, Generic[T]):  # type: ignore[type-arg]
             self.set_exception(error)
         else:
             self.set_result(answer)
+            self._answer = answer

@@ -47,6 +47,8 @@ class RemoteParameter:
         self._parameter.data.copy_(self._pulled.view_as(self._parameter))
 
     def modified(self) -> bool:
+        if self._pulled.is_cpu:  # Tensor.equal is not vectorized
+            return bool((self._local().numpy() != self._pulled.numpy()).any())
         return not self._local().equal(self._pulled)
 
     def gradient_modified(self) -> bool:
