@@ -34,10 +34,16 @@ std::vector<char*> Pointers(std::vector<std::string>& strings) {
   return pointers;
 }
 
+// Keeps only those of our variables that cannot break a local cluster.
 std::vector<std::string> EnvironmentWithoutParamo() {
   std::vector<std::string> kept;
   for (char** entry = environ; *entry != nullptr; ++entry) {
-    if (!absl::StartsWith(*entry, "PARAMO_")) kept.emplace_back(*entry);
+    if (!absl::StartsWith(*entry, "PARAMO_") ||
+        absl::StartsWith(*entry, "PARAMO_DASHBOARD_PASSWORD_FILE=") ||
+        absl::StartsWith(*entry, "PARAMO_MEMORY_LIMIT=") ||
+        absl::StartsWith(*entry, "PARAMO_TRACE_DIR=")) {
+      kept.emplace_back(*entry);
+    }
   }
   return kept;
 }
