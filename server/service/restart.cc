@@ -64,6 +64,14 @@ absl::Status CheckCaughtUp(const v1::ClusterState& state,
   if (entry == nullptr || !IsRunning(*entry) || !up.contains(self)) {
     return absl::UnavailableError("the coordinator does not reach this server");
   }
+  // A crashed predecessor's replicas look live until its silence is noticed.
+  for (const v1::Server& server : state.servers()) {
+    if (&server != entry && server.status() == v1::SERVER_STATUS_UP &&
+        !server.name().empty() && server.name() == entry->name()) {
+      return absl::UnavailableError(
+          absl::StrCat("server ", server.id(), " is up under the same --name"));
+    }
+  }
   if (entry->drained()) return absl::OkStatus();
   size_t behind = 0;
   for (const v1::Shard& shard : state.shards()) {
