@@ -31,8 +31,11 @@ bool Interrupt::Wait(absl::Duration timeout) {
   const absl::Time deadline = absl::Now() + timeout;
   while (!happened_) {
     pollfd fd = {fd_, POLLIN, 0};
-    const int64_t left_ms = std::clamp<int64_t>(
-        absl::ToInt64Milliseconds(deadline - absl::Now()), 0, 60'000);
+    // Rounded up, or the last millisecond would be a busy wait.
+    const int64_t left_ms =
+        std::clamp<int64_t>(absl::ToInt64Milliseconds(absl::Ceil(
+                                deadline - absl::Now(), absl::Milliseconds(1))),
+                            0, 60'000);
     if (::poll(&fd, 1, static_cast<int>(left_ms)) > 0) happened_ = true;
     if (absl::Now() >= deadline) break;
   }

@@ -137,10 +137,11 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
       "--replicas",  absl::StrCat(options.Replicas()),
       "--shards",    absl::StrCat(shards),
       "--log-level", options.log_level};
-  if (options.failure_timeout > absl::ZeroDuration()) {
+  if (const int64_t ms = absl::ToInt64Milliseconds(options.failure_timeout)) {
+    coordinator_args.push_back(absl::StrCat("--failure-timeout=", ms, "ms"));
+    // Loopback loses no heartbeats, so the fewest allowed are enough.
     coordinator_args.push_back(
-        absl::StrCat("--failure-timeout=",
-                     absl::ToInt64Milliseconds(options.failure_timeout), "ms"));
+        absl::StrCat("--heartbeat-interval=", ms / 3, "ms"));
   }
   PARAMO_RETURN_IF_ERROR(cluster->StartMember(
       "coordinator", "paramo-coordinator", coordinator_args));
