@@ -87,7 +87,8 @@ class ParamoError(Exception):
         return text
 
     def _data(self) -> str:
-        if self.action.startswith("snapshot "):
+        if self.action.startswith(
+            ("snapshot ", "federation ")):
             return "tables change only when a restore completes"
         if self.action.startswith("collective"):
             return "unchanged"
