@@ -60,7 +60,7 @@ inline constexpr int kInheritedFd = 3;
 
 // A child. It runs in a process group of its own, so that a Ctrl-C on the
 // terminal reaches only us and the children are stopped in order. Its
-// environment has no PARAMO_ variables: what it runs with stands in its
+// environment has few PARAMO_ variables: what it runs with stands in its
 // arguments. The destructor kills it. Threads: one.
 class Process {
  public:

@@ -80,7 +80,8 @@ class StepMeter:
                            else self._summary.get("loss", 0.0))
         totals = sorted(sum(step.values()) for _, step in steps)
         for rank in (50, 99):
-            summary[f"p{rank}"] = 1e3 * totals[ceil(rank * len(steps) / 100) - 1]
+            index = ceil(rank * len(steps) / 100) - 1
+            summary[f"p{rank}"] = 1e3 * totals[index]
         for name, value in self._stats().items():
             summary[name] = value - self._first_stats[name]
         return summary

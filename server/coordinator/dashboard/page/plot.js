@@ -24,11 +24,15 @@ function create(canvas) {
       scales: {
         x: {
           type: 'linear', bounds: 'data', grid: {display: false},
-          ticks: {...ticks, maxTicksLimit: 5, precision: 0, callback: clock},
+          ticks: {...ticks, align: 'inner', callback: clock},
+          afterBuildTicks: axis => {
+            axis.ticks = [axis.min, (axis.min + axis.max) / 2, axis.max]
+              .map(value => ({value}));
+          },
         },
         y: {
           grid: {color: () => colour('line'), drawBorder: false},
-          ticks: {...ticks, maxTicksLimit: 5, callback: number},
+          ticks: {...ticks, maxTicksLimit: 6, callback: number},
         },
       },
     },
