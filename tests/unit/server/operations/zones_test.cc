@@ -1,0 +1,87 @@
+// Placement by zone, and the reservations of a stopping server.
+#include <random>
+
+#include "tests/unit/server/coordinator/replica_sets_testing.h"
+
+namespace paramo {
+namespace {
+
+class ZonesTest : public ReplicaSetsTest {
+ protected:
+  // Lets every learner join at once. Returns false if changes never end.
+  bool Converge(ReplicaSets& sets) {
+    for (int step = 0, quiet = 0; step < 1000; ++step) {
+      sets.Tick(now_ += absl::Seconds(1));
+      const std::set<ShardId> changed = sets.TakeChanged();
+      quiet = changed.empty() ? quiet + 1 : 0;
+      if (quiet == 3) return true;
+      for (const ShardId shard : changed) {
+        const ReplicaSet& set = sets.sets()[shard];
+        if (set.learners.empty()) continue;
+        sets.OnNews({ReplicaNews::Kind::kJoin, shard, Life(set.primary),
+                     set.epoch, set.learners[0]},
+                    now_);
+      }
+    }
+    return false;
+  }
+
+  // One shard on servers 1 and 2 of three; server 1 has stopped in order.
+  ReplicaSets AfterPlannedStop() {
+    ReplicaSetsOptions options = Options(1, 2, 3);
+    options.restart_grace = absl::Minutes(1);
+    ReplicaSets sets(options);
+    for (const uint32_t server : {1, 2, 3}) Up(sets, server);
+    sets.SetStopping(1, {0}, now_);
+    sets.Tick(now_);
+    EXPECT_EQ(sets.sets()[0].primary, 2U);
+    sets.ServerDown(Life(1), now_);
+    sets.OnNews(News(sets, ReplicaNews::Kind::kDrop, 2, 1), now_);
+    sets.Tick(now_ += absl::Seconds(59));
+    EXPECT_TRUE(sets.sets()[0].learners.empty());
+    return sets;
+  }
+};
+
+TEST_F(ZonesTest, ReplicasUseAsManyZonesAsTheyCan) {
+  for (uint32_t seed = 0; seed < 40; ++seed) {
+    SCOPED_TRACE(seed);
+    std::mt19937 random(seed);
+    ReplicaSetsOptions options = Options(16, 2 + seed % 2, 3);
+    options.balance_after = absl::Seconds(1);
+    ReplicaSets sets(options);
+    std::map<uint32_t, std::string> zones;
+    std::set<std::string> all;
+    for (uint32_t server = 1; server <= 8; ++server) {
+      all.insert(zones[server] = std::to_string(random() % 4));
+      sets.SetZone(server, zones[server]);
+      Up(sets, server);
+      if (server < 3) continue;
+      ASSERT_TRUE(server == 3 || Converge(sets));
+      for (const ReplicaSet& set : sets.sets()) {
+        std::set<std::string> used;
+        for (const ServerLife& life : set.in_sync) {
+          used.insert(zones[life.server]);
+        }
+        ASSERT_EQ(set.in_sync.size(), options.replicas);
+        ASSERT_EQ(used.size(), std::min(all.size(), set.in_sync.size()));
+      }
+    }
+  }
+}
+
+TEST_F(ZonesTest, AServerThatReturnsInTimeGetsItsShardBack) {
+  ReplicaSets sets = AfterPlannedStop();
+  Up(sets, 1);
+  sets.Tick(now_);
+  EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(1)});
+}
+
+TEST_F(ZonesTest, TheShardIsCopiedWhenTheGraceEnds) {
+  ReplicaSets sets = AfterPlannedStop();
+  sets.Tick(now_ + absl::Seconds(1));
+  EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(3)});
+}
+
+}  // namespace
+}  // namespace paramo
