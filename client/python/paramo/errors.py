@@ -87,8 +87,9 @@ class ParamoError(Exception):
         return text
 
     def _data(self) -> str:
-        if self.action.startswith(
-            ("snapshot ", "federation ")):
+        if self.action.startswith("federation "):
+            return "a federation's model changes only by complete rounds"
+        if self.action.startswith("snapshot "):
             return "tables change only when a restore completes"
         if self.action.startswith("collective"):
             return "unchanged"
@@ -196,7 +197,8 @@ def _of_core(**fields: Any) -> ParamoError:
     """The exception for a status of the C++ client."""
     kind = _BY_CODE.get(fields["code"], ParamoError)
     kind = _BY_REASON.get(fields["reason"], kind)
-    if kind is SchemaMismatch and fields["action"].startswith("snapshot "):
+    if kind is SchemaMismatch and fields["action"].startswith(
+            ("snapshot ", "federation ")):
         kind = AlreadyExists
     # A server that made a pull wait for other workers says "job NAME waits".
     if (kind is DeadlineExceeded and fields["reason"] == "deadline"
