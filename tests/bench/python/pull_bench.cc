@@ -1,7 +1,7 @@
 // What a pull costs through the C++ client; pull_bench.py is the same in
 // Python.
 //
-//   PARAMO_ADDRESS=... pull_bench ROWS DIM CALLS
+//   PARAMO_ADDRESS=... pull_bench ROWS DIM CALLS [IN_FLIGHT]
 #include <time.h>
 
 #include <cstdio>
@@ -27,7 +27,10 @@ int Fail(const paramo::Status& status) {
 }  // namespace
 
 int main(int argc, char** argv) {
-  if (argc != 4) return std::fprintf(stderr, "pull_bench ROWS DIM CALLS\n"), 2;
+  const int in_flight = argc == 5 ? std::atoi(argv[4]) : 1;
+  if (argc < 4 || argc > 5 || in_flight < 1) {
+    return std::fprintf(stderr, "pull_bench ROWS DIM CALLS [IN_FLIGHT]\n"), 2;
+  }
   const size_t rows = std::strtoul(argv[1], nullptr, 10);
   const uint32_t dim = std::strtoul(argv[2], nullptr, 10);
   const int calls = std::atoi(argv[3]);
@@ -44,12 +47,16 @@ int main(int argc, char** argv) {
   std::vector<float> values(rows * dim);
   if (auto ack = table->Push(keys, values); !ack.ok())
     return Fail(ack.status());
+  std::vector<std::vector<float>> buffers(in_flight, values);
+  std::vector<paramo::Future<paramo::Status>> pulls(in_flight);
   const double cpu = Seconds(CLOCK_PROCESS_CPUTIME_ID);
   const double wall = Seconds(CLOCK_MONOTONIC);
-  for (int i = 0; i < calls; ++i) {
-    if (auto status = table->Pull(keys, values); !status.ok()) {
-      return Fail(status);
+  for (int i = 0; i < calls + in_flight; ++i) {
+    auto& pull = pulls[i % in_flight];
+    if (pull.valid()) {
+      if (auto status = pull.get(); !status.ok()) return Fail(status);
     }
+    if (i < calls) pull = table->PullAsync(keys, buffers[i % in_flight]);
   }
   std::printf("C++    %zu x %u: %.1f us per call, %.1f us of CPU\n", rows, dim,
               1e6 * (Seconds(CLOCK_MONOTONIC) - wall) / calls,
