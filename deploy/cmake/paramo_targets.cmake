@@ -56,6 +56,13 @@ function(_paramo_make_pch_owner name)
   endif()
 endfunction()
 
+# Compiles a test tool as a COLD library is compiled.
+function(paramo_compile_quickly target)
+  target_compile_options(${target} PRIVATE ${PARAMO_QUICK_OPTIONS})
+  _paramo_make_pch_owner(paramo_cold_pch)
+  _paramo_pch(${target} paramo_cold_pch)
+endfunction()
+
 function(paramo_library dir)
   cmake_parse_arguments(ARG "COLD" "" "SOURCES;DEPS;PRIVATE_DEPS;ALONE" ${ARGN})
   string(REPLACE "/" "_" name ${dir})

@@ -5,6 +5,7 @@ paramo_library(tests/bench
           drive.cc echo.cc echo_grpc.cc echo_socket.cc figures.cc floors.cc lab.cc latency.cc
           local_floors.cc machine.cc overload.cc peak.cc plan.cc report.cc rows.cc scale.cc store.cc
           snapshot.cc store_behind.cc store_cases.cc store_fetch.cc table_load.cc wire.cc
+  ALONE local_floors.cc store_behind.cc store_cases.cc store_fetch.cc
   DEPS paramo::client_cli paramo::client_core paramo::common_base paramo::common_config
   PRIVATE_DEPS paramo::common_transport paramo::server_log paramo::server_rule paramo::server_store
                paramo::client_snapshot paramo::server_table paramo::proto

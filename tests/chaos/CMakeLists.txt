@@ -10,6 +10,7 @@ target_link_libraries(paramo_tests_chaos
     paramo::common_transport paramo::server_log paramo::tests_etcd
     Threads::Threads
   PRIVATE paramo::common_wire paramo::proto nlohmann_json::nlohmann_json)
+paramo_compile_quickly(paramo_tests_chaos)
 
 paramo_binary(paramo-chaos SOURCES chaos_main.cc DEPS paramo_tests_chaos)
 # It runs them.
