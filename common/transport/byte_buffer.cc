@@ -36,7 +36,7 @@ struct Block {
 
 }  // namespace
 
-Rope ToRope(grpc::ByteBuffer& buffer) {
+Rope ToRope(grpc::ByteBuffer& buffer, size_t block_bytes) {
   if (!buffer.Valid()) return Rope();
   auto owner = std::make_shared<grpc::ByteBuffer>();
   owner->Swap(&buffer);
@@ -53,11 +53,12 @@ Rope ToRope(grpc::ByteBuffer& buffer) {
       inlined_bytes += sizeof(grpc_slice);
       continue;
     }
-    // Slices of one block follow each other: look at the last one first.
-    auto block = std::find_if(
-        blocks.rbegin(), blocks.rend(),
-        [slice](const Block& b) { return b.refcount == slice->refcount; });
-    if (block != blocks.rend()) {
+    // Slices of one block follow each other: only the last few are searched.
+    const auto end = blocks.rbegin() + std::min<size_t>(blocks.size(), 8);
+    auto block = std::find_if(blocks.rbegin(), end, [slice](const Block& b) {
+      return b.refcount == slice->refcount;
+    });
+    if (block != end) {
       block->bytes += size;
     } else {
       blocks.push_back({slice->refcount, size});
@@ -65,7 +66,7 @@ Rope ToRope(grpc::ByteBuffer& buffer) {
   }
   size_t pinned = inlined_bytes;
   for (const Block& block : blocks)
-    pinned += std::max(kReadBlockBytes, block.bytes);
+    pinned += std::max(block_bytes, block.bytes);
   return Rope(std::move(pieces), std::move(owner), pinned);
 }
 

@@ -5,8 +5,11 @@
 #include <sys/resource.h>
 
 #include <algorithm>
+#include <atomic>
 #include <cstdlib>
+#include <ctime>
 
+#include "absl/strings/match.h"
 #include "absl/synchronization/mutex.h"
 #include "common/base/log.h"
 
@@ -35,6 +38,17 @@ void AllowDescriptors() {
   setrlimit(RLIMIT_NOFILE, &allowed);
 }
 
+// Only gRPC's log has the cause of a failed TLS handshake. Anyone can provoke
+// one, so at most one per second is a warning.
+void LogGrpc(gpr_log_func_args* args) {
+  static std::atomic<time_t> warned_at;  // gRPC's hook takes no context
+  const time_t now = std::time(nullptr);
+  const bool warn = absl::StartsWith(args->message, "Handshake failed") &&
+                    warned_at.exchange(now, std::memory_order_relaxed) != now;
+  LogLine(warn ? LogLevel::kWarning : LogLevel::kDebug,
+          "grpc: " + Printable(args->message));
+}
+
 }  // namespace
 
 void KeepMemory() {
@@ -46,9 +60,7 @@ void KeepMemory() {
 void TuneProcess() {
   AllowDescriptors();
   KeepMemory();
-  gpr_set_log_function([](gpr_log_func_args* args) {
-    LogDebug("grpc: %s", Printable(args->message));
-  });
+  gpr_set_log_function(LogGrpc);
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
 }
 

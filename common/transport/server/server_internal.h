@@ -12,6 +12,7 @@
 
 #include "absl/container/flat_hash_map.h"
 #include "common/metrics/metrics.h"
+#include "common/transport/byte_buffer.h"
 #include "common/transport/server/access_control.h"
 #include "common/transport/server/data_server.h"
 #include "common/transport/server/live_calls.h"
@@ -70,6 +71,10 @@ struct ServerLoop {
   std::thread thread;
   // Open streams, for the write timeout. Touched by the loop's thread only.
   absl::flat_hash_map<ServerStream*, std::weak_ptr<ServerStream>> streams;
+
+  size_t read_block_bytes() const {
+    return access == nullptr ? kReadBlockBytes : kTlsReadBlockBytes;
+  }
 };
 
 // Wait for one more call of that kind on `loop`; each accepted call asks for

@@ -166,7 +166,7 @@ void ServerStream::OnAccepted(bool ok) {
 }
 
 void ServerStream::OnRead(bool ok) {
-  if (ok) Handle(ToRope(parts_->incoming));
+  if (ok) Handle(ToRope(parts_->incoming, loop_.read_block_bytes()));
   {
     MutexLock lock(mu_);
     reading_ = false;

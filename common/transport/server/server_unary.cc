@@ -112,8 +112,8 @@ void ServerUnary::OnAccepted(bool ok) {
   peer_ = parts_->context.peer();
   identity_ = CallerOf(parts_->context);
   loop_.options.handler(std::make_unique<IncomingCall>(
-      shared_from_this(), ToRope(parts_->incoming), method_, /*first=*/false,
-      TimeLeft(parts_->context)));
+      shared_from_this(), ToRope(parts_->incoming, loop_.read_block_bytes()),
+      method_, /*first=*/false, TimeLeft(parts_->context)));
 }
 
 void ServerUnary::Finish(const grpc::ByteBuffer& reply,
