@@ -49,7 +49,7 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/ListTables", kNode | kClients, kScoped},
     {"paramo.v1.Coordinator/CreateTable", kNode | kWriters, kScoped | kAudited},
     {"paramo.v1.Coordinator/AlterTable", kNode | kWriters, kScoped | kAudited},
-    {"paramo.v1.Coordinator/DropTable", kNode | kAdmin, kScoped | kAudited},
+    {"paramo.v1.Coordinator/DropTable", kNode | kWriters, kScoped | kAudited},
     {"paramo.v1.Coordinator/OpenSession", kNode | kWriters, kScoped},
 
     {"paramo.v1.Coordinator/DescribeJob", kClients, kScoped},
@@ -60,8 +60,8 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/WorkerHeartbeat", kWriters, kScoped},
     {"paramo.v1.Coordinator/LeaseData", kWriters, kScoped},
     {"paramo.v1.Coordinator/Barrier", kWriters, kScoped},
-    {"paramo.v1.Coordinator/StopJob", kAdmin, kScoped | kAudited},
-    {"paramo.v1.Coordinator/DeleteJob", kAdmin, kScoped | kAudited},
+    {"paramo.v1.Coordinator/StopJob", kWriters, kScoped | kAudited},
+    {"paramo.v1.Coordinator/DeleteJob", kWriters, kScoped | kAudited},
     {"paramo.v1.Rendezvous/PollGroup", kWriters, kScoped},
 
     {"paramo.v1.Federations/CreateFederation", kWriters, kScoped | kAudited},

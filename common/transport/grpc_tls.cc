@@ -1,8 +1,10 @@
 #include "common/transport/grpc_tls.h"
 
+#include <grpc/support/log.h>
 #include <grpcpp/create_channel.h>
 #include <grpcpp/security/credentials.h>
 
+#include <cstdio>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -13,6 +15,16 @@
 
 namespace paramo {
 namespace {
+
+// gRPC logs an error when a client exits during a handshake, which is normal.
+// The filter is set at load time so that a program's own logger replaces it.
+[[gnu::constructor]] void HideCancelledHandshakes() {
+  gpr_set_log_function([](gpr_log_func_args* args) {
+    if (absl::StrContains(args->message, "cancel_check_peer")) return;
+    std::fprintf(stderr, "%s grpc: %s\n",
+                 gpr_log_severity_string(args->severity), args->message);
+  });
+}
 
 class PeerVerifier final
     : public grpc::experimental::ExternalCertificateVerifier {

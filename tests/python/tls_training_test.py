@@ -1,6 +1,7 @@
 """Training, failover, collectives and the command line over TLS."""
 
 import contextlib
+import copy
 import socket
 import ssl
 import struct
@@ -56,6 +57,29 @@ def test_a_session_survives_a_failover_and_a_coordinator_restart(tmp_path):
             with secure.connect("trainer:a:t") as later:
                 acks.append(later.table("t").push(keys, ones))
             assert (table.pull(keys) == -len(acks)).all()
+
+
+def test_pytorch_trains_twice_within_a_prefix(secure, tmp_path):
+    torch = pytest.importorskip("torch")
+    from paramo.torch import Embedding, distribute
+
+    sign(tmp_path, Path(secure.tls_dir).parent / "ca", "trainer:a:ads.")
+    words = torch.tensor([3])
+    for _ in range(2):
+        model = torch.nn.Sequential(torch.nn.Embedding(9, 2), torch.nn.Linear(2, 1))
+        plain = copy.deepcopy(model)
+        with paramo.connect(secure, tls_dir=tmp_path) as cluster:
+            remote = distribute(model, torch.optim.SGD(model.parameters(), 0.1),
+                                cluster, name="ads.model", existing="reset",
+                                sync=paramo.BSP())
+            local = torch.optim.SGD(plain.parameters(), 0.1)
+            for network, optimizer in (model, remote), (plain, local):
+                network(words).sum().backward()
+                optimizer.step()
+            torch.testing.assert_close(copy.deepcopy(model)(words), plain(words))
+            remote.close()
+            untrained = Embedding(9, 2, cluster=cluster, name="ads.new")
+            assert untrained(words).any()
 
 
 def test_a_request_is_charged_about_its_size(tmp_path):
@@ -124,4 +148,5 @@ def test_a_collective_link_needs_a_trainer_of_the_group(secure, tmp_path):
         links = [dial("trainer:a:ads.", purpose) for purpose in range(3)]
         assert links[1].recv(1)  # rank 0 has begun to send on the ring
         poll("LEAVING")
+        stack.close()
         joining.result().close()

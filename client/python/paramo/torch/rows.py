@@ -83,8 +83,8 @@ class Rows:
         by_handle[id(self.gradient.handle)] = self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
-        other = Rows(self.cluster, f"copy-{uuid.uuid4().hex}", self.dim,
-                     self.rule if self.has_own_rule else None,
+        other = Rows(self.cluster, self._helper_name("copy", uuid.uuid4().int),
+                     self.dim, self.rule if self.has_own_rule else None,
                      {**self.options, "seed": self.seed})
         other.staged, other.is_copy = self.stored(), True
         other.count = self.count
@@ -109,8 +109,13 @@ class Rows:
         if self._initial is None:
             spec = {key: self.options[key] for key in ("init", "seed")}
             self._initial = self.cluster.table(
-                f"initial-{digest(repr((self.dim, spec))):x}", self.dim, **spec)
+                self._helper_name("initial", digest(repr((self.dim, spec)))),
+                self.dim, **spec)
         return self._initial
+
+    def _helper_name(self, kind: str, number: int) -> str:
+        """Starts like the table's name, to stay within a certificate's prefix."""
+        return f"{self.name.partition('.copy-')[0][:80]}.{kind}-{number:x}"
 
     def open(self) -> Table:
         """Creates or opens the table. An existing one keeps its schedule."""
