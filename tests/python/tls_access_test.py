@@ -126,7 +126,7 @@ def test_lists_leave_out_other_prefixes(secure):
             call(admin, "Coordinator/CreateJob", spec={**JOB, "name": name})
         jobs = call(ads, "Coordinator/ListJobs").jobs
         tables = call(ads, "Coordinator/ListTables").tables
-    assert [one.spec.name for one in (*jobs, *tables)] == ["ads.job", "ads.rows"]
+    assert [x.spec.name for x in (*jobs, *tables)] == ["ads.job", "ads.rows"]
 
 
 @pytest.mark.parametrize("shm", ["on", "off"])
@@ -154,10 +154,12 @@ def test_a_denied_push_changes_nothing_and_the_session_continues(
 
 
 def test_a_reader_cannot_push_on_its_stream(secure):
-    request, reply = (messages()[f"paramo.v1.{n}"] for n in ("Request", "Reply"))
+    request = messages()["paramo.v1.Request"]
+    reply = messages()["paramo.v1.Reply"]
     push = {"table": table_id(secure, "feed.rows"), "keys": bytes(8),
             "values": bytes(4)}
-    count = secure.metric("server-1", "paramo_permission_denied_total")
+    metric = "paramo_permission_denied_total"
+    count = secure.metric("server-1", metric)
     with secure.channel("reader", "server-1") as reader:
         stream = reader.stream_stream("/paramo.v1.Data/Stream",
                                       request.SerializeToString,
@@ -166,7 +168,7 @@ def test_a_reader_cannot_push_on_its_stream(secure):
             request(hello={"protocol_min": 1, "protocol_max": 9}),
             request(id=1, push=[push])]))
     assert "reader may not call paramo.v1.Data/Push" in response.message
-    assert secure.metric("server-1", "paramo_permission_denied_total") == count + 1
+    assert secure.metric("server-1", metric) == count + 1
 
 
 def test_a_session_belongs_to_the_identity_that_opened_it(secure):

@@ -1,4 +1,4 @@
-"""Handshakes with bad certificates, reloading, revocation and `paramo certs`."""
+"""Bad certificates, reloading, revocation and `paramo certs`."""
 
 import datetime
 import json
@@ -13,8 +13,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from storage_cluster import TIMEOUT, wait_until
 from tls_support import (
-    CLIENT, SERVER, TlsCluster, channel, cli, pem_files, probe, read_certificate,
-    sign)
+    CLIENT, SERVER, TlsCluster, channel, cli, pem_files, probe,
+    read_certificate, sign)
 
 import paramo
 from paramo.local import binary
@@ -122,7 +122,8 @@ def test_a_client_accepts_only_a_valid_node(secure):
 
 def test_a_client_without_tls_is_told_what_to_set(secure):
     wait_until(lambda: "set --tls-dir" in cli(
-        "status", f"--address={secure.address}", "--timeout=300ms", check=False))
+        "status", f"--address={secure.address}", "--timeout=300ms",
+        check=False))
 
 
 def test_a_coordinator_needs_a_node_certificate(secure, tmp_path):
@@ -192,7 +193,8 @@ def test_the_authority_rotates_without_a_failed_push(tmp_path):
         new = tmp_path / "new"
         cli("certs", "init", new, "--days=30")
         shutil.copytree(secure.certs / "trainer", tmp_path / "old")
-        both = "".join((d / "ca/ca.crt").read_text() for d in (secure.certs, new))
+        both = "".join((d / "ca/ca.crt").read_text()
+                       for d in (secure.certs, new))
         for directory in (*new.iterdir(), *secure.certs.iterdir(),
                           tmp_path / "old"):
             if directory.name != "ca":
@@ -233,8 +235,8 @@ def test_issued_certificates_pass_strict_verification(secure, tmp_path):
     assert issued["identity"] == "site::a."
     assert (tmp_path / "tls.key").stat().st_mode & 0o777 == 0o600
     subprocess.run(
-        ["openssl", "verify", "-x509_strict", "-purpose", "sslclient", "-CAfile",
-         "ca.crt", "-crl_check", "-CRLfile", "ca.crl", "tls.crt"],
+        ["openssl", "verify", "-x509_strict", "-purpose", "sslclient",
+         "-CAfile", "ca.crt", "-crl_check", "-CRLfile", "ca.crl", "tls.crt"],
         cwd=tmp_path, check=True)
     for flags, cause in [
             (["--role=admin"], "choose another directory"),

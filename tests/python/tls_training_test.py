@@ -66,7 +66,8 @@ def test_pytorch_trains_twice_within_a_prefix(secure, tmp_path):
     sign(tmp_path, Path(secure.tls_dir).parent / "ca", "trainer:a:ads.")
     words = torch.tensor([3])
     for _ in range(2):
-        model = torch.nn.Sequential(torch.nn.Embedding(9, 2), torch.nn.Linear(2, 1))
+        model = torch.nn.Sequential(torch.nn.Embedding(9, 2),
+                                    torch.nn.Linear(2, 1))
         plain = copy.deepcopy(model)
         with paramo.connect(secure, tls_dir=tmp_path) as cluster:
             remote = distribute(model, torch.optim.SGD(model.parameters(), 0.1),
@@ -76,7 +77,8 @@ def test_pytorch_trains_twice_within_a_prefix(secure, tmp_path):
             for network, optimizer in (model, remote), (plain, local):
                 network(words).sum().backward()
                 optimizer.step()
-            torch.testing.assert_close(copy.deepcopy(model)(words), plain(words))
+            torch.testing.assert_close(copy.deepcopy(model)(words),
+                                       plain(words))
             remote.close()
             untrained = Embedding(9, 2, cluster=cluster, name="ads.new")
             assert untrained(words).any()

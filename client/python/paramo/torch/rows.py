@@ -114,7 +114,7 @@ class Rows:
         return self._initial
 
     def _helper_name(self, kind: str, number: int) -> str:
-        """Starts like the table's name, to stay within a certificate's prefix."""
+        """Extends the table's name, to stay within a certificate's prefix."""
         return f"{self.name.partition('.copy-')[0][:80]}.{kind}-{number:x}"
 
     def open(self) -> Table:
