@@ -64,12 +64,15 @@ absl::StatusOr<DeviceChoice> DeviceChoice::Parse(absl::string_view text) {
   if (text == "auto" || text == "cuda")
     return DeviceChoice{{0}, text == "auto"};
   DeviceChoice choice;
-  const bool is_cuda = absl::ConsumePrefix(&text, "cuda:");
+  constexpr char kExpected[] =
+      "expected cpu, auto, cuda, cuda:N or a list such as cuda:0,1";
+  if (!absl::ConsumePrefix(&text, "cuda:")) {
+    return absl::InvalidArgumentError(kExpected);
+  }
   for (const absl::string_view number : absl::StrSplit(text, ',')) {
     int ordinal = 0;
-    if (!is_cuda || !absl::SimpleAtoi(number, &ordinal) || ordinal < 0) {
-      return absl::InvalidArgumentError(
-          "expected cpu, auto, cuda, cuda:N or a list such as cuda:0,1");
+    if (!absl::SimpleAtoi(number, &ordinal) || ordinal < 0) {
+      return absl::InvalidArgumentError(kExpected);
     }
     if (std::count(choice.ordinals.begin(), choice.ordinals.end(), ordinal)) {
       return absl::InvalidArgumentError(
