@@ -19,14 +19,19 @@ AddressBook::AddressBook(const std::vector<std::string>& seeds) {
 }
 
 void AddressBook::Learn(const std::string& address) {
-  if (!ParseAddress(address).ok()) return;
-  Entry& entry = entries_[address];
-  entry.attempts = 0;
-  entry.due = -absl::InfiniteDuration();
+  if (entries_.contains(address) || !ParseAddress(address).ok()) return;
+  entries_.try_emplace(address);
   if (entries_.size() <= kEntriesMax) return;
   entries_.erase(std::ranges::max_element(entries_, {}, [](const auto& one) {
     return one.second.seed ? -1 : one.second.attempts;
   }));
+}
+
+void AddressBook::Schedule(const std::string& address, absl::Duration due) {
+  const auto found = entries_.find(address);
+  if (found == entries_.end()) return;
+  found->second.attempts = 0;
+  found->second.due = due;
 }
 
 void AddressBook::Forget(const std::string& address) {

@@ -16,9 +16,11 @@ class AddressBook {
  public:
   explicit AddressBook(const std::vector<std::string>& seeds);
 
-  // Makes a valid address due at once. A full book drops the entry that has
-  // failed most often.
+  // Adds a valid address unless it is known. A full book drops the entry that
+  // has failed most often.
   void Learn(const std::string& address);
+  // Sets the time of the next attempt for a known address.
+  void Schedule(const std::string& address, absl::Duration due);
   // Seeds are never forgotten.
   void Forget(const std::string& address);
   // The peer that answered at `dialed` calls itself `peer`.

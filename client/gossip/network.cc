@@ -14,6 +14,7 @@ namespace paramo::gossip {
 namespace {
 
 constexpr int kTickMs = 20;
+constexpr int kAcceptsPerPoll = 32;
 constexpr int kHeartbeatsPerTimeout = 8;
 // Beyond this, the oldest caller that has not greeted is dropped.
 constexpr ptrdiff_t kStrangersMax = kGossipPeersMax;
@@ -53,6 +54,8 @@ void Network::Run() {
     ServeAll();
     Poll(/*accept=*/!accept_failed_);
   }
+  // Slower peers need this one's last round to build their graphs.
+  for (const auto& peer : peers_) listener_->OnHeartbeatDue(peer.first);
   // Each peer closes when it reads kLeave. Closing first could reset the
   // connection and discard the last shares.
   DrainOutbox();
@@ -99,7 +102,8 @@ void Network::Dial() {
   for (auto at = dialing_.begin(); at != dialing_.end();) {
     auto& [dialed, future] = *at;
     busy.insert(dialed);
-    if (future.wait_for(std::chrono::seconds(0)) != std::future_status::ready) {
+    if (future.wait_for(std::chrono::seconds(0)) ==
+        std::future_status::timeout) {
       ++at;
       continue;
     }
@@ -113,8 +117,12 @@ void Network::Dial() {
   for (const Channel& one : channels_) busy.insert({one.peer, one.dialed});
   busy.erase("");
   for (const std::string& due : book_.TakeDue(clock_.Now(), busy)) {
-    dialing_[due] = std::async(std::launch::async,
-                               [this, due] { return endpoint_.Connect(due); });
+    const bool numeric =
+        due[0] == '[' ||
+        due.find_first_not_of("0123456789.:") == std::string::npos;
+    dialing_[due] =
+        std::async(numeric ? std::launch::deferred : std::launch::async,
+                   [this, due] { return endpoint_.Connect(due); });
   }
 }
 
@@ -202,7 +210,7 @@ absl::Status Network::Greet(Channel& channel,
                                                       options_.settings, ")"));
   }
   book_.SetAlias(channel.dialed, peer);
-  if (channel.dialed != peer) book_.Learn(peer);
+  book_.Learn(peer);
   if (peer == address() || peers_.contains(peer)) {
     return absl::AlreadyExistsError("already connected");
   }
@@ -210,6 +218,10 @@ absl::Status Network::Greet(Channel& channel,
                         ? hello[1] == address() && peer < address()
                         : channel.dialed == peer && address() < peer;
   if (!keep) {
+    // The lower address dials next, and the higher one gives it time.
+    const absl::Duration later = clock_.Now() + options_.failure_timeout;
+    book_.Schedule(channel.dialed, later);
+    book_.Schedule(peer, address() < peer ? clock_.Now() : later);
     return absl::UnavailableError(
         absl::StrCat("it responds, but ", std::min(peer, address()),
                      " has not connected to ", std::max(peer, address())));
@@ -221,6 +233,7 @@ absl::Status Network::Greet(Channel& channel,
   Message others = {{.kind = Kind::kAddresses}};
   for (const auto& other : peers_) others.lines.push_back(other.first);
   Queue(channel, std::move(others));
+  book_.Schedule(peer, clock_.Now());  // in case this connection fails
   channel.peer = peer;
   peers_[peer] = &channel;
   listener_->OnHeartbeatDue(peer);
@@ -247,9 +260,12 @@ void Network::Poll(bool accept) {
     ::eventfd_read(wake_.get(), &count);
   }
   if (events[1].revents == 0) return;
-  auto link = endpoint_.Accept();
-  accept_failed_ = !link.ok();
-  if (link.ok() && *link != nullptr) Open(*std::move(link), /*dialed=*/"");
+  for (int i = 0; i < kAcceptsPerPoll; ++i) {
+    auto link = endpoint_.Accept();
+    accept_failed_ = !link.ok();
+    if (accept_failed_ || *link == nullptr) break;
+    Open(*std::move(link), /*dialed=*/"");
+  }
 }
 
 }  // namespace paramo::gossip

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/link/transfer.h"
@@ -265,6 +266,10 @@ std::string Roster::DescribeWait() const {
   for (const auto& [address, error] : dial_errors_) {
     if (error.ok() || std::ranges::binary_search(found, address)) continue;
     absl::StrAppend(&text, "; ", address, ": ", error.message());
+    if (absl::StrContains(error.message(), "closed") ||
+        absl::StrContains(error.message(), "reset")) {
+      text += " (it may require TLS with a trainer certificate for this group)";
+    }
   }
   return text;
 }

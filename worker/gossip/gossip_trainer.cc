@@ -19,8 +19,12 @@ absl::Status GossipTrainer::Run() {
   Gossip& gossip = options_.gossip;
   LogInfo("listening; start other peers with --seeds %s", gossip.address());
   Report("listening");
-  PARAMO_RETURN_IF_ERROR(FromClient(gossip.Join(options_.model.values())));
-  absl::Status status = Train();
+  absl::Status status = FromClient(gossip.Join(options_.model.values()));
+  if (absl::IsFailedPrecondition(status)) {
+    return Annotate(status, "all peers need the same job file and data");
+  }
+  PARAMO_RETURN_IF_ERROR(status);
+  status = Train();
   if (status.ok()) status = FromClient(gossip.Finish(options_.model.values()));
   if (absl::IsCancelled(status)) {
     PARAMO_RETURN_IF_ERROR(Save());
