@@ -153,6 +153,12 @@ def test_examples_run_against_a_cluster(terminal, page):
         terminal.follow(read(f"docs/{page}.md"))
 
 
+def test_gossip_examples_run_without_a_cluster(terminal):
+    pytest.importorskip("torch")
+    terminal.env = dict(os.environ)
+    terminal.follow(read("docs/gossip.md"))
+
+
 @pytest.mark.parametrize(
     "text",
     [
