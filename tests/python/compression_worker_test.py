@@ -32,7 +32,9 @@ def test_weights_stay_near_the_reference(job, strategy, method, options):
     weights = job.finish(job.start())
     exact = job.finish(job.start("--reference", count=1))
     error = max(abs(weights[key] - exact[key]).max() for key in exact)
-    assert 5e-7 < error < 0.02
+    # Two of 16 pixels decide the label. Sign moves all weights of a block
+    # equally fast, so theirs lag behind.
+    assert 5e-7 < error < (0.2 if method == "sign" else 0.02)
 
 
 @with_residuals
