@@ -1,0 +1,4 @@
+paramo_binary(coordinator_bench
+  SOURCES coordinator_bench.cc
+  DEPS paramo::client_cli paramo::common_config paramo::common_transport
+       paramo::common_wire paramo::proto gRPC::grpc++)
