@@ -268,6 +268,7 @@ def test_demo_passes_with_a_worker_killed(demo, strategy):
             binary("paramo"),
             "demo",
             demo,
+            *(["--tls"] if strategy == "hybrid" else []),
             f"--strategy={strategy}",
             "--workers=3",
             "--epochs=1",
