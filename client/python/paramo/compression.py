@@ -51,7 +51,7 @@ class CompressedAllReduce:
         """
         views = [_writable(gradient) for gradient in gradients]
         if [(v.shape, v.dtype) for v in views] != [
-            (shape, np.float32) for shape in self._shapes
+            (shape, np.dtype("f4")) for shape in self._shapes
         ]:
             raise _invalid(f"expected float32 gradients of {self._shapes}")
         flat = np.concatenate([view.ravel() for view in views])
