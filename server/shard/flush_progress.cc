@@ -37,6 +37,7 @@ void FlushProgress::Reset(Lsn lsn) {
   stored_lsn_ = lsn;
   log_bytes_ = 0;
   swept_.clear();
+  kept_ = false;
   stored_tail_ = {};
 }
 
@@ -139,6 +140,7 @@ bool FlushProgress::Finished(const Outcome& outcome) {
 }
 
 Lsn FlushProgress::ReleasableLsn(Lsn needed, uint64_t shard_bytes, bool keep) {
+  kept_ = keep;
   while (PeerCaughtUp(needed)) swept_.pop_front();
   uint64_t lacking = log_bytes_;
   for (const Swept& swept : swept_) lacking += swept.log_bytes;

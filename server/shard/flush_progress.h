@@ -65,6 +65,8 @@ class FlushProgress {
   // `shard_bytes` of log gets a checkpoint instead.
   // With `keep`, the log is kept however far the peer lags.
   Lsn ReleasableLsn(Lsn needed, uint64_t shard_bytes, bool keep = false);
+  // Whether the last ReleasableLsn used `keep`.
+  bool kept() const { return kept_; }
 
  private:
   struct Sweep {
@@ -90,6 +92,7 @@ class FlushProgress {
   size_t flushes_ = 0;
   size_t rows_in_flight_ = 0;
   std::deque<Swept> swept_;  // stored sweeps whose records a peer may lack
+  bool kept_ = false;
 };
 
 }  // namespace paramo

@@ -135,8 +135,12 @@ void Shard::LeaveLog() {
 // After anything that may have changed what others read without the strand.
 void Shard::UpdateDirty() {
   KeepBudgets();
-  // A peer has what it lacked: another sweep may never come.
-  if (flush_.PeerCaughtUp(replica_->oldest_needed())) ReleaseLog();
+  // Release when a peer has caught up or a copy has ended, because another
+  // sweep may never come: a full log refuses pushes.
+  if (flush_.PeerCaughtUp(replica_->oldest_needed()) ||
+      (flush_.kept() && !replica_->IsCopying())) {
+    ReleaseLog();
+  }
   LeaveLog();
   if (IsInForce()) in_force_.store(view_->version, std::memory_order_release);
   size_t state = applied_ > flush_.stored_lsn() || TailIsDue() ? 1 : 0;
