@@ -1,6 +1,7 @@
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
 #include <grpcpp/impl/codegen/proto_utils.h>
+#include <unistd.h>
 
 #include <cstdio>
 #include <cstdlib>
@@ -13,15 +14,21 @@
 #include "common/federated/limits.h"
 #include "common/tls/credentials.h"
 #include "common/transport/address.h"
+#include "common/transport/tune.h"
 
 namespace paramo::federated {
 namespace {
 
 // Enough for a chunk of 2 MiB at 300 kbit/s.
 constexpr absl::Duration kCallTimeout = absl::Minutes(1);
-constexpr absl::Duration kInterruptPeriod = absl::Milliseconds(80);
 constexpr absl::Duration kRetryDelayMax = absl::Milliseconds(500);
 constexpr absl::Duration kWarnAfter = absl::Seconds(5);
+
+// The main thread reacts to Ctrl-C. A process that simulates a thousand sites
+// cannot afford to wake all of its threads that often.
+absl::Duration InterruptPeriod() {
+  return absl::Milliseconds(gettid() == getpid() ? 80 : 2000);
+}
 
 std::string Variable(const char* name) {
   const char* value = std::getenv(name);
@@ -43,6 +50,7 @@ absl::StatusOr<std::unique_ptr<Connection>> Connection::Open(
   PARAMO_ASSIGN_OR_RETURN(const auto credentials,
                           tls::Credentials::Open(options.tls_dir.value_or(
                               Variable("PARAMO_TLS_DIR"))));
+  KeepMemory();
   if (!options.interrupted) options.interrupted = [] { return false; };
   if (!options.log) {
     options.log = [](const std::string& line) {
@@ -102,7 +110,7 @@ absl::Status Connection::CallOnce(const char* method, const Message& request,
   bool ok = false;
   bool stopped = false;
   while (queue.AsyncNext(&tag, &ok,
-                         absl::ToChronoTime(absl::Now() + kInterruptPeriod)) ==
+                         absl::ToChronoTime(absl::Now() + InterruptPeriod())) ==
          grpc::CompletionQueue::TIMEOUT) {
     stopped = stopped || interrupted();
     // A hung coordinator is abandoned once a heartbeat has found the leader.
@@ -124,8 +132,8 @@ absl::Status Connection::CallOnce(const char* method, const Message& request,
 }
 
 absl::Status Connection::Sleep(absl::Duration time) const {
-  for (; time > absl::ZeroDuration(); time -= kInterruptPeriod) {
-    absl::SleepFor(std::min(time, kInterruptPeriod));
+  for (; time > absl::ZeroDuration(); time -= InterruptPeriod()) {
+    absl::SleepFor(std::min(time, InterruptPeriod()));
     if (options_.interrupted()) return absl::CancelledError("interrupted");
   }
   return absl::OkStatus();
@@ -167,7 +175,11 @@ void CopyChunk(std::span<const std::byte> values, size_t offset,
 
 Status PublicStatus(const absl::Status& status) {
   if (status.ok()) return {};
-  return {static_cast<Code>(status.code()), std::string(status.message())};
+  ErrorDetails details;
+  details.message = std::string(status.message());
+  details.action = "federation request";
+  details.hint = "see docs/federated.md";
+  return {static_cast<Code>(status.code()), std::move(details)};
 }
 
 }  // namespace paramo::federated

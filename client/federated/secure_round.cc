@@ -86,7 +86,8 @@ absl::Status SecureRound::Share(const v1::RoundTask& task,
 absl::Status SecureRound::Mask(const v1::RoundTask& task,
                                std::span<uint32_t> words) {
   PARAMO_RETURN_IF_ERROR(Begin(task, v1::PHASE_UPDATE));
-  AddMask(seed_, 1, words);
+  Masker masker(words);
+  masker.Add(seed_, 1);
   for (size_t position = 0; position < graph_.size(); ++position) {
     if (!active_[position]) continue;
     Peer& peer = peers_[position];
@@ -99,8 +100,9 @@ absl::Status SecureRound::Mask(const v1::RoundTask& task,
     }
     if (other == index_) continue;
     PARAMO_RETURN_IF_ERROR(
-        AddPairMask(index_, mask_secret_, other, peer.mask_key, words));
+        masker.AddPair(index_, mask_secret_, other, peer.mask_key));
   }
+  masker.Flush();
   for (uint32_t& word : words) word &= kRingMask;
   next_phase_ = v1::PHASE_UNMASK;
   return absl::OkStatus();

@@ -19,6 +19,7 @@ namespace {
 using Upload = v1::UploadReply;
 
 constexpr absl::Duration kJoinRetryDelay = absl::Milliseconds(250);
+constexpr int kNonFiniteMax = 5;
 // Updates up to this size are sent without asking for an upload slot.
 constexpr size_t kSmallUpdateBytes = 32 << 10;
 
@@ -31,7 +32,7 @@ absl::Status CompareLayouts(const std::string& ours,
   return absl::InvalidArgumentError(absl::StrCat(
       "this site's model has '", x == a.end() ? "" : Printable(*x),
       "' where the federation's has '", y == b.end() ? "" : Printable(*y),
-      "'; use the same model and the same local layers"));
+      "'; use the same model, features and local layers"));
 }
 
 // Keeps a site connected while it trains, and leaves in the destructor.
@@ -131,6 +132,7 @@ class JoinedSite final : public Site {
   v1::RoundTask task_;
   bool task_open_ = false;    // the caller has yet to respond to task_
   uint64_t given_round_ = 0;  // of the last task that the caller received
+  int non_finite_ = 0;        // consecutive updates
   std::optional<SecureRound> secure_;
   std::optional<Heartbeat> heartbeat_;
 };
@@ -164,11 +166,18 @@ absl::Status JoinedSite::AcceptDefinition() {
   const v1::FederationDefinition& definition = task_.definition();
   PARAMO_RETURN_IF_ERROR(CompareLayouts(options_.layout, definition.layout()));
   PARAMO_ASSIGN_OR_RETURN(Settings given, ParseSettings(definition.settings()));
-  const bool insecure = options_.require_secure && !given.secure;
-  if (insecure || (options_.require_privacy && !given.privacy)) {
+  if (options_.require_secure && !given.secure) {
+    return absl::FailedPreconditionError(
+        "this site requires `secure`, but the federation was created without "
+        "it");
+  }
+  if (options_.max_epsilon &&
+      !(given.privacy && given.privacy->epsilon <= *options_.max_epsilon &&
+        given.privacy->delta <= options_.max_delta)) {
     return absl::FailedPreconditionError(absl::StrCat(
-        "this site requires `", insecure ? "secure" : "privacy",
-        "`, but federation ", poll_.federation(), " was created without it"));
+        "this site requires `privacy` with epsilon <= ", *options_.max_epsilon,
+        " and delta <= ", options_.max_delta, ", but the federation has ",
+        Printable(definition.settings())));
   }
   settings_ = std::move(given);
   poll_.set_definition_id(task_.definition_id());
@@ -269,6 +278,15 @@ absl::StatusOr<bool> JoinedSite::Send(v1::ContributeRequest request,
     PARAMO_RETURN_IF_ERROR(connection_->Call("Contribute", request, reply));
   }
   const Upload::Verdict verdict = reply.verdict();
+  if (task_.phase() == v1::PHASE_UPDATE) {
+    non_finite_ = verdict == Upload::NON_FINITE ? non_finite_ + 1 : 0;
+    if (non_finite_ >= kNonFiniteMax) {
+      return absl::OutOfRangeError(
+          absl::StrCat("this site's last ", non_finite_,
+                       " updates had a NaN or an infinity; lower the learning "
+                       "rate or check the data"));
+    }
+  }
   if (verdict == Upload::ACCEPTED || verdict == Upload::DUPLICATE) return true;
   if (request.withdraw() != Upload::WITHDRAWN) {
     Warn("this site's contribution was rejected as " +

@@ -103,11 +103,11 @@ void BindSite(py::module_& module) {
   py::class_<SiteHandle>(module, "Site")
       .def(py::init([](const FederationTarget& target, const std::string& name,
                        const std::string& layout, double weight, bool secure,
-                       bool privacy) {
+                       std::optional<double> epsilon, double delta) {
         auto handle = std::make_unique<SiteHandle>();
         handle->site = ValueOrRaise(Interruptibly([&] {
           return Site::Join(FederationOptionsOf(target),
-                            {name, layout, weight, secure, privacy});
+                            {name, layout, weight, secure, epsilon, delta});
         }));
         return handle;
       }))

@@ -128,7 +128,7 @@ absl::StatusOr<std::string> Unseal(const std::string& key, std::string sealed) {
 }
 
 KeyStream::KeyStream(const std::string& seed)
-    : cipher_(StartCipher(EVP_aes_256_ctr(), seed, /*encrypt=*/true)) {}
+    : cipher_(StartCipher(EVP_aes_128_ctr(), seed, /*encrypt=*/true)) {}
 
 void KeyStream::Fill(std::span<uint32_t> words) {
   std::fill(words.begin(), words.end(), 0);

@@ -31,7 +31,8 @@ absl::StatusOr<std::string> Agree(const std::string& secret,
 std::string Seal(const std::string& key, std::string text);
 absl::StatusOr<std::string> Unseal(const std::string& key, std::string sealed);
 
-// A cryptographic generator: the AES-256-CTR key stream of a seed.
+// A cryptographic generator: AES-128-CTR, keyed by the first half of a seed.
+// That matches the strength of X25519.
 class KeyStream {
  public:
   explicit KeyStream(const std::string& seed);

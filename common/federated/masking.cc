@@ -32,24 +32,33 @@ std::string SeedHash(const std::string& seed) {
   return DeriveKey(seed, "paramo seed commitment");
 }
 
-void AddMask(const std::string& seed, int sign, std::span<uint32_t> words) {
-  KeyStream stream(DeriveKey(seed, "paramo mask"));
-  std::array<uint32_t, 2048> mask;  // stays in the L1 cache
-  for (size_t begin = 0; begin < words.size(); begin += mask.size()) {
-    const size_t count = std::min(mask.size(), words.size() - begin);
-    stream.Fill({mask.data(), count});
-    for (size_t i = 0; i < count; ++i) {
-      words[begin + i] += static_cast<uint32_t>(sign) * mask[i];
-    }
-  }
+void Masker::Add(const std::string& seed, int sign) {
+  pending_.emplace_back(DeriveKey(seed, "paramo mask"), sign);
+  if (pending_.size() == 32) Flush();
 }
 
-absl::Status AddPairMask(size_t member, const std::string& secret, size_t peer,
-                         const std::string& peer_key,
-                         std::span<uint32_t> words) {
+absl::Status Masker::AddPair(size_t member, const std::string& secret,
+                             size_t peer, const std::string& peer_key) {
   PARAMO_ASSIGN_OR_RETURN(const std::string seed, Agree(secret, peer_key));
-  AddMask(seed, member < peer ? 1 : -1, words);
+  Add(seed, member < peer ? 1 : -1);
   return absl::OkStatus();
+}
+
+void Masker::Flush() {
+  alignas(64) std::array<uint32_t, 2048> mask;  // 8 KiB
+  for (size_t begin = 0; begin < words_.size(); begin += mask.size()) {
+    const size_t count = std::min(mask.size(), words_.size() - begin);
+    uint32_t* const block = &words_[begin];
+    for (auto& [stream, sign] : pending_) {
+      stream.Fill({mask.data(), count});
+      if (sign > 0) {
+        for (size_t i = 0; i < count; ++i) block[i] += mask[i];
+      } else {
+        for (size_t i = 0; i < count; ++i) block[i] -= mask[i];
+      }
+    }
+  }
+  pending_.clear();
 }
 
 }  // namespace paramo::federated

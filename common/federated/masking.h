@@ -6,6 +6,8 @@
 #include <cstdint>
 #include <span>
 #include <string>
+#include <utility>
+#include <vector>
 
 #include "absl/status/status.h"
 #include "common/federated/crypto.h"
@@ -51,13 +53,24 @@ double FixedPointScale(const SecureSettings& settings, double total_weight);
 
 std::string SeedHash(const std::string& seed);
 
-// Adds `sign` (1 or -1) times the key stream of `seed`, modulo 2^32.
-void AddMask(const std::string& seed, int sign, std::span<uint32_t> words);
+// Adds masks to `words`, modulo 2^32. It applies several in one pass, so that
+// the words stay in the cache.
+class Masker {
+ public:
+  explicit Masker(std::span<uint32_t> words) : words_(words) {}
 
-// Adds the mask that `member` uses for `peer`, which cancels the peer's.
-// Errors: INVALID_ARGUMENT  the peer's key is malformed
-absl::Status AddPairMask(size_t member, const std::string& secret, size_t peer,
-                         const std::string& peer_key,
-                         std::span<uint32_t> words);
+  // `sign` (1 or -1) times the key stream of `seed`.
+  void Add(const std::string& seed, int sign);
+  // The mask that `member` uses for `peer`, which cancels the peer's.
+  // Errors: INVALID_ARGUMENT  the peer's key is malformed
+  absl::Status AddPair(size_t member, const std::string& secret, size_t peer,
+                       const std::string& peer_key);
+  // Must follow the last mask.
+  void Flush();
+
+ private:
+  const std::span<uint32_t> words_;
+  std::vector<std::pair<KeyStream, int>> pending_;
+};
 
 }  // namespace paramo::federated

@@ -1,6 +1,7 @@
 #include "common/federated/settings.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
@@ -14,6 +15,13 @@ constexpr IntRange kSiteCount = {1, kSitesMax};
 constexpr int64_t kRoundsMax = 1'000'000;
 constexpr NumberRange kPositive = {1e-9, 1e9};
 constexpr NumberRange kDecay = {0, 0.999999};
+
+absl::Status ReadDeadline(YamlNode node, absl::Duration& deadline) {
+  node.quoted = false;  // JSON has no other way to write "10m"
+  PARAMO_ASSIGN_OR_RETURN(deadline, YamlDuration(node, {absl::Milliseconds(100),
+                                                        absl::Hours(168)}));
+  return absl::OkStatus();
+}
 
 void ReadServerRule(YamlMap& map, Settings& settings) {
   map.Choice("rule", settings.rule, {"sgd", "momentum", "adam", "yogi"});
@@ -121,6 +129,31 @@ absl::Status CompleteCounts(const YamlNode& node, Settings& settings) {
                                  pool, " sites of a round"));
 }
 
+// A secure round aborts if Poisson sampling picks too few sites, which the
+// accountant does not model. An event of probability p adds at most
+// p (1 + e^epsilon) to delta, so a tenth of delta is set aside for it.
+absl::Status ReserveDelta(const YamlNode& node, Settings& settings) {
+  if (settings.per_round == settings.sites) return absl::OkStatus();
+  PrivacySettings& privacy = *settings.privacy;
+  const double q = settings.sampling_rate();
+  const double n = settings.quorum;
+  double term = std::exp(n * std::log1p(-q) + privacy.epsilon);
+  double cost = 0;
+  for (size_t size = 0; size < kSecureSitesMin; ++size) {
+    cost += settings.rounds * term * (1 + std::exp(-privacy.epsilon));
+    term *= (n - size) / (size + 1) * q / (1 - q);
+  }
+  if (cost > privacy.delta / 10) {
+    return node.Error(
+        absl::StrCat("a cohort may average only ", n * q,
+                     " sites (quorum x per_round / sites) and be too small for "
+                     "secure aggregation, which would break the privacy "
+                     "guarantee; raise per_round or quorum"));
+  }
+  privacy.delta *= 0.9;
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 size_t ReducerSettings::UpdatesMin() const {
@@ -140,8 +173,9 @@ absl::StatusOr<Settings> ReadSettings(const YamlNode& node) {
   map.Int("min_sites", settings.min_sites, kSiteCount);
   map.Int("per_round", settings.per_round, kSiteCount);
   map.Int("quorum", settings.quorum, kSiteCount);
-  map.Duration("deadline", settings.deadline,
-               {absl::Milliseconds(100), absl::Hours(168)});
+  if (const YamlNode* deadline = map.Find("deadline")) {
+    map.Fail(ReadDeadline(*deadline, settings.deadline));
+  }
   map.Number("max_weight", settings.max_weight, kPositive);
   map.Int("evaluate_every", settings.evaluate_every, {0, kRoundsMax});
   map.Map("server", [&](YamlMap& part) { ReadServerRule(part, settings); });
@@ -155,6 +189,7 @@ absl::StatusOr<Settings> ReadSettings(const YamlNode& node) {
   PARAMO_RETURN_IF_ERROR(CompleteCounts(node, settings));
   if (settings.secure && settings.privacy) {
     settings.secure->range = settings.privacy->clip;
+    PARAMO_RETURN_IF_ERROR(ReserveDelta(node, settings));
   }
   return settings;
 }

@@ -32,11 +32,10 @@ absl::StatusOr<std::string> RecoverSecret(const Round& round, size_t dealer) {
   return absl::AbortedError("a site sent a wrong secret share");
 }
 
-absl::Status RemoveMasks(const Round& round, size_t dealer,
-                         std::span<uint32_t> sum) {
+absl::Status RemoveMasks(const Round& round, size_t dealer, Masker& masker) {
   PARAMO_ASSIGN_OR_RETURN(const auto secret, RecoverSecret(round, dealer));
   if (round.Passed(dealer, v1::PHASE_UPDATE)) {
-    AddMask(secret, -1, sum);
+    masker.Add(secret, -1);
     return absl::OkStatus();
   }
   const MaskGraph ring = round.graph();
@@ -45,7 +44,7 @@ absl::Status RemoveMasks(const Round& round, size_t dealer,
     if (!round.Passed(peer, v1::PHASE_UPDATE)) continue;
     const v1::SiteContribution& keys = round.contribution(peer, v1::PHASE_KEYS);
     PARAMO_RETURN_IF_ERROR(
-        AddPairMask(dealer, secret, peer, keys.mask_key(), sum));
+        masker.AddPair(dealer, secret, peer, keys.mask_key()));
   }
   return absl::OkStatus();
 }
@@ -135,9 +134,11 @@ absl::StatusOr<std::vector<uint32_t>> UnmaskedSum(const Round& round,
       }
     }
   }));
+  Masker masker(sum);
   for (const size_t dealer : round.Survivors(v1::PHASE_SHARES)) {
-    PARAMO_RETURN_IF_ERROR(RemoveMasks(round, dealer, sum));
+    PARAMO_RETURN_IF_ERROR(RemoveMasks(round, dealer, masker));
   }
+  masker.Flush();
   return sum;
 }
 

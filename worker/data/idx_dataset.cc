@@ -187,7 +187,7 @@ absl::StatusOr<IdxPair> ReadPair(const std::string& stem, size_t classes) {
 }  // namespace
 
 absl::StatusOr<IdxData> OpenIdxData(const std::string& directory,
-                                    size_t classes) {
+                                    size_t classes, bool standardise) {
   PARAMO_ASSIGN_OR_RETURN(IdxPair train,
                           ReadPair(directory + "/train", classes));
   PARAMO_ASSIGN_OR_RETURN(IdxPair test, ReadPair(directory + "/t10k", classes));
@@ -197,7 +197,9 @@ absl::StatusOr<IdxData> OpenIdxData(const std::string& directory,
                      " pixels (byte 8), while ", train.images.path, " has ",
                      train.features(), "; take both from the same data set"));
   }
-  const PixelTable table = Standardise(train.images.bytes);
+  PixelTable table;
+  for (size_t i = 0; i < table.size(); ++i) table[i] = i / 255.0F;
+  if (standardise) table = Standardise(train.images.bytes);
   auto open = [&](IdxPair& pair) {
     return std::make_unique<IdxDataset>(pair.features(), classes, table,
                                         std::move(pair.images.bytes),

@@ -18,7 +18,7 @@ struct IdxData {
 // Reads DIR/train-images-idx3-ubyte[.gz] and train-labels-idx1-ubyte[.gz], and
 // the t10k- pair, which is the test set, into memory. Pixels are standardised
 // as they are read out: (pixel - mean) / deviation, both over all pixels of
-// the training set.
+// the training set. Without `standardise`, they are pixel / 255.
 //
 // Errors, each naming file, offset and what to do:
 //   NOT_FOUND           neither the plain nor the .gz file is there
@@ -30,6 +30,6 @@ struct IdxData {
 // Cost: both files; memory grows with what is read, never with a claim.
 // Source: Y. LeCun, "The MNIST database", file formats.
 absl::StatusOr<IdxData> OpenIdxData(const std::string& directory,
-                                    size_t classes);
+                                    size_t classes, bool standardise = true);
 
 }  // namespace paramo

@@ -58,6 +58,21 @@ absl::StatusOr<uint8_t> LabelSet::Positive() const {
   return id;
 }
 
+absl::StatusOr<uint8_t> LabelSet::PositiveOfPart() const {
+  const bool named = !format_.positive.empty();
+  const Value positive = named ? ValueOf(format_.positive) : Value(1.0);
+  const size_t id = std::ranges::find(values_, positive) - values_.begin();
+  if (named) return values_.size() == 1 ? id : Positive();
+  for (const Value& value : values_) {
+    if (value == positive || value == Value(0.0) || value == Value(-1.0))
+      continue;
+    return absl::InvalidArgumentError(
+        absl::StrCat("the labels are ", List(),
+                     "; name the positive one in data.positive at every site"));
+  }
+  return id;
+}
+
 LabelSet::Value LabelSet::ValueOf(absl::string_view text) {
   double number = 0;
   if (absl::SimpleAtod(text, &number) && std::isfinite(number)) return number;

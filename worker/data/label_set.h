@@ -25,6 +25,11 @@ class LabelSet {
   // Errors: INVALID_ARGUMENT if data.positive does not occur.
   absl::StatusOr<uint8_t> Positive() const;
 
+  // The same for part of a data set, which may lack a class. The result may be
+  // an id that no label has.
+  // Errors: INVALID_ARGUMENT if other parts could choose another label.
+  absl::StatusOr<uint8_t> PositiveOfPart() const;
+
  private:
   using Value = std::variant<double, std::string>;
   static Value ValueOf(absl::string_view text);

@@ -71,7 +71,8 @@ absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
     return (held_out ? data.held_out : data.train)->Append(id, features);
   };
   PARAMO_RETURN_IF_ERROR(ReadExamples(paths.file, format, add));
-  if (count == 0 || (split && data.held_out->examples() == 0)) {
+  if (count == 0 ||
+      (split && !paths.one_site && data.held_out->examples() == 0)) {
     return absl::InvalidArgumentError(absl::StrCat(
         paths.file, ": holds ", count, " examples, too few to train on",
         split ? " and to hold one of twenty out" : ""));
@@ -80,10 +81,13 @@ absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
   if (!split)
     PARAMO_RETURN_IF_ERROR(ReadExamples(paths.test_file, format, add));
 
-  PARAMO_ASSIGN_OR_RETURN(const uint8_t positive, labels.Positive());
+  PARAMO_ASSIGN_OR_RETURN(const uint8_t positive, paths.one_site
+                                                      ? labels.PositiveOfPart()
+                                                      : labels.Positive());
   data.fingerprint = Mix64(data.fingerprint + positive);
   data.train->set_positive(positive);
   data.held_out->set_positive(positive);
+  if (paths.one_site) return data;
   PARAMO_RETURN_IF_ERROR(CheckClasses(*data.train, paths.file, "training"));
   PARAMO_RETURN_IF_ERROR(CheckClasses(
       *data.held_out, split ? paths.file : paths.test_file, "held-out"));

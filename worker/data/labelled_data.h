@@ -15,6 +15,7 @@ struct DataPaths {
   std::string file;       // a file, folder or glob
   std::string test_file;  // likewise; if empty, one example in 20 is held out
   std::string cache_dir;
+  bool one_site = false;  // of a federation: any mix of classes is valid
 };
 
 struct LabelledData {

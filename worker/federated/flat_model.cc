@@ -4,6 +4,7 @@
 #include <map>
 #include <numeric>
 
+#include "absl/strings/escaping.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
@@ -74,6 +75,15 @@ absl::StatusOr<FlatModel> FlatModel::Make(const JobFile& job) {
     model.shared = model.initial.size();
     absl::StrAppend(&model.layout, tensor.name, " ",
                     absl::StrJoin(tensor.shape, "x"), "\n");
+  }
+  if (model.sparse) {
+    // Keys depend on the columns' names, and DeepFM's inputs on their order.
+    const ExampleFormat& format = job.example_format;
+    absl::StrAppend(
+        &model.layout, "# numeric ",
+        absl::CEscape(absl::StrJoin(format.numeric, ",")), "\n# categorical ",
+        absl::CEscape(absl::StrJoin(format.categorical, ",")), "\n# scaling ",
+        format.scaling == Scaling::kLog ? "log" : "none", "\n");
   }
   return model;
 }

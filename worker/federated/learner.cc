@@ -1,10 +1,13 @@
 #include "worker/federated/learner.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "worker/data/partition.h"
+#include "worker/model/classifier.h"
+#include "worker/model/sparse_math.h"
 
 namespace paramo {
 namespace {
@@ -95,14 +98,7 @@ void Learner::Descend(float lr, std::vector<float>& values) const {
 absl::StatusOr<double> Learner::Evaluate(const std::vector<uint32_t>& examples,
                                          const std::vector<float>& values) {
   const MutexLock lock(mu_);
-  if (model_.sparse) {
-    auto auc = work_.sparse->HeldOutAuc(
-        [&](size_t table, const std::vector<uint64_t>& keys) {
-          return Gather(table, keys, values);
-        });
-    PARAMO_RETURN_IF_ERROR(work_.device_status());
-    return auc;
-  }
+  if (model_.sparse) return ComputeAuc(examples, values);
   double correct = 0;
   Batch batch;
   std::vector<int32_t> predicted(kScanExamples);
@@ -117,6 +113,29 @@ absl::StatusOr<double> Learner::Evaluate(const std::vector<uint32_t>& examples,
   }
   PARAMO_RETURN_IF_ERROR(work_.device_status());
   return correct / examples.size();
+}
+
+absl::StatusOr<double> Learner::ComputeAuc(
+    const std::vector<uint32_t>& examples,
+    const std::vector<float>& values) const {
+  const auto scorer = MakeFeatureModel(work_.job.feature_model);
+  const auto rows = [&](size_t table, const std::vector<uint64_t>& keys) {
+    return Gather(table, keys, values);
+  };
+  std::vector<std::pair<float, bool>> scored;
+  size_t positives = 0;
+  Batch batch;
+  for (size_t begin = 0; begin < examples.size(); begin += batch.size) {
+    PARAMO_RETURN_IF_ERROR(
+        FillFrom(*work_.test, examples, begin, kScanExamples, batch));
+    PARAMO_ASSIGN_OR_RETURN(const auto scores,
+                            ComputeScores(*scorer, batch, rows));
+    for (size_t i = 0; i < batch.size; ++i) {
+      scored.emplace_back(scores[i], batch.labels[i] != 0);
+      positives += batch.labels[i];
+    }
+  }
+  return positives == 0 || positives == scored.size() ? NAN : Auc(scored);
 }
 
 size_t Learner::RowOffset(size_t table, uint64_t key) const {

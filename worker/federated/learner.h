@@ -28,8 +28,8 @@ class Learner {
                                uint64_t round, size_t epochs,
                                std::vector<float>& values);
 
-  // The workload's metric. A classifier ignores `examples` and uses all
-  // held-out data, because an AUC needs both classes.
+  // The workload's metric on at least one test example. An AUC is NaN unless
+  // both classes occur.
   absl::StatusOr<double> Evaluate(const std::vector<uint32_t>& examples,
                                   const std::vector<float>& values);
 
@@ -37,6 +37,8 @@ class Learner {
   double DenseGradient(const Batch& batch, const std::vector<float>& values);
   double SparseGradient(const Batch& batch, const std::vector<float>& values);
   void Descend(float lr, std::vector<float>& values) const;
+  absl::StatusOr<double> ComputeAuc(const std::vector<uint32_t>& examples,
+                                    const std::vector<float>& values) const;
   size_t RowOffset(size_t table, uint64_t key) const;
   std::vector<float> Gather(size_t table, const std::vector<uint64_t>& keys,
                             const std::vector<float>& values) const;

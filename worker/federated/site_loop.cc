@@ -1,12 +1,14 @@
 #include "worker/federated/site_loop.h"
 
 #include <algorithm>
+#include <cmath>
 #include <numeric>
 
 #include "absl/strings/numbers.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/federated/settings.h"
 #include "worker/data/partition.h"
 #include "worker/federated/site_partition.h"
 #include "worker/step/client_status.h"
@@ -49,6 +51,7 @@ absl::Status EvaluateRound(Site& site, const SiteTask& task,
   const std::string name = learner.work().metric_name;
   std::map<std::string, double> metrics;
   PARAMO_ASSIGN_OR_RETURN(metrics[name], learner.Evaluate(data.test, values));
+  if (std::isnan(metrics[name])) return FromClient(site.Report({}).status());
   if (learner.work().job.federated.fine_tune_epochs > 0) {
     PARAMO_ASSIGN_OR_RETURN(const auto tuned,
                             FineTuned(task, data, learner, values));
@@ -102,12 +105,16 @@ absl::StatusOr<std::vector<float>> RunSite(const FederationOptions& federation,
                                            Learner& learner) {
   const FederatedSettings& settings = learner.work().job.federated;
   const FlatModel& model = learner.model();
-  const auto joined =
-      Site::Join(federation, {.name = data.name,
-                              .layout = model.layout,
-                              .weight = std::max<double>(data.train.size(), 1),
-                              .require_secure = settings.secure,
-                              .require_privacy = settings.privacy});
+  SiteOptions options = {data.name, model.layout,
+                         std::max<double>(data.train.size(), 1),
+                         settings.secure};
+  if (settings.privacy) {
+    PARAMO_ASSIGN_OR_RETURN(const auto own,
+                            federated::ParseSettings(settings.text));
+    options.max_epsilon = own.privacy->epsilon;
+    options.max_delta = own.privacy->delta;
+  }
+  const auto joined = Site::Join(federation, options);
   PARAMO_RETURN_IF_ERROR(FromClient(joined.status()));
   LogInfo("site %s joined federation %s with %d examples", data.name,
           federation.name, data.train.size());

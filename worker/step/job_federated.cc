@@ -86,6 +86,11 @@ absl::Status CheckFederated(const YamlNode& root, const JobFile& job) {
     return node->Error(
         absl::StrCat("does not apply to strategy federated; ", advice));
   }
+  if (job.example_format.scaling == Scaling::kStandard) {
+    return data.Find("scaling")->Error(
+        "each site would use its own mean and variance, so a value would mean "
+        "something else at each; use log, or scale all files alike");
+  }
   if (job.model_kind == "link") {
     return root.Find("strategy")
         ->Error("supports the models softmax, mlp, logistic and deepfm");

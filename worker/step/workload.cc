@@ -18,10 +18,17 @@ namespace {
 // Draws of a model (negatives) are not those of its tables' first rows.
 constexpr uint64_t kDrawSeed = 0x6e65676174697665;  // "negative"
 
+// Whether the files hold only one site's data, whose statistics others lack.
+bool IsOneSite(const JobFile& job) {
+  return job.strategy == Strategy::kFederated &&
+         job.federated.simulation.partition.empty();
+}
+
 absl::Status OpenIdx(Workload& work) {
   const JobFile& job = work.job;
-  PARAMO_ASSIGN_OR_RETURN(IdxData data,
-                          OpenIdxData(job.data_dir, job.layers.back()));
+  PARAMO_ASSIGN_OR_RETURN(
+      IdxData data,
+      OpenIdxData(job.data_dir, job.layers.back(), !IsOneSite(job)));
   work.train = std::move(data.train);
   work.test = std::move(data.test);
   if (work.train->features() != job.layers.front()) {
@@ -40,10 +47,10 @@ absl::Status OpenIdx(Workload& work) {
 
 absl::Status OpenClassifier(Workload& work) {
   const JobFile& job = work.job;
-  PARAMO_ASSIGN_OR_RETURN(
-      LabelledData data,
-      LoadLabelledData({job.data_file, job.test_file, job.cache_dir},
-                       job.example_format));
+  PARAMO_ASSIGN_OR_RETURN(LabelledData data,
+                          LoadLabelledData({job.data_file, job.test_file,
+                                            job.cache_dir, IsOneSite(job)},
+                                           job.example_format));
   work.train = std::move(data.train);
   work.test = std::move(data.held_out);
   work.examples_fingerprint = data.fingerprint;

@@ -34,6 +34,7 @@ struct FederatedDemoOptions {
   uint32_t workers = 0;
   uint32_t rounds = 20;
   uint32_t local_epochs = 1;
+  double lr = 0.03;
   double dropout = 0.1;
   std::string data;
   std::string json;
@@ -50,6 +51,7 @@ std::string FederatedDemoOptions::Settings() const {
       ", reducer: ", reducer,
       reducer == "mean" ? "" : absl::StrCat(", byzantine: ", attackers),
       reducer == "centred_clipping" ? ", radius: 0.1" : "",
+      dp ? absl::StrCat(", quorum: ", sites - sites / 4) : "",
       secure ? ", secure: true" : "",
       dp ? ", privacy: {clip: 0.2, noise: 1.1, epsilon: 8}}"
          : ", evaluate_every: 5}");
@@ -59,7 +61,7 @@ absl::Status FederatedDemoOptions::Complete() {
   // The noise is divided by the size of the cohort, so privacy needs many
   // sites.
   if (sites == 0) sites = dp ? 200 : 23;
-  if (per_round == 0) per_round = dp ? std::min(sites, 40U) : sites;
+  if (per_round == 0) per_round = dp ? (sites + 4) / 5 : sites;
   if (workers == 0) workers = sites <= 32 ? sites : 8;
   if (std::max(workers, attackers) > sites) {
     return absl::InvalidArgumentError(
@@ -77,11 +79,12 @@ void FederatedDemoOptions::Declare(Config& config) {
               "mean, median, trimmed_mean, multi_krum or centred_clipping");
   config.Int("sites", sites, {0, 400}, "sites").Default("23; 200 with --dp");
   config.Int("per-round", per_round, {0, 400}, "sites in a round")
-      .Default("all; 40 with --dp");
+      .Default("all; a fifth with --dp");
   config.Int("workers", workers, {0, 64}, "processes that run the sites")
       .Default("one per site; 8 for more than 32 sites");
   config.Int("rounds", rounds, {1, 10000}, "rounds");
   config.Int("local-epochs", local_epochs, {1, 100}, "epochs in a round");
+  config.Number("lr", lr, {1e-6, 10}, "the sites' learning rate");
   config.Choice("partition", partition, {"iid", "dirichlet", "shards"},
                 "how the data is split");
   config.Number("dropout", dropout, {0, 0.5}, "chance that a site drops out");
@@ -171,11 +174,11 @@ absl::Status FederatedDemo::WriteJobFile(const std::string& data) {
       "strategy: federated\n"
       "data: {format: idx, dir: %s}\n"
       "model: {kind: softmax, layers: [784, 10]}\n"
-      "optimizer: {rule: sgd, lr: 0.01}\n"
+      "optimizer: {rule: sgd, lr: %g}\n"
       "local: {epochs: %d, batch: 10}\n"
       "federated: %s\n"
       "simulation: {partition: %s, dropout: %g, attackers: %d}\n",
-      JsonString(data), options_.local_epochs, options_.Settings(),
+      JsonString(data), options_.lr, options_.local_epochs, options_.Settings(),
       options_.partition, options_.dropout, options_.attackers);
   return file.flush() ? absl::OkStatus() : ErrnoStatus(errno, job_path_);
 }
@@ -233,7 +236,7 @@ absl::Status FederatedDemo::Follow() {
     PARAMO_RETURN_IF_ERROR(client::ToAbsl(report.status()));
     Say(report->ProgressSince(report_));
     report_ = *std::move(report);
-    if (kills && !killed_ &&
+    if (kills && !killed_ && !report_.finished() &&
         report_.rounds > std::min(options_.rounds / 3, 6U)) {
       Say("kill -9 " + cluster_->KillServer() + "\n");
       killed_ = true;

@@ -98,9 +98,10 @@ struct SiteOptions {
   std::string name;  // unique; the name in a site certificate overrides it
   std::string layout;
   double weight = 1;  // usually the number of training examples
-  // Refuse a federation that lacks these settings.
+  // The site refuses a federation that protects it less than this.
   bool require_secure = false;
-  bool require_privacy = false;
+  std::optional<double> max_epsilon = {};
+  double max_delta = 1e-5;  // with max_epsilon
 };
 
 struct SiteTask {
@@ -116,7 +117,7 @@ class Site {
  public:
   // Waits up to the timeout for the federation to be created.
   // Errors: INVALID_ARGUMENT     an option, or another layout
-  //         FAILED_PRECONDITION  a required setting is off
+  //         FAILED_PRECONDITION  the federation protects the site too little
   static Result<std::unique_ptr<Site>> Join(FederationOptions federation,
                                             SiteOptions options);
   virtual ~Site() = default;
@@ -133,6 +134,7 @@ class Site {
   // Shapes: update [model.size()], the trained model minus SiteTask::model;
   //         at most 16 metrics.
   // Errors: FAILED_PRECONDITION  there is no such task
+  //         OUT_OF_RANGE         the last five updates were all non-finite
   virtual Result<bool> Submit(std::span<const float> update) = 0;
   virtual Result<bool> Report(const std::map<std::string, double>& metrics) = 0;
 };

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
@@ -131,25 +132,27 @@ class Federation:
 
     def join(self, model: Any, name: str = "", *, weight: float = 1,
              local: str | Iterable[str] = (), require_secure: bool = False,
-             require_privacy: bool = False) -> Site:
+             max_epsilon: float | None = None, max_delta: float = 1e-5) -> Site:
         """Joins as a site, waiting up to the timeout for `create`.
 
         Args:
             name: unique among the sites. A site certificate overrides it.
             weight: usually the number of training examples.
             local: as given to `create`.
-            require_secure, require_privacy: refuse a federation without them.
+            require_secure: refuse a federation without `secure`.
+            max_epsilon, max_delta: refuse one without this much `privacy`.
 
         Raises:
             InvalidArgument: the shared tensors differ from the federation's.
-            FailedPrecondition: a required setting is off.
+            FailedPrecondition: the federation is refused.
         """
         shared = SharedModel(model, local)
-        return Site(shared, _core.Site(self._target, str(name), shared.layout,
-                                       weight, require_secure, require_privacy))
+        return Site(shared, _core.Site(
+            self._target, str(name), shared.layout, weight, require_secure,
+            max_epsilon, max_delta))
 
     def watch(self) -> Iterator[Report]:
-        """Yields a report now, after rounds and at least every 5 s, to the end."""
+        """Yields a report now, then on each change or after 5 s, to the end."""
         version = 0
         while True:
             version, *fields, history = self._core.describe(version)
@@ -167,7 +170,10 @@ class Federation:
 
     def wait(self) -> Report:
         """Waits until the rounds are done or the privacy budget is spent."""
+        last = self.describe()
         for report in self.watch():
+            if report.aborted > last.aborted and report.history[-1].error:
+                _warn(f"a round was aborted: {report.history[-1].error}")
             last = report
         return last
 
@@ -200,6 +206,7 @@ class Site:
         self._core: _core.Site | None = core
         self._lock = threading.Lock()
         self._start = shared.read()
+        self._submitted = False
         self._anchors: list[tuple[Any, Any]] = []
 
     def run(self, train: Callable[[], object],
@@ -261,6 +268,10 @@ class Site:
         """Responds to "train". Returns whether the update was accepted."""
         update = self._shared.read()
         update -= self._start
+        if not self._submitted and not update.any():
+            _warn("training did not change the model that was given to join; "
+                  "update it in place, as in `w -= step`")
+        self._submitted = True
         with self._lock:
             return self._open().submit(update)
 
@@ -291,8 +302,9 @@ class Site:
             raise FailedPrecondition("this site has left its federation")
         return core
 
-    def _evaluate(self, evaluate: Callable[[], Mapping[str, float]],
-                  fine_tune: Callable[[], object] | None) -> Mapping[str, float]:
+    def _evaluate(
+            self, evaluate: Callable[[], Mapping[str, float]],
+            fine_tune: Callable[[], object] | None) -> Mapping[str, float]:
         if fine_tune is None:
             return evaluate()
         local = self._shared.copy_local()
@@ -300,6 +312,10 @@ class Site:
         metrics = evaluate()
         assign(self._shared.model, local)
         return metrics
+
+
+def _warn(text: str) -> None:
+    print("paramo:", text, file=sys.stderr)
 
 
 def _plain_setting(value: object) -> object:

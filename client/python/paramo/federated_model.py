@@ -14,14 +14,12 @@ Floats = NDArray[np.float32]
 
 
 def named_tensors(model: Any) -> dict[str, Any]:
-    """Returns the model's floating-point tensors; a tied one appears once."""
+    """Returns the model's tensors, without a module's integer buffers."""
     if hasattr(model, "state_dict"):
-        unique: dict[int, tuple[str, Any]] = {}
-        for name, tensor in model.state_dict(keep_vars=True).items():
-            if hasattr(tensor, "is_complex") and (
-                    tensor.is_floating_point() or tensor.is_complex()):
-                unique.setdefault(id(tensor), (name, tensor))
-        return dict(unique.values())
+        return {name: tensor
+                for name, tensor in model.state_dict(keep_vars=True).items()
+                if hasattr(tensor, "is_complex")
+                and (tensor.is_floating_point() or tensor.is_complex())}
     if hasattr(model, "shape"):
         model = [model]
     if isinstance(model, (list, tuple)):
@@ -38,6 +36,8 @@ def unflatten(layout: str, values: Floats) -> dict[str, Floats]:
     arrays = {}
     begin = 0
     for line in layout.split("\n")[:-1]:
+        if line.startswith("# "):  # paramo-worker's description of features
+            continue
         name, _, extents = line.rpartition(" ")
         shape = [int(extent) for extent in extents.split("x") if extent]
         end = begin + math.prod(shape)
@@ -76,16 +76,18 @@ class SharedModel:
     def __init__(self, model: Any, local: str | Iterable[str]) -> None:
         self.model = model
         tensors = named_tensors(model)
-        names = set(tensors)
+        # A tied tensor has its first name, and is local under any of them.
+        names = {id(tensors[name]): name for name in reversed(tensors)}
         for pattern in [local] if isinstance(local, str) else local:
             matched = (fnmatch.filter(tensors, pattern)
                        + fnmatch.filter(tensors, pattern + ".*"))
             if not matched:
                 raise InvalidArgument(
                     f"local={pattern!r} matches none of {list(tensors)}")
-            names -= set(matched)
+            for name in matched:
+                names.pop(id(tensors[name]), None)
         self.shapes = {name: tuple(np.shape(tensors[name]))
-                       for name in sorted(names)}
+                       for name in sorted(names.values())}
         self.layout = "".join(f"{name} {'x'.join(map(str, shape))}\n"
                               for name, shape in self.shapes.items())
         self.tensors()
@@ -106,7 +108,7 @@ class SharedModel:
         return values
 
     def load(self, values: Floats) -> Floats:
-        """Assigns `values`, and returns them as rounded by the model's types."""
+        """Assigns `values` and returns them as rounded by the model's types."""
         assign(self.model, unflatten(self.layout, values))
         exact = all(str(tensor.dtype).endswith(("float32", "float64"))
                     for tensor in self.tensors().values())
