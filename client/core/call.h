@@ -25,6 +25,7 @@ namespace paramo::client {
 
 class ErrorFeedback;
 class Session;
+class StepResiduals;
 
 // Of a section or its answer, without what the blocks hold
 // (docs/formats/wire.md): 152 bytes at most, rounded up.
@@ -112,7 +113,8 @@ struct Progress {
   Lsn floor_lsn = 0;
   std::string_view endpoint;  // Delivery's
   wire::SectionReplyHeader answer;
-  absl::Status error;  // why it was not answered well (the last time)
+  bool request_refused = false;  // `answer` did not come from the shard
+  absl::Status error;            // why it was not answered well (the last time)
 };
 
 // Life: shared by Delivery, by requests in flight and by threads working on
@@ -121,8 +123,9 @@ struct Progress {
 struct Call {
   // Fixed before Start.
   std::vector<Part> parts;
-  std::vector<Parcel> parcels;       // pushes first
-  std::shared_ptr<Session> session;  // null: pulls without a session
+  std::vector<Parcel> parcels;          // pushes first
+  std::shared_ptr<Session> session;     // null: pulls without a session
+  std::shared_ptr<StepResiduals> step;  // null unless the step is compressed
   uint64_t clock = 0;
   uint32_t examples = 1;
   uint64_t data_position = 0;

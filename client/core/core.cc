@@ -9,6 +9,7 @@
 #include "client/core/error_feedback.h"
 #include "client/core/errors.h"
 #include "client/core/part_form.h"
+#include "client/core/step_residuals.h"
 #include "client/core/wire_request.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
@@ -205,8 +206,17 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
     }
   }
   // Only now, so that an invalid part changes no residual.
+  bool compressed = false;
   for (Part& part : call->parts) {
-    if (part.feedback != nullptr) part.feedback->Encode(part);
+    if (part.feedback == nullptr) continue;
+    part.feedback->Encode(part);
+    compressed = true;
+  }
+  if ((compressed || options.end_of_clock) && call->session != nullptr) {
+    MutexLock lock(mu_);
+    std::shared_ptr<StepResiduals>& step = call->session->step();
+    if (compressed && step == nullptr) step = std::make_shared<StepResiduals>();
+    call->step = options.end_of_clock ? std::exchange(step, nullptr) : step;
   }
   pushes_.fetch_add(1, std::memory_order_relaxed);
   if (!pulls.empty()) pulls_.fetch_add(1, std::memory_order_relaxed);

@@ -181,6 +181,7 @@ void Delivery::HandleRefusal(const std::shared_ptr<Call>& call, uint32_t index,
   const auto code = static_cast<absl::StatusCode>(header.code);
   const absl::Status why(code, result.message);
   progress.answer = header;
+  progress.request_refused = !result.answered;
   const bool numbered = progress.seq != 0;
   if (numbered && EndsSession(ReasonOf(result))) {
     FailParcel(call, index, why);

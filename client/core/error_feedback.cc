@@ -21,6 +21,12 @@ absl::Status ErrorFeedback::Check(const PushPart& part) const {
         "only a dense tensor's gradient, without pulled values, can be "
         "compressed; for rows, use the codec f16, bf16 or int8");
   }
+  const Clipping& clipping = part.handle->info.spec.clipping;
+  if (clipping.value > 0 || clipping.norm > 0) {
+    return absl::InvalidArgumentError(
+        "the table's clipping would cut values that compression has summed "
+        "over many steps; clip before the push instead");
+  }
   if (part.grads.size() == size_) return absl::OkStatus();
   return absl::InvalidArgumentError(absl::StrCat("the compressor has ", size_,
                                                  " elements; the tensor has ",

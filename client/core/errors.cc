@@ -8,6 +8,7 @@
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
 #include "client/core/error_feedback.h"
+#include "client/core/step_residuals.h"
 #include "client/core/tried.h"
 #include "common/base/status.h"
 
@@ -55,19 +56,18 @@ bool MayBeApplied(const Progress& progress) {
                             static_cast<absl::StatusCode>(progress.answer.code);
   const auto reason = static_cast<Reason>(progress.answer.reason);
   const bool final_answer =
-      answered && reason != Reason::kSessionExpired &&
-      reason != Reason::kSessionFenced && reason != Reason::kNotAMember &&
-      reason != Reason::kDeadline && reason != Reason::kSeqMismatch;
+      answered && !progress.request_refused &&
+      reason != Reason::kSessionExpired && reason != Reason::kSessionFenced &&
+      reason != Reason::kNotAMember && reason != Reason::kDeadline &&
+      reason != Reason::kSeqMismatch;
   return progress.left && !final_answer;
 }
 
 // Returns what the servers certainly did not use to the residuals.
 void SettleResiduals(const Call& call) {
   using Gradient = ErrorFeedback::Gradient;
-  // A round ignores a step that ends without examples.
-  const bool empty_step =
-      call.examples == 0 &&
-      std::ranges::any_of(call.parcels, &Parcel::end_of_clock);
+  if (call.step == nullptr) return;
+  call.step->OnFinished(call);
   for (size_t i = 0; i < call.parcels.size(); ++i) {
     const Parcel& parcel = call.parcels[i];
     if (parcel.part == Parcel::kNoPart) continue;
@@ -75,8 +75,7 @@ void SettleResiduals(const Call& call) {
     if (part.feedback == nullptr) continue;
     const Progress& progress = call.progress[i];
     const auto outcome = static_cast<Outcome>(progress.answer.outcome);
-    const bool ignored = outcome == Outcome::kAccumulated && empty_step;
-    if (progress.error.ok() ? ignored : !MayBeApplied(progress)) {
+    if (!progress.error.ok() && !MayBeApplied(progress)) {
       part.feedback->TakeBack(part, parcel, Gradient::kDiscard);
     } else if (outcome == Outcome::kDropped) {
       part.feedback->TakeBack(part, parcel, Gradient::kKeep);

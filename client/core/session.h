@@ -25,6 +25,7 @@
 namespace paramo::client {
 
 struct Call;
+class StepResiduals;
 
 // One push waiting for those before it to go.
 struct QueuedPush {
@@ -69,6 +70,9 @@ class Session {
     return shards_[shard].kept_back;
   }
 
+  // Of the open step, once it has a compressed push. Shared with its calls.
+  std::shared_ptr<StepResiduals>& step() { return step_; }
+
   // Calls that found a window full, in order.
   std::deque<std::shared_ptr<Call>>& queue() { return queue_; }
 
@@ -110,6 +114,7 @@ class Session {
   absl::Status over_;
   std::vector<Shard> shards_;
   std::deque<std::shared_ptr<Call>> queue_;
+  std::shared_ptr<StepResiduals> step_;
   std::atomic<bool> bulk_{false};  // has made a big push
 };
 

@@ -55,7 +55,7 @@ def test_concurrent_pushes_conserve_the_sum(cluster, name, method):
 
 @both_methods
 def test_a_dropped_contribution_returns_to_the_residual(address, name, method):
-    grads = gradients(2)
+    grads = gradients(3)
     options = {"sync": paramo.BSP(1), "workers": 2, "timeout": 60}
     with paramo.connect(address) as fast, paramo.connect(address) as slow:
         dense, watched = tensor(slow, name, method), tensor(fast, name, None)
@@ -64,6 +64,7 @@ def test_a_dropped_contribution_returns_to_the_residual(address, name, method):
             slow.job(name, **options) as late,
         ):
             assert early.rank != late.rank  # both have joined
+            assert dense.push({"w": grads[2]}).accumulated  # but ends too late
             early.clock()
             watched.pull()  # round 0 has closed
             assert dense.push({"w": grads[0]}).dropped
@@ -72,6 +73,20 @@ def test_a_dropped_contribution_returns_to_the_residual(address, name, method):
             assert not dense.push({"w": grads[1]}).dropped
             late.clock()
             assert_conserved(dense, grads)
+
+
+def test_steps_without_examples_or_an_end_conserve_the_sum(cluster, name):
+    dense, grads = tensor(cluster, name, "sign"), gradients(4)
+    with cluster.job(name) as job:
+        for examples in (0, 1):
+            dense.push({"w": grads[examples]})
+            job.clock(examples)
+        dense.push({"w": grads[2]})  # leaving ends this step
+    assert_conserved(dense, grads[:3])
+    with pytest.raises(KeyError), cluster.job(f"{name}-failing"):
+        dense.push({"w": grads[3]})
+        raise KeyError
+    assert_conserved(dense, grads)
 
 
 @both_methods

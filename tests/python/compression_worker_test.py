@@ -89,6 +89,15 @@ def test_invalid_combinations_are_refused(job, strategy, method, text):
     assert text in demo["error"]
 
 
+@with_residuals
+def test_clipping_is_refused(job, strategy, method):
+    rule = "rule: sgd, lr: 0.1, clipping: {value: 1}"
+    job.write(strategy, rule=rule, extra=f"compress: {method}")
+    (worker,) = job.start(count=1)
+    assert worker.wait(TIMEOUT) != 0
+    assert "optimizer.clipping would cut" in job.log(worker)
+
+
 def run_demo(*flags):
     done = subprocess.run(
         [binary("paramo"), "demo", "--json=-", *flags], stdout=subprocess.PIPE

@@ -13,6 +13,11 @@ constexpr size_t kCompressingWorkersMax = 256;
 // Returns null if the method suits the job.
 const char* FindCompressConflict(const Compression& method,
                                  const JobFile& job) {
+  if (job.compress.has_residuals &&
+      (job.clipping.value > 0 || job.clipping.norm > 0)) {
+    return "optimizer.clipping would cut values that compression has summed "
+           "over many steps; remove it, or use f16 or bf16";
+  }
   if (job.strategy == Strategy::kAllReduce ||
       job.strategy == Strategy::kHybrid) {
     return method.needs_servers()

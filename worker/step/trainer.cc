@@ -59,6 +59,7 @@ absl::StatusOr<Trainer::Ending> Trainer::Run() {
       absl::IsFailedPrecondition(status) || absl::IsUnavailable(status) ||
       absl::IsDeadlineExceeded(status)) {
     LogWarning("left behind: %s", ToString(status));
+    SaveResiduals();
     return Ending::kLost;
   }
   return status;

@@ -127,6 +127,14 @@ TEST(MakeStatus, Rule2_8_ALostAnswerIsUnknownUnlessNothingWasSent) {
   EXPECT_EQ(MakeStatus(*call, absl::Seconds(1)).applied(), Applied::kUnknown);
 }
 
+TEST(MakeStatus, ARefusedRequestDoesNotSettleALostAttempt) {
+  auto call = PushToFourShards();
+  Progress& progress = call->progress[0];
+  progress.left = progress.request_refused = true;
+  Refuse(progress, absl::StatusCode::kNotFound, wire::Reason::kUnknownTable);
+  EXPECT_EQ(MakeStatus(*call, absl::Seconds(1)).applied(), Applied::kUnknown);
+}
+
 TEST(MakeStatus, AnExpiredSessionDoesNotSettleALostAttempt) {
   auto call = PushToFourShards();
   for (Progress& progress : call->progress) {
