@@ -21,13 +21,12 @@ const share = (workers, phase) =>
   sum(workers, worker => time(worker, phase) / step(worker)) / workers.length;
 const longestPhase = workers => largest(PHASES, phase => share(workers, phase));
 
-// Returns the bottleneck's name and explanation. A straggler is busy 1.5 times
-// as long as its peers while they wait for a fifth of their step.
+// Returns the bottleneck's name and explanation. A straggler's peers wait longer
+// than it does, by a fifth of a step.
 function bottleneck(workers) {
   const slowest = largest(workers, busy);
   const peers = workers.filter(worker => worker !== slowest);
-  if (peers.length && share(peers, 'wait') >= 0.2 &&
-      busy(slowest) >= 1.5 * sum(peers, busy) / peers.length &&
+  if (peers.length && share(peers, 'wait') - share([slowest], 'wait') >= 0.2 &&
       longestPhase([slowest]) !== 'wait') {
     return [`${longestPhase([slowest])} on worker ${slowest.worker}`,
       `The other workers spend ${percent(share(peers, 'wait'))} of each step waiting.`];
