@@ -19,6 +19,7 @@ constexpr absl::Duration kFiguresFresh = absl::Milliseconds(900);
 
 struct StatsCall {
   uint32_t server = 0;
+  std::string address;
   grpc::ClientContext context;
   grpc::Status status;
   v1::StatsReply reply;
@@ -64,11 +65,12 @@ v1::ServerFigures ServerPoller::Poll(const v1::ClusterState& state) {
   std::deque<StatsCall> calls;
   for (const v1::Server& server : state.servers()) {
     if (server.status() != v1::SERVER_STATUS_UP) continue;
-    std::shared_ptr<grpc::Channel>& channel = channels_[server.incarnation()];
-    channel = previous[server.incarnation()];
+    std::shared_ptr<grpc::Channel>& channel = channels_[server.address()];
+    channel = previous[server.address()];
     if (!channel) channel = MakeControlChannel(server.address(), tls_);
     StatsCall& call = calls.emplace_back();
     call.server = server.id();
+    call.address = server.address();
     call.context.set_deadline(absl::ToChronoTime(now + kFiguresTimeout));
     call.reader =
         v1::Admin::Stub(channel).AsyncStats(&call.context, {}, &queue);
@@ -81,6 +83,8 @@ v1::ServerFigures ServerPoller::Poll(const v1::ClusterState& state) {
   for (size_t open = calls.size(); open > 0 && queue.Next(&tag, &ok); --open) {
     const StatsCall& call = *static_cast<StatsCall*>(tag);
     if (call.status.ok()) AddFigures(call, *figures.add_servers());
+    // A new channel resolves the name again and uses the current certificate.
+    if (!call.status.ok()) channels_.erase(call.address);
   }
   return figures;
 }

@@ -32,8 +32,8 @@ class ServerPoller {
   v1::ServerFigures Poll(const v1::ClusterState& state);
 
   const tls::CredentialsPtr tls_;
-  // By incarnation. Used by the one thread that polls.
-  std::map<uint64_t, std::shared_ptr<grpc::Channel>> channels_;
+  // By address. Used by the one thread that polls.
+  std::map<std::string, std::shared_ptr<grpc::Channel>> channels_;
 
   Mutex mu_;
   absl::Duration next_poll_ ABSL_GUARDED_BY(mu_);  // infinite during a poll
