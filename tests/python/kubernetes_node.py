@@ -11,6 +11,7 @@ import http.client
 import os
 import re
 import shlex
+import subprocess
 import zlib
 
 
@@ -73,14 +74,18 @@ class Pod:
         return self._nodes.api.get(f"namespaces/{self.namespace}/{path}")
 
     def exec(self, *command):
-        return self.host.run(*self._in_container(command))
+        """Returns the command's output, or None if it fails."""
+        process = self.host.start(*self._in_container(command), text=True,
+                                  stdout=subprocess.PIPE)
+        output, _ = process.communicate(timeout=120)
+        return None if process.returncode else output
 
     def probe(self, kind):
         probe = self._container.get(f"{kind}Probe")
         if probe is None:
             return True
         if "exec" in probe:
-            return self.exec(*probe["exec"]["command"]).returncode == 0
+            return self.exec(*probe["exec"]["command"]) is not None
         return self.http_status(**probe["httpGet"]) == 200
 
     def http_status(self, port, path, scheme="HTTP", headers=None):

@@ -73,7 +73,8 @@ class Network:
             f"nameserver {DNS_ADDRESS}\nsearch test\n")
         (folder / "zone").touch()
         self._switch = Host(self)
-        self._switch.ip("link add br0 up type bridge")
+        # A bridge without its own MAC address changes it as ports are added.
+        self._switch.ip("link add br0 address 02:00:00:00:00:53 up type bridge")
         self._switch.ip(f"address add {DNS_ADDRESS}/24 dev br0")
         self.dns = self._switch.start(
             "dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv",

@@ -4,12 +4,12 @@
 {{- define "paramo.probes" -}}
 startupProbe:
   httpGet: {path: /startupz, port: metrics}
-  periodSeconds: 2
+  periodSeconds: 5
   timeoutSeconds: 5
-  failureThreshold: {{ div . 2 }}
+  failureThreshold: {{ div . 5 }}
 readinessProbe:
   httpGet: {path: /readyz, port: metrics}
-  periodSeconds: 2
+  periodSeconds: 5
   timeoutSeconds: 5
 livenessProbe:
   httpGet: {path: /livez, port: metrics}

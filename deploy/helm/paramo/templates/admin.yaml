@@ -24,7 +24,8 @@ spec:
             - |
               until
               {{- if and $store (ne $every "never") }}
-                paramo snapshot schedule {{ $name }} --to "$1" --keep {{ int .Values.snapshots.keep }}
+                paramo shard describe 0 | grep serving &&
+                  paramo snapshot schedule {{ $name }} --to "$1" --keep {{ int .Values.snapshots.keep }}
                 {{- if ne $every "adaptive" }} --every {{ $every }}{{ end }}
               {{- else }}
                 paramo snapshot schedules >/tmp/.schedules &&
@@ -39,7 +40,7 @@ spec:
             - {{ quote $store }}
           startupProbe:
             exec: {command: [test, -e, /tmp/.ready]}
-            periodSeconds: 5
+            periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 100000
           {{- include "paramo.container" $this | nindent 10 }}
