@@ -114,6 +114,42 @@ TEST_F(CatchUpTest, TheTimeoutsApplyUnlessTheBackupHasShutDown) {
   EXPECT_GT(a_.Reports(ReplicaReport::Kind::kDrop), 0U);
 }
 
+TEST(StuckCopyTest, Rule3_12_TheLogIsReleasedWithoutAnotherSweep) {
+  ShardHarness harness;
+  harness.Apply();
+  harness.Restart();  // the first records are no longer in memory
+  ShardConfig& config = harness.view().shards[2].config;
+  config.learners = {kB};
+  ++config.epoch;
+  harness.Apply();
+  Shard& shard = harness.shard();
+  PeerMessage empty;
+  empty.kind = PeerMessage::Kind::kAck;
+  empty.flags = PeerMessage::kRewind;
+  empty.shard = 2;
+  empty.history = config.history;
+  empty.epoch = config.epoch;
+  empty.term = config.term;
+  shard.WithReplica([&](Replica& replica, absl::Duration now) {
+    replica.OnMessage(kB, empty, now);
+    replica.OnLogCut(kB, now);
+  });
+  ASSERT_TRUE(shard.replica().IsCopying());
+  // 500 pushes of 20 kB exceed the 8 MiB that are kept for any peer.
+  const std::vector<Key> keys = KeysOf(2, 1000);
+  const std::vector<float> ones(keys.size() * kDim, 1);
+  for (int i = 0; i < 500; ++i) harness.Push(harness.Header(), keys, ones);
+  harness.Flush();
+  ASSERT_LT(harness.port().released(), shard.Report().lsn);
+
+  for (int ms = 0; ms < 11'000; ms += 10) {
+    shard.WithReplica([ms](Replica& replica, absl::Duration now) {
+      replica.Tick(now + absl::Milliseconds(ms));
+    });
+  }
+  EXPECT_EQ(harness.port().released(), shard.Report().lsn);
+}
+
 // The replica goes on from its own state, and may have evicted the row.
 TEST(RefusedCheckpointTest, DeletesNoStoredRow) {
   std::string dir = ::testing::TempDir() + "checkpoint-XXXXXX";
