@@ -433,7 +433,11 @@ void ReplicaSets::EnsureReplicas(ShardId shard, absl::Duration now) {
   const bool unsettled = std::any_of(
       set.in_sync.begin(), set.in_sync.end(),
       [&](const ServerLife& life) { return OutOfReach(life.server); });
-  const size_t awaited = CountAwaited(shard, UsefulServers(shard, set));
+  // A shard waits for restarting servers only while it can accept pushes.
+  const size_t min_insync = options_.replicas > 2 ? 2 : 1;
+  const size_t awaited =
+      std::min(CountAwaited(shard, UsefulServers(shard, set)),
+               options_.replicas - min_insync);
   while (!unsettled &&
          members + awaited + set.learners.size() < options_.replicas) {
     const std::optional<ServerLife> next = ChooseLearner(set, shard, now);

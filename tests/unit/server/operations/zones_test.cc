@@ -83,5 +83,20 @@ TEST_F(ZonesTest, TheShardIsCopiedWhenTheGraceEnds) {
   EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(3)});
 }
 
+TEST_F(ZonesTest, AReadOnlyShardIsCopiedDuringTheGrace) {
+  ReplicaSetsOptions options = Options(1, 3, 5);
+  options.restart_grace = absl::Minutes(1);
+  ReplicaSets sets(options);
+  for (const uint32_t server : {1, 2, 3, 4, 5}) Up(sets, server);
+  for (const uint32_t server : {2, 3}) {
+    EXPECT_TRUE(sets.sets()[0].learners.empty());
+    sets.SetStopping(server, {0}, now_);
+    sets.ServerDown(Life(server), now_);
+    sets.OnNews(News(sets, ReplicaNews::Kind::kDrop, 1, server), now_);
+    sets.Tick(now_);
+  }
+  EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(4)});
+}
+
 }  // namespace
 }  // namespace paramo
