@@ -151,6 +151,7 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
 absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
   JobSpec spec = SpecOf(work.job, work.train->examples());
   PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
+  PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   auto created = cluster.CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
   return *created;

@@ -171,6 +171,42 @@ def test_job_stop_ends_all_workers(job):
     assert [worker.wait(TIMEOUT) for worker in workers] == [0] * 3
 
 
+def test_a_new_job_keeps_a_save_in_the_spare_copy(job, cluster, name):
+    def write(strategy="pipeline", split=(1, 4), epochs=1):
+        job.write(
+            strategy,
+            workers=2,
+            layers=LAYERS,
+            epochs=epochs,
+            rule="rule: sgd, lr: 0.000000001",
+            extra=f"pipeline: {{split: {list(split)}}}" if split else "",
+        )
+
+    write()
+    saved = job.finish(job.start())["w0"]
+    # This is what a worker leaves if it dies while it saves to the tensors.
+    checkpoint = cluster.table(f"{name}.checkpoint")
+    record = checkpoint.pull([0])
+    record[0, 0] = 1
+    checkpoint.assign([0], record)
+    tensor = cluster.table(f"{name}.w0")
+    tensor.assign([0], np.zeros_like(tensor.pull([0])))
+    for other in [("pipeline", (3, 2)), ("ps", None)]:
+        write(*other)
+        (worker,) = job.start(count=1)
+        assert worker.wait(TIMEOUT) != 0
+        assert "previous job file" in job.log(worker)
+
+    write(epochs=100_000)
+    workers = job.start()
+    wait_until(lambda: all("at step 0" in job.log(w) for w in workers))
+    command = ["job", "stop", name, f"--address={job.address}"]
+    subprocess.run([binary("paramo"), *command], check=True)
+    job.finish(workers)
+    write(split=(3, 2))
+    np.testing.assert_allclose(job.finish(job.start())["w0"], saved, atol=1e-4)
+
+
 def test_divergence_ends_all_workers(job):
     rule = "rule: adamw, lr: 1000, weight_decay: 0.5"  # x -499 per step
     job.write("pipeline", layers=LAYERS, rule=rule)

@@ -2,16 +2,23 @@
 
 #include <algorithm>
 #include <numeric>
+#include <string>
+#include <utility>
 #include <vector>
 
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "common/base/status.h"
+#include "common/hash/hash128.h"
 #include "worker/step/client_status.h"
 
 namespace paramo {
 namespace {
 
 constexpr uint32_t kRowFloats = kTensorDimDefault;
-// The record is {in_spare, step % kDigit, step / kDigit}, each exact in f32.
+constexpr char kTableSuffix[] = ".checkpoint";
+// The record is {in_spare, step % kDigit, step / kDigit, layout}, each exact in
+// f32.
 constexpr uint64_t kRecordKey[] = {0};
 constexpr uint64_t kDigit = 1 << 24;
 
@@ -21,20 +28,44 @@ std::vector<uint64_t> SpareKeys(size_t floats) {
   return keys;
 }
 
+uint64_t HashSpareLayout(const JobFile& job) {
+  const std::string text =
+      absl::StrCat(static_cast<int>(job.strategy), " ", job.parallel.parts, " ",
+                   absl::StrJoin(job.parallel.split, ","), " ",
+                   absl::StrJoin(job.layers, ","), " ", job.feature_model.dim,
+                   " ", absl::StrJoin(job.feature_model.hidden, ","), " ",
+                   job.table_block, " ", job.TableRule().name);
+  return HashBytes64(text.data(), text.size()) % kDigit;
+}
+
 }  // namespace
+
+Checkpoint::Checkpoint(Table table, const JobFile& job)
+    : table_(std::move(table)), layout_(HashSpareLayout(job)) {}
+
+absl::Status Checkpoint::CheckReadable(Cluster& cluster, const JobFile& job) {
+  Result<Table> table = cluster.OpenTable(job.table_prefix + kTableSuffix);
+  const absl::Status opened = FromClient(table.status());
+  if (absl::IsNotFound(opened)) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(opened);
+  if (table->dim() != kRowFloats) return absl::OkStatus();  // a user's table
+  return Checkpoint(*std::move(table), job).ReadRecord().status();
+}
 
 absl::StatusOr<Checkpoint> Checkpoint::Open(Cluster& cluster,
                                             const JobFile& job,
                                             bool job_created) {
   TableSpec spec;
-  spec.name = job.table_prefix + ".checkpoint";
+  spec.name = job.table_prefix + kTableSuffix;
   spec.dim = kRowFloats;
   Result<Table> table = cluster.CreateTable(spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  Checkpoint checkpoint(*std::move(table));
+  Checkpoint checkpoint(*std::move(table), job);
   if (job_created) {
+    PARAMO_ASSIGN_OR_RETURN(const Record last, checkpoint.ReadRecord());
+    const std::vector<float> row = checkpoint.Encode({0, last.in_spare});
     PARAMO_RETURN_IF_ERROR(
-        FromClient(checkpoint.table_.Assign(kRecordKey, Encode({})).status()));
+        FromClient(checkpoint.table_.Assign(kRecordKey, row).status()));
   }
   return checkpoint;
 }
@@ -75,14 +106,21 @@ absl::StatusOr<Checkpoint::Record> Checkpoint::ReadRecord() const {
     return absl::DataLossError("row 0 of table " + table_.name() +
                                " is not a checkpoint record");
   }
+  if (row[0] != 0 && static_cast<uint64_t>(row[3]) != layout_) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "the newest complete save is in table ", table_.name(),
+        " and was written with another strategy, split or model; run all "
+        "workers with the previous job file and end them with `paramo job "
+        "stop` once they train, or set another tables.prefix to start over"));
+  }
   return Record{
       static_cast<uint64_t>(row[2]) * kDigit + static_cast<uint64_t>(row[1]),
       row[0] != 0};
 }
 
-std::vector<float> Checkpoint::Encode(Record record) {
+std::vector<float> Checkpoint::Encode(Record record) const {
   const uint64_t fields[] = {record.in_spare, record.step % kDigit,
-                             record.step / kDigit};
+                             record.step / kDigit, layout_};
   std::vector<float> row(kRowFloats);
   std::ranges::copy(fields, row.begin());
   return row;

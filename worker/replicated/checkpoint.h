@@ -2,7 +2,6 @@
 #pragma once
 
 #include <cstdint>
-#include <utility>
 #include <vector>
 
 #include "absl/status/statusor.h"
@@ -19,7 +18,12 @@ namespace paramo {
 // time.
 class Checkpoint {
  public:
-  // For a job that was just created, the tensors count as the state of step 0.
+  // Call this before creating a job of any strategy.
+  // Errors: FAILED_PRECONDITION  the complete copy is a spare copy that was
+  //                              written with another strategy, split or model
+  static absl::Status CheckReadable(Cluster& cluster, const JobFile& job);
+
+  // A job that was just created takes the complete copy as the state of step 0.
   static absl::StatusOr<Checkpoint> Open(Cluster& cluster, const JobFile& job,
                                          bool job_created);
 
@@ -44,12 +48,13 @@ class Checkpoint {
   const Table& table() const { return table_; }
 
  private:
-  explicit Checkpoint(Table table) : table_(std::move(table)) {}
-  static std::vector<float> Encode(Record record);
+  Checkpoint(Table table, const JobFile& job);
+  std::vector<float> Encode(Record record) const;
   absl::Status Write(Membership& job, LocalReplica& replica,
                      Record record) const;
 
   Table table_;
+  uint64_t layout_;  // identifies how this job arranges the spare copy
 };
 
 }  // namespace paramo
