@@ -22,6 +22,7 @@ GossipOptions GossipOptionsOf(const WorkerOptions& options,
       .topology = job.gossip.topology == "ring" ? GossipTopology::kRing
                                                 : GossipTopology::kExponential,
       .asynchronous = job.sync.kind == Sync::kAsync,
+      .check_start = true,
       .failure_timeout = absl::ToChronoMilliseconds(job.gossip.failure_timeout),
       .size = static_cast<uint32_t>(job.workers),
       .seeds = options.seeds,

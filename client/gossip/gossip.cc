@@ -37,7 +37,8 @@ std::string DescribeSettings(const GossipOptions& options, size_t elements) {
       "group ", options.name, ", ", elements, " values, ",
       options.topology == GossipTopology::kRing ? "ring" : "exponential",
       options.asynchronous ? ", asynchronous" : ", synchronous",
-      options.same_start ? ", same start" : "", ", failure timeout ",
+      options.same_start ? ", same start" : "",
+      options.check_start ? ", checked start" : "", ", failure timeout ",
       options.failure_timeout.count(), " ms, model definition ",
       absl::Hex(HashBytes64(definition.data(), definition.size())));
 }

@@ -1,6 +1,7 @@
 #include "client/gossip/rounds.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "client/gossip/mixing.h"
@@ -29,8 +30,9 @@ absl::Status Rounds::Join(std::span<float> model) {
     network_.Start(roster_);
     PARAMO_RETURN_IF_ERROR(FindStart());
   }
-  // No founder changes its model before all others have fetched it.
+  // No founder changes its model or fails before all others have fetched it.
   PARAMO_RETURN_IF_ERROR(Meet(Phase::kMixing));
+  PARAMO_RETURN_IF_ERROR(start_error_);
   std::ranges::copy(*own_.model, model.begin());
   return absl::OkStatus();
 }
@@ -63,6 +65,9 @@ GossipState Rounds::state() const {
 absl::Status Rounds::FindStart() {
   while (true) {
     PARAMO_ASSIGN_OR_RETURN(auto source, roster_.AwaitGroup());
+    if (!source && options_.check_start) {
+      PARAMO_ASSIGN_OR_RETURN(source, CompareFounders());
+    }
     if (!source && options_.same_start) source = roster_.Describe().peers[0];
     if (!source || source == network_.address()) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(const auto fetched, roster_.Fetch(*source));
@@ -75,6 +80,22 @@ absl::Status Rounds::FindStart() {
     own_.header.step = fetched->header.step;
     return absl::OkStatus();
   }
+}
+
+absl::StatusOr<std::optional<std::string>> Rounds::CompareFounders() {
+  // Hosts may round the same seeded initializer differently.
+  const auto close = [](float a, float b) { return std::abs(a - b) <= 1e-6f; };
+  for (const std::string& peer : roster_.Describe().peers) {
+    if (peer == network_.address()) continue;
+    PARAMO_ASSIGN_OR_RETURN(const auto other, roster_.Fetch(peer));
+    if (!other) continue;
+    if (other->header.step > 0) return peer;
+    if (std::ranges::equal(*own_.model, *other->model, close)) continue;
+    start_error_ = absl::FailedPreconditionError(
+        "peer " + peer + " starts from different weights");
+    break;
+  }
+  return std::optional<std::string>();
 }
 
 // After a partition, the slower side skips rounds, but no steps, to catch up.

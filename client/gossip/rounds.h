@@ -9,6 +9,7 @@
 #include <atomic>
 #include <optional>
 #include <span>
+#include <string>
 
 #include "client/gossip/roster.h"
 
@@ -33,6 +34,9 @@ class Rounds {
   };
 
   absl::Status FindStart();
+  // Sets start_error_ if another founder has a different model. Returns a peer
+  // that has already started without this one, if any.
+  absl::StatusOr<std::optional<std::string>> CompareFounders();
   Neighbours StartRound();
   absl::Status AverageNeighbours(std::span<float> model);
   void PushSum(std::span<float> model);
@@ -48,6 +52,7 @@ class Rounds {
   Network& network_;
   Roster roster_;
   Message own_;
+  absl::Status start_error_;
   uint64_t leading_round_ = 0;  // of a neighbour that has moved on without us
   std::atomic<uint64_t> clipped_ = 0;
   std::atomic<uint64_t> rejected_ = 0;

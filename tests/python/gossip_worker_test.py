@@ -127,6 +127,24 @@ def test_saved_weights_start_a_new_group(job):
     )
 
 
+def test_only_starting_peers_must_load_the_same_weights(job):
+    job.write(workers=1)
+    result(job.start())
+    trained = job.weights()
+    job.write(epochs=100_000)
+    load = "--load-weights=weights.npz"
+    seed = job.start(load)
+    seeds = f"--seeds={event(seed)['address']}"
+    for worker in [seed, job.start(seeds, load), job.start(seeds)]:
+        assert worker.wait(TIMEOUT) != 0
+        assert "starts from different weights" in worker.stderr.read()
+    np.testing.assert_array_equal(job.weights(), trained)
+
+    state = event(job.form(load, "--slow-factor=1000")[0])
+    joiner = job.start(f"--seeds={state['address']}")
+    assert event(joiner, lambda one: one["step"])["step"] > state["step"]
+
+
 def test_peer_with_another_job_file_is_refused(job):
     job.write()
     address = event(job.start())["address"]

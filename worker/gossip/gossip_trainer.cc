@@ -21,7 +21,9 @@ absl::Status GossipTrainer::Run() {
   Report("listening");
   absl::Status status = FromClient(gossip.Join(options_.model.values()));
   if (absl::IsFailedPrecondition(status)) {
-    return Annotate(status, "all peers need the same job file and data");
+    return Annotate(status,
+                    "all peers need the same job file and data, and all "
+                    "starting peers the same --load-weights");
   }
   PARAMO_RETURN_IF_ERROR(status);
   status = Train();

@@ -36,6 +36,7 @@ struct GossipOptions {
   GossipTopology topology = GossipTopology::kExponential;
   bool asynchronous = false;  // push-sum instead of synchronous rounds
   bool same_start = false;    // the first peers start from one peer's model
+  bool check_start = false;   // the first peers must bring equal models
   // A peer that is silent for this long is unreachable; 100 ms to 1 h.
   std::chrono::milliseconds failure_timeout{5000};
 
@@ -90,7 +91,7 @@ class Gossip {
 
   // Waits for the group to form, or fetches the model of a running peer.
   // Errors: DEADLINE_EXCEEDED    with the reason for each missing peer
-  //         FAILED_PRECONDITION  a seed has other settings
+  //         FAILED_PRECONDITION  a seed has other settings; see check_start
   virtual Status Join(std::span<float> model) = 0;
 
   // One round with this peer's neighbours. Blocks only if synchronous.
