@@ -10,6 +10,7 @@
 #include "worker/data/labelled_data.h"
 #include "worker/model/classifier.h"
 #include "worker/model/device/device_models.h"
+#include "worker/replicated/checkpoint.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/saved_tables.h"
@@ -91,6 +92,7 @@ absl::Status RunPrediction(const WorkerOptions& options) {
   connect.tls_dir = tls::DirectoryOf(options.tls);
   auto cluster = Cluster::Connect(connect);
   if (!cluster.ok()) return FromClient(cluster.status());
+  PARAMO_RETURN_IF_ERROR(Checkpoint::CheckPublished(**cluster, job));
   ClusterTables tables;
   const absl::Status opened = tables.Open(**cluster, job, model->tables());
   if (!opened.ok()) return Annotate(opened, "--predict needs a trained model");

@@ -123,6 +123,20 @@ def test_a_no_break_space_in_a_category_is_a_space():
     assert train(text.replace(" ", "\xa0", 20)) == train(text)
 
 
+def test_predict_refuses_partly_written_tensors(cluster, address, name):
+    write(job=name)
+    spec = json.loads(Path("job.yaml").read_text())
+    Path("job.yaml").write_text(json.dumps(spec | {"strategy": "hybrid"}))
+    run("--address", address)
+    assert len(predict("data", "--address", address)) == len(ROWS)
+    checkpoint = cluster.table(f"{name}.checkpoint")
+    record = checkpoint.pull([0])
+    record[0, 0] = 1  # the complete save is the spare copy
+    checkpoint.assign([0], record)
+    refused = run("--predict", "data", "--address", address, status=1)
+    assert "partly written" in refused.stderr
+
+
 def test_folders_and_globs():
     lines = CSV.splitlines(keepends=True)
     Path("parts").mkdir()

@@ -44,12 +44,26 @@ Checkpoint::Checkpoint(Table table, const JobFile& job)
     : table_(std::move(table)), layout_(HashSpareLayout(job)) {}
 
 absl::Status Checkpoint::CheckReadable(Cluster& cluster, const JobFile& job) {
+  return FindRecord(cluster, job).status();
+}
+
+absl::Status Checkpoint::CheckPublished(Cluster& cluster, const JobFile& job) {
+  PARAMO_ASSIGN_OR_RETURN(const Record record, FindRecord(cluster, job));
+  if (!record.in_spare) return absl::OkStatus();
+  return absl::FailedPreconditionError(
+      "the model's tensors may be partly written, because its job is running "
+      "or was killed; let the job finish, or end it with `paramo job stop` "
+      "while it trains");
+}
+
+absl::StatusOr<Checkpoint::Record> Checkpoint::FindRecord(Cluster& cluster,
+                                                          const JobFile& job) {
   Result<Table> table = cluster.OpenTable(job.table_prefix + kTableSuffix);
   const absl::Status opened = FromClient(table.status());
-  if (absl::IsNotFound(opened)) return absl::OkStatus();
+  if (absl::IsNotFound(opened)) return Record();
   PARAMO_RETURN_IF_ERROR(opened);
-  if (table->dim() != kRowFloats) return absl::OkStatus();  // a user's table
-  return Checkpoint(*std::move(table), job).ReadRecord().status();
+  if (table->dim() != kRowFloats) return Record();  // a user's table
+  return Checkpoint(*std::move(table), job).ReadRecord();
 }
 
 absl::StatusOr<Checkpoint> Checkpoint::Open(Cluster& cluster,

@@ -23,6 +23,10 @@ class Checkpoint {
   //                              written with another strategy, split or model
   static absl::Status CheckReadable(Cluster& cluster, const JobFile& job);
 
+  // Call this before reading the model's tensors outside a job.
+  // Errors: FAILED_PRECONDITION  the complete copy is the spare copy
+  static absl::Status CheckPublished(Cluster& cluster, const JobFile& job);
+
   // A job that was just created takes the complete copy as the state of step 0.
   static absl::StatusOr<Checkpoint> Open(Cluster& cluster, const JobFile& job,
                                          bool job_created);
@@ -49,6 +53,8 @@ class Checkpoint {
 
  private:
   Checkpoint(Table table, const JobFile& job);
+  static absl::StatusOr<Record> FindRecord(Cluster& cluster,
+                                           const JobFile& job);
   std::vector<float> Encode(Record record) const;
   absl::Status Write(Membership& job, LocalReplica& replica,
                      Record record) const;
