@@ -139,10 +139,10 @@ def test_introduction_runs_in_a_fresh_shell(terminal, page):
 @pytest.mark.parametrize(
     "page",
     ["tables", "rows", "python", "pytorch", "snapshots", "import_export",
-     "collectives", "compression", "security"],
+     "collectives", "compression", "security", "federated"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
-    if page == "pytorch":
+    if page in ("pytorch", "federated"):
         pytest.importorskip("torch")
     with paramo.LocalCluster() as cluster:
         terminal.env = {
