@@ -1,6 +1,7 @@
 paramo_test(server_snapshot
   SOURCES capture_test.cc hold_test.cc
-  DEPS paramo::server_snapshot paramo::common_routing paramo::proto
+  ALONE capture_test.cc
+  DEPS paramo::common_tls paramo::server_snapshot paramo::common_routing paramo::proto
   LABELS unit core)
 paramo_test(coordinator_snapshots
   SOURCES planning_test.cc publish_test.cc
