@@ -269,6 +269,11 @@ def test_coordinators_on_etcd_and_workers_that_connect_to_each_other(release):
     [after] = release.items("batch", "jobs")
     assert after["metadata"]["uid"] == before["metadata"]["uid"]
 
+    # Neither does a worker that starts after the end.
+    release.apply(worker={"backoffLimit": 1})
+    release.run_until(lambda: any("job clicks has ended" in pod.log.read_text()
+                                  for pod in release.pods("worker")))
+
 
 def test_gpu_workers_and_optional_fields_are_admitted(release):
     peers = [{"ipBlock": {"cidr": "198.51.100.0/24"}}]

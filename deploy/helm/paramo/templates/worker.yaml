@@ -18,8 +18,7 @@ apiVersion: batch/v1
 kind: Job
 metadata: {{- include "paramo.metadata" (list . $suffix) | nindent 2 }}
 spec:
-  # Without `completions`, no pod is created once one has succeeded. A worker
-  # that started after the end would begin a new run.
+  # Without `completions`, no pod is created once one has succeeded.
   parallelism: {{ required "worker.job.workers is required" $worker.job.workers }}
   backoffLimit: {{ int $worker.backoffLimit }}
   podFailurePolicy:
@@ -51,7 +50,19 @@ spec:
           {{- include "paramo.container" $this | nindent 10 }}
       containers:
         - name: worker
-          command: [paramo-worker]
+          # A pod that starts after the end must not train the model again.
+          command:
+            - sh
+            - -c
+            - |
+              report=`paramo job describe "$0" --output json 2>&1` ||
+                echo "$report" | grep -q NOT_FOUND || { echo "$report"; exit 1; }
+              if echo "$report" | grep -Eq '"phase": *"(done|stopped)"'; then
+                echo "job $0 has ended; to train again, rename or delete it"
+              else
+                exec paramo-worker "$@"
+              fi
+            - {{ required "worker.job.job is required" $worker.job.job | quote }}
           {{- include "paramo.args" (list $flags $worker.flags) | nindent 10 }}
           {{- include "paramo.container" $this | nindent 10 }}
             - {name: job, mountPath: /etc/paramo/job, readOnly: true}
