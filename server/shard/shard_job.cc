@@ -1,9 +1,11 @@
 #include "server/shard/shard_job.h"
 
 #include <algorithm>
+#include <cstdlib>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/codec/compressed.h"
@@ -273,6 +275,13 @@ void ShardJob::Save(v1::JobSyncState& proto) const {
         end.set_examples(step.examples);
         end.set_ended(true);
       }
+    }
+    // Saving damaged bytes would give them a valid checksum and release the
+    // log records from which a restart rebuilds the round.
+    if (const absl::Status whole = RoundMemory::Check(rounds_, clock);
+        !whole.ok()) {
+      LogError("job %s: %s; exiting", name_, std::string(whole.message()));
+      std::_Exit(1);
     }
   }
 }
