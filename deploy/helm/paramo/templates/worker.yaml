@@ -55,8 +55,10 @@ spec:
             - sh
             - -c
             - |
-              report=`paramo job describe "$0" --output json 2>&1` ||
-                echo "$report" | grep -q NOT_FOUND || { echo "$report"; exit 1; }
+              until report=`paramo job describe "$0" --output json 2>&1` ||
+                echo "$report" | grep -q 'no job is named'; do
+                echo "$report"; sleep 2
+              done
               if echo "$report" | grep -Eq '"phase": *"(done|stopped)"'; then
                 echo "job $0 has ended; to train again, rename or delete it"
               else
