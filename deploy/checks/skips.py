@@ -23,7 +23,7 @@ def find_skips(log: str) -> Iterator[tuple[str, str]]:
     """Yields the CTest name, and the location and reason, of every skip."""
     parts = TEST_START.split(log)
     for test, output in zip(parts[1::2], parts[2::2], strict=True):
-        for groups in SKIP.findall(output):
+        for groups in dict.fromkeys(SKIP.findall(output)):
             yield test, " ".join(filter(None, groups))
 
 

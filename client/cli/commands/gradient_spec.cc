@@ -84,6 +84,7 @@ void GradientFlags::AddTo(Config& config) {
   config
       .Number("delay-compensation", delay_compensation,
               {0, kDelayCompensationMax}, "async: lambda of DC-ASGD; 0 is off")
+      .Unit("X")
       .Default("")
       .FlagOnly();
 }
