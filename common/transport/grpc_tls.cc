@@ -37,7 +37,8 @@ class PeerVerifier final
               grpc::Status* result) override {
     // On a server, the "full" chain lacks the leaf.
     std::string pem;
-    for (auto part : {request->peer_cert(), request->peer_cert_full_chain()}) {
+    for (const auto& part :
+         {request->peer_cert(), request->peer_cert_full_chain()}) {
       pem.append(part.data(), part.size());
     }
     if (const absl::Status status = check_(pem); !status.ok()) {

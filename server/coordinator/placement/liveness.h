@@ -101,7 +101,7 @@ class Liveness {
   void SetApplied(Server& server, uint64_t version)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
-  const FailureTimes times_;
+  const FailureTimes times_{};
   mutable Mutex mu_;
   std::multiset<uint64_t> applied_ ABSL_GUARDED_BY(mu_);  // one per server
   std::map<uint32_t, Server> servers_ ABSL_GUARDED_BY(mu_);
