@@ -13,7 +13,7 @@ import paramo
 ROLES = ["node", "admin", "trainer", "reader", "site"]
 PACKAGES = {"Health": "grpc.health.v1",
             "ServerReflection": "grpc.reflection.v1alpha"}
-ADS = "trainer:ann:ads."
+ADS = "trainer:ctr:ads."
 JOB = {"workers": 1, "epochs": 1, "examples": 1, "batch": 1, "lease_ms": 60_000,
        "batches_per_data_shard": 1}
 
@@ -89,7 +89,7 @@ def test_a_site_cannot_connect_as_a_client(secure):
         secure.connect("site")
 
 
-@pytest.mark.parametrize("identity", ["admin:bob:ads.", "node"])
+@pytest.mark.parametrize("identity", ["admin:etl:ads.", "node"])
 def test_no_rpc_reaches_a_name_outside_the_prefix(secure, identity):
     name = {"name": "feed.rows"}
     requests = {"Rendezvous/PollGroup": {"spec": name},
@@ -172,23 +172,23 @@ def test_a_reader_cannot_push_on_its_stream(secure):
 
 
 def test_a_session_belongs_to_the_identity_that_opened_it(secure):
-    with secure.channel("trainer:ann") as ann:
-        plain = call(ann, "Coordinator/OpenSession")
-        call(ann, "Coordinator/CreateJob", spec={**JOB, "name": "bound"})
-        joined = call(ann, "Coordinator/JoinJob", job="bound")
+    with secure.channel("trainer:ctr") as ctr:
+        plain = call(ctr, "Coordinator/OpenSession")
+        call(ctr, "Coordinator/CreateJob", spec={**JOB, "name": "bound"})
+        joined = call(ctr, "Coordinator/JoinJob", job="bound")
         member = {"job": joined.job, "session": joined.session}
-        for other in ("trainer:bob", "admin:ann", "trainer:ann:b"):
+        for other in ("trainer:etl", "admin:ctr", "trainer:ctr:b"):
             with secure.channel(other) as connection:
                 for method in ("LeaveJob", "WorkerHeartbeat", "LeaseData",
                                "Barrier"):
                     with denied(f"was not opened by {other}"):
                         call(connection, f"Coordinator/{method}", **member)
-        call(ann, "Coordinator/WorkerHeartbeat", **member)
-    with secure.channel("trainer:bob", "server-1") as bob:
+        call(ctr, "Coordinator/WorkerHeartbeat", **member)
+    with secure.channel("trainer:etl", "server-1") as etl:
         for session in (plain.session, joined.session):
             for side in ("push", "pull"):
-                with denied("was not opened by trainer:bob"):
-                    call(bob, "Data/PushPull", **{side: [
+                with denied("was not opened by trainer:etl"):
+                    call(etl, "Data/PushPull", **{side: [
                         {"shard": 0, "session": session, "seq": 1}]})
 
 
@@ -197,10 +197,10 @@ def test_snapshots_stay_inside_the_allowed_locations(secure):
     for name in ("backups", "outside"):
         (root / name).mkdir()
     (root / "backups/link").symlink_to(root / "outside")
-    with secure.connect("admin:carol") as admin:
+    with secure.connect("admin:ops") as admin:
         admin.snapshot("kept", root / "backups/daily")
         log = secure.output("coordinator")
-        assert log.count("identity=admin:carol method=CreateSnapshot") == 1
+        assert log.count("identity=admin:ops method=CreateSnapshot") == 1
         assert f'name: "kept" url: "{root}/backups/daily"' in log
         for place in ("outside", "backups-2", "backups/../outside",
                       "backups/link/x"):
