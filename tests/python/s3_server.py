@@ -40,7 +40,9 @@ class Minio:
     def send(self, method, target, headers, body):
         connection = http.client.HTTPConnection(self.address, timeout=120)
         with contextlib.closing(connection):
-            connection.request(method, target, body, headers)
+            # MinIO responds to a rejected upload without reading all of it.
+            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                connection.request(method, target, body, headers)
             response = connection.getresponse()
             return response.status, response.getheaders(), response.read()
 
