@@ -35,7 +35,7 @@ enum class Phase : uint8_t {
   kDone,      // needs no other peer's model any more
 };
 
-// Sent as it is, little-endian. The last four fields describe the sender.
+// Sent as it is, little-endian. The last five fields describe the sender.
 struct Header {
   static constexpr uint16_t kMagic = 0x3147;  // "G1"
 
@@ -46,8 +46,9 @@ struct Header {
   uint64_t round = 0;  // the last one for which it has sent its shares
   uint64_t step = 0;
   double weight = 1;  // of push-sum
+  uint64_t view = 0;  // hash of that round's participants; 0 before the first
 };
-static_assert(sizeof(Header) == 32);
+static_assert(sizeof(Header) == 40);
 
 struct Message {
   Header header;

@@ -86,8 +86,11 @@ absl::Status Roster::AwaitPhase(Phase phase) {
 
 absl::StatusOr<std::optional<Message>> Roster::Fetch(const std::string& peer) {
   std::optional<Message> model;
+  bool first = true;
   PARAMO_RETURN_IF_ERROR(AwaitPeer(peer, [&](Peer& source) {
     mu_.AssertHeld();
+    // An abandoned call may have left an outdated model.
+    if (std::exchange(first, false)) source.fetched.reset();
     model = std::exchange(source.fetched, std::nullopt);
     if (!model && !std::exchange(source.fetching, true)) {
       Tell(peer, Kind::kFetch);
@@ -107,6 +110,14 @@ Roster::Addresses Roster::Participants(uint64_t round) const {
   }
   std::ranges::sort(addresses);
   return addresses;
+}
+
+bool Roster::Disputes(uint64_t view) const {
+  MutexLock lock(mu_);
+  return std::ranges::any_of(peers_, [view](const auto& one) {
+    const Peer& peer = one.second;
+    return peer.mixing() && peer.last.view != 0 && peer.last.view != view;
+  });
 }
 
 absl::StatusOr<Message> Roster::AwaitShare(const std::string& peer) {

@@ -4,8 +4,10 @@
 #include <cmath>
 #include <utility>
 
+#include "absl/strings/str_join.h"
 #include "client/gossip/mixing.h"
 #include "common/base/status.h"
+#include "common/hash/hash128.h"
 
 namespace paramo::gossip {
 namespace {
@@ -115,6 +117,14 @@ Rounds::Neighbours Rounds::StartRound() {
     neighbours.targets.push_back(peers[(rank + offset) % size]);
     neighbours.sources.push_back(peers[(rank + size - offset) % size]);
   }
+  const std::string view = absl::StrJoin(peers, "\n");
+  own_.header.view = HashBytes64(view.data(), view.size());
+  // Graphs of different views can carry models in one direction only, which
+  // erases one side's training. Taking every peer in turn is symmetric.
+  if (size > 1 && roster_.Disputes(own_.header.view)) {
+    const size_t offset = 1 + own_.header.step % (size - 1);
+    neighbours.sources = {peers[(rank + offset) % size]};
+  }
   return neighbours;
 }
 
@@ -125,7 +135,7 @@ absl::Status Rounds::AverageNeighbours(std::span<float> model) {
   roster_.Publish(own_, targets);
   std::vector<Message> shares;
   for (const std::string& source : sources) {
-    PARAMO_ASSIGN_OR_RETURN(shares.emplace_back(), roster_.AwaitShare(source));
+    PARAMO_ASSIGN_OR_RETURN(shares.emplace_back(), ObtainShare(source));
   }
   for (const Message& share : shares) {
     leading_round_ = std::max(leading_round_, share.header.round);
@@ -135,6 +145,18 @@ absl::Status Rounds::AverageNeighbours(std::span<float> model) {
     }
   }
   return absl::OkStatus();
+}
+
+// Among equal views a share is missing only while this peer catches up, and
+// fetching it would shift the mean.
+absl::StatusOr<Message> Rounds::ObtainShare(const std::string& source) {
+  PARAMO_ASSIGN_OR_RETURN(Message share, roster_.AwaitShare(source));
+  if (share.model == nullptr && share.header.round >= own_.header.round &&
+      roster_.Disputes(own_.header.view)) {
+    PARAMO_ASSIGN_OR_RETURN(const auto other, roster_.Fetch(source));
+    if (other && roster_.Disputes(own_.header.view)) share.model = other->model;
+  }
+  return share;
 }
 
 // Skipping a target that has not taken its last share keeps a slow peer from

@@ -39,6 +39,7 @@ class Rounds {
   absl::StatusOr<std::optional<std::string>> CompareFounders();
   Neighbours StartRound();
   absl::Status AverageNeighbours(std::span<float> model);
+  absl::StatusOr<Message> ObtainShare(const std::string& source);
   void PushSum(std::span<float> model);
   void AbsorbShares(std::span<float> model);
   absl::Status AverageAll(std::span<float> model);

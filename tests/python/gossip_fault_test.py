@@ -109,6 +109,38 @@ def test_peers_with_different_views_keep_mixing(network):
     assert peers[2].add()["value"] > 0
 
 
+def test_one_link_between_two_sides_carries_both_models(network):
+    hosts = [network.add_host(f"192.0.2.{i + 1}") for i in range(4)]
+    peers = [
+        Peer(
+            host.start,
+            size=4,
+            seeds="192.0.2.1:7000",
+            listen="0.0.0.0:7000",
+            insecure_listen=True,
+        )
+        for host in hosts
+    ]
+
+    def blackhole(verb, a, b):
+        hosts[a].ip(f"route {verb} blackhole 192.0.2.{b + 1}")
+        hosts[b].ip(f"route {verb} blackhole 192.0.2.{a + 1}")
+
+    links = [(0, 2), (0, 3), (1, 2), (1, 3)]
+    consensus(peers)
+    for link in links:
+        blackhole("add", *link)
+    for link in links:
+        low = consensus(peers[2:])["value"]
+        consensus(peers[:2])
+        peers[0].add(8)
+        high = consensus(peers[:2])["value"]
+        blackhole("del", *link)
+        wait_until(lambda: np.ptp([p.add()["value"] for p in peers]) < 1e-4)
+        assert low + 0.1 < peers[0].add()["value"] < high - 0.1
+        blackhole("add", *link)
+
+
 @modes
 def test_survivors_agree_after_random_faults(stack, asynchronous):
     print(f"PARAMO_SEED={SEED}")
@@ -150,7 +182,8 @@ def test_survivors_agree_after_random_faults(stack, asynchronous):
 
 
 def header(kind, text_bytes=0, weight=1):
-    return struct.pack("<IHBBQQd", text_bytes, 0x3147, kind, 1, 1, 1, weight)
+    return struct.pack("<IHBBQQdQ", text_bytes, 0x3147, kind, 1, 1, 1, weight,
+                       0)
 
 
 def test_malformed_messages_do_not_reach_the_model(stack):
@@ -170,7 +203,7 @@ def test_malformed_messages_do_not_reach_the_model(stack):
         return link
 
     for data, greet in [
-        (b"x" * 32, False),
+        (b"x" * 40, False),
         (header(SHARE), False),
         (header(HELLO, 2**32 - 1), False),
         (header(HELLO, 1) + b"\0", False),
