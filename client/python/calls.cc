@@ -12,6 +12,7 @@
 #include "client/python/callbacks.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
+#include "client/python/pending_pull.h"
 #include "client/python/wait.h"
 #include "paramo/cluster.h"
 #include "paramo/compression.h"
@@ -182,29 +183,9 @@ py::tuple Push(Owner owner, const py::list& parts, const py::kwargs& in) {
       [&] { return StartPush(*caller, call->parts, options); }, call)));
 }
 
-// Calls done(answer, error), one of them None, when `future` is ready.
-template <typename T, typename Held, typename Answer>
-void Report(Future<T> future, std::shared_ptr<Held> held, py::object done,
-            Answer answer) {
-  // Shared, because a std::function must be copyable and a copy of a Python
-  // object needs the GIL.
-  auto callback = std::make_shared<py::object>(std::move(done));
-  future.then([held = std::move(held), callback = std::move(callback),
-               answer](T outcome) mutable {
-    PostCallback([held = std::move(held), callback = std::move(callback),
-                  answer, outcome = std::move(outcome)] {
-      try {
-        answer(outcome, *callback);
-      } catch (py::error_already_set& error) {
-        error.discard_as_unraisable("paramo: a future's callback");
-      }
-    });
-  });
-}
-
 template <typename Owner>
-void PullAsync(Owner owner, const py::list& parts, py::object done,
-               const py::kwargs& in) {
+std::unique_ptr<PendingPull> PullAsync(Owner owner, const py::list& parts,
+                                       const py::kwargs& in) {
   const Options options = OptionsOf(in);
   const auto use = ClusterOf(owner)->Open();
   const auto caller = CallerOf(owner, *use);
@@ -214,10 +195,8 @@ void PullAsync(Owner owner, const py::list& parts, py::object done,
     py::gil_scoped_release released;
     future = StartPull(*caller, call->parts, options);
   }
-  Report(std::move(future), call, std::move(done),
-         [](const Status& status, const py::object& callback) {
-           callback(py::none(), status.ok() ? py::none() : MakeError(status));
-         });
+  return std::make_unique<PendingPull>(std::move(future), call,
+                                       ClusterOf(owner));
 }
 
 template <typename Owner>
@@ -232,19 +211,21 @@ void PushAsync(Owner owner, const py::list& parts, py::object done,
     py::gil_scoped_release released;
     future = StartPush(*caller, call->parts, options);
   }
-  Report(std::move(future), call, std::move(done),
-         [](const Result<PushAck>& ack, const py::object& callback) {
-           if (ack.ok()) {
-             callback(TupleOf(*ack), py::none());
-           } else {
-             callback(py::none(), MakeError(ack.status()));
-           }
-         });
+  PostWhenReady(std::move(future), call, std::move(done),
+                [](const Result<PushAck>& ack, const py::object& callback) {
+                  if (ack.ok()) {
+                    callback(TupleOf(*ack), py::none());
+                  } else {
+                    callback(py::none(), MakeError(ack.status()));
+                  }
+                });
 }
 
 }  // namespace
 
 void BindCalls(py::module_& module) {
+  py::class_<PendingPull>(module, "PendingPull")
+      .def("report", &PendingPull::Report);
   py::class_<ClusterHandle, Handle>(module.attr("Cluster"))
       .def("pull", &Pull<const Handle&>)
       .def("push", &Push<const Handle&>)

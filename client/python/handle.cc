@@ -58,18 +58,20 @@ std::shared_ptr<ClusterHandle::Use> ClusterHandle::Open() {
         "\"forkserver\" (DataLoader(multiprocessing_context=\"spawn\"))"
         " and connect in each of them"));
   }
-  return std::make_shared<Use>(shared_from_this());
+  std::shared_ptr<Use> use = TryOpen();
+  if (use == nullptr) RaiseClosed("this cluster");
+  return use;
+}
+
+std::shared_ptr<ClusterHandle::Use> ClusterHandle::TryOpen() {
+  if (forked()) return nullptr;
+  std::lock_guard<std::mutex> lock(mu_);
+  return closed_ ? nullptr : std::make_shared<Use>(shared_from_this());
 }
 
 ClusterHandle::Use::Use(std::shared_ptr<ClusterHandle> handle)
     : handle_(std::move(handle)) {
-  bool closed;
-  {
-    std::lock_guard<std::mutex> lock(handle_->mu_);
-    closed = handle_->closed_;
-    if (!closed) ++handle_->uses_;
-  }
-  if (closed) RaiseClosed("this cluster");
+  ++handle_->uses_;  // TryOpen holds the lock
 }
 
 ClusterHandle::Use::~Use() {

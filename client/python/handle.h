@@ -39,6 +39,8 @@ class ClusterHandle : public std::enable_shared_from_this<ClusterHandle> {
   };
   // Raises FAILED_PRECONDITION when closed, or after a fork.
   std::shared_ptr<Use> Open();
+  // Returns null instead of raising.
+  std::shared_ptr<Use> TryOpen();
 
   bool closed();
   bool forked() const;

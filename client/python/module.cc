@@ -1,10 +1,13 @@
 // paramo._core: the C++ client for Python.
 #include <pybind11/pybind11.h>
 
+#include "absl/synchronization/mutex.h"
 #include "client/python/bind.h"
 
 PYBIND11_MODULE(_core, module) {
   module.doc() = "The C++ client; use the package paramo.";
+  // Debian's Abseil records the order of gRPC's locks on every request.
+  absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
   paramo::python::BindCluster(module);
   paramo::python::BindJob(module);
   paramo::python::BindCalls(module);

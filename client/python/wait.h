@@ -54,4 +54,24 @@ auto AwaitBlocking(Call call) {
   return Await<T>(start, std::shared_ptr<void>());
 }
 
+// Calls answer(outcome, done) on the callback thread when `future` is ready.
+template <typename T, typename Held, typename Answer>
+void PostWhenReady(Future<T> future, std::shared_ptr<Held> held,
+                   pybind11::object done, Answer answer) {
+  // Shared, because a std::function must be copyable and a copy of a Python
+  // object needs the GIL.
+  auto callback = std::make_shared<pybind11::object>(std::move(done));
+  future.then([held = std::move(held), callback = std::move(callback),
+               answer](T outcome) mutable {
+    PostCallback([held = std::move(held), callback = std::move(callback),
+                  answer, outcome = std::move(outcome)] {
+      try {
+        answer(outcome, *callback);
+      } catch (pybind11::error_already_set& error) {
+        error.discard_as_unraisable("paramo: a future's callback");
+      }
+    });
+  });
+}
+
 }  // namespace paramo::python

@@ -205,7 +205,7 @@ def test_a_flush_waits_for_callbacks(cluster):
     def done(*_):
         over.append(go.wait(30))
 
-    cluster._core.pull_async([], done)
+    cluster._core.push_async([], done)
     with pytest.raises(paramo.DeadlineExceeded, match="callbacks"):
         cluster.flush(0.2)
     assert not over

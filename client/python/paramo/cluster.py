@@ -18,7 +18,7 @@ from paramo import _core, gpu
 from paramo.arrays import Context, Rows, array_of
 from paramo.dense import Dense
 from paramo.errors import FailedPrecondition, InvalidArgument
-from paramo.futures import Future
+from paramo.futures import Future, PullFuture
 from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
@@ -403,18 +403,8 @@ class Cluster(GroupMethods, SnapshotMethods):
     def _pull_async(self, parts: list[Any], answer: T,
                     deadline: float | None, **more: Any) -> Future[T]:
         caller, options = self._caller(deadline, **more)
-        future: Future[T] = Future(self._meter(), "pull")
-
-        def settle(_: Any, error: BaseException | None) -> None:
-            try:
-                if error is None:
-                    gpu.deliver(parts)
-            except RuntimeError as failed:
-                error = failed
-            future._settle(answer, error)
-
-        caller.pull_async(parts, settle, **options)
-        return future
+        return PullFuture(caller.pull_async(parts, **options), parts, answer,
+                          self._meter())
 
     def _push_async(self, parts: list[Any], deadline: float | None,
                     **more: Any) -> Future[Ack]:

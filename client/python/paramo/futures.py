@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import concurrent.futures
+import contextlib
+import threading
 from typing import Any, Generator, Generic, TypeVar, cast
 
+from paramo import gpu
 from paramo.step_meter import Phase, StepMeter
 
 T = TypeVar("T")
@@ -45,3 +48,48 @@ class Future(concurrent.futures.Future, Generic[T]):  # type: ignore[type-arg]
         else:
             self.set_result(answer)
             self._answer = answer
+
+
+class PullFuture(Future[T]):
+    """Collects its result at the first use, so `result` can wait in C++."""
+
+    _pull: Any = None  # until the future is settled
+
+    def __init__(self, pull: Any, parts: list[Any], rows: T,
+                 meter: StepMeter | None) -> None:
+        super().__init__(meter, "pull")
+        self._pull, self._rows = pull, rows
+        self._staged = [part for part in parts if type(part[2]) is gpu.Staged]
+        if self._staged:
+            self._collect(wait=False)  # `flush` must imply the copy to the GPU
+
+    # Every method of the base class, `wait` and `as_completed` take this lock.
+    @property
+    def _condition(self) -> threading.Condition:
+        self._collect(wait=False)
+        return self._lock
+
+    @_condition.setter
+    def _condition(self, lock: threading.Condition) -> None:
+        self._lock = lock
+
+    def result(self, timeout: float | None = None) -> T:
+        if timeout is None and self._pull is not None:
+            with Phase(self._meter, self._phase):
+                self._collect(wait=True)
+        return super().result(timeout)
+
+    def _collect(self, wait: bool) -> None:
+        if (pull := self._pull) is not None:
+            pull.report(self._finish, wait)
+
+    def _finish(self, error: BaseException | None) -> None:
+        try:
+            if error is None:
+                gpu.deliver(self._staged)
+        except RuntimeError as failed:
+            error = failed
+        self._pull, self._staged = None, []
+        # Ctrl-C may have interrupted an earlier call after it had settled.
+        with contextlib.suppress(concurrent.futures.InvalidStateError):
+            self._settle(self._rows, error)
