@@ -174,7 +174,11 @@ def test_every_listed_snapshot_restores_to_a_consistent_cut(tmp_path, seed):
             chaos.snapshot(f"after-{role}-{phase}")
 
     assert chaos.listed() == set(chaos.bounds)
-    assert not list((chaos.store / "pending").glob("[!.]*"))
+    # A coordinator that dies just after a commit leaves the marker to expire.
+    manifests = b"".join(path.read_bytes()
+                         for path in chaos.store.glob("manifests/*.manifest"))
+    for marker in chaos.store.glob("pending/[!.]*"):
+        assert int(marker.name, 16).to_bytes(8, "little") in manifests
     with StorageCluster(tmp_path / "target", servers=2, shards=4) as servers:
         servers.start()
         with paramo.connect(servers.address) as target:
