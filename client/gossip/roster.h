@@ -39,7 +39,7 @@ class Roster final : public Network::Listener {
   // The sorted peers of a round's graph, including this one. Those that have
   // stopped mixing still belong to the synchronous rounds that they completed.
   Addresses Participants(uint64_t round) const;
-  // Whether a mixing peer built its last graph from other participants.
+  // Whether any mixing peer last reported a Header::view other than `view`.
   bool Disputes(uint64_t view) const;
 
   // Returns the share of `peer` for this peer's published round. If it sent

@@ -147,8 +147,9 @@ absl::Status Rounds::AverageNeighbours(std::span<float> model) {
   return absl::OkStatus();
 }
 
-// Among equal views a share is missing only while this peer catches up, and
-// fetching it would shift the mean.
+// Fetches the source's model if it sent no share and the peers' views differ.
+// With equal views, a share is missing only while this peer catches up, and
+// fetching the model would shift the mean.
 absl::StatusOr<Message> Rounds::ObtainShare(const std::string& source) {
   PARAMO_ASSIGN_OR_RETURN(Message share, roster_.AwaitShare(source));
   if (share.model == nullptr && share.header.round >= own_.header.round &&

@@ -26,10 +26,11 @@ class PendingPull {
   PendingPull(const PendingPull&) = delete;
   PendingPull& operator=(const PendingPull&) = delete;
 
-  // Calls done(error or None): on this thread if the pull is over, or with
-  // `wait` ends within kSignalsEvery, and otherwise on the callback thread.
-  // If `done` raises on this thread, the callback thread calls it again. Only
-  // the first call of Report has an effect.
+  // Calls `done` with the pull's error, or None. With `wait`, it first waits up
+  // to kSignalsEvery for the response. If the pull has finished by then, `done`
+  // runs on this thread; otherwise it runs later on the callback thread.
+  // If `done` raises on this thread, the callback thread calls it again. Later
+  // calls of Report ignore their `done`.
   void Report(const pybind11::object& done, bool wait);
 
  private:
