@@ -134,46 +134,12 @@ def test_moments_move_both_ways(cluster, name, kind):
     close(models[2].state_dict(), first.state_dict())
 
 
-def test_bags_warn_of_a_frozen_parent_and_can_be_frozen(cluster, name):
-    bags = remote.EmbeddingBags(cluster, {name: 2})
-    body, head = nn.ModuleList([bags, nn.Linear(2, 2)]), nn.Linear(2, 1)
-    body.requires_grad_(False)
-    with warns("freezing a parent"), remote.DistributedOptimizer(
-            optim.SGD(head.parameters()), cluster, name=name) as optimizer:
-        bags.requires_grad_(False)
-        step(lambda ids: head(bags({name: ids})[name]), optimizer)
-    assert not bags.tables[name].pull([0, 1, 3]).any()
-
-
 def test_state_dict_warns_of_a_table_over_the_limit(cluster, name, monkeypatch):
     bags = remote.EmbeddingBags(cluster, {name: 2})
     bags({name: IDS})[name].sum().backward()
     monkeypatch.setattr("paramo.torch.checkpoint._INLINE_BYTES_MAX", 23)
     with warns("pass snapshots=URL"):
         assert not bags.state_dict()
-
-
-def freeze_in_a_loop(model):
-    for parameter in list(model.parameters()):
-        parameter.requires_grad = False
-
-
-def freeze_all_but_the_head(model):
-    model.requires_grad_(False)
-    model[1].requires_grad_(True)
-
-
-@pytest.mark.filterwarnings("error::paramo.torch.DifferenceWarning")
-@pytest.mark.parametrize("freeze", [freeze_in_a_loop, freeze_all_but_the_head])
-def test_bags_warn_of_a_freeze_that_leaves_no_trace(cluster, name, freeze):
-    bags = remote.EmbeddingBags(cluster, {name: 2})
-    model = nn.ModuleList([nn.ModuleList([bags]), nn.Linear(2, 1)])
-    optim.SGD(p for p in model.parameters() if p.requires_grad)
-    model.zero_grad()
-    bags({name: IDS})[name].sum().backward()
-    freeze(model)
-    with warns("freezing a parent"):
-        bags({name: IDS})[name].sum().backward()
 
 
 @pytest.mark.parametrize("affine", [True, False])
@@ -247,11 +213,6 @@ def test_whole_table_operations_are_reported(cluster, name):
         nn.init.zeros_(model.weight)
     with warns("only in the rows"):
         step(model, optim.Adam(model.parameters()))
-    with warns("loss term"):
-        sum(p.square().sum() for p in model.parameters()).backward()
-    nn.init.zeros_(*model.parameters())
-    with warns("writing"):
-        model(IDS)
 
 
 def test_own_rule_and_schedule_work_with_any_optimizer(cluster, name):

@@ -14,7 +14,7 @@ from paramo.cluster import Cluster
 from paramo.futures import Future
 from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
-from paramo.torch import freezing
+from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
 from paramo.torch.module import Gradients, Lookup, TableModule
 from paramo.torch.registry import registry
@@ -70,8 +70,7 @@ class EmbeddingBags(TableModule):
         if mode not in ("sum", "mean"):
             raise invalid(f"mode is {mode!r}", 'use "sum" or "mean"')
         self._check_zeros = init is None
-        self._check_parents = True
-        self._maybe_frozen = self._confirmed = False
+        self._omitted = self._warned = False
         self.mode = mode
         self.scaler = scaler
         self.skipped = 0
@@ -122,6 +121,8 @@ class EmbeddingBags(TableModule):
         `bags` is a KeyedJaggedTensor, or maps features to (values [n], offsets
         [bags]) with optional weights [n], or to values [bags, length].
         """
+        if torch.is_grad_enabled():
+            self._warn_of_omission()
         if not isinstance(bags, Pulled):
             self.flush()
             bags = self.fetch(bags)
@@ -147,15 +148,18 @@ class EmbeddingBags(TableModule):
             for name, count in rows.items()})
 
     def requires_grad_(self, requires_grad: bool = True) -> EmbeddingBags:
-        self._confirmed = True
+        self._omitted = False
         for rows in self._rows.values():
             rows.gradient.handle.requires_grad_(requires_grad)
         return self
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
-        if not self._parameters:
-            self._maybe_frozen |= freezing.caller_sets_requires_grad()
+        self._note_omission()  # a parent's parameters() calls only this method
         yield from super().named_modules(*args, **kwargs)
+
+    def named_parameters(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        self._note_omission()
+        yield from super().named_parameters(*args, **kwargs)
 
     def extra_repr(self) -> str:
         return ", ".join(f"{name[:-1]}={rows.dim}"
@@ -168,19 +172,22 @@ class EmbeddingBags(TableModule):
         optimizers from 0.1.0 keep loading.
         """
         for optimizer in registry(self.cluster).open_optimizers()[:1]:
-            self._warn_of_frozen_parent()
             for index, rows in enumerate(self._rows.values()):
                 self.register_parameter(f"rows{index}", rows.gradient.handle)
                 optimizer._adopt(rows)
 
-    def _warn_of_frozen_parent(self) -> None:
-        check, self._check_parents = self._check_parents, False
-        if not self._confirmed and (self._maybe_frozen or (
-                check and freezing.has_frozen_sibling(self))):
-            self._confirmed = True
-            warn("freezing a parent module does not freeze EmbeddingBags; call "
-                 "its own requires_grad_(False), or requires_grad_(True) to "
-                 "confirm that it trains")
+    def _note_omission(self) -> None:
+        if not (self._parameters or self._omitted):
+            self._omitted = callers.program_lists_parameters()
+
+    def _warn_of_omission(self) -> None:
+        if self._omitted and not self._warned:
+            self._warned = True
+            warn("parameters() omitted the rows of EmbeddingBags, because no "
+                 "DistributedOptimizer existed yet, so freezing or clipping "
+                 "that list does not affect them. Create the optimizer first, "
+                 "or call this module's own requires_grad_(True or False) "
+                 "afterwards")
 
     def _feature(self, name: str) -> Rows:
         if f"{name}." not in self._rows:
@@ -189,7 +196,7 @@ class EmbeddingBags(TableModule):
         return self._rows[f"{name}."]
 
     def _receive(self, grads: Gradients) -> None:
-        self._warn_of_frozen_parent()
+        self._warn_of_omission()
         check, self._check_zeros = self._check_zeros, False
         if check and any(len(grad) and not grad.any() and not x.values.any()
                          for x, grad in grads):

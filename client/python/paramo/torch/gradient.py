@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
-from paramo.torch.messages import warn
+from paramo.torch.placeholder import Placeholder
 
 Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
 
@@ -26,10 +26,7 @@ class RowGradient:
     """
 
     def __init__(self) -> None:
-        self.handle = nn.Parameter(torch.zeros(1, 1, dtype=torch.float32))
-        self.handle.register_hook(lambda _: warn(
-            "a loss term over parameters() does not include embedding rows; "
-            "compute it from the embedding's output"))
+        self.handle = Placeholder(torch.zeros(1, 1, dtype=torch.float32))
         self._value: Sparse | None = None
         self._version = 0
 

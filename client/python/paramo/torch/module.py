@@ -11,7 +11,7 @@ from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
 from paramo.cluster import Cluster
-from paramo.torch import checkpoint, peers
+from paramo.torch import callers, checkpoint
 from paramo.torch.messages import invalid, warn
 from paramo.torch.rows import Rows
 from paramo.torch.translate import array, key_array
@@ -92,8 +92,9 @@ class TableModule(nn.Module):
                          ) -> Iterator[tuple[str, nn.Parameter]]:
         # DDP collects what it reduces with recurse=False, and must not wait
         # for gradients of the placeholders.
-        if recurse:
-            yield from super().named_parameters(prefix, True, remove_duplicate)
+        if recurse or not callers.reducer_lists_parameters():
+            yield from super().named_parameters(prefix, recurse,
+                                                remove_duplicate)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> TableModule:
         self.flush()
@@ -105,14 +106,8 @@ class TableModule(nn.Module):
 
     def _track(self, lookups: Sequence[Lookup],
                receive: Callable[[Gradients], None]) -> Sequence[Tensor]:
-        handles = [lookup.rows.gradient.handle for lookup in lookups]
-        # DDP's initial broadcast writes to every parameter.
-        if any((handle._version and not peers.uses_ddp(self.cluster))
-               or (handle.is_cpu and handle.item()) for handle in handles):
-            warn("writing to parameters() does not change embedding rows; "
-                 "use init= or load_state_dict")
         anchor = torch.empty(0, requires_grad=any(
-            handle.requires_grad for handle in handles))
+            lookup.rows.gradient.handle.requires_grad for lookup in lookups))
         values: Sequence[Tensor] = _Track.apply(anchor, lookups, receive)
         return values
 

@@ -1,0 +1,184 @@
+"""Each use of parameters() reaches the embedding rows or gives a warning."""
+
+import copy
+
+import pytest
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+remote = pytest.importorskip("paramo.torch")
+nn, optim, close = torch.nn, torch.optim, torch.testing.assert_close
+
+IDS = torch.tensor([[0, 1], [1, 3]])
+
+
+@pytest.fixture
+def cluster(address):
+    with paramo.connect(address) as connection:
+        yield connection
+
+
+def set_all(parameters, trains):
+    for parameter in parameters:
+        parameter.requires_grad = trains
+
+
+def listed(model):
+    return list(model.parameters())
+
+
+def by_module(model):
+    return [p for x in model.modules() for p in x.parameters(recurse=False)]
+
+
+@pytest.fixture(params=[
+    nn.Module.requires_grad_,
+    lambda model, trains: set_all(model.parameters(), trains),
+    lambda model, trains: set_all(listed(model), trains),
+    lambda model, trains: set_all(by_module(model), trains),
+    lambda model, trains: set_all(dict(model.named_parameters()).values(),
+                                  trains),
+    lambda model, trains: model.apply(
+        lambda x: set_all(x.parameters(recurse=False), trains)),
+    lambda model, trains: [*(p.requires_grad_(trains)
+                             for p in model.parameters())],
+], ids=["method", "loop", "list", "by_module", "dict", "apply", "generator"])
+def set_trains(request):
+    return request.param
+
+
+def warns_of_omitted_rows():
+    return pytest.warns(remote.DifferenceWarning, match="omitted the rows")
+
+
+def bags_in_a_model(cluster, name):
+    bags = remote.EmbeddingBags(cluster, {name: 2}, rule=paramo.SGD(1))
+    return bags, nn.ModuleList([nn.ModuleList([bags]), nn.Linear(2, 1)])
+
+
+def backward(bags, name):
+    (bags({name: IDS})[name] * torch.ones(2, requires_grad=True)
+     ).sum().backward()
+
+
+@pytest.mark.parametrize("trains", [False, True])
+def test_bags_warn_once_of_a_change_through_a_parent(cluster, name, set_trains,
+                                                     trains):
+    bags, model = bags_in_a_model(cluster, name)
+    bags.requires_grad_(not trains)
+    backward(bags, name)
+    set_trains(model, trains)
+    model[1].requires_grad_(True)
+    with warns_of_omitted_rows():
+        backward(bags, name)
+    set_trains(model, trains)
+    backward(bags, name)  # a second warning would fail the test
+
+
+@pytest.mark.parametrize("trains", [False, True])
+def test_requires_grad_of_the_bags_applies_without_a_warning(
+        cluster, name, set_trains, trains):
+    bags, model = bags_in_a_model(cluster, name)
+    set_trains(model, trains)
+    bags.requires_grad_(trains)
+    backward(bags, name)
+    assert bags.export({name: 1})[name].weight.tolist() == [[-trains] * 2]
+
+
+def test_bags_warn_of_a_list_that_is_older_than_the_optimizer(cluster, name):
+    bags, model = bags_in_a_model(cluster, name)
+    with remote.DistributedOptimizer(optim.SGD(listed(model)), cluster,
+                                     name=name) as optimizer:
+        with warns_of_omitted_rows():
+            backward(bags, name)
+        optimizer.step()
+
+
+def test_bags_warn_of_clipping_that_omits_them(cluster, name):
+    bags, model = bags_in_a_model(cluster, name)
+    backward(bags, name)
+    nn.utils.clip_grad_norm_(model.parameters(), 1)
+    with warns_of_omitted_rows():
+        backward(bags, name)
+
+
+def test_a_released_loop_trains_without_a_warning(cluster, name):
+    bags, model = bags_in_a_model(cluster, name)
+    optim.SGD(p for p in model.parameters() if p.requires_grad)
+    optimizer = optim.SGD(model.parameters())
+    assert optimizer.state_dict()["param_groups"][0]["params"] == [0, 1]
+    assert bags in model.to("cpu").train().modules()
+    model.zero_grad()
+    backward(bags, name)
+    assert bags.export({name: 1})[name].weight.tolist() == [[-1, -1]]
+
+
+@pytest.mark.parametrize("trains", [False, True])
+def test_a_parent_controls_bags_that_an_optimizer_drives(cluster, name,
+                                                         set_trains, trains):
+    bags, model = bags_in_a_model(cluster, name)
+    with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
+                                     name=name) as optimizer:
+        bags.requires_grad_(not trains)
+        set_trains(model, trains)
+        backward(bags, name)
+        optimizer.step()
+    assert bags.export({name: 1})[name].weight.tolist() == [[-trains] * 2]
+
+
+@pytest.mark.parametrize("trains", [False, True])
+def test_drop_in_matches_pytorch(cluster, name, set_trains, trains):
+    theirs = nn.Sequential(nn.Embedding(5, 2), nn.Linear(2, 1))
+    ours = nn.Sequential(remote.Embedding(5, 2, cluster=cluster, name=name),
+                         copy.deepcopy(theirs[1]))
+    theirs.load_state_dict(ours.state_dict())
+    for model in (theirs, ours):
+        optimizer = optim.SGD(by_module(model), lr=0.1)
+        model.requires_grad_(not trains)
+        set_trains(model, trains)
+        model[1].requires_grad_(True)
+        model(IDS).sum().backward()
+        optimizer.step()
+    close(ours.state_dict(), theirs.state_dict())
+
+
+@pytest.fixture
+def table_module(cluster, name):
+    module = remote.Embedding(5, 2, cluster=cluster, name=name)
+    module(IDS).sum().backward()
+    return module
+
+
+@pytest.mark.parametrize("use", [
+    lambda p: p.data.clamp_(-0.1, 0.1),
+    lambda p: p.data.mul_(0.99),
+    lambda p: setattr(p, "data", p.new_zeros(1, 1)),
+    lambda p: p.detach().clone(),
+    lambda p: p.norm(),
+    lambda p: p.square().sum(),
+    lambda p: torch.cat([p, p]),
+    lambda p: p.grad.add_(p, alpha=0.1),
+    lambda p: nn.utils.parameters_to_vector([p]),
+    nn.init.zeros_,
+    nn.init.normal_,
+])
+def test_using_the_value_of_a_placeholder_warns(table_module, use):
+    with torch.no_grad(), pytest.warns(remote.DifferenceWarning,
+                                       match="placeholder"):
+        use(*table_module.parameters())
+
+
+def test_averaging_placeholders_warns(table_module):
+    averaged = optim.swa_utils.AveragedModel(table_module)
+    with pytest.warns(remote.DifferenceWarning, match="placeholder"):
+        averaged.update_parameters(table_module)
+
+
+def test_metadata_and_gradients_of_a_placeholder_do_not_warn(table_module):
+    [p] = table_module.to("cpu").float().parameters()
+    assert (p.dim(), p.dtype, p.device.type) == (2, torch.float32, "cpu")
+    assert p.numel() and repr(p) and p.is_floating_point()
+    norm = nn.utils.clip_grad_norm_(table_module.parameters(), 1)
+    close(norm, torch.tensor(12.0).sqrt())
+    close(p.grad.data.norm(), torch.tensor(1.0))
