@@ -158,7 +158,8 @@ def table_module(cluster, name):
     lambda p: p.norm(),
     lambda p: p.square().sum(),
     lambda p: torch.cat([p, p]),
-    lambda p: p.grad.add_(p, alpha=0.1),
+    lambda p: p.register_hook(torch.neg),
+    lambda p: setattr(p, "grad", torch.ones_like(p)),
     lambda p: nn.utils.parameters_to_vector([p]),
     nn.init.zeros_,
     nn.init.normal_,
@@ -167,6 +168,33 @@ def test_using_the_value_of_a_placeholder_warns(table_module, use):
     with torch.no_grad(), pytest.warns(remote.DifferenceWarning,
                                        match="placeholder"):
         use(*table_module.parameters())
+
+
+@pytest.mark.parametrize("use", [
+    lambda p: p.grad[1].zero_(),
+    lambda p: p.grad.mean(),
+    lambda p: p.grad.add_(0.1),
+    lambda p: p.grad.data.add_(torch.randn(3, 2)),
+    lambda p: p.grad.add_(p, alpha=0.1),
+    lambda p: (2 * p.grad.clone())[0],
+])
+def test_an_operation_that_needs_the_full_gradient_warns(table_module, use):
+    with torch.no_grad(), pytest.warns(remote.DifferenceWarning,
+                                       match="one row per used key"):
+        use(table_module.weight)
+
+
+def test_a_saved_gradient_keeps_its_keys(table_module):
+    before = table_module.state_dict()["weight"]
+    saved = table_module.weight.grad.clone()
+    table_module.zero_grad()
+    table_module(IDS + 1).sum().backward()
+    with pytest.warns(remote.DifferenceWarning, match="one row per used key"):
+        table_module.weight.grad += saved
+    table_module.weight.grad = saved
+    optim.SGD(table_module.parameters(), lr=1).step()
+    close(before - table_module.state_dict()["weight"],
+          torch.tensor([[1.0], [2], [0], [1], [0]]).expand(5, 2))
 
 
 def test_averaging_placeholders_warns(table_module):
@@ -178,7 +206,8 @@ def test_averaging_placeholders_warns(table_module):
 def test_metadata_and_gradients_of_a_placeholder_do_not_warn(table_module):
     [p] = table_module.to("cpu").float().parameters()
     assert (p.dim(), p.dtype, p.device.type) == (2, torch.float32, "cpu")
-    assert p.numel() and repr(p) and p.is_floating_point()
+    assert (p.shape, p.size(1), p.numel()) == ((5, 2), 2, 10)
+    assert repr(p) and p.is_floating_point() and p.grad.isfinite().all()
     norm = nn.utils.clip_grad_norm_(table_module.parameters(), 1)
     close(norm, torch.tensor(12.0).sqrt())
     close(p.grad.data.norm(), torch.tensor(1.0))

@@ -5,6 +5,7 @@ warning, so an unknown caller causes an extra warning and never a missed one.
 """
 
 import inspect
+import itertools
 from collections.abc import Iterator
 from types import FrameType
 
@@ -12,9 +13,13 @@ import torch
 from torch import nn
 
 _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
-_LIBRARIES = (*_REDUCERS, "paramo.torch.", "torch.optim.", "torch._dynamo.",
-              "torch.nn.modules.module.", "torch.nn.parameter.")
-_DISPATCHERS = ("torch._tensor.", "torch.overrides.")
+_CLIPPING = "torch.nn.utils.clip_grad."
+_LIBRARIES = (*_REDUCERS, _CLIPPING, "paramo.torch.", "torch._", "torch.amp.",
+              "torch.fx.", "torch.nn.modules.module.", "torch.nn.parameter.",
+              "torch.optim.")
+_DISPATCHERS = ("torch._tensor.", "torch.overrides.",
+                "torch.distributed.distributed_c10d.",
+                "torch.distributed.c10d_logger.")
 _LISTINGS = ("parameters", "named_parameters")
 
 
@@ -27,7 +32,7 @@ def program_lists_parameters() -> bool:
     frame = _consumer()
     return frame is not None and (
         frame.f_code is nn.Module.requires_grad_.__code__
-        or not _is_library(frame))
+        or _module(frame) == _CLIPPING or not _is_library(frame))
 
 
 def reducer_lists_parameters() -> bool:
@@ -37,10 +42,18 @@ def reducer_lists_parameters() -> bool:
 
 
 def program_uses_tensor() -> bool:
-    """Whether code outside the known libraries invoked `__torch_function__`."""
-    frame = next((x for x in _stack() if x.f_code.co_name != "__torch_function__"
-                  and not _module(x).startswith(_DISPATCHERS)), None)
-    return frame is not None and not _is_library(frame)
+    """Whether the running `__torch_function__` has an unknown caller."""
+    for frame in _stack():
+        if not (frame.f_code.co_name == "__torch_function__"
+                or _module(frame).startswith(_DISPATCHERS)):
+            return not _is_library(frame)
+    return False
+
+
+def program_uses_attribute() -> bool:
+    """Whether the running property has an unknown caller."""
+    return any(not _is_library(frame)
+               for frame in itertools.islice(_stack(), 1, 2))
 
 
 def _consumer() -> FrameType | None:

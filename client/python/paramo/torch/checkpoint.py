@@ -94,6 +94,7 @@ def save_moments(rows: Rows) -> dict[str, Tensor]:
 
 def load_moments(rows: Rows, state: dict[str, Any]) -> None:
     """Accepts the result of `save_moments` or PyTorch's own state."""
+    rows.checks.moments_loaded()
     table = rows.source()
     if not table.slots or "omitted" in state:
         return

@@ -29,9 +29,9 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     """
     cluster = cluster or default_cluster()
     name = name or registry(cluster).unused_name("dense")
-    places = {parameter: (group, index, translate.rule_of(optimizer, group))
+    places = {parameter: (group, translate.rule_of(optimizer, group))
               for group in optimizer.param_groups
-              for index, parameter in enumerate(group["params"])}
+              for parameter in group["params"]}
     uses = Counter(p for module in model.modules()
                    for p in module.parameters(recurse=False))
     modules: list[tuple[str, Any]] = list(model.named_modules())
@@ -40,15 +40,13 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                 or module.weight not in places or uses[module.weight] > 1
                 or module.max_norm is not None or module.scale_grad_by_freq
                 or module._forward_hooks or module._forward_pre_hooks
-                or module._backward_hooks or module.weight._backward_hooks):
+                or module._backward_hooks or module.weight._backward_hooks
+                or module.weight._post_accumulate_grad_hooks):
             continue
-        weight = module.weight
-        group, index, rule = places[weight]
+        group, rule = places[module.weight]
         if module.sparse or not translate.updates_unused_rows(rule, group):
             _convert(module, cluster=cluster, name=f"{name}.rows.{path}",
                      **(table_options or {}))
-            group["params"][index] = module.rows
-            optimizer.state[module.rows] = optimizer.state.pop(weight, {})
     wrapped = DistributedOptimizer(optimizer, cluster, name=name, **options)
     if options.get("sync"):
         wrapped._share([*model.buffers(), *(
@@ -57,7 +55,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
 
 
 def _convert(module: Any, **options: Any) -> None:
-    """Changes the object itself, so that every reference to it stays valid."""
+    """Changes the objects themselves, so that references stay valid."""
     is_bag = isinstance(module, nn.EmbeddingBag)
     if is_bag:
         options.update(mode=module.mode,
@@ -65,6 +63,7 @@ def _convert(module: Any, **options: Any) -> None:
     table = (EmbeddingBag if is_bag else Embedding).from_pretrained(
         module.weight, not module.weight.requires_grad,
         padding_idx=module.padding_idx, device=module.weight.device,
-        dtype=module.weight.dtype, **options).train(module.training)
+        dtype=module.weight.dtype, **options)
+    table._rows[""].take_over(module.weight)
     module.__class__ = type(table)
-    vars(module).update(vars(table))
+    vars(module).update(vars(table) | vars(module))

@@ -12,11 +12,15 @@ from paramo.rules import Initializer, Normal, Rule
 from paramo.torch import plain_step
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import Gradients, Lookup, TableModule
+from paramo.torch.placeholder import warn_of_value
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows, digest
 
 
 class _SingleTable(TableModule):
+    num_embeddings: Any  # unlike in torch.nn, it may be None
+    max_norm: float | None
+
     def __init__(self, num_embeddings: int | None, embedding_dim: int,
                  padding_idx: int | None = None, max_norm: float | None = None,
                  norm_type: float = 2.0, scale_grad_by_freq: bool = False,
@@ -40,18 +44,20 @@ class _SingleTable(TableModule):
         self.num_embeddings, self.embedding_dim = num_embeddings, embedding_dim
         self.padding_idx = padding_idx
         self.norm_type, self.sparse = norm_type, sparse
+        self.max_norm, self.scale_grad_by_freq = None, False
         name = name or registry(self.cluster).unused_name("embedding")
         rows = self._rows[""] = Rows(self.cluster, name, embedding_dim, rule, {
             **options, "init": init or Normal(1),
-            "seed": digest(f"{seed} {name}")})
-        rows.existing, rows.count = existing, num_embeddings
+            "seed": digest(f"{seed} {name}")}, num_embeddings)
+        rows.existing = existing
         if _weight is not None:
             rows.staged = (torch.arange(len(_weight)),
                            _weight.detach().cpu().float())
         elif padding_idx is not None:
             rows.staged = (torch.tensor([padding_idx]),
                            torch.zeros(1, embedding_dim, dtype=torch.float32))
-        self.rows = rows.gradient.handle.requires_grad_(not _freeze)
+        self.register_parameter("weight", rows.gradient.handle)
+        self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)
         plain_step.install_hooks()
 
@@ -63,17 +69,12 @@ class _SingleTable(TableModule):
         module = cls(len(embeddings), embeddings.shape[-1], *args, **kwargs)
         return module.requires_grad_(not freeze)
 
-    def __getattr__(self, name: str) -> Any:
-        if name == "weight":
-            raise AttributeError(
-                "the weight is in the cluster; use parameters(), state_dict(), "
-                "load_state_dict(), from_pretrained() or init=")
-        return super().__getattr__(name)
+    def reset_parameters(self) -> None:
+        warn_of_value()
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "weight":
-            raise invalid("a table's weight cannot be replaced or tied",
-                          "use load_state_dict, or keep torch.nn's module")
+            raise _replaced()
         super().__setattr__(name, value)
 
     def extra_repr(self) -> str:
@@ -81,9 +82,17 @@ class _SingleTable(TableModule):
                 f"name={self._rows[''].name!r}")
 
     def _look_up(self, ids: Tensor) -> tuple[Lookup, Tensor]:
+        handle = self._rows[""].gradient.handle
+        if self._parameters.get("weight") is not handle:
+            raise _replaced()  # by functional_call, for example
         lookup = Lookup(self._rows[""], ids)
         self.cluster._pull([lookup.part], None)
-        return lookup, self._track([lookup], _accumulate)[0].to(self.rows.dtype)
+        return lookup, self._track([lookup], _accumulate)[0].to(handle.dtype)
+
+
+def _replaced() -> Exception:
+    return invalid("a table's weight cannot be replaced or tied",
+                   "use load_state_dict, or keep torch.nn's module")
 
 
 def _accumulate(grads: Gradients) -> None:
@@ -92,7 +101,7 @@ def _accumulate(grads: Gradients) -> None:
         plain_step.average_after_backward(lookup.rows)
 
 
-class Embedding(_SingleTable):
+class Embedding(_SingleTable, nn.Embedding):
     """`nn.Embedding` in a cluster. Any int64 is a key.
 
     Args:
@@ -118,7 +127,7 @@ class Embedding(_SingleTable):
                                        lookup.position(self.padding_idx))
 
 
-class EmbeddingBag(_SingleTable):
+class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
     """`nn.EmbeddingBag` in a cluster, with the options of `Embedding`."""
 
     def __init__(self, num_embeddings: int | None, embedding_dim: int,

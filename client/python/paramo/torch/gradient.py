@@ -1,6 +1,7 @@
 """Accumulates row gradients where PyTorch's utilities can see them."""
 
 from collections.abc import Sequence
+from typing import Any, cast
 
 import torch
 from torch import Tensor
@@ -18,29 +19,64 @@ def summed(parts: Sequence[Sparse]) -> Sparse:
     return keys, total.index_add_(0, inverse.to(rows.device), rows)
 
 
-class RowGradient:
-    """A table's gradient, stored as the `grad` of a placeholder parameter.
+class Fingerprint:
+    """Reveals a change to a gradient after the backward pass.
 
-    The placeholder is a single zero, and its `grad` has a row per used key.
-    Clipping, unscaling, freezing and `zero_grad` therefore work unchanged.
+    It samples the values, because writes through `data` keep the version.
     """
 
     def __init__(self) -> None:
+        self._version, self._sample = 0, torch.empty(0)
+
+    def record(self, grad: Tensor | None) -> None:
+        if grad is not None:
+            self._version, self._sample = grad._version, _sample(grad).clone()
+
+    def differs(self, grad: Tensor | None) -> bool:
+        return grad is not None and (
+            grad._version != self._version
+            or not _sample(grad).equal(self._sample.to(grad.device))
+        ) and bool(grad.any())
+
+
+def _sample(grad: Tensor) -> Tensor:
+    values = (grad._values() if grad.is_sparse else grad).detach().reshape(-1)
+    return values[::len(values) // 1024 | 1]
+
+
+class RowGradient:
+    """A table's gradient, stored as the `grad` of a placeholder parameter.
+
+    The `grad` has a row per used key, so that clipping, unscaling, freezing
+    and `zero_grad` work unchanged.
+    """
+
+    def __init__(self, count: int | None, dim: int) -> None:
         self.handle = Placeholder(torch.zeros(1, 1, dtype=torch.float32))
-        self._value: Sparse | None = None
-        self._version = 0
+        self.handle.table_shape = torch.empty(count or 0, dim, device="meta")
+        self._fingerprint = Fingerprint()
+
+    def take_over(self, weight: Tensor) -> None:
+        """Makes `weight` the placeholder, so that references stay valid."""
+        grad, weight.grad = weight.grad, None
+        weight.data = self.handle.data
+        vars(weight).update(vars(self.handle))
+        weight.__class__ = Placeholder
+        self.handle = cast(Placeholder, weight)
+        if grad is not None:
+            grad = (grad if grad.is_sparse else grad.to_sparse(1)).coalesce()
+            self.set((grad.indices()[0], grad.values()))
 
     def get(self) -> Sparse | None:
-        if self._value is not None and self.handle.grad is not self._value[1]:
-            self._value = None
-        return self._value
+        grad: Any = self.handle.grad
+        return (grad.row_keys, grad) if hasattr(grad, "row_keys") else None
 
     def set(self, value: Sparse | None) -> None:
-        self.handle.grad = self._value = None
         if value is not None and len(value[0]):
-            grad = self.handle.grad = torch.zeros_like(self.handle)
-            grad.data = value[1].to(grad.device)  # skips the shape check
-            self._value, self._version = (value[0], grad), grad._version
+            self.handle.set_grad(*value)
+            self._fingerprint.record(self.handle.grad)
+        else:
+            self.handle.grad = None
 
     def add(self, keys: Tensor, rows: Tensor) -> None:
         held = self.get()
@@ -50,9 +86,7 @@ class RowGradient:
 
     def modified(self) -> bool:
         """Whether the gradient was changed after the backward pass."""
-        held = self.get()
-        return bool(held and held[1]._version != self._version
-                    and held[1].any())
+        return self._fingerprint.differs(self.handle.grad)
 
     def set_mean(self, values: Sequence[Sparse | None],
                  weights: Sequence[int]) -> None:

@@ -4,6 +4,9 @@ import warnings
 
 from paramo.errors import InvalidArgument
 
+RESET_MOMENTS = ("to reset them, call load_state_dict({**optimizer.state_dict()"
+                 ', "state": {}}) on the DistributedOptimizer')
+
 
 class DifferenceWarning(UserWarning):
     """The result can differ from that of plain PyTorch."""

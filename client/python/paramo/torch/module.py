@@ -24,6 +24,10 @@ class Lookup:
         if ids.dtype.is_floating_point or ids.dtype == torch.bool:
             raise invalid(f"the keys for {rows.name} have type {ids.dtype}",
                           "convert them with .long()")
+        if torch.jit.is_tracing():  # type: ignore
+            raise invalid(f"the lookup in {rows.name} cannot be traced",
+                          "load the state_dict into a plain model first")
+        rows.checks.check_saved()
         self.rows = rows
         self.keys, self.inverse = ids.long().unique(return_inverse=True)
         self.values = torch.empty(len(self.keys), rows.dim,
@@ -71,7 +75,8 @@ class _Track(torch.autograd.Function):
     @once_differentiable
     def backward(ctx: Any, *grads: Tensor | None) -> tuple[None, ...]:
         ctx.receive([(ctx.lookups[i], grad) for i, grad in enumerate(grads)
-                     if grad is not None and ctx.trains[i]])
+                     if grad is not None and ctx.trains[i]
+                     and ctx.lookups[i].rows.gradient.handle.requires_grad])
         return None, None, None
 
 
@@ -79,7 +84,7 @@ class TableModule(nn.Module):
     """A module whose weights are tables."""
 
     def __init__(self, cluster: Cluster, snapshots: str | None) -> None:
-        super().__init__()
+        nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
         self.cluster = cluster
         self._snapshots = snapshots
         self._rows: dict[str, Rows] = {}  # by prefix in the state_dict
@@ -119,8 +124,10 @@ class TableModule(nn.Module):
             return
         self.flush()
         for name, rows in self._rows.items():
-            for key, value in checkpoint.save_rows(
-                    rows, self._snapshots).items():
+            rows.checks.check_saved()
+            entries = checkpoint.save_rows(rows, self._snapshots)
+            rows.checks.watch(entries.get("weight", entries.get("values")))
+            for key, value in entries.items():
                 destination[prefix + name + key] = value
 
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
@@ -133,6 +140,7 @@ class TableModule(nn.Module):
             entries = {key: left.pop(name + key) for key in checkpoint.ENTRIES
                        if name + key in left}
             if entries:
+                rows.checks.watch(None)
                 checkpoint.load_rows(rows, entries)
             elif rows.pushes_in_backward:  # 0.1.0 saved no rows
                 warn(f"the state_dict has no rows for {rows.name}; the table "

@@ -14,8 +14,14 @@ from paramo import _core
 from paramo.cluster import Cluster
 from paramo.job import Job
 from paramo.rules import Sync
-from paramo.torch import checkpoint, peers, translate
-from paramo.torch.messages import check_existing, invalid, warn, warn_resumed
+from paramo.torch import callers, checkpoint, peers, translate
+from paramo.torch.messages import (
+    RESET_MOMENTS,
+    check_existing,
+    invalid,
+    warn,
+    warn_resumed,
+)
 from paramo.torch.parameter import RemoteParameter
 from paramo.torch.registry import default_cluster, live_modules, registry
 from paramo.torch.rows import Rows, all_rows, by_handle
@@ -82,6 +88,19 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def job(self) -> Job | None:
         """The job that the steps belong to, for `timed` and `measure`."""
         return self._cluster._job
+
+    @property
+    def state(self) -> Any:
+        """Empty; `state_dict` returns the moments."""
+        if callers.program_uses_attribute():
+            self._warn_of_state()
+        return vars(self)["state"]
+
+    @state.setter
+    def state(self, value: Any) -> None:
+        if callers.program_uses_attribute():
+            self._warn_of_state()
+        vars(self)["state"] = value
 
     def step(self, closure: Any = None, examples: int = 1, *,
              loss: Tensor | float | None = None) -> Any:
@@ -275,6 +294,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self.optimizer.register_state_dict_pre_hook(lambda _: warn(
             "the moments are on the servers; call state_dict on the "
             "DistributedOptimizer"))
+        self._optimizer_step_pre_hooks = (
+            self.optimizer._optimizer_step_pre_hooks)
+        self._optimizer_step_post_hooks = (
+            self.optimizer._optimizer_step_post_hooks)
+        self.register_step_pre_hook(_warn_of_local_step)
         wrapper = weakref.ref(self)
         self.optimizer.register_load_state_dict_post_hook(
             lambda inner: (outer := wrapper()) and setattr(  # type: ignore
@@ -317,6 +341,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if isinstance(self.optimizer, torch.optim.SparseAdam):
                 raise invalid("SparseAdam holds a local parameter",
                               "use Adam, or paramo.torch.distribute")
+            if any(name == other.name for other in self._dense.values()):
+                raise invalid("a parameter took the position of another one",
+                              "add parameters with add_param_group")
             rule = translate.rule_of(self.optimizer, group)
             if rates.get(name):
                 rule = translate.with_lr(rule, rates[name])
@@ -364,7 +391,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             rows.owner = weakref.ref(self)
             rows.existing = rows.existing or self._existing
             rows.bind(self.optimizer, group)
-            self.optimizer.state.pop(rows.gradient.handle, None)
+            self.optimizer.state.get(rows.gradient.handle, {}).clear()
         for rows in all_rows():
             if (rows.cluster is self._cluster and rows.has_own_rule
                     and not rows.pushes_in_backward and not rows.is_copy):
@@ -396,6 +423,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
         for rows in self._adopted:
             rows.gradient.set(None)
 
+    def _warn_of_state(self) -> None:
+        if any(translate.rule_of(self.optimizer, group).name != "sgd"
+               for group in self.param_groups):
+            warn("optimizer.state is empty, because the servers have the "
+                 f"moments. Read them with state_dict(); {RESET_MOMENTS}")
+
     def _warn_of_differences(self) -> None:
         averaged, self._averaged = self._averaged, False
         if self._adopted and len(self._registry.open_optimizers()) > 1:
@@ -423,3 +456,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
             warn("running statistics differ between workers; call "
                  "optimizer.broadcast(model) before evaluating or saving")
         self._buffers_checked = True
+
+
+def _warn_of_local_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
+    if not isinstance(optimizer, DistributedOptimizer):
+        warn("this optimizer was wrapped, and its own step() uses neither the "
+             "servers' moments nor the other workers' gradients; call step() "
+             "on the DistributedOptimizer")

@@ -8,6 +8,7 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch import translate
+from paramo.torch.gradient import Fingerprint
 from paramo.torch.messages import invalid
 from paramo.torch.translate import Group, array
 
@@ -21,19 +22,17 @@ class RemoteParameter:
             raise invalid(f"parameter {name} has type {parameter.dtype}",
                           "keep parameters in float32 and use torch.autocast")
         self._parameter = parameter
+        self.name = name
         self._rule = rule
         prefix, self._key = name.rsplit(".", 1)
         self._pulled = torch.atleast_1d(parameter.detach()).clone(
             memory_format=torch.contiguous_format)
         self._dense = cluster.dense(prefix, {self._key: self._pulled.cpu()},
                                     rule=rule, **options)
-        version = self._grad_version = [
-            getattr(parameter.grad, "_version", 0)]
-
-        def record(tensor: Any) -> None:
-            version[0] = tensor.grad._version
-
-        self._hook = (parameter.register_post_accumulate_grad_hook(record)
+        fingerprint = self._fingerprint = Fingerprint()
+        fingerprint.record(parameter.grad)
+        self._hook = (parameter.register_post_accumulate_grad_hook(
+            lambda tensor: fingerprint.record(tensor.grad))
                       if parameter.requires_grad else None)
 
     def close(self) -> None:
@@ -52,9 +51,7 @@ class RemoteParameter:
         return not self._local().equal(self._pulled)
 
     def gradient_modified(self) -> bool:
-        grad = self._parameter.grad
-        return (grad is not None and grad._version != self._grad_version[0]
-                and bool(grad.any()))
+        return self._fingerprint.differs(self._parameter.grad)
 
     def was_updated(self) -> bool:
         return bool(self._dense.read()[1][self._key]["count"].max() > 1)

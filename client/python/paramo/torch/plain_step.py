@@ -5,11 +5,7 @@ import weakref
 from typing import Any
 
 from torch.autograd import Variable
-from torch.optim.optimizer import (
-    Optimizer,
-    register_optimizer_step_post_hook,
-    register_optimizer_step_pre_hook,
-)
+from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
 from paramo.cluster import Cluster
 from paramo.torch import peers
@@ -27,8 +23,15 @@ _unaveraged: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 @functools.cache
 def install_hooks() -> None:
-    register_optimizer_step_pre_hook(_before_step)
-    register_optimizer_step_post_hook(_after_step)
+    register_optimizer_step_pre_hook(_surround_step)
+
+
+def _surround_step(optimizer: Any, *_: Any) -> None:
+    """Runs inside the optimizer's own hooks, which may change gradients."""
+    optimizer._optimizer_step_pre_hooks[__name__] = _before_step
+    optimizer._optimizer_step_pre_hooks.move_to_end(__name__)
+    optimizer._optimizer_step_post_hooks[__name__] = _after_step
+    optimizer._optimizer_step_post_hooks.move_to_end(__name__, last=False)
 
 
 def average_after_backward(rows: Rows) -> None:

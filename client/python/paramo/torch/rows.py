@@ -18,8 +18,9 @@ from paramo.errors import NotFound
 from paramo.rules import Rule
 from paramo.table import Table
 from paramo.torch import peers, translate
+from paramo.torch.checks import RowChecks
 from paramo.torch.gradient import RowGradient, Sparse
-from paramo.torch.messages import warn, warn_resumed
+from paramo.torch.messages import warn_resumed
 from paramo.torch.translate import Group, array, key_array
 
 # All live tables, by the id of their placeholder parameter.
@@ -61,7 +62,8 @@ class Rows:
     """
 
     def __init__(self, cluster: Cluster, name: str, dim: int,
-                 rule: Rule | None, options: dict[str, Any]) -> None:
+                 rule: Rule | None, options: dict[str, Any],
+                 count: int | None = None) -> None:
         self.cluster = cluster
         self.name = table_name(name)
         self.dim = dim
@@ -76,23 +78,28 @@ class Rows:
         self.pushes_in_backward = False  # while it has no owner
         self.unscaled = False  # the module removes the loss scale itself
         self.is_copy = False
-        self.count: int | None = None  # num_embeddings
-        self.gradient = RowGradient()
+        self.count = count  # num_embeddings
+        self.gradient = RowGradient(count, dim)
         self._initial: Table | None = None
         self._first_lr = 0.0
+        self.checks = RowChecks(self.name)
         by_handle[id(self.gradient.handle)] = self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
         other = Rows(self.cluster, self._helper_name("copy", uuid.uuid4().int),
                      self.dim, self.rule if self.has_own_rule else None,
-                     {**self.options, "seed": self.seed})
+                     {**self.options, "seed": self.seed}, self.count)
         other.staged, other.is_copy = self.stored(), True
-        other.count = self.count
         other.pushes_in_backward = self.pushes_in_backward
         handle = self.gradient.handle
         memo[id(handle)] = other.gradient.handle.requires_grad_(
             handle.requires_grad)
         return other
+
+    def take_over(self, weight: Tensor) -> None:
+        """Makes a converted module's weight the placeholder."""
+        by_handle[id(weight)] = by_handle.pop(id(self.gradient.handle))
+        self.gradient.take_over(weight)
 
     @property
     def seed(self) -> int:
@@ -148,10 +155,6 @@ class Rows:
             return
         if not self.has_own_rule:
             self.rule = translate.rule_of(optimizer, group)
-            if translate.updates_unused_rows(self.rule, group):
-                warn(f"{self.name}: moments and weight decay advance only in "
-                     "the rows that a step uses. Pass rule= to accept this, "
-                     "or keep torch.nn's module as a dense parameter")
         moments = (None if self.has_own_rule or self.staged is None
                    else optimizer.state.get(self.gradient.handle))
         if moments and any(getattr(moment, "shape", ()) == (1, 1)
@@ -220,6 +223,9 @@ class Rows:
             first = float(group.get("initial_lr", self._first_lr))
             scale = float(group["lr"]) / first if first else 1.0
         else:
+            self.checks.check_step(
+                optimizer.state.setdefault(self.gradient.handle, {}),
+                self.rule, group)
             scale = translate.lr_scale(
                 self.rule, translate.rule_of(optimizer, group), group)
             grad = translate.effective_gradient(

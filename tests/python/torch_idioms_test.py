@@ -1,0 +1,284 @@
+"""Common idioms give PyTorch's result, or a warning or error about it."""
+
+import copy
+import functools
+import io
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+remote = pytest.importorskip("paramo.torch")
+nn, optim, close = torch.nn, torch.optim, torch.testing.assert_close
+
+BATCHES = torch.tensor([[0, 1, 1], [2, 3, 0], [4, 1, 3]])
+
+
+class Loop:
+    """Trains one model with PyTorch, `distribute` or a drop-in module."""
+
+    def __init__(self, kind, cluster=None, name=None):
+        torch.manual_seed(0)
+        self.model = nn.Sequential(nn.Embedding(5, 2), nn.Linear(2, 1))
+        if kind == "drop_in":
+            self.model[0] = remote.Embedding.from_pretrained(
+                self.model[0].weight, freeze=False, cluster=cluster, name=name)
+        self.parameters = list(self.model.parameters())
+        self.optimizer = self.inner = optim.Adagrad(self.parameters, lr=0.1)
+        self.wrap = functools.partial(remote.distribute, self.model,
+                                      cluster=cluster, name=name)
+        self.kind = kind
+
+    def start(self):
+        if self.kind == "distribute":
+            self.optimizer = self.wrap(self.inner)
+
+    def loss(self, batch):
+        return (self.model(batch) - 1).square().mean()
+
+    def train(self, before_step=lambda: None):
+        for batch in BATCHES:
+            self.optimizer.zero_grad()
+            self.loss(batch).backward()
+            before_step()
+            self.optimizer.step()
+
+    def clip(self, *_):
+        nn.utils.clip_grad_norm_(self.parameters, 0.01)
+
+
+@pytest.fixture(params=["distribute", "drop_in"])
+def loop(request, address, name):
+    with paramo.connect(address) as cluster:
+        yield Loop(request.param, cluster, name)
+
+
+only_distribute = pytest.mark.parametrize("loop", ["distribute"], indirect=True)
+
+
+def warns(text):
+    return pytest.warns(remote.DifferenceWarning, match=text)
+
+
+def clip_an_earlier_list(loop):
+    loop.start()
+    loop.train(loop.clip)
+
+
+def freeze_the_weight(loop):
+    weight = loop.model[0].weight
+    loop.start()
+    weight.requires_grad = False
+    loop.train()
+
+
+def freeze_by_name(loop):
+    loop.start()
+    dict(loop.model.named_parameters())["0.weight"].requires_grad_(False)
+    loop.train()
+
+
+def freeze_by_type(loop):
+    loop.start()
+    for module in loop.model.modules():
+        if isinstance(module, nn.Embedding):
+            module.requires_grad_(False)
+    loop.train()
+
+
+def freeze_after_forward(loop):
+    loop.start()
+    loss = loop.loss(BATCHES[0])
+    for parameter in loop.parameters[:2]:
+        parameter.requires_grad_(False)
+    loss.backward()
+    loop.optimizer.step()
+
+
+def assign_gradients(loop):
+    def change():
+        for parameter in loop.parameters:
+            parameter.grad /= 2
+            parameter.grad = parameter.grad + 3 * parameter.grad
+            parameter.grad.data = parameter.grad.data.clamp(-0.5, 0.5)
+
+    loop.start()
+    loop.train(change)
+
+
+def backward_before_wrapping(loop):
+    loop.loss(BATCHES[0]).backward()
+    loop.start()
+    loop.optimizer.step()
+
+
+def clip_and_zero_in_step_hooks(loop):
+    loop.inner.register_step_pre_hook(loop.clip)
+    loop.start()
+    loop.optimizer.register_step_post_hook(lambda *_: loop.model.zero_grad())
+    for batch in BATCHES:
+        loop.loss(batch).backward()
+        loop.optimizer.step()
+
+
+def modify_and_load_the_state(loop):
+    loop.start()
+    loop.train()
+    state = loop.model.state_dict()
+    state["0.weight"] *= 0.5
+    loop.model.load_state_dict(state)
+    loop.train()
+
+
+def penalize_and_hook_the_output(loop):
+    def hook(_module, _inputs, output):
+        output.register_hook(lambda grad: grad + 0.1 * output.detach())
+
+    loop.start()
+    loop.model[0].register_forward_hook(hook)
+    loop.train()
+
+
+def check_against_pytorch(loop, idiom):
+    reference = Loop("pytorch")
+    idiom(reference)
+    idiom(loop)
+    close(loop.model.state_dict(), reference.model.state_dict())
+
+
+@pytest.mark.parametrize("idiom", [
+    clip_an_earlier_list, freeze_the_weight, freeze_by_name, freeze_by_type,
+    freeze_after_forward, assign_gradients, backward_before_wrapping,
+    clip_and_zero_in_step_hooks, modify_and_load_the_state,
+    penalize_and_hook_the_output])
+def test_idiom_matches_pytorch(loop, idiom):
+    check_against_pytorch(loop, idiom)
+
+
+@only_distribute
+def test_an_embedding_with_a_gradient_hook_stays_dense(loop):
+    def idiom(loop):
+        loop.parameters[0].register_post_accumulate_grad_hook(
+            lambda weight: weight.grad.__setitem__(1, 0))
+        loop.start()
+        loop.train()
+
+    check_against_pytorch(loop, idiom)
+
+
+@only_distribute
+def test_loading_an_empty_state_resets_the_moments(loop):
+    def idiom(loop):
+        loop.start()
+        loop.train()
+        if loop.kind == "pytorch":
+            loop.optimizer = optim.Adagrad(loop.parameters, lr=0.1)
+        else:
+            loop.optimizer.load_state_dict(
+                {**loop.optimizer.state_dict(), "state": {}})
+        loop.train()
+
+    check_against_pytorch(loop, idiom)
+
+
+def test_modifying_the_state_dict_warns(loop):
+    loop.start()
+    loop.model.state_dict()["0.weight"].data.mul_(0.5)
+    with warns("holds a copy"):
+        loop.train()
+
+
+def test_adding_weight_decay_later_warns(loop):
+    loop.start()
+    loop.train()
+    loop.optimizer.param_groups[0]["weight_decay"] = 0.1
+    with warns("only in the rows"):
+        loop.train()
+
+
+def test_reinitializing_warns(loop):
+    loop.start()
+    with warns("placeholder"):
+        loop.model[0].reset_parameters()
+
+
+def test_loading_moments_into_the_plain_optimizer_warns(loop):
+    saved = copy.deepcopy(loop.inner.state_dict())
+    loop.start()
+    loop.train()
+    loop.inner.load_state_dict(saved)
+    with warns("keeps its moments"):
+        loop.train()
+
+
+def test_a_new_optimizer_warns_of_the_old_moments(loop):
+    loop.start()
+    loop.train()
+    loop.optimizer = optim.Adagrad(loop.parameters, lr=0.1)
+    with warns("keeps its moments"):
+        loop.train()
+
+
+@pytest.mark.parametrize("loop", ["drop_in"], indirect=True)
+def test_zeroing_the_plain_optimizers_moments_warns(loop):
+    loop.train()
+    for state in loop.optimizer.state.values():
+        state["sum"].zero_()
+    with warns("keeps its moments"):
+        loop.train()
+
+
+@only_distribute
+def test_using_the_state_attribute_warns(loop):
+    loop.start()
+    with warns("state is empty"):
+        loop.optimizer.state.clear()
+    with warns("state is empty"):
+        loop.optimizer.state = {}
+
+
+@only_distribute
+def test_stepping_the_wrapped_optimizer_warns(loop):
+    loop.start()
+    with warns("was wrapped"):
+        loop.inner.step()
+
+
+@only_distribute
+def test_a_parameter_cannot_take_the_position_of_another(loop):
+    loop.start()
+    loop.optimizer.param_groups[0]["params"].insert(
+        0, nn.Parameter(torch.zeros(1, 2)))
+    with pytest.raises(paramo.InvalidArgument, match="position"):
+        loop.train()
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit")  # deprecated
+@pytest.mark.parametrize(("use", "message"), [
+    (lambda model: torch.save(model, io.BytesIO()), "pickled"),
+    (lambda model: torch.jit.trace(model, BATCHES), "traced"),
+    (lambda model: torch.func.functional_call(
+        model, {"0.weight": torch.ones(5, 2)}, BATCHES), "replaced"),
+])
+def test_uses_that_need_a_local_weight_are_rejected(loop, use, message):
+    loop.start()
+    with pytest.raises(paramo.InvalidArgument, match=message):
+        use(loop.model)
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["rows", "dense"])
+@pytest.mark.parametrize("clamp", [
+    lambda p: p.grad.data.clamp_(-0.01, 0.01),
+    lambda p: setattr(p, "grad", p.grad.clamp(-0.01, 0.01)),
+], ids=["data", "assignment"])
+def test_clamping_on_each_worker_warns(address, name, index, clamp):
+    def work(loop):
+        with paramo.connect(address) as cluster, loop.wrap(
+                loop.inner, cluster=cluster, name=name, sync=paramo.BSP(),
+                workers=2) as loop.optimizer:
+            loop.train(lambda: clamp(loop.parameters[index]))
+
+    with warns("average_gradients"), ThreadPoolExecutor() as pool:
+        list(pool.map(work, [Loop("distribute"), Loop("distribute")]))
