@@ -12,7 +12,7 @@ from paramo.rules import Initializer, Normal, Rule
 from paramo.torch import plain_step
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import Gradients, Lookup, TableModule
-from paramo.torch.placeholder import warn_of_value
+from paramo.torch.placeholder import unchecked, warn_of_value
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows, digest
 
@@ -87,7 +87,9 @@ class _SingleTable(TableModule):
             raise _replaced()  # by functional_call, for example
         lookup = Lookup(self._rows[""], ids)
         self.cluster._pull([lookup.part], None)
-        return lookup, self._track([lookup], _accumulate)[0].to(handle.dtype)
+        with unchecked():
+            dtype = handle.dtype
+        return lookup, self._track([lookup], _accumulate)[0].to(dtype)
 
 
 def _replaced() -> Exception:

@@ -6,7 +6,7 @@ from typing import Any, cast
 import torch
 from torch import Tensor
 
-from paramo.torch.placeholder import Placeholder
+from paramo.torch.placeholder import Placeholder, unchecked
 
 Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
 
@@ -67,16 +67,22 @@ class RowGradient:
             grad = (grad if grad.is_sparse else grad.to_sparse(1)).coalesce()
             self.set((grad.indices()[0], grad.values()))
 
+    def trains(self) -> bool:
+        with unchecked():
+            return self.handle.requires_grad
+
     def get(self) -> Sparse | None:
-        grad: Any = self.handle.grad
+        with unchecked():
+            grad: Any = self.handle.grad
         return (grad.row_keys, grad) if hasattr(grad, "row_keys") else None
 
     def set(self, value: Sparse | None) -> None:
-        if value is not None and len(value[0]):
-            self.handle.set_grad(*value)
-            self._fingerprint.record(self.handle.grad)
-        else:
-            self.handle.grad = None
+        with unchecked():
+            if value is not None and len(value[0]):
+                self.handle.set_grad(*value)
+                self._fingerprint.record(self.handle.grad)
+            else:
+                self.handle.grad = None
 
     def add(self, keys: Tensor, rows: Tensor) -> None:
         held = self.get()

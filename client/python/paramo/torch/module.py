@@ -67,7 +67,7 @@ class _Track(torch.autograd.Function):
     def forward(ctx: Any, _anchor: Tensor, lookups: Sequence[Lookup],
                 receive: Callable[[Gradients], None]) -> tuple[Tensor, ...]:
         ctx.lookups, ctx.receive = lookups, receive
-        ctx.trains = [x.rows.gradient.handle.requires_grad for x in lookups]
+        ctx.trains = [x.rows.gradient.trains() for x in lookups]
         ctx.set_materialize_grads(False)
         return tuple(x.rows.overlay(x.keys, x.values).detach() for x in lookups)
 
@@ -76,7 +76,7 @@ class _Track(torch.autograd.Function):
     def backward(ctx: Any, *grads: Tensor | None) -> tuple[None, ...]:
         ctx.receive([(ctx.lookups[i], grad) for i, grad in enumerate(grads)
                      if grad is not None and ctx.trains[i]
-                     and ctx.lookups[i].rows.gradient.handle.requires_grad])
+                     and ctx.lookups[i].rows.gradient.trains()])
         return None, None, None
 
 
@@ -112,7 +112,7 @@ class TableModule(nn.Module):
     def _track(self, lookups: Sequence[Lookup],
                receive: Callable[[Gradients], None]) -> Sequence[Tensor]:
         anchor = torch.empty(0, requires_grad=any(
-            lookup.rows.gradient.handle.requires_grad for lookup in lookups))
+            lookup.rows.gradient.trains() for lookup in lookups))
         values: Sequence[Tensor] = _Track.apply(anchor, lookups, receive)
         return values
 

@@ -23,6 +23,8 @@ _IGNORES_UNUSED_ROWS = re.compile(
 
 # Runs a function without dispatching it to a subclass again.
 _run: Any = nn.Parameter.__torch_function__
+# A context in which accesses skip the checks, which cost microseconds each.
+unchecked = torch._C.DisableTorchFunctionSubclass
 
 
 class Placeholder(nn.Parameter):
