@@ -1,5 +1,8 @@
 """Run by torchrun: two DDP ranks must match one process on both batches."""
 
+import warnings
+
+import pytest
 import torch
 from torch import distributed, nn
 
@@ -24,9 +27,14 @@ def train(embedding, share, wrap):
 
 
 if __name__ == "__main__":
+    warnings.simplefilter("error", paramo.torch.DifferenceWarning)
     distributed.init_process_group("gloo")
     torch.testing.assert_close(
         train(paramo.torch.Embedding, distributed.get_rank(),
               nn.parallel.DistributedDataParallel),
         train(nn.Embedding, slice(None), lambda model: model))
+    table = paramo.torch.Embedding(9, 2)
+    table(torch.tensor([distributed.get_rank()])).sum().backward()
+    with pytest.warns(paramo.torch.DifferenceWarning, match="per used key"):
+        distributed.all_reduce(table.weight.grad)
     distributed.destroy_process_group()

@@ -114,6 +114,33 @@ def test_a_released_loop_trains_without_a_warning(cluster, name):
     assert bags.export({name: 1})[name].weight.tolist() == [[-1, -1]]
 
 
+def test_checkpoints_of_plain_optimizers_keep_their_sizes(cluster, name):
+    bags, model = bags_in_a_model(cluster, name)
+    inner = optim.SGD(model.parameters(), lr=1)
+    saved = inner.state_dict()
+    with remote.DistributedOptimizer(inner, cluster, name=name) as optimizer:
+        inner.load_state_dict(saved)
+        with pytest.warns(remote.DifferenceWarning, match="on the servers"):
+            assert inner.state_dict() == saved
+        scaler = torch.amp.GradScaler("cpu")
+        scaler.scale(bags({name: IDS})[name].sum()).backward()
+        scaler.step(optimizer)
+    assert bags.export({name: 1})[name].weight.tolist() == [[-1, -1]]
+    assert optim.SGD(model.parameters(), lr=1).state_dict() == saved
+
+
+def test_a_sent_gradient_stays_readable_and_counts_once(cluster, name):
+    bags, model = bags_in_a_model(cluster, name)
+    with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
+                                     name=name) as optimizer:
+        for _ in range(2):
+            backward(bags, name)
+            optimizer.step()
+            optimizer.step()
+            assert next(model.parameters()).grad.sum() == 8
+    assert bags.export({name: 1})[name].weight.tolist() == [[-2, -2]]
+
+
 @pytest.mark.parametrize("trains", [False, True])
 def test_a_parent_controls_bags_that_an_optimizer_drives(cluster, name,
                                                          set_trains, trains):

@@ -168,9 +168,11 @@ class EmbeddingBags(TableModule):
     def _attach(self) -> None:
         """Hands the tables to the connection's oldest open optimizer.
 
-        Until then the module has no parameters, so that checkpoints of plain
+        Without one the module has no parameters, so that checkpoints of plain
         optimizers from 0.1.0 keep loading.
         """
+        for index in range(len(self._rows)):
+            self._parameters.pop(f"rows{index}", None)
         for optimizer in registry(self.cluster).open_optimizers()[:1]:
             for index, rows in enumerate(self._rows.values()):
                 self.register_parameter(f"rows{index}", rows.gradient.handle)
@@ -184,7 +186,7 @@ class EmbeddingBags(TableModule):
         if self._omitted and not self._warned:
             self._warned = True
             warn("parameters() omitted the rows of EmbeddingBags, because no "
-                 "DistributedOptimizer existed yet, so freezing or clipping "
+                 "DistributedOptimizer was open, so freezing or clipping "
                  "that list does not affect them. Create the optimizer first, "
                  "or call this module's own requires_grad_(True or False) "
                  "afterwards")

@@ -55,6 +55,7 @@ class RowGradient:
         self.handle = Placeholder(torch.zeros(1, 1, dtype=torch.float32))
         self.handle.table_shape = torch.empty(count or 0, dim, device="meta")
         self._fingerprint = Fingerprint()
+        self._sent: Tensor | None = None
 
     def take_over(self, weight: Tensor) -> None:
         """Makes `weight` the placeholder, so that references stay valid."""
@@ -74,7 +75,13 @@ class RowGradient:
     def get(self) -> Sparse | None:
         with unchecked():
             grad: Any = self.handle.grad
-        return (grad.row_keys, grad) if hasattr(grad, "row_keys") else None
+        if grad is self._sent or not hasattr(grad, "row_keys"):
+            return None
+        return grad.row_keys, grad
+
+    def mark_sent(self) -> None:
+        """Keeps `grad` readable, but excludes it from later steps."""
+        self._sent = held[1] if (held := self.get()) else self._sent
 
     def set(self, value: Sparse | None) -> None:
         with unchecked():
@@ -92,7 +99,8 @@ class RowGradient:
 
     def modified(self) -> bool:
         """Whether the gradient was changed after the backward pass."""
-        return self._fingerprint.differs(self.handle.grad)
+        held = self.get()
+        return held is not None and self._fingerprint.differs(held[1])
 
     def set_mean(self, values: Sequence[Sparse | None],
                  weights: Sequence[int]) -> None:

@@ -14,7 +14,7 @@ from paramo import _core
 from paramo.cluster import Cluster
 from paramo.job import Job
 from paramo.rules import Sync
-from paramo.torch import callers, checkpoint, peers, translate
+from paramo.torch import callers, checkpoint, peers, translate, wrapped
 from paramo.torch.messages import (
     RESET_MOMENTS,
     check_existing,
@@ -132,7 +132,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             ack = job._end_step(parts, loss, None)
         else:
             ack = self._cluster._push(parts, None)
-        self._clear_adopted()
+        for rows in self._adopted:  # the program may never zero them
+            rows.gradient.mark_sent()
         self._pull()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = True
@@ -291,18 +292,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         for parameter in self._dense if resumed else ():
             self.optimizer.state.pop(parameter, None)
         self._upload_changes()
-        self.optimizer.register_state_dict_pre_hook(lambda _: warn(
-            "the moments are on the servers; call state_dict on the "
-            "DistributedOptimizer"))
-        self._optimizer_step_pre_hooks = (
-            self.optimizer._optimizer_step_pre_hooks)
-        self._optimizer_step_post_hooks = (
-            self.optimizer._optimizer_step_post_hooks)
-        self.register_step_pre_hook(_warn_of_local_step)
-        wrapper = weakref.ref(self)
-        self.optimizer.register_load_state_dict_post_hook(
-            lambda inner: (outer := wrapper()) and setattr(  # type: ignore
-                outer, "param_groups", inner.param_groups))
+        wrapped.link(self)
 
     def _share(self, tensors: list[Tensor]) -> None:
         """Gives all workers the same initial values of untrained tensors."""
@@ -381,6 +371,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if (rows := by_handle.get(id(p)))}
 
     def _bind_tables(self) -> None:
+        if self._adopted:  # a failed load into self.optimizer leaves them out
+            self._list_adopted()
         for rows, group in self._tables().items():
             if rows.cluster is not self._cluster:
                 raise invalid(f"{rows.name} uses another connection",
@@ -404,8 +396,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
             rows.existing = rows.existing or self._existing
             rows.bind(self.optimizer, self.param_groups[0])
             self._adopted.append(rows)
-            if not rows.unscaled:  # GradScaler finds gradients in the groups
-                self.param_groups[0]["params"].append(rows.gradient.handle)
+            self._list_adopted()
+
+    def _list_adopted(self) -> None:
+        """Puts adopted tables into the first group, for GradScaler to find."""
+        self.param_groups[0]["params"] = self._given(self.param_groups[0]) + [
+            rows.gradient.handle for rows in self._adopted if not rows.unscaled]
 
     def _release(self, rows: Rows) -> None:
         rows.owner = lambda: None
@@ -456,10 +452,3 @@ class DistributedOptimizer(torch.optim.Optimizer):
             warn("running statistics differ between workers; call "
                  "optimizer.broadcast(model) before evaluating or saving")
         self._buffers_checked = True
-
-
-def _warn_of_local_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
-    if not isinstance(optimizer, DistributedOptimizer):
-        warn("this optimizer was wrapped, and its own step() uses neither the "
-             "servers' moments nor the other workers' gradients; call step() "
-             "on the DistributedOptimizer")

@@ -1,0 +1,45 @@
+"""Keeps a wrapped optimizer's own methods consistent with its wrapper."""
+
+import weakref
+from typing import Any
+
+from torch.optim import Optimizer
+
+from paramo.torch.messages import warn
+
+
+def link(wrapper: Any) -> None:
+    """Installs hooks on `wrapper.optimizer`, and shares its step hooks.
+
+    Its checkpoints leave out the tables that the wrapper added to the first
+    group, so that they have the sizes that the program gave to the groups.
+    """
+    inner, ref = wrapper.optimizer, weakref.ref(wrapper)
+
+    def hide_tables(*_: Any) -> None:
+        if outer := ref():
+            outer.param_groups[0]["params"] = outer._given(
+                outer.param_groups[0])
+
+    def show_tables(*_: Any) -> None:
+        if outer := ref():
+            outer.param_groups = inner.param_groups  # a load replaces them
+            outer._list_adopted()
+
+    inner.register_state_dict_pre_hook(lambda _: warn(
+        "the moments are on the servers; call state_dict on the "
+        "DistributedOptimizer"))
+    inner.register_state_dict_pre_hook(hide_tables)
+    inner.register_state_dict_post_hook(show_tables)
+    inner.register_load_state_dict_pre_hook(hide_tables)
+    inner.register_load_state_dict_post_hook(show_tables)
+    inner.register_step_pre_hook(_warn_of_local_step)
+    wrapper._optimizer_step_pre_hooks = inner._optimizer_step_pre_hooks
+    wrapper._optimizer_step_post_hooks = inner._optimizer_step_post_hooks
+
+
+def _warn_of_local_step(optimizer: Optimizer, *_: Any) -> None:
+    if not hasattr(optimizer, "optimizer"):
+        warn("this optimizer was wrapped, and its own step() uses neither the "
+             "servers' moments nor the other workers' gradients; call step() "
+             "on the DistributedOptimizer")
