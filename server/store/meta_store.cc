@@ -5,10 +5,9 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "common/base/log.h"
 #include "common/base/mutex.h"
 #include "common/base/status.h"
-#include "common/rocks/high_water_mark.h"
+#include "common/rocks/synced_db.h"
 #include "server/store/rocks_internal.h"
 
 namespace paramo {
@@ -47,45 +46,43 @@ absl::Status CheckOurs(rocksdb::DB& db, const std::string& dir, bool create) {
 }  // namespace
 
 struct MetaStore::Impl {
-  explicit Impl(const std::string& dir) : mark(dir + ".mark") {}
-  ~Impl() {
-    if (db == nullptr) return;
-    auto status = FromRocks(db->Close(), "closing the metadata store");
-    if (!status.ok()) LogWarning("%s", ToString(status));
-    delete db;
-  }
+  Impl(const std::string& dir, const rocksdb::Options& options)
+      : db(dir, dir + ".mark", options) {}
 
-  // After a failed write (a full disk) RocksDB refuses all others until it is
-  // told to go on. It looks for free space by itself as well, every 5 seconds,
-  // and while it does so it cannot be told.
   absl::Status Write(absl::string_view what, rocksdb::WriteBatch& batch) {
-    MutexLock lock(write_mu);
-    rocksdb::Status status = mark.Write(batch);
-    if (!status.ok() && db->Resume().ok()) status = mark.Write(batch);
-    return FromRocks(status, what);
+    MutexLock lock(mu);
+    return FromRocks(db.Write(batch), what);
   }
 
-  rocksdb::DB* db = nullptr;
-  Mutex write_mu;  // serialises the use of `mark` once the store is open
-  HighWaterMark mark;
+  // Calls `read`, which returns a rocksdb::Status, with the database.
+  absl::Status Read(const auto& read) {
+    MutexLock lock(mu);
+    return FromRocks(
+        db.db() != nullptr
+            ? read(*db.db())
+            : rocksdb::Status::NoSpace("not reopened since the disk was full"),
+        "reading metadata");
+  }
+
+  Mutex mu;  // serialises the use of `db` once the store is open
+  SyncedDb db;
 };
 
 absl::StatusOr<std::unique_ptr<MetaStore>> MetaStore::Open(
     const std::string& data_dir, bool create) {
   const std::string dir = absl::StrCat(data_dir, "/meta");
-  auto impl = std::make_unique<Impl>(dir);
   rocksdb::Options options = BaseRocksOptions({.cache_bytes = kCacheBytes});
   options.create_if_missing = create;
   options.write_buffer_size = size_t{1} << 20;
+  auto impl = std::make_unique<Impl>(dir, options);
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
     const std::vector<rocksdb::ColumnFamilyDescriptor> families = {
         {rocksdb::kDefaultColumnFamilyName, options}};
     PARAMO_RETURN_IF_ERROR(CheckOptionsFile(dir, options, families));
-    PARAMO_RETURN_IF_ERROR(impl->mark.Verify(dir, options, families));
-    return rocksdb::DB::Open(options, dir, &impl->db);
+    return impl->db.Open();
   }));
-  PARAMO_RETURN_IF_ERROR(CheckOurs(*impl->db, dir, create));
-  PARAMO_RETURN_IF_ERROR(FromRocks(impl->mark.Attach(*impl->db), dir));
+  PARAMO_RETURN_IF_ERROR(CheckOurs(*impl->db.db(), dir, create));
+  PARAMO_RETURN_IF_ERROR(FromRocks(impl->db.Attach(), dir));
   return std::unique_ptr<MetaStore>(new MetaStore(std::move(impl)));
 }
 
@@ -95,11 +92,14 @@ MetaStore::~MetaStore() = default;
 
 absl::StatusOr<std::optional<std::string>> MetaStore::Get(
     absl::string_view key) const {
-  std::string value;
-  auto status = impl_->db->Get(rocksdb::ReadOptions(), ToSlice(key), &value);
-  if (status.IsNotFound()) return std::optional<std::string>();
-  PARAMO_RETURN_IF_ERROR(FromRocks(status, "reading metadata"));
-  return std::optional<std::string>(std::move(value));
+  std::optional<std::string> value(std::in_place);
+  PARAMO_RETURN_IF_ERROR(impl_->Read([&](rocksdb::DB& db) {
+    const auto status = db.Get(rocksdb::ReadOptions(), ToSlice(key), &*value);
+    if (!status.IsNotFound()) return status;
+    value.reset();
+    return rocksdb::Status::OK();
+  }));
+  return value;
 }
 
 absl::Status MetaStore::Put(absl::string_view key, absl::string_view value) {
@@ -125,14 +125,21 @@ absl::Status MetaStore::Delete(absl::string_view key) {
 
 absl::Status MetaStore::Scan(absl::string_view prefix,
                              const Visit& visit) const {
-  std::unique_ptr<rocksdb::Iterator> entries(
-      impl_->db->NewIterator(rocksdb::ReadOptions()));
-  for (entries->Seek(ToSlice(prefix)); entries->Valid(); entries->Next()) {
-    if (!absl::StartsWith(ToView(entries->key()), prefix)) break;
-    PARAMO_RETURN_IF_ERROR(
-        visit(ToView(entries->key()), ToView(entries->value())));
+  // Copies the entries, so that `visit` may use the store.
+  std::map<std::string, std::string> found;
+  PARAMO_RETURN_IF_ERROR(impl_->Read([&](rocksdb::DB& db) {
+    const std::unique_ptr<rocksdb::Iterator> entries(
+        db.NewIterator(rocksdb::ReadOptions()));
+    for (entries->Seek(ToSlice(prefix)); entries->Valid(); entries->Next()) {
+      if (!absl::StartsWith(ToView(entries->key()), prefix)) break;
+      found.emplace(entries->key().ToString(), entries->value().ToString());
+    }
+    return entries->status();
+  }));
+  for (const auto& [key, value] : found) {
+    PARAMO_RETURN_IF_ERROR(visit(key, value));
   }
-  return FromRocks(entries->status(), "reading metadata");
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

@@ -17,7 +17,7 @@ namespace paramo {
 
 // Owned by the server; closed (destroyed) before main returns. Threads: any.
 // Every method returns DATA_LOSS on damage, and RESOURCE_EXHAUSTED when the
-// disk is full and for up to five seconds after it no longer is.
+// disk is full and until 2 MiB are free again.
 class MetaStore {
  public:
   // `create` and errors: as RowStore::Open.

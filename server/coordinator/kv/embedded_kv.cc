@@ -82,9 +82,9 @@ class EmbeddedWatch final : public KvWatch {
 
 absl::Status EmbeddedKv::Load() {
   MutexLock lock(mu_);
-  PARAMO_RETURN_IF_ERROR(FromRocks(mark_.Attach(*db_), "reading the store"));
+  PARAMO_RETURN_IF_ERROR(FromRocks(db_->Attach(), "reading the store"));
   std::unique_ptr<rocksdb::Iterator> it(
-      db_->NewIterator(rocksdb::ReadOptions()));
+      db_->db()->NewIterator(rocksdb::ReadOptions()));
   std::string format;
   for (it->SeekToFirst(); it->Valid(); it->Next()) {
     std::string key = it->key().ToString();
@@ -130,7 +130,7 @@ absl::Status EmbeddedKv::Load() {
 
 absl::Status EmbeddedKv::Write(rocksdb::WriteBatch& batch,
                                absl::string_view what) {
-  return FromRocks(mark_.Write(batch), what);
+  return FromRocks(db_->Write(batch), what);
 }
 
 absl::StatusOr<KvRange> EmbeddedKv::Range(absl::string_view prefix) {
@@ -244,14 +244,11 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenEmbeddedKv(
       rocksdb::WALRecoveryMode::kTolerateCorruptedTailRecords;
   std::error_code error;  // RocksDB would complain; it says what is wrong, too
   std::filesystem::create_directories(options.path, error);
-  rocksdb::DB* raw = nullptr;
   // A damaged record length also looks like a torn write; the mark tells them
   // apart. It is in the same directory so that a backup has its own.
-  HighWaterMark mark(options.path + "/HIGH_WATER_MARK");
-  rocksdb::Status opened = mark.Verify(
-      options.path, rocks, {{rocksdb::kDefaultColumnFamilyName, rocks}});
-  if (opened.ok()) opened = rocksdb::DB::Open(rocks, options.path, &raw);
-  std::unique_ptr<rocksdb::DB> db(raw);
+  auto db = std::make_unique<SyncedDb>(
+      options.path, options.path + "/HIGH_WATER_MARK", rocks);
+  const rocksdb::Status opened = db->Open();
   if (!opened.ok()) {
     absl::Status status =
         FromRocks(opened, absl::StrCat("opening ", options.path));
@@ -261,8 +258,7 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenEmbeddedKv(
                         status.message(), "; another coordinator uses it"))
                   : status;
   }
-  auto store =
-      std::make_unique<EmbeddedKv>(options, std::move(db), std::move(mark));
+  auto store = std::make_unique<EmbeddedKv>(options, std::move(db));
   PARAMO_RETURN_IF_ERROR(Annotate(store->Load(), options.path));
   return std::unique_ptr<KvStore>(std::move(store));
 }

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "common/base/mutex.h"
-#include "common/rocks/high_water_mark.h"
+#include "common/rocks/synced_db.h"
 #include "rocksdb/db.h"
 #include "rocksdb/write_batch.h"
 #include "server/coordinator/kv/embedded_kv.h"
@@ -18,12 +18,10 @@ namespace paramo {
 
 class EmbeddedKv final : public KvStore {
  public:
-  EmbeddedKv(const EmbeddedKvOptions& options, std::unique_ptr<rocksdb::DB> db,
-             HighWaterMark mark)
+  EmbeddedKv(const EmbeddedKvOptions& options, std::unique_ptr<SyncedDb> db)
       : clock_(*options.clock),
-        db_(std::move(db)),
         history_(options.history_events),
-        mark_(std::move(mark)) {}
+        db_(std::move(db)) {}
 
   absl::Status Load();
 
@@ -63,11 +61,10 @@ class EmbeddedKv final : public KvStore {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Clock& clock_;
-  const std::unique_ptr<rocksdb::DB> db_;
   KvHistory history_;  // has its own lock
 
   Mutex mu_;
-  HighWaterMark mark_ ABSL_GUARDED_BY(mu_);
+  const std::unique_ptr<SyncedDb> db_ ABSL_PT_GUARDED_BY(mu_);
   // The whole content. It is small by design (no parameters, no positions of
   // rows), so reads never touch the disk.
   Entries entries_ ABSL_GUARDED_BY(mu_);
