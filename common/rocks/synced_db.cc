@@ -1,5 +1,6 @@
 #include "common/rocks/synced_db.h"
 
+#include <rocksdb/db.h>
 #include <rocksdb/listener.h>
 
 #include <filesystem>
@@ -21,22 +22,26 @@ struct NoAutomaticRecovery final : rocksdb::EventListener {
 }  // namespace
 
 SyncedDb::SyncedDb(std::string dir, std::string mark_path,
-                   rocksdb::Options options)
+                   const rocksdb::Options& options)
     : dir_(std::move(dir)),
-      options_(std::move(options)),
+      options_(std::make_unique<rocksdb::Options>(options)),
       mark_(std::move(mark_path)) {
-  options_.listeners.push_back(std::make_shared<NoAutomaticRecovery>());
+  options_->listeners.push_back(std::make_shared<NoAutomaticRecovery>());
 }
+
+SyncedDb::~SyncedDb() = default;
 
 rocksdb::Status SyncedDb::Open() {
   PARAMO_RETURN_IF_ERROR(mark_.Verify(
-      dir_, options_, {{rocksdb::kDefaultColumnFamilyName, options_}}));
+      dir_, *options_, {{rocksdb::kDefaultColumnFamilyName, *options_}}));
   rocksdb::DB* opened = nullptr;
-  PARAMO_RETURN_IF_ERROR(rocksdb::DB::Open(options_, dir_, &opened));
+  PARAMO_RETURN_IF_ERROR(rocksdb::DB::Open(*options_, dir_, &opened));
   db_.reset(opened);
-  options_.create_if_missing = false;
+  options_->create_if_missing = false;
   return rocksdb::Status::OK();
 }
+
+rocksdb::Status SyncedDb::Attach() { return mark_.Attach(*db_); }
 
 rocksdb::Status SyncedDb::Write(rocksdb::WriteBatch& batch) {
   rocksdb::Status status;
@@ -55,7 +60,7 @@ rocksdb::Status SyncedDb::Reopen() {
   // Opening writes a table file. The failed database still serves reads.
   std::error_code ignored;  // Open reports the cause
   if (std::filesystem::space(dir_, ignored).available <
-      2 * options_.write_buffer_size) {
+      2 * options_->write_buffer_size) {
     return rocksdb::Status::NoSpace(dir_);
   }
   db_.reset();

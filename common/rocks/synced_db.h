@@ -2,13 +2,16 @@
 // its disk was full.
 #pragma once
 
-#include <rocksdb/db.h>
-
+#include <cstdint>
 #include <memory>
 #include <optional>
 #include <string>
 
 #include "common/rocks/high_water_mark.h"
+
+namespace rocksdb {
+struct Options;
+}  // namespace rocksdb
 
 namespace paramo {
 
@@ -19,14 +22,18 @@ namespace paramo {
 // Call Open, then Attach, then Write. Threads: one at a time.
 class SyncedDb {
  public:
-  SyncedDb(std::string dir, std::string mark_path, rocksdb::Options options);
+  SyncedDb(std::string dir, std::string mark_path,
+           const rocksdb::Options& options);
+  ~SyncedDb();
+  SyncedDb(const SyncedDb&) = delete;
+  SyncedDb& operator=(const SyncedDb&) = delete;
 
   // Checks the database against its high-water mark and opens it.
   // Errors: of HighWaterMark::Verify and DB::Open.
   rocksdb::Status Open();
 
   // Starts to maintain the mark. Errors: of HighWaterMark::Attach.
-  rocksdb::Status Attach() { return mark_.Attach(*db_); }
+  rocksdb::Status Attach();
 
   // Writes and syncs `batch`; see HighWaterMark::Write.
   // Errors: NoSpace while the disk is full, and then until it has room for two
@@ -40,11 +47,11 @@ class SyncedDb {
   rocksdb::Status Reopen();
 
   const std::string dir_;
-  rocksdb::Options options_;
+  const std::unique_ptr<rocksdb::Options> options_;
   HighWaterMark mark_;
   std::unique_ptr<rocksdb::DB> db_;
   // While the database needs reopening: the last acknowledged sequence number.
-  std::optional<rocksdb::SequenceNumber> failed_at_;
+  std::optional<uint64_t> failed_at_;
 };
 
 }  // namespace paramo
