@@ -1,6 +1,7 @@
 """Each use of parameters() reaches the embedding rows or gives a warning."""
 
 import copy
+import io
 
 import pytest
 
@@ -127,6 +128,21 @@ def test_checkpoints_of_plain_optimizers_keep_their_sizes(cluster, name):
         scaler.step(optimizer)
     assert bags.export({name: 1})[name].weight.tolist() == [[-1, -1]]
     assert optim.SGD(model.parameters(), lr=1).state_dict() == saved
+
+
+def test_whole_parameter_lists_can_be_flattened_and_saved(cluster, name):
+    bags, model = bags_in_a_model(cluster, name)
+    stream = io.BytesIO()
+    with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
+                                     name=name) as optimizer:
+        backward(bags, name)
+        optimizer.step()
+        parameters, weight = listed(model), model[1].weight.clone()
+        with pytest.warns(remote.DifferenceWarning):
+            nn.utils.vector_to_parameters(
+                2 * nn.utils.parameters_to_vector(parameters), parameters)
+            torch.save([(p, p.grad) for p in parameters], stream)
+    close(torch.load(io.BytesIO(stream.getvalue()))[1][0], 2 * weight)
 
 
 def test_a_sent_gradient_stays_readable_and_counts_once(cluster, name):

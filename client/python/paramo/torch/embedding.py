@@ -72,6 +72,9 @@ class _SingleTable(TableModule):
     def reset_parameters(self) -> None:
         warn_of_value()
 
+    def __getstate__(self) -> Any:
+        raise invalid("a table cannot be pickled", "save the state_dict")
+
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "weight":
             raise _replaced()

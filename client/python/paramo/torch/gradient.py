@@ -53,7 +53,8 @@ class RowGradient:
 
     def __init__(self, count: int | None, dim: int) -> None:
         self.handle = Placeholder(torch.zeros(1, 1, dtype=torch.float32))
-        self.handle.table_shape = torch.empty(count or 0, dim, device="meta")
+        self.handle.table_shape = torch.empty((count, dim) if count else (1, 1),
+                                              device="meta")
         self._fingerprint = Fingerprint()
         self._sent: Tensor | None = None
 

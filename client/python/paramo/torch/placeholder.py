@@ -8,7 +8,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import callers
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import warn
 
 # These match the names that `_name` returns.
 _METADATA = re.compile(
@@ -30,7 +30,8 @@ unchecked = torch._C.DisableTorchFunctionSubclass
 class Placeholder(nn.Parameter):
     """A single zero that carries a table's `grad` and `requires_grad`.
 
-    The program sees the table's shape, and a warning if it uses the value.
+    The program sees the table's shape if the number of rows is known, and a
+    warning if it uses the value.
     """
 
     table_shape: Tensor  # on the meta device
@@ -61,8 +62,10 @@ class Placeholder(nn.Parameter):
         grad.data = rows.to(grad.device)  # skips the shape check
         grad.row_keys = keys
 
-    def __reduce_ex__(self, _protocol: Any) -> Any:
-        raise invalid("a table cannot be pickled", "save the state_dict")
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        warn_of_value()
+        plain: Any = nn.Parameter(self.data, self.requires_grad)
+        return plain.__reduce_ex__(protocol)
 
 
 class KeyedGradient(Tensor):
@@ -86,14 +89,23 @@ class KeyedGradient(Tensor):
                     for x in operands)
                 and (_IGNORES_UNUSED_ROWS.fullmatch(name) or (
                     re.fullmatch("i?(add|sub)", name) and len(operands) == 2))):
-            warn("an embedding's grad has one row per used key, so this "
-                 "operation differs from PyTorch's; scale, clamp or reduce the "
-                 "gradient, or register a hook on the embedding's output")
+            _warn_of_rows()
         result = _run(func, types, args, kwargs or {})
         if type(result) is Tensor and result.shape == first.shape:
             result.__class__ = cls
             vars(result)["row_keys"] = first.row_keys
         return result
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        _warn_of_rows()
+        plain: Any = self.as_subclass(Tensor)
+        return plain.__reduce_ex__(protocol)
+
+
+def _warn_of_rows() -> None:
+    warn("an embedding's grad has one row per used key, so this operation "
+         "differs from PyTorch's; scale, clamp or reduce the gradient, or "
+         "register a hook on the embedding's output")
 
 
 def warn_of_value() -> None:
