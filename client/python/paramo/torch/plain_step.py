@@ -27,7 +27,8 @@ def install_hooks() -> None:
 
 
 def _surround_step(optimizer: Any, *_: Any) -> None:
-    """Runs inside the optimizer's own hooks, which may change gradients."""
+    """Makes `_before_step` the last pre-hook and `_after_step` the first
+    post-hook, so that the program's hooks see the row gradients."""
     optimizer._optimizer_step_pre_hooks[__name__] = _before_step
     optimizer._optimizer_step_pre_hooks.move_to_end(__name__)
     optimizer._optimizer_step_post_hooks[__name__] = _after_step
