@@ -3,6 +3,6 @@
 
 namespace paramo {
 
-inline constexpr char kBuild[] = "paramo 0.2.0";
+inline constexpr char kBuild[] = "paramo 0.3.0";
 
 }  // namespace paramo

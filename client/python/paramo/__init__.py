@@ -33,7 +33,7 @@ from paramo.snapshot import (CreatedSnapshot, SnapshotInfo, SnapshotProgress,
                              SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 
 def torchrec_library() -> str:
