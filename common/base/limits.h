@@ -217,21 +217,22 @@ inline constexpr uint32_t kDeadlineMaxMs = 600'000;
 // milliseconds of its strand, and what bounds the memory of write-behind.
 inline constexpr size_t kFlushShardBytesMax = size_t{8} << 20;
 
-// The file beside the store that gives evicted rows back, of a server: eight
-// million rows of 64 floats with their Adagrad state. Its places have 34 bits,
-// in units of 4 bytes. Another one takes as much for what open rounds hold.
+// The file that holds the contributions to large open rounds, of a server.
 inline constexpr uint64_t kSpillBytesDefault = uint64_t{4} << 30;
 inline constexpr uint64_t kSpillBytesMax = uint64_t{64} << 30;
 
-// Log that a restart replays, about: a few seconds' work, and as much disk.
-// Twice as much halves what rows cost the store that are pushed all the time.
-inline constexpr uint64_t kUnstoredLogBytesDefault = uint64_t{1} << 30;
+// Log that a restart would replay, above which rows are flushed continuously.
+// A server raises it with the size of its tables (server/service/log_budget.h).
+inline constexpr uint64_t kUnstoredLogBytesDefault = uint64_t{256} << 20;
 
-// Where pushes come faster than the disk can store their rows, it is more: up
-// to so many times as much pushes come first at the disk, and at so many pushes
-// are refused until rows are stored.
+// At this multiple of that trigger, flushes no longer yield the disk to the log.
 inline constexpr uint64_t kHurriedLogFactor = 2;
+
+// At this multiple of the largest trigger, the log on disk takes no more pushes.
 inline constexpr uint64_t kFullLogFactor = 16;
+
+// The longest that a push is delayed when storage sets the pace.
+inline constexpr int kPaceDelayMaxMs = 1000;
 
 // ---- Log --------------------------------------------------------------------
 
@@ -247,7 +248,7 @@ inline constexpr size_t kLogBufferBytesMax = size_t{1} << 30;
 // One file of the log. What is needed no more goes in pieces of this size; but
 // the next one waits until the disk has all of it, and meanwhile, up to 90 ms
 // where rows are stored too, nothing is written.
-inline constexpr size_t kLogSegmentBytesDefault = size_t{512} << 20;
+inline constexpr size_t kLogSegmentBytesDefault = size_t{128} << 20;
 inline constexpr size_t kLogSegmentBytesMin = size_t{4} << 10;
 
 // The log's buffers are made of blocks that stay in the second-level cache.
