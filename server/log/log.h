@@ -21,6 +21,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -82,6 +83,9 @@ struct LogOptions {
   size_t kept_bytes = kLogKeptBytes;  // of these, what outlives the process
   uint64_t bytes_max = ~uint64_t{0};  // of all segments; then there is no room
   bool keep_all = false;  // Release cuts nothing: whole logs, for proofs
+  // Called by Open as it checks the segments, with the bytes checked so far and
+  // the bytes of all segments. May be null.
+  std::function<void(uint64_t checked, uint64_t total)> on_progress;
 };
 
 struct LogStats {
