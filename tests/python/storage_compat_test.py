@@ -8,13 +8,16 @@ import zlib
 from pathlib import Path
 
 import pytest
+import storage_lifecycle as lifecycle
 import storage_sample as sample
 from storage_cluster import StorageCluster
 
 import paramo
 
 ARCHIVES = Path(__file__).parent.parent / "compat"
-RELEASES = ["9063798"]
+RELEASES = ["9063798", "a2f3b90"]
+# These archives also hold the tables and snapshots of storage_lifecycle.py.
+LIFECYCLE_RELEASES = RELEASES[1:]
 THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
 OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
 
@@ -49,13 +52,37 @@ def set_boot_id(server, boot_id):
         segment.write_bytes(data)
 
 
+def unpack(release, ending, root):
+    path = ARCHIVES / f"{release}-{ending}.tar.xz"
+    subprocess.run(["tar", "-xof", path, "-C", root], check=True)
+    return path
+
+
+def check_and_train(client, store):
+    """Ends with a snapshot in the store that the release wrote."""
+    sample.check(client, lifecycle.NAMES)
+    lifecycle.check(client, lifecycle.PHASES)
+    lifecycle.check_expiry(client)
+    lifecycle.train(client, lifecycle.PHASES + 1)
+    lifecycle.check(client, lifecycle.PHASES + 1)
+    client.snapshot("upgraded", store)
+    lifecycle.check_row_counts(paramo.SnapshotStore(store).verify("upgraded"),
+                               lifecycle.PHASES + 1)
+
+
+def check_and_restore(client, store):
+    lifecycle.check(client, lifecycle.PHASES + 1)
+    lifecycle.check_expiry(client)
+    client.restore("upgraded", store, overwrite=True)
+    lifecycle.check(client, lifecycle.PHASES + 1)
+
+
 @pytest.mark.parametrize("rebooted", [False, True])
 @pytest.mark.parametrize("ending", sample.ENDINGS)
 @pytest.mark.parametrize("release", RELEASES)
 def test_values_and_optimizer_state_survive_an_upgrade(
         tmp_path, release, ending, rebooted):
-    path = ARCHIVES / f"{release}-{ending}.tar.xz"
-    subprocess.run(["tar", "-xof", path, "-C", tmp_path], check=True)
+    path = unpack(release, ending, tmp_path)
     with open(path) as archive, StorageCluster(tmp_path, servers=2) as cluster:
         # The archive fixes the ports, so concurrent test runs take turns.
         fcntl.flock(archive, fcntl.LOCK_EX)
@@ -68,10 +95,27 @@ def test_values_and_optimizer_state_survive_an_upgrade(
                 cluster.cli("shard", "unsafe-promote", str(shard), "--server=1",
                             "--yes-lose-data")
         with paramo.connect(cluster.address, timeout=60) as client:
-            sample.check(client)
+            if release in LIFECYCLE_RELEASES:
+                check_and_train(client, tmp_path / "snapshots")
+            else:
+                sample.check(client)
         for name in cluster.servers:
             assert "damaged" not in cluster.output(name)
         cluster.stop()
         cluster.start()
         with paramo.connect(cluster.address, timeout=60) as client:
             sample.check_values(client, sample.STEPS + 1)
+            if release in LIFECYCLE_RELEASES:
+                check_and_restore(client, tmp_path / "snapshots")
+
+
+@pytest.mark.parametrize("release", LIFECYCLE_RELEASES)
+def test_snapshots_of_a_release_restore_exactly(cluster, tmp_path, release):
+    unpack(release, "stopped", tmp_path)
+    for phase in lifecycle.SNAPSHOT_PHASES:
+        restored = cluster.restore(f"phase-{phase}", tmp_path / "snapshots",
+                                   overwrite=True)
+        lifecycle.check_row_counts(restored, phase)
+        lifecycle.check(cluster, phase)
+        lifecycle.train(cluster, phase + 1)
+        lifecycle.check(cluster, phase + 1)

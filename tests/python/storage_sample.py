@@ -6,7 +6,8 @@ Python package of a release:
     PARAMO_BIN=RELEASE/bin PYTHONPATH=RELEASE/python \\
         python3 tests/python/storage_sample.py tests/compat/COMMIT
 
-Committed archives depend on the tables and gradients defined here.
+Committed archives depend on the tables and gradients defined here. Archives
+since release 0.2.0 also hold the tables of storage_lifecycle.py.
 """
 
 import sys
@@ -15,6 +16,7 @@ import tempfile
 from pathlib import Path
 
 import numpy as np
+import storage_lifecycle as lifecycle
 from storage_cluster import StorageCluster
 
 import paramo
@@ -71,16 +73,16 @@ def check_values(client, steps):
         np.testing.assert_allclose(values[name], want, atol=1e-5, err_msg=name)
 
 
-def check(client):
+def check(client, other_tables=()):
     """Checks the values, then the optimizer state through one more step."""
     names = {table["name"] for table in client.tables()}
-    assert names == {*TABLES, "dense.w"}
+    assert names == {*TABLES, "dense.w", *other_tables}
     check_values(client, STEPS)
     push(client, STEPS + 1)
     check_values(client, STEPS + 1)
 
 
-def write(cluster, ending):
+def write(cluster, ending, before_last_step=lambda client: None):
     """Leaves steps 1 and 2 in the store; 3 and 4 in the log if killed."""
     cluster.start()
     with paramo.connect(cluster.address, timeout=60) as client:
@@ -98,6 +100,7 @@ def write(cluster, ending):
         with client.job("logged") as job:
             push(client, 3)
             job.clock(1)
+        before_last_step(client)
         push(client, 4)
         check_values(client, STEPS)
     if ending == "killed":
@@ -115,8 +118,9 @@ def main(prefix):
     for ending in ENDINGS:
         with tempfile.TemporaryDirectory() as root:
             with StorageCluster(root, servers=2, flags=FLAGS) as cluster:
-                write(cluster, ending)
-            with tarfile.open(f"{prefix}-{ending}.tar.xz", "w:xz") as archive:
+                lifecycle.write_stored(cluster)
+                write(cluster, ending, lifecycle.write_logged)
+            with tarfile.open(f"{prefix}-{ending}.tar.xz", "x:xz") as archive:
                 for path in sorted(Path(root).iterdir()):
                     archive.add(path, path.name, filter=_archived)
 
