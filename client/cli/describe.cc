@@ -15,6 +15,7 @@
 #include "client/cli/commands/gradient_spec.h"
 #include "common/codec/codec.h"
 #include "common/config/value.h"
+#include "common/routing/storage_formats.h"
 #include "paramo/job.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -194,7 +195,7 @@ Records ServerRecords(const v1::ClusterState& state) {
 Records EmptyTableRecords() {
   return Records({"table", "id", "version", "dim", "shape", "rule",
                   "initializer", "gradients", "durability", "codec",
-                  "memory_budget", "admit_after", "expire_after"});
+                  "memory_budget", "admit_after", "expire_after", "storage"});
 }
 
 // As --durability takes it.
@@ -228,7 +229,8 @@ void AddTable(const v1::Table& table, Records& records) {
        std::max(spec.admit_after(), 1u),
        spec.expire_after_seconds() == 0
            ? "never"
-           : absl::FormatDuration(absl::Seconds(spec.expire_after_seconds()))});
+           : absl::FormatDuration(absl::Seconds(spec.expire_after_seconds())),
+       StorageFormatName(spec.storage())});
 }
 
 Records TableRecords(const v1::ClusterState& state) {

@@ -1,7 +1,9 @@
 // The methods of Control that wrap one RPC each.
+#include "absl/strings/str_cat.h"
 #include "client/core/control_internal.h"
 #include "common/base/status.h"
 #include "common/routing/features.h"
+#include "common/routing/storage_formats.h"
 
 namespace paramo::client {
 
@@ -15,9 +17,34 @@ Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
     PARAMO_ASSIGN_OR_RETURN(const auto state, State(timeout));
     PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(*state));
   }
+  if (spec.storage() != v1::STORAGE_F32) {
+    // An older coordinator accepts the field without checking it, and may even
+    // return it. ListTables points `preferred_` at the coordinator that leads.
+    PARAMO_RETURN_IF_ERROR(ListTables(timeout).status());
+    const size_t leader = preferred_.load(std::memory_order_relaxed);
+    PARAMO_ASSIGN_OR_RETURN(const auto stats,
+                            Stats(addresses_[leader], timeout));
+    if (Lacks16BitStorage(stats->build())) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "the coordinator runs ", stats->build(), ", which lacks storage ",
+          StorageFormatName(spec.storage()),
+          "; upgrade the coordinator and the servers to 0.3.0 or later"));
+    }
+  }
   v1::CreateTableRequest request;
   *request.mutable_spec() = spec;
-  return Ask<v1::CreateTableReply>(&Coordinator::CreateTable, request, timeout);
+  PARAMO_ASSIGN_OR_RETURN(
+      auto reply,
+      Ask<v1::CreateTableReply>(&Coordinator::CreateTable, request, timeout));
+  // An older coordinator may have taken over since the check above.
+  if (const int storage = reply->table().spec().storage();
+      storage != spec.storage()) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "table ", spec.name(), " has storage ", StorageFormatName(storage),
+        " instead of ", StorageFormatName(spec.storage()),
+        "; upgrade every coordinator to 0.3.0 or later"));
+  }
+  return reply;
 }
 
 Answer<v1::Table> Control::DescribeTable(const std::string& name,

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/codec/codec.h"
+#include "common/routing/storage_formats.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo::client {
@@ -113,6 +114,9 @@ absl::Status ToProto(const TableSpec& spec, v1::TableSpec& out) {
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
                           FindCodec(absl::string_view(spec.codec)));
   out.set_codec(codec->id);
+  PARAMO_ASSIGN_OR_RETURN(const StorageFormat storage,
+                          FindStorageFormat(spec.storage));
+  out.set_storage(static_cast<v1::Storage>(storage.id));
   return absl::OkStatus();
 }
 
@@ -205,6 +209,7 @@ absl::StatusOr<TableInfo> FromProto(const v1::Table& table) {
   spec.memory_budget = in.memory_budget();
   spec.admit_after = in.admit_after();
   spec.expire_after_seconds = in.expire_after_seconds();
+  spec.storage = StorageFormatName(in.storage());
   // One that this build does not have is a name that no request is sent with.
   const auto codec = FindCodec(in.codec());
   spec.codec = codec.ok() ? (*codec)->name : absl::StrCat(in.codec());

@@ -62,6 +62,7 @@ TableSpec SpecOf(const py::dict& in) {
   TakeEnum(in, "durability", spec.durability);
   Take(in, "memory_budget", spec.memory_budget);
   Take(in, "codec", spec.codec);
+  Take(in, "storage", spec.storage);
   Take(in, "admit_after", spec.admit_after);
   Take(in, "expire_after", spec.expire_after_seconds);
   return spec;
@@ -79,6 +80,7 @@ py::dict DictOf(const TableInfo& info) {
   out["rule_params"] = spec.rule.params;
   out["seed"] = spec.seed;
   out["codec"] = spec.codec;
+  out["storage"] = spec.storage;
   out["admit_after"] = std::max(spec.admit_after, 1u);
   out["expire_after"] = spec.expire_after_seconds;
   constexpr std::array kKinds = {"constant", "step", "cosine"};

@@ -53,8 +53,9 @@ auto AwaitCoordinator(ClusterHandle& handle, Call call) {
 py::dict InfoFields(const SnapshotInfo& info) {
   py::dict tables;
   for (const auto& [spec, rows, bytes] : info.tables) {
-    tables[spec.name.c_str()] = py::make_tuple(
-        spec.dim, py::tuple(py::cast(spec.shape)), spec.rule.name, rows, bytes);
+    tables[spec.name.c_str()] =
+        py::make_tuple(spec.dim, py::tuple(py::cast(spec.shape)),
+                       spec.rule.name, rows, bytes, spec.storage);
   }
   return py::dict(arg("name") = info.name, arg("error") = info.error,
                   arg("created") = info.created_unix_ms / 1e3,

@@ -10,6 +10,7 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "common/routing/storage_formats.h"
 #include "common/snapshot/repository.h"
 #include "common/tensor_file/tensor_writer.h"
 #include "paramo/v1/manifest.pb.h"
@@ -129,6 +130,7 @@ absl::StatusOr<ExportedRows> WriteSparse(SnapshotReader& reader,
   const size_t dim = table.spec().dim();
   const std::vector<uint64_t> keys = RowKeys(index);
   TensorLayout layout = {{{"keys", keys}}, "values", {keys.size(), dim}};
+  layout.storage = StorageFormatName(table.spec().storage());
   std::vector<uint64_t> deleted;
   if (!options.since.empty()) {
     for (const auto& [key, version] : index) {

@@ -126,17 +126,23 @@ absl::StatusOr<ArrayHeader> ParseNpyHeader(absl::string_view dictionary) {
   return header;
 }
 
-absl::StatusOr<std::vector<ArrayHeader>> ParseSafetensorsHeader(
+absl::StatusOr<SafetensorsContents> ParseSafetensorsHeader(
     absl::string_view text) {
   const Json json = Json::parse(text.begin(), text.end(), nullptr,
                                 /*allow_exceptions=*/false);
   if (!json.is_object()) {
     return absl::DataLossError("the safetensors header is not a JSON object");
   }
-  std::vector<ArrayHeader> headers;
+  SafetensorsContents contents;
   for (const auto& item : json.items()) {
-    if (item.key() == "__metadata__") continue;
-    ArrayHeader& header = headers.emplace_back();
+    if (item.key() == "__metadata__") {
+      const auto storage = item.value().find(std::string(kStorageMetadataKey));
+      if (storage != item.value().end() && storage->is_string()) {
+        contents.storage = storage->get<std::string>();
+      }
+      continue;
+    }
+    ArrayHeader& header = contents.arrays.emplace_back();
     header.name = item.key();
     if (!ReadEntry(item.value(), header)) {
       return absl::DataLossError(
@@ -145,7 +151,7 @@ absl::StatusOr<std::vector<ArrayHeader>> ParseSafetensorsHeader(
     }
     header.offset += sizeof(uint64_t) + text.size();
   }
-  return headers;
+  return contents;
 }
 
 }  // namespace paramo

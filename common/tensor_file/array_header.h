@@ -39,8 +39,17 @@ struct ArrayHeader {
 // Errors: DATA_LOSS.
 absl::StatusOr<ArrayHeader> ParseNpyHeader(absl::string_view dictionary);
 
+// The entry of a safetensors file's metadata that names the storage of the
+// exported table.
+inline constexpr absl::string_view kStorageMetadataKey = "paramo.storage";
+
+struct SafetensorsContents {
+  std::vector<ArrayHeader> arrays;
+  std::string storage;  // empty if the metadata does not name one
+};
+
 // Parses the JSON header of a safetensors file. Errors: DATA_LOSS.
-absl::StatusOr<std::vector<ArrayHeader>> ParseSafetensorsHeader(
+absl::StatusOr<SafetensorsContents> ParseSafetensorsHeader(
     absl::string_view text);
 
 }  // namespace paramo

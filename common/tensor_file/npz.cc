@@ -153,8 +153,8 @@ absl::Status NpzWriter::Begin(absl::string_view name, absl::string_view dtype,
                               absl::Span<const uint64_t> shape) {
   PARAMO_RETURN_IF_ERROR(EndEntry());
   const std::string header = NpyHeader(dtype, shape);
-  PARAMO_CHECK(dtype == "<f4" || dtype == "<u8");
-  missing_ = dtype == "<f4" ? 4 : 8;
+  PARAMO_CHECK(dtype == "<f2" || dtype == "<f4" || dtype == "<u8");
+  missing_ = dtype.back() - '0';  // bytes of an element
   for (uint64_t size : shape) missing_ *= size;
   Entry entry;
   entry.name = absl::StrCat(name, ".npy");
@@ -170,6 +170,9 @@ absl::Status NpzWriter::Begin(absl::string_view name, absl::string_view dtype,
 
 absl::Status NpzWriter::Append(absl::Span<const float> values) {
   return WriteData(values.data(), values.size() * sizeof(float));
+}
+absl::Status NpzWriter::Append(absl::Span<const uint16_t> halves) {
+  return WriteData(halves.data(), halves.size() * sizeof(uint16_t));
 }
 absl::Status NpzWriter::Append(absl::Span<const uint64_t> values) {
   return WriteData(values.data(), values.size() * sizeof(uint64_t));

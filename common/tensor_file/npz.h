@@ -26,11 +26,12 @@ class NpzWriter {
   NpzWriter(const NpzWriter&) = delete;
   NpzWriter& operator=(const NpzWriter&) = delete;
 
-  // Starts array `name` of C order. `dtype` is NumPy's: "<f4", "<u8".
+  // Starts array `name` of C order. `dtype` is NumPy's: "<f2", "<f4", "<u8".
   // Shapes: the product of `shape` elements must follow, in any pieces.
   absl::Status Begin(absl::string_view name, absl::string_view dtype,
                      absl::Span<const uint64_t> shape);
   absl::Status Append(absl::Span<const float> values);
+  absl::Status Append(absl::Span<const uint16_t> halves);
   absl::Status Append(absl::Span<const uint64_t> values);
   // Errors: those of the file system; INTERNAL when an array is incomplete.
   absl::Status Finish();

@@ -164,7 +164,10 @@ absl::Status TensorFile::OpenSafetensors(uint64_t file_bytes) {
   PARAMO_ASSIGN_OR_RETURN(
       const std::string json,
       TakeHeader(source, 8, std::min(file_bytes, kJsonHeaderBytesMax)));
-  PARAMO_ASSIGN_OR_RETURN(arrays_, ParseSafetensorsHeader(json));
+  PARAMO_ASSIGN_OR_RETURN(SafetensorsContents contents,
+                          ParseSafetensorsHeader(json));
+  arrays_ = std::move(contents.arrays);
+  storage_ = std::move(contents.storage);
   for (const ArrayHeader& array : arrays_) {
     if (array.offset + array.bytes() > file_bytes) {
       return SizeMismatch(array, file_bytes);

@@ -22,6 +22,9 @@ class TensorFile {
 
   // The array of an .npy file is named "values".
   const std::vector<ArrayHeader>& arrays() const { return arrays_; }
+  // The storage of the table that the file was exported from, or "" if the
+  // file does not name one.
+  const std::string& storage() const { return storage_; }
   // Returns null if there is no such array.
   const ArrayHeader* Find(absl::string_view name) const;
 
@@ -38,6 +41,7 @@ class TensorFile {
   std::string path_;
   std::unique_ptr<zip, void (*)(zip*)> archive_;  // .npz only
   std::vector<ArrayHeader> arrays_;
+  std::string storage_;
 };
 
 }  // namespace paramo

@@ -11,7 +11,7 @@
 
 namespace paramo {
 
-// Any number of uint64 vectors, followed by one streamed float32 array.
+// Any number of uint64 vectors, followed by one streamed float array.
 struct TensorLayout {
   struct Keys {
     std::string name;
@@ -20,6 +20,9 @@ struct TensorLayout {
   std::vector<Keys> key_arrays;
   std::string name;
   std::vector<uint64_t> shape;
+  // The table's storage. "f16" and "bf16" select the element type of the float
+  // array, except that NumPy has no bf16. The type is float32 otherwise.
+  std::string storage = "f32";
 };
 
 using FloatSink = absl::FunctionRef<absl::Status(absl::Span<const float>)>;

@@ -5,11 +5,13 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/routing/features.h"
+#include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/core.h"
 #include "server/coordinator/snapshots/publish.h"
+#include "server/coordinator/tables/storage_support.h"
 
 namespace paramo {
 
@@ -21,6 +23,12 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
   const bool was_current = suspension().ok();
   absl::Status status = recovery_.Admit(*published_, request, now);
   if (was_current && !suspension().ok()) Suspend();
+  if (status.ok() && Lacks16BitStorage(request.build())) {
+    // The published state lacks a table that was created in this step.
+    v1::ClusterState state;
+    catalogue_->FillState(&state);
+    status = CheckBuildSupportsTables(state, request.build());
+  }
   if (status.ok()) status = membership_->Register(request, reply, now);
   if (status.ok()) {
     has_registration_ = true;
@@ -65,6 +73,15 @@ void Core::CreateTable(const v1::CreateTableRequest& request,
     v1::ClusterState state;
     membership_->FillState(&state);
     const absl::Status support = CheckRowLifecycleSupport(state);
+    if (!support.ok()) return Reply(std::move(done), support);
+  }
+  if (v1::Table existing; request.spec().storage() != v1::STORAGE_F32 &&
+                          absl::IsNotFound(catalogue_->Describe(
+                              request.spec().name(), &existing))) {
+    v1::ClusterState state;
+    membership_->FillState(&state);
+    const absl::Status support =
+        CheckServersSupportStorage(state, request.spec());
     if (!support.ok()) return Reply(std::move(done), support);
   }
   absl::StatusOr<bool> created =

@@ -19,6 +19,8 @@ TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
   if (table.dense && job.model_kind == "deepfm") {
     spec.shape = {table.keys.size(), table.dim};
   }
+  // Values are padded to 4 bytes, so a row of one value would not shrink.
+  if (!table.dense && table.dim > 1) spec.storage = job.table_storage;
   if (table.uniform > 0) {
     spec.initializer.kind = Initializer::Kind::kUniform;
     spec.initializer.a = table.uniform;

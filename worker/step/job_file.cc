@@ -114,6 +114,13 @@ void ReadTables(YamlMap& tables, JobFile& job) {
   tables.Text("prefix", job.table_prefix);
   CheckName(tables, "prefix", job.table_prefix, kPrefixBytesMax);
   tables.Choice("push_codec", job.push_codec, {"f32", "f16", "bf16"});
+  tables.Choice("storage", job.table_storage, {"f32", "f16", "bf16"});
+  if (job.table_storage != "f32" &&
+      (job.dense() || job.model_kind == "logistic")) {
+    tables.Fail(tables.Find("storage")->Error(
+        absl::StrCat("applies to embeddings, and model ", job.model_kind,
+                     " has none; remove it, or use the model deepfm or link")));
+  }
   if (job.dense()) tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
 }
 

@@ -79,7 +79,8 @@ struct JobFile {
 
   std::string table_prefix;
   std::string push_codec = "f32";
-  size_t table_block = 4096;  // elements of one row of a dense tensor
+  std::string table_storage = "f32";  // of embeddings
+  size_t table_block = 4096;          // elements of one row of a dense tensor
 
   std::string text;  // the file itself
 

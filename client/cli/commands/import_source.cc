@@ -117,13 +117,17 @@ absl::Status CheckDistinct(std::vector<uint64_t> keys) {
       absl::StrCat("key ", *repeated, " occurs more than once"));
 }
 
-absl::Status CheckFinite(const TensorFile& file, const ArrayHeader& array) {
+// Fails for a value that is not finite.
+absl::StatusOr<float> FindLargestMagnitude(const TensorFile& file,
+                                           const ArrayHeader& array) {
+  float largest = 0;
   PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
   std::vector<float> values;
   for (uint64_t done = 0; done < array.elements; done += values.size()) {
     values.resize(std::min(array.elements - done, kElementsPerRead));
     PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(values)));
     for (size_t i = 0; i < values.size(); ++i) {
+      largest = std::max(largest, std::abs(values[i]));
       if (std::isfinite(values[i])) continue;
       const uint64_t rows = array.shape.empty() ? 1 : array.shape[0];
       return absl::InvalidArgumentError(
@@ -132,7 +136,7 @@ absl::Status CheckFinite(const TensorFile& file, const ArrayHeader& array) {
                        values[i], " as float32"));
     }
   }
-  return absl::OkStatus();
+  return largest;
 }
 
 }  // namespace
@@ -159,7 +163,8 @@ absl::StatusOr<ImportSource> ReadImportSource(
       PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadKeys(file, *deleted));
     }
   }
-  PARAMO_RETURN_IF_ERROR(CheckFinite(file, *values));
+  PARAMO_ASSIGN_OR_RETURN(source.magnitude_max,
+                          FindLargestMagnitude(file, *values));
   return source;
 }
 

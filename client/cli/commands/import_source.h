@@ -20,6 +20,7 @@ struct ImportSource {
   ArrayHeader values;
   std::optional<std::vector<uint64_t>> keys;  // absent: row i has key i
   std::vector<uint64_t> deleted;
+  float magnitude_max = 0;  // of the values
 };
 
 // Reads all selected data once, so that a bad file is rejected before any row

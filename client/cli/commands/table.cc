@@ -67,6 +67,8 @@ int RunTableCreate(const Args& args) {
       .FlagOnly();
   config.Choice("codec", table.codec, CodecNames(), "how values travel")
       .FlagOnly();
+  config.Choice("storage", table.storage, StorageNames(), "how values are kept")
+      .FlagOnly();
   config
       .Size("memory-budget", table.memory_budget, {0, INT64_MAX},
             "of rows in memory, e.g. 512MiB")

@@ -1,5 +1,5 @@
 // `paramo table export TABLE FILE`: a dense tensor as one array `value` of
-// its shape; a sparse table as `keys` u64 [n] and `values` f32 [n, dim].
+// its shape; a sparse table as `keys` u64 [n] and `values` [n, dim].
 #include <algorithm>
 #include <numeric>
 #include <vector>
@@ -47,6 +47,7 @@ absl::Status Export(const ClusterFlags& flags, const std::string& name,
     PARAMO_ASSIGN_OR_RETURN(keys,
                             ListKeys(control, table->info().id, flags.timeout));
     layout = {{{"keys", keys}}, "values", {keys.size(), dim}};
+    layout.storage = table->info().spec.storage;
     elements = keys.size() * dim;
   } else {
     keys.resize((elements + dim - 1) / dim);

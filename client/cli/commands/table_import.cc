@@ -6,8 +6,10 @@
 #include "client/cli/commands.h"
 #include "client/cli/commands/import_source.h"
 #include "client/cli/commands/table_rows.h"
+#include "client/cli/commands/table_spec.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/routing/storage_formats.h"
 
 namespace paramo::cli {
 namespace {
@@ -30,11 +32,24 @@ std::vector<uint64_t> DenseShape(const ArrayHeader& values) {
   return values.shape.empty() ? std::vector<uint64_t>{1} : values.shape;
 }
 
+absl::Status CheckRange(const std::string& storage,
+                        const ImportSource& source) {
+  PARAMO_ASSIGN_OR_RETURN(const StorageFormat format,
+                          FindStorageFormat(storage));
+  if (source.magnitude_max <= format.value_max) return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      absl::StrCat(source.values.ToString(), " has a value of magnitude ",
+                   source.magnitude_max, ", but the range of storage ", storage,
+                   " ends at ", format.value_max));
+}
+
 absl::Status CreateFor(Cluster& cluster, const std::string& name,
-                       const ImportSource& source) {
+                       const std::string& storage, const ImportSource& source) {
+  PARAMO_RETURN_IF_ERROR(CheckRange(storage, source));
   const ArrayHeader& values = source.values;
   TableSpec spec;
   spec.name = name;
+  spec.storage = storage;
   if (!source.keys && (values.shape.size() != 2 || values.name == "value")) {
     spec.shape = DenseShape(values);
     return FromClient(cluster.CreateTensor(spec).status());
@@ -52,7 +67,7 @@ absl::Status CheckFits(const TableSpec& spec, const ImportSource& source) {
   const bool sparse = spec.shape.empty();
   if (sparse ? SparseDim(source.values) == spec.dim
              : DenseShape(source.values) == spec.shape && !source.keys) {
-    return absl::OkStatus();
+    return CheckRange(spec.storage, source);
   }
   return absl::InvalidArgumentError(
       absl::StrCat("table ", spec.name, " needs an array of shape [",
@@ -88,10 +103,12 @@ absl::Status AssignRows(const Table& table, const TensorFile& file,
   return absl::OkStatus();
 }
 
+// `storage` is empty unless the command line names one.
 absl::StatusOr<Imported> Import(const ClusterFlags& flags,
                                 const std::string& name,
                                 const std::string& path,
-                                const ImportSelection& selection) {
+                                const ImportSelection& selection,
+                                const std::string& storage) {
   PARAMO_ASSIGN_OR_RETURN(const TensorFile file, TensorFile::Open(path));
   PARAMO_ASSIGN_OR_RETURN(const ImportSource source,
                           ReadImportSource(file, selection));
@@ -99,12 +116,20 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
   Imported imported;
   Result<Table> table = cluster->OpenTable(name);
   if (table.status().code() == Code::kNotFound) {
-    PARAMO_RETURN_IF_ERROR(CreateFor(*cluster, name, source));
+    const std::string of_file = file.storage().empty() ? "f32" : file.storage();
+    PARAMO_RETURN_IF_ERROR(
+        CreateFor(*cluster, name, storage.empty() ? of_file : storage, source));
     imported.created = true;
     table = cluster->OpenTable(name);
   }
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  PARAMO_RETURN_IF_ERROR(CheckFits(table->info().spec, source));
+  const TableSpec& spec = table->info().spec;
+  if (!storage.empty() && storage != spec.storage) {
+    return absl::AlreadyExistsError(
+        absl::StrCat("table ", name, " exists with storage ", spec.storage,
+                     "; omit --storage, or import into a new table"));
+  }
+  PARAMO_RETURN_IF_ERROR(CheckFits(spec, source));
   const absl::Status status = AssignRows(*table, file, source, imported);
   if (status.ok()) return imported;
   return Annotate(status, absl::StrCat("stopped after ", imported.rows,
@@ -117,6 +142,7 @@ int RunTableImport(const Args& args) {
   ClusterFlags flags;
   std::string name;
   std::string path;
+  std::string storage;
   ImportSelection selection;
   Config config("paramo table import", "overwrites rows with those of a file");
   config.Positional("table", name, "created with the rule sgd if missing");
@@ -129,6 +155,9 @@ int RunTableImport(const Args& args) {
       .FlagOnly();
   config.Switch("row-numbers", selection.row_numbers, "give row i the key i")
       .FlagOnly();
+  config.Choice("storage", storage, StorageNames(), "of a new table")
+      .Default("as exported, or f32")
+      .FlagOnly();
   flags.AddTo(config);
   config.Check([&] {
     return selection.row_numbers && !selection.keys.empty()
@@ -140,7 +169,7 @@ int RunTableImport(const Args& args) {
   config.Example(
       "paramo table import words model.safetensors --array wte.weight");
   if (auto status = config.ParseMain(args)) return *status;
-  const auto done = Import(flags, name, path, selection);
+  const auto done = Import(flags, name, path, selection, storage);
   if (!done.ok()) return Fail(Annotate(done.status(), "importing " + path));
   std::string text =
       absl::StrCat("imported ", Thousands(done->rows), " rows into ", name);

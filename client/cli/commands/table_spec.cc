@@ -9,6 +9,7 @@
 #include "common/base/status.h"
 #include "common/codec/codec.h"
 #include "common/config/value.h"
+#include "common/routing/storage_formats.h"
 #include "paramo/tensor.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -137,6 +138,15 @@ std::vector<std::string> CodecNames() {
   return names;
 }
 
+std::vector<std::string> StorageNames() {
+  std::vector<std::string> names;
+  names.reserve(kStorageFormats.size());
+  for (const StorageFormat& format : kStorageFormats) {
+    names.emplace_back(format.name);
+  }
+  return names;
+}
+
 absl::Status ReadTableSpec(const TableFlags& flags, v1::TableSpec& spec) {
   spec.set_name(flags.name);
   spec.set_seed(static_cast<uint64_t>(flags.seed));
@@ -155,6 +165,9 @@ absl::Status ReadTableSpec(const TableFlags& flags, v1::TableSpec& spec) {
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
                           FindCodec(absl::string_view(flags.codec)));
   spec.set_codec(codec->id);
+  PARAMO_ASSIGN_OR_RETURN(const StorageFormat storage,
+                          FindStorageFormat(flags.storage));
+  spec.set_storage(static_cast<v1::Storage>(storage.id));
   if (!flags.tensor.empty()) return ReadTensor(flags, spec);
   if (flags.dim == 0 || flags.block != 0) {
     return absl::InvalidArgumentError(

@@ -34,10 +34,13 @@ struct TableFlags {
   GradientFlags gradients;
   uint32_t admit_after = 1;
   absl::Duration expire_after;  // zero: never
+  std::string storage = "f32";
 };
 
 // What --codec takes.
 std::vector<std::string> CodecNames();
+// The values of --storage.
+std::vector<std::string> StorageNames();
 
 // All: INVALID_ARGUMENT naming the flag, the form expected and an example.
 absl::Status ReadParams(const std::vector<std::string>& params,

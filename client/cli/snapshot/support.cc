@@ -111,10 +111,10 @@ Cell ListCell(const std::vector<std::string>& items) {
 int ShowSnapshot(const ClusterFlags& flags, const char* verb,
                  const Result<SnapshotInfo>& info) {
   if (!info.ok()) return Fail(info.status());
-  Records tables({"table", "dim", "shape", "rule", "rows", "bytes"});
+  Records tables({"table", "dim", "shape", "rule", "rows", "bytes", "storage"});
   for (const auto& [spec, rows, bytes] : info->tables) {
     tables.Add({spec.name, spec.dim, absl::StrJoin(spec.shape, ","),
-                spec.rule.name, rows, BytesCell(bytes)});
+                spec.rule.name, rows, BytesCell(bytes), spec.storage});
   }
   Records jobs({"job", "clock"});
   for (const auto& [name, clock] : info->jobs) jobs.Add({name, clock});

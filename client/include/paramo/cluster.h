@@ -94,6 +94,8 @@ class Cluster {
   //         ALREADY_EXISTS      same name, other spec; the message shows the
   //                             difference
   //         RESOURCE_EXHAUSTED  too many tables
+  //         FAILED_PRECONDITION the coordinator or a server runs a release
+  //                             that lacks an option of the spec
   Result<Table> CreateTable(const TableSpec& spec);
   // Errors: NOT_FOUND
   Result<Table> OpenTable(const std::string& name);

@@ -127,7 +127,8 @@ struct ExportedRows {
 // Writes the values of one table of a snapshot to a file.
 // Shapes: `keys` u64 [n] in no particular order and `values` f32 [n, dim]; with
 //         `since` also `deleted` u64 [m]. A dense tensor is always written
-//         whole, as `value`.
+//         whole, as `value`. A table with 16-bit storage has `values` of that
+//         type, except that .npz holds bf16 values as f32.
 Result<ExportedRows> ExportSnapshot(const std::string& name,
                                     const std::string& url,
                                     const ExportOptions& options);

@@ -99,7 +99,7 @@ struct TableSpec {
   double delay_compensation = 0;
   Durability durability = Durability::kLogged;
   // How clients send gradients and get rows that say nothing else: "f32",
-  // "f16", "bf16" or "int8" (docs/formats/codecs.md). Rows are kept in f32.
+  // "f16", "bf16" or "int8" (docs/formats/codecs.md). Independent of `storage`.
   std::string codec = "f32";
   // Bytes of the table's rows that may be in memory, on all servers together
   // for one replica; 0 = all. The others are read back as they are used.
@@ -111,6 +111,12 @@ struct TableSpec {
   // A row is deleted after this long without a push or assign; 0 = never.
   // Sparse tables only; fixed at creation.
   uint32_t expire_after_seconds = 0;
+  // The number format of a row's value on the servers: "f32", "f16" or "bf16".
+  // Optimizer state stays float32. Updates are computed in float32 and rounded
+  // stochastically; initial and assigned values are rounded to the nearest.
+  // Sparse tables only; fixed at creation. The 16-bit formats need release
+  // 0.3.0 on the coordinator and on all servers.
+  std::string storage = "f32";
 };
 
 // What an altered table gets; what is absent stays as it is.

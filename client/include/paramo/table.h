@@ -88,11 +88,13 @@ class Table {
                                         const PushOptions& options = {}) const;
 
   // Overwrites or creates rows, bit for bit, whatever the table's rule and
-  // codec. For an asynchronous call, see PushPart::AsAssign.
+  // codec. A table with 16-bit storage rounds the values to the nearest.
+  // For an asynchronous call, see PushPart::AsAssign.
   //
   // Shapes:  keys [n] u64, any order; values [n, dim] f32 row-major.
   // Effects: logged and exactly once, as Push; never waits for a round.
-  // Errors:  INVALID_ARGUMENT     sizes, a duplicate key, a NaN or an infinity
+  // Errors:  INVALID_ARGUMENT     sizes, a duplicate key, a NaN, an infinity
+  //                               or a value outside the range of the storage
   //          FAILED_PRECONDITION  a server of the shard runs release 0.1.0
   //          others as Push
   Result<PushAck> Assign(std::span<const uint64_t> keys,

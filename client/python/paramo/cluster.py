@@ -124,7 +124,8 @@ class Cluster(GroupMethods, SnapshotMethods):
               durability: str = "logged", codec: str = "f32",
               memory_budget: int = 0, admit_after: int = 1,
               expire_after: float = 0,
-              schedule: Schedule | None = None) -> Table:
+              schedule: Schedule | None = None,
+              storage: str = "f32") -> Table:
         """Creates a table, or opens one that has an equal spec; without `dim`
         it only opens.
 
@@ -145,9 +146,14 @@ class Cluster(GroupMethods, SnapshotMethods):
             expire_after: seconds without a push or assign after which a row
                 is deleted; 0: never.
             schedule: of the learning rate; constant if not given.
+            storage: the number format of values on the servers: "f32", "f16"
+                or "bf16". Updates are computed in float32 and rounded
+                stochastically. Optimizer state and arrays stay float32.
 
         Raises:
             SchemaMismatch: it is there with another spec; with the difference.
+            FailedPrecondition: the coordinator or a server runs a release
+                that lacks one of the options.
             NotFound: without `dim`, no such table.
 
         >>> import paramo
@@ -159,7 +165,8 @@ class Cluster(GroupMethods, SnapshotMethods):
         """
         if dim is None:
             if (rule is not None or init is not None or admit_after != 1
-                    or expire_after or schedule is not None):
+                    or expire_after or schedule is not None
+                    or storage != "f32"):
                 raise InvalidArgument(
                     f"table {name!r} is to be created without a width",
                     action=f"create table {name}", hint="dim=16, say")
@@ -175,7 +182,8 @@ class Cluster(GroupMethods, SnapshotMethods):
         if isinstance(expire_after, float) and 0 <= expire_after < math.inf:
             expire_after = math.ceil(expire_after)
         spec.update(admit_after=_count(admit_after, "admit_after"),
-                    expire_after=_count(expire_after, "expire_after", least=0))
+                    expire_after=_count(expire_after, "expire_after", least=0),
+                    storage=str(storage))
         if schedule is not None:
             if not isinstance(schedule, Schedule):
                 raise InvalidArgument(f"schedule is {schedule!r}",

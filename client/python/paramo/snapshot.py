@@ -55,6 +55,7 @@ class SnapshotTable:
     rule: str
     rows: int
     bytes: int
+    storage: str = "f32"
 
 
 @dataclass(frozen=True)
@@ -131,7 +132,8 @@ class SnapshotStore:
         The file holds `keys` (uint64 [n], unordered) and `values` (float32
         [n, dim]). With `since`, it holds only the rows that changed after that
         snapshot, and `deleted` (uint64 [m]). A dense tensor is always written
-        whole, as `value`.
+        whole, as `value`. A table with 16-bit storage has `values` of that
+        type, except that .npz holds bf16 values as float32.
         """
         return ExportedRows(*core.export_snapshot(
             name, self.url, table, _text(file), since or "", _adapt(progress)))

@@ -41,6 +41,7 @@ class Table:
         self.rule: str = info["rule"]
         self.rule_params: dict[str, float] = info["rule_params"]
         self.codec: str = info["codec"]
+        self.storage: str = info["storage"]
         self.schedule = Schedule(*info["schedule"])
         # Floats per row of each part of the optimizer state.
         self.slots: dict[str, int] = info["slots"]
@@ -124,7 +125,8 @@ class Table:
         """Overwrites or creates rows, bit for bit and exactly once.
 
         In a job it waits for earlier steps as a pull does, then takes effect
-        at once.
+        at once. A table with 16-bit storage rounds the values to the nearest,
+        and refuses values outside its range.
 
         Args:
             keys: [n] as for `pull`, without duplicates.
@@ -190,7 +192,8 @@ class Table:
 
     def __repr__(self) -> str:
         params = ", ".join(f"{k}={v:g}" for k, v in self.rule_params.items())
-        return (f"<paramo.Table {self.name!r}, dim {self.dim}, "
+        storage = "" if self.storage == "f32" else f" {self.storage}"
+        return (f"<paramo.Table {self.name!r}, dim {self.dim}{storage}, "
                 f"{self.rule}({params})>")
 
     def _repr_html_(self) -> str:

@@ -10,6 +10,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/codec/codec.h"
+#include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/coordinator/validate.h"
 
@@ -68,6 +69,34 @@ absl::Status ValidateInitializer(const v1::Initializer& init) {
         "a tensor of two dimensions");
   }
   return absl::OkStatus();
+}
+
+absl::Status ValidateStorage(const v1::TableSpec& spec) {
+  if (!v1::Storage_IsValid(spec.storage())) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("storage ", static_cast<int>(spec.storage()),
+                     " is unknown; 0 to 2 are defined"));
+  }
+  if (spec.storage() == v1::STORAGE_F32) return absl::OkStatus();
+  const StorageFormat& format = kStorageFormats.at(spec.storage());
+  if (spec.has_tensor()) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "storage ", format.name,
+        " applies to sparse tables; dense tensors are stored as f32"));
+  }
+  const v1::Initializer& init = spec.initializer();
+  if (init.kind() == v1::Initializer::ZEROS ||
+      init.kind() == v1::Initializer::XAVIER) {
+    return absl::OkStatus();
+  }
+  // A normal initializer draws values of up to 8.3 standard deviations.
+  const double a_max = init.kind() == v1::Initializer::NORMAL
+                           ? std::floor(format.value_max / 8.3)
+                           : format.value_max;
+  if (std::abs(init.a()) <= a_max) return absl::OkStatus();
+  return absl::InvalidArgumentError(absl::StrCat(
+      "initializer.a is ", init.a(), ", which exceeds the range of storage ",
+      format.name, "; use a magnitude of at most ", a_max, ", or bf16"));
 }
 
 // Collects what differs, field by field.
@@ -170,6 +199,7 @@ absl::Status NormaliseTableSpec(const RuleCheck& check, v1::TableSpec* spec) {
   FillFans(spec);
   if (spec->admit_after() == 1) spec->clear_admit_after();  // the same as 0
   PARAMO_RETURN_IF_ERROR(ValidateInitializer(spec->initializer()));
+  PARAMO_RETURN_IF_ERROR(ValidateStorage(*spec));
   spec->mutable_non_finite();
   PARAMO_RETURN_IF_ERROR(ValidateNonFinite(spec->non_finite()));
   return ValidateGradientOptions(*spec);
@@ -205,6 +235,8 @@ std::string DescribeDifference(const v1::TableSpec& there,
                      asked.non_finite().clip());
   difference.Compare("seed", there.seed(), asked.seed());
   difference.Compare("codec", there.codec(), asked.codec());
+  difference.Compare("storage", StorageFormatName(there.storage()),
+                     StorageFormatName(asked.storage()));
   difference.Compare("admit_after", there.admit_after(), asked.admit_after());
   difference.Compare("expire_after_seconds", there.expire_after_seconds(),
                      asked.expire_after_seconds());

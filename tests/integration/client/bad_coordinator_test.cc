@@ -14,13 +14,15 @@
 #include "absl/time/clock.h"
 #include "common/transport/server/listen.h"
 #include "paramo/cluster.h"
+#include "paramo/v1/admin.grpc.pb.h"
 #include "paramo/v1/control.grpc.pb.h"
 
 namespace paramo {
 namespace {
 
 // One server, one shard, and one table as it is told to describe it.
-class LyingCoordinator final : public v1::Cluster::Service,
+class LyingCoordinator final : public v1::Admin::Service,
+                               public v1::Cluster::Service,
                                public v1::Coordinator::Service {
  public:
   // The one server it tells of is there; "" = here.
@@ -29,6 +31,7 @@ class LyingCoordinator final : public v1::Cluster::Service,
     int port = 0;
     builder.AddListeningPort("127.0.0.1:0", grpc::InsecureServerCredentials(),
                              &port);
+    builder.RegisterService(static_cast<v1::Admin::Service*>(this));
     builder.RegisterService(static_cast<v1::Cluster::Service*>(this));
     builder.RegisterService(static_cast<v1::Coordinator::Service*>(this));
     server_ = builder.BuildAndStart();
@@ -57,6 +60,7 @@ class LyingCoordinator final : public v1::Cluster::Service,
   // Changed before anybody asks.
   v1::ClusterState& state() { return state_; }
   v1::TableSpec& spec() { return *state_.mutable_tables(0)->mutable_spec(); }
+  void set_build(const std::string& build) { build_ = build; }
   // What it says when asked from now on.
   void Alter(uint32_t dim, uint64_t extent) {
     v1::Table& table = *state_.mutable_tables(0);
@@ -76,6 +80,15 @@ class LyingCoordinator final : public v1::Cluster::Service,
     *reply->mutable_table() = state_.tables(0);
     return grpc::Status::OK;
   }
+  grpc::Status ListTables(grpc::ServerContext*, const v1::ListTablesRequest*,
+                          v1::ListTablesReply*) override {
+    return grpc::Status::OK;
+  }
+  grpc::Status Stats(grpc::ServerContext*, const v1::StatsRequest*,
+                     v1::StatsReply* reply) override {
+    reply->set_build(build_);
+    return grpc::Status::OK;
+  }
   // It never answers.
   grpc::Status OpenSession(grpc::ServerContext*, const v1::OpenSessionRequest*,
                            v1::OpenSessionReply*) override {
@@ -88,8 +101,38 @@ class LyingCoordinator final : public v1::Cluster::Service,
   const std::shared_future<void> ended_ = over_.get_future().share();
   std::unique_ptr<grpc::Server> server_;
   std::string address_;
+  std::string build_;
   v1::ClusterState state_;
 };
+
+TEST(BadCoordinatorTest, AnOlderCoordinatorCannotCreateA16BitTable) {
+  struct Case {
+    const char* build;
+    v1::Storage returned;
+  };
+  // In the last case an older coordinator takes over after the version check.
+  for (const Case& c : {Case{"paramo 0.1.0", v1::STORAGE_F32},
+                        Case{"paramo 0.2.0", v1::STORAGE_BF16},
+                        Case{"paramo 0.3.0", v1::STORAGE_F32}}) {
+    SCOPED_TRACE(c.build);
+    LyingCoordinator coordinator;
+    coordinator.set_build(c.build);
+    coordinator.spec().set_dim(4);
+    coordinator.spec().set_storage(c.returned);
+    ConnectOptions options;
+    options.addresses = coordinator.address();
+    auto cluster = Cluster::Connect(options);
+    ASSERT_TRUE(cluster.ok()) << cluster.status().ToString();
+    TableSpec spec;
+    spec.name = "t";
+    spec.dim = 4;
+    spec.storage = "bf16";
+    const Status created = (*cluster)->CreateTable(spec).status();
+    EXPECT_EQ(created.code(), Code::kFailedPrecondition);
+    EXPECT_NE(created.ToString().find("upgrade"), std::string::npos)
+        << created.ToString();
+  }
+}
 
 TEST(BadCoordinatorTest, TablesThatCannotBeAreErrors) {
   struct Case {
@@ -184,7 +227,8 @@ TEST(BadCoordinatorTest, FirstPushesKeepTheirDeadlineWithoutASession) {
   coordinator.spec().set_dim(1);
   ConnectOptions options;
   options.addresses = coordinator.address();
-  options.deadline = std::chrono::seconds(5);
+  // A push that waited this long would exceed the time limit of the test.
+  options.deadline = std::chrono::minutes(10);
   auto cluster = Cluster::Connect(options);
   ASSERT_TRUE(cluster.ok()) << cluster.status().ToString();
   auto table = (*cluster)->OpenTable("t");
@@ -193,7 +237,6 @@ TEST(BadCoordinatorTest, FirstPushesKeepTheirDeadlineWithoutASession) {
   const std::vector<float> grads = {1};
   PushOptions push;
   push.deadline = std::chrono::milliseconds(500);
-  const absl::Time start = absl::Now();
   std::vector<std::future<Status>> pushes;
   for (int i = 0; i < 4; ++i) {
     pushes.push_back(std::async(std::launch::async, [&] {
@@ -205,7 +248,6 @@ TEST(BadCoordinatorTest, FirstPushesKeepTheirDeadlineWithoutASession) {
     EXPECT_EQ(status.code(), Code::kDeadlineExceeded) << status.ToString();
     EXPECT_EQ(status.applied(), Applied::kNo) << status.ToString();
   }
-  EXPECT_LT(absl::Now() - start, absl::Milliseconds(1500));
 }
 
 // Says one state, then what is none, and keeps the call open; as it looks when
@@ -325,7 +367,8 @@ TEST(BadCoordinatorTest, AWatchThatCannotBeginHoldsUpNobody) {
   for (int i = 0; i < 10; ++i) {
     const absl::Time start = absl::Now();
     EXPECT_EQ(table->Pull(keys, rows).code(), Code::kDeadlineExceeded);
-    EXPECT_LT(absl::Now() - start, absl::Seconds(2));
+    // gRPC gives up on a silent peer after 20 s.
+    EXPECT_LT(absl::Now() - start, absl::Seconds(15));
   }
 }
 

@@ -118,7 +118,7 @@ class Embedding(_SingleTable, nn.Embedding):
         existing: "resume" or "reset" a table that has rows. The default
             resumes with a warning.
         snapshots: a URL; `state_dict` then holds a snapshot reference.
-        options: further arguments of `Cluster.table`.
+        options: further arguments of `Cluster.table`, such as `storage`.
 
     Raises:
         InvalidArgument: `max_norm` or `scale_grad_by_freq` is set.

@@ -114,7 +114,9 @@ class Rows:
             if found is not None and self._resumes(found):
                 self._initial, self.staged = found, None
         if self._initial is None:
-            spec = {key: self.options[key] for key in ("init", "seed")}
+            spec = {key: self.options[key]
+                    for key in ("init", "seed", "storage")
+                    if key in self.options}
             self._initial = self.cluster.table(
                 self._helper_name("initial", digest(repr((self.dim, spec)))),
                 self.dim, **spec)

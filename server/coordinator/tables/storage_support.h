@@ -1,0 +1,26 @@
+// Keeps tables with 16-bit storage and servers of older releases apart. Such a
+// server would store float32 values and diverge from the other replicas.
+#pragma once
+
+#include "absl/status/status.h"
+#include "absl/strings/string_view.h"
+
+namespace paramo {
+
+namespace v1 {
+class ClusterState;
+class TableSpec;
+}  // namespace v1
+
+// Whether the servers of `state` can hold a table with this spec. Retired
+// servers do not count, because they must register again to get a shard.
+// Errors: FAILED_PRECONDITION  naming a server that must be upgraded
+absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
+                                        const v1::TableSpec& spec);
+
+// Whether a server with this build name can hold the tables of `state`.
+// Errors: FAILED_PRECONDITION  naming a table that it cannot hold
+absl::Status CheckBuildSupportsTables(const v1::ClusterState& state,
+                                      absl::string_view build);
+
+}  // namespace paramo

@@ -1,0 +1,84 @@
+// The coordinator's rules for tables with 16-bit storage.
+#include <string>
+
+#include "common/base/build.h"
+#include "gmock/gmock.h"
+#include "server/coordinator/tables/storage_support.h"
+#include "tests/unit/server/coordinator/core_test_util.h"
+
+namespace paramo {
+namespace {
+
+using testing::AllOf;
+using testing::HasSubstr;
+
+class StorageSupportTest : public CoreTest {
+ protected:
+  absl::Status Create(v1::Storage storage) {
+    v1::CreateTableRequest request = Table();
+    request.mutable_spec()->set_storage(storage);
+    v1::CreateTableReply reply;
+    return Do(&Core::CreateTable, request, &reply);
+  }
+
+  absl::Status Register(const std::string& build) {
+    v1::RegisterServerRequest request;
+    request.set_incarnation(11);
+    request.set_address("127.0.0.1:7701");
+    request.set_build(build);
+    v1::RegisterServerReply reply;
+    return Do(&Core::RegisterServer, request, &reply);
+  }
+};
+
+TEST_F(StorageSupportTest, RefusesAnUnknownStorage) {
+  EXPECT_CODE(kInvalidArgument, Create(static_cast<v1::Storage>(3)));
+}
+
+TEST_F(StorageSupportTest, RefusesATableWhileAnOldServerIsRegistered) {
+  ASSERT_TRUE(Register("paramo 0.2.0").ok());
+  const absl::Status status = Create(v1::STORAGE_BF16);
+  EXPECT_CODE(kFailedPrecondition, status);
+  EXPECT_THAT(std::string(status.message()),
+              AllOf(HasSubstr("server 1 "), HasSubstr("upgrade")));
+  EXPECT_EQ(published_->tables_size(), 0);
+}
+
+TEST_F(StorageSupportTest, RefusesOldServersWhileATableExists) {
+  ASSERT_TRUE(Create(v1::STORAGE_F16).ok());
+  ASSERT_TRUE(Open().ok());  // the rule outlives a restart
+  for (const char* build : {"paramo 0.1.0", "paramo 0.2.0"}) {
+    const absl::Status status = Register(build);
+    EXPECT_CODE(kFailedPrecondition, status);
+    EXPECT_THAT(std::string(status.message()),
+                AllOf(HasSubstr("table ads "), HasSubstr("upgrade")));
+  }
+  EXPECT_EQ(published_->servers_size(), 0);
+  EXPECT_TRUE(Register(kBuild).ok());
+}
+
+TEST_F(StorageSupportTest, AdmitsAnOldServerBesideFloat32Tables) {
+  ASSERT_TRUE(Create(v1::STORAGE_F32).ok());
+  EXPECT_TRUE(Register("paramo 0.2.0").ok());
+}
+
+TEST(CheckServersSupportStorage, IgnoresOnlyRetiredServers) {
+  v1::TableSpec spec;
+  spec.set_storage(v1::STORAGE_BF16);
+  v1::ClusterState state;
+  v1::Server& server = *state.add_servers();
+  server.set_id(1);
+  server.set_build("paramo 0.1.0");
+  server.set_status(v1::SERVER_STATUS_DOWN);
+  EXPECT_FALSE(CheckServersSupportStorage(state, spec).ok());
+  server.set_drained(true);
+  EXPECT_TRUE(CheckServersSupportStorage(state, spec).ok());
+  server.set_status(v1::SERVER_STATUS_UP);
+  EXPECT_FALSE(CheckServersSupportStorage(state, spec).ok());
+  server.set_status(v1::SERVER_STATUS_DOWN);
+  state.add_shards()->add_in_sync()->set_server(1);
+  EXPECT_FALSE(CheckServersSupportStorage(state, spec).ok());
+}
+
+}  // namespace
+}  // namespace paramo
