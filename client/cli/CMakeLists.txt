@@ -11,7 +11,7 @@ paramo_library(client/cli COLD
     commands/certs.cc commands/cluster_recover.cc commands/recovery_plan.cc
     demo/demo.cc demo/demo_graph.cc demo/demo_job.cc demo/demo_run.cc
     demo/json_lines.cc demo/progress.cc demo/staleness.cc demo/witness.cc
-    demo/demo_clicks.cc demo/demo_gossip.cc demo/demo_restore.cc
+    demo/demo_clicks.cc demo/demo_gossip.cc demo/demo_restore.cc demo/footprint.cc
     demo/demo_options.cc demo/demo_report.cc demo/demo_compress.cc
     commands/federation.cc demo/demo_federated.cc
     snapshot/cluster_commands.cc snapshot/store_commands.cc snapshot/support.cc

@@ -50,7 +50,7 @@ absl::Status Demo(const DemoOptions& options, ProgressPrinter& printer,
   if (job.name == "ctr") {
     printer.Note("generating synthetic clicks (not real data)");
     job.data = workplace->directory() + "/synthetic_clicks.csv";
-    PARAMO_RETURN_IF_ERROR(WriteSyntheticClicks(job.data));
+    PARAMO_RETURN_IF_ERROR(WriteSyntheticClicks(job.clicks, job.data));
   }
   PARAMO_ASSIGN_OR_RETURN(std::string job_file, DemoJobFile(job));
   printer.Note(absl::StrFormat("starting %d servers", options.cluster.servers));

@@ -4,13 +4,13 @@
 #include <cmath>
 #include <fstream>
 
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 
 namespace paramo::cli {
 namespace {
-
-constexpr int kImpressions = 100'000;
 
 // A fixed hidden property of item `id`, in [-1, 1).
 double Trait(uint64_t id, uint64_t trait) {
@@ -24,11 +24,23 @@ uint64_t DrawId(BitGen& random, double count) {
 
 }  // namespace
 
-absl::Status WriteSyntheticClicks(const std::string& file) {
+std::vector<std::string> ClickCategories(const ClickOptions& options) {
+  std::vector<std::string> names = {"user", "ad", "site", "hour"};
+  for (uint64_t i = 0; options.ids > 0 && i < ClickOptions::kIdColumns; ++i) {
+    names.push_back(absl::StrCat("id", i));
+  }
+  return names;
+}
+
+absl::Status WriteSyntheticClicks(const ClickOptions& options,
+                                  const std::string& file) {
   std::ofstream out(file);
-  out << "clicked,position,user,ad,site,hour\n";
+  out << "clicked,position," << absl::StrJoin(ClickCategories(options), ",")
+      << '\n';
   BitGen random(1);
-  for (int i = 0; i < kImpressions && out; ++i) {
+  const uint64_t column_ids = options.ids / ClickOptions::kIdColumns;
+  std::vector<uint64_t> ids(column_ids > 0 ? ClickOptions::kIdColumns : 0);
+  for (uint64_t i = 0; i < options.examples && out; ++i) {
     const uint64_t position = 1 + random.Below(8);
     const uint64_t user = DrawId(random, 500);
     const uint64_t ad = DrawId(random, 200);
@@ -36,11 +48,17 @@ absl::Status WriteSyntheticClicks(const std::string& file) {
     const uint64_t hour = random.Below(24);
     const double affinity =
         Trait(user, 0) * Trait(ad, 1) + Trait(user, 2) * Trait(ad, 3);
-    const double logit = 4 * affinity + Trait(ad, 4) + Trait(site, 5) +
-                         0.3 * Trait(hour, 6) - std::log(position);
+    double logit = 4 * affinity + Trait(ad, 4) + Trait(site, 5) +
+                   0.3 * Trait(hour, 6) - std::log(position);
+    for (size_t column = 0; column < ids.size(); ++column) {
+      ids[column] = column * column_ids + random.Below(column_ids);
+      logit += 0.2 * Trait(ids[column], 7);
+    }
     const bool clicked = random.Uniform() < 1 / (1 + std::exp(-logit));
     out << clicked << ',' << position << ",u" << user << ",a" << ad << ",s"
-        << site << ',' << hour << '\n';
+        << site << ',' << hour;
+    for (const uint64_t id : ids) out << ',' << id;
+    out << '\n';
   }
   out.close();
   return out ? absl::OkStatus() : ErrnoStatus(errno, "cannot write " + file);

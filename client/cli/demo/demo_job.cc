@@ -8,6 +8,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/json.h"
@@ -58,10 +59,11 @@ std::string Head(const DemoJob& job) {
       "sync: %s\n"
       "epochs: %d\n"
       "seed: 1\n"
-      "workers: %d\n%s%s",
+      "workers: %d\n%s%s%s",
       job.name, job.sync, job.epochs, job.workers,
       job.strategy == "ps" ? "" : "strategy: " + job.strategy + "\n",
-      job.compresses() ? "compress: " + JsonString(job.compress) + "\n" : "");
+      job.compresses() ? "compress: " + JsonString(job.compress) + "\n" : "",
+      job.storage == "f32" ? "" : "tables: {storage: " + job.storage + "}\n");
 }
 
 constexpr char kFashionOptimizer[] =
@@ -147,12 +149,14 @@ std::string ClicksFile(const DemoJob& job) {
       "  file: %s\n"
       "  label: clicked\n"
       "  numeric: [position]\n"
-      "  categorical: [user, ad, site, hour]\n"
+      "  categorical: [%s]\n"
       "  scaling: standard\n"
       "  global_batch: %d\n"
       "model: {kind: deepfm, dim: 8, hidden: [64, 32]}\n"
       "optimizer: {rule: adagrad, lr: 0.03}\n",
-      Head(job), JsonString(job.data), BatchFor(job, kClicksBatch));
+      Head(job), JsonString(job.data),
+      absl::StrJoin(ClickCategories(job.clicks), ", "),
+      BatchFor(job, kClicksBatch));
 }
 
 }  // namespace
@@ -216,6 +220,18 @@ absl::Status CheckDemoJob(const DemoJob& job) {
   if (job.name == "ctr" && !job.data.empty()) {
     return absl::InvalidArgumentError(
         "--data: ctr generates its data; docs/data.md shows how to use yours");
+  }
+  if (job.name != "ctr" &&
+      (job.clicks.ids > 0 ||
+       job.clicks.examples != ClickOptions::kExamplesDefault)) {
+    return absl::InvalidArgumentError(
+        "--examples and --ids set the size of generated data; use them with "
+        "`paramo demo ctr`");
+  }
+  if (job.name == "fashion" && job.storage != "f32") {
+    return absl::InvalidArgumentError(
+        "--storage applies to embeddings; use it with `paramo demo ctr` or "
+        "`paramo demo debgraph`");
   }
   if (job.local_steps == 0) {
     return job.outer == "sgd" ? absl::OkStatus()

@@ -5,6 +5,7 @@
 #include <string>
 
 #include "absl/status/statusor.h"
+#include "client/cli/demo/demo_clicks.h"
 
 namespace paramo::cli {
 
@@ -13,6 +14,8 @@ struct DemoJob {
   std::string sync = "bsp";
   std::string strategy = "ps";
   std::string compress = "none";
+  std::string storage = "f32";  // of embeddings
+  ClickOptions clicks;          // ctr only
   uint32_t workers = 2;
   uint32_t epochs = 5;
   // Above 0: workers take so many steps between two rounds, whose average the

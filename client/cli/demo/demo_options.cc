@@ -1,6 +1,7 @@
 #include "client/cli/demo/demo_options.h"
 
 #include "absl/strings/str_split.h"
+#include "client/cli/commands/table_spec.h"
 #include "client/cli/demo/demo_compress.h"
 #include "client/cli/demo/demo_gossip.h"
 #include "common/base/limits.h"
@@ -70,11 +71,25 @@ void AddPerDemoFlags(Config& config, const std::string& topic, DemoFlags& flags,
   only("debgraph", config.Text("neighbours", flags.neighbours,
                                "show packages similar to these"))
       .Unit("NAMES");
-  config
-      .Text("data", job.data,
-            topic == "debgraph" ? "a file with `apt-cache dumpavail` output"
-                                : "location of the data set")
-      .Unit("PATH");
+  only("ctr", config.Int("examples", job.clicks.examples, {1000, 1'000'000'000},
+                         "clicks to generate"))
+      .FlagOnly();
+  only("ctr", config.Int("ids", job.clicks.ids,
+                         {ClickOptions::kIdColumns, int64_t{1} << 40},
+                         "add 8 columns that draw from N ids"))
+      .Default("")
+      .FlagOnly();
+  only(topic == "ctr" ? "ctr" : "debgraph",
+       config.Choice("storage", job.storage, StorageNames(),
+                     "number format of embeddings"))
+      .FlagOnly();
+  Setting& data =
+      config
+          .Text("data", job.data,
+                topic == "debgraph" ? "a file with `apt-cache dumpavail` output"
+                                    : "location of the data set")
+          .Unit("PATH");
+  if (topic == "ctr") data.Rare();
 }
 
 absl::Status CompleteOptions(const DemoFlags& flags, DemoOptions& options) {
@@ -151,6 +166,13 @@ std::optional<int> ParseDemoOptions(const Args& args, DemoOptions& options,
                           "job's own flags")
       .hidden = !topic.empty();
   AddDemoClusterFlags(config, options.cluster);
+  Setting& memory_limit =
+      config
+          .Size("memory-limit", options.cluster.memory_limit,
+                {int64_t{256} << 20, INT64_MAX}, "of each server, e.g. 2GiB")
+          .Default("")
+          .FlagOnly();
+  if (topic != "ctr") memory_limit.Rare();
   AddTrainingFlags(config, flags, options.job);
   AddFaultFlags(config, options);
   AddPerDemoFlags(config, topic, flags, options.job);

@@ -29,6 +29,15 @@ std::string Witnessed(const DemoResult& result) {
       told.applied_twice);
 }
 
+std::string Stored(const DemoJob& job, const Footprint& footprint) {
+  return absl::StrFormat(
+      "%-20s %s%s; %s in memory per replica, largest server %s\n",
+      "rows stored", Thousands(footprint.rows),
+      job.storage == "f32" ? "" : ", embeddings as " + job.storage,
+      HumanBytes(static_cast<double>(footprint.row_bytes)),
+      HumanBytes(static_cast<double>(footprint.server_bytes_max)));
+}
+
 std::string Restored(const RestoreResult& restore) {
   if (restore.restore_seconds < 0) return "";
   return absl::StrFormat(
@@ -83,6 +92,10 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
        {"pulls", result.pulls},
        {"push_bytes", result.push_bytes},
        {"pull_bytes", result.pull_bytes},
+       {"storage", options.job.storage},
+       {"rows_stored", result.footprint.rows},
+       {"row_bytes", result.footprint.row_bytes},
+       {"server_bytes_max", result.footprint.server_bytes_max},
        {"pass", result.pass},
        {"error", result.error}});
   if (options.job.compresses()) {
@@ -130,7 +143,9 @@ std::string Verdict(const DemoOptions& options, const DemoResult& result) {
       Thousands(static_cast<uint64_t>(result.examples_per_second)),
       HumanBytes(static_cast<double>(result.push_bytes)),
       HumanBytes(static_cast<double>(result.pull_bytes)),
-      Compared(options.job, result) + (cluster ? Witnessed(result) : "") +
+      Compared(options.job, result) +
+          (cluster ? Stored(options.job, result.footprint) + Witnessed(result)
+                   : "") +
           Restored(result.restore),
       result.pass ? "PASS" : "FAIL");
 }

@@ -1,5 +1,6 @@
 #include "client/cli/demo/demo_run.h"
 
+#include <algorithm>
 #include <csignal>
 #include <fstream>
 #include <utility>
@@ -19,6 +20,7 @@ namespace {
 
 constexpr absl::Duration kAskEvery = absl::Milliseconds(250);
 constexpr absl::Duration kAskWithin = absl::Seconds(5);
+constexpr absl::Duration kFootprintWithin = absl::Seconds(30);
 constexpr absl::Duration kStalenessEvery = absl::Seconds(1);
 constexpr absl::Duration kStopGrace = absl::Seconds(5);
 constexpr double kJsonLinesEvery = 1.0;  // seconds
@@ -318,6 +320,10 @@ absl::Status DemoRun::Finish(absl::Duration took, DemoResult& result) {
         "the final model was not evaluated: the last metric is of epoch ",
         report->metric_epoch(), " of ", job_.epochs));
   }
+  PARAMO_ASSIGN_OR_RETURN(result.footprint,
+                          FetchFootprint(*control_, kFootprintWithin));
+  result.footprint.rows -=
+      std::min<uint64_t>(result.footprint.rows, Witness::kRows);
   return absl::OkStatus();
 }
 

@@ -11,6 +11,7 @@
 
 #include "absl/status/status.h"
 #include "client/cli/demo/demo_job.h"
+#include "client/cli/demo/footprint.h"
 #include "client/cli/demo/progress.h"
 #include "client/cli/demo/witness.h"
 #include "client/cli/interrupt.h"
@@ -47,6 +48,7 @@ struct DemoResult {
   std::string killed;       // the server that was, and its pid
   double recovery_ms = -1;  // from its death until others lead; -1: none
   Testimony witness;
+  Footprint footprint;  // at the end, without the rows of the witness
   std::map<std::string, uint32_t> shards_per_server;  // by process
   std::string neighbours;                             // debgraph: for people
   RestoreResult restore;

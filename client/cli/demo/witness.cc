@@ -11,8 +11,6 @@
 namespace paramo::cli {
 namespace {
 
-// So many that every server has some.
-constexpr size_t kRows = 256;
 // The job beside it is what the demo shows: this leaves it the machine.
 constexpr absl::Duration kBetweenPushes = absl::Milliseconds(10);
 
@@ -25,7 +23,7 @@ TableSpec CountingTable() {
 }
 
 std::vector<uint64_t> Keys() {
-  std::vector<uint64_t> keys(kRows);
+  std::vector<uint64_t> keys(Witness::kRows);
   std::iota(keys.begin(), keys.end(), 0);
   return keys;
 }

@@ -25,6 +25,9 @@ struct Testimony {
 // Threads: its owner's, and one that pushes.
 class Witness {
  public:
+  // So many that every server has some.
+  static constexpr size_t kRows = 256;
+
   // Makes the table `demo.witness`, and begins.
   static absl::StatusOr<std::unique_ptr<Witness>> Start(
       const std::string& address, const std::string& tls_dir);

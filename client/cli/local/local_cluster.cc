@@ -150,8 +150,11 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
                                           "--log-level", options.log_level};
   server_args.insert(server_args.end(), options.server_args.begin(),
                      options.server_args.end());
-  // The servers share this machine's memory.
-  if (std::getenv("PARAMO_MEMORY_LIMIT") == nullptr) {
+  if (options.memory_limit > 0) {
+    server_args.push_back(
+        absl::StrCat("--memory-limit=", options.memory_limit));
+  } else if (std::getenv("PARAMO_MEMORY_LIMIT") == nullptr) {
+    // The servers share this machine's memory.
     constexpr uint64_t kShareMin = uint64_t{1} << 30;
     const uint64_t all = AvailableMemory();
     const uint64_t share = std::max(all / options.servers, kShareMin);

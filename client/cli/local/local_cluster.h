@@ -31,6 +31,8 @@ struct LocalClusterOptions {
   std::string log_level = "info";
   absl::Duration failure_timeout;        // zero: the coordinator's default
   std::vector<std::string> server_args;  // more flags, for every server
+  // Bytes for each server. 0: $PARAMO_MEMORY_LIMIT, or a share of the machine.
+  uint64_t memory_limit = 0;
 
   // INVALID_ARGUMENT unless `shards` is a power of two, or 0, and there is a
   // server for each replica.
