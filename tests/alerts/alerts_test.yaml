@@ -93,6 +93,31 @@ tests:
       - expr: *firing
         eval_time: 30m
         exp_samples: [{labels: '{alertname="ParamoFlushFailing"}', value: 1}]
+  - name: The disk is full
+    interval: 1m
+    input_series:
+      - {series: 'paramo_disk_full{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="ParamoDiskFull"}', value: 1}]
+  - name: Storage pressure stays high, apart from one dip
+    interval: 1m
+    input_series:
+      # The mean of five minutes passes 0.5 at 23m.
+      - {series: 'paramo_storage_pressure{job="paramo"}', values: 0x19 0.8x9 0 0.8x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 37m, exp_samples: []}
+      - expr: *firing
+        eval_time: 38m
+        exp_samples: [{labels: '{alertname="ParamoStoragePressureHigh"}', value: 1}]
+  - name: Light pacing and a short burst raise nothing
+    interval: 1m
+    input_series:
+      - {series: 'paramo_storage_pressure{job="paramo"}', values: 0.3x19 1x4 0.3x20}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[45m])', eval_time: 45m, exp_samples: []}
   - name: A certificate expires within 14 days
     interval: 1m
     input_series:

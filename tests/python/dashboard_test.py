@@ -122,6 +122,31 @@ def test_failures_are_shown_for_a_tls_cluster(page):
     page.expect("health", "Disconnected")
 
 
+@pytest.mark.parametrize(("metrics", "cell", "health"), [
+    ({"storage_pressure": 0}, "ok 1 GiB free", "Healthy"),
+    ({"storage_pressure": 0.4}, "pacing pushes pressure 40%",
+     "1 server pacing"),
+    ({"storage_pressure": 1}, "refusing pushes", "1 server refusing pushes"),
+    ({"storage_pressure": 1, "disk_full": 1}, "disk full",
+     "1 server with a full disk"),
+    ({}, "1 MiB\t–", "Healthy"),  # a server of release 0.2.0
+])
+def test_storage_state_is_shown_per_server(page, local, metrics, cell, health):
+    """Replaces the servers' figures, since no load holds a fixed pressure."""
+    metrics = {"disk_free_bytes": 2**30, "resident_memory_bytes": 2**20,
+               **metrics}
+    page.open(local.dashboard_url)
+    page.browser.execute_script("""
+        const [metrics] = arguments, original = fetch;
+        window.fetch = async (url, options) => url.pathname === '/api/servers'
+          ? Response.json({servers: [{server: 1, rows: 0, metrics}]})
+          : original(url, options);
+        """, {f"paramo_{name}": value for name, value in metrics.items()})
+    page.expect("servers", cell)
+    page.expect("health", health)
+    assert page.browser.get_log("browser") == []
+
+
 def test_password_protects_every_path(page, tmp_path, monkeypatch):
     def status(password, path=""):
         token = base64.b64encode(f"any:{password}".encode()).decode()

@@ -76,6 +76,21 @@ groups:
         annotations:
           summary: The server cannot write rows to disk.
           runbook: docs/runbook.md#paramoflushfailing
+      - alert: ParamoDiskFull
+        expr: paramo_disk_full > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The server refuses pushes because its disk is full.
+          runbook: docs/runbook.md#paramodiskfull
+      - alert: ParamoStoragePressureHigh
+        # The pressure rises and falls with each flush, so the rule averages it.
+        expr: avg_over_time(paramo_storage_pressure[5m]) > 0.5
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The server slows pushes down because storage cannot keep up.
+          runbook: docs/runbook.md#paramostoragepressurehigh
       - alert: ParamoCertificateExpiring
         expr: paramo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

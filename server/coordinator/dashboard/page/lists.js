@@ -6,7 +6,8 @@ export function showTables({state}) {
   show('tables', table(['Name', 'Shape', 'Rule', 'Durability', 'Memory budget'],
     state.tables.map(({spec}) => [
       span('text', spec.name),
-      spec.tensor ? spec.tensor.shape.join(' × ') : `keys × ${spec.dim}`,
+      span('', spec.tensor ? spec.tensor.shape.join(' × ') : `keys × ${spec.dim}`,
+        span('muted', spec.storage === 'STORAGE_F32' ? '' : ` ${words(spec.storage, 1)}`)),
       span('', spec.rule.name, span('muted', ` lr ${digits(spec.rule.params.lr ?? 0)}`)),
       words(spec.durability, 1),
       spec.memoryBudget > 0 ? bytes(spec.memoryBudget) : '–',

@@ -13,6 +13,7 @@ const SHARD_STATES = {
 };
 
 let figures = new Map();  // by server id
+let paced = new Set();  // servers that delayed a push since the previous poll
 const traffic = [];
 
 const shardStates = overview =>
@@ -20,13 +21,28 @@ const shardStates = overview =>
 const isUp = server => server.status === 'SERVER_STATUS_UP' && !server.outOfReach;
 const inService = state => state.servers.filter(s => isUp(s) || !s.drained);
 
+// Returns 'full', 'refusing', 'pacing' or 'ok', and undefined for a server that
+// did not respond or whose release lacks the metrics.
+function storageState(server) {
+  const metrics = figures.get(server.id)?.metrics;
+  if (metrics?.paramo_storage_pressure === undefined) return undefined;
+  if (metrics.paramo_disk_full > 0) return 'full';
+  if (metrics.paramo_storage_pressure >= 1) return 'refusing';
+  return metrics.paramo_storage_pressure > 0 || paced.has(server.id) ? 'pacing' : 'ok';
+}
+
 export function showHealth(overview) {
   const states = shardStates(overview);
+  const storage = (level, state, text) => ({level, noun: 'server', text,
+    n: sum(overview.state.servers, server => storageState(server) === state)});
   const problems = [
+    storage('bad', 'full', 'with a full disk'),
     ...Object.values(SHARD_STATES).map(state =>
       ({...state, noun: 'shard', n: sum(states, other => other === state)})),
     {level: 'warn', noun: 'server', text: 'down',
       n: sum(inService(overview.state), server => !isUp(server))},
+    storage('warn', 'refusing', 'refusing pushes until storage catches up'),
+    storage('warn', 'pacing', 'pacing pushes to the speed of storage'),
     {level: 'warn', noun: 'snapshot schedule', text: 'failing',
       n: sum(overview.schedules, schedule => schedule.lastError !== '')},
   ].filter(({level, n}) => level && n);
@@ -54,6 +70,21 @@ function serverState(server) {
   if (server.outOfReach) return badge('bad', 'out of reach');
   if (server.stopping) return badge('warn', 'stopping');
   return server.drained ? badge('muted', 'drained') : badge('good', 'up');
+}
+
+function storageCell(server) {
+  const state = storageState(server);
+  if (!state) return '–';
+  const {metrics} = figures.get(server.id);
+  const free = `${bytes(metrics.paramo_disk_free_bytes)} free`;
+  const pressure = `pressure ${Math.round(100 * metrics.paramo_storage_pressure)}%`;
+  const [level, label, detail] = {
+    full: ['bad', 'disk full', free],
+    refusing: ['bad', 'refusing pushes', pressure],
+    pacing: ['warn', 'pacing pushes', pressure],
+    ok: ['good', 'ok', free],
+  }[state];
+  return span('', badge(level, label), span('muted', ` ${detail}`));
 }
 
 function shardCell(state, id, style, text) {
@@ -85,13 +116,14 @@ export function showServers(overview) {
     const memory = own?.metrics.paramo_resident_memory_bytes;
     return [server.id, span('text', server.address, span('muted', ` ${server.zone}`)),
       serverState(server), own ? count(own.rows) : '–', memory ? bytes(memory) : '–',
-      cells];
+      storageCell(server), cells];
   });
   const heading = span('',
     `${plural(state.shardCount, 'shard')}, ${plural(state.replicas, 'replica')} each`,
     element('div', 'shards thin', ...shardStates(overview).map(
       ({style, text}, id) => shardCell(state, id, style, text))));
-  show('servers', table(['Server', 'Address', 'State', 'Rows', 'Memory', heading],
+  show('servers', table(
+    ['Server', 'Address', 'State', 'Rows', 'Memory', 'Storage', heading],
     rows, 'No server has registered yet.'));
 }
 
@@ -100,9 +132,12 @@ export function showTraffic({time, servers}) {
   figures = new Map(servers.map(one => [one.server, one]));
   const seconds = one => one.uptimeSeconds - before.get(one.server)?.uptimeSeconds;
   const comparable = servers.filter(one => seconds(one) > 0);
-  const rate = name => sum(comparable, one => Math.max(0,
-    (one.metrics[name] - before.get(one.server).metrics[name]) / seconds(one) || 0));
+  const growth = (one, name) => one.metrics[name] - before.get(one.server).metrics[name];
+  const rate = name => sum(comparable,
+    one => Math.max(0, growth(one, name) / seconds(one) || 0));
   if (comparable.length) {
+    paced = new Set(comparable.filter(one => growth(one, 'paramo_paced_pushes_total') > 0)
+      .map(one => one.server));
     traffic.push({time, pulled: rate('paramo_pull_rows_total'),
       pushed: rate('paramo_push_rows_total')});
   }
