@@ -12,6 +12,7 @@
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 
 namespace paramo {
@@ -20,6 +21,11 @@ namespace paramo {
 // it, in memory as in the file.
 inline constexpr size_t kLogPageBytes = 4096;
 
+// RESOURCE_EXHAUSTED from an operation that found no space or quota and may be
+// repeated. A failed sync is never such an error, whatever its cause.
+absl::Status DiskFullError(absl::string_view message);
+bool IsDiskFull(const absl::Status& status);
+
 // A file that is written from front to back. One thread appends, one syncs, any
 // read, all meanwhile. Closed by its destructor; what is open stays readable
 // after a Remove.
@@ -27,7 +33,8 @@ class LogFile {
  public:
   virtual ~LogFile() = default;
   // The pieces, in order, behind what was appended before. After an error a
-  // prefix may be there.
+  // prefix may be there. After IsDiskFull, a call with the same pieces writes
+  // the rest; nothing else may be appended until one succeeds.
   virtual absl::Status Append(absl::Span<const iovec> pieces) = 0;
   // Returns when every byte appended before, and the size, survive a power
   // loss.

@@ -16,6 +16,8 @@
 // the one before it lasted (group commit). Nobody who waits for a write waits
 // for a sync. A third thread keeps segments that are needed no more for new
 // ones to be written over them, or deletes them.
+//
+// On a full disk the writer keeps its batch and retries until there is space.
 #pragma once
 
 #include <array>
@@ -30,6 +32,7 @@
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
+#include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
@@ -86,6 +89,9 @@ struct LogOptions {
   // Called by Open as it checks the segments, with the bytes checked so far and
   // the bytes of all segments. May be null.
   std::function<void(uint64_t checked, uint64_t total)> on_progress;
+  // Called by the writer after each attempt that found the disk full, about 20
+  // times a second. Must not block. May be null.
+  std::function<void()> on_out_of_space;
 };
 
 struct LogStats {
@@ -128,7 +134,8 @@ class Log {
 
   // Writes and syncs everything that was appended, and says so to the
   // listener. Refuses what is appended from now on. The failure, if it has
-  // failed.
+  // failed. Does not wait for space: on a full disk it returns
+  // RESOURCE_EXHAUSTED and leaves the log as a killed process would.
   absl::Status Stop();
 
   // Takes a sealed record (record.h); copies the payload, once, as far as it is
@@ -154,8 +161,16 @@ class Log {
   // Whether `bytes` more may be appended now, as far as the buffer and the
   // segments go. Asked before a push is taken, since a record that exists is
   // never refused: several shards that ask at once may go beyond the limit
-  // together, by one push each.
+  // together, by one push each. False while IsOutOfSpace().
   bool HasRoom(size_t bytes) const;
+
+  // Whether the writer is waiting for disk space. Append still takes records.
+  bool IsOutOfSpace() const;
+
+  // While `full`, the log uses as little space as it can: it keeps no spare
+  // segments, and it ends the current segment early so that Release can delete
+  // it. Blocks until the spares are deleted.
+  void SetDiskFull(bool full);
 
   // Records of `shard` from lsn `from` on: at least one when there is one, and
   // no more than `bytes_max` (itself at most kLogReadBytesMax) if that is more
@@ -170,6 +185,9 @@ class Log {
 
   // Returns when everything appended before is on disk and the listener has
   // been told. After Start.
+  //
+  // Errors: RESOURCE_EXHAUSTED  the writer is waiting for space; try later
+  //         the failure         once the log has failed
   absl::Status SyncAppended();
 
   // Records of `shard` up to `lsn` are needed no more. The oldest segments are
@@ -214,6 +232,8 @@ class Log {
   std::optional<SegmentName> Unneeded() const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool FitsBuffer(size_t bytes) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  bool SegmentIsFull() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void AdvanceToNextSegment() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   LogBatch& BatchToFill() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool OnCopied(LogBatch& batch) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void WaitWritten(ShardId shard, Lsn lsn) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
@@ -221,10 +241,16 @@ class Log {
   // The writer thread.
   void RunWriter();
   bool WriteIsDue() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  std::unique_ptr<LogBatch> NextBatch() ABSL_LOCKS_EXCLUDED(mu_);
+  bool EarlyRollIsDue() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  enum class WriterJob { kWrite, kRollEarly, kEnd };
+  WriterJob NextWriterJob() ABSL_LOCKS_EXCLUDED(mu_);
+  std::unique_ptr<LogBatch> TakeBatch() ABSL_LOCKS_EXCLUDED(mu_);
   absl::Status WriteBatch(LogBatch& batch);
   absl::Status WriteLast();
   absl::Status Roll();
+  absl::Status TryOpenSegment();
+  absl::Status RetryWhileDiskFull(absl::FunctionRef<absl::Status()> write);
+  bool WaitForSpace(const absl::Status& cause) ABSL_LOCKS_EXCLUDED(mu_);
   absl::Status SyncWritten() ABSL_LOCKS_EXCLUDED(mu_);
   void Report(const LogBatch& batch) ABSL_LOCKS_EXCLUDED(mu_, tell_mu_);
   void Fail(const absl::Status& status);
@@ -240,6 +266,10 @@ class Log {
   std::optional<SegmentName> NextToCut() ABSL_LOCKS_EXCLUDED(mu_);
   std::optional<size_t> WantedSpare() const ABSL_LOCKS_EXCLUDED(mu_);
   void EndCutter();
+
+  // Any thread.
+  bool KeepsSpares() const ABSL_LOCKS_EXCLUDED(mu_);
+  void DeleteSpares() ABSL_LOCKS_EXCLUDED(mu_, spares_mu_);
 
   // The writer and the syncer.
   uint64_t BatchesAppended() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
@@ -269,7 +299,11 @@ class Log {
   LastLsns unsynced_ ABSL_GUARDED_BY(tell_mu_);  // written since the last sync
   LastLsns syncing_ ABSL_GUARDED_BY(tell_mu_);   // what a sync now is of
 
+  // Held while a spare becomes a segment or is deleted.
+  Mutex spares_mu_ ABSL_ACQUIRED_BEFORE(mu_);
+
   mutable Mutex mu_;
+  CondVar retry_;        // for the writer on a full disk: a stop
   CondVar work_;         // for the writer: a batch, a stop, a failed sync
   CondVar syncer_work_;  // for the syncer: a sync, the end
   CondVar cutter_work_;  // for the cutter: a release, the end
@@ -296,6 +330,9 @@ class Log {
   uint64_t batches_synced_ ABSL_GUARDED_BY(mu_) = 0;
   // Likewise, the last one written with a restart mark; 0: it is synced.
   uint64_t restarted_ ABSL_GUARDED_BY(mu_) = 0;
+  bool disk_full_ ABSL_GUARDED_BY(mu_) = false;  // see SetDiskFull
+  // The error of the write that the writer is retrying; otherwise OK.
+  absl::Status out_of_space_ ABSL_GUARDED_BY(mu_);
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   bool syncer_ends_ ABSL_GUARDED_BY(mu_) = false;
   bool cutter_ends_ ABSL_GUARDED_BY(mu_) = false;

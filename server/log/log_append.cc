@@ -13,6 +13,10 @@ namespace {
 // lock; larger ones are made without it.
 constexpr size_t kCopyLockedBytesMax = 16 << 10;
 
+// The segment size on a full disk, where a record's space must come back soon
+// after its release.
+constexpr size_t kFullDiskSegmentBytes = size_t{1} << 20;
+
 }  // namespace
 
 // A shard new to this log starts anywhere; others go on where they are.
@@ -38,15 +42,22 @@ absl::Status Log::CheckChain(const RecordHeader& header) {
       " with checksum ", chain.crc));
 }
 
+bool Log::SegmentIsFull() const {
+  return file_end_ >= options_.segment_bytes ||
+         (disk_full_ && file_end_ >= kFullDiskSegmentBytes);
+}
+
+void Log::AdvanceToNextSegment() {
+  file_begin_ += file_end_;
+  file_end_ = sizeof(SegmentHeader);
+}
+
 LogBatch& Log::BatchToFill() {
   if (batch_ == nullptr) {
     // Decided here and not by the writer: the batch has to lie in memory as it
     // will in its segment.
-    const bool rolls = file_end_ >= options_.segment_bytes;
-    if (rolls) {
-      file_begin_ += file_end_;
-      file_end_ = sizeof(SegmentHeader);
-    }
+    const bool rolls = SegmentIsFull();
+    if (rolls) AdvanceToNextSegment();
     LogBuffer* buffer = writing_is_kept_ ? buffer_.get() : nullptr;
     batch_ = std::make_unique<LogBatch>(pool_, buffer, BatchesAppended() + 1,
                                         file_begin_ + file_end_, file_end_);
@@ -117,7 +128,10 @@ absl::Status Log::SyncAppended() {
   MutexLock lock(mu_);
   const uint64_t batches = BatchesAppended();
   WantSynced(batches);
-  while (batches_synced_ < batches && failure_.ok()) synced_.Wait(mu_);
+  while (batches_synced_ < batches && failure_.ok()) {
+    PARAMO_RETURN_IF_ERROR(out_of_space_);
+    synced_.Wait(mu_);
+  }
   return failure_;
 }
 
@@ -132,8 +146,13 @@ bool Log::FitsBuffer(size_t bytes) const {
 bool Log::HasRoom(size_t bytes) const {
   MutexLock lock(mu_);
   const uint64_t on_disk = stats_.position - index_.first_position();
-  return FitsBuffer(bytes + sizeof(RecordHeader)) &&
+  return out_of_space_.ok() && FitsBuffer(bytes + sizeof(RecordHeader)) &&
          (on_disk <= options_.bytes_max || options_.keep_all);
+}
+
+bool Log::IsOutOfSpace() const {
+  MutexLock lock(mu_);
+  return !out_of_space_.ok();
 }
 
 // What recovery found bad stays while a shard is damaged by it: without it the

@@ -24,8 +24,8 @@ void Log::RunCutter() {
     // Durable before the next one goes, so that a crash leaves no gap.
     if (removed.ok()) removed = disk_.SyncDirectory(options_.path);
     std::shared_ptr<LogFile> file;  // outlives the lock
-    MutexLock lock(mu_);
     if (removed.ok()) {
+      MutexLock lock(mu_);
       file = index_.DropOldest();
       if (spare) spares_[*spare] = std::move(file);
       // Who lets go of a file last waits until the disk has freed it. That is
@@ -34,15 +34,54 @@ void Log::RunCutter() {
         synced_.WaitFor(mu_, kLookAgain);
       }
     } else {
+      MutexLock lock(mu_);
       cut_wanted_ = false;  // tried again after the next release
       LogWarning("an old segment of the log stays: %s", ToString(removed));
     }
+    // The disk may have filled up since WantedSpare.
+    if (spare && !KeepsSpares()) DeleteSpares();
+  }
+}
+
+void Log::SetDiskFull(bool full) {
+  {
+    MutexLock lock(mu_);
+    disk_full_ = full;
+    work_.NotifyOne();
+  }
+  if (full) DeleteSpares();
+}
+
+bool Log::KeepsSpares() const {
+  MutexLock lock(mu_);
+  return !disk_full_ && out_of_space_.ok();
+}
+
+// A slot is emptied after its file is removed, because the cutter may rename a
+// segment to the name of any empty slot.
+void Log::DeleteSpares() {
+  // Closing the files frees their space, which is slow: after the locks.
+  std::array<std::shared_ptr<LogFile>, kLogSpares> files;
+  MutexLock deleting(spares_mu_);
+  for (size_t i = 0; i < kLogSpares; ++i) {
+    {
+      MutexLock lock(mu_);
+      if (spares_[i] == nullptr) continue;
+    }
+    // A failed roll may have used up the file.
+    const absl::Status removed = disk_.Remove(options_.path, SpareName(i));
+    if (!removed.ok() && !absl::IsNotFound(removed)) {
+      LogWarning("cannot delete a spare log segment: %s", ToString(removed));
+    }
+    MutexLock lock(mu_);
+    files[i] = std::move(spares_[i]);
   }
 }
 
 // Where a segment ends that is written over another one, only the buffer tells
 // after a kill.
 std::optional<size_t> Log::WantedSpare() const {
+  if (!KeepsSpares()) return std::nullopt;
   MutexLock lock(mu_);
   const auto free = std::find(spares_.begin(), spares_.end(), nullptr);
   if (buffer_ == nullptr || free == spares_.end()) return std::nullopt;

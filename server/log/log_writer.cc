@@ -15,6 +15,8 @@ namespace {
 // is served by it, the writer included.
 constexpr uint64_t kSyncBytes = uint64_t{16} << 20;
 
+constexpr absl::Duration kFullDiskRetry = absl::Milliseconds(50);
+
 }  // namespace
 
 void Log::Start(LogListener& listener) {
@@ -36,6 +38,7 @@ absl::Status Log::Stop() {
   {
     MutexLock lock(mu_);
     stopping_ = true;
+    retry_.NotifyOne();
     work_.NotifyOne();
   }
   if (writer_.joinable()) writer_.join();
@@ -53,11 +56,16 @@ Log::~Log() {
 void Log::RunWriter() {
   absl::Status status;
   while (status.ok()) {
-    const std::unique_ptr<LogBatch> batch = NextBatch();
-    if (batch == nullptr) break;
-    status = WriteBatch(*batch);
+    const WriterJob job = NextWriterJob();
+    if (job == WriterJob::kEnd) break;
+    status = job == WriterJob::kWrite ? WriteBatch(*TakeBatch()) : Roll();
   }
   if (status.ok()) status = WriteLast();
+  // Stopped on a full disk: the batches that did fit are still made durable.
+  if (IsDiskFull(status)) {
+    const absl::Status synced = SyncWritten();
+    if (!synced.ok()) status = synced;
+  }
   if (!status.ok()) Fail(status);
 }
 
@@ -67,19 +75,35 @@ bool Log::WriteIsDue() const {
           batch_->bytes() >= kLogWriteBytes);
 }
 
-// The next batch, with all its copies made; null when everything is written
-// and the log is stopping, or when a sync has failed.
-std::unique_ptr<LogBatch> Log::NextBatch() {
+// A segment normally ends when the next batch begins. On a full disk there may
+// be no next batch, and the newest segment is never deleted.
+bool Log::EarlyRollIsDue() const {
+  return disk_full_ && batch_ == nullptr && SegmentIsFull();
+}
+
+// kEnd when everything is written and the log is stopping, or when a sync has
+// failed.
+Log::WriterJob Log::NextWriterJob() {
   constexpr absl::Duration kDelay = absl::Milliseconds(kLogWriteDelayMs);
   MutexLock lock(mu_);
   while (!WriteIsDue() && !stopping_ && sync_failure_.ok()) {
+    if (EarlyRollIsDue()) {
+      AdvanceToNextSegment();
+      return WriterJob::kRollEarly;
+    }
     if (batch_ == nullptr) {
       work_.Wait(mu_);
     } else if (!work_.WaitFor(mu_, kDelay)) {
       break;
     }
   }
-  if (batch_ == nullptr || !sync_failure_.ok()) return nullptr;
+  return batch_ != nullptr && sync_failure_.ok() ? WriterJob::kWrite
+                                                 : WriterJob::kEnd;
+}
+
+// The batch under construction, with all its copies made.
+std::unique_ptr<LogBatch> Log::TakeBatch() {
+  MutexLock lock(mu_);
   std::unique_ptr<LogBatch> batch = std::move(batch_);
   writing_bytes_ = batch->bytes();
   writing_is_kept_ = batch->is_kept();
@@ -107,7 +131,9 @@ absl::Status Log::WriteBatch(LogBatch& batch) {
   header.segment_crc = segment_.header_crc;
   header.records_crc = batch.records_crc();
   Seal(header);
-  PARAMO_RETURN_IF_ERROR(segment_.file->Append(batch.Finish(header)));
+  const absl::Span<const iovec> pieces = batch.Finish(header);
+  PARAMO_RETURN_IF_ERROR(
+      RetryWhileDiskFull([&] { return segment_.file->Append(pieces); }));
   position_ += batch.bytes();
   if (buffer_ != nullptr) buffer_->SetWritten(position_);
   batch.OnWritten();
@@ -179,7 +205,63 @@ absl::Status Log::SyncWritten() {
 // takes everything before the last segment as promised.
 absl::Status Log::Roll() {
   PARAMO_RETURN_IF_ERROR(SyncWritten());
-  return OpenSegment();
+  PARAMO_RETURN_IF_ERROR(
+      RetryWhileDiskFull([this] { return TryOpenSegment(); }));
+  // On a full disk, a segment that was released while it was the newest cannot
+  // wait for the next Release.
+  MutexLock lock(mu_);
+  if (disk_full_ && !options_.keep_all) {
+    cut_wanted_ = true;
+    cutter_work_.NotifyOne();
+  }
+  return absl::OkStatus();
+}
+
+// On a full disk, leaves no unfinished segment behind.
+absl::Status Log::TryOpenSegment() {
+  MutexLock reusing(spares_mu_);
+  const SegmentName name = {segment_.number + 1, position_};
+  absl::Status opened = OpenSegment();
+  if (!IsDiskFull(opened)) return opened;
+  const absl::Status removed = disk_.Remove(
+      options_.path, absl::StrCat(name.Format(), kUnfinishedSuffix));
+  return removed.ok() || absl::IsNotFound(removed) ? opened : removed;
+}
+
+// Returns the last result of `write`, which is IsDiskFull only if the log is
+// stopping or a sync has failed.
+absl::Status Log::RetryWhileDiskFull(absl::FunctionRef<absl::Status()> write) {
+  absl::Status status = write();
+  if (!IsDiskFull(status)) return status;
+  do {
+    DeleteSpares();
+    status = write();
+  } while (IsDiskFull(status) && WaitForSpace(status));
+  const bool waited = IsOutOfSpace();
+  if (waited && status.ok()) LogInfo("the log has disk space again");
+  MutexLock lock(mu_);
+  // Otherwise Fail follows, and until then there is no room.
+  if (status.ok()) out_of_space_ = absl::OkStatus();
+  return status;
+}
+
+// Waits for the next attempt. Returns false if there is to be none.
+bool Log::WaitForSpace(const absl::Status& cause) {
+  if (!IsOutOfSpace()) {
+    LogWarning("the log is waiting for disk space: %s", cause.message());
+  }
+  {
+    MutexLock lock(mu_);
+    if (stopping_ || !sync_failure_.ok()) return false;
+    out_of_space_ = absl::ResourceExhaustedError(
+        absl::StrCat("the log is waiting for disk space: ", cause.message()));
+    synced_.NotifyAll();
+    written_.NotifyAll();
+  }
+  if (options_.on_out_of_space) options_.on_out_of_space();
+  MutexLock lock(mu_);
+  if (!stopping_) retry_.WaitFor(mu_, kFullDiskRetry);
+  return true;
 }
 
 // An orderly stop leaves a batch that says that all before it was synced.

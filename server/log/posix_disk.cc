@@ -11,6 +11,7 @@
 #include <fstream>
 #include <system_error>
 
+#include "absl/strings/cord.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -32,12 +33,23 @@ constexpr uint64_t kWriteBackBytes = uint64_t{1} << 20;
 // one.
 constexpr size_t kDirectBytesMin = size_t{64} << 10;
 
+// The payload that tells a full disk from other RESOURCE_EXHAUSTED errors, such
+// as too many open files.
+constexpr absl::string_view kDiskFullUrl = "paramo/disk-full";
+
 std::string Join(const std::string& dir, const std::string& name) {
   return absl::StrCat(dir, "/", name);
 }
 
 absl::Status Failed(absl::string_view doing, const std::string& path) {
   return ErrnoStatus(errno, absl::StrCat(doing, " ", path));
+}
+
+// For operations that can be repeated when the disk has space again.
+absl::Status WriteFailed(absl::string_view doing, const std::string& path) {
+  const bool full = errno == ENOSPC || errno == EDQUOT;
+  const absl::Status status = Failed(doing, path);
+  return full ? DiskFullError(status.message()) : status;
 }
 
 // Takes the first `bytes` off the pieces.
@@ -83,12 +95,13 @@ class PosixLogFile final : public LogFile {
   // behind them share their pages with other batches.
   absl::Status Append(absl::Span<const iovec> pieces) override {
     std::vector<iovec> rest(pieces.begin(), pieces.end());
+    if (size_ > appended_) TakeFront(rest, size_ - appended_);
     size_t bytes = 0;
-    for (const iovec& piece : pieces) bytes += piece.iov_len;
+    for (const iovec& piece : rest) bytes += piece.iov_len;
     const size_t before =
         (kLogPageBytes - size_ % kLogPageBytes) % kLogPageBytes;
     if (direct_ >= 0 && bytes >= before + kDirectBytesMin &&
-        FitPages(pieces, size_)) {
+        FitPages(rest, size_)) {
       const size_t whole = (bytes - before) / kLogPageBytes * kLogPageBytes;
       PARAMO_RETURN_IF_ERROR(Write(fd_, TakeFront(rest, before)));
       PARAMO_RETURN_IF_ERROR(Write(direct_, TakeFront(rest, whole)));
@@ -96,6 +109,7 @@ class PosixLogFile final : public LogFile {
     }
     PARAMO_RETURN_IF_ERROR(reused_ ? WritePages(std::move(rest))
                                    : Write(fd_, std::move(rest)));
+    appended_ = size_;
     BeginWriteBack();
     return absl::OkStatus();
   }
@@ -149,7 +163,7 @@ class PosixLogFile final : public LogFile {
       } else if (errno == EINVAL && fd != fd_) {
         fd = fd_;  // what is left does not fit the disk's own pages
       } else if (errno != EINTR) {
-        return Failed("appending to", path_);
+        return WriteFailed("appending to", path_);
       }
     }
     return absl::OkStatus();
@@ -167,7 +181,8 @@ class PosixLogFile final : public LogFile {
   const int direct_;
   const bool reused_;
   // The appending thread's.
-  uint64_t size_ = 0;    // of what was appended
+  uint64_t appended_ = 0;  // by the calls that succeeded
+  uint64_t size_ = 0;      // the same, plus what a failed call wrote
   uint64_t cached_ = 0;  // written through the cache since the last write-back
 };
 
@@ -264,7 +279,7 @@ class PosixLogDiskImpl final : public LogDisk {
     if (std::rename(Join(dir, from).c_str(), Join(dir, to).c_str()) == 0) {
       return absl::OkStatus();
     }
-    return Failed("renaming", Join(dir, from));
+    return WriteFailed("renaming", Join(dir, from));
   }
 
   absl::Status Remove(const std::string& dir,
@@ -285,7 +300,7 @@ class PosixLogDiskImpl final : public LogDisk {
   static absl::StatusOr<std::unique_ptr<LogFile>> OpenToWrite(
       const std::string& path, int how) {
     const int fd = open(path.c_str(), O_RDWR | O_CLOEXEC | how, 0644);
-    if (fd < 0) return Failed("opening", path);
+    if (fd < 0) return WriteFailed("opening", path);
     const int direct = open(path.c_str(), O_WRONLY | O_DIRECT | O_CLOEXEC);
     return std::make_unique<PosixLogFile>(path, fd, direct, how == 0);
   }
@@ -335,6 +350,16 @@ class PosixLogDiskImpl final : public LogDisk {
 };
 
 }  // namespace
+
+absl::Status DiskFullError(absl::string_view message) {
+  absl::Status status = absl::ResourceExhaustedError(message);
+  status.SetPayload(kDiskFullUrl, absl::Cord());
+  return status;
+}
+
+bool IsDiskFull(const absl::Status& status) {
+  return status.GetPayload(kDiskFullUrl).has_value();
+}
 
 LogDisk& PosixLogDisk() {
   static PosixLogDiskImpl disk;  // without state

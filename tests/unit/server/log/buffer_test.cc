@@ -325,8 +325,7 @@ TEST_F(LogBufferTest, WhatCouldNotBeWrittenWaitsForTheNextProcess) {
   ShardEnd shard(0);
   AppendAlone(*log, shard);
   disk_.set_capacity(disk_.Bytes(disk_.Names()[0]).size() + 100);
-  while (shard.Append(*log, 500).ok()) {
-  }
+  for (int i = 0; i < 5; ++i) ASSERT_TRUE(shard.Append(*log, 500).ok());
   EXPECT_GT(shard.kept, 1u);
   EXPECT_FALSE(log->Stop().ok());
   auto recovery = AfterKill();

@@ -43,8 +43,13 @@ class MemoryFile final : public LogFile {
       disk_.go_.NotifyAll();
       disk_.go_.Wait(disk_.mu_);
     }
-    if (IsMisplaced(pieces, end_)) ++disk_.misplaced_;
-    for (const iovec& piece : pieces) {
+    if (IsMisplaced(pieces, appended_)) ++disk_.misplaced_;
+    size_t written = end_ - appended_;  // by calls that failed
+    for (iovec piece : pieces) {
+      const size_t skipped = std::min(written, piece.iov_len);
+      written -= skipped;
+      piece = {static_cast<char*>(piece.iov_base) + skipped,
+               piece.iov_len - skipped};
       const size_t room = inode_->bytes.size() - end_ + disk_.capacity_ -
                           std::min(disk_.capacity_, disk_.Used());
       const size_t part = std::min(room, piece.iov_len);
@@ -53,10 +58,9 @@ class MemoryFile final : public LogFile {
       std::copy_n(static_cast<const char*>(piece.iov_base), part,
                   inode_->bytes.data() + end_);
       end_ += part;
-      if (part < piece.iov_len) {
-        return absl::ResourceExhaustedError("No space left on device");
-      }
+      if (part < piece.iov_len) return DiskFullError("No space left on device");
     }
+    appended_ = end_;
     return absl::OkStatus();
   }
 
@@ -88,7 +92,8 @@ class MemoryFile final : public LogFile {
  private:
   MemoryDisk& disk_;
   const std::shared_ptr<MemoryDisk::Inode> inode_;
-  size_t end_ = 0;  // of what was appended
+  size_t appended_ = 0;  // by the calls that succeeded
+  size_t end_ = 0;       // the same, plus what a failed call wrote
 };
 
 absl::Status MemoryDisk::MakeDirectory(const std::string&) {
@@ -168,6 +173,10 @@ absl::Status MemoryDisk::Rename(const std::string&, const std::string& from,
   if (!inode.ok()) return inode.status();
   if (fail_removes_ && absl::StartsWith(to, kSparePrefix)) {
     return absl::PermissionDeniedError(from);
+  }
+  if (renames_to_fail_ > 0 && SegmentName::Parse(to)) {
+    --renames_to_fail_;
+    return DiskFullError("No space left on device");
   }
   files_[to] = *inode;
   files_.erase(from);
@@ -266,6 +275,11 @@ void MemoryDisk::RefuseShared(bool refuse) {
 void MemoryDisk::set_capacity(size_t bytes) {
   MutexLock lock(mu_);
   capacity_ = bytes;
+}
+
+void MemoryDisk::FailSegmentRenames(int count) {
+  MutexLock lock(mu_);
+  renames_to_fail_ = count;
 }
 
 void MemoryDisk::FailSyncs() {

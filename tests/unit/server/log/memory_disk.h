@@ -55,6 +55,9 @@ class MemoryDisk final : public LogDisk {
   void EraseShared();
   void RefuseShared(bool refuse);  // MapShared fails
 
+  // The next `count` renames to a segment's name find the disk full.
+  void FailSegmentRenames(int count);
+
   void set_capacity(size_t bytes);  // of all files; appends beyond fail
   void FailSyncs();                 // from now on
   void FailRemoves(bool fail);      // and that a segment becomes a spare one
@@ -92,6 +95,7 @@ class MemoryDisk final : public LogDisk {
   std::shared_ptr<Shared> shared_ ABSL_GUARDED_BY(mu_);
   bool no_shared_ ABSL_GUARDED_BY(mu_) = false;
   size_t capacity_ ABSL_GUARDED_BY(mu_) = ~size_t{0};
+  int renames_to_fail_ ABSL_GUARDED_BY(mu_) = 0;
   bool fail_syncs_ ABSL_GUARDED_BY(mu_) = false;
   bool fail_removes_ ABSL_GUARDED_BY(mu_) = false;
   bool held_ ABSL_GUARDED_BY(mu_) = false;

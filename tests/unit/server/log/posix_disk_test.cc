@@ -1,6 +1,5 @@
-// The log on real files, and on a real disk that is full.
+// The log on real files.
 #include <fcntl.h>
-#include <sys/mount.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -41,11 +40,7 @@ class LogPosixTest : public LogTest {
     ASSERT_NE(mkdtemp(path.data()), nullptr);
     dir_ = path;
   }
-  void TearDown() override {
-    recovery_.reset();  // its maps hold the mount
-    if (mounted_) umount(dir_.c_str());
-    fs::remove_all(dir_);
-  }
+  void TearDown() override { fs::remove_all(dir_); }
   LogOptions RealOptions() {
     LogOptions options = Options(disk_);
     options.disk = nullptr;
@@ -55,7 +50,6 @@ class LogPosixTest : public LogTest {
   }
 
   std::string dir_;
-  bool mounted_ = false;
 };
 
 // A server that was killed may be started again with a smaller buffer.
@@ -119,39 +113,6 @@ TEST_F(LogPosixTest, AppendsRollsReleasesReadsAndRecovers) {
     ASSERT_TRUE(log->Stop().ok());
     EXPECT_EQ(log->Stats().segments, 1u);
   }
-}
-
-TEST_F(LogPosixTest, AFullDiskEndsTheStreamAndLosesNothingReported) {
-  if (geteuid() != 0) GTEST_SKIP() << "mounting a small tmpfs takes root";
-  if (mount("tmpfs", dir_.c_str(), "tmpfs", 0, "size=1m") != 0) {
-    GTEST_SKIP() << "cannot mount a tmpfs here: " << std::strerror(errno);
-  }
-  mounted_ = true;
-  ShardEnd shard(0);
-  Lsn synced = 0;
-  {
-    auto log = Start(RealOptions());
-    for (int i = 0; i < 50; ++i) {
-      AppendAlone(*log, shard, 10'000, Durability::kSynced);
-    }
-    while (shard.Append(*log, 10'000, Durability::kSynced).ok()) {
-      ASSERT_LT(shard.lsn, 10'000u) << "the disk does not fill";
-    }
-    ASSERT_TRUE(listener_->WaitFailed());
-    EXPECT_EQ(listener_->failures()[0].code(),
-              absl::StatusCode::kResourceExhausted);
-    EXPECT_FALSE(log->Stop().ok());
-    synced = listener_->synced(0);
-  }
-  EXPECT_GE(synced, 50u);
-  // Opening takes 128 bytes, which are not there: said, and nothing is lost.
-  EXPECT_EQ(Log::Open(RealOptions()).status().code(),
-            absl::StatusCode::kResourceExhausted);
-  ASSERT_EQ(mount("", dir_.c_str(), nullptr, MS_REMOUNT, "size=2m"), 0);
-  auto log = Start(RealOptions());
-  ASSERT_NE(log, nullptr);
-  EXPECT_TRUE(recovery_->corruptions().empty());
-  EXPECT_GE(recovery_->Shard(0).last_lsn, synced);
 }
 
 // Whole pages go past the kernel's cache when they lie in memory as they will
