@@ -1,5 +1,5 @@
 paramo_library(server/store
-  SOURCES data_dir.cc data_dir_file.cc disk_room.cc huge_writes.cc meta_store.cc replace_rows.cc rocks.cc
+  SOURCES data_dir.cc data_dir_file.cc disk_guard.cc disk_room.cc huge_writes.cc meta_store.cc replace_rows.cc rocks.cc
           round_file.cc row_fetch.cc row_spill.cc row_store.cc
           row_store_ingest.cc shard_flush.cc write_behind.cc
   DEPS paramo::common_base paramo::common_clock absl::status absl::statusor

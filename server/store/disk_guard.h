@@ -1,0 +1,113 @@
+// Decides when the data directory's disk counts as full, and holds a reserve of
+// space that lets the server keep working from then on.
+//
+//            free < low mark, or ReportOutOfSpace: release the reserve
+//   normal ------------------------------------------------------------> full
+//          <------------------------------------------------------------
+//            free >= reserve + high mark: take the reserve again
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <string>
+#include <thread>
+
+#include "absl/status/status.h"
+#include "absl/status/statusor.h"
+#include "common/base/mutex.h"
+
+namespace paramo {
+
+// Thresholds in bytes. They scale with the file system, up to a fixed size.
+struct DiskMarks {
+  static DiskMarks For(uint64_t total_bytes);
+
+  uint64_t reserve = 0;  // held while the disk is not full
+  uint64_t low = 0;      // room for the pushes in flight
+  uint64_t high = 0;
+  uint64_t control = 0;  // left by flushes for control records and promises
+};
+
+struct DiskGuardOptions {
+  std::string path;  // an existing directory
+  // Called after each change of full(), one call at a time: by Open if the disk
+  // is full already, and later by the guard's thread. May be null.
+  std::function<void(bool full)> on_change;
+};
+
+// Owned by the server. Its thread, "disk-guard", runs from Open until Stop. The
+// reserve is an unlinked file, so copies of the directory do not contain it and
+// it is freed when the process ends. Methods: any thread.
+class DiskGuard {
+ public:
+  // Succeeds on a full disk too. Errors: of opening the directory.
+  static absl::StatusOr<std::unique_ptr<DiskGuard>> Open(
+      DiskGuardOptions options);
+  ~DiskGuard();
+  DiskGuard(const DiskGuard&) = delete;
+  DiskGuard& operator=(const DiskGuard&) = delete;
+
+  // Ends the calls of on_change and releases the reserve, for the last writes
+  // of a shutdown. The other methods stay usable. Owner's thread only.
+  void Stop();
+
+  bool full() const { return full_.load(std::memory_order_relaxed); }
+
+  // While full(): RESOURCE_EXHAUSTED with the directory, the free space and the
+  // remedy.
+  absl::Status Check() const;
+
+  // As last measured, without the reserve.
+  uint64_t free_bytes() const {
+    return free_bytes_.load(std::memory_order_relaxed);
+  }
+
+  // Whether a flush or merge that writes `bytes` leaves the space that control
+  // records need. May be true while full(), since both free space in the end.
+  // Cost: one system call.
+  bool MayWrite(uint64_t bytes) const;
+
+  // A write has failed with ENOSPC or EDQUOT. The disk becomes full() shortly,
+  // and stays so for half a second after the last report. Does not block.
+  void ReportOutOfSpace();
+
+ private:
+  struct Space {
+    uint64_t free = 0;
+    DiskMarks marks;
+  };
+
+  DiskGuard(DiskGuardOptions options, int directory);
+  Space Measure() const;
+  Space Refresh();
+  void Run();
+  void Poll(bool reported);
+  void BecomeFull(const DiskMarks& marks);
+  void TryResume(const Space& space);
+  bool TryReserve(uint64_t bytes);
+  void ShrinkReserve(uint64_t bytes);
+
+  const DiskGuardOptions options_;
+  const int directory_;
+  std::thread thread_;
+
+  // Written by the thread. Relaxed: they order no other memory.
+  std::atomic<bool> full_ = false;
+  std::atomic<uint64_t> free_bytes_ = 0;
+  std::atomic<uint64_t> resume_bytes_ = 0;
+
+  // The thread's, and the owner's while there is none.
+  int reserve_ = -1;  // the file
+  uint64_t reserved_bytes_ = 0;
+  int polls_to_release_ = 0;  // until the rest of the reserve is released
+  int polls_to_resume_ = 0;   // until the guard may resume
+
+  Mutex mu_;
+  CondVar wake_;
+  bool reported_ ABSL_GUARDED_BY(mu_) = false;
+  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+};
+
+}  // namespace paramo
