@@ -223,12 +223,26 @@ void ReplicaIo::Run() {
   }
 }
 
+// Waits while the disk is full. Jobs wait too, because they must not overtake
+// the promises that came before them.
 void ReplicaIo::SavePromises(const std::map<ShardId, Promise>& promises) {
+  constexpr absl::Duration kFullDiskRetry = absl::Milliseconds(50);
   std::map<std::string, std::string> entries;
   for (const auto& [shard, promise] : promises) {
     entries[PromiseKey(shard)] = Encode(promise);
   }
   absl::Status saved = meta_.PutAll(entries);
+  if (absl::IsResourceExhausted(saved)) {
+    LogWarning("promises are waiting for disk space: %s", ToString(saved));
+  }
+  while (absl::IsResourceExhausted(saved)) {
+    {
+      MutexLock lock(mu_);
+      if (!stopping_) wake_.WaitFor(mu_, kFullDiskRetry);
+      if (stopping_) return;
+    }
+    saved = meta_.PutAll(entries);
+  }
   if (!saved.ok()) return on_failed_(Annotate(saved, "storing promises"));
   for (const auto& [shard, promise] : promises) {
     Shard* target = shards_[shard];
