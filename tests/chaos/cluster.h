@@ -19,7 +19,6 @@
 
 #include <cstdint>
 #include <memory>
-#include <optional>
 #include <string>
 #include <vector>
 
@@ -105,10 +104,8 @@ class ChaosCluster {
   ClusterShape Shape();
   // An interrupt leaves it ten seconds more. CANCELLED: it was not whole then.
   absl::Status WaitUntilWhole(absl::Duration timeout);
-  // FAILED_PRECONDITION with a log's tail when a process has ended, unless it
-  // is the one that may: that is started again, once.
+  // FAILED_PRECONDITION with a log's tail when a process has ended.
   absl::Status CheckAlive();
-  void MayEnd(std::optional<int> node) { may_end_ = node; }
   // Replicas that found themselves different from their primary: each compares
   // its checksum once a second and stops when they differ, and its server's log
   // says so. What differs in a run's last second may go unseen.
@@ -161,7 +158,6 @@ class ChaosCluster {
   std::vector<Node> coordinators_;
   size_t leader_ = 0;  // the one that led when last asked: asked first
   std::vector<Node> servers_;
-  std::optional<int> may_end_;
 };
 
 }  // namespace paramo::chaos

@@ -106,10 +106,7 @@ absl::Status ChaosCluster::NotWhole(absl::Duration timeout,
 absl::Status ChaosCluster::CheckAlive() {
   const int coordinators = static_cast<int>(coordinators_.size());
   for (int node = -coordinators; node < servers(); ++node) {
-    if (process(node).Running()) continue;
-    if (may_end_ != node) return cli::EndedError(process(node));
-    may_end_.reset();
-    PARAMO_RETURN_IF_ERROR(Restart(node));
+    if (!process(node).Running()) return cli::EndedError(process(node));
   }
   for (int i = 0; i < etcd_members(); ++i) {
     cli::Process& member = etcd_->process(i);

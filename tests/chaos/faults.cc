@@ -6,7 +6,6 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -194,9 +193,6 @@ std::string Fault::WhyNoEffect(Scene& scene) const {
 
 absl::Status Fault::Inject(Scene& scene) {
   if (node_ >= 0) before_ = scene.cluster.data_proxy(node_).counters();
-  // A server ends rather than go on without its disk.
-  scene.cluster.MayEnd(kind_ == FaultKind::kDiskFull ? std::optional(node_)
-                                                     : std::nullopt);
   switch (kind_) {
     case FaultKind::kCoordinatorKill: {
       PARAMO_ASSIGN_OR_RETURN(node_, scene.cluster.LeadingCoordinator());
