@@ -138,6 +138,13 @@ absl::Status Log::Recover() {
   const uint64_t written = names.empty() ? kNoEnd : EndOfNewest(names.back());
   for (size_t i = 0; i < names.size(); ++i) {
     const SegmentName* next = i + 1 < names.size() ? &names[i + 1] : nullptr;
+    if (options_.on_progress) {
+      // The end of the newest segment may be unknown until it is read.
+      const uint64_t end =
+          written != kNoEnd ? written : names.back().first_position;
+      options_.on_progress(names[i].first_position - names[0].first_position,
+                           end - names[0].first_position);
+    }
     PARAMO_RETURN_IF_ERROR(ReadSegment(names[i], next, written, builder));
   }
   if (written != kNoEnd) {
@@ -207,8 +214,7 @@ absl::Status Log::ReadSegment(const SegmentName& name, const SegmentName* next,
   PARAMO_ASSIGN_OR_RETURN(auto opened, disk_.Open(options_.path, file));
   // What a killed process wrote, the kernel has; the disk perhaps not.
   if (next == nullptr) PARAMO_RETURN_IF_ERROR(opened->Sync());
-  index_.AddSegment(name, std::move(opened));
-  builder.Keep(bytes);
+  builder.AddSegment(name, std::move(opened), bytes.bytes.size());
   if (next != nullptr || written != kNoEnd) {
     builder.AddPromised(name, *scan, next ? next->first_position : written);
     if (gap) {

@@ -1,19 +1,8 @@
 #include "server/log/recovery.h"
 
-#include <cstring>
-
 #include "absl/strings/str_cat.h"
 
 namespace paramo {
-
-LogRecord LogShardRecords::operator[](size_t i) const {
-  LogRecord record;
-  const uint8_t* bytes = records_[i];
-  std::memcpy(&record.header, bytes, sizeof(record.header));
-  record.payload = {bytes + sizeof(record.header),
-                    LoggedPayloadBytes(record.header)};
-  return record;
-}
 
 const LogShardRecords& LogRecovery::Shard(ShardId shard) const {
   const auto found = by_shard_.find(shard);

@@ -1,4 +1,4 @@
-// What a log held when it was opened, checked: the records to replay, and
+// A summary of the log as it was opened: where the records to replay are, and
 // which shards have lost some. Rule 4.1 of the protocol:
 //
 //   A bad byte is *corruption* when what lay there was promised: below the
@@ -21,24 +21,24 @@
 #include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "common/base/ids.h"
+#include "server/log/index.h"
 #include "server/log/record.h"
 
 namespace paramo {
 
-// Points into the log's memory: valid while its LogRecovery lives.
-struct LogRecord {
-  RecordHeader header;
-  absl::Span<const uint8_t> payload;
-};
-
 // The records of one shard that are to be replayed, in lsn order: dense, each
 // chained to the one before, without what a truncate or restart made void and
 // without the marks themselves. Those of a damaged shard end before the damage.
+// The records stay on disk; LogRecoveryReader reads them.
 class LogShardRecords {
  public:
-  size_t size() const { return records_.size(); }
-  bool empty() const { return records_.empty(); }
-  LogRecord operator[](size_t i) const;
+  size_t size() const { return size_; }
+  bool empty() const { return size_ == 0; }
+  // The records are [first_lsn(), end_lsn()).
+  Lsn first_lsn() const { return first_lsn_; }
+  Lsn end_lsn() const { return first_lsn_ + size_; }
+  // No record above this lsn has unlogged bytes.
+  Lsn last_unlogged() const { return last_unlogged_; }
 
   // Where the shard goes on: the next record is last_lsn + 1 and chains to
   // last_crc. Also set when all records are void or a restart came last.
@@ -53,10 +53,23 @@ class LogShardRecords {
 
  private:
   friend class LogRecoveryBuilder;
-  std::vector<const uint8_t*> records_;
+  friend class LogRecoveryReader;
+
+  // A place to start reading: a record and the position of its batch.
+  struct Seek {
+    Lsn lsn;
+    uint64_t batch;
+  };
+
+  Lsn first_lsn_ = 0;
+  size_t size_ = 0;
+  Lsn last_unlogged_ = 0;
+  std::vector<Seek> seeks_;  // the first record, then one per few MiB of log
+  std::vector<LogReadPlan::Void> voids_;
 };
 
-// Read-only once made; any thread, so that shards replay in parallel.
+// Read-only once made; any thread. Its size does not depend on the number of
+// records.
 class LogRecovery {
  public:
   // Shards with a record or a mark in the log, by shard id.
@@ -80,6 +93,14 @@ class LogRecovery {
 
  private:
   friend class LogRecoveryBuilder;
+  friend class LogRecoveryReader;
+
+  // The log owns the file, and may delete it once its records are released.
+  struct Segment {
+    SegmentName name;
+    std::weak_ptr<LogFile> file;
+  };
+
   absl::flat_hash_map<ShardId, LogShardRecords> by_shard_;
   const LogShardRecords none_{};
   std::vector<ShardId> shard_ids_;
@@ -90,7 +111,8 @@ class LogRecovery {
   uint64_t durable_ = 0;
   uint64_t bytes_ = 0;
   size_t records_ = 0;
-  std::vector<std::shared_ptr<const void>> memory_;  // the segments' bytes
+  std::vector<Segment> segments_;
+  std::vector<LogRange> bad_;
 };
 
 }  // namespace paramo

@@ -2,11 +2,16 @@
 
 #include <algorithm>
 #include <cstring>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "server/log/recovery_reader.h"
 
 namespace paramo {
 namespace {
+
+// A 16 GiB log of 64 shards has 4096 x 64 seek entries of 16 bytes, or 4 MiB.
+constexpr uint64_t kSeekBytes = uint64_t{4} << 20;
 
 RecordHeader HeaderAt(const uint8_t* bytes) {
   RecordHeader header;
@@ -33,9 +38,16 @@ const ScannedBad* FindTail(const SegmentScan& scan, uint64_t durable,
 
 }  // namespace
 
-void LogRecoveryBuilder::Keep(const LogFileBytes& bytes) {
-  recovery_->bytes_ += bytes.bytes.size();
-  recovery_->memory_.push_back(bytes.owner);
+void LogRecoveryBuilder::AddSegment(const SegmentName& name,
+                                    std::shared_ptr<LogFile> file,
+                                    uint64_t bytes) {
+  recovery_->bytes_ += bytes;
+  // The file before a gap may have stale bytes beyond this position.
+  for (LogRange& bad : recovery_->bad_) {
+    bad.end = std::min(bad.end, name.first_position);
+  }
+  recovery_->segments_.push_back({name, file});
+  index_.AddSegment(name, std::move(file));
 }
 
 void LogRecoveryBuilder::AddMissing(LogRange range, const char* what) {
@@ -94,6 +106,7 @@ void LogRecoveryBuilder::OnCorruption(LogRange range, const std::string& what) {
   recovery_->corruptions_.push_back(what);
   recovery_->last_corruption_ = what;
   ++corruptions_;
+  recovery_->bad_.push_back(range);
   index_.AddBad(range);
 }
 
@@ -107,7 +120,12 @@ void LogRecoveryBuilder::OnRecord(const ScannedRecord& record) {
   } else if (shard.damage.ok()) {
     const std::string broken = WhyBroken(header, shard, state);
     if (!broken.empty()) return Damage(shard, header.shard, broken);
-    shard.records_.push_back(record.bytes);
+    if (shard.size_++ == 0) shard.first_lsn_ = header.lsn;
+    if (header.unlogged > 0) shard.last_unlogged_ = header.lsn;
+    if (shard.seeks_.empty() ||
+        record.batch - shard.seeks_.back().batch >= kSeekBytes) {
+      shard.seeks_.push_back({header.lsn, record.batch});
+    }
     shard.last_lsn = header.lsn;
     shard.last_crc = header.crc32c;
     index_.AddRecord(header.shard, header.lsn, record.batch);
@@ -143,7 +161,10 @@ void LogRecoveryBuilder::OnMark(const ScannedRecord& record,
                                 const RecordHeader& header,
                                 LogShardRecords& shard, State& state) {
   if (header.kind == static_cast<uint16_t>(RecordKind::kRestart)) {
-    shard.records_.clear();
+    shard.size_ = 0;
+    shard.last_unlogged_ = 0;
+    shard.seeks_.clear();
+    shard.voids_.assign({{record.position, 0}});
     shard.damage = absl::OkStatus();
     index_.AddRestart(header.shard, header.lsn, record.position);
   } else if (!shard.damage.ok()) {
@@ -157,20 +178,34 @@ void LogRecoveryBuilder::OnMark(const ScannedRecord& record,
                     absl::StrCat("it was cut to lsn ", header.lsn,
                                  ", its last is ", shard.last_lsn));
     }
-    auto& records = shard.records_;
-    while (!records.empty() && HeaderAt(records.back()).lsn > header.lsn) {
-      records.pop_back();
+    shard.size_ = std::clamp(next.lsn, shard.first_lsn_, shard.end_lsn()) -
+                  shard.first_lsn_;
+    shard.last_unlogged_ = std::min(shard.last_unlogged_, header.lsn);
+    while (!shard.seeks_.empty() && shard.seeks_.back().lsn > header.lsn) {
+      shard.seeks_.pop_back();
     }
-    if (!records.empty() &&
-        HeaderAt(records.back()).crc32c != header.previous_crc) {
+    if (!shard.empty() && !ChainsToMark(record, header)) {
       return Damage(
           shard, header.shard,
           absl::StrCat("the cut to lsn ", header.lsn, " does not chain to it"));
     }
+    shard.voids_.push_back({record.position, header.lsn});
     index_.AddTruncate(header.shard, header.lsn, record.position);
   }
   shard.last_lsn = header.lsn;
   shard.last_crc = header.previous_crc;
+}
+
+// Whether the record that a truncate mark keeps as the last one has the crc
+// that the mark names. Marks are rare, so the record is read again.
+bool LogRecoveryBuilder::ChainsToMark(const ScannedRecord& mark,
+                                      const RecordHeader& header) {
+  const uint64_t position = std::exchange(recovery_->position_, mark.position);
+  LogRecoveryReader reader(*recovery_,
+                           {{header.shard, {header.lsn, header.lsn}}});
+  recovery_->position_ = position;
+  return reader.Next().value_or(false) &&
+         reader.header().crc32c == header.previous_crc;
 }
 
 void LogRecoveryBuilder::Damage(LogShardRecords& shard, ShardId id,

@@ -34,8 +34,9 @@ class LogRecoveryBuilder {
   // kernel runs still.
   void AddNewest(const SegmentName& name, const SegmentScan& scan,
                  bool same_boot);
-  // Keeps the bytes that the records point into.
-  void Keep(const LogFileBytes& bytes);
+  // Precedes AddPromised or AddNewest of a segment with `bytes` bytes.
+  void AddSegment(const SegmentName& name, std::shared_ptr<LogFile> file,
+                  uint64_t bytes);
 
   // The end of the stream so far.
   uint64_t position() const { return recovery_->position(); }
@@ -55,6 +56,7 @@ class LogRecoveryBuilder {
   void OnRecord(const ScannedRecord& record);
   void OnMark(const ScannedRecord& record, const RecordHeader& header,
               LogShardRecords& shard, State& state);
+  bool ChainsToMark(const ScannedRecord& mark, const RecordHeader& header);
   std::string WhyBroken(const RecordHeader& header,
                         const LogShardRecords& shard, const State& state) const;
   void Damage(LogShardRecords& shard, ShardId id, const std::string& how);

@@ -23,6 +23,16 @@ uint64_t LogStreamReader::SourceEnd() const {
              : plan_.end;
 }
 
+// The limit for reading ahead from `position`: a bad range may lie beyond the
+// end of a truncated file.
+uint64_t LogStreamReader::GoodEnd(uint64_t position) const {
+  uint64_t end = SourceEnd();
+  for (const LogRange& bad : plan_.bad) {
+    if (bad.begin > position) end = std::min(end, bad.begin);
+  }
+  return end;
+}
+
 absl::StatusOr<bool> LogStreamReader::Next() {
   while (true) {
     if (SkipBad()) continue;
@@ -92,7 +102,8 @@ absl::Status LogStreamReader::ReadBytes(uint64_t position, size_t size,
     // Behind a record as large as a window comes another such one: its header
     // is all that is looked at.
     const uint64_t wanted = header_.length < kWindowBytes ? kWindowBytes : size;
-    window_.resize(std::min(wanted, SourceEnd() - position));
+    window_.resize(std::max<uint64_t>(
+        size, std::min(wanted, GoodEnd(position) - position)));
     window_begin_ = position;
     const absl::Status read =
         source.file->Read(offset, window_.size(), window_.data());

@@ -25,12 +25,15 @@ class LogStreamReader {
 
   const RecordHeader& header() const { return header_; }
   uint64_t position() const { return record_; }
+  // Index of the plan's source that is being read. Earlier ones are not used.
+  size_t source() const { return source_; }
 
   // Of the record that Next() went to. DATA_LOSS when it does not check out.
   absl::StatusOr<Rope> ReadPayload();
 
  private:
   uint64_t SourceEnd() const;
+  uint64_t GoodEnd(uint64_t position) const;
   bool SkipBad();
   absl::Status EnterBatch();
   absl::Status ReadBytes(uint64_t position, size_t size, void* out);

@@ -31,14 +31,35 @@ void Replica::Restore(RestoredReplica restored) {
   led_term_ = options_.bugs.lead_again ? 0 : promised_.term;
   tail_.Reset(restored.applied);
   committed_ = applied_ = matched_ = restored.applied.lsn;
-  for (Record& record : restored.tail) {
+  replaying_ = restored.replays;
+  incomplete_ = restored.incomplete;
+  AddRestored(std::move(restored.tail));
+  if (restored.log_damaged) broken_log_ = restored.applied;
+}
+
+void Replica::Replay(std::vector<Record> records) {
+  PARAMO_CHECK(replaying_ && role_ == Role::kNone && !records.empty());
+  history_ = records.back().header.history;
+  AddRestored(std::move(records));
+  matched_ = last();
+  CommitTo(last());
+}
+
+void Replica::FinishReplay(std::vector<Record> tail) {
+  PARAMO_CHECK(replaying_ && role_ == Role::kNone);
+  replaying_ = false;
+  if (!tail.empty()) history_ = tail.back().header.history;
+  AddRestored(std::move(tail));
+}
+
+void Replica::AddRestored(std::vector<Record> records) {
+  for (Record& record : records) {
     uncommitted_bytes_ += record.bytes();
     incomplete_ = incomplete_ || !record.whole();
     // At which level it was appended is not known any more.
     tail_.Append(std::move(record), Durability::kSynced);
   }
   kept_ = written_ = synced_ = stored_ = last();
-  if (restored.log_damaged) broken_log_ = restored.applied;
 }
 
 void Replica::OnLogged(Lsn lsn, Durability level, absl::Duration /*now*/) {
@@ -106,6 +127,7 @@ void Replica::ApplyCommitted() {
   }
   applying_ = false;
   Trim();
+  if (replaying_ && applied_ == last()) listener_.OnReplayed();
 }
 
 // So that those behind a record that waits do not wait one after another.
@@ -189,6 +211,7 @@ bool Replica::IsLeftAlone() const {
 // report of the first ones would pass for one of those.
 void Replica::LeaveLog() {
   if (!IsLeftAlone() || installing_ || broken_log_) return;
+  if (replaying_) return;  // a mark would void records that were never read
   const bool comes_back = role_ != Role::kStopped;
   if (comes_back && (committed_ > applied_ || !quiet())) return;
   broken_log_ = applied_position();

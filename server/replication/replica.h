@@ -87,6 +87,8 @@ class ReplicaListener {
   // what only memory had. This replica does nothing any more: wipe the data,
   // then make a new one. Repeated.
   virtual void OnVoid() = 0;
+  // Every record given to Replica::Replay so far is applied.
+  virtual void OnReplayed() {}
   // The state may hold changes of records up to here that Apply has yet to
   // give, or never will when the log has lost them.
   virtual Lsn NewestChange() { return 0; }
@@ -124,6 +126,10 @@ struct RestoredReplica {
   std::vector<Record> tail;
   // What the log held behind them is lost: nothing can follow them there.
   bool log_damaged = false;
+  // The records follow through Replay and FinishReplay, and `tail` is empty.
+  bool replays = false;
+  // The state includes records whose payloads the log lacked (rule 3.11).
+  bool incomplete = false;
 };
 
 // Owned by the shard, used on its strand only. One history in its life, but
@@ -151,6 +157,13 @@ class Replica {
 
   // Once, before anything else; not at all for a shard that is new here.
   void Restore(RestoredReplica restored);
+  // After a Restore with `replays`: applies the next records of the log, which
+  // are known to be committed. OnReplayed follows, possibly before this
+  // returns, unless the replica stops.
+  void Replay(std::vector<Record> records);
+  // Ends the replay with the rest of the log, which may be uncommitted.
+  // Configure must not be called before this.
+  void FinishReplay(std::vector<Record> tail);
 
   // ---- The shard ------------------------------------------------------------
 
@@ -218,6 +231,8 @@ class Replica {
   size_t unapplied_bytes() const { return uncommitted_bytes_; }
   // They are not all in the log: it was damaged, or left.
   bool lacks_log() const { return broken_log_.has_value(); }
+  // Some restored records lack their payloads (rule 3.11).
+  bool incomplete() const { return incomplete_; }
   // As things are, nothing will be committed here: no configuration names this
   // replica, or it has stopped, or its primary has been silent for long.
   bool IsLeftAlone() const;
@@ -237,6 +252,7 @@ class Replica {
 
  private:
   // replica.cc
+  void AddRestored(std::vector<Record> records);
   void AdvanceStored();
   void CommitTo(Lsn lsn);
   void ApplyCommitted();
@@ -329,6 +345,7 @@ class Replica {
   Epoch led_term_ = 0;  // the last term in which this may have been primary
   bool leaving_ = false;
   bool incomplete_ = false;  // records were restored that are not whole
+  bool replaying_ = false;   // the log on disk continues after last()
 
   // The log. stored_: all up to here counts as held (durability reached).
   Tail tail_;

@@ -3,6 +3,7 @@ paramo_library(server/service
     memory_plan.cc peer_links.cc peer_service.cc plan.cc
     replica_io.cc replica_port.cc request.cc restart.cc row_fetcher.cc server.cc
     section_access.cc server_gauges.cc server_log.cc server_storage.cc shard_host.cc stored_rows.cc
+    commit_hints.cc log_replayer.cc replay_plan.cc startup_progress.cc startup_reporter.cc
   DEPS paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
   PRIVATE_DEPS paramo::common_config paramo::common_routing

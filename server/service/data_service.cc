@@ -81,6 +81,12 @@ DataService::Routing DataService::CurrentRouting() const {
   return routing_;
 }
 
+absl::Status DataService::StillStarting() const {
+  return absl::UnavailableError(startup_ != nullptr
+                                    ? startup_->Refusal()
+                                    : "the server is starting; try again");
+}
+
 size_t DataService::in_flight() const {
   return static_cast<size_t>(std::max<int64_t>(0, in_flight_.Value()));
 }
@@ -151,7 +157,7 @@ void DataService::AnswerHello(IncomingCall& call,
                      wire::kProtocolVersion, ": upgrade the older of the two"));
   } else if (me.cluster_id == 0) {
     reason = wire::Reason::kShuttingDown;
-    status = absl::UnavailableError("the server is starting; try again");
+    status = StillStarting();
   } else if ((request.hello->cluster_id != 0 &&
               request.hello->cluster_id != me.cluster_id) ||
              (request.hello->cluster_incarnation != 0 &&
@@ -203,9 +209,13 @@ absl::Status DataService::CheckRequest(const IncomingCall& call,
     return absl::DeadlineExceededError(
         "the deadline had passed on arrival; nothing was done");
   }
-  if (routing.view == nullptr) {
+  // A client whose shard has no primary asks for the progress with an empty
+  // request.
+  const bool asks = request.push.empty() && request.pull.empty();
+  if (routing.view == nullptr ||
+      (asks && startup_ != nullptr && !startup_->Text().empty())) {
     reason = wire::Reason::kShuttingDown;
-    return absl::UnavailableError("the server is starting; try again");
+    return StillStarting();
   }
   return absl::OkStatus();
 }

@@ -21,6 +21,7 @@
 #include "server/service/key_lists.h"
 #include "server/service/queue_age.h"
 #include "server/service/request.h"
+#include "server/service/startup_progress.h"
 #include "server/shard/cluster_view.h"
 #include "server/shard/counters.h"
 
@@ -54,6 +55,9 @@ class DataService {
   void SetIdentity(const ServerIdentity& identity);
   // Told with every Hello. Before the first request.
   void OfferShm(std::string directory, uint64_t token);
+  // Explains refusals until the first view. Before the first request;
+  // `startup` outlives the service.
+  void SetStartup(const StartupProgress& startup) { startup_ = &startup; }
   void SetView(std::shared_ptr<const ClusterView> view,
                std::vector<Shard*> shards);
   std::shared_ptr<const ClusterView> view() const;
@@ -90,10 +94,12 @@ class DataService {
   void RefuseAll(IncomingCall& call, uint64_t id, uint64_t version,
                  wire::Reason reason, const absl::Status& status);
   Routing CurrentRouting() const;
+  absl::Status StillStarting() const;
 
   // Fixed before the first request.
   std::string shm_directory_;
   uint64_t shm_token_ = 0;
+  const StartupProgress* startup_ = nullptr;
 
   // Fixed at construction.
   const Clock& clock_;

@@ -29,6 +29,7 @@
 #include "server/service/restart.h"
 #include "server/service/server_gauges.h"
 #include "server/service/server_storage.h"
+#include "server/service/startup_reporter.h"
 #include "server/service/stored_rows.h"
 #include "server/snapshot/snapshot_agent.h"
 
@@ -54,6 +55,8 @@ struct Server::Parts {
       : options(WithDerivedSizes(std::move(o))), on_fatal(std::move(fatal)) {}
 
   absl::Status ServeProbes();
+  void ReportStartup();
+  absl::Status CheckStarted();
   absl::Status CheckServing() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu);
   absl::Status CheckReady();
   void OfferShm();
@@ -98,6 +101,7 @@ struct Server::Parts {
   std::unique_ptr<AdminService> admin;
   std::unique_ptr<SnapshotAgent> snapshots;
   std::unique_ptr<MetricsHttp> metrics_http;
+  std::unique_ptr<StartupReporter> startup_reporter;
   std::unique_ptr<ShmLanes> shm;
   std::unique_ptr<DataServer> data_server;
   std::unique_ptr<CoordinatorLink> link;
@@ -109,7 +113,6 @@ struct Server::Parts {
   CondVar changed;
   // Set when the coordinator has taken this server; a peer may speak first.
   ServerIdentity identity ABSL_GUARDED_BY(mu);
-  bool started ABSL_GUARDED_BY(mu) = false;  // local data has been read
   bool ready ABSL_GUARDED_BY(mu) = false;
   bool caught_up ABSL_GUARDED_BY(mu) = false;
   bool stopping ABSL_GUARDED_BY(mu) = false;
@@ -130,13 +133,31 @@ absl::Status Server::Parts::ServeProbes() {
   };
   http.probes["/livez"] = absl::OkStatus;
   http.probes["/readyz"] = [this] { return CheckReady(); };
-  http.probes["/startupz"] = [this] {
-    MutexLock lock(mu);
-    return started ? absl::OkStatus()
-                   : absl::UnavailableError("reading the data directory");
-  };
+  http.probes["/startupz"] = [this] { return CheckStarted(); };
   PARAMO_ASSIGN_OR_RETURN(metrics_http, MetricsHttp::Start(std::move(http)));
   return absl::OkStatus();
+}
+
+void Server::Parts::ReportStartup() {
+  admin = std::make_unique<AdminService>(metrics, [this](const auto& read) {
+    storage.shards().ForEachShard(read);
+  });
+  DataServer::Options listening;
+  // No client can know a port that the kernel has yet to choose.
+  const absl::StatusOr<Address> bound = ParseAddress(options.listen);
+  if (bound.ok() && bound->port != 0) listening.listen = {options.listen};
+  listening.side = {admin->Service(), state_watch.Service()};
+  listening.connections.per_peer = options.connections_per_peer_max;
+  listening.receive_bytes_max = options.receive_bytes_max;
+  listening.tls = options.tls;
+  startup_reporter = std::make_unique<StartupReporter>(storage.progress(),
+                                                       std::move(listening));
+}
+
+// Fails during local work only, and so never depends on another process.
+absl::Status Server::Parts::CheckStarted() {
+  const std::string progress = storage.progress().Text();
+  return progress.empty() ? absl::OkStatus() : absl::UnavailableError(progress);
 }
 
 absl::Status Server::Parts::CheckServing() const {
@@ -147,6 +168,7 @@ absl::Status Server::Parts::CheckServing() const {
 
 // Once ready, it stays so: one failure must not make all servers unready.
 absl::Status Server::Parts::CheckReady() {
+  PARAMO_RETURN_IF_ERROR(CheckStarted());
   MutexLock lock(mu);  // keeps Stop from closing the storage
   PARAMO_RETURN_IF_ERROR(CheckServing());
   if (caught_up) return absl::OkStatus();
@@ -182,11 +204,9 @@ absl::Status Server::Parts::Listen() {
   helpers = std::make_unique<Helpers>(options.threads - 1);
   data_service = std::make_unique<DataService>(clock, held, replies, metrics,
                                                counters, helpers.get());
+  data_service->SetStartup(storage.progress());
   peer_service =
       std::make_unique<PeerService>(storage.shards(), links, metrics);
-  admin = std::make_unique<AdminService>(metrics, [this](const auto& read) {
-    storage.shards().ForEachShard(read);
-  });
   snapshots = std::make_unique<SnapshotAgent>(SnapshotAgent::Options{
       .data_dir = options.data_dir,
       .shards = [this] { return storage.shards().shards(); },
@@ -216,6 +236,7 @@ absl::Status Server::Parts::Listen() {
   listening.tcp_congestion = options.tcp_congestion;
   listening.metrics = &metrics;
   listening.tls = options.tls;
+  startup_reporter->StopListening();
   PARAMO_ASSIGN_OR_RETURN(data_server, DataServer::Start(std::move(listening)));
   PARAMO_ASSIGN_OR_RETURN(Address bound, ParseAddress(options.listen));
   bound.port = data_server->port();
@@ -229,8 +250,7 @@ absl::Status Server::Parts::Listen() {
   if (IsWildcard(page)) page.host = advertised.host;
   metrics_address = page.ToString();
   gauges = ExportServerGauges(metrics, options, storage, held, replies);
-  MutexLock lock(mu);
-  started = true;
+  storage.progress().Clear();
   return absl::OkStatus();
 }
 
@@ -361,6 +381,7 @@ absl::StatusOr<std::unique_ptr<Server>> Server::Start(
   auto server = std::unique_ptr<Server>(new Server(
       std::make_unique<Parts>(std::move(options), std::move(on_fatal))));
   absl::Status status = server->parts_->ServeProbes();
+  server->parts_->ReportStartup();
   if (status.ok()) status = server->parts_->storage.Open();
   if (status.ok()) status = server->parts_->Listen();
   if (status.ok()) status = server->parts_->Join();
@@ -411,6 +432,7 @@ absl::Status Server::Stop() {
     MutexLock lock(parts->mu);
     parts->stopping = true;
   }
+  parts->startup_reporter.reset();
   if (parts->data_server != nullptr) parts->data_server->SetServing(false);
   if (parts->link != nullptr) parts->link->Stop(/*leaving=*/true);
   if (parts->storage.is_open()) parts->storage.shards().StopServing();

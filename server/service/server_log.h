@@ -22,8 +22,8 @@ namespace paramo {
 
 class Shard;
 
-// Owned by the server: made with the log, started when the shards have
-// replayed it, stopped after the last append. Threads: any.
+// Owned by the server: made with the log, started when the shards are
+// loaded, stopped after the last append. Threads: any.
 class ServerLog final : public LogListener {
  public:
   // `on_failed` is called once, from any thread: nothing is logged any more.

@@ -55,6 +55,7 @@ absl::Status ServerStorage::Open() {
   auto opened = MetaStore::Open(options_.data_dir, fresh);
   PARAMO_RETURN_IF_ERROR(WithWayOut(opened.status(), data_dir_->path()));
   meta_ = *std::move(opened);
+  progress_.Set("loading rows");
   RowStoreOptions store;
   store.create = fresh;
   PARAMO_ASSIGN_OR_RETURN(
@@ -65,6 +66,7 @@ absl::Status ServerStorage::Open() {
   shards_ = std::make_unique<ShardHost>(
       *rows_, std::move(stored.shards), *meta_, context_.clock,
       context_.counters, context_.on_in_force);
+  shards_->ReportTo(progress_);
   WriteBehindOptions flush;
   flush.log_bytes_high = options_.flush_log_bytes;
   flush.log_bytes_hurry = kHurriedLogFactor * options_.flush_log_bytes;
@@ -79,7 +81,9 @@ absl::Status ServerStorage::Open() {
   flush.between_rounds = [this] { shards_->DropVanishedTables(); };
   write_behind_ = std::make_unique<WriteBehind>(*rows_, context_.clock, flush);
   // A new server has no identity to put into its log yet.
-  return fresh ? absl::OkStatus() : OpenLog();
+  if (fresh) return absl::OkStatus();
+  progress_.Set("checking the log");
+  return OpenLog();
 }
 
 // A server can do without either: evicted rows are read from the store then,
@@ -119,6 +123,9 @@ absl::Status ServerStorage::OpenLog() {
   // acknowledged only when it is kept or written, which slows the primary down.
   opening.kept_bytes = std::min(kLogKeptBytes, options_.log_buffer_bytes / 2);
   opening.released = shards_->StoredLsns();
+  opening.on_progress = [this](uint64_t checked, uint64_t total) {
+    progress_.Set("checking the log", checked, total);
+  };
   PARAMO_ASSIGN_OR_RETURN(std::unique_ptr<Log> opened, Log::Open(opening));
   log_ = std::make_unique<ServerLog>(std::move(opened), options_.threads,
                                      context_.on_fatal);

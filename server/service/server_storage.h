@@ -12,6 +12,7 @@
 #include "server/service/server.h"
 #include "server/service/server_log.h"
 #include "server/service/shard_host.h"
+#include "server/service/startup_progress.h"
 #include "server/store/data_dir.h"
 #include "server/store/row_spill.h"
 #include "server/store/write_behind.h"
@@ -43,6 +44,9 @@ class ServerStorage {
   // Stores every row, stops the peer links and marks the directory clean.
   absl::Status Close();
 
+  // How far Open and the replay of the log have come. Usable at any time.
+  StartupProgress& progress() { return progress_; }
+
   // The accessors below require this.
   bool is_open() const { return write_behind_ != nullptr; }
 
@@ -65,6 +69,7 @@ class ServerStorage {
 
   const Context context_;
   const ServerOptions& options_;
+  StartupProgress progress_;
   RowMemory row_memory_;
   std::unique_ptr<DataDir> data_dir_;
   std::unique_ptr<MetaStore> meta_;

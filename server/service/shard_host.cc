@@ -6,6 +6,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/base/together.h"
 #include "paramo/v1/cluster.pb.h"
@@ -25,20 +26,6 @@ constexpr absl::Duration kIdleAfter = absl::Milliseconds(500);
 
 constexpr absl::Duration kDropAgainAfter = absl::Seconds(10);
 
-// Of a record that was stored with the state (Shard::SaveTail).
-RecordHeader StoredHeader(const std::string& bytes) {
-  RecordHeader header;
-  bytes.copy(reinterpret_cast<char*>(&header), sizeof(header));
-  return header;
-}
-
-// Whether the store has the record, as memory had it.
-bool HasRecord(const v1::ShardState& state, const RecordHeader& header) {
-  const Lsn at = header.lsn - state.lsn() - 1;
-  return at < static_cast<Lsn>(state.tail_size()) &&
-         StoredHeader(state.tail(static_cast<int>(at))).crc32c == header.crc32c;
-}
-
 }  // namespace
 
 ShardHost::ShardHost(RowStore& rows, std::vector<StoredShard> stored,
@@ -54,6 +41,7 @@ ShardHost::ShardHost(RowStore& rows, std::vector<StoredShard> stored,
 }
 
 ShardHost::~ShardHost() {
+  StopBackgroundWork();
   {
     MutexLock lock(mu_);
     stopping_ = true;
@@ -132,7 +120,10 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
   ticked_lsns_.resize(shards.size());
   log_->Start(pointers);
   PARAMO_RETURN_IF_ERROR(MakeAnew(view));
-  io_->Start(std::move(pointers));
+  io_->Start(pointers);
+  replayer_->Start(shards.size(), AvailableCpus());
+  hint_writer_ = std::make_unique<CommitHintWriter>(
+      meta_, log_->log(), std::move(pointers), noted_);
   MutexLock lock(mu_);
   shards_ = std::move(shards);
   return absl::OkStatus();
@@ -189,8 +180,11 @@ absl::Status ShardHost::LoadAll(
   const absl::Duration begin = clock_.Now();
   stored_.resize(shards.size());
   std::unique_ptr<LogRecovery> recovery = log_->TakeRecovery();
+  PARAMO_ASSIGN_OR_RETURN(std::vector<Shard::Stored> logs,
+                          PrepareReplay(shards, *recovery));
   for (absl::Status& outcome : InParallel(shards.size(), [&](size_t i) {
-         return Load(*shards[i], std::move(stored_[i]), *recovery);
+         return Load(*shards[i], std::move(stored_[i]), *recovery,
+                     std::move(logs[i]));
        })) {
     PARAMO_RETURN_IF_ERROR(std::move(outcome));
   }
@@ -202,15 +196,55 @@ absl::Status ShardHost::LoadAll(
   return absl::OkStatus();
 }
 
+// Creates the replayer. Returns the fields of Shard::Stored that concern the
+// log's records, by shard.
+absl::StatusOr<std::vector<Shard::Stored>> ShardHost::PrepareReplay(
+    const std::vector<std::unique_ptr<Shard>>& shards,
+    const LogRecovery& recovery) {
+  std::set<ShardId> skipped = anew_;
+  skipped.insert(lost_.begin(), lost_.end());
+  const std::vector<const v1::ShardState*> states = StoredStates();
+  PARAMO_ASSIGN_OR_RETURN(const CommitHints hints, LoadCommitHints(meta_));
+  PARAMO_ASSIGN_OR_RETURN(CommitHints notes, LoadIncompleteNotes(meta_));
+  PARAMO_ASSIGN_OR_RETURN(const std::set<ShardId> incomplete,
+                          FindIncompleteShards(recovery, states));
+  PARAMO_ASSIGN_OR_RETURN(
+      std::vector<ShardReplayPlan> plans,
+      PlanReplay(recovery, states, hints, skipped, *progress_));
+  replayer_ = std::make_unique<LogReplayer>(
+      *progress_, [this](const absl::Status& why) { log_->OnLogFailed(why); });
+  std::vector<Shard::Stored> logs(shards.size());
+  CommitHints new_notes;
+  for (ShardId id = 0; id < shards.size(); ++id) {
+    ShardReplayPlan& plan = plans[id];
+    if (plan.streams() && incomplete.contains(id)) {
+      notes[id] = new_notes[id] = plan.committed;
+    }
+    if (notes.contains(id)) {
+      noted_.insert(id);
+      logs[id].incomplete =
+          !skipped.contains(id) && plan.stored_lsn <= notes[id].lsn;
+    }
+    if (plan.streams()) {
+      logs[id].replay = replayer_->Add(*shards[id], std::move(plan));
+    } else {
+      logs[id].log = std::move(plan.tail);
+    }
+  }
+  PARAMO_RETURN_IF_ERROR(SaveIncompleteNotes(meta_, new_notes));
+  replayer_->Open(recovery);
+  return logs;
+}
+
 absl::Status ShardHost::Load(Shard& shard, StoredShard read,
-                             const LogRecovery& recovery) const {
+                             const LogRecovery& recovery,
+                             Shard::Stored stored) const {
   const bool anew = anew_.contains(shard.id());
   const bool lost = lost_.contains(shard.id());
   if (anew || lost) read = {};
   const absl::Status damage =
       anew || lost ? absl::OkStatus() : recovery.DamageOf(shard.id());
   const LogShardRecords& records = recovery.Shard(shard.id());
-  Shard::Stored stored;
   stored.rows_lost = lost;
   stored.log_damaged = lost || !damage.ok();
   stored.state = read.state.get();
@@ -218,28 +252,6 @@ absl::Status ShardHost::Load(Shard& shard, StoredShard read,
   PARAMO_ASSIGN_OR_RETURN(stored.promise,
                           ReplicaIo::LoadPromise(meta_, shard.id()));
   const Lsn lsn = read.state ? read.state->lsn() : 0;
-  for (int i = 0; read.state && i < read.state->tail_size(); ++i) {
-    const std::string& bytes = read.state->tail(i);
-    stored.log.push_back(
-        {StoredHeader(bytes), Rope::FromString(bytes.substr(std::min(
-                                  bytes.size(), sizeof(RecordHeader))))});
-  }
-  // Copied: the recovery's memory goes when all shards are loaded.
-  for (size_t i = 0; !anew && !lost && i < records.size(); ++i) {
-    const LogRecord record = records[i];
-    if (record.header.lsn <= lsn) continue;
-    // What the log has is newer than what was stored, and may lack rows.
-    const size_t at = record.header.lsn - lsn - 1;
-    if (at < stored.log.size()) {
-      if (stored.log[at].header.crc32c == record.header.crc32c) continue;
-      stored.log.erase(stored.log.begin() + at, stored.log.end());
-    }
-    stored.log.push_back(
-        {record.header,
-         Rope::FromString(
-             std::string(reinterpret_cast<const char*>(record.payload.data()),
-                         record.payload.size()))});
-  }
   // A log that ends below what is stored cannot be appended to either.
   if (records.last_lsn < (stored.log.empty() ? lsn : stored.log.back().lsn())) {
     stored.log_damaged = true;
@@ -253,6 +265,13 @@ absl::Status ShardHost::Load(Shard& shard, StoredShard read,
         ToString(damage));
   }
   return Annotate(loaded, absl::StrCat("loading shard ", shard.id()));
+}
+
+std::vector<const v1::ShardState*> ShardHost::StoredStates() const {
+  std::vector<const v1::ShardState*> states;
+  states.reserve(stored_.size());
+  for (const StoredShard& shard : stored_) states.push_back(shard.state.get());
+  return states;
 }
 
 absl::flat_hash_map<ShardId, Lsn> ShardHost::StoredLsns() const {
@@ -287,19 +306,8 @@ bool ShardHost::LogHoldsEverything() const {
 }
 
 bool ShardHost::IsLoggedInFull(const LogRecovery& recovery) const {
-  for (const ShardId shard : recovery.shards()) {
-    const v1::ShardState* state =
-        shard < stored_.size() ? stored_[shard].state.get() : nullptr;
-    const Lsn lsn = state == nullptr ? 0 : state->lsn();
-    const LogShardRecords& records = recovery.Shard(shard);
-    for (size_t i = records.size(); i-- > 0;) {
-      const RecordHeader& header = records[i].header;
-      if (header.lsn <= lsn) break;
-      if (header.unlogged == 0) continue;
-      if (state == nullptr || !HasRecord(*state, header)) return false;
-    }
-  }
-  return true;
+  const auto incomplete = FindIncompleteShards(recovery, StoredStates());
+  return incomplete.ok() && incomplete->empty();
 }
 
 // ---- Tables that are no more
@@ -338,8 +346,8 @@ void ShardHost::DropVanishedTables() {
                           replica.config().fencing;
     // Nobody will tell it of the drop.
     if (!is_named || replica.role() == Role::kStopped) return;
-    // Its tables come with the copy that it waits for.
-    if (replica.role() == Role::kLearner) unused.clear();
+    // Its tables come with the copy that it waits for, or later in its log.
+    if (replica.role() == Role::kLearner || shard.replaying()) unused.clear();
     std::erase_if(unused,
                   [&](TableId id) { return shard.table(id) != nullptr; });
   });
@@ -379,7 +387,13 @@ uint64_t ShardHost::VersionInForce() const {
   return all.empty() ? 0 : version;
 }
 
+void ShardHost::StopBackgroundWork() {
+  if (replayer_ != nullptr) replayer_->Stop();
+  hint_writer_.reset();
+}
+
 void ShardHost::StopServing() {
+  StopBackgroundWork();
   ForEachShard([](Shard& shard) { shard.StopServing(); });
 }
 

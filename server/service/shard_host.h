@@ -16,8 +16,12 @@
 #include "absl/status/statusor.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
+#include "server/service/commit_hints.h"
+#include "server/service/log_replayer.h"
+#include "server/service/replay_plan.h"
 #include "server/service/replica_port.h"
 #include "server/service/server_log.h"
+#include "server/service/startup_progress.h"
 #include "server/service/stored_rows.h"
 #include "server/shard/cluster_view.h"
 #include "server/shard/counters.h"
@@ -51,6 +55,10 @@ class ShardHost {
     world_ = {&log.log(), &links, &io, &reports};
   }
 
+  // Reports the replay to `progress`, which outlives the host. Before the first
+  // Apply.
+  void ReportTo(StartupProgress& progress) { progress_ = &progress; }
+
   // Per shard, the last record that the store needs no more, as of the last
   // run. For opening the log.
   absl::flat_hash_map<ShardId, Lsn> StoredLsns() const;
@@ -62,7 +70,8 @@ class ShardHost {
   bool IsLoggedInFull(const LogRecovery& recovery) const;
 
   // Brings every shard to `view`; the first time it makes them, and loads
-  // those that this server holds. Returns when it is in force everywhere.
+  // those that this server holds. Returns when it is in force everywhere,
+  // except on shards that are still replaying a long log in the background.
   // Errors: DATA_LOSS and others of the store; the shards are then not usable
   absl::Status Apply(std::shared_ptr<const ClusterView> view,
                      const ReplicaId& self);
@@ -90,7 +99,8 @@ class ShardHost {
   // Called again and again, while nothing is being written to the store.
   void DropVanishedTables();
 
-  // From now on every shard refuses; what waits is answered.
+  // From now on every shard refuses; what waits is answered. Abandons a replay.
+  // Not concurrently with Apply.
   void StopServing();
 
  private:
@@ -98,19 +108,29 @@ class ShardHost {
   absl::Status FindVoid(const ClusterView& view, const ReplicaId& self);
   absl::Status MakeAnew(const ClusterView& view);
   absl::Status LoadAll(const std::vector<std::unique_ptr<Shard>>& shards);
-  absl::Status Load(Shard& shard, StoredShard read,
-                    const LogRecovery& recovery) const;
+  absl::StatusOr<std::vector<Shard::Stored>> PrepareReplay(
+      const std::vector<std::unique_ptr<Shard>>& shards,
+      const LogRecovery& recovery);
+  absl::Status Load(Shard& shard, StoredShard read, const LogRecovery& recovery,
+                    Shard::Stored stored) const;
+  std::vector<const v1::ShardState*> StoredStates() const;
   absl::Status NoteVanishedTables(const ClusterView& view);
   absl::Status ForgetTable(TableId table);
   void NotePeers(const v1::ClusterState& state);
+  void StopBackgroundWork();
   void Tick();
   void TickShard(Shard& shard, bool waiting);
 
   RowStore& rows_;
   std::vector<StoredShard> stored_;  // until the shards are made
   MetaStore& meta_;
-  std::set<ShardId> anew_;  // what the store and the log had of them is void
-  std::set<ShardId> lost_;  // likewise, and nobody else has it
+  std::set<ShardId> anew_;   // what the store and the log had of them is void
+  std::set<ShardId> lost_;   // likewise, and nobody else has it
+  std::set<ShardId> noted_;  // have an entry in LoadIncompleteNotes
+  StartupProgress unreported_;
+  StartupProgress* progress_ = &unreported_;
+  std::unique_ptr<LogReplayer> replayer_;  // outlives the shards
+  std::unique_ptr<CommitHintWriter> hint_writer_;
   ServerLog* log_ = nullptr;
   ReplicaIo* io_ = nullptr;
   RowSpill* spill_ = nullptr;  // or there is none

@@ -38,7 +38,8 @@ Shard::~Shard() = default;
 void Shard::RunTask(StrandTask* strand_task) {
   SectionTask* task = static_cast<SectionTask*>(strand_task);
   Shard* shard = task->shard;
-  if (shard->serving_ == Serving::kNothing && shard->IsNamedPrimary()) {
+  if (shard->serving_ == Serving::kNothing && shard->IsNamedPrimary() &&
+      !shard->replaying()) {
     shard->behind_.Add(LsnWaiters::kUntilServing, task);
   } else if (shard->applied_ < shard->proposed_) {
     shard->behind_.Add(shard->proposed_, task);
@@ -80,7 +81,7 @@ ShardReport Shard::Report() const {
   report.epoch = config().epoch;
   report.history = replica_->history();
   report.lsn = applied_;
-  report.last = replica_->last_position();
+  report.last = replaying() ? replay_->end : replica_->last_position();
   report.sessions = sessions_.size();
   for (const auto& [id, table] : tables_) {
     report.rows += table->rows();
@@ -120,6 +121,10 @@ Refusal Shard::Fence(const SectionTask& task) const {
   const wire::SectionHeader& header = task.header();
   if (stopping_) {
     return {absl::UnavailableError("the server is shutting down"),
+            wire::Reason::kShuttingDown};
+  }
+  if (replaying()) {
+    return {absl::UnavailableError(replay_->describe()),
             wire::Reason::kShuttingDown};
   }
   if (serving_ == Serving::kNothing) {

@@ -44,6 +44,7 @@
 #include "server/shard/section_task.h"
 #include "server/shard/session_table.h"
 #include "server/shard/shard_port.h"
+#include "server/shard/shard_replay.h"
 #include "server/shard/shard_tables.h"
 #include "server/shard/waiting.h"
 #include "server/store/row_spill.h"
@@ -134,9 +135,20 @@ class Shard final : public ReplicaListener, public FlushSource {
     std::vector<Record> log;   // chained; what is behind the state counts
     bool log_damaged = false;  // records are missing behind some of those
     bool rows_lost = false;    // none of the above can be had any more
+    bool incomplete = false;   // see RestoredReplica
+    // If set, `log` is empty and the records follow through Replay.
+    std::optional<ShardReplay> replay;
   };
   // Errors: DATA_LOSS  of another shard or format, or a gap in the log
   absl::Status Restore(Stored stored);
+  // Applies the next committed records, at least one. The shard refuses
+  // requests and adopts no configuration until FinishReplay. If the replica
+  // stops, replaying() becomes false and both methods do nothing.
+  // Errors: DATA_LOSS  the records do not continue the shard's last one
+  absl::Status Replay(std::vector<Record> records);
+  // Takes the rest of the log, which may be uncommitted, and the newest view.
+  void FinishReplay(std::vector<Record> tail);
+  bool replaying() const { return replay_.has_value(); }
 
   // Brings configuration, tables and members to `view`.
   void ApplyView(std::shared_ptr<const ClusterView> view);
@@ -239,6 +251,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool HasChecksum() override;
   void OnStopped(const absl::Status& status) override;
   void OnVoid() override;
+  void OnReplayed() override;
   Lsn NewestChange() override { return tables_.newest_stored(); }
 
  private:
@@ -361,6 +374,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   Serving serving_ = Serving::kNothing;
   bool stopping_ = false;  // the server is
   Bootstrap bootstrap_;
+  std::optional<ShardReplay> replay_;
   std::shared_ptr<const ClusterView> view_;
   std::unique_ptr<Replica> replica_;
   Ring<Waiting> waiting_;  // in lsn order

@@ -18,6 +18,7 @@ namespace paramo {
 
 void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
   view_ = std::move(view);
+  if (replaying()) return UpdateDirty();  // FinishReplay looks again
   // What is being deleted is nobody's base any more, not even if it is named.
   if (bootstrap_.wiping()) return;  // Wiped looks again
   const ShardConfig& next = view_->shards[options_.id].config;
@@ -112,6 +113,9 @@ void Shard::OnStopped(const absl::Status& status) {
       "shard %d has stopped on this server: %s; start the server again to "
       "have it made anew from another replica",
       options_.id, ToString(status));
+  if (const auto replay = std::exchange(replay_, std::nullopt)) {
+    replay->on_idle();
+  }
   // What is there is whole again after a restart.
   if (absl::IsFailedPrecondition(status)) return;
   options_.port->NoteStopped();

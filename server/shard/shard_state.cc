@@ -13,6 +13,15 @@ namespace {
 
 constexpr uint32_t kStateFormat = 2;
 
+absl::Status CheckContinues(const Record& record, Lsn lsn, uint32_t crc) {
+  if (record.lsn() == lsn + 1 && record.header.previous_crc == crc) {
+    return absl::OkStatus();
+  }
+  return absl::DataLossError(absl::StrCat(
+      "record ", record.lsn(), " of the log does not continue record ", lsn,
+      ": some of the log is missing"));
+}
+
 }  // namespace
 
 std::string Shard::SaveState() const {
@@ -81,11 +90,9 @@ absl::Status Shard::Restore(Stored stored) {
   uint32_t crc = applied_header_.crc32c;
   for (Record& record : stored.log) {
     if (record.lsn() <= applied_) continue;
-    if (record.lsn() != lsn + 1 || record.header.previous_crc != crc) {
+    if (absl::Status gap = CheckContinues(record, lsn, crc); !gap.ok()) {
       if (stored.log_damaged) break;
-      return absl::DataLossError(absl::StrCat(
-          "record ", record.lsn(), " of the log does not continue record ", lsn,
-          ": some of the log is missing"));
+      return gap;
     }
     lsn = record.lsn();
     crc = record.header.crc32c;
@@ -93,12 +100,36 @@ absl::Status Shard::Restore(Stored stored) {
     replica.tail.push_back(std::move(record));
   }
   replica.log_damaged = stored.log_damaged;
+  replica.incomplete = stored.incomplete;
+  replay_ = std::move(stored.replay);
+  replica.replays = replaying();
   if (stored.rows_lost) bootstrap_.LoseRows();
-  if (replica.history != 0 || replica.promise.epoch != 0) {
+  if (replica.history != 0 || replica.promise.epoch != 0 || replaying()) {
     replica_->Restore(std::move(replica));
   }
   UpdateDirty();
   return absl::OkStatus();
+}
+
+// Recovery has checked the chain within the log, but not its link to the state.
+absl::Status Shard::Replay(std::vector<Record> records) {
+  if (!replaying()) return absl::OkStatus();
+  const LogPosition& last = replica_->last_position();
+  PARAMO_RETURN_IF_ERROR(CheckContinues(records.front(), last.lsn, last.crc));
+  replica_->Replay(std::move(records));
+  UpdateDirty();
+  return absl::OkStatus();
+}
+
+void Shard::OnReplayed() {
+  if (replaying()) replay_->on_idle();
+}
+
+void Shard::FinishReplay(std::vector<Record> tail) {
+  if (!replaying()) return;
+  replay_.reset();
+  replica_->FinishReplay(std::move(tail));
+  if (view_ != nullptr) ApplyView(std::shared_ptr(view_));
 }
 
 // Replaces all replicated state. A null `saved` is the state of a new shard.

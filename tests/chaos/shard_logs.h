@@ -11,11 +11,18 @@
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
+#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/log/disk.h"
-#include "server/log/recovery.h"
+#include "server/log/record.h"
 
 namespace paramo::chaos {
+
+// Points into a mapped segment: valid while its ShardLogs lives.
+struct LogRecord {
+  RecordHeader header;
+  absl::Span<const uint8_t> payload;
+};
 
 // Holds the segments in memory (mapped). Threads: one.
 class ShardLogs {

@@ -56,10 +56,14 @@ class StorageCluster:
             f"--shards={self.shards}"])
         self._wait("coordinator")
         for name in self.servers:
-            self._start(name, [*self.wrapper, binary("paramo-server"),
-                               f"--coordinator={self.address}", *self.flags])
+            self.launch(name)
         for name in self.servers:
             self._wait(name)
+
+    def launch(self, name):
+        """Starts a server unless it is running, and does not wait for it."""
+        self._start(name, [*self.wrapper, binary("paramo-server"),
+                           f"--coordinator={self.address}", *self.flags])
 
     def stop(self):
         """Stops the coordinator first, so that no replica is dropped."""

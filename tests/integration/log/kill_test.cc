@@ -15,6 +15,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "server/log/log.h"
+#include "server/log/recovery_reader.h"
 
 namespace paramo {
 namespace {
@@ -139,11 +140,14 @@ class LogKillTest : public testing::Test {
       const LogShardRecords& records = recovery->Shard(shard);
       EXPECT_TRUE(records.damage.ok()) << records.damage;
       EXPECT_GE(records.last_lsn, reported_[shard]);
+      LogRecoveryReader reader(*recovery, {{shard, {}}});
       for (size_t i = 0; i < records.size(); ++i) {
-        const LogRecord record = records[i];
-        ASSERT_EQ(record.header.lsn, records.last_lsn - records.size() + i + 1);
-        const std::string found(record.payload.begin(), record.payload.end());
-        ASSERT_TRUE(found == PayloadOf(shard, record.header.lsn));
+        ASSERT_TRUE(reader.Next().value_or(false));
+        const absl::StatusOr<Record> record = reader.Read();
+        ASSERT_TRUE(record.ok()) << record.status();
+        ASSERT_EQ(record->lsn(), records.last_lsn - records.size() + i + 1);
+        ASSERT_TRUE(record->payload.Flatten() ==
+                    PayloadOf(shard, record->lsn()));
       }
     }
   }

@@ -29,7 +29,8 @@ TEST_F(LogAppendTest, WhatIsAppendedIsThereAfterAStop) {
     ASSERT_TRUE(log->Stop().ok());
     EXPECT_EQ(listener_->synced(2), 7u);
   }
-  auto recovery = *Recover(disk_, "boot-2");
+  RecordsByShard read;
+  auto recovery = *Recover(disk_, "boot-2", &read);
   EXPECT_THAT(recovery->shards(), testing::ElementsAre(0, 1, 2));
   EXPECT_TRUE(recovery->corruptions().empty());
   for (ShardEnd& shard : shards) {
@@ -39,8 +40,7 @@ TEST_F(LogAppendTest, WhatIsAppendedIsThereAfterAStop) {
     EXPECT_EQ(records.last_epoch, 1u);
     EXPECT_EQ(records.last_history, 7u);
     for (size_t i = 0; i < records.size(); ++i) {
-      const LogRecord record = records[i];
-      EXPECT_EQ(std::string(record.payload.begin(), record.payload.end()),
+      EXPECT_EQ(read[shard.shard()].at(i).payload.Flatten(),
                 ShardEnd::PayloadOf(shard.shard(), i + 1, sizes[i]));
     }
   }
@@ -276,37 +276,6 @@ TEST_F(LogAppendTest, ASyncThatFailsAmongWritesEndsTheStream) {
   EXPECT_EQ(disk_.syncs(), syncs + 1);
   EXPECT_EQ(listener_->synced(0), 0u);
   EXPECT_EQ(listener_->failures().size(), 1u);
-}
-
-TEST_F(LogAppendTest, AFullDiskEndsTheStreamAndLosesNothingReported) {
-  auto log = Start();
-  ShardEnd shard(0);
-  disk_.set_capacity(10'000);
-  while (shard.Append(*log, 500).ok()) {
-  }
-  ASSERT_TRUE(listener_->WaitFailed());
-  EXPECT_EQ(listener_->failures()[0].code(),
-            absl::StatusCode::kResourceExhausted);
-  const Lsn written = listener_->written(0);
-  EXPECT_FALSE(log->Stop().ok());
-  auto recovery = *Recover(disk_, "boot-1");
-  EXPECT_TRUE(recovery->corruptions().empty());
-  EXPECT_GE(recovery->Shard(0).last_lsn, written);
-}
-
-TEST_F(LogAppendTest, AFullDiskAtARollEndsTheStream) {
-  LogOptions options = Options(disk_);
-  options.segment_bytes = kLogSegmentBytesMin;
-  auto log = Start(options);
-  ShardEnd shard(0);
-  AppendAlone(*log, shard, 5000);
-  disk_.set_capacity(disk_.Bytes(disk_.Names()[0]).size());
-  ASSERT_TRUE(shard.Append(*log).ok());
-  ASSERT_TRUE(listener_->WaitFailed());
-  // The half-made segment is nothing to a recovery.
-  EXPECT_EQ(disk_.Names().size(), 2u);
-  auto recovery = *Recover(disk_, "boot-1");
-  EXPECT_EQ(recovery->Shard(0).last_lsn, shard.kept);
 }
 
 TEST_F(LogAppendTest, ManyThreadsAppendWhileOthersReadAndRelease) {

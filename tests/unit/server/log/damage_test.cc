@@ -34,17 +34,17 @@ class LogDamageTest : public LogTest {
                                            const std::string& boot) {
     MemoryDisk disk;
     disk.Put(name_, bytes);
-    auto recovery = Recover(disk, boot);
+    auto recovery = Recover(disk, boot, &read_);
     EXPECT_TRUE(recovery.ok()) << recovery.status();
     return recovery.ok() ? *std::move(recovery) : nullptr;
   }
 
   // Only whole records, each as it was appended, dense from the first.
-  static void ExpectPrefix(const LogShardRecords& records, ShardId shard) {
+  void ExpectPrefix(const LogShardRecords& records, ShardId shard) {
     for (size_t i = 0; i < records.size(); ++i) {
-      const LogRecord record = records[i];
+      const Record& record = read_[shard].at(i);
       EXPECT_EQ(record.header.lsn, i + 1);
-      EXPECT_EQ(std::string(record.payload.begin(), record.payload.end()),
+      EXPECT_EQ(record.payload.Flatten(),
                 ShardEnd::PayloadOf(shard, i + 1, 20));
     }
   }
@@ -54,6 +54,7 @@ class LogDamageTest : public LogTest {
   std::unique_ptr<Log> log_;
   std::string name_;
   std::string bytes_;
+  RecordsByShard read_;  // by the last RecoverFrom
   std::vector<uint64_t> ends_;  // of the batches
 };
 

@@ -56,14 +56,15 @@ TEST_F(LogFormatTest, TheWorkedExampleIsWhatIsWritten) {
 
 TEST_F(LogFormatTest, TheWorkedExampleIsRead) {
   disk_.Put("00000001-0000000000000000.log", HexDumpOf("docs/formats/log.md"));
-  auto recovery = *Recover(disk_, "boot-2");
+  RecordsByShard read;
+  auto recovery = *Recover(disk_, "boot-2", &read);
   EXPECT_TRUE(recovery->corruptions().empty());
   EXPECT_EQ(recovery->position(), 259u);
   ASSERT_EQ(recovery->Shard(5).size(), 1u);
-  const LogRecord record = recovery->Shard(5)[0];
+  const Record record = read[5].at(0);
   EXPECT_EQ(record.header.kind, static_cast<uint16_t>(RecordKind::kSkip));
   EXPECT_EQ(record.header.epoch, 2u);
-  EXPECT_THAT(record.payload, testing::ElementsAre(0x0a, 0x0b, 0x0c));
+  EXPECT_THAT(record.payload.Flatten(), testing::ElementsAre(0x0a, 0x0b, 0x0c));
 }
 
 TEST_F(LogFormatTest, ARecordOfALaterVersionIsRefused) {
@@ -113,13 +114,14 @@ TEST_F(LogFormatTest, UnloggedBytesAreLeftOut) {
   const std::string bytes = disk_.Bytes(name);
   EXPECT_LT(bytes.size(), 1000u);
 
-  auto recovery = *Recover(disk_, "boot-1");
+  RecordsByShard read;
+  auto recovery = *Recover(disk_, "boot-1", &read);
   ASSERT_EQ(recovery->Shard(5).size(), 2u);
-  const LogRecord cut = recovery->Shard(5)[0];
+  const Record cut = read[5].at(0);
   EXPECT_EQ(cut.header.length, 5000u);
-  EXPECT_EQ(std::string(cut.payload.begin(), cut.payload.end()),
+  EXPECT_EQ(cut.payload.Flatten(),
             ShardEnd::PayloadOf(5, 1, 5000).substr(0, 100));
-  EXPECT_EQ(recovery->Shard(5)[1].payload.size(), 40u);
+  EXPECT_EQ(read[5].at(1).payload.size(), 40u);
 
   const size_t record = sizeof(SegmentHeader) + sizeof(BatchHeader);
   for (size_t at = record; at < record + sizeof(RecordHeader) + 104; ++at) {

@@ -14,6 +14,7 @@
 #include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "server/log/log.h"
+#include "server/log/recovery_reader.h"
 #include "tests/unit/server/log/memory_disk.h"
 
 namespace paramo {
@@ -148,8 +149,8 @@ class ShardEnd {
 
 inline std::vector<Lsn> LsnsOf(const LogShardRecords& records) {
   std::vector<Lsn> lsns;
-  for (size_t i = 0; i < records.size(); ++i) {
-    lsns.push_back(records[i].header.lsn);
+  for (Lsn lsn = records.first_lsn(); lsn < records.end_lsn(); ++lsn) {
+    lsns.push_back(lsn);
   }
   return lsns;
 }
@@ -164,6 +165,27 @@ inline std::vector<Lsn> Range(Lsn first, Lsn last) {
   std::vector<Lsn> lsns;
   for (Lsn lsn = first; lsn <= last; ++lsn) lsns.push_back(lsn);
   return lsns;
+}
+
+using RecordsByShard = std::map<ShardId, std::vector<Record>>;
+
+// Reads every record of a log that is open, and expects those of the summary.
+inline RecordsByShard ReadRecovered(const LogRecovery& recovery) {
+  LogRecoveryReader::Ranges all;
+  for (const ShardId shard : recovery.shards()) all[shard] = {};
+  RecordsByShard records;
+  LogRecoveryReader reader(recovery, all);
+  absl::StatusOr<bool> more;
+  while ((more = reader.Next()).value_or(false)) {
+    absl::StatusOr<Record> record = reader.Read();
+    EXPECT_TRUE(record.ok()) << record.status();
+    if (record.ok()) records[record->header.shard].push_back(*record);
+  }
+  EXPECT_TRUE(more.ok()) << more.status();
+  for (const ShardId shard : recovery.shards()) {
+    EXPECT_EQ(LsnsOf(records[shard]), LsnsOf(recovery.Shard(shard)));
+  }
+  return records;
 }
 
 class LogTest : public testing::Test {
@@ -194,7 +216,8 @@ class LogTest : public testing::Test {
 
   // What a log on `disk` holds, without leaving a trace: on a copy.
   static absl::StatusOr<std::unique_ptr<LogRecovery>> Recover(
-      const MemoryDisk& disk, const std::string& boot) {
+      const MemoryDisk& disk, const std::string& boot,
+      RecordsByShard* records = nullptr) {
     MemoryDisk copy;
     for (const std::string& name : disk.Names()) {
       copy.Put(name, disk.Bytes(name));
@@ -202,7 +225,10 @@ class LogTest : public testing::Test {
     disk.CopySharedTo(copy);
     auto log = Log::Open(Options(copy, boot));
     if (!log.ok()) return log.status();
-    return (*log)->TakeRecovery();
+    std::unique_ptr<LogRecovery> recovery = (*log)->TakeRecovery();
+    RecordsByShard read = ReadRecovered(*recovery);
+    if (records != nullptr) *records = std::move(read);
+    return recovery;
   }
 
   // A record in a batch of its own.

@@ -123,8 +123,9 @@ TEST_F(LogReadTest, ATruncateVoidsTheTailForReadersAndRecovery) {
   const LogShardRecords& records = recovery_->Shard(0);
   EXPECT_TRUE(records.damage.ok()) << records.damage;
   ASSERT_EQ(LsnsOf(records), Range(1, 5));
-  EXPECT_EQ(records[3].payload.size(), 500u);
-  EXPECT_EQ(records[4].payload.size(), 600u);
+  const std::vector<Record> read = ReadRecovered(*recovery_)[0];
+  EXPECT_EQ(read.at(3).payload.size(), 500u);
+  EXPECT_EQ(read.at(4).payload.size(), 600u);
   EXPECT_EQ(records.last_crc, shard.crc);
   check_tail(*log);
   shard.Resume(*recovery_);
