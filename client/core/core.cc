@@ -327,6 +327,7 @@ void Core::Collect(Effects& effects) {
 void Core::Perform(Effects& effects) {
   for (const std::string& line : effects.log) options_.log(line);
   if (effects.refresh) view_->Refresh();
+  if (effects.ask_servers) AskStartingServers();
   for (Outgoing& out : effects.send) {
     Send(out);
     Step([&](absl::Duration, Effects& more) {

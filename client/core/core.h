@@ -25,6 +25,7 @@
 #include "client/core/control.h"
 #include "client/core/delivery.h"
 #include "client/core/sent_lists.h"
+#include "client/core/startup_notes.h"
 #include "client/core/view.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
@@ -125,6 +126,8 @@ class Core final : private Arrivals {
   void OnDone(uint64_t flight, absl::StatusOr<Rope> reply);
   void RunTimer();
 
+  absl::Status WaitForShards();
+  void AskStartingServers();
   Lanes& LanesTo(std::string_view address);
   std::unique_ptr<DataChannel> MakeChannel(
       const std::string& address, const char* lane, bool shm,
@@ -136,6 +139,7 @@ class Core final : private Arrivals {
   std::unique_ptr<Control> control_;
   std::unique_ptr<View> view_;
   std::thread timer_;
+  StartupNotes startup_notes_;
 
   Mutex mu_;
   CondVar timer_wake_;

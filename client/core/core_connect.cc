@@ -1,4 +1,5 @@
 // Core: connecting, connections, the default session, the end.
+#include <algorithm>
 #include <cstdio>
 #include <cstdlib>
 #include <string_view>
@@ -21,6 +22,17 @@ namespace paramo::client {
 namespace {
 
 constexpr int kThreadsMax = 64;
+
+// How often a client that waits to connect asks for the servers' progress, and
+// how long it waits for their answers.
+constexpr absl::Duration kConnectStep = absl::Milliseconds(300);
+constexpr absl::Duration kAskTimeout = absl::Seconds(2);
+
+Message EmptyRequest(uint64_t id, uint64_t cluster_id) {
+  wire::RequestWriter nothing(id, cluster_id, kDeadlineMaxMs);
+  nothing.Allocate();
+  return nothing.Take();
+}
 
 // The server's half of the first exchange on a connection.
 absl::Status CheckHello(const Rope& reply, uint64_t cluster_id,
@@ -117,8 +129,7 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
                                        std::move(view));
   core->view_->Start();
   core->timer_ = std::thread([self] { self->RunTimer(); });
-  const absl::Status ready =
-      core->view_->WaitComplete(absl::FromChrono(core->options_.timeout));
+  const absl::Status ready = core->WaitForShards();
   if (!ready.ok()) return FromAbsl(ready, "connect");
   return core;
 }
@@ -181,6 +192,39 @@ std::shared_ptr<Session> Core::OpenedSession() {
 
 // ---- Connections ------------------------------------------------------------
 
+// Waits until every shard has a server, for at most the connect timeout.
+absl::Status Core::WaitForShards() {
+  const absl::Duration until =
+      clock_.Now() + absl::FromChrono(options_.timeout);
+  while (true) {
+    const absl::Status ready =
+        view_->WaitComplete(std::min(kConnectStep, until - clock_.Now()));
+    if (!absl::IsUnavailable(ready)) return ready;
+    if (clock_.Now() >= until) {
+      return absl::UnavailableError(
+          absl::StrCat(ready.message(), startup_notes_.Text()));
+    }
+    AskStartingServers();
+  }
+}
+
+// A starting server refuses an empty request with its progress.
+void Core::AskStartingServers() {
+  const std::shared_ptr<const ShardMap> map = view_->map();
+  if (map == nullptr || !startup_notes_.BeginAsking(clock_.Now())) return;
+  for (const ServerLocation& server : map->servers()) {
+    DataChannel& channel = *LanesTo(server.address).small;
+    const uint64_t id = channel.NextId();
+    channel.Send(id, EmptyRequest(id, map->cluster_id()), kAskTimeout,
+                 [this, address = server.address](absl::StatusOr<Rope> answer) {
+                   startup_notes_.OnAnswer(address, std::move(answer));
+                   std::string note = startup_notes_.Text();
+                   MutexLock lock(mu_);
+                   delivery_.SetStartupNote(std::move(note));
+                 });
+  }
+}
+
 Core::Lanes& Core::LanesTo(std::string_view address) {
   MutexLock lock(channels_mu_);
   const auto found = channels_.find(address);
@@ -213,9 +257,7 @@ std::unique_ptr<DataChannel> Core::MakeChannel(
     return CheckHello(reply, cluster_id, *sent_lists);
   };
   options.probe = [cluster_id = hello.cluster_id](uint64_t id) {
-    wire::RequestWriter nothing(id, cluster_id, kDeadlineMaxMs);
-    nothing.Allocate();
-    return nothing.Take();
+    return EmptyRequest(id, cluster_id);
   };
   return std::make_unique<DataChannel>(*executor_, std::move(options));
 }

@@ -115,6 +115,7 @@ struct Effects {
   absl::InlinedVector<std::shared_ptr<Call>, kFewServers> done;
   std::vector<std::string> log;
   bool refresh = false;  // the shard map may be old: ask for a newer one
+  bool ask_servers = false;  // a shard has had no primary for some time
 };
 
 struct DeliveryCounters {
@@ -136,6 +137,8 @@ class Delivery {
   void OnMap(std::shared_ptr<const ShardMap> map, absl::Duration now,
              Effects& effects);
   const ShardMap* map() const { return map_.get(); }
+  // Appended to the error of a parcel whose shard has no primary.
+  void SetStartupNote(std::string note) { startup_note_ = std::move(note); }
 
   // Takes charge of a call whose parcels are made.
   void Start(std::shared_ptr<Call> call, absl::Duration now, Effects& effects);
@@ -235,6 +238,7 @@ class Delivery {
   BitGen jitter_;
   RetryBudget budget_;  // of all servers together
   std::shared_ptr<const ShardMap> map_;
+  std::string startup_note_;
   bool shut_down_ = false;
   uint64_t last_number_ = 0;
   uint64_t last_flight_ = 0;

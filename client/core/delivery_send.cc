@@ -14,6 +14,7 @@ constexpr absl::Duration kFillerTimeout = absl::Seconds(10);
 
 // A shard without a server is looked at again this soon, map or no map.
 constexpr absl::Duration kNoServerDelay = absl::Milliseconds(250);
+constexpr absl::Duration kAskServersAfter = absl::Milliseconds(300);
 
 // As many as are written at a time, nearly always.
 constexpr size_t kSpareSectionsMax = 16;
@@ -116,8 +117,12 @@ bool Delivery::IsSendable(const std::shared_ptr<Call>& call, uint32_t index,
   const ShardId shard = call->parcels[index].shard;
   if (progress.state != ParcelState::kReady) return false;
   if (map_->shard(shard).server_index == ShardMap::kNoServer) {
+    // An ordinary failover ends before the servers are asked.
+    const bool is_slow = now - call->start >= kAskServersAfter;
+    effects.ask_servers |= is_slow && !call->filler;
     RetryLater(*call, index,
-               absl::UnavailableError("no server holds the shard now"),
+               absl::UnavailableError("no server holds the shard now" +
+                                      (is_slow ? startup_note_ : "")),
                kNoServerDelay, /*wants_map=*/true, now);
     effects.refresh = true;
     return false;
