@@ -2,6 +2,7 @@
 # floors without a wire are made of.
 paramo_library(tests/bench
   SOURCES allreduce.cc
+          large.cc large_load.cc large_servers.cc large_trial.cc large_usage.cc
           drive.cc echo.cc echo_grpc.cc echo_socket.cc figures.cc floors.cc lab.cc latency.cc
           local_floors.cc machine.cc overload.cc peak.cc plan.cc report.cc rows.cc scale.cc store.cc
           snapshot.cc store_behind.cc store_cases.cc store_fetch.cc table_load.cc wire.cc

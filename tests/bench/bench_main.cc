@@ -50,6 +50,10 @@ constexpr Entry kBenches[] = {
      MakeSnapshotBench},
     {"allreduce", "ring all-reduce of 1 to 64 MiB among 2 and 4 processes",
      "floor: PyTorch's Gloo backend", MakeAllReduceBench},
+    {"large",
+     "tables of 10^6 to 10^8 rows: pushes, snapshot, restart, catch-up",
+     "once per size, at default settings; floor: the disk (see below)",
+     MakeLargeBench},
 };
 
 constexpr char kAbout[] = R"(paramo bench: how fast this machine's Paramo is
@@ -69,6 +73,22 @@ turns, is a round; there are --rounds of them. A row shows
   ratio      value / of floor; beside it what is asked, and whether it is met
 Noisy is a row during which others used the machine. The exit status is 0 also
 when targets are missed. docs/benchmarks.md has results and how to read them.
+
+`large` has no rounds and measures no CPU time. It keeps 4 pushes of 8,192
+hashed keys in flight to an Adagrad table, and reports the rate, the waits and
+the peak memory of a server in each phase:
+  fill       every key once
+  sustained  --seconds of pushes, with the rate over time and the disk writes
+  snapshot   a full snapshot while pushes continue
+  restart    from SIGKILL of all servers until a pull returns unchanged rows;
+             the page cache is left as it is
+  rejoin     with --servers 2: one returns after a third of --seconds
+  rebuild    with --servers 2: one returns without its data directory
+  resident   without a memory limit: Zipf keys with a tenth of the rows in
+             memory, against all of them
+Its data goes under $TMPDIR and is deleted. It needs free space of three times
+the table and 4 GiB per server, and once the table for the snapshot: 68 GB for
+10^8 rows. `all` runs it with 10^5 rows only.
 
 Examples:
   paramo bench rows --rows 256 --dim 16 --rule adam --keys zipf
@@ -94,6 +114,7 @@ constexpr const char* kAll[] = {
     "scale --large",
     "snapshot",
     "allreduce",
+    "large --rows 1e5 --seconds 2",
 };
 // Runs are shorter than those of a single bench.
 constexpr absl::Duration kTimeOfAll = absl::Milliseconds(500);
@@ -105,10 +126,13 @@ struct Flags {
   std::string json;
   bool smoke = false;
 
-  void AddTo(Config& config) {
-    config.Int("rounds", rounds, {1, 1000}, "runs of each case and floor");
-    config.Duration("time", time, {absl::Milliseconds(1), absl::Minutes(10)},
-                    "of one run, at least");
+  void AddTo(Config& config, bool has_rounds = true) {
+    config.Int("rounds", rounds, {1, 1000}, "runs of each case and floor")
+        .hidden = !has_rounds;
+    config
+        .Duration("time", time, {absl::Milliseconds(1), absl::Minutes(10)},
+                  "of one run, at least")
+        .hidden = !has_rounds;
     config
         .Duration("wait", wait, {absl::ZeroDuration(), absl::Hours(1)},
                   "for a quiet machine, in all; what is longer is marked")
@@ -160,13 +184,28 @@ absl::StatusOr<Chosen> Choose(const std::string& line) {
   return chosen;
 }
 
+absl::Status Publish(const Chosen& chosen, const std::vector<Row>& rows,
+                     const Flags& flags, std::ostream* json) {
+  cli::Print(absl::StrCat(
+      chosen.line, ": ", chosen.entry->summary, "\n\n",
+      chosen.bench->HasRounds() ? Table(rows) : NarrowTable(rows), "\n"));
+  if (json == nullptr) return absl::OkStatus();
+  for (const Row& row : rows) *json << Json(chosen.entry->name, row) << "\n";
+  if (*json << std::flush) return absl::OkStatus();
+  return absl::UnavailableError(absl::StrCat("cannot write ", flags.json));
+}
+
 absl::Status RunOne(const Chosen& chosen, Flags& flags,
                     cli::Interrupt& interrupt, std::ostream* json) {
   const std::string& line = chosen.line;
   Lab lab({.wait = flags.wait, .settles = !flags.smoke}, interrupt);
   Plan plan;
   std::fprintf(stderr, "%s: preparing\n", line.c_str());
-  PARAMO_RETURN_IF_ERROR(chosen.bench->Prepare(lab, plan, flags.smoke));
+  absl::Status status = chosen.bench->Prepare(lab, plan, flags.smoke);
+  if (!plan.measured().empty()) {
+    status.Update(Publish(chosen, plan.measured(), flags, json));
+  }
+  if (!status.ok() || !chosen.bench->HasRounds()) return status;
   lab.Settle();
   Rounds rounds;
   rounds.count = flags.rounds;
@@ -180,12 +219,7 @@ absl::Status RunOne(const Chosen& chosen, Flags& flags,
   };
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Row> rows, Measure(plan, rounds));
   flags.wait = lab.wait_left();
-  cli::Print(absl::StrCat(line, ": ", chosen.entry->summary, "\n\n",
-                          Table(rows), "\n"));
-  if (json == nullptr) return absl::OkStatus();
-  for (const Row& row : rows) *json << Json(chosen.entry->name, row) << "\n";
-  if (*json << std::flush) return absl::OkStatus();
-  return absl::UnavailableError(absl::StrCat("cannot write ", flags.json));
+  return Publish(chosen, rows, flags, json);
 }
 
 int Run(std::vector<Chosen> benches, Flags& flags) {
@@ -215,7 +249,7 @@ int RunBench(const Entry& entry, const Args& args) {
   chosen.push_back({entry.name, &entry, entry.make()});
   const std::string program = absl::StrCat("paramo bench ", entry.name);
   Config config(program, entry.summary);
-  flags.AddTo(config);
+  flags.AddTo(config, chosen[0].bench->HasRounds());
   chosen[0].bench->Declare(config);
   config.Example(program + " --json results.jsonl");
   if (auto status = config.ParseMain(args)) return *status;

@@ -24,12 +24,12 @@ bool MostlyDisturbed(absl::Span<const Sample> runs) {
   return !runs.empty() && 2 * disturbed >= runs.size();
 }
 
+}  // namespace
+
 bool Meets(double figure, const Target& target) {
   if (target.op == ">=") return figure >= target.bound;
   return target.op == "<=" && figure <= target.bound;
 }
-
-}  // namespace
 
 const char* NameOf(Unit unit) {
   switch (unit) {
@@ -37,6 +37,8 @@ const char* NameOf(Unit unit) {
       return "GB/s";
     case Unit::kMegabytes:
       return "MB";
+    case Unit::kBytesPerKey:
+      return "bytes/key";
     case Unit::kRows:
       return "rows/s";
     case Unit::kMessages:
@@ -61,6 +63,8 @@ double ValueOf(const Sample& sample, Unit unit) {
       return Per(sample.bytes / 1e9, sample.seconds);
     case Unit::kMegabytes:
       return sample.bytes / 1e6;
+    case Unit::kBytesPerKey:
+      return Per(sample.bytes, sample.rows);
     case Unit::kRows:
       return Per(sample.rows, sample.seconds);
     case Unit::kMessages:

@@ -33,6 +33,7 @@ enum class Unit {
   kP999,
   kCpuPerRow,  // us per 1,000 rows, all processes
   kMegabytes,  // 10^6 bytes; a size, not a rate
+  kBytesPerKey,
 };
 const char* NameOf(Unit unit);
 double ValueOf(const Sample& sample, Unit unit);
@@ -50,6 +51,8 @@ struct Target {
 };
 inline Target AtLeast(double bound) { return {">=", bound}; }
 inline Target AtMost(double bound) { return {"<=", bound}; }
+// False if there is no target.
+bool Meets(double figure, const Target& target);
 
 // One row of the result.
 struct Row {

@@ -80,6 +80,7 @@ class Lab {
   void Include(pid_t pid) { included_.push_back(pid); }
 
   absl::Duration wait_left() const { return wait_; }
+  cli::Interrupt& interrupt() { return interrupt_; }
 
   // Waits until our own processes are idle: servers write rows to the store
   // behind what pushed them.

@@ -34,6 +34,9 @@ class Plan {
   // The same against a floor.
   void Compare(size_t subject, size_t floor, Unit unit, Target target = {},
                std::string explained_in = "");
+  // A finished row, from a bench that measures once instead of in rounds. It is
+  // printed even if the bench fails afterwards.
+  void AddMeasured(Row row) { measured_.push_back(std::move(row)); }
 
   // For subjects whose first second or two are not like the rest: a run takes
   // so long even if less is asked for.
@@ -42,10 +45,12 @@ class Plan {
   absl::Duration time_min() const { return time_min_; }
   const std::vector<Subject>& subjects() const { return subjects_; }
   const std::vector<Line>& lines() const { return lines_; }
+  const std::vector<Row>& measured() const { return measured_; }
 
  private:
   std::vector<Subject> subjects_;
   std::vector<Line> lines_;
+  std::vector<Row> measured_;
   absl::Duration time_min_;
 };
 

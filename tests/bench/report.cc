@@ -59,6 +59,19 @@ std::string Table(const std::vector<Row>& rows) {
             : "");
 }
 
+std::string NarrowTable(const std::vector<Row>& rows) {
+  cli::Records table(
+      {"case", "value", "unit", "floor", "of floor", "ratio", "target"});
+  for (const Row& row : rows) {
+    const bool floor = !row.floor.empty();
+    table.Add({row.name, Number(Short(row.value)), NameOf(row.unit), row.floor,
+               Number(floor ? Short(row.floor_value) : ""),
+               Number(floor ? absl::StrFormat("%.2f", row.ratio) : ""),
+               TargetText(row)});
+  }
+  return table.Table();
+}
+
 std::string Json(const std::string& bench, const Row& row) {
   const bool floor = !row.floor.empty();
   const bool target = !row.target.op.empty();

@@ -12,6 +12,9 @@ namespace paramo::bench {
 // With a last line that says what a marked row means, if there is one.
 std::string Table(const std::vector<Row>& rows);
 
+// For rows that were measured once: without CPU time, spread and noise.
+std::string NarrowTable(const std::vector<Row>& rows);
+
 // One line: bench, case, value, unit, cpu, floor, floor_value, ratio, op,
 // target, met, spread, noisy, explained_in. `floor`, `op` and `explained_in`
 // are empty, the numbers and `met` that hang on them null, where there is none.

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 #include <unistd.h>
 
+#include <filesystem>
 #include <fstream>
 
 #include "absl/strings/ascii.h"
@@ -55,7 +56,9 @@ void ExpectWhole(const nlohmann::json& row, const std::string& bench,
   EXPECT_EQ(row.at("bench"), bench);
   EXPECT_NE(row.at("case"), "");
   EXPECT_NE(row.at("unit"), "");
-  EXPECT_GT(row.at("value").get<double>(), 0);
+  // In a short run of `large`, nothing may reach the disk or be answered.
+  EXPECT_TRUE(bench == "large" ? IsNumber(row.at("value"))
+                               : row.at("value") > 0);
   EXPECT_TRUE(IsNumber(row.at("cpu")));
   EXPECT_TRUE(IsNumber(row.at("spread")));
   EXPECT_TRUE(row.at("noisy").is_boolean());
@@ -103,12 +106,34 @@ std::string NameOf(const ::testing::TestParamInfo<const char*>& bench) {
 
 INSTANTIATE_TEST_SUITE_P(
     Benches, SmokeTest,
-    ::testing::Values("floors", "wire", "wire --lane shm", "rows",
-                      "rows --codec bf16", "rows --codec int8",
-                      "rows --lane shm", "rows --memory-budget", "latency",
-                      "latency --write-behind", "overload", "store", "scale",
-                      "scale --large", "snapshot", "allreduce"),
+    ::testing::Values(
+        "floors", "wire", "wire --lane shm", "rows", "rows --codec bf16",
+        "rows --codec int8", "rows --lane shm", "rows --memory-budget",
+        "latency", "latency --write-behind", "overload", "store", "scale",
+        "scale --large", "snapshot", "allreduce", "large",
+        "large --servers 2 --tables 3 --keys zipf --skip resident"),
     NameOf);
+
+TEST(LargeTest, RefusesATableThatTheDiskCannotHoldAndLeavesNothing) {
+  const std::string directory = FileName();
+  std::filesystem::create_directory(directory);
+  cli::ProcessOptions options;
+  options.name = "bench";
+  options.log_file = directory + ".log";
+  options.argv = {"/usr/bin/env", "TMPDIR=" + directory,
+                  PARAMO_BINARY_DIR "/paramo"};
+  options.argv.insert(options.argv.end(),
+                      {"bench", "large", "--rows=1e3,1e12", "--dim=1024"});
+  auto process = cli::Process::Start(options);
+  ASSERT_TRUE(process.ok());
+  ASSERT_TRUE((*process)->WaitFor(absl::Seconds(60)));
+  EXPECT_TRUE((*process)->failed());
+  const std::string output = cli::LogTail(options.log_file);
+  EXPECT_THAT(output, ::testing::HasSubstr("1e12 rows need"));
+  EXPECT_THAT(output, ::testing::Not(::testing::HasSubstr("1e3 rows")));
+  EXPECT_TRUE(std::filesystem::is_empty(directory));
+  std::filesystem::remove_all(directory);
+}
 
 // `all` would take minutes; but it has read its list when it says this.
 TEST(AllTest, KnowsTheFlagsOfItsBenches) {
