@@ -2,6 +2,7 @@
 
 import functools
 import hashlib
+import itertools
 import json
 import os
 import re
@@ -10,11 +11,10 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from batches import Unit, combine, joined
+
 # The first line of a finding. Source excerpts and notes follow it.
 FINDING = re.compile(r"^(?=.+?:\d+:\d+: (?:warning|error): )", re.MULTILINE)
-
-# Relative paths of the files that are parsed together.
-Unit = tuple[str, ...]
 
 
 class Tidy:
@@ -23,22 +23,26 @@ class Tidy:
     def __init__(self, build: Path, cache: Path) -> None:
         self._cache = cache
         self._units = read_units(build)
+        self._flags = {name: flags for unit, flags in
+                       reversed(self._units.items()) for name in unit}
         self._version = subprocess.check_output(["clang-tidy", "--version"])
         cache.mkdir(parents=True, exist_ok=True)
 
     def check(self, files: list[str]) -> bool:
         """Prints the findings located in `files`. True if there are none."""
         units = self._group({name for name in files if name.endswith(".cc")})
+        batches = combine(units, self._flags_of)
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
-            inputs = list(pool.map(self._inputs, units))
+            inputs = list(pool.map(self._inputs, map(joined, batches)))
             # A header is parsed alone only if none of the sources includes it.
             headers = [(name,) for name in
                        sorted(set(files).difference(*units, *inputs))]
             inputs += pool.map(self._inputs, headers)
-            results = list(pool.map(self._run, units + headers, inputs))
+            batches += [[header] for header in headers]
+            results = list(pool.map(self._run_batch, batches, inputs))
         findings = {
             finding.strip()
-            for completed, output in results
+            for completed, output in itertools.chain(*results)
             for finding in FINDING.split(output)
             if not completed or os.path.normpath(finding.split(":")[0]) in files
         }
@@ -56,11 +60,16 @@ class Tidy:
         return units + [(name,) for name in sorted(left)]
 
     def _flags_of(self, unit: Unit) -> list[str]:
+        flags = (flag for name in unit for flag in self._flags_of_file(name))
+        return [*dict.fromkeys(flags),
+                *(f"-include{name}" for name in unit[:-1])]
+
+    def _flags_of_file(self, file: str) -> list[str]:
         """A file that the build does not compile takes the nearest flags."""
-        nearest = max(self._units, key=lambda other: max(
-            (os.path.commonprefix([unit[0], name]), -len(name))
-            for name in other))
-        return self._units[nearest] + [f"-include{name}" for name in unit[:-1]]
+        nearest = file if file in self._flags else max(
+            self._flags,
+            key=lambda name: (os.path.commonprefix([file, name]), -len(name)))
+        return self._flags[nearest]
 
     def _inputs(self, unit: Unit) -> list[str]:
         """Returns the files and all they include; nothing if that fails."""
@@ -69,18 +78,37 @@ class Tidy:
         return [os.path.normpath(path)
                 for path in shlex.split(rule.replace("\\\n", " "))[1:]]
 
-    def _run(self, unit: Unit, inputs: list[str]) -> tuple[bool, str]:
-        """Returns whether clang-tidy could parse the file, and its output."""
-        command = ["clang-tidy", "--quiet", unit[-1], "--",
-                   *self._flags_of(unit)]
+    def _run_batch(self, batch: list[Unit],
+                   inputs: list[str]) -> list[tuple[bool, str]]:
+        """Parses the units together, or in halves if their names clash."""
+        clash = self._entry(joined(batch), inputs).with_suffix(".clash")
+        if not clash.exists():
+            completed, output = self._run(joined(batch), inputs)
+            if completed or len(batch) == 1:
+                return [(completed, output)]
+            clash.touch()
+        halves = batch[:len(batch) // 2], batch[len(batch) // 2:]
+        return [result for half in halves
+                for result in self._run_batch(half, self._inputs(joined(half)))]
+
+    def _command(self, unit: Unit) -> list[str]:
+        return ["clang-tidy", "--quiet", unit[-1], "--", *self._flags_of(unit)]
+
+    def _entry(self, unit: Unit, inputs: list[str]) -> Path:
         key = hashlib.sha256(self._version)
-        key.update(shlex.join(command).replace(os.getcwd(), "").encode())
+        key.update(
+            shlex.join(self._command(unit)).replace(os.getcwd(), "").encode())
         for path in [".clang-tidy", *inputs]:
             key.update(digest(path))
-        entry = self._cache / key.hexdigest()
+        return self._cache / key.hexdigest()
+
+    def _run(self, unit: Unit, inputs: list[str]) -> tuple[bool, str]:
+        """Returns whether clang-tidy could parse the file, and its output."""
+        entry = self._entry(unit, inputs)
         if inputs and entry.exists():
             return True, entry.read_text()
-        done = subprocess.run(command, capture_output=True, text=True)
+        done = subprocess.run(self._command(unit), capture_output=True,
+                              text=True)
         output = done.stdout.replace(f"{os.getcwd()}/", "")
         if done.returncode != 0:
             return False, output + done.stderr

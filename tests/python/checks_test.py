@@ -114,6 +114,23 @@ def test_grouped_sources_build_and_are_all_linted(repository):
     assert lint().stdout.count("[bugprone-integer-division]") == 3
 
 
+@pytest.mark.parametrize("name, runs", [("Other", 1), ("Same", 3)])
+def test_targets_are_parsed_together_unless_they_clash(repository, name, runs):
+    # The indentation hides the clash from the search for equal names.
+    for file, helper in ("a", "Same"), ("b", name):
+        write(f"common/{file}.cc", "// clang-format off\n static double "
+              f"{helper}(int n) {{ return 1.0 * (n / 2); }}\n")
+    write("CMakeLists.txt", "project(p CXX)\nadd_library(a common/a.cc)\n"
+          "add_library(b common/b.cc)\n")
+    run("cmake", "-Bbuild", "-GNinja",
+        "-DCMAKE_EXPORT_COMPILE_COMMANDS=ON").check_returncode()
+    for _ in ("computed", "cached"):
+        output = lint().stdout
+        assert output.count("[bugprone-integer-division]") == 2
+        assert "redefinition" not in output
+        assert len(os.listdir("build/cache/tidy")) == runs
+
+
 def test_missing_history_fails_only_under_ci(repository):
     git("tag", "--delete", "release")
     assert lint(CI="").returncode == 0
