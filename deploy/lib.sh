@@ -32,6 +32,28 @@ step() {
   step_seconds+=($((SECONDS - start)))
 }
 
+# start_step NAME COMMAND...  runs a step in the background, with its own log
+# and process group. finish_step waits for it, and the script's exit stops it.
+start_step() {
+  background_name=$1
+  shift
+  set -m
+  log=$root/build/$background_name.log "$@" </dev/null 9>&- &
+  background_pid=$!
+  set +m
+  trap 'kill -- "-$background_pid" 2>/dev/null || true' EXIT
+}
+
+# Returns the step's status. Only the time spent waiting counts as its minutes.
+finish_step() {
+  local start=$SECONDS status=0
+  wait "$background_pid" || status=$?
+  trap - EXIT
+  step_names+=("$background_name")
+  step_seconds+=($((SECONDS - start)))
+  return "$status"
+}
+
 print_step_minutes() {
   local i
   printf '\n%-12s %8s\n' step minutes
@@ -231,8 +253,8 @@ compile() {
     die_with_log "the build failed"
 }
 
-# prepare TARGET...  brings build/release up to date. One at a time: a second
-# caller waits.
+# prepare TARGET...  brings build/release up to date, and the test tools if
+# with_checks is set. One at a time: a second caller waits.
 prepare() {
   mkdir -p "$root/build"
   local before=$SECONDS
@@ -242,9 +264,12 @@ prepare() {
     flock 9
   }
   step packages install_packages
+  # The download runs during the build.
+  [ -z "${with_checks:-}" ] || start_step tools install_test_tools
   step configure configure
   step build compile "$@"
   exec 9>&-
+  [ -z "${with_checks:-}" ] || finish_step
   if grep -q '^ninja: no work to do' "$log"; then
     say "packages and build/release are up to date"
   else

@@ -32,5 +32,6 @@ add_test(NAME chaos.Etcd
 add_test(NAME chaos.Replay
   COMMAND paramo-chaos --rule adam --replicas 2 --faults 12 --seed 1
     --kinds kill9,stop,worker_kill)
+# Their clients push without a pause, so each takes two of CTest's slots.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Replay
-  PROPERTIES LABELS chaos TIMEOUT 600)
+  PROPERTIES LABELS chaos TIMEOUT 600 PROCESSORS 2 COST 100)

@@ -23,6 +23,7 @@ set(pytest ${test_python} -m pytest -q -rs -p no:cacheprovider -c
 function(paramo_python_test name)
   add_test(NAME python.${name} COMMAND ${pytest} ${ARGN})
   set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT 600
+    COST 30  # starts before the unit tests, which fill the end of a run evenly
     SKIP_RETURN_CODE 5  # pytest: every test of the file was skipped
     ENVIRONMENT "${python_environment}" WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
 endfunction()
@@ -35,7 +36,8 @@ foreach(file ${files})
 endforeach()
 
 # Writes gigabytes, and compaction gets only the CPU time that others leave.
-set_tests_properties(python.storage_memory PROPERTIES RUN_SERIAL ON TIMEOUT 600)
+# It runs first, so that no slot stays empty while other tests finish.
+set_tests_properties(python.storage_memory PROPERTIES RUN_SERIAL ON COST 1000)
 
 # The examples in docstrings.
 paramo_python_test(doctest -p conftest --doctest-modules
