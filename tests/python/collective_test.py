@@ -205,15 +205,18 @@ def test_refused_joiners_do_not_disturb_the_group(cluster, name):
 
 
 @pytest.fixture
-def pair(cluster, name):
+def pair(cluster, name, request):
+    timeout = getattr(request, "param", 60)
     with ThreadPoolExecutor(2) as pool:
         first, second = pool.map(
-            lambda rank: cluster.group(name, 2, rank=rank, timeout=2), range(2)
+            lambda rank: cluster.group(name, 2, rank=rank, timeout=timeout),
+            range(2),
         )
         with first, second:
             yield pool, first, second
 
 
+@pytest.mark.parametrize("pair", [2], indirect=True)
 def test_a_rank_that_never_calls_is_named(pair):
     with pytest.raises(paramo.DeadlineExceeded, match="for rank 1"):
         pair[1].barrier()

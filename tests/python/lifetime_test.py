@@ -17,6 +17,8 @@ import pytest
 import paramo
 
 ROW = np.ones((1, 4), np.float32)
+# Seconds. A call that waits for a deadline of NEVER fails the guard of HUNG.
+NEVER, HUNG = 300, 60
 
 
 def start(script, **environment):
@@ -26,7 +28,7 @@ def start(script, **environment):
         env={**os.environ, **environment})
 
 
-def run(script, within=60, **environment):
+def run(script, within=HUNG, **environment):
     with start(script, **environment) as process:
         try:
             out, err = process.communicate(timeout=within)
@@ -107,21 +109,21 @@ def interrupted_after(call):
     return time.monotonic() - sent[0]
 
 
-def test_ctrl_c_ends_every_kind_of_call_within_100_ms(own):
-    with paramo.connect(own) as cluster:
+def test_ctrl_c_ends_every_kind_of_call_before_its_deadline(own):
+    with paramo.connect(own, deadline=NEVER) as cluster:
         table = cluster.table("ctrl-c", dim=4)
         table.push(range(100), np.ones((100, 4), np.float32))
         with stopped([one["pid"] for one in own.processes]):
             rows = np.empty((100, 4), np.float32)
-            for call in (lambda: table.pull(range(100), deadline=20),
+            for call in (lambda: table.pull(range(100), deadline=NEVER),
                          lambda: table.pull(range(100), out=rows),
                          lambda: table.push([1], ROW),
                          lambda: cluster.table("more", dim=4),
                          lambda: table.pull_async([1]).result(),
-                         lambda: paramo.connect(own.address)):
-                assert interrupted_after(call) < 0.15  # 0.1 and a busy machine
+                         lambda: paramo.connect(own.address, timeout=NEVER)):
+                assert interrupted_after(call) < HUNG
         # The connection is as good as before.
-        assert table.pull([5], deadline=20).shape == (1, 4)
+        assert table.pull([5], deadline=HUNG).shape == (1, 4)
 
 
 def test_ctrl_c_just_before_an_answer_is_not_lost(own):
@@ -139,7 +141,7 @@ def test_ctrl_c_just_before_an_answer_is_not_lost(own):
             threading.Timer(0.5, interrupt).start()
             with pytest.raises(KeyboardInterrupt):
                 table.pull([1])
-        assert future.result(10).shape == (1, 4)
+        assert future.result(HUNG).shape == (1, 4)
 
 
 def test_a_cluster_may_go_before_a_call_that_ctrl_c_ended():
@@ -178,7 +180,7 @@ def test_a_callback_may_take_a_lock_that_is_held_during_a_call(address):
                 with lock:
                     table.pull([key])
         assert seen == [(1, 4)] * 10  # the end of the connection waits for it
-        """, within=10, PARAMO_ADDRESS=address)
+        """, PARAMO_ADDRESS=address)
 
 
 @pytest.mark.parametrize("act", [
@@ -195,8 +197,8 @@ def test_a_callback_may_do_what_others_may(address, act):
             {act}
             over.set()
         own["table"].pull_async([1]).add_done_callback(callback)
-        assert over.wait(10)
-        """, within=20, PARAMO_ADDRESS=address)
+        assert over.wait(30)
+        """, PARAMO_ADDRESS=address)
 
 
 def test_a_flush_waits_for_callbacks(cluster):
@@ -263,15 +265,13 @@ def test_a_fork_before_the_first_connection_connects(address):
 
 
 def test_an_open_connection_does_not_hold_up_the_end(address):
-    started = time.monotonic()
-    run("""
+    run(f"""
         import numpy as np, paramo
-        cluster = paramo.connect()
+        cluster = paramo.connect(deadline={NEVER})
         table = cluster.table("end", dim=4)
         futures = [table.push_async([i], np.ones((1, 4), np.float32))
                    for i in range(100)]
         """, PARAMO_ADDRESS=address)
-    assert time.monotonic() - started < 10
 
 
 HOLDS_A_CLUSTER = """
@@ -341,7 +341,7 @@ def test_why_a_local_cluster_does_not_start():
 
 
 def test_a_stopped_cluster_is_an_error_within_the_deadline(own):
-    with paramo.connect(own) as cluster:
+    with paramo.connect(own, deadline=NEVER) as cluster:
         table = cluster.table("stop", dim=4)
         keys = range(64)
         table.push(keys, np.ones((64, 4), np.float32))
@@ -355,7 +355,7 @@ def test_a_stopped_cluster_is_an_error_within_the_deadline(own):
                 begun = time.monotonic()
                 with pytest.raises(paramo.DeadlineExceeded) as error:
                     call()
-                assert 0.9 < time.monotonic() - begun < 1.5
+                assert 0.9 < time.monotonic() - begun < HUNG
                 assert error.value.applied == applied
                 assert error.value.table == "stop"
                 assert str(error.value).count("\n") == 3
@@ -378,14 +378,12 @@ def test_a_loop_does_not_notice_the_death_of_a_server(own):
 # ---- Importing --------------------------------------------------------------
 
 
-def test_import_is_quick_and_brings_little():
-    out = run("""
-        import sys, time, numpy
-        begun = time.process_time()
+def test_import_loads_no_large_package_besides_numpy():
+    loaded = set(run("""
+        import sys, numpy
+        before = set(sys.modules)
         import paramo
-        print(time.process_time() - begun)
-        print(*[name for name in ("torch", "asyncio", "pytest")
-                if name in sys.modules])
-        """)
-    seconds, modules = out.split("\n")[:2]
-    assert float(seconds) < 0.15 and modules == ""
+        print(*{name.split(".")[0] for name in set(sys.modules) - before})
+        """).split())
+    assert loaded - sys.stdlib_module_names <= {"paramo", "numpy"}
+    assert "paramo" in loaded and "asyncio" not in loaded

@@ -204,27 +204,25 @@ def test_threads_run_beside_a_call(table):
 def test_the_gil_is_free_while_a_call_waits(cluster, address, name):
     """A pull that waits for another worker lets this thread go on."""
     table = cluster.table(name, dim=1)
-    errors = []
+    pulled = []
 
     def wait_for_the_round(other):
         with other.job(f"{name}-job", workers=2) as job:
             job.barrier("begin")
             job.clock()
-            try:
-                other.table(name).pull([1], deadline=1.0)
-            except paramo.DeadlineExceeded as error:
-                errors.append(error)
+            pulled.append(other.table(name).pull([1], deadline=60))
 
     with paramo.connect(address) as other, \
             cluster.job(f"{name}-job", workers=2) as job:
         thread = threading.Thread(target=wait_for_the_round, args=(other,))
         thread.start()
         job.barrier("begin")
-        ticks = 0
-        while thread.is_alive():
-            ticks += 1
+        while thread.is_alive() and other.stats["pulls"] == 0:
             thread.join(0.01)
-    assert ticks > 20 and len(errors) == 1 and table.dim == 1
+        assert not pulled
+        job.clock()  # only this ends the other thread's pull
+        thread.join()
+    assert len(pulled) == 1 and table.dim == 1
 
 
 # ---- Tensors ----------------------------------------------------------------

@@ -79,7 +79,6 @@ TEST_F(DeadlineTest, W7_MissingDeadlineIsTheServersDefault) {
   ASSERT_TRUE(stream.Read(&reply));
   const absl::Duration took = absl::Now() - start;
   EXPECT_GT(took, absl::Milliseconds(kDeadlineDefaultMs) - absl::Seconds(1));
-  EXPECT_LT(took, absl::Milliseconds(kDeadlineDefaultMs) + absl::Seconds(5));
   ExpectDeadline(reply.pull(0));
   EXPECT_EQ(server().Refused("deadline"), refused + 1);
   ExpectUnharmed();

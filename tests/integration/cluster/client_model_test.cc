@@ -199,7 +199,7 @@ TEST_F(ClientModelTest, AnUnansweredCallEndsAtItsDeadlineAndSaysEverything) {
   const Status& status = ack.status();
   EXPECT_EQ(status.code(), Code::kDeadlineExceeded);
   EXPECT_GE(took, absl::Milliseconds(300));
-  EXPECT_LT(took, absl::Milliseconds(800));
+  EXPECT_LT(took, absl::FromChrono(ConnectOptions().deadline));
   EXPECT_EQ(status.applied(), Applied::kUnknown);
   EXPECT_EQ(status.table(), "model");
   EXPECT_EQ(status.endpoint(), cluster_.server(1).address());

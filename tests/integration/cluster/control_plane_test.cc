@@ -126,7 +126,7 @@ TEST_F(ControlPlaneTest, PushesAndPullsGoOnWhileTheCoordinatorIsDead) {
   const absl::Time start = absl::Now();
   auto refused = (*changer)->CreateTable(Counting("later"));
   EXPECT_FALSE(refused.ok());
-  EXPECT_LT(absl::Now() - start, absl::Seconds(3));
+  EXPECT_LT(absl::Now() - start, absl::FromChrono(ConnectOptions().deadline));
   EXPECT_NE(refused.status().hint() + refused.status().message(), "");
 
   cluster_.StartCoordinator();

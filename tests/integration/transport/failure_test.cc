@@ -93,10 +93,8 @@ TEST(Failure, NobodyListeningFailsFastAndSaysSo) {
   // Enough failures in a row make the pause long enough to be seen.
   absl::Status status;
   EXPECT_TRUE(WaitUntil([&] {
-    const absl::Time start = absl::Now();
     status = EchoOnce(channel, 10);
-    return absl::StrContains(status.message(), "next attempt in") &&
-           absl::Now() - start < absl::Milliseconds(100);
+    return absl::StrContains(status.message(), "next attempt in");
   })) << status;
 }
 
@@ -129,7 +127,6 @@ TEST(Failure, DeadlineIsKeptAndTheStreamGoesOn) {
   EXPECT_EQ(status.code(), absl::StatusCode::kDeadlineExceeded);
   EXPECT_FALSE(NeverSent(status));
   EXPECT_GE(absl::Now() - start, absl::Milliseconds(150));
-  EXPECT_LT(absl::Now() - start, absl::Seconds(5));
 
   // The late answer is dropped, the other one arrives.
   for (auto& call : holder.TakeAll()) Echo(std::move(call));

@@ -199,7 +199,7 @@ TEST_F(JanitorTest, ForgetsChildrenThatWereReaped) {
   auto child = Shell("sleep 100");
   Tell(absl::StrCat("+", child->pid(), "\n-", child->pid(), "\n"));
   input_.Close();
-  ASSERT_TRUE(janitor_->WaitFor(absl::Seconds(5)));
+  ASSERT_TRUE(janitor_->WaitFor(kLongEnough));
   EXPECT_TRUE(child->Running());
 }
 

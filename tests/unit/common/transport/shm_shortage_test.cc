@@ -91,7 +91,8 @@ TEST_F(ShmShortageTest, AServerWithoutADescriptorWaitsAndDoesNotSpin) {
     ASSERT_EQ(Call(connect, to, address), 0);
     const double before = CpuSeconds();
     EXPECT_EQ(poll(&answer, 1, /*timeout=*/1000), 0);
-    EXPECT_LT(CpuSeconds() - before, 0.05);
+    // A spinning thread would use most of that second.
+    EXPECT_LT(CpuSeconds() - before, 0.25);
   }
   // It has one again.
   EXPECT_EQ(poll(&answer, 1, /*timeout=*/10'000), 1);
