@@ -250,7 +250,7 @@ std::unique_ptr<DataChannel> Core::MakeChannel(
   wire::Hello hello;
   hello.cluster_id = map->cluster_id();
   hello.cluster_incarnation = map->cluster_incarnation();
-  hello.build = "paramo client 0.2.0";
+  hello.build = "paramo client 0.3.0";
   options.hello = [hello] { return wire::WriteHelloRequest(/*id=*/0, hello); };
   options.check_hello = [cluster_id = hello.cluster_id,
                          sent_lists](const Rope& reply) {

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -15,6 +16,7 @@
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
 #include "server/service/blocking_method.h"
+#include "server/table/table_scan.h"
 
 namespace paramo {
 namespace {
@@ -93,7 +95,7 @@ absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
                        : std::min(request.limit(), kListedKeysMax);
   absl::Status found = absl::NotFoundError(absl::StrCat(
       "shard ", request.shard(), " is not served here; ask its primary"));
-  std::vector<Key> keys;
+  std::optional<KeyListing> listing;
   for_each_([&](Shard& shard) {
     // Of a replica that does not serve, the newest rows may be missing.
     if (shard.id() != request.shard() || !shard.Report().serving) return;
@@ -101,10 +103,10 @@ absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
     found = table == nullptr ? NoTable(request.table())
                              : caller.CheckName(table->config().name);
     if (!found.ok()) return;
-    keys = table->UnsortedKeys(request.from(), size_t{limit} + 1);
+    listing.emplace(*table, request.from(), size_t{limit} + 1);
   });
   PARAMO_RETURN_IF_ERROR(denials_.Record(caller, "ListKeys", found));
-  std::sort(keys.begin(), keys.end());
+  PARAMO_ASSIGN_OR_RETURN(std::vector<Key> keys, listing->Finish());
   reply.set_more(keys.size() > limit);
   keys.resize(std::min<size_t>(keys.size(), limit));
   reply.set_keys(keys.data(), keys.size() * sizeof(Key));

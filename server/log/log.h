@@ -183,6 +183,10 @@ class Log {
   absl::StatusOr<std::vector<Record>> Read(ShardId shard, Lsn from,
                                            size_t bytes_max);
 
+  // About how many bytes of all shards a Read from `from` to the end passes
+  // over; 0 if the log does not have that record. Never blocks on the disk.
+  uint64_t BytesFrom(ShardId shard, Lsn from) const;
+
   // Returns when everything appended before is on disk and the listener has
   // been told. After Start.
   //

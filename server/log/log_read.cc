@@ -16,11 +16,18 @@ void Log::WaitWritten(ShardId shard, Lsn lsn) {
     const auto chain = chains_.find(shard);
     return chain != chains_.end() && chain->second.lsn >= lsn;
   };
-  while (failure_.ok() && is_appended() && index_.Last(shard) < lsn) {
+  while (failure_.ok() && out_of_space_.ok() && is_appended() &&
+         index_.Last(shard) < lsn) {
     if (batch_ != nullptr) batch_->waited = true;
     work_.NotifyOne();
     written_.Wait(mu_);
   }
+}
+
+uint64_t Log::BytesFrom(ShardId shard, Lsn from) const {
+  MutexLock lock(mu_);
+  const auto plan = index_.Plan(shard, from, stats_.position);
+  return plan.ok() && plan->has_value() ? (*plan)->end - (*plan)->start : 0;
 }
 
 absl::StatusOr<std::vector<Record>> Log::Read(ShardId shard, Lsn from,
@@ -29,6 +36,9 @@ absl::StatusOr<std::vector<Record>> Log::Read(ShardId shard, Lsn from,
   {
     MutexLock lock(mu_);
     WaitWritten(shard, from);
+    if (!out_of_space_.ok() && index_.Last(shard) < from) {
+      return absl::OutOfRangeError("the record is waiting for disk space");
+    }
     PARAMO_ASSIGN_OR_RETURN(plan, index_.Plan(shard, from, stats_.position));
     const auto released = released_.find(shard);
     if (!plan.has_value() && released != released_.end() &&

@@ -66,6 +66,9 @@ struct PeerMessage {
   Lsn last = 0;
   uint32_t last_crc = 0;
   // Append: checksum of the applied state at sum_lsn.
+  // Ack:    `sum` is the storage pressure of the sender's server, in
+  // millionths.
+  //         Releases before 0.3.0 send 0 and ignore it.
   Lsn sum_lsn = 0;
   uint64_t sum = 0;
   std::vector<SentRecord> records;
@@ -89,7 +92,8 @@ Rope EncodePeerMessages(absl::Span<const PeerMessage> messages);
 // Errors: INVALID_ARGUMENT  not such a message, cut short, or bytes left over
 //         DATA_LOSS         a crc32c is wrong
 // Cost:   one pass over all bytes for their crc32c, unless the rope has sums;
-//         memory in proportion to the bytes that are there, whatever they claim.
+//         memory in proportion to the bytes that are there, whatever they
+//         claim.
 absl::StatusOr<std::vector<PeerMessage>> DecodePeerMessages(
     const Rope& bytes, const SeededBugs& bugs = {}, size_t offset = 0);
 

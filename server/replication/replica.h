@@ -65,6 +65,8 @@ class ReplicaListener {
   // Whether committed records are waiting for memory. A follower takes no more
   // records until they are applied.
   virtual bool IsBacklogged() const { return false; }
+  // Whether a follower may log this record now. If not, it is sent again.
+  virtual bool HasRoomFor(const Record& /*record*/) const { return true; }
   // Whether the applied records kept for lagging peers must be released. Those
   // peers are then served from the log.
   virtual bool IsShortOfMemory() const { return false; }
@@ -247,6 +249,11 @@ class Replica {
   // A responsive learner needs the log that follows its checkpoint. Releasing
   // that log would start the copy again, without end under sustained load.
   bool IsCopying() const;
+  // Whether SendCheckpoint was called for the peer and has not been answered.
+  bool AwaitsCheckpoint(const ReplicaId& peer) const;
+  // Whether the peer could take a checkpoint in place of records. One that has
+  // had a checkpoint follows the log from there.
+  bool MayCopyTo(const ReplicaId& peer) const;
   // No timeout is running, so Tick may be called ten times less often.
   bool IsIdle() const;
 

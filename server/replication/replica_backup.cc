@@ -145,7 +145,9 @@ bool Replica::TakeRecord(const SentRecord& sent, Epoch term) {
     if (!TruncateTo(lsn - 1)) return false;
   }
   if (uncommitted_bytes_ > 2 * options_.tail_bytes_max) return false;
-  if (listener_.IsBacklogged()) return false;
+  if (listener_.IsBacklogged() || !listener_.HasRoomFor(sent.record)) {
+    return false;
+  }
   AppendToLog(sent.record, sent.level);
   matched_ = lsn;
   listener_.Prefetch(sent.record);

@@ -22,7 +22,7 @@ constexpr int kBusyFactor = 10;
 // A learner that has not caught up by itself in this time slows its primary.
 constexpr absl::Duration kPaceAfter = absl::Seconds(1);
 // The longest that commits wait for such a learner's next acknowledgement.
-constexpr absl::Duration kPaceWaitMax = absl::Seconds(2);
+constexpr absl::Duration kPaceWaitMax = absl::Seconds(1);
 // The log is not kept for a learner that makes no progress for this long.
 constexpr absl::Duration kCopyPatience = absl::Seconds(10);
 
@@ -166,6 +166,18 @@ bool Replica::IsCopying() const {
     }
     return peer.copied && !peer.member && peer.stall < kCopyPatience;
   });
+}
+
+bool Replica::AwaitsCheckpoint(const ReplicaId& id) const {
+  const auto peer = peers_.find(id);
+  return peer != peers_.end() &&
+         peer->second.source == Peer::Source::kCheckpoint;
+}
+
+bool Replica::MayCopyTo(const ReplicaId& id) const {
+  const auto peer = peers_.find(id);
+  return role_ == Role::kPrimary && peer != peers_.end() &&
+         !peer->second.member && !peer->second.required && !peer->second.copied;
 }
 
 // Whose acknowledgements are needed must give them.

@@ -134,7 +134,15 @@ void DataService::Handle(std::unique_ptr<IncomingCall> call) {
     return RefuseAll(*call, request.id, routing.version(), reason, status);
   }
   served->call = std::move(call);
-  Dispatch(std::move(served), routing, std::move(data));
+  const size_t bytes = request.rope.size();
+  if (pacer_ == nullptr || request.push.empty() || pacer_->TryAdmit(bytes)) {
+    return Dispatch(std::move(served), routing, std::move(data));
+  }
+  pacer_->Delay(bytes, [this, served = std::move(served), routing,
+                        data = std::move(data),
+                        since = clock_.Now()]() mutable {
+    Dispatch(std::move(served), routing, std::move(data), clock_.Now() - since);
+  });
 }
 
 // A client and a server that do not belong together part here.
@@ -254,7 +262,8 @@ absl::Status DataService::Admit(const wire::RequestView& request,
 
 void DataService::Dispatch(std::shared_ptr<ServedRequest> served,
                            const Routing& routing,
-                           std::shared_ptr<RequestData> data) {
+                           std::shared_ptr<RequestData> data,
+                           absl::Duration paced) {
   wire::RequestView& request = served->view;
   size_t push_keys = 0;
   size_t pull_keys = 0;
@@ -270,7 +279,7 @@ void DataService::Dispatch(std::shared_ptr<ServedRequest> served,
                             ? kDeadlineDefaultMs
                             : std::min(request.deadline_ms, kDeadlineMaxMs);
   absl::Duration timeout =
-      std::min(absl::Milliseconds(timeout_ms), served->call->timeout());
+      std::min(absl::Milliseconds(timeout_ms) - paced, served->call->timeout());
 
   served->state_version = routing.version();
   served->started = now;

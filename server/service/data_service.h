@@ -19,6 +19,7 @@
 #include "common/transport/server/incoming_call.h"
 #include "common/wire/request.h"
 #include "server/service/key_lists.h"
+#include "server/service/push_pacer.h"
 #include "server/service/queue_age.h"
 #include "server/service/request.h"
 #include "server/service/startup_progress.h"
@@ -58,6 +59,8 @@ class DataService {
   // Explains refusals until the first view. Before the first request;
   // `startup` outlives the service.
   void SetStartup(const StartupProgress& startup) { startup_ = &startup; }
+  // Before the first request; `pacer` is stopped before the service ends.
+  void SetPacer(PushPacer& pacer) { pacer_ = &pacer; }
   void SetView(std::shared_ptr<const ClusterView> view,
                std::vector<Shard*> shards);
   std::shared_ptr<const ClusterView> view() const;
@@ -89,7 +92,7 @@ class DataService {
                      RequestData& data, BudgetCharge& reply_charge,
                      wire::Reason& reason);
   void Dispatch(std::shared_ptr<ServedRequest> served, const Routing& routing,
-                std::shared_ptr<RequestData> data);
+                std::shared_ptr<RequestData> data, absl::Duration paced = {});
   bool MayBegin(const ServedRequest& served, SectionTask& section);
   void RefuseAll(IncomingCall& call, uint64_t id, uint64_t version,
                  wire::Reason reason, const absl::Status& status);
@@ -100,6 +103,7 @@ class DataService {
   std::string shm_directory_;
   uint64_t shm_token_ = 0;
   const StartupProgress* startup_ = nullptr;
+  PushPacer* pacer_ = nullptr;
 
   // Fixed at construction.
   const Clock& clock_;

@@ -16,7 +16,8 @@ namespace paramo {
 // Calls `work` with every number below `count`, several at a time; returns what
 // each call returned.
 inline std::vector<absl::Status> InParallel(
-    size_t count, const std::function<absl::Status(size_t)>& work) {
+    size_t count, const std::function<absl::Status(size_t)>& work,
+    int threads_max = AvailableCpus()) {
   std::atomic<size_t> next{0};  // relaxed: a ticket, it orders nothing
   std::vector<absl::Status> outcomes(count);
   auto take = [&] {
@@ -27,7 +28,7 @@ inline std::vector<absl::Status> InParallel(
     }
   };
   std::vector<std::thread> workers;
-  const size_t threads = std::min<size_t>(count, AvailableCpus());
+  const size_t threads = std::min<size_t>(count, threads_max);
   for (size_t i = 0; i < threads; ++i) {
     workers.emplace_back(take);
   }

@@ -36,22 +36,28 @@ ServerOptions WithDerivedSizes(ServerOptions options) {
          kReceiveBytesDefault);
   derive(options.log_buffer_bytes, 16, kMessageBytesMax,
          kLogBufferBytesDefault);
-  // A restart holds the log that it replays in memory, so even a full log must
-  // fit into half of the limit.
-  derive(options.flush_log_bytes, 2 * kFullLogFactor, 8 * kMiB,
-         kUnstoredLogBytesDefault);
-  derive(options.log_segment_bytes, 2 * kFullLogFactor, 8 * kMiB,
-         kLogSegmentBytesDefault);
+  // A restart checks one segment at a time in memory, and reads two more than
+  // it needs.
+  const auto by_replay_time = static_cast<uint64_t>(
+      absl::ToInt64Seconds(options.replay_time) * 16 * kMiB);
+  derive(
+      options.log_segment_bytes, 32, 8 * kMiB,
+      std::clamp<uint64_t>(by_replay_time, 8 * kMiB, kLogSegmentBytesDefault));
   return options;
+}
+
+uint64_t StoreBatchBytes(const ServerOptions& options) {
+  return std::min(64 * kMiB, options.memory_limit / 32);
 }
 
 uint64_t RowMemoryBytes(const ServerOptions& options) {
   uint64_t left = options.memory_limit;
-  // Held requests are part of the received bytes.
+  // Held requests are part of the received bytes. A flush and incoming
+  // checkpoints each take a batch and a half.
   for (const uint64_t bytes :
        {kBaseBytes, std::max(options.receive_bytes_max, options.held_bytes_max),
         options.reply_bytes_max, options.log_buffer_bytes,
-        kHurriedLogFactor * options.flush_log_bytes}) {
+        3 * StoreBatchBytes(options)}) {
     left -= std::min(left, bytes);
   }
   // The last third is for rows that wait for the store, and for fragmentation.

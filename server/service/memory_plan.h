@@ -14,6 +14,9 @@ inline constexpr int64_t kMemoryLimitMin = int64_t{256} << 20;
 // each buffer size that is 0.
 ServerOptions WithDerivedSizes(ServerOptions options);
 
+// Returns the bytes of rows that are written to the store at a time.
+uint64_t StoreBatchBytes(const ServerOptions& options);
+
 // Returns the bytes for rows and their indexes. `options` has derived sizes.
 uint64_t RowMemoryBytes(const ServerOptions& options);
 

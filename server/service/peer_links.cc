@@ -43,9 +43,6 @@ constexpr int kCheckpointField = 8;
 // And of its Reply.
 constexpr int kReplyMessagesField = 12;
 
-// A part is stored before it is answered.
-constexpr absl::Duration kCheckpointTimeout = absl::Seconds(30);
-
 // Tags, numbers and lengths of a PeerRequest.
 constexpr size_t kHeadBytesMax = 64;
 
@@ -240,6 +237,7 @@ void PeerLinks::Pump(const std::shared_ptr<Link>& link) {
 }
 
 void PeerLinks::SendCheckpoint(const ReplicaId& to, std::string part,
+                               absl::Duration timeout,
                                std::function<void(absl::Status)> done) {
   std::shared_ptr<Link> link = LinkTo(to);
   if (link == nullptr) {
@@ -249,7 +247,7 @@ void PeerLinks::SendCheckpoint(const ReplicaId& to, std::string part,
   link->channel->Send(
       id,
       Encode(*link, id, kCheckpointField, Rope::FromString(std::move(part))),
-      kCheckpointTimeout, [done](const absl::StatusOr<Rope>& bytes) {
+      timeout, [done](const absl::StatusOr<Rope>& bytes) {
         if (!bytes.ok()) return done(bytes.status());
         absl::StatusOr<wire::ReplyView> reply = wire::ParseReply(*bytes);
         if (!reply.ok()) return done(reply.status());

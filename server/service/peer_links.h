@@ -52,6 +52,7 @@ class PeerLinks {
   // Sends a CheckpointPart; `done` is called once, when it is stored there or
   // when it is not.
   void SendCheckpoint(const ReplicaId& to, std::string part,
+                      absl::Duration timeout,
                       std::function<void(absl::Status)> done);
 
   // Ends every stream; nothing is sent any more.

@@ -1,5 +1,6 @@
 #include "server/service/peer_service.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "common/base/together.h"
@@ -19,10 +20,11 @@ Counter& Refused(MetricsRegistry& metrics, const char* reason) {
 
 }  // namespace
 
-PeerService::PeerService(ShardHost& shards, PeerLinks& links,
+PeerService::PeerService(ShardHost& shards, PeerLinks& links, PushPacer& pacer,
                          MetricsRegistry& metrics)
     : shards_(shards),
       links_(links),
+      pacer_(pacer),
       malformed_(Refused(metrics, "malformed")),
       damaged_(Refused(metrics, "damaged")),
       other_cluster_(Refused(metrics, "other_cluster")),
@@ -87,7 +89,11 @@ void PeerService::Deliver(const ReplicaId& from,
                           std::vector<PeerMessage> messages) {
   const Together together;
   const std::vector<Shard*> all = shards_.shards();
+  uint64_t pressure = 0;
   for (PeerMessage& message : messages) {
+    if (message.kind == PeerMessage::Kind::kAck) {
+      pressure = std::max(pressure, message.sum);
+    }
     if (message.shard >= all.size()) {
       no_such_shard_.Add();
       continue;
@@ -102,6 +108,8 @@ void PeerService::Deliver(const ReplicaId& from,
       });
     });
   }
+  if (pressure > 0)
+    pacer_.NotePeerPressure(static_cast<double>(pressure) / 1e6);
 }
 
 void PeerService::TakeCheckpoint(std::unique_ptr<IncomingCall> call,

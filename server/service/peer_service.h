@@ -13,6 +13,7 @@
 #include "server/replication/replica.h"
 #include "server/service/data_service.h"
 #include "server/service/peer_links.h"
+#include "server/service/push_pacer.h"
 
 namespace paramo {
 
@@ -23,7 +24,8 @@ class ShardHost;
 class PeerService {
  public:
   // All outlive it.
-  PeerService(ShardHost& shards, PeerLinks& links, MetricsRegistry& metrics);
+  PeerService(ShardHost& shards, PeerLinks& links, PushPacer& pacer,
+              MetricsRegistry& metrics);
 
   // Before this nobody is heard. `io` outlives the transport.
   void Start(const ServerIdentity& self, ReplicaIo& io);
@@ -50,6 +52,7 @@ class PeerService {
 
   ShardHost& shards_;
   PeerLinks& links_;
+  PushPacer& pacer_;
   Counter& malformed_;
   Counter& damaged_;
   Counter& other_cluster_;

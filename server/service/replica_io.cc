@@ -63,23 +63,31 @@ absl::Status ReplicaIo::NoteRowsLost(MetaStore& meta,
   return meta.PutAll(notes);
 }
 
-ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, RowSpill* spill,
-                     ServerLog& log, PeerLinks& links,
-                     std::function<void(absl::Status)> on_failed)
+ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
+                     PeerLinks& links,
+                     std::function<void(absl::Status)> on_failed,
+                     Options options)
     : meta_(meta),
       rows_(rows),
       log_(log),
-      links_(links),
-      taker_(rows),
+      counters_(options.counters),
+      sender_(links),
+      taker_({.rows = &rows,
+              .buffer_bytes = options.checkpoint_buffer_bytes,
+              .post = std::bind_front(&ReplicaIo::Post, this),
+              .check_disk = std::move(options.check_disk),
+              // The state that is replaced may have records with it, which the
+              // log has again, but perhaps not on the disk.
+              .before_install = [&log] { return log.Sync(); }}),
       on_failed_(std::move(on_failed)),
-      fetcher_(rows, spill) {}
+      // A disk serves several reads at once, and each thread waits for one.
+      readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 64)) {}
 
 ReplicaIo::~ReplicaIo() { Stop(); }
 
 void ReplicaIo::Start(std::vector<Shard*> shards) {
   shards_ = std::move(shards);
   thread_ = std::thread([this] { Run(); });
-  fetcher_.Start(std::clamp<int>(AvailableCpus(), 2, 8));
 }
 
 void ReplicaIo::Stop() {
@@ -89,7 +97,36 @@ void ReplicaIo::Stop() {
     wake_.NotifyAll();
   }
   if (thread_.joinable()) thread_.join();
-  fetcher_.Stop();
+  sender_.Stop();
+  taker_.Stop();
+  readers_.Stop();
+  MutexLock lock(mu_);
+  jobs_.clear();  // they may hold files of the store
+}
+
+void ReplicaIo::Post(std::function<void()> job) {
+  MutexLock lock(mu_);
+  jobs_.push_back(std::move(job));
+  wake_.NotifyAll();
+}
+
+// CANCELLED if the server stops first.
+absl::Status ReplicaIo::RetryWhileDiskFull(
+    absl::FunctionRef<absl::Status()> write) {
+  constexpr absl::Duration kRetryInterval = absl::Milliseconds(50);
+  absl::Status status = write();
+  if (absl::IsResourceExhausted(status)) {
+    LogWarning("replicas are waiting for disk space: %s", ToString(status));
+  }
+  while (absl::IsResourceExhausted(status)) {
+    {
+      MutexLock lock(mu_);
+      if (!stopping_) wake_.WaitFor(mu_, kRetryInterval);
+      if (stopping_) return absl::CancelledError();
+    }
+    status = write();
+  }
+  return status;
 }
 
 void ReplicaIo::SavePromise(ShardId shard, const Promise& promise) {
@@ -107,10 +144,12 @@ void ReplicaIo::NoteStopped(ShardId shard) {
   wake_.NotifyAll();
 }
 
-void ReplicaIo::Wipe(ShardId shard, std::vector<TableId> tables) {
+void ReplicaIo::Wipe(ShardId shard) {
   MutexLock lock(mu_);
-  jobs_.push_back([this, shard, tables = std::move(tables)] {
-    const absl::Status wiped = WipeNow(shard, tables);
+  jobs_.push_back([this, shard] {
+    const absl::Status wiped =
+        RetryWhileDiskFull([&] { return WipeNow(shard); });
+    if (absl::IsCancelled(wiped)) return;
     if (!wiped.ok()) {
       return on_failed_(Annotate(wiped, absl::StrCat("wiping shard ", shard)));
     }
@@ -122,8 +161,7 @@ void ReplicaIo::Wipe(ShardId shard, std::vector<TableId> tables) {
 
 // Noted until it is done: a crash in between leaves a part of what was here,
 // and the next start wipes it again.
-absl::Status ReplicaIo::WipeNow(ShardId shard,
-                                const std::vector<TableId>& tables) {
+absl::Status ReplicaIo::WipeNow(ShardId shard) {
   PARAMO_ASSIGN_OR_RETURN(const Ending ending, HowEnded(meta_, shard));
   if (ending == Ending::kNone) {
     PARAMO_RETURN_IF_ERROR(meta_.Put(StoppedKey(shard), ""));
@@ -137,16 +175,19 @@ absl::Status ReplicaIo::WipeNow(ShardId shard,
           .Append(mark.header, {mark.piece()}, Durability::kSynced)
           .status());
   PARAMO_RETURN_IF_ERROR(log_.SyncAndTell(shard));
-  PARAMO_RETURN_IF_ERROR(rows_.DropShard(shard, tables));
+  PARAMO_RETURN_IF_ERROR(rows_.DropShard(shard));
   return meta_.Delete(StoppedKey(shard));
 }
 
 void ReplicaIo::ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,
                         size_t bytes_max) {
+  const bool copy =
+      shards_[shard]->CopyIsCheaper(peer, log_.log().BytesFrom(shard, from));
   MutexLock lock(mu_);
-  jobs_.push_back([this, shard, peer, from, bytes_max] {
+  jobs_.push_back([this, shard, peer, from, bytes_max, copy] {
     absl::StatusOr<std::vector<Record>> read =
-        log_.log().Read(shard, from, bytes_max);
+        copy ? absl::OutOfRangeError("a checkpoint is cheaper")
+             : log_.log().Read(shard, from, bytes_max);
     if (!read.ok() && !absl::IsOutOfRange(read.status())) {
       LogError(
           "reading the log of shard %d for server %d: %s; the disk is damaged: "
@@ -169,18 +210,23 @@ void ReplicaIo::ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,
 }
 
 void ReplicaIo::SendCheckpoint(ShardId shard, const ReplicaId& learner) {
-  std::make_shared<CheckpointSender>(
-      *shards_[shard], learner, links_,
-      [this, shard](ColdTables rows, std::function<void(FetchedRows)> done) {
-        fetcher_.Fetch({shard, std::move(rows)}, std::move(done),
-                       RowFetcher::For::kCopy);
-      })
-      ->Start();
+  sender_.Send(*shards_[shard], learner);
 }
 
 void ReplicaIo::FetchRows(ShardId shard, ColdTables rows,
                           std::function<void(FetchedRows)> done) {
-  fetcher_.Fetch({shard, std::move(rows)}, std::move(done));
+  readers_.Run([this, shard, rows = std::move(rows), done = std::move(done)] {
+    const SteadyClock clock;
+    const absl::Duration began = clock.Now();
+    FetchedRows fetched = paramo::FetchRows(rows_, shard, rows);
+    // Replay would fetch the same rows, on at least four threads.
+    if (counters_ != nullptr) {
+      counters_->replay_work_ns.fetch_add(
+          absl::ToInt64Nanoseconds(clock.Now() - began) / 4,
+          std::memory_order_relaxed);
+    }
+    done(std::move(fetched));
+  });
 }
 
 void ReplicaIo::TakeCheckpoint(std::string bytes,
@@ -191,11 +237,7 @@ void ReplicaIo::TakeCheckpoint(std::string bytes,
     if (!part.ParseFromString(bytes) || part.shard() >= shards_.size()) {
       return done(absl::InvalidArgumentError("not a part of a checkpoint"));
     }
-    // Its state takes the place of one that may have records with it, which the
-    // log has again, but perhaps not on the disk.
-    const absl::Status synced = part.last() ? log_.Sync() : absl::OkStatus();
-    if (!synced.ok()) return done(synced);
-    done(taker_.Take(*shards_[part.shard()], part));
+    taker_.Take(*shards_[part.shard()], part, done);
   });
   wake_.NotifyAll();
 }
@@ -226,23 +268,13 @@ void ReplicaIo::Run() {
 // Waits while the disk is full. Jobs wait too, because they must not overtake
 // the promises that came before them.
 void ReplicaIo::SavePromises(const std::map<ShardId, Promise>& promises) {
-  constexpr absl::Duration kFullDiskRetry = absl::Milliseconds(50);
   std::map<std::string, std::string> entries;
   for (const auto& [shard, promise] : promises) {
     entries[PromiseKey(shard)] = Encode(promise);
   }
-  absl::Status saved = meta_.PutAll(entries);
-  if (absl::IsResourceExhausted(saved)) {
-    LogWarning("promises are waiting for disk space: %s", ToString(saved));
-  }
-  while (absl::IsResourceExhausted(saved)) {
-    {
-      MutexLock lock(mu_);
-      if (!stopping_) wake_.WaitFor(mu_, kFullDiskRetry);
-      if (stopping_) return;
-    }
-    saved = meta_.PutAll(entries);
-  }
+  const absl::Status saved =
+      RetryWhileDiskFull([&] { return meta_.PutAll(entries); });
+  if (absl::IsCancelled(saved)) return;
   if (!saved.ok()) return on_failed_(Annotate(saved, "storing promises"));
   for (const auto& [shard, promise] : promises) {
     Shard* target = shards_[shard];

@@ -12,11 +12,14 @@
 
 #include "common/base/mutex.h"
 #include "server/replication/config.h"
-#include "server/service/checkpoints.h"
+#include "server/service/checkpoint_sender.h"
+#include "server/service/checkpoint_taker.h"
 #include "server/service/peer_links.h"
-#include "server/service/row_fetcher.h"
 #include "server/service/server_log.h"
+#include "server/service/worker_pool.h"
+#include "server/shard/counters.h"
 #include "server/store/meta_store.h"
+#include "server/store/row_fetch.h"
 
 namespace paramo {
 
@@ -27,10 +30,16 @@ class Shard;
 // rows, "row-fetch".
 class ReplicaIo {
  public:
+  struct Options {
+    ShardCounters* counters = nullptr;  // may be null
+    size_t checkpoint_buffer_bytes = size_t{64} << 20;
+    std::function<absl::Status()> check_disk = absl::OkStatus;
+  };
+
   // `on_failed`: a promise could not be stored, or a shard not be wiped; the
   // server must not go on.
-  ReplicaIo(MetaStore& meta, RowStore& rows, RowSpill* spill, ServerLog& log,
-            PeerLinks& links, std::function<void(absl::Status)> on_failed);
+  ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log, PeerLinks& links,
+            std::function<void(absl::Status)> on_failed, Options options);
   ~ReplicaIo();
   ReplicaIo(const ReplicaIo&) = delete;
   ReplicaIo& operator=(const ReplicaIo&) = delete;
@@ -52,10 +61,10 @@ class ReplicaIo {
   void SavePromise(ShardId shard, const Promise& promise);
   void NoteStopped(ShardId shard);
   // Shard::Wiped follows.
-  void Wipe(ShardId shard, std::vector<TableId> tables);
+  void Wipe(ShardId shard);
   // The same at once, before Start; the log has been started.
-  absl::Status WipeNow(ShardId shard, const std::vector<TableId>& tables);
-  // OnLogRead or OnLogCut follows.
+  absl::Status WipeNow(ShardId shard);
+  // On the shard's strand, as is the next. OnLogRead or OnLogCut follows.
   void ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,
                size_t bytes_max);
   // OnCheckpointSent or OnCheckpointFailed follows.
@@ -63,22 +72,27 @@ class ReplicaIo {
   // `done` is called on another thread; not when it has been stopped meanwhile.
   void FetchRows(ShardId shard, ColdTables rows,
                  std::function<void(FetchedRows)> done);
+  void ReadStore(std::function<void()> read) { readers_.Run(std::move(read)); }
+
   // A part has come for one of our shards; `done` is called when it is stored.
   void TakeCheckpoint(std::string part, std::function<void(absl::Status)> done);
 
  private:
   void Run();
+  void Post(std::function<void()> job);
+  absl::Status RetryWhileDiskFull(absl::FunctionRef<absl::Status()> write);
   void SavePromises(const std::map<ShardId, Promise>& promises);
 
   MetaStore& meta_;
   RowStore& rows_;
   ServerLog& log_;
-  PeerLinks& links_;
+  ShardCounters* const counters_;
+  CheckpointSender sender_;
   CheckpointTaker taker_;  // of the thread
   const std::function<void(absl::Status)> on_failed_;
   std::vector<Shard*> shards_;  // fixed by Start
   std::thread thread_;
-  RowFetcher fetcher_;
+  WorkerPool readers_;
 
   Mutex mu_;
   CondVar wake_;

@@ -9,6 +9,7 @@
 #include "server/service/peer_links.h"
 #include "server/service/replica_io.h"
 #include "server/service/report_board.h"
+#include "server/service/storage_monitor.h"
 #include "server/shard/shard_port.h"
 
 namespace paramo {
@@ -19,6 +20,10 @@ struct ReplicaWorld {
   PeerLinks* links = nullptr;
   ReplicaIo* io = nullptr;
   ReportBoard* reports = nullptr;
+  // These three may be null.
+  const DiskGuard* disk = nullptr;
+  const StorageMonitor* monitor = nullptr;
+  const PushPacer* pacer = nullptr;
 };
 
 // Owned by the server, one for each shard. Used on the shard's strand.
@@ -28,14 +33,23 @@ class ReplicaPort final : public ShardPort {
       : world_(world), shard_(shard) {}
 
   bool HasRoom(size_t bytes) const override {
-    return world_.log->HasRoom(bytes);
+    return world_.log->HasRoom(bytes) &&
+           (world_.monitor == nullptr || !world_.monitor->log_is_full());
+  }
+  absl::Status CheckDisk() const override {
+    const bool full = world_.disk != nullptr && world_.disk->full();
+    return full ? world_.disk->Check() : absl::OkStatus();
+  }
+  bool IsShortOfLog() const override {
+    return world_.monitor != nullptr && world_.monitor->log_is_short();
+  }
+  void ReadStore(std::function<void()> read) override {
+    world_.io->ReadStore(std::move(read));
   }
   void Release(Lsn lsn) override { world_.log->Release(shard_, lsn); }
 
   void NoteStopped() override { world_.io->NoteStopped(shard_); }
-  void Wipe(std::vector<TableId> tables) override {
-    world_.io->Wipe(shard_, std::move(tables));
-  }
+  void Wipe() override { world_.io->Wipe(shard_); }
 
   void FetchRows(ColdTables rows,
                  std::function<void(FetchedRows)> done) override {
@@ -47,6 +61,9 @@ class ReplicaPort final : public ShardPort {
     world_.io->SavePromise(shard_, promise);
   }
   void Send(const ReplicaId& to, PeerMessage message) override {
+    if (message.kind == PeerMessage::Kind::kAck && world_.pacer != nullptr) {
+      message.sum = static_cast<uint64_t>(world_.pacer->own_pressure() * 1e6);
+    }
     world_.links->Send(to, std::move(message));
   }
   void Report(const ReplicaReport& report) override {

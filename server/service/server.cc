@@ -86,12 +86,14 @@ struct Server::Parts {
                     peer_service->HandleReply(from, reply);
                   },
                   options.tls};
+  PushPacer pacer{clock, metrics};
   ServerStorage storage{{.options = options,
                          .clock = clock,
                          .counters = counters,
                          .held = held,
                          .links = links,
                          .reports = reports,
+                         .pacer = pacer,
                          .on_in_force = [this] { BeatNow(); },
                          .on_fatal = on_fatal}};
   std::unique_ptr<Helpers> helpers;
@@ -205,12 +207,12 @@ absl::Status Server::Parts::Listen() {
   data_service = std::make_unique<DataService>(clock, held, replies, metrics,
                                                counters, helpers.get());
   data_service->SetStartup(storage.progress());
+  data_service->SetPacer(pacer);
   peer_service =
-      std::make_unique<PeerService>(storage.shards(), links, metrics);
+      std::make_unique<PeerService>(storage.shards(), links, pacer, metrics);
   snapshots = std::make_unique<SnapshotAgent>(SnapshotAgent::Options{
       .data_dir = options.data_dir,
       .shards = [this] { return storage.shards().shards(); },
-      .rows = &storage.rows(),
       .counters = &counters,
       .clock = &clock,
       .locations = options.snapshot_locations});
@@ -433,6 +435,7 @@ absl::Status Server::Stop() {
     parts->stopping = true;
   }
   parts->startup_reporter.reset();
+  parts->pacer.Stop();
   if (parts->data_server != nullptr) parts->data_server->SetServing(false);
   if (parts->link != nullptr) parts->link->Stop(/*leaving=*/true);
   if (parts->storage.is_open()) parts->storage.shards().StopServing();

@@ -32,13 +32,15 @@ struct ServerOptions {
   size_t log_buffer_bytes = 0;
   size_t log_segment_bytes = 0;
   size_t receive_bytes_max = 0;
-  uint64_t flush_log_bytes = 0;
 
   size_t connections_per_peer_max = kConnectionsPerPeerMax;
   bool shm = true;             // with clients of this user on this machine
   std::string tcp_congestion;  // by the kernel's name; empty: its default
   uint64_t spill_bytes = kSpillBytesDefault;  // 0: no such file
   absl::Duration flush_interval = absl::Seconds(10);
+  bool flush_interval_is_fixed = false;  // also for tables that take longer
+  absl::Duration replay_time = absl::Seconds(30);
+  uint64_t flush_log_bytes = 0;  // 0: see LogBudget
   absl::Duration register_timeout = absl::Seconds(30);
   // Polled during registration; if true, Start returns CANCELLED. May be null.
   std::function<bool()> cancelled;

@@ -21,7 +21,7 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
         [&] { return static_cast<double>(options.memory_limit); });
   gauge("paramo_row_memory_limit_bytes", "Part of the limit that is for rows",
         [&] { return static_cast<double>(storage.row_memory().capacity()); });
-  gauge("paramo_row_memory_bytes", "Memory of rows, indexes and evicted keys",
+  gauge("paramo_row_memory_bytes", "Memory of rows and their indexes",
         [&] { return static_cast<double>(storage.row_memory().used()); });
   gauge("paramo_dirty_rows", "Rows that the store does not have yet", [&] {
     return static_cast<double>(storage.write_behind().Stats().dirty_rows);
@@ -33,7 +33,31 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
     return static_cast<double>(storage.write_behind().Stats().rows);
   });
   gauge("paramo_store_bytes", "Bytes of row files",
-        [&] { return static_cast<double>(storage.rows().Stats().bytes); });
+        [&] { return static_cast<double>(storage.rows().pages().bytes()); });
+  gauge("paramo_store_runs", "Sorted runs of rows in the store",
+        [&] { return static_cast<double>(storage.rows().Stats().runs); });
+  gauge(
+      "paramo_store_index_bytes", "Memory of the runs' filters and indexes",
+      [&] { return static_cast<double>(storage.rows().Stats().index_bytes); });
+  gauge("paramo_merged_bytes", "Bytes of rows that merges have rewritten", [&] {
+    return static_cast<double>(storage.rows().Stats().bytes_merged);
+  });
+  gauge("paramo_unflushed_log_bytes", "Bytes of log that a restart would apply",
+        [&] {
+          return static_cast<double>(
+              storage.write_behind().Stats().unstored_log_bytes);
+        });
+  gauge("paramo_storage_pressure",
+        "How strongly storage paces the pushes, from 0 to 1",
+        [&] { return storage.pacer().pressure(); });
+  gauge("paramo_disk_full", "1 while pushes are refused for lack of disk space",
+        [&] { return storage.disk() != nullptr && storage.disk()->full(); });
+  gauge("paramo_disk_free_bytes", "Free space on the data directory's disk",
+        [&] {
+          return storage.disk() == nullptr
+                     ? 0.0
+                     : static_cast<double>(storage.disk()->free_bytes());
+        });
   gauge("paramo_log_bytes", "Bytes of log segments on disk", [&] {
     return storage.log() == nullptr
                ? 0.0

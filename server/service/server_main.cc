@@ -61,9 +61,15 @@ void DeclareResources(Config& config, ServerOptions& server) {
   size("log-segment-bytes", server.log_segment_bytes, {kLogSegmentBytesMin},
        "one file of the log; four more are kept for new ones")
       .Rare();
+  config.Duration("replay-time", server.replay_time,
+                  {absl::Seconds(1), absl::Hours(1)},
+                  "longest that a restart after a crash should replay the "
+                  "log; longer allows faster pushes to large tables");
   size("flush-log-bytes", server.flush_log_bytes, {1},
-       "log to replay after a crash; beyond it rows are written to the store "
-       "all the time");
+       "fixed amount of unflushed log at which rows are flushed continuously; "
+       "overrides --replay-time")
+      .Default("from --replay-time")
+      .Rare();
 }
 
 void DeclarePlacement(Config& config, Options& options) {
@@ -115,11 +121,12 @@ void Declare(Config& config, Options& options) {
   config
       .Size("spill-bytes", server.spill_bytes,
             {0, static_cast<int64_t>(kSpillBytesMax)},
-            "disk at most for evicted rows, which are faster to read there "
-            "than in the store, and as much for what open rounds hold")
+            "disk at most for what open rounds hold")
       .Rare();
-  config.Duration("flush-interval", server.flush_interval, {},
-                  "storing begins when a changed row has waited this long");
+  const Setting& interval = config.Duration(
+      "flush-interval", server.flush_interval, {},
+      "storing begins when a changed row has waited this long; if unset, "
+      "later for tables that take long to store");
   config
       .Duration("register-timeout", server.register_timeout, {},
                 "how long to look for the coordinator at the start")
@@ -145,7 +152,8 @@ void Declare(Config& config, Options& options) {
            "stop when this pipe ends")
       .FlagOnly()
       .Hidden();
-  config.Check([&options]() -> absl::Status {
+  config.Check([&options, &interval]() -> absl::Status {
+    options.server.flush_interval_is_fixed = interval.given;
     if (options.server.data_dir.empty()) {
       return absl::InvalidArgumentError(
           "--data-dir is required, for example --data-dir /var/lib/paramo");

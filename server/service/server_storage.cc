@@ -58,53 +58,97 @@ absl::Status ServerStorage::Open() {
   progress_.Set("loading rows");
   RowStoreOptions store;
   store.create = fresh;
+  store.index_bytes_max = row_memory_.capacity() / 5 * 2;
   PARAMO_ASSIGN_OR_RETURN(
       StoredRows stored,
-      OpenStoredRows(options_.data_dir, store, *meta_, row_memory_));
+      OpenStoredRows(options_.data_dir, store, *meta_, row_memory_, progress_));
   rows_ = std::move(stored.store);
-  OpenSpills();
+  OpenRoundFile();
   shards_ = std::make_unique<ShardHost>(
       *rows_, std::move(stored.shards), *meta_, context_.clock,
       context_.counters, context_.on_in_force);
   shards_->ReportTo(progress_);
-  WriteBehindOptions flush;
-  flush.log_bytes_high = options_.flush_log_bytes;
-  flush.log_bytes_hurry = kHurriedLogFactor * options_.flush_log_bytes;
-  flush.bytes_per_ingest =
-      std::min(flush.bytes_per_ingest, options_.memory_limit / 16);
-  flush.interval = options_.flush_interval;
-  flush.before_ingest = [this] { return log_->Sync(); };
-  flush.activity = [this] {
-    return context_.counters.push_rows.Value() +
-           context_.counters.pull_rows.Value();
-  };
-  flush.between_rounds = [this] { shards_->DropVanishedTables(); };
-  write_behind_ = std::make_unique<WriteBehind>(*rows_, context_.clock, flush);
+  StartWriteBehind();
   // A new server has no identity to put into its log yet.
   if (fresh) return absl::OkStatus();
   progress_.Set("checking the log");
   return OpenLog();
 }
 
-// A server can do without either: evicted rows are read from the store then,
-// and open rounds stay in memory.
-void ServerStorage::OpenSpills() {
-  const auto open = [&](auto& file, uint64_t bytes, const char* what) {
-    if (options_.spill_bytes == 0) return;
-    using File = std::remove_reference_t<decltype(*file)>;
-    auto opened = File::Open(options_.data_dir, bytes);
+// Without the file, open rounds stay in memory.
+void ServerStorage::OpenRoundFile() {
+  if (options_.spill_bytes > 0) {
+    // The file is mapped whole.
+    auto opened = RoundFile::Open(
+        options_.data_dir,
+        std::min(options_.spill_bytes, AddressSpaceLimit() / 16));
     if (opened.ok()) {
-      file = *std::move(opened);
+      round_file_ = *std::move(opened);
     } else {
-      LogWarning("no file for %s: %s", what, ToString(opened.status()));
+      LogWarning("no file for open rounds: %s", ToString(opened.status()));
     }
-  };
-  open(spill_, options_.spill_bytes, "evicted rows");
-  // This file is mapped whole.
-  open(round_file_, std::min(options_.spill_bytes, AddressSpaceLimit() / 16),
-       "open rounds");
+  }
   round_memory_ =
       std::make_unique<RoundMemory>(context_.held, round_file_.get());
+}
+
+// The storage monitor sets the triggers.
+void ServerStorage::StartWriteBehind() {
+  WriteBehindOptions flush;
+  flush.bytes_per_ingest = StoreBatchBytes(options_);
+  flush.interval = options_.flush_interval;
+  flush.may_stretch_interval = [this] {
+    return !options_.flush_interval_is_fixed && !shards_->has_unlogged_table();
+  };
+  flush.before_ingest = [this] { return log_->Sync(); };
+  flush.may_write = [this](uint64_t bytes) { return MayWrite(bytes); };
+  flush.on_failure = [this](const absl::Status& status) {
+    if (absl::IsResourceExhausted(status)) ReportOutOfSpace();
+  };
+  flush.between_rounds = [this] { shards_->DropVanishedTables(); };
+  write_behind_ = std::make_unique<WriteBehind>(*rows_, context_.clock, flush);
+}
+
+bool ServerStorage::MayWrite(uint64_t bytes) const {
+  return disk() == nullptr || disk()->MayWrite(bytes);
+}
+
+void ServerStorage::ReportOutOfSpace() const {
+  DiskGuard* disk = watched_disk_.load(std::memory_order_acquire);
+  if (disk != nullptr) disk->ReportOutOfSpace();
+}
+
+LogBudget::Options ServerStorage::BudgetOptions() const {
+  return {.fixed_trigger = options_.flush_log_bytes,
+          .replay_time = options_.replay_time,
+          .segment_bytes = options_.log_segment_bytes};
+}
+
+// After the log has taken the space for its buffer.
+absl::Status ServerStorage::StartWatching() {
+  Log& log = log_->log();
+  PARAMO_ASSIGN_OR_RETURN(
+      disk_, DiskGuard::Open(
+                 {.path = options_.data_dir,
+                  .on_change = [&log](bool full) { log.SetDiskFull(full); }}));
+  watched_disk_.store(disk_.get(), std::memory_order_release);
+  merger_ = std::make_unique<Merger>(
+      *rows_, [this](uint64_t bytes) { return MayWrite(bytes); });
+  const auto replaying = [this] {
+    return shards_->VersionInForce() == 0 || !progress_.Text().empty();
+  };
+  monitor_ = std::make_unique<StorageMonitor>(
+      StorageMonitor::Context{.clock = context_.clock,
+                              .counters = context_.counters,
+                              .log = log,
+                              .rows = *rows_,
+                              .disk = *disk_,
+                              .write_behind = *write_behind_,
+                              .memory = row_memory_,
+                              .pacer = context_.pacer,
+                              .replaying = replaying},
+      BudgetOptions());
+  return absl::OkStatus();
 }
 
 absl::Status ServerStorage::OpenLog() {
@@ -116,8 +160,10 @@ absl::Status ServerStorage::OpenLog() {
   opening.keep_all = options_.keep_log;
   opening.segment_bytes = options_.log_segment_bytes;
   // Of the segments some are not needed, as far as others are behind them.
-  opening.bytes_max = kFullLogFactor * std::max(options_.flush_log_bytes,
-                                                options_.log_segment_bytes);
+  opening.bytes_max =
+      kFullLogFactor * std::max(LogBudget::TriggerMax(BudgetOptions()),
+                                options_.log_segment_bytes);
+  opening.on_out_of_space = [this] { ReportOutOfSpace(); };
   opening.buffer_bytes = options_.log_buffer_bytes;
   // The other half is for what a primary sends: nobody refuses that, but it is
   // acknowledged only when it is kept or written, which slows the primary down.
@@ -131,10 +177,21 @@ absl::Status ServerStorage::OpenLog() {
                                      context_.on_fatal);
   PARAMO_RETURN_IF_ERROR(ProveIncarnation(log_->recovery()));
   incarnation_proven_ = true;
-  replica_io_ = std::make_unique<ReplicaIo>(*meta_, *rows_, spill_.get(), *log_,
-                                            context_.links, context_.on_fatal);
-  shards_->SetWorld(*log_, context_.links, *replica_io_, context_.reports,
-                    spill_.get(), *round_memory_, &row_memory_);
+  PARAMO_RETURN_IF_ERROR(StartWatching());
+  replica_io_ = std::make_unique<ReplicaIo>(
+      *meta_, *rows_, *log_, context_.links, context_.on_fatal,
+      ReplicaIo::Options{.counters = &context_.counters,
+                         .checkpoint_buffer_bytes = StoreBatchBytes(options_),
+                         .check_disk = [this] { return disk_->Check(); }});
+  shards_->SetWorld(*log_,
+                    {.log = &log_->log(),
+                     .links = &context_.links,
+                     .io = replica_io_.get(),
+                     .reports = &context_.reports,
+                     .disk = disk_.get(),
+                     .monitor = monitor_.get(),
+                     .pacer = &context_.pacer},
+                    *round_memory_, &row_memory_);
   return absl::OkStatus();
 }
 
@@ -180,13 +237,20 @@ absl::Status ServerStorage::Adopt(uint64_t cluster_id, uint32_t server_id) {
 
 absl::Status ServerStorage::Close() {
   if (!is_open()) return absl::OkStatus();
+  if (monitor_ != nullptr) monitor_->Stop();
+  merger_.reset();
+  if (disk_ != nullptr) disk_->Stop();
   // What came last is applied, or counts as dirty, before anybody looks.
   shards_->ForEachShard([](Shard&) {});
   // Rows follow the log to the disk: without it there is nothing to wait for,
   // and the sooner the process ends, the sooner it is started again.
   absl::Status stored;
   if (log_ != nullptr) stored = log_->failure();
-  if (stored.ok()) stored = write_behind_->FlushAll(kStoreAtStopMax);
+  // On a full disk the rows stay in the log, and waiting would not help.
+  const bool full = disk_ != nullptr && disk_->full();
+  if (stored.ok()) {
+    stored = write_behind_->FlushAll(full ? absl::Seconds(2) : kStoreAtStopMax);
+  }
   write_behind_->Stop();
   write_behind_.reset();
   context_.links.Stop();

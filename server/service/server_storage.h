@@ -1,6 +1,7 @@
 // A server's data: its directory, stores and log, and the shards over them.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -8,13 +9,16 @@
 #include "absl/status/status.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
+#include "server/service/push_pacer.h"
 #include "server/service/replica_io.h"
 #include "server/service/server.h"
 #include "server/service/server_log.h"
 #include "server/service/shard_host.h"
 #include "server/service/startup_progress.h"
+#include "server/service/storage_monitor.h"
 #include "server/store/data_dir.h"
-#include "server/store/row_spill.h"
+#include "server/store/disk_guard.h"
+#include "server/store/merger.h"
 #include "server/store/write_behind.h"
 
 namespace paramo {
@@ -31,6 +35,7 @@ class ServerStorage {
     Budget& held;
     PeerLinks& links;
     ReportBoard& reports;
+    PushPacer& pacer;
     std::function<void()> on_in_force;  // see ShardHost
     std::function<void(absl::Status)> on_fatal;
   };
@@ -55,15 +60,24 @@ class ServerStorage {
   RowStore& rows() { return *rows_; }
   ShardHost& shards() { return *shards_; }
   WriteBehind& write_behind() { return *write_behind_; }
+  const PushPacer& pacer() const { return context_.pacer; }
   const RowMemory& row_memory() const { return row_memory_; }
   // Null in a new directory until Adopt.
   ServerLog* log() { return log_.get(); }
+  const DiskGuard* disk() const {
+    return watched_disk_.load(std::memory_order_acquire);
+  }
   ReplicaIo* replica_io() { return replica_io_.get(); }
   // See CoordinatorLink::Options.
   uint64_t continues() const { return continues_; }
 
  private:
-  void OpenSpills();
+  void OpenRoundFile();
+  void StartWriteBehind();
+  absl::Status StartWatching();
+  bool MayWrite(uint64_t bytes) const;
+  void ReportOutOfSpace() const;
+  LogBudget::Options BudgetOptions() const;
   absl::Status OpenLog();
   absl::Status ProveIncarnation(const LogRecovery& recovery);
 
@@ -74,13 +88,17 @@ class ServerStorage {
   std::unique_ptr<DataDir> data_dir_;
   std::unique_ptr<MetaStore> meta_;
   std::unique_ptr<RowStore> rows_;
-  std::unique_ptr<RowSpill> spill_;        // or null
+  std::unique_ptr<DiskGuard> disk_;
+  // Set with the log, while other threads run. Release and acquire.
+  std::atomic<DiskGuard*> watched_disk_{nullptr};
   std::unique_ptr<RoundFile> round_file_;  // or null
   std::unique_ptr<RoundMemory> round_memory_;
   std::unique_ptr<ServerLog> log_;
   std::unique_ptr<ReplicaIo> replica_io_;
   std::unique_ptr<ShardHost> shards_;
   std::unique_ptr<WriteBehind> write_behind_;
+  std::unique_ptr<Merger> merger_;
+  std::unique_ptr<StorageMonitor> monitor_;
   uint64_t continues_ = 0;
   // The log was read, and the incarnation lacks no acknowledged push.
   bool incarnation_proven_ = false;

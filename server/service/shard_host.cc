@@ -70,6 +70,12 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
                      "cluster?"));
   }
   NotePeers(*view->state);
+  has_unlogged_table_.store(
+      std::any_of(view->tables.begin(), view->tables.end(),
+                  [](const auto& table) {
+                    return table.second->durability == Durability::kMemory;
+                  }),
+      std::memory_order_relaxed);
   for (Shard* shard : shards()) {
     RunOn(*shard, [&] { shard->ApplyView(view); });
   }
@@ -107,7 +113,7 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
     options.rounds = &round_board_;
     ports_.push_back(std::make_unique<ReplicaPort>(world_, id));
     options.port = ports_.back().get();
-    options.spill = spill_;
+    options.store = &rows_;
     options.round_memory = round_memory_;
     options.row_memory = row_memory_;
     options.peer_signs = &peer_signs_;
@@ -119,7 +125,7 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
   PARAMO_RETURN_IF_ERROR(LoadAll(shards));
   ticked_lsns_.resize(shards.size());
   log_->Start(pointers);
-  PARAMO_RETURN_IF_ERROR(MakeAnew(view));
+  PARAMO_RETURN_IF_ERROR(MakeAnew());
   io_->Start(pointers);
   replayer_->Start(shards.size(), AvailableCpus());
   hint_writer_ = std::make_unique<CommitHintWriter>(
@@ -165,11 +171,9 @@ absl::Status ShardHost::FindVoid(const ClusterView& view,
   return absl::OkStatus();
 }
 
-absl::Status ShardHost::MakeAnew(const ClusterView& view) {
-  std::vector<TableId> tables;
-  for (const auto& [id, config] : view.tables) tables.push_back(id);
+absl::Status ShardHost::MakeAnew() {
   for (const ShardId shard : anew_) {
-    PARAMO_RETURN_IF_ERROR(io_->WipeNow(shard, tables));
+    PARAMO_RETURN_IF_ERROR(io_->WipeNow(shard));
   }
   return absl::OkStatus();
 }

@@ -44,15 +44,18 @@ class ShardHost {
 
   // Where records go, and what the log held when it was opened. Before the
   // first Apply; all of it outlives the shards.
-  void SetWorld(ServerLog& log, PeerLinks& links, ReplicaIo& io,
-                ReportBoard& reports, RowSpill* spill,
+  void SetWorld(ServerLog& log, const ReplicaWorld& world,
                 RoundMemory& round_memory, RowMemory* row_memory = nullptr) {
     log_ = &log;
-    spill_ = spill;
     round_memory_ = &round_memory;
     row_memory_ = row_memory;
-    io_ = &io;
-    world_ = {&log.log(), &links, &io, &reports};
+    io_ = world.io;
+    world_ = world;
+  }
+
+  // Whether a table of the newest view relies on flushes for its durability.
+  bool has_unlogged_table() const {
+    return has_unlogged_table_.load(std::memory_order_relaxed);
   }
 
   // Reports the replay to `progress`, which outlives the host. Before the first
@@ -106,7 +109,7 @@ class ShardHost {
  private:
   absl::Status MakeShards(const ClusterView& view, const ReplicaId& self);
   absl::Status FindVoid(const ClusterView& view, const ReplicaId& self);
-  absl::Status MakeAnew(const ClusterView& view);
+  absl::Status MakeAnew();
   absl::Status LoadAll(const std::vector<std::unique_ptr<Shard>>& shards);
   absl::StatusOr<std::vector<Shard::Stored>> PrepareReplay(
       const std::vector<std::unique_ptr<Shard>>& shards,
@@ -133,7 +136,6 @@ class ShardHost {
   std::unique_ptr<CommitHintWriter> hint_writer_;
   ServerLog* log_ = nullptr;
   ReplicaIo* io_ = nullptr;
-  RowSpill* spill_ = nullptr;  // or there is none
   RoundMemory* round_memory_ = nullptr;
   RowMemory* row_memory_ = nullptr;
   ReplicaWorld world_;
@@ -143,6 +145,7 @@ class ShardHost {
   uint64_t told_version_ = 0;  // of the ticking thread
   // Something happened since the last tick. Relaxed: it only sets the period.
   std::atomic<bool> active_{false};
+  std::atomic<bool> has_unlogged_table_{true};  // relaxed: a hint
   std::vector<Lsn> ticked_lsns_;  // by shard; each is used on its strand
   PeerSigns peer_signs_;
   std::atomic<size_t> parked_{0};  // shared by all shards

@@ -2,9 +2,10 @@
 // before the server tells anybody that it is there, because a copy that cannot
 // be read is none.
 //
-// All shards share one store, and each of its files may have rows of all. Where
-// files are damaged the shards that can be read whole are copied into another
-// store, which takes the place of the damaged one; that is kept beside it.
+// All shards share one store, and each of its files may have rows of all. If it
+// is damaged, or an earlier release wrote it, the shards that can be read whole
+// are copied into another store, which takes its place. A damaged store is kept
+// beside the new one.
 #pragma once
 
 #include <memory>
@@ -12,6 +13,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "server/service/startup_progress.h"
 #include "server/store/meta_store.h"
 #include "server/store/row_store.h"
 #include "server/table/table_shard.h"
@@ -42,6 +44,7 @@ absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta);
 //         than those of the store are damaged
 absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
                                           const RowStoreOptions& options,
-                                          MetaStore& meta, RowMemory& memory);
+                                          MetaStore& meta, RowMemory& memory,
+                                          StartupProgress& progress);
 
 }  // namespace paramo

@@ -1,6 +1,6 @@
 paramo_library(server/shard
   SOURCES
-    bootstrap.cc cluster_view.cc cold_row_loader.cc counters.cc decode.cc
+    cluster_view.cc cold_row_loader.cc counters.cc decode.cc
     flush_progress.cc job_table.cc push_record.cc refusal.cc round.cc
     round_memory.cc row_evictor.cc row_expirer.cc session.cc session_table.cc shard.cc
     shard_apply.cc shard_checkpoint.cc shard_cold.cc shard_flush.cc shard_job.cc

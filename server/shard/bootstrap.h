@@ -1,14 +1,5 @@
-// Rebuilding a replica: the state of the receiving shard, and the reading of a
-// checkpoint on the primary (shard_checkpoint.cc).
+// Rebuilding a replica: the state of the receiving shard (shard_checkpoint.cc).
 #pragma once
-
-#include <cstddef>
-#include <cstdint>
-#include <string>
-#include <vector>
-
-#include "absl/status/status.h"
-#include "server/shard/shard_tables.h"
 
 namespace paramo {
 
@@ -60,30 +51,5 @@ class Bootstrap {
 
   State state_ = State::kIntact;
 };
-
-// The primary's position in a checkpoint that it sends.
-struct CheckpointCursor {
-  Lsn lsn = 0;
-  std::string state;            // as of lsn
-  std::vector<TableId> tables;  // not yet sent; the last one is in progress
-  uint64_t next_row = 0;
-  // Eviction changes row numbers, so a table with a budget is read by key.
-  std::vector<Key> keys;
-  bool by_key = false;
-};
-
-struct CheckpointRows {
-  TableId table = 0;
-  std::string bytes;        // whole records
-  std::vector<Key> cold;    // rows to read from the store; ascending
-  Lsn newest_deletion = 0;  // the rows so far may reflect deletions up to it
-};
-
-// Reads about `bytes_max` of one table. Rows created after the checkpoint began
-// reach the learner through the log. Errors: ABORTED  the table got a memory
-// budget meanwhile; start again
-absl::Status ReadCheckpointRows(const ShardTables& tables,
-                                CheckpointCursor& checkpoint, size_t bytes_max,
-                                CheckpointRows& rows);
 
 }  // namespace paramo

@@ -143,6 +143,10 @@ absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
   config->memory_budget = spec.memory_budget();
   config->admit_after = spec.admit_after();
   config->expire_after_seconds = spec.expire_after_seconds();
+  if (!v1::Storage_IsValid(spec.storage())) {
+    return absl::InvalidArgumentError("unknown storage; upgrade this server");
+  }
+  config->storage = static_cast<Storage>(spec.storage());
   if (!v1::NonFinite::Policy_IsValid(spec.non_finite().policy())) {
     return absl::InvalidArgumentError("unknown non_finite policy");
   }

@@ -1,34 +1,21 @@
 #include "server/shard/cold_row_loader.h"
+#include "absl/algorithm/container.h"
 
 namespace paramo {
-namespace {
-
-std::vector<Key> ColdOf(const TableShard& table,
-                        const std::vector<Key>& missing) {
-  std::vector<Key> cold;
-  for (const Key key : missing) {
-    if (table.IsCold(key)) cold.push_back(key);
-  }
-  return cold;
-}
-
-}  // namespace
 
 ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
                                             absl::Span<const Key> keys,
                                             TableShard::Look look) {
   HeldRows held;
-  const uint64_t before = table.resident_rows();
-  held.pins = table.Pin(keys, held.missing, look);
-  counters_.rows_recalled.Add(table.resident_rows() - before);
-  const std::vector<Key> cold = ColdOf(table, held.missing);
+  std::vector<Key> cold;
+  held.pins = table.Pin(keys, held.missing, cold, look);
   for (const Key key : cold) {
     const auto lost = lost_.find({table.config().id, key});
     if (lost == lost_.end()) continue;
     held.failed = lost->second;
     return held;
   }
-  if (!cold.empty()) held.fetch = Want(table, cold);
+  if (!cold.empty()) held.fetch = Want(table.config().id, cold);
   return held;
 }
 
@@ -47,12 +34,9 @@ Refusal ColdRowLoader::HoldFor(TableShard& table, SectionTask& task) {
 bool ColdRowLoader::GatherAtOnce(TableShard& table, const SectionTask& task) {
   if (task.fetch != 0) return false;
   const size_t row_bytes = task.codec->row_bytes(table.layout().dim());
-  const uint64_t before = table.resident_rows();
-  const bool gathered = table.TryGather(task.keys, *task.codec, [&](size_t i) {
+  return table.TryGather(task.keys, *task.codec, [&](size_t i) {
     return task.outs.empty() ? task.out + i * row_bytes : task.outs[i];
   });
-  counters_.rows_recalled.Add(table.resident_rows() - before);
-  return gathered;
 }
 
 Refusal ColdRowLoader::Wait(SectionTask* task) {
@@ -91,18 +75,15 @@ void ColdRowLoader::Reset() {
 }
 
 // Returns the fetch that brings the last of the rows.
-uint64_t ColdRowLoader::Want(const TableShard& table,
-                             absl::Span<const Key> cold) {
-  const TableId id = table.config().id;
-  const auto fetching = fetching_.find(id);
+uint64_t ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
+  const auto fetching = fetching_.find(table);
   bool later = false;
   for (const Key key : cold) {
-    if (fetching != fetching_.end() && fetching->second.places.contains(key)) {
+    if (fetching != fetching_.end() &&
+        absl::c_binary_search(fetching->second, key)) {
       continue;
     }
-    ColdRows& wanted = wanted_[id];
-    wanted.record_bytes = table.layout().record_bytes();
-    wanted.places.insert_or_assign(key, *table.FindCold(key));
+    wanted_[table].insert(key);
     later = true;
   }
   const uint64_t brings = later ? fetch_ + 1 : fetch_;
@@ -110,9 +91,16 @@ uint64_t ColdRowLoader::Want(const TableShard& table,
   return brings;
 }
 
+// A fetch that has no keys left still runs, because requests wait for it.
 void ColdRowLoader::StartFetch() {
   if (!fetching_.empty() || wanted_.empty()) return;
-  fetching_ = std::exchange(wanted_, {});
+  for (const auto& [id, wanted] : std::exchange(wanted_, {})) {
+    std::vector<Key>& keys = fetching_[id];
+    if (TableShard* table = tables_.Find(id)) {
+      keys.assign(wanted.begin(), wanted.end());
+      table->BeginFetch(keys);
+    }
+  }
   fetch_started_ = clock_.Now();
   start_read_(++fetch_, fetching_);
 }
@@ -122,35 +110,24 @@ void ColdRowLoader::Insert(FetchedRows& fetched) {
   const absl::Duration took = clock_.Now() - fetch_started_;
   counters_.fetch_ns.Record(
       static_cast<uint64_t>(absl::ToInt64Nanoseconds(took)));
-  counters_.rows_fetched.Add(fetched.spilled.rows.size() +
-                             fetched.rows.rows.size());
-  const ColdTables asked = std::exchange(fetching_, {});
-  // A row that was deleted during the read may have been evicted again since.
-  std::erase_if(lost_, [&](const auto& lost) {
-    const auto [id, key] = lost.first;
-    const TableShard* table = tables_.Find(id);
-    const SpillPlace* place = table == nullptr ? nullptr : table->FindCold(key);
-    return place == nullptr || *place != asked.at(id).places.at(key);
-  });
-  const auto take = [&](const ShardFlush& rows,
-                        absl::Span<const SpillPlace> places) {
-    for (size_t i = 0; i < rows.rows.size(); ++i) {
-      const RowRecord& row = rows.rows[i];
-      TableShard* table = tables_.Find(row.table);
+  counters_.rows_fetched.Add(fetched.rows.rows.size());
+  auto row = fetched.rows.rows.begin();
+  for (const auto& [id, keys] : std::exchange(fetching_, {})) {
+    TableShard* table = tables_.Find(id);
+    for (const Key key : keys) {
+      const bool found =
+          row != fetched.rows.rows.end() && row->table == id && row->key == key;
+      const absl::string_view record = found ? fetched.rows.Record(*row++) : "";
       if (table == nullptr) continue;
-      // An aborted checkpoint may have stored a row ahead of the log.
-      tables_.NoteStoredRow(rows.RecordLsn(row));
-      const absl::string_view record = rows.Record(row);
-      const SpillPlace was = asked.at(row.table).places.at(row.key);
-      const absl::Status taken = table->FetchBack(
-          absl::MakeConstSpan(reinterpret_cast<const uint8_t*>(record.data()),
-                              record.size()),
-          was, i < places.size() ? places[i] : was);
-      if (!taken.ok()) lost_[{row.table, row.key}] = taken;
+      if (found) {
+        const absl::Status taken = table->FetchBack(record);
+        if (!taken.ok()) lost_[{id, key}] = taken;
+      } else if (!lost_.contains({id, key})) {
+        table->NoteNotStored(key);
+      }
     }
-  };
-  take(fetched.spilled, {});
-  take(fetched.rows, fetched.places);
+    if (table != nullptr) table->EndFetch();
+  }
 }
 
 }  // namespace paramo

@@ -8,6 +8,7 @@
 #include <utility>
 #include <vector>
 
+#include "absl/container/flat_hash_set.h"
 #include "common/clock/clock.h"
 #include "server/shard/shard_tables.h"
 #include "server/shard/waiting.h"
@@ -43,7 +44,7 @@ class ColdRowLoader {
   // The same for a request, which must Wait if `task.fetch` is then set.
   Refusal HoldFor(TableShard& table, SectionTask& task);
   // Serves a pull without pinning rows. False: use HoldFor.
-  bool GatherAtOnce(TableShard& table, const SectionTask& task);
+  static bool GatherAtOnce(TableShard& table, const SectionTask& task);
 
   // Keeps the rows of the next record pinned until it is applied.
   void KeepForRecord(std::vector<HeldRows> rows) {
@@ -65,7 +66,7 @@ class ColdRowLoader {
   void Reset();
 
  private:
-  uint64_t Want(const TableShard& table, absl::Span<const Key> cold);
+  uint64_t Want(TableId table, absl::Span<const Key> cold);
   void StartFetch();
   void Insert(FetchedRows& fetched);
 
@@ -75,7 +76,7 @@ class ColdRowLoader {
   ShardCounters& counters_;
   const StartRead start_read_;
 
-  ColdTables wanted_;
+  std::map<TableId, absl::flat_hash_set<Key>> wanted_;
   ColdTables fetching_;  // empty: no fetch is running
   uint64_t fetch_ = 0;   // the running fetch, or the last one
   absl::Duration fetch_started_;

@@ -31,9 +31,6 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
           "Rows that left memory for the store, for a table's memory budget")),
       rows_fetched(r.AddCounter("paramo_rows_fetched_total",
                                 "Evicted rows that were waited for")),
-      rows_recalled(r.AddCounter(
-          "paramo_rows_recalled_total",
-          "Evicted rows that the spill file gave back without waiting")),
       fetch_ns(r.AddHistogram(
           "paramo_row_fetch_seconds",
           "From asking the store for evicted rows to having them; counted per "

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <array>
+#include <atomic>
 #include <string>
 
 #include "common/metrics/metrics.h"
@@ -28,7 +29,6 @@ struct ShardCounters {
   Counter& contributions_dead;  // discarded: the worker left in mid-step
   Counter& rows_evicted;
   Counter& rows_fetched;
-  Counter& rows_recalled;
   Histogram& fetch_ns;
   Gauge& resident_rows;  // of tables with a memory budget, as is the next
   Gauge& resident_bytes;
@@ -38,6 +38,9 @@ struct ShardCounters {
   Gauge& round_deadlines;
   Gauge& waiting_for_commit;
   std::array<Counter*, wire::kReasonCount> refused;  // by reason
+  // An estimate of the time that replaying the records so far would take,
+  // without reading the log. Relaxed.
+  std::atomic<uint64_t> replay_work_ns{0};
 
   void CountRefusal(wire::Reason reason) {
     refused[static_cast<size_t>(reason)]->Add();

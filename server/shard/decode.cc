@@ -172,7 +172,8 @@ DecodeError CheckValues(const SectionTask& task, const TableConfig& table) {
                  absl::StrCat("the row assigned to key ", task.keys[i],
                               " has a NaN or an infinity"));
   }
-  return {};
+  return {CheckStorageRange(table, task.keys, task.rows.data()),
+          wire::Reason::kNonFinite};
 }
 
 absl::StatusOr<const Codec*> CodecOf(const wire::SectionHeader& header,

@@ -12,23 +12,23 @@ namespace {
 // of about 50 ms, which is 8 MiB at 160 MB/s.
 constexpr uint64_t kPeerLogBytesMin = uint64_t{8} << 20;
 
-// Reserves space, and returns how many rows of `table` the flush can take.
-size_t MakeRoom(const TableShard& table, size_t rows_max, ShardFlush& flush) {
+// Adds up to `rows_max` records of `table` to the flush, and returns how many.
+template <typename Collect>
+size_t CollectInto(ShardFlush& flush, ShardTables& tables, TableShard& table,
+                   size_t rows_max, Collect collect) {
   if (flush.arena.size() >= kFlushShardBytesMax) return 0;
-  flush.may_leave = flush.may_leave || table.budgeted();
+  const TableId id = table.config().id;
   const size_t room = kFlushShardBytesMax - flush.arena.size();
   const size_t record_bytes = table.layout().record_bytes();
   const size_t most = std::min(rows_max, room / record_bytes + 1);
-  flush.Reserve(std::min(most, table.dirty_rows()), record_bytes);
-  return most;
-}
-
-auto AddTo(ShardFlush& flush, TableId table) {
-  return [&flush, table](absl::Span<const uint8_t> record) {
-    flush.AddRow(table,
-                 absl::string_view(reinterpret_cast<const char*>(record.data()),
-                                   record.size()));
-  };
+  const size_t dirty = table.dirty_rows();
+  flush.Reserve(std::min(most, table.pool(TableShard::Part::kRows).dirty()),
+                record_bytes);
+  const size_t taken = collect(
+      most, [&](absl::string_view record) { flush.AddRow(id, record); });
+  tables.RemoveDirtyRows(dirty - table.dirty_rows());
+  if (taken > 0) flush.tables.push_back({.table = id, .use = table.use()});
+  return taken;
 }
 
 }  // namespace
@@ -46,7 +46,9 @@ void FlushProgress::BeginSweep(Lsn lsn, std::string state,
   sweeping_ = true;
   sweep_ = {lsn, log_bytes_, tail, std::move(state), {}};
   for (const auto& [id, table] : tables_) {
+    const size_t dirty = table->dirty_rows();
     table->BeginSweep();
+    tables_.AddDirtyRows(table->dirty_rows() - dirty);
     sweep_.tables.push_back(id);
   }
 }
@@ -61,21 +63,22 @@ void FlushProgress::CollectSweep(size_t rows_max, ShardFlush& flush) {
       sweep_.tables.pop_back();
       continue;
     }
-    left -=
-        table->CollectDirty(MakeRoom(*table, left, flush), AddTo(flush, id));
+    left -= CollectInto(flush, tables_, *table, left,
+                        [&](size_t most, TableShard::Take take) {
+                          return table->CollectDirty(most, take);
+                        });
     if (table->SweepDone()) sweep_.tables.pop_back();
   }
   if (sweep_.tables.empty()) EndSweep(flush);
 }
 
-// A deleted row leaves no lsn behind that would tell a replay how new the
-// stored rows are. The state carries it, so deletions are stored with the
-// state.
+// A row that was deleted during the sweep may be missing from the new runs with
+// no trace of that lsn. The state carries it, so the old runs are replaced
+// together with the state.
 void FlushProgress::EndSweep(ShardFlush& flush) {
   for (const auto& [id, table] : tables_) {
-    table->CollectDeleted(AddTo(flush, id), [&flush, id = id](Key key) {
-      flush.deleted.emplace_back(id, key);
-    });
+    if (table->sweep_replaces_up_to() == 0) continue;
+    flush.tables.push_back({id, table->use(), table->sweep_replaces_up_to()});
   }
   flush.state = std::move(sweep_.state);
   v1::ShardState addition;
@@ -85,14 +88,16 @@ void FlushProgress::EndSweep(ShardFlush& flush) {
   sweeping_ = false;
 }
 
-void FlushProgress::CollectLeaving(TableShard& table, size_t rows_max,
-                                   ShardFlush& flush) {
-  table.CollectLeaving(MakeRoom(table, rows_max, flush),
-                       AddTo(flush, table.config().id));
+void FlushProgress::CollectLeaving(TableShard& table, TableShard::Part part,
+                                   size_t rows_max, ShardFlush& flush) {
+  CollectInto(flush, tables_, table, rows_max,
+              [&](size_t most, TableShard::Take take) {
+                return table.CollectLeaving(most, take, part);
+              });
 }
 
 FlushProgress::Outcome::Outcome(const ShardFlush& flush, bool was_stored)
-    : stored(was_stored), places(flush.rows.size()) {
+    : stored(was_stored), rows(flush.rows.size()) {
   if (stored && !flush.state.empty()) state_lsn = flush.state_lsn;
   for (const RowRecord& row : flush.rows) {
     if (tables.empty() || tables.back().first != row.table) {
@@ -105,32 +110,25 @@ FlushProgress::Outcome::Outcome(const ShardFlush& flush, bool was_stored)
 void FlushProgress::Started(const ShardFlush& flush) {
   ++flushes_;
   rows_in_flight_ += flush.rows.size();
-  // Pending keys, whose records are bare headers, do not count as dirty rows.
-  tables_.RemoveDirtyRows(static_cast<size_t>(std::count_if(
-      flush.rows.begin(), flush.rows.end(),
-      [](const RowRecord& row) { return row.bytes > sizeof(RowHeader); })));
 }
 
 void FlushProgress::Discarded(const Outcome& outcome) {
   --flushes_;
-  rows_in_flight_ -= outcome.places.size();
+  rows_in_flight_ -= outcome.rows;
 }
 
 bool FlushProgress::Finished(const Outcome& outcome) {
   Discarded(outcome);
   // Rows that the sweep has passed become dirty again, so it must restart.
   if (!outcome.stored) CancelSweep();
-  auto places = absl::MakeConstSpan(outcome.places);
   for (const auto& [id, rows] : outcome.tables) {
     if (TableShard* table = tables_.Find(id)) {
       const size_t before = table->dirty_rows();
-      table->FlushSettled(outcome.stored, places.first(rows));
+      table->FlushSettled(outcome.stored, rows);
       tables_.AddDirtyRows(table->dirty_rows() - before);
     }
-    places.remove_prefix(rows);
   }
   if (!outcome.state_lsn || *outcome.state_lsn < stored_lsn_) return false;
-  for (const auto& [id, table] : tables_) table->SweepStored();
   stored_tail_ = sweep_.tail;
   if (*outcome.state_lsn == stored_lsn_) return false;
   stored_lsn_ = *outcome.state_lsn;
@@ -139,12 +137,15 @@ bool FlushProgress::Finished(const Outcome& outcome) {
   return true;
 }
 
-Lsn FlushProgress::ReleasableLsn(Lsn needed, uint64_t shard_bytes, bool keep) {
-  kept_ = keep;
+Lsn FlushProgress::ReleasableLsn(Lsn needed,
+                                 std::optional<uint64_t> shard_bytes,
+                                 bool keep) {
+  kept_ = keep && shard_bytes;
   while (PeerCaughtUp(needed)) swept_.pop_front();
   uint64_t lacking = log_bytes_;
   for (const Swept& swept : swept_) lacking += swept.log_bytes;
-  if (!keep && lacking > std::max(kPeerLogBytesMin, 4 * shard_bytes)) {
+  if (!shard_bytes ||
+      (!keep && lacking > std::max(kPeerLogBytesMin, *shard_bytes))) {
     swept_.clear();
     return stored_lsn_;
   }

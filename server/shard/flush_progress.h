@@ -39,8 +39,8 @@ class FlushProgress {
   void CancelSweep() { sweeping_ = false; }
   void CollectSweep(size_t rows_max, ShardFlush& flush);
   // Collects dirty rows that are due for eviction, outside the sweep.
-  static void CollectLeaving(TableShard& table, size_t rows_max,
-                             ShardFlush& flush);
+  void CollectLeaving(TableShard& table, TableShard::Part part, size_t rows_max,
+                      ShardFlush& flush);
 
   // The result of one flush, without its bytes. Any thread may construct it.
   struct Outcome {
@@ -48,7 +48,7 @@ class FlushProgress {
     bool stored;
     std::optional<Lsn> state_lsn;  // set if a state was stored
     std::vector<std::pair<TableId, size_t>> tables;  // runs of rows
-    std::vector<SpillPlace> places;                  // one per row
+    size_t rows;
   };
   // Each Started is followed by one Finished or Discarded.
   void Started(const ShardFlush& flush);
@@ -61,10 +61,25 @@ class FlushProgress {
   bool PeerCaughtUp(Lsn needed) const {
     return !swept_.empty() && swept_.front().lsn < needed;
   }
-  // The lsn up to which the log can be deleted. A peer that lacks several times
+  // The lsn up to which the log can be deleted. A peer that lacks more than
   // `shard_bytes` of log gets a checkpoint instead.
-  // With `keep`, the log is kept however far the peer lags.
-  Lsn ReleasableLsn(Lsn needed, uint64_t shard_bytes, bool keep = false);
+  // With `keep`, the log is kept however far the peer lags. A `shard_bytes` of
+  // nullopt keeps nothing for peers.
+  Lsn ReleasableLsn(Lsn needed, std::optional<uint64_t> shard_bytes,
+                    bool keep = false);
+  bool keeps_log_for_peers() const { return !swept_.empty(); }
+  // A checkpoint that waits for its turn needs no log: it will start from the
+  // state of that moment.
+  void CopyQueued() { ++copies_queued_; }
+  void CopyStarted() {
+    --copies_queued_;
+    ++copies_running_;
+  }
+  void CopyEnded() { --copies_running_; }
+  bool copies_only_wait() const {
+    return copies_queued_ > 0 && copies_running_ == 0;
+  }
+
   // Whether the last ReleasableLsn used `keep`.
   bool kept() const { return kept_; }
 
@@ -93,6 +108,8 @@ class FlushProgress {
   size_t rows_in_flight_ = 0;
   std::deque<Swept> swept_;  // stored sweeps whose records a peer may lack
   bool kept_ = false;
+  int copies_queued_ = 0;
+  int copies_running_ = 0;
 };
 
 }  // namespace paramo

@@ -12,13 +12,41 @@ constexpr uint64_t kSpareRows = 32;
 // While its rows are being stored, a table may use twice its budget plus this.
 constexpr uint64_t kOverBudgetBytes = uint64_t{1} << 20;
 
+// Stubs that only say that a key is not stored, kept for the records that
+// follow.
+constexpr uint64_t kLookupStubBytes = uint64_t{32} << 10;
+
+using Part = TableShard::Part;
+
+uint64_t BytesOverBudget(const TableShard& table, Part part) {
+  const uint64_t budget = table.budget(part);
+  return std::max(table.pool(part).resident_bytes(), budget) - budget;
+}
+
+// Pushes are refused above 1.
+double Overdraft(const TableShard& table, Part part) {
+  const uint64_t over = BytesOverBudget(table, part);
+  if (over == 0) return 0;
+  return static_cast<double>(over) /
+         static_cast<double>(table.budget(part) + kOverBudgetBytes);
+}
+
+// A pool that is evicting stores its dirty records from three quarters of its
+// budget down to half, so that pushes need not wait for the disk.
+size_t DirtyAbove(const TableShard& table, Part part, uint64_t quarters) {
+  const RowPool& pool = table.pool(part);
+  if (table.cold(part) == 0 && BytesOverBudget(table, part) == 0) return 0;
+  const uint64_t allowed = table.budget(part) / pool.stride() / 4 * quarters;
+  return pool.dirty() - std::min<uint64_t>(pool.dirty(), allowed);
+}
+
 }  // namespace
 
 void RowEvictor::Track(const ShardTables& tables) {
   budgeted_.clear();
   if (memory_ != nullptr) generation_ = memory_->generation();
   for (const auto& [id, table] : tables) {
-    table->SetSpill(spill_);
+    table->SetStore(store_);
     table->UpdateBudget(shard_count_, memory_);
     if (table->budgeted()) budgeted_.push_back(table.get());
   }
@@ -27,36 +55,43 @@ void RowEvictor::Track(const ShardTables& tables) {
 Refusal RowEvictor::CheckMemory(const TableShard& table,
                                 absl::Span<const Key> keys) const {
   const auto is_new = [&](Key key) {
-    return table.Find(key) == nullptr && !table.IsCold(key);
+    return table.Find(key) == nullptr && !table.MayBeCold(key);
   };
   if (memory_ != nullptr && memory_->exhausted() &&
       std::any_of(keys.begin(), keys.end(), is_new)) {
     return {
         absl::ResourceExhaustedError(absl::StrCat(
             "the server has no memory for new rows of table ",
-            table.config().name, ": keys and indexes fill most of the ",
+            table.config().name,
+            ": indexes and the tables' first blocks fill most of the ",
             memory_->capacity(), " bytes that --memory-limit leaves for rows")),
         wire::Reason::kRows};
   }
-  const uint64_t budget = table.budget();
-  const uint64_t over = BytesOverBudget(table);
-  if (over == 0 || (over <= budget + kOverBudgetBytes && !overcommitted())) {
-    return {};
+  for (const Part part : TableShard::kParts) {
+    const double overdraft = Overdraft(table, part);
+    if (overdraft == 0 || (overdraft <= 1 && !overcommitted())) continue;
+    return {
+        absl::ResourceExhaustedError(absl::StrCat(
+            "table ", table.config().name, " has ",
+            table.pool(part).resident_bytes(),
+            " bytes of rows in memory, its budget for shard ", table.shard(),
+            " is ", table.budget(part),
+            ": changed rows have to reach the store first, which is slower")),
+        wire::Reason::kOverloaded};
   }
-  return {absl::ResourceExhaustedError(absl::StrCat(
-              "table ", table.config().name, " has ", table.resident_bytes(),
-              " bytes of rows in memory, its budget for shard ", table.shard(),
-              " is ", budget,
-              ": changed rows have to reach the store first, which is slower")),
-          wire::Reason::kOverloaded};
+  return {};
 }
 
 bool RowEvictor::MustWaitForStore() const {
-  return overcommitted() && std::any_of(budgeted_.begin(), budgeted_.end(),
-                                        [&](const auto* table) {
-                                          return table->dirty_rows() > 0 &&
-                                                 BytesOverBudget(*table) > 0;
-                                        });
+  if (!overcommitted()) return false;
+  for (const TableShard* table : budgeted_) {
+    for (const Part part : TableShard::kParts) {
+      if (table->pool(part).dirty() > 0 && BytesOverBudget(*table, part) > 0) {
+        return true;
+      }
+    }
+  }
+  return false;
 }
 
 uint64_t RowEvictor::backlog_bytes_max() const {
@@ -64,42 +99,57 @@ uint64_t RowEvictor::backlog_bytes_max() const {
                             : memory_->capacity() / 4 / shard_count_;
 }
 
-size_t RowEvictor::RowsToStore(const TableShard& table) const {
-  const uint64_t over = BytesOverBudget(table);
-  if (over == 0) return 0;
-  // Without a margin, each small push would create a file. A larger margin
-  // would store rows that change again before they are evicted.
-  const uint64_t spare = table.budget() / 16;
-  const size_t wanted = (over + spare) / table.layout().stride() + 1;
-  return wanted - std::min(wanted, table.rows_in_flush());
+size_t RowEvictor::RowsToStore(const TableShard& table, Part part) const {
+  const RowPool& pool = table.pool(part);
+  const uint64_t over = BytesOverBudget(table, part);
+  // Without a margin, each small push would create a file.
+  const size_t needed =
+      over == 0 ? 0 : (over + table.budget(part) / 16) / pool.stride() + 1;
+  return std::max(needed - std::min(needed, pool.in_flush()),
+                  DirtyAbove(table, part, /*quarters=*/2));
 }
 
 RowEvictor::Result RowEvictor::EvictSome() {
   if (budgeted_.empty() && resident_rows_ == 0) return {};
-  bool over = false, more = false;
+  Result result;
   for (TableShard* table : budgeted_) {
-    const uint64_t budget = table->budget();
-    // The table keeps an eighth more slots for the rows that come next.
-    if (memory_ != nullptr && memory_->used() > memory_->capacity() &&
-        budget < memory_->capacity()) {
-      more |= table->Shrink(budget + budget / 8, kEvictedAtOnce) > 0;
-    }
-    if (BytesOverBudget(*table) == 0) continue;
-    // The margin avoids an eviction after every request.
-    const uint64_t spare =
-        std::min(budget / 64, kSpareRows * table->layout().stride());
-    const size_t evicted = table->Evict(budget - spare, kEvictedAtOnce);
-    counters_.rows_evicted.Add(evicted);
-    if (BytesOverBudget(*table) == 0) continue;
-    more = more || evicted > 0;
-    over = over || (evicted == 0 && table->dirty_rows() > 0);
+    for (const Part part : TableShard::kParts) EvictFrom(*table, part, result);
   }
   CountResident();
-  return {.more = more, .needs_flush = over};
+  return result;
 }
 
-uint64_t RowEvictor::BytesOverBudget(const TableShard& table) const {
-  return std::max(table.resident_bytes(), table.budget()) - table.budget();
+void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
+  const RowPool& pool = table.pool(part);
+  if (pool.slots() == 0) return;
+  const uint64_t budget = table.budget(part);
+  if (part == Part::kStubs && table.config().admit_after <= 1) {
+    table.Evict(kLookupStubBytes + pool.dirty() * pool.stride(), kEvictedAtOnce,
+                part);
+  }
+  // The pool keeps a sixteenth more slots for the rows that come next.
+  if (memory_ != nullptr && memory_->used() > memory_->capacity() &&
+      budget < memory_->capacity()) {
+    result.more |= table.Shrink(budget + budget / 16, kEvictedAtOnce, part) > 0;
+  }
+  if (BytesOverBudget(table, part) > 0) {
+    // The margin avoids an eviction after every request.
+    const uint64_t spare = std::min(budget / 64, kSpareRows * pool.stride());
+    const size_t evicted = table.Evict(budget - spare, kEvictedAtOnce, part);
+    counters_.rows_evicted.Add(evicted);
+    if (BytesOverBudget(table, part) > 0) {
+      result.more |= evicted > 0;
+      result.needs_flush |= evicted == 0 && pool.dirty() > 0;
+    }
+  }
+  result.needs_flush |= DirtyAbove(table, part, /*quarters=*/3) > 0;
+  // Only what flushing can relieve, and not yet the first quarter.
+  if (pool.dirty() + pool.in_flush() == pool.size() || result.needs_flush) {
+    const double overdraft = Overdraft(table, part);
+    result.pressure = std::max(
+        {result.pressure, (overdraft - 0.25) / 0.75,
+         overdraft > 0 && memory_ != nullptr ? memory_->pressure() : 0});
+  }
 }
 
 void RowEvictor::CountResident() {

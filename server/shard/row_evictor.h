@@ -7,7 +7,6 @@
 
 #include "server/shard/refusal.h"
 #include "server/shard/shard_tables.h"
-#include "server/store/row_spill.h"
 
 namespace paramo {
 
@@ -15,12 +14,12 @@ namespace paramo {
 // Threads: the shard's strand.
 class RowEvictor {
  public:
-  // With a null `spill`, evicted rows are only in the store.
+  // For a null `store`, see TableShard::SetStore.
   // With a null `memory`, the server has no limit.
-  RowEvictor(uint32_t shard_count, const RowSpill* spill, RowMemory* memory,
+  RowEvictor(uint32_t shard_count, const RowStore* store, RowMemory* memory,
              ShardCounters& counters)
       : shard_count_(shard_count),
-        spill_(spill),
+        store_(store),
         memory_(memory),
         counters_(counters) {}
 
@@ -45,24 +44,25 @@ class RowEvictor {
   // Bytes of unapplied records above which a follower takes no more.
   uint64_t backlog_bytes_max() const;
   // How many dirty rows should be stored now so that they can be evicted.
-  size_t RowsToStore(const TableShard& table) const;
+  size_t RowsToStore(const TableShard& table, TableShard::Part part) const;
 
   struct Result {
     bool more = false;         // another call can evict more rows
-    bool needs_flush = false;  // only dirty rows are left to evict
+    bool needs_flush = false;  // few rows are left that could be evicted
+    double pressure = 0;       // see FlushSource::MemoryPressure
   };
   // Evicts a bounded number of rows from each table above its budget.
   Result EvictSome();
 
  private:
-  uint64_t BytesOverBudget(const TableShard& table) const;
+  void EvictFrom(TableShard& table, TableShard::Part part, Result& result);
   bool overcommitted() const {
     return memory_ != nullptr && memory_->overcommitted();
   }
   void CountResident();
 
   const uint32_t shard_count_;
-  const RowSpill* const spill_;
+  const RowStore* const store_;
   RowMemory* const memory_;
   ShardCounters& counters_;
   uint64_t generation_ = 0;  // of memory_, at the last Track

@@ -30,8 +30,9 @@ Shard::Shard(const Options& options)
       behind_(options.counters->waiting_for_commit),
       cold_(tables_, parking_, *options.clock, *options.counters,
             std::bind_front(&Shard::StartFetch, this)),
-      evictor_(options.shard_count, options.spill, options.row_memory,
-               *options.counters) {}
+      evictor_(options.shard_count, options.store, options.row_memory,
+               *options.counters),
+      expirer_(cold_, std::bind_front(&ShardPort::ReadStore, options.port)) {}
 
 Shard::~Shard() = default;
 

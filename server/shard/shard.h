@@ -47,7 +47,6 @@
 #include "server/shard/shard_replay.h"
 #include "server/shard/shard_tables.h"
 #include "server/shard/waiting.h"
-#include "server/store/row_spill.h"
 #include "server/store/write_behind.h"
 #include "server/table/table_shard.h"
 
@@ -101,7 +100,7 @@ class Shard final : public ReplicaListener, public FlushSource {
     RoundBoard* rounds = nullptr;
     RoundMemory* round_memory = nullptr;
     ShardPort* port = nullptr;
-    RowSpill* spill = nullptr;  // null: evicted rows are only in the store
+    const RowStore* store = nullptr;  // see TableShard::SetStore
     RowMemory* row_memory = nullptr;  // null: no limit
     PeerSigns* peer_signs = nullptr;  // or null
     bool log_everything = false;      // also what only memory must keep
@@ -198,22 +197,32 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool WantsFlush() const override {
     return wants_flush_.load(std::memory_order_relaxed);
   }
+  double MemoryPressure() const override {
+    return memory_pressure_.load(std::memory_order_relaxed);
+  }
 
   // ---- Checkpoints for learners (strand; shard_checkpoint.cc) ---------------
 
-  using Checkpoint = CheckpointCursor;
-  using CheckpointRows = paramo::CheckpointRows;
-  Checkpoint BeginCheckpoint() const;
-  // The next rows, of one table; none are left when checkpoint.tables is empty.
-  // Errors: ABORTED  the table got a budget meanwhile: begin anew
-  absl::Status NextRows(Checkpoint& checkpoint, size_t bytes_max,
-                        CheckpointRows& rows) const {
-    return ReadCheckpointRows(tables_, checkpoint, bytes_max, rows);
-  }
+  // On a primary, each Queue is followed by one Begin and one End. The rows
+  // are read with a TableScan.
+  struct Checkpoint {
+    Lsn lsn = 0;
+    std::string state;  // as of lsn
+    std::vector<TableId> tables;
+  };
+  void QueueCheckpoint();
+  Checkpoint BeginCheckpoint();
+  void EndCheckpoint();
+  Lsn newest_deletion() const { return tables_.newest_deletion(); }
+
+  // Whether `peer` should get a checkpoint instead of records that are spread
+  // over `log_bytes` of the server's log.
+  bool CopyIsCheaper(const ReplicaId& peer, uint64_t log_bytes) const;
+
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);
-  // Precedes the store's last write, which deletes rows that the replica's own
-  // state may need. After it succeeds, Install does not refuse the checkpoint.
+  // Precedes the store's last write, which replaces the replica's own rows and
+  // state. After it succeeds, Install does not refuse the checkpoint.
   absl::Status ConfirmInstall(Lsn lsn);
   void AbortInstall();
   absl::Status Install(const v1::ShardState& state,
@@ -240,6 +249,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void Apply(const Record& record) override;
   bool Ready(const Record& record) override;
   bool IsBacklogged() const override;
+  bool HasRoomFor(const Record& record) const override;
   // A record keeps its whole request charged to the budget for requests.
   bool IsShortOfMemory() const override {
     return options_.round_memory->IsNearlyFull();
@@ -396,6 +406,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   std::atomic<size_t> dirty_{0};
   std::atomic<uint64_t> unstored_bytes_{0};
   std::atomic<bool> wants_flush_{false};
+  std::atomic<double> memory_pressure_{0};
   // Release when written: who reads it finds the rounds noted before it.
   std::atomic<uint64_t> in_force_{0};
 };

@@ -48,7 +48,16 @@ void Shard::Apply(const Record& record) {
   flush_.RecordApplied(LoggedBytes(record.header));
   applied_header_ = record.header;
   SectionTask* task = TakeWaiting(lsn);
+  // Reading the clock for every record would show in small pushes.
+  constexpr Lsn kTimedEvery = 17;
+  const bool timed = lsn % kTimedEvery == 0;
+  const absl::Duration began = timed ? options_.clock->Now() : absl::Duration();
   absl::Status applied = ApplyRecord(record, task);
+  if (timed) {
+    options_.counters->replay_work_ns.fetch_add(
+        kTimedEvery * absl::ToInt64Nanoseconds(options_.clock->Now() - began),
+        std::memory_order_relaxed);
+  }
   cold_.RecordApplied();
   if (applied.ok()) return;
   replica_->Stop(

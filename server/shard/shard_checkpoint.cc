@@ -4,11 +4,10 @@
 // seen.
 //
 //   primary                         learner
-//   BeginCheckpoint: state of L --> BeginInstall: tables, nothing in flight
-//   NextRows, NextRows, ... ------> rows into the new tables and the store
-//     (evicted ones: from the store)
-//   (end) ------------------------> state into the store; Install: all at once
-#include <set>
+//   BeginCheckpoint: state of L --> BeginInstall: nothing in flight
+//   a TableScan of each table ----> staged runs, which no reader sees
+//   (end) ------------------------> new tables; runs and state replace the
+//                                   stored ones; Install: all at once
 #include <utility>
 
 #include "common/base/check.h"
@@ -19,7 +18,19 @@
 
 namespace paramo {
 
-Shard::Checkpoint Shard::BeginCheckpoint() const {
+void Shard::QueueCheckpoint() { flush_.CopyQueued(); }
+
+void Shard::EndCheckpoint() { flush_.CopyEnded(); }
+
+// Reading one shard's records passes over those of all the others.
+bool Shard::CopyIsCheaper(const ReplicaId& peer, uint64_t log_bytes) const {
+  constexpr uint64_t kLogBytesMin = uint64_t{32} << 20;
+  return replica_->MayCopyTo(peer) &&
+         log_bytes > std::max(kLogBytesMin, tables_.live_bytes());
+}
+
+Shard::Checkpoint Shard::BeginCheckpoint() {
+  flush_.CopyStarted();
   Checkpoint checkpoint;
   checkpoint.lsn = applied_;
   checkpoint.state = SaveState();
@@ -95,10 +106,7 @@ void Shard::OnVoid() {
 // A flush under way would bring rows back.
 void Shard::WipeWhenQuiet() {
   if (flush_.flushes_in_flight() > 0 || !bootstrap_.BeginWipe()) return;
-  std::set<TableId> tables;
-  for (const auto& [id, table] : tables_) tables.insert(id);
-  for (const auto& [id, config] : view_->tables) tables.insert(id);
-  options_.port->Wipe({tables.begin(), tables.end()});
+  options_.port->Wipe();
 }
 
 void Shard::Wiped() {

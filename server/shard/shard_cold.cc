@@ -12,6 +12,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/wire/request.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/shard.h"
 
@@ -44,13 +45,24 @@ bool Shard::IsBacklogged() const {
          replica_->unapplied_bytes() > evictor_.backlog_bytes_max();
 }
 
+// Records without rows still commit on a full disk, so tables can be dropped.
+bool Shard::HasRoomFor(const Record& record) const {
+  if (record.kind() != RecordKind::kPush || options_.port->CheckDisk().ok()) {
+    return true;
+  }
+  const auto section = wire::ParseSection(record.payload);
+  return section.ok() && section->keys.size == 0;
+}
+
 bool Shard::Ready(const Record& record) {
   evictor_.Refresh(tables_);
   if (evictor_.budgeted().empty()) return true;
   const bool changes_rows = record.kind() == RecordKind::kPush ||
                             record.kind() == RecordKind::kRoundClose;
+  // An incoming checkpoint replaces the stored rows, and this record too.
   awaits_store_ =
-      changes_rows && bootstrap_.may_flush() && evictor_.MustWaitForStore();
+      changes_rows && (bootstrap_.installing() ||
+                       (bootstrap_.may_flush() && evictor_.MustWaitForStore()));
   if (awaits_store_) return false;
   if (record.kind() == RecordKind::kPush) return ReadyForPush(record);
   if (record.kind() == RecordKind::kRoundClose) return ReadyForRound(record);
@@ -104,10 +116,6 @@ bool Shard::AreReady(std::vector<HeldRows> rows) {
   for (const HeldRows& held : rows) {
     ready = ready && held.fetch == 0 && held.failed.ok();
     if (held.failed.ok()) continue;
-    // An incoming checkpoint may have deleted the row. Once installed, it
-    // replaces this record too.
-    awaits_store_ = bootstrap_.installing();
-    if (awaits_store_) break;
     replica_->Stop(absl::Status(
         held.failed.code(),
         absl::StrCat("shard ", options_.id,
@@ -123,7 +131,10 @@ void Shard::Prefetch(const Record& record) {
   SectionTask push(nullptr);
   const absl::Status decoded = Decode(record, push);
   TableShard* table = tables_.Find(push.header().table);
-  if (!decoded.ok() || table == nullptr || push.keys.empty()) return;
+  if (!decoded.ok() || table == nullptr || !table->budgeted() ||
+      push.keys.empty()) {
+    return;
+  }
   cold_.Hold(*table, push.keys);
 }
 
@@ -167,6 +178,8 @@ void Shard::KeepBudgets() {
   }
   wants_flush_.store(result.needs_flush && bootstrap_.may_flush(),
                      std::memory_order_relaxed);
+  memory_pressure_.store(bootstrap_.may_flush() ? result.pressure : 0,
+                         std::memory_order_relaxed);
   if (!result.more || evicting_) return;
   evicting_ = true;
   Post([this] {

@@ -31,6 +31,7 @@ void Shard::Collect(size_t rows_max, std::function<void(ShardFlush)> done) {
     ShardFlush flush;
     flush.shard = options_.id;
     if (!flush_.sweeping() && bootstrap_.may_flush() &&
+        flush_.rows_in_flight() == 0 &&
         (applied_ > flush_.stored_lsn() || tables_.dirty_rows() > 0 ||
          TailIsDue())) {
       if (StoresTail()) {
@@ -53,10 +54,13 @@ void Shard::CollectLeaving(size_t rows_max,
     ShardFlush flush;
     flush.shard = options_.id;
     for (TableShard* table : evictor_.budgeted()) {
-      const size_t wanted = evictor_.RowsToStore(*table);
-      if (wanted == 0 || !bootstrap_.may_flush()) continue;
-      FlushProgress::CollectLeaving(
-          *table, std::min(wanted, rows_max - flush.rows.size()), flush);
+      for (const auto part : TableShard::kParts) {
+        const size_t wanted = evictor_.RowsToStore(*table, part);
+        if (wanted == 0 || !bootstrap_.may_flush()) continue;
+        flush_.CollectLeaving(*table, part,
+                              std::min(wanted, rows_max - flush.rows.size()),
+                              flush);
+      }
     }
     Give(std::move(flush), done);
   });
@@ -71,10 +75,6 @@ void Shard::Give(ShardFlush flush,
 
 void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
   FlushProgress::Outcome outcome(flush, status.ok());
-  // Here, on the thread of write-behind, because it may wait for the disk.
-  if (outcome.stored && flush.may_leave && options_.spill != nullptr) {
-    outcome.places = options_.spill->Add(flush);
-  }
   Post([this, outcome = std::move(outcome)] {
     if (bootstrap_.wiping()) {
       flush_.Discarded(outcome);
@@ -86,12 +86,15 @@ void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
 }
 
 // What neither a restart nor a peer that catches up will read again. A peer
-// that lacks several times what there is gets a copy instead: by the time it
-// has that, more will have come.
+// that lacks more than there is gets a copy instead. So does every peer before
+// the log that is kept for it would stop the pushes.
 void Shard::ReleaseLog() {
-  options_.port->Release(flush_.ReleasableLsn(
-      replica_->oldest_needed(), tables_.bytes() + jobs_.round_bytes(),
-      replica_->IsCopying()));
+  std::optional<uint64_t> bytes;
+  if (!flush_.copies_only_wait() && !options_.port->IsShortOfLog()) {
+    bytes = tables_.live_bytes() + jobs_.round_bytes();
+  }
+  options_.port->Release(flush_.ReleasableLsn(replica_->oldest_needed(), bytes,
+                                              replica_->IsCopying()));
 }
 
 // Whether the records that are not applied go with the state. Those of a
@@ -138,7 +141,8 @@ void Shard::UpdateDirty() {
   // Release when a peer has caught up or a copy has ended, because another
   // sweep may never come: a full log refuses pushes.
   if (flush_.PeerCaughtUp(replica_->oldest_needed()) ||
-      (flush_.kept() && !replica_->IsCopying())) {
+      (flush_.kept() && !replica_->IsCopying()) ||
+      (flush_.keeps_log_for_peers() && options_.port->IsShortOfLog())) {
     ReleaseLog();
   }
   LeaveLog();

@@ -102,6 +102,7 @@ void Shard::StepDown() {
   sessions_.DropGates();
   proposed_ = 0;
   expiring_ = 0;
+  expirer_.Reset();
   for (auto& [id, job] : jobs_) job->StepDown();
 }
 

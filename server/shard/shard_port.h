@@ -16,18 +16,25 @@ class ShardPort : public ReplicaEffects {
  public:
   // Whether a record of `bytes` more may come; asked before a push is taken.
   virtual bool HasRoom(size_t bytes) const = 0;
+  // RESOURCE_EXHAUSTED, with the cause, while the disk is full.
+  virtual absl::Status CheckDisk() const { return absl::OkStatus(); }
+  // Whether the log is too long to be kept for peers that are behind.
+  virtual bool IsShortOfLog() const { return false; }
   // Records up to `lsn` are in the store, and no peer needs them.
   virtual void Release(Lsn lsn) = 0;
   // Reads evicted rows of the shard. `done` is called once, on another thread,
   // or never when the server stops.
   virtual void FetchRows(ColdTables rows,
                          std::function<void(FetchedRows)> done) = 0;
+  // Runs `read` on a thread that may wait for the disk; never when the server
+  // stops.
+  virtual void ReadStore(std::function<void()> read) = 0;
   // What is here of the shard is not to be used again: it is made anew at the
   // next start, from another replica.
   virtual void NoteStopped() = 0;
-  // Forgets what the log and the store have of the shard, whose rows are of
-  // `tables`. Shard::Wiped follows, when the log has reported all it was given.
-  virtual void Wipe(std::vector<TableId> tables) = 0;
+  // Forgets what the log and the store have of the shard.
+  // Shard::Wiped follows, when the log has reported all it was given.
+  virtual void Wipe() = 0;
 };
 
 }  // namespace paramo

@@ -192,6 +192,9 @@ Refusal Shard::CheckExtras(const SectionTask& task,
 
 Refusal Shard::CheckLogRoom(const SectionTask& task) const {
   const size_t bytes = task.section.keys.size + task.section.values.size;
+  if (absl::Status disk = options_.port->CheckDisk(); !disk.ok()) {
+    return {std::move(disk), wire::Reason::kOverloaded};
+  }
   if (replica_->HasRoom(bytes) && options_.port->HasRoom(bytes)) return {};
   return {absl::ResourceExhaustedError(
               "too many bytes of pushes wait for the log, for replicas, or "

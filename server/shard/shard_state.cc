@@ -146,6 +146,7 @@ absl::Status Shard::ReplaceState(
                      ") and says it is of shard ", state.shard()));
   }
   cold_.Reset();
+  expirer_.Reset();
   RefuseAll(
       cold_.TakeWaiting([](const SectionTask&) { return true; }),
       {absl::AbortedError("the shard begins anew here; refresh the shard map"),

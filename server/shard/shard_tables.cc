@@ -69,9 +69,9 @@ void ShardTables::NoteStoredRow(Lsn lsn) {
   newest_stored_ = std::max(newest_stored_, lsn);
 }
 
-uint64_t ShardTables::bytes() const {
+uint64_t ShardTables::live_bytes() const {
   uint64_t bytes = 0;
-  for (const auto& [id, table] : tables_) bytes += table->bytes();
+  for (const auto& [id, table] : tables_) bytes += table->use().live_bytes;
   return bytes;
 }
 

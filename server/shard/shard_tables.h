@@ -64,7 +64,8 @@ class ShardTables {
 
   // Durability of records other than pushes: the strongest of any table.
   Durability control_level() const { return control_level_; }
-  uint64_t bytes() const;
+  // Of the records of all tables, cold ones included.
+  uint64_t live_bytes() const;
 
   // Empty until all rows are summed; each call sums a bounded number more.
   std::optional<uint64_t> Checksum();

@@ -7,7 +7,6 @@
 
 #include "absl/functional/function_ref.h"
 #include "server/snapshot/table_capture.h"
-#include "server/store/row_store.h"
 
 namespace paramo {
 
@@ -31,9 +30,8 @@ using EmitRecords = absl::FunctionRef<absl::Status(absl::string_view records)>;
 // Errors: those of `run`, `emit` and the spool
 //         DATA_LOSS  an evicted row is missing from the store or damaged
 //         INTERNAL   a full capture did not yield `table.rows` rows
-// Cost:   8 bytes of memory per listed key.
-absl::Status ReadCapture(const CapturedTable& table, const RowStore& store,
-                         const Spool& spool, RunCaptureStep run,
-                         EmitRecords emit);
+// Cost:   as TableScan.
+absl::Status ReadCapture(const CapturedTable& table, const Spool& spool,
+                         RunCaptureStep run, EmitRecords emit);
 
 }  // namespace paramo

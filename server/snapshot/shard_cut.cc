@@ -89,7 +89,7 @@ absl::Status ShardCut::Cut(const v1::CutRequest& request,
       return absl::AbortedError("a table changed during the cut");
     }
     tables.push_back(Capture(*table, {incremental ? since : 0, cut}, spool));
-    const RowLayout& layout = table->layout();
+    const RowLayout& layout = table->format().wide();
     v1::CutReply::Table& totals = (*reply.mutable_tables())[id];
     totals.set_rows(totals.rows() + tables.back().rows);
     totals.set_slot_floats((layout.record_bytes() - layout.slots_offset()) /
@@ -117,7 +117,7 @@ CapturedTable ShardCut::Capture(TableShard& table, LsnRange range,
   return {.table = id,
           .shard = shard_.id(),
           .range = range,
-          .record_bytes = table.layout().record_bytes(),
+          .record_bytes = table.format().wide().record_bytes(),
           .rows = table.rows() + table.pending_keys(),
           .deleted = range.since == 0 ? std::vector<Key>()
                                       : tracker->DeletedKeys(range),

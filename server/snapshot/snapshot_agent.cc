@@ -77,7 +77,6 @@ absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
   PARAMO_ASSIGN_OR_RETURN(work.store,
                           OpenAllowedStore(options_.locations, request.url()));
   work.snapshot_id = request.snapshot_id();
-  work.rows = options_.rows;
   work.counters = options_.counters;
 
   MutexLock lock(mu_);

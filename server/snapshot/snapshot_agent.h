@@ -33,7 +33,6 @@ class SnapshotAgent {
   struct Options {
     std::string data_dir;
     std::function<std::vector<Shard*>()> shards;  // index = shard id
-    const RowStore* rows = nullptr;
     const ShardCounters* counters = nullptr;
     const Clock* clock = nullptr;
     StoreLocations locations = {};

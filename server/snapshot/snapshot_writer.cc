@@ -20,7 +20,7 @@ namespace {
 // Four threads copy several GB/s, more than most stores accept.
 int WriterThreads() { return std::clamp(AvailableCpus() / 2, 1, 4); }
 
-// Limits the writers to 1/16 of the CPUs while the server has requests.
+// Limits the writers to a quarter of the CPUs while the server has requests.
 class Pacer {
  public:
   explicit Pacer(const ShardCounters& counters) : counters_(counters) {}
@@ -45,7 +45,8 @@ class Pacer {
   }
 
   const ShardCounters& counters_;
-  const double pause_ratio_ = 16.0 * WriterThreads() / AvailableCpus() - 1;
+  const double pause_ratio_ =
+      std::max(4.0 * WriterThreads() / AvailableCpus() - 1, 0.0);
   absl::Duration cpu_time_ = ThreadCpuTime();
   uint64_t served_ = RowsServed();
 };
@@ -146,7 +147,7 @@ absl::Status SnapshotWriter::ReadRows(const CapturedTable& table,
                                       EmitRecords emit) {
   uint64_t unchanged = table.rows;
   PARAMO_RETURN_IF_ERROR(ReadCapture(
-      table, *options_.rows, *options_.spool,
+      table, *options_.spool,
       [&](CaptureStep step) { return RunStep(table, step); },
       [&](absl::string_view records) {
         const size_t rows = records.size() / table.record_bytes;

@@ -31,7 +31,6 @@ class SnapshotWriter {
     std::map<ShardId, Source> shards;
     std::vector<CapturedTable> tables;
     std::shared_ptr<Spool> spool;  // shared with the captures
-    const RowStore* rows = nullptr;
     const ShardCounters* counters = nullptr;
   };
 

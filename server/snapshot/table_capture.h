@@ -8,8 +8,8 @@
 #include <utility>
 #include <vector>
 
-#include "absl/container/flat_hash_set.h"
 #include "server/snapshot/spool.h"
+#include "server/table/table_scan.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -33,8 +33,8 @@ struct LsnRange {
 // ascending order. A row that changes ahead of the reader is saved first, as a
 // pre-image; its new lsn then hides it from the reader.
 //
-// Invariant: each such row is yielded exactly once, by CopyRows, by
-// TakeUnchangedCold or by Finish.
+// Invariant: each such row is yielded exactly once, by CopyRows or by Finish,
+// as a full record in float32.
 //
 // Threads: the shard's strand.
 class TableCapture {
@@ -44,20 +44,12 @@ class TableCapture {
                std::shared_ptr<Spool> spool);
 
   // As in RowObserver.
-  void BeforeChange(absl::Span<const uint8_t> record);
+  void BeforeChange(absl::string_view record);
   void ChangeSkipped();
 
-  // Unsorted. Includes all evicted keys, whose lsn only the store knows.
-  // Cost: one pass over the row headers.
-  std::vector<Key> ListKeys() const;
-  // Passes over the next `keys`, which are ascending and not empty. Appends the
-  // resident rows to `records` and returns the keys to read from the store.
-  std::vector<Key> CopyRows(absl::Span<const Key> keys, std::string& records);
-  // The keys returned by the last CopyRows that have not changed since. Only
-  // for these is the record read from the store valid.
-  absl::flat_hash_set<Key> TakeUnchangedCold() {
-    return std::exchange(cold_, {});
-  }
+  // The strand's steps of `scan`. CopyRows appends to `records`.
+  void Begin(TableScan& scan) const { scan.Begin(table_); }
+  void CopyRows(TableScan& scan, std::string& records);
 
   struct PreImages {
     std::vector<Spool::Extent> spooled;
@@ -77,9 +69,8 @@ class TableCapture {
   std::shared_ptr<Spool> spool_;  // null after Finish or an error
   absl::Status error_;
   PreImages saved_;
-  std::optional<Key> passed_;      // the last key given to CopyRows
-  absl::flat_hash_set<Key> cold_;  // passed, and being read from the store
-  std::optional<Key> just_saved_;  // by the last BeforeChange
+  std::optional<Key> passed_;  // by the scan
+  bool just_saved_ = false;    // by the last BeforeChange
 };
 
 }  // namespace paramo

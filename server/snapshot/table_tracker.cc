@@ -7,10 +7,12 @@
 namespace paramo {
 namespace {
 
-// 16 bytes per deletion make 2 bytes per row. More deletions than this between
+// 16 bytes per deletion make 2 bytes per row, and at most 16 per row in memory.
+// More deletions than this between
 // two snapshots make the second one a full copy of the table.
 uint64_t DeletionsMax(const TableShard& table) {
-  return std::max<uint64_t>(1024, table.rows() / 8);
+  return std::max<uint64_t>(1024,
+                            std::min(table.rows() / 8, table.resident_rows()));
 }
 
 }  // namespace
@@ -31,7 +33,7 @@ std::weak_ptr<TableCapture> TableTracker::Capture(
   return capture_;
 }
 
-void TableTracker::BeforeChange(absl::Span<const uint8_t> record) {
+void TableTracker::BeforeChange(absl::string_view record) {
   if (capture_ != nullptr) capture_->BeforeChange(record);
 }
 
@@ -39,7 +41,7 @@ void TableTracker::ChangeSkipped() {
   if (capture_ != nullptr) capture_->ChangeSkipped();
 }
 
-void TableTracker::BeforeDelete(absl::Span<const uint8_t> record, Lsn lsn) {
+void TableTracker::BeforeDelete(absl::string_view record, Lsn lsn) {
   BeforeChange(record);
   RowHeader header;
   std::memcpy(&header, record.data(), sizeof(header));

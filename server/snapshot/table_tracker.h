@@ -29,9 +29,9 @@ class TableTracker final : public RowObserver {
   std::weak_ptr<TableCapture> Capture(LsnRange range,
                                       std::shared_ptr<Spool> spool);
 
-  void BeforeChange(absl::Span<const uint8_t> record) override;
+  void BeforeChange(absl::string_view record) override;
   void ChangeSkipped() override;
-  void BeforeDelete(absl::Span<const uint8_t> record, Lsn lsn) override;
+  void BeforeDelete(absl::string_view record, Lsn lsn) override;
 
  private:
   struct Deletion {

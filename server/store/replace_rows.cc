@@ -24,6 +24,10 @@ std::string NewIn(const std::string& dir) {
   return absl::StrCat(dir, "/rows.new");
 }
 
+std::string MigratedIn(const std::string& dir) {
+  return absl::StrCat(dir, "/rows.migrated");
+}
+
 // The first name of its kind that nothing has.
 std::string AsideIn(const std::string& dir) {
   for (int number = 1;; ++number) {
@@ -42,7 +46,8 @@ absl::Status Rename(const std::string& from, const std::string& to,
                      absl::StrCat("renaming ", from, " to ", to));
 }
 
-// The high-water mark belongs to the damaged store and would reject the new one.
+// The high-water mark belongs to the damaged store and would reject the new
+// one.
 absl::Status InstallNewRows(const std::string& data_dir) {
   const std::string mark = RowsIn(data_dir) + ".mark";
   std::error_code error;
@@ -50,6 +55,16 @@ absl::Status InstallNewRows(const std::string& data_dir) {
   if (error) return ErrnoStatus(error.value(), "removing " + mark);
   PARAMO_RETURN_IF_ERROR(SyncDirectory(data_dir));
   return Rename(NewIn(data_dir), RowsIn(data_dir), data_dir);
+}
+
+absl::Status Swap(const std::string& data_dir, const std::string& aside) {
+  const std::string unfinished = UnfinishedIn(data_dir);
+  PARAMO_RETURN_IF_ERROR(Rename(RowsIn(unfinished), NewIn(data_dir), data_dir));
+  PARAMO_RETURN_IF_ERROR(Rename(RowsIn(data_dir), aside, data_dir));
+  PARAMO_RETURN_IF_ERROR(InstallNewRows(data_dir));
+  std::error_code ignored;  // nothing of use is in it
+  fs::remove_all(unfinished, ignored);
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -67,23 +82,26 @@ absl::StatusOr<std::string> PrepareNewRows(const std::string& data_dir) {
 }
 
 absl::StatusOr<std::string> ReplaceRows(const std::string& data_dir) {
-  const std::string unfinished = UnfinishedIn(data_dir);
   const std::string aside = AsideIn(data_dir);
-  PARAMO_RETURN_IF_ERROR(Rename(RowsIn(unfinished), NewIn(data_dir), data_dir));
-  PARAMO_RETURN_IF_ERROR(Rename(RowsIn(data_dir), aside, data_dir));
-  PARAMO_RETURN_IF_ERROR(InstallNewRows(data_dir));
-  std::error_code ignored;  // nothing of use is in it
-  fs::remove_all(unfinished, ignored);
+  PARAMO_RETURN_IF_ERROR(Swap(data_dir, aside));
   return aside;
+}
+
+absl::Status ReplaceMigratedRows(const std::string& data_dir) {
+  PARAMO_RETURN_IF_ERROR(Swap(data_dir, MigratedIn(data_dir)));
+  return FinishReplacingRows(data_dir);
 }
 
 absl::Status FinishReplacingRows(const std::string& data_dir) {
   std::error_code error;
-  if (fs::exists(RowsIn(data_dir), error) ||
-      !fs::exists(NewIn(data_dir), error)) {
-    return absl::OkStatus();
+  if (!fs::exists(RowsIn(data_dir), error)) {
+    if (!fs::exists(NewIn(data_dir), error)) return absl::OkStatus();
+    PARAMO_RETURN_IF_ERROR(InstallNewRows(data_dir));
   }
-  return InstallNewRows(data_dir);
+  fs::remove_all(MigratedIn(data_dir), error);
+  if (error)
+    return ErrnoStatus(error.value(), "removing " + MigratedIn(data_dir));
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

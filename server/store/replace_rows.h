@@ -21,6 +21,9 @@ absl::StatusOr<std::string> PrepareNewRows(const std::string& data_dir);
 // Puts the new one in place, durably. Returns where the old one is now.
 absl::StatusOr<std::string> ReplaceRows(const std::string& data_dir);
 
+// The same for a store that was migrated in full: the old one is deleted.
+absl::Status ReplaceMigratedRows(const std::string& data_dir);
+
 // After a crash in the middle of ReplaceRows. Before the store is opened.
 absl::Status FinishReplacingRows(const std::string& data_dir);
 

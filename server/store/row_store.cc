@@ -1,298 +1,144 @@
+// Opening and reading the store.
 #include "server/store/row_store.h"
 
-#include <fcntl.h>
-#include <unistd.h>
-
-#include <algorithm>
-#include <cstdio>
-#include <filesystem>
-#include <system_error>
-#include <vector>
-
-#include <rocksdb/convenience.h>
-#include <rocksdb/env.h>
-#include <rocksdb/iterator.h>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
-#include "server/store/huge_writes_internal.h"
+#include "server/store/big_endian.h"
 #include "server/store/record.h"
-#include "server/store/rocks_internal.h"
-#include "server/store/row_store_internal.h"
+#include "server/store/run_reader.h"
 
 namespace paramo {
 namespace {
 
-namespace fs = std::filesystem;
-
-constexpr char kRowsFamily[] = "rows";
-constexpr char kStateFamily[] = "state";
-
-// Keys of one RocksDB MultiGet: bounds the blocks pinned at once to a few
-// megabytes.
-constexpr size_t kMultiGetKeys = 256;
-
-// A row is read by itself, and the rest of its block is copied and checked for
-// nothing; but up to here that is lost in what a read costs anyway, and blocks
-// of 2 KiB take a third more CPU to write.
-// A cache of blocks is not worth its time: a row that is read goes to the
-// memory of its table, and the kernel has the pages.
-constexpr size_t kBlockBytes = 8 << 10;
-
-template <typename Int>
-void StoreBigEndian(Int value, char* to) {
-  for (size_t i = 0; i < sizeof(Int); ++i) {
-    to[i] = static_cast<char>(value >> (8 * (sizeof(Int) - 1 - i)));
+absl::Status VisitRows(RunCursor& cursor, RowStore::Visit visit) {
+  for (;;) {
+    PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, cursor.Next());
+    if (record.empty()) return absl::OkStatus();
+    if (!IsTombstone(record)) PARAMO_RETURN_IF_ERROR(visit(record));
   }
-}
-
-rocksdb::Options MakeOptions(const RowStoreOptions& options) {
-  rocksdb::Options rocks = BaseRocksOptions({.bytes = kBlockBytes});
-  rocks.create_if_missing = options.create;
-  rocks.create_missing_column_families = options.create;
-  rocks.compaction_style = rocksdb::kCompactionStyleUniversal;
-  rocks.level0_file_num_compaction_trigger = options.compaction_files;
-  // Rewriting everything costs CPU that training needs; up to four stale
-  // copies of a row cost only disk.
-  rocks.compaction_options_universal.max_size_amplification_percent = 400;
-  rocks.compaction_options_universal.allow_trivial_move = true;
-  // Not a read of the file for each block.
-  rocks.compaction_readahead_size = size_t{2} << 20;
-  return rocks;
-}
-
-// What an interrupted ingest left behind never reached the database.
-absl::Status EmptyDirectory(const std::string& dir) {
-  std::error_code error;
-  fs::remove_all(dir, error);
-  if (!error) fs::create_directories(dir, error);
-  if (!error) return absl::OkStatus();
-  return ErrnoStatus(error.value(), absl::StrCat("emptying ", dir));
-}
-
-// Whether files there can be written past the kernel's cache, whose pages cost
-// more than what is copied to them. Not every file system can.
-bool TakesDirectWrites(const std::string& dir) {
-  alignas(4096) static constexpr char kPage[4096] = {};
-  const std::string path = absl::StrCat(dir, "/direct");
-  const int fd =
-      open(path.c_str(), O_WRONLY | O_CREAT | O_DIRECT | O_CLOEXEC, 0644);
-  const bool takes =
-      fd >= 0 && write(fd, kPage, sizeof(kPage)) == sizeof(kPage);
-  if (fd >= 0) close(fd);
-  std::remove(path.c_str());
-  return takes;
-}
-
-// Invariant 3: whatever RocksDB returned, this is the row that was asked for.
-absl::Status CheckRecord(absl::string_view record, Key key) {
-  if (record.size() >= kRecordBytesMin && RecordKey(record) == key) {
-    return absl::OkStatus();
-  }
-  return absl::DataLossError(absl::StrCat(
-      "the store gave a record of ", record.size(), " bytes that is not row ",
-      key, "; restore the data directory from a copy"));
-}
-
-// Ours keep nothing in the default column family; another's keep all there.
-absl::Status CheckOurs(rocksdb::DB& db, const std::string& dir) {
-  std::unique_ptr<rocksdb::Iterator> entries(
-      db.NewIterator(rocksdb::ReadOptions()));
-  entries->SeekToFirst();
-  if (!entries->Valid()) return FromRocks(entries->status(), dir);
-  return absl::FailedPreconditionError(absl::StrCat(
-      dir,
-      " is a RocksDB database, but not a row store; check the data "
-      "directory, or start with an empty one"));
-}
-
-std::string ShardName(TableId table, ShardId shard) {
-  return absl::StrCat("reading table ", table, " shard ", shard);
-}
-
-absl::StatusOr<absl::string_view> RecordOf(const RowId& row,
-                                           const rocksdb::Status& status,
-                                           const rocksdb::Slice& value) {
-  if (status.IsNotFound()) return absl::NotFoundError("not stored");
-  if (!status.ok()) return FromRocks(status, ShardName(row.table, row.shard));
-  PARAMO_RETURN_IF_ERROR(CheckRecord(ToView(value), row.key));
-  return ToView(value);
-}
-
-Key KeyOfRowKey(absl::string_view row_key) {
-  Key key = 0;
-  for (size_t i = 8; i < 16; ++i) {
-    key = key << 8 | static_cast<unsigned char>(row_key[i]);
-  }
-  return key;
 }
 
 }  // namespace
 
-RowKey MakeRowKey(TableId table, ShardId shard, Key key) {
-  RowKey bytes;
-  StoreBigEndian(table, bytes.data());
-  StoreBigEndian(shard, bytes.data() + 4);
-  StoreBigEndian(key, bytes.data() + 8);
-  return bytes;
+std::string StateEntryKey(ShardId shard) {
+  std::string key(sizeof(shard), '\0');
+  StoreBigEndian(shard, key.data());
+  return key;
 }
 
-StateKey MakeStateKey(ShardId shard) {
-  StateKey bytes;
-  StoreBigEndian(shard, bytes.data());
-  return bytes;
+std::string RunsEntryKey(TableShardId id) {
+  std::string key(sizeof(ShardId) + sizeof(TableId), '\0');
+  StoreBigEndian(id.first, key.data());
+  StoreBigEndian(id.second, key.data() + sizeof(ShardId));
+  return key;
 }
 
 absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
     const std::string& data_dir, const RowStoreOptions& options) {
-  const std::string dir = absl::StrCat(data_dir, "/rows");
-  auto impl = std::make_unique<Impl>(dir);
-  impl->options = options;
-  impl->sst_dir = absl::StrCat(data_dir, "/rows.ingest");
-
-  impl->bell = std::make_shared<CompactionBell>();
-  rocksdb::Options rocks = MakeOptions(options);
-  rocks.listeners.push_back(impl->bell);
-  // Compaction takes what training leaves. The pool is the process's.
-  rocksdb::Env::Default()->LowerThreadPoolCPUPriority(
-      rocksdb::Env::LOW, rocksdb::CpuPriority::kLow);
-
-  std::vector<rocksdb::ColumnFamilyDescriptor> families = {
-      {rocksdb::kDefaultColumnFamilyName, rocks},
-      {kRowsFamily, rocks},
-      {kStateFamily, rocks}};
-  PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
-    auto status = CheckOptionsFile(dir, rocks, families);
-    if (status.ok()) status = impl->mark.Verify(dir, rocks, families);
-    if (!status.ok()) return status;
-    std::vector<rocksdb::ColumnFamilyHandle*> handles;
-    status = rocksdb::DB::Open(rocks, dir, families, &handles, &impl->db);
-    if (!status.ok()) return status;
-    impl->default_cf = handles[0];
-    impl->rows_cf = handles[1];
-    impl->state_cf = handles[2];
-    return status;
-  }));
-  PARAMO_RETURN_IF_ERROR(CheckOurs(*impl->db, dir));
-  PARAMO_RETURN_IF_ERROR(FromRocks(impl->mark.Attach(*impl->db), dir));
-  // Only now, when RocksDB's lock shows that nobody else is writing there.
-  PARAMO_RETURN_IF_ERROR(EmptyDirectory(impl->sst_dir));
-  impl->sst_env = MakeHugeWritesEnv();
-  impl->sst_options = rocks;
-  impl->sst_options.env = impl->sst_env.get();
-  impl->sst_options.use_direct_io_for_flush_and_compaction =
-      TakesDirectWrites(impl->sst_dir);
-  return std::unique_ptr<RowStore>(new RowStore(std::move(impl)));
+  PARAMO_ASSIGN_OR_RETURN(auto pages,
+                          PageStore::Open(data_dir, options.create));
+  std::unique_ptr<RowStore> store(new RowStore(std::move(pages), options));
+  if (store->needs_migration()) return store;
+  store->damage_ = Annotate(store->ReadDirectory(),
+                            absl::StrCat("opening ", data_dir, "/rows"));
+  if (store->damage_.ok() || absl::IsDataLoss(store->damage_)) return store;
+  return store->damage_;
 }
 
-RowStore::RowStore(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
+RowStore::RowStore(std::unique_ptr<PageStore> pages,
+                   const RowStoreOptions& options)
+    : pages_(std::move(pages)), directory_(options.index_bytes_max) {}
 
 RowStore::~RowStore() = default;
 
-RowStore::Impl::~Impl() {
-  if (db == nullptr) return;
-  // Without this, closing waits for a compaction to end.
-  rocksdb::CancelAllBackgroundWork(db, /*wait=*/true);
-  for (auto* family : {default_cf, rows_cf, state_cf}) {
-    db->DestroyColumnFamilyHandle(family);
-  }
-  auto status = FromRocks(db->Close(), "closing the row store");
-  if (!status.ok()) LogWarning("%s", ToString(status));
-  delete db;
+// Files that no entry names are released here, and deleted by the next write.
+absl::Status RowStore::ReadDirectory() {
+  const auto files = pages_->TakeFiles();
+  MutexLock lock(commit_mu_);
+  return pages_->ScanEntries(
+      [&](absl::string_view key, absl::string_view value) -> absl::Status {
+        commit_mu_.AssertHeld();
+        if (key.size() != sizeof(ShardId) + sizeof(TableId)) {
+          return absl::OkStatus();
+        }
+        PARAMO_ASSIGN_OR_RETURN(RunSet set, DecodeRunSet(value));
+        for (Run& run : set.runs) {
+          run.sequence = next_sequence_++;
+          // Reading a run without a file reports the loss, for its shard alone.
+          const auto file = files.find(run.extent.file);
+          if (file != files.end()) run.file = file->second;
+        }
+        directory_.Set({LoadBigEndian<ShardId>(key.data()),
+                        LoadBigEndian<TableId>(key.data() + sizeof(ShardId))},
+                       std::move(set));
+        return absl::OkStatus();
+      });
 }
 
 absl::Status RowStore::ScanShard(TableId table, ShardId shard,
-                                 const Visit& visit) const {
-  return Scanner(*this).ScanShard(table, shard, visit);
+                                 Visit visit) const {
+  if (needs_migration()) return pages_->ScanRowLayout(table, shard, visit);
+  if (damage_.ok()) return ScanRuns(*Runs(table, shard), visit);
+  PARAMO_ASSIGN_OR_RETURN(const std::optional<std::string> entry,
+                          pages_->GetEntry(RunsEntryKey({shard, table})));
+  if (!entry) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const RunSet set, DecodeRunSet(*entry));
+  return ScanRuns(set, visit);
 }
 
-RowStore::Scanner::Scanner(const RowStore& store) : store_(store) {}
+absl::Status RowStore::ScanRuns(const RunSet& set, Visit visit) const {
+  RunCursor cursor(*pages_, set.runs);
+  return VisitRows(cursor, visit);
+}
 
-RowStore::Scanner::~Scanner() = default;
-
-absl::Status RowStore::Scanner::ScanShard(TableId table, ShardId shard,
-                                          const Visit& visit) {
-  const RowKey first = MakeRowKey(table, shard, 0);
-  const rocksdb::Slice target(first.data(), first.size());
-  const absl::string_view prefix(first.data(), 8);
-  std::unique_ptr<rocksdb::Iterator> rows = std::move(rows_);
-  if (rows == nullptr || std::pair(table, shard) <= last_) {
-    // RocksDB's default readahead grows with the length of the scan. A fixed
-    // size would be read from every file at every seek.
-    rows.reset(store_.impl_->db->NewIterator(rocksdb::ReadOptions(),
-                                             store_.impl_->rows_cf));
-    rows->Seek(target);
-  } else if (rows->Valid() && rows->key().compare(target) < 0) {
-    rows->Seek(target);
+absl::Status RowStore::LoadTable(TableId table, ShardId shard, Visit visit) {
+  RunSet set = *Runs(table, shard);
+  if (set.runs.empty()) return absl::OkStatus();
+  const uint64_t records = set.records();
+  std::vector<std::shared_ptr<std::vector<Key>>> first_keys;
+  std::vector<std::shared_ptr<KeyFilter>> filters;
+  for (Run& run : set.runs) {
+    first_keys.push_back(std::make_shared<std::vector<Key>>());
+    first_keys.back()->reserve(run.extent.pages);
+    run.first_keys = first_keys.back();
+    filters.push_back(std::make_shared<KeyFilter>(
+        directory_.DensityFor(run.extent.records, records).filter_bytes));
+    run.filter = filters.back();
   }
-  for (; rows->Valid(); rows->Next()) {
-    const absl::string_view row_key = ToView(rows->key());
-    if (row_key.size() != first.size() || row_key.substr(0, 8) != prefix) break;
-    const absl::string_view record = ToView(rows->value());
-    PARAMO_RETURN_IF_ERROR(Annotate(CheckRecord(record, KeyOfRowKey(row_key)),
-                                    ShardName(table, shard)));
-    PARAMO_RETURN_IF_ERROR(visit(record));
-  }
-  PARAMO_RETURN_IF_ERROR(FromRocks(rows->status(), ShardName(table, shard)));
-  rows_ = std::move(rows);
-  last_ = {table, shard};
+  RunCursor cursor(*pages_, set.runs, /*from=*/0,
+                   [&](size_t run, const PageView& page) {
+                     first_keys[run]->push_back(RecordKey(page[0]));
+                     for (size_t i = 0; i < page.size(); ++i) {
+                       filters[run]->Add(KeyFilter::HashOf(RecordKey(page[i])));
+                     }
+                   });
+  PARAMO_RETURN_IF_ERROR(VisitRows(cursor, visit));
+  MutexLock lock(commit_mu_);
+  directory_.Set({shard, table}, std::move(set));
+  directory_.FitIndexes();
   return absl::OkStatus();
-}
-
-void RowStore::MultiGet(absl::Span<const RowId> rows, Found found) const {
-  rocksdb::ReadOptions read;
-  read.verify_checksums = true;
-  // As many as are asked for: most fetches are of a few rows.
-  const size_t together = std::min(rows.size(), kMultiGetKeys);
-  std::vector<RowKey> keys(together);
-  std::vector<rocksdb::Slice> slices(together);
-  std::vector<rocksdb::Status> statuses(together);
-  std::vector<rocksdb::PinnableSlice> values(together);
-  for (size_t begin = 0; begin < rows.size(); begin += kMultiGetKeys) {
-    const auto part = rows.subspan(begin, kMultiGetKeys);
-    for (size_t i = 0; i < part.size(); ++i) {
-      keys[i] = MakeRowKey(part[i].table, part[i].shard, part[i].key);
-      slices[i] = rocksdb::Slice(keys[i].data(), keys[i].size());
-    }
-    impl_->db->MultiGet(read, impl_->rows_cf, part.size(), slices.data(),
-                        values.data(), statuses.data());
-    for (size_t i = 0; i < part.size(); ++i) {
-      found(begin + i, RecordOf(part[i], statuses[i], values[i]));
-      values[i].Reset();
-    }
-  }
 }
 
 absl::StatusOr<std::optional<std::string>> RowStore::LoadState(
     ShardId shard) const {
-  const StateKey key = MakeStateKey(shard);
-  std::string state;
-  auto status = impl_->db->Get(rocksdb::ReadOptions(), impl_->state_cf,
-                               rocksdb::Slice(key.data(), key.size()), &state);
-  if (status.IsNotFound()) return std::optional<std::string>();
-  PARAMO_RETURN_IF_ERROR(
-      FromRocks(status, absl::StrCat("reading the state of shard ", shard)));
-  return std::optional<std::string>(std::move(state));
+  auto state = pages_->GetEntry(StateEntryKey(shard));
+  if (state.ok()) return state;
+  return Annotate(state.status(),
+                  absl::StrCat("reading the state of shard ", shard));
 }
 
 RowStoreStats RowStore::Stats() const {
-  RowStoreStats stats;
-  impl_->db->GetIntProperty(impl_->rows_cf,
-                            rocksdb::DB::Properties::kEstimateNumKeys,
-                            &stats.rows_estimate);
-  for (auto* family : {impl_->rows_cf, impl_->state_cf}) {
-    uint64_t bytes = 0;
-    impl_->db->GetIntProperty(
-        family, rocksdb::DB::Properties::kTotalSstFilesSize, &bytes);
-    stats.bytes += bytes;
-  }
-  stats.l0_files = impl_->L0Files();
-  stats.ingests = impl_->ingests.load(std::memory_order_relaxed);
-  stats.rows_ingested = impl_->rows_ingested.load(std::memory_order_relaxed);
-  stats.bytes_ingested = impl_->bytes_ingested.load(std::memory_order_relaxed);
-  stats.l0_waits = impl_->l0_waits.load(std::memory_order_relaxed);
-  return stats;
+  const RunDirectory::Totals totals = directory_.totals();
+  return {.runs = totals.runs,
+          .run_bytes = totals.run_bytes,
+          .records = totals.records,
+          .index_bytes = totals.index_bytes,
+          .ingests = ingests_.load(std::memory_order_relaxed),
+          .rows_ingested = rows_ingested_.load(std::memory_order_relaxed),
+          .bytes_ingested = bytes_ingested_.load(std::memory_order_relaxed),
+          .bytes_merged = bytes_merged_.load(std::memory_order_relaxed)};
 }
 
 }  // namespace paramo

@@ -1,32 +1,29 @@
 // Rows and per-shard state at rest: RocksDB in <data directory>/rows. Step 8
 // of the data path, always off the path of a push.
 //
-// Writes are whole batches of sorted SST files, taken in by one atomic ingest
-// over both column families: about ten times the rate of Puts, no write-ahead
-// log, no memtable. Nothing here ever Puts a row: a plain Put would wait,
-// for seconds, behind the level-0 files that ingests leave.
+// Each flush adds one sorted run to each table shard that it has rows of. Runs
+// become obsolete when a sweep has written all rows again, or by a merge. See
+// docs/adr/0022-rows-are-stored-in-runs-of-pages.md.
 #pragma once
 
-#include <cstddef>
+#include <atomic>
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
-#include <utility>
+#include <vector>
 
 #include "absl/functional/function_ref.h"
-#include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "absl/time/time.h"
-#include "absl/types/span.h"
 #include "common/base/ids.h"
+#include "common/base/mutex.h"
+#include "server/store/page_store.h"
+#include "server/store/run.h"
+#include "server/store/run_directory.h"
 #include "server/store/shard_flush.h"
-
-namespace rocksdb {
-class Iterator;
-}
 
 namespace paramo {
 
@@ -34,33 +31,20 @@ struct RowStoreOptions {
   // Makes the store when it is not there. Not for a server that has been one
   // before: its rows would be taken for gone.
   bool create = true;
-
-  // An ingest waits while a column family has this many level-0 files, and is
-  // slowed down from half as many on. More means fewer waits and slower cold
-  // reads, each of which asks every file.
-  size_t l0_files_max = 32;
-
-  // How long an ingest waits for compaction before it gives up.
-  absl::Duration l0_wait_max = absl::Seconds(30);
-
-  // Level-0 files at which compaction starts. Below l0_files_max.
-  int compaction_files = 8;
-};
-
-struct RowId {
-  TableId table = 0;
-  ShardId shard = 0;
-  Key key = 0;
+  // Memory for the runs' filters and page indexes. With less than about 2 bytes
+  // per row, more lookups of new keys have to read the disk.
+  uint64_t index_bytes_max = uint64_t{1} << 30;
 };
 
 struct RowStoreStats {
-  uint64_t rows_estimate = 0;  // stored; counts rows not yet compacted twice
-  uint64_t l0_files = 0;       // of the column family that has more
-  uint64_t bytes = 0;          // of SST files
-  uint64_t ingests = 0;        // since open, as are the following
+  uint64_t runs = 0;
+  uint64_t run_bytes = 0;
+  uint64_t records = 0;  // in all runs, so a row may count several times
+  uint64_t index_bytes = 0;
+  uint64_t ingests = 0;  // since open, as are the following
   uint64_t rows_ingested = 0;
   uint64_t bytes_ingested = 0;  // of row records
-  uint64_t l0_waits = 0;        // ingests that found the gate closed
+  uint64_t bytes_merged = 0;    // written by merges
 };
 
 // Owned by the server, opened after DataDir and closed (destroyed) before
@@ -68,11 +52,13 @@ struct RowStoreStats {
 //
 // Invariants
 //   1. A batch is stored whole or not at all, rows and states together.
-//   2. Of several records of one row in a batch, the highest lsn is stored.
-//   3. Every record read is checked twice: its block's checksum, and its own
-//      key against the key it was found under.
+//   2. Of several records of one row in a batch, the highest lsn is stored. A
+//      later batch overrides an earlier one.
+//   3. Every page is read by its number and checked, so a lost or damaged row
+//      is an error and is never taken for a key that was not stored.
+//   4. A merge changes nothing that a reader can see.
 //
-// Threads: any. Ingest and drops run one at a time; reads go beside them.
+// Threads: any. Writes to one shard must not overlap each other.
 class RowStore {
  public:
   // Errors: DATA_LOSS            damaged or missing files; lost writes
@@ -85,66 +71,117 @@ class RowStore {
   RowStore(const RowStore&) = delete;
   RowStore& operator=(const RowStore&) = delete;
 
+  // If release 0.1.0 or 0.2.0 wrote the store, or some of its run lists are
+  // damaged, it supports only ScanShard and LoadState. What those can read has
+  // to be copied into a new store.
+  bool needs_migration() const { return pages_->has_row_layout(); }
+  const absl::Status& damage() const { return damage_; }
+
+  // ---- Writing --------------------------------------------------------------
+
   enum class Pace {
     kPolite,   // what else writes to the disk comes first
     kHurried,  // the batch takes as much of the disk as it can
-    kAlone,    // and a second core: the server has nothing else to do
   };
 
-  // Stores the batch durably. Blocks: on the disk, and on compaction while
-  // level 0 is full.
+  // Stores the batch durably. Blocks on the disk.
   //
   // Effects: all or nothing; after an error the rows are as they were.
-  // Errors:  UNAVAILABLE         level 0 stayed full for l0_wait_max
-  //          RESOURCE_EXHAUSTED  disk full
-  //          DATA_LOSS           the store found damage
-  // Cost:    about 0.5 us per row of 272 bytes, and 10 ms per call.
+  // Errors:  RESOURCE_EXHAUSTED  disk full; others of the disk
+  // Cost:    10 ms per call, and a sort of the keys.
   absl::Status Ingest(const FlushBatch& batch, Pace pace = Pace::kPolite);
+
+  // The rows of a shard that is being copied. They stay invisible until
+  // ReplaceShard, and are deleted if that never comes.
+  using Staged = std::map<TableId, RunSet>;
+  absl::Status Stage(const ShardFlush& rows, Staged& staged);
+
+  // Replaces all rows and the state of the shard, atomically.
+  absl::Status ReplaceShard(ShardId shard, const Staged& staged,
+                            absl::string_view state);
+
+  // Each deletes rows atomically and may be repeated.
+  absl::Status DropTable(TableId table);
+  absl::Status DropShard(ShardId shard);  // and its state
+  absl::Status DropWhere(absl::FunctionRef<bool(TableId, ShardId)> matches);
+
+  // A table shard is merged only after this, or after a flush that says it.
+  void SetUse(TableId table, ShardId shard, TableUse use) {
+    directory_.SetUse({shard, table}, use);
+  }
+
+  struct MergeLimits {
+    // Obsolete bytes that may stay in files that also hold live runs.
+    uint64_t waste_bytes = 0;
+    // Whether the disk has room for a file of this size. May be null.
+    std::function<bool(uint64_t bytes)> may_write;
+    const std::atomic<bool>* cancelled = nullptr;
+  };
+
+  // Does the most urgent merges, about 64 MiB or one large one. Returns false
+  // if none is due. Several threads may merge at once. Errors: DATA_LOSS  a run
+  // is damaged; it is left out from then on
+  //         CANCELLED; others of the disk
+  absl::StatusOr<bool> MergeSome(const MergeLimits& limits);
+
+  // From 0 while merging keeps up, to 1.
+  double merge_debt() const { return directory_.merge_debt(); }
+
+  // ---- Reading --------------------------------------------------------------
+
+  // The current runs, for a RunCursor or RunLookup on pages(). Never null, and
+  // never waits for the disk.
+  std::shared_ptr<const RunSet> Runs(TableId table, ShardId shard) const {
+    return directory_.Get({shard, table});
+  }
+  const PageStore& pages() const { return *pages_; }
 
   // Calls `visit` with every record of one shard of a table, in key order, as
   // of the start of the scan. Stops at, and returns, the first error.
-  using Visit = std::function<absl::Status(absl::string_view record)>;
-  absl::Status ScanShard(TableId table, ShardId shard,
-                         const Visit& visit) const;
+  using Visit = absl::FunctionRef<absl::Status(absl::string_view record)>;
+  absl::Status ScanShard(TableId table, ShardId shard, Visit visit) const;
+  absl::Status ScanRuns(const RunSet& set, Visit visit) const;
 
-  // ScanShard for many shards of a store that is not being written to. Calls in
-  // ascending (table, shard) order read each block once, however many shards
-  // share it. Usable after an error. Threads: one at a time.
-  class Scanner {
-   public:
-    explicit Scanner(const RowStore& store);
-    ~Scanner();
-    absl::Status ScanShard(TableId table, ShardId shard, const Visit& visit);
-
-   private:
-    const RowStore& store_;
-    std::pair<TableId, ShardId> last_;
-    std::unique_ptr<rocksdb::Iterator> rows_;  // just past last_, or null
-  };
-
-  // Calls `found` once for each of `rows`, which may be in any order, with its
-  // index and its record; NOT_FOUND if it is not stored, DATA_LOSS if just this
-  // one is damaged. The record is valid during the call.
-  using Found = absl::FunctionRef<void(
-      size_t index, const absl::StatusOr<absl::string_view>& record)>;
-  void MultiGet(absl::Span<const RowId> rows, Found found) const;
+  // ScanShard that also builds the indexes that lookups need. Call it once for
+  // each table shard after Open, before writing to that.
+  absl::Status LoadTable(TableId table, ShardId shard, Visit visit);
 
   // The shard's non-row state as last ingested; nullopt if there is none.
   absl::StatusOr<std::optional<std::string>> LoadState(ShardId shard) const;
 
-  // Deletes every row of a table. May be repeated: after a crash in the
-  // middle, rows of the table may be there until it is called again.
-  absl::Status DropTable(TableId table);
-  // Deletes a shard's rows of these tables, and its state. May be repeated.
-  absl::Status DropShard(ShardId shard, absl::Span<const TableId> tables);
-
   RowStoreStats Stats() const;
+  uint64_t ingests() const { return ingests_.load(std::memory_order_relaxed); }
 
  private:
-  struct Impl;
-  explicit RowStore(std::unique_ptr<Impl> impl);
+  // New run sets by table shard; nullopt removes one.
+  using Changes = std::map<TableShardId, std::optional<RunSet>>;
 
-  std::unique_ptr<Impl> impl_;
+  RowStore(std::unique_ptr<PageStore> pages, const RowStoreOptions& options);
+
+  absl::Status ReadDirectory();
+  // Runs in `changes` that have no file yet are in `file`.
+  absl::Status Commit(const PageFileWriter* file, Changes changes,
+                      PageStore::Entries states)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(commit_mu_);
+  absl::Status Merge(const std::vector<MergeTask>& tasks,
+                     const MergeLimits& limits, const MergeTask*& reading);
+
+  const std::unique_ptr<PageStore> pages_;
+  RunDirectory directory_;
+  absl::Status damage_;  // fixed at open
+
+  // Held from reading a run set until its successor is in the directory.
+  Mutex commit_mu_;
+  uint64_t next_sequence_ ABSL_GUARDED_BY(commit_mu_) = 1;
+
+  std::atomic<uint64_t> ingests_{0};  // statistics: relaxed
+  std::atomic<uint64_t> rows_ingested_{0};
+  std::atomic<uint64_t> bytes_ingested_{0};
+  std::atomic<uint64_t> bytes_merged_{0};
 };
+
+// The keys of the store's entries.
+std::string StateEntryKey(ShardId shard);
+std::string RunsEntryKey(TableShardId id);
 
 }  // namespace paramo

@@ -11,7 +11,7 @@ void ShardFlush::Reserve(size_t count, size_t record_bytes) {
 }
 
 void ShardFlush::AddRow(TableId table, absl::string_view record) {
-  PARAMO_CHECK(record.size() >= kRecordBytesMin);
+  PARAMO_CHECK(record.size() >= kRecordBytesMin || IsTombstone(record));
   PARAMO_CHECK(record.size() <= UINT32_MAX);
   rows.push_back(RowRecord{table, static_cast<uint32_t>(record.size()),
                            RecordKey(record), arena.size()});

@@ -21,24 +21,37 @@ struct RowRecord {
   size_t offset = 0;
 };
 
+// How a table shard uses the store, which decides when its runs are merged.
+struct TableUse {
+  uint64_t live_bytes = 0;  // of its current records
+  bool resident = true;     // all of them are in memory
+};
+
+// What a flush says about a table besides its rows.
+struct TableFlush {
+  TableId table = 0;
+  TableUse use;
+  // The sweep that ends here wrote every row, so the runs up to this sequence
+  // number are obsolete. 0: none is.
+  uint64_t replaces_up_to = 0;
+};
+
 // To the store a record is opaque but for its key (bytes 0-7) and the lsn that
 // last changed it (bytes 8-15), both little-endian; docs/formats/row.md has the
 // rest.
 struct ShardFlush {
   ShardId shard = 0;
   std::vector<RowRecord> rows;
-  std::string arena;       // the records, in the order they were added
-  bool may_leave = false;  // some are of a table with a memory budget
+  std::string arena;  // the records, in the order they were added
+  std::vector<TableFlush> tables;
   // Non-row state: with it the store has every change of the shard's rows up to
   // state_lsn. Empty: leave what is stored.
   std::string state;
   Lsn state_lsn = 0;
-  // Rows to remove, also if the batch has a record of them. Only with a state.
-  std::vector<std::pair<TableId, Key>> deleted;
 
   // Room for so many more rows, so that those there are not moved for them.
   void Reserve(size_t count, size_t record_bytes);
-  // Copies one whole record, at least the 32 bytes of a row header. A row
+  // Copies one whole record, a tombstone or at least a row header. A row
   // added twice is stored once, with the higher lsn.
   void AddRow(TableId table, absl::string_view record);
 

@@ -19,8 +19,8 @@ namespace {
 // How often the triggers are looked at: one atomic read per shard.
 constexpr absl::Duration kLookInterval = absl::Milliseconds(50);
 
-// Without activity for so long a server is idle, and not between two steps.
-constexpr absl::Duration kIdleAfter = absl::Milliseconds(500);
+// A disk with less room than this takes no batch.
+constexpr size_t kBatchBytesMin = size_t{64} << 10;
 
 using Collecting = void (FlushSource::*)(size_t rows_max,
                                          std::function<void(ShardFlush)> done);
@@ -44,7 +44,8 @@ WriteBehind::WriteBehind(RowStore& store, const Clock& clock,
       clock_(clock),
       options_(options),
       stored_until_(clock.Now()),
-      active_at_(stored_until_),
+      log_bytes_high_(options.log_bytes_high),
+      log_bytes_hurry_(options.log_bytes_hurry),
       backoff_(absl::ZeroDuration()),
       not_before_(absl::ZeroDuration()),
       thread_([this] { Run(); }) {}
@@ -99,10 +100,22 @@ absl::Status WriteBehind::FlushAll(absl::Duration timeout) {
                    "; last error: ", ToString(stats_.last_error)));
 }
 
+void WriteBehind::SetLogBytes(uint64_t high, uint64_t hurry) {
+  MutexLock lock(mu_);
+  log_bytes_high_ = high;
+  log_bytes_hurry_ = hurry;
+}
+
 WriteBehindStats WriteBehind::Stats() const {
   MutexLock lock(mu_);
   WriteBehindStats stats = stats_;
   stats.dirty_rows = DirtyRows();
+  stats.unstored_log_bytes = UnstoredLogBytes();
+  for (const FlushSource* source : sources_) {
+    stats.memory_pressure =
+        std::max(stats.memory_pressure, source->MemoryPressure());
+  }
+  stats.writing = round_running_;
   return stats;
 }
 
@@ -117,7 +130,6 @@ void WriteBehind::Run() {
       MutexLock lock(mu_);
       if (stopping_) return;
       const absl::Duration now = clock_.Now();
-      NoteActivity(now);
       due = WhatIsDue(now);
       if (due == Due::kNothing) {
         if (DirtyRows() == 0) {
@@ -131,7 +143,7 @@ void WriteBehind::Run() {
       if (sources.empty()) continue;  // told Flushed, they just became clean
       last_due_ = due;
       round_running_ = true;
-      pace = NextPace(now);
+      pace = NextPace();
       stats_.hurried += pace == RowStore::Pace::kPolite ? 0 : 1;
     }
     Round(sources, due, pace);
@@ -143,16 +155,17 @@ WriteBehind::Due WriteBehind::WhatIsDue(absl::Duration now) const {
   // The first round after a failure does not wait for its trigger again.
   if (backoff_ > absl::ZeroDuration()) return Due::kAll;
   const bool all = flush_all_waiters_ > 0 ||
-                   UnstoredLogBytes() >= options_.log_bytes_high ||
-                   now - stored_until_ >= options_.interval;
+                   UnstoredLogBytes() >= log_bytes_high_ ||
+                   now - stored_until_ >= Interval();
   if (SomeWantFlush() && (!all || last_due_ == Due::kAll)) return Due::kLeaving;
   return all ? Due::kAll : Due::kNothing;
 }
 
-void WriteBehind::NoteActivity(absl::Duration now) {
-  const uint64_t activity =
-      options_.activity ? options_.activity() : activity_ + 1;
-  if (std::exchange(activity_, activity) != activity) active_at_ = now;
+absl::Duration WriteBehind::Interval() const {
+  const bool stretches =
+      options_.may_stretch_interval && options_.may_stretch_interval();
+  return std::max(options_.interval,
+                  stretches ? 4 * last_pass_time_ : absl::ZeroDuration());
 }
 
 bool WriteBehind::SomeWantFlush() const {
@@ -175,14 +188,21 @@ uint64_t WriteBehind::UnstoredLogBytes() const {
   return bytes;
 }
 
-// Who pushes to a table that is above its budget waits for the rows that leave,
-// and with too much log everybody may: that only looks like an idle server.
-RowStore::Pace WriteBehind::NextPace(absl::Duration now) const {
-  if (SomeWantFlush() || UnstoredLogBytes() >= options_.log_bytes_hurry) {
-    return RowStore::Pace::kHurried;
+// Pushes wait for rows that must leave memory, and for a log that is too long.
+RowStore::Pace WriteBehind::NextPace() const {
+  const bool hurried = flush_all_waiters_ > 0 || SomeWantFlush() ||
+                       UnstoredLogBytes() >= log_bytes_hurry_;
+  return hurried ? RowStore::Pace::kHurried : RowStore::Pace::kPolite;
+}
+
+// 0 if the disk has no room.
+size_t WriteBehind::BatchBytes() const {
+  size_t bytes = options_.bytes_per_ingest;
+  while (options_.may_write && !options_.may_write(bytes)) {
+    bytes /= 2;
+    if (bytes < kBatchBytesMin) return 0;
   }
-  const bool alone = flush_all_waiters_ > 0 || now - active_at_ >= kIdleAfter;
-  return alone ? RowStore::Pace::kAlone : RowStore::Pace::kPolite;
+  return bytes;
 }
 
 // Those that have something, from where the last round of the kind ended.
@@ -190,6 +210,7 @@ std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
   if (due == Due::kAll) {
     if (!pass_.empty()) return pass_;
     pass_began_ = clock_.Now();
+    pass_time_ = absl::ZeroDuration();
     for (FlushSource* source : sources_) {
       if (source->DirtyRows() > 0) pass_.push_back(source);
     }
@@ -203,18 +224,22 @@ std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
   return leaving;
 }
 
-// One source after the other, so that the rows of a batch are next to each
-// other in the store: files that do not overlap cost compaction nothing.
+// One source after the other, so that each table shard gets few, large runs.
 void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
                         RowStore::Pace pace) {
   const Collecting collect =
       due == Due::kAll ? &FlushSource::Collect : &FlushSource::CollectLeaving;
+  const size_t bytes_max = BatchBytes();
+  if (bytes_max == 0) {
+    return NoteOutcome(0, 0, absl::ResourceExhaustedError("the disk is full"));
+  }
+  const absl::Duration began = clock_.Now();
   FlushBatch batch;
   std::vector<FlushSource*> given_by;  // each of the batch
   size_t rows = 0;
   size_t bytes = 0;
   size_t swept = 0;  // sources that have given all they are asked for
-  while (swept < sources.size() && bytes < options_.bytes_per_ingest) {
+  while (swept < sources.size() && bytes < bytes_max) {
     FlushSource* source = sources[swept];
     ShardFlush flush = CollectFrom(*source, collect, options_.rows_per_collect);
     rows += flush.rows.size();
@@ -232,27 +257,35 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
   for (size_t i = 0; i < batch.size(); ++i) {
     given_by[i]->Flushed(batch[i], status);
   }
-  if (status.ok()) NoteSwept(absl::MakeConstSpan(sources).first(swept), due);
+  if (status.ok()) {
+    NoteSwept(absl::MakeConstSpan(sources).first(swept), due,
+              clock_.Now() - began);
+  }
   NoteOutcome(rows, bytes, status);
 }
 
-void WriteBehind::NoteSwept(absl::Span<FlushSource* const> swept, Due due) {
-  if (swept.empty()) return;
+void WriteBehind::NoteSwept(absl::Span<FlushSource* const> swept, Due due,
+                            absl::Duration took) {
   MutexLock lock(mu_);
+  if (due == Due::kAll) pass_time_ += took;
+  if (swept.empty()) return;
   if (due == Due::kLeaving) {
     const auto last = std::find(sources_.begin(), sources_.end(), swept.back());
     next_leaving_ = static_cast<size_t>(last - sources_.begin()) + 1;
     return;
   }
   for (FlushSource* source : swept) std::erase(pass_, source);
-  if (pass_.empty()) stored_until_ = pass_began_;
+  if (!pass_.empty()) return;
+  stored_until_ = pass_began_;
+  last_pass_time_ = pass_time_;
 }
 
 void WriteBehind::NoteOutcome(uint64_t rows, size_t bytes,
                               const absl::Status& status) {
   if (!status.ok()) {
-    LogError("write-behind: %d rows could not be stored and stay in memory: %s",
-             rows, ToString(status));
+    LogError("write-behind: rows could not be stored and stay in memory: %s",
+             ToString(status));
+    if (options_.on_failure) options_.on_failure(status);
   }
   MutexLock lock(mu_);
   ++stats_.rounds;

@@ -54,6 +54,10 @@ class FlushSource {
   // Whether dirty rows keep it above a memory budget: they are to be stored
   // now. Any thread; an atomic read.
   virtual bool WantsFlush() const = 0;
+
+  // How close dirty rows have brought it to refusing pushes, from 0 to 1. Any
+  // thread; an atomic read.
+  virtual double MemoryPressure() const { return 0; }
 };
 
 struct WriteBehindOptions {
@@ -69,6 +73,10 @@ struct WriteBehindOptions {
   // Rounds also follow each other while a change that is this old may not be
   // stored.
   absl::Duration interval = absl::Seconds(10);
+  // Whether the interval may grow to four times the time that the last pass
+  // took, so that large tables are not rewritten continuously. Must not block.
+  // Unset: it may not.
+  std::function<bool()> may_stretch_interval;
 
   // Rows asked of one shard at a time, and so how long its strand is held:
   // 1024 rows of 544 bytes are copied in about 0.2 ms.
@@ -81,10 +89,11 @@ struct WriteBehindOptions {
   // on disk before they are, or a crash leaves rows that no log explains.
   std::function<absl::Status()> before_ingest;
 
-  // A number that grows while requests are served: when it stands still, nobody
-  // has to be let go first. Must not block. Unset: always busy.
-  std::function<uint64_t()> activity;
-
+  // Whether the disk has room for a batch of this size. Batches shrink until it
+  // has. Unset: always.
+  std::function<bool(uint64_t bytes)> may_write;
+  // Called with the error of a round that failed. May be unset.
+  std::function<void(const absl::Status&)> on_failure;
   // Called when no round is under way, at least every 50 ms; may block.
   std::function<void()> between_rounds;
 
@@ -99,7 +108,10 @@ struct WriteBehindStats {
   uint64_t failures = 0;
   uint64_t rows = 0;  // stored
   uint64_t dirty_rows = 0;
-  absl::Status last_error;  // of the last round; OK when it succeeded
+  uint64_t unstored_log_bytes = 0;
+  double memory_pressure = 0;  // the highest of any source
+  bool writing = false;        // a round is running
+  absl::Status last_error;     // of the last round; OK when it succeeded
 };
 
 // Owned by the server, which adds its shards, and stops it before the shards
@@ -136,6 +148,9 @@ class WriteBehind {
   // Looks at the triggers now. They are looked at every 50 ms anyway.
   void Wake();
 
+  // Replaces the options' log_bytes_high and log_bytes_hurry.
+  void SetLogBytes(uint64_t high, uint64_t hurry);
+
   WriteBehindStats Stats() const;
 
  private:
@@ -144,15 +159,16 @@ class WriteBehind {
   Due WhatIsDue(absl::Duration now) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   size_t DirtyRows() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   uint64_t UnstoredLogBytes() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void NoteActivity(absl::Duration now) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  absl::Duration Interval() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool SomeWantFlush() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   std::vector<FlushSource*> NextSources(Due due)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  RowStore::Pace NextPace(absl::Duration now) const
-      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  RowStore::Pace NextPace() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  size_t BatchBytes() const;
   void Round(const std::vector<FlushSource*>& sources, Due due,
              RowStore::Pace pace);
-  void NoteSwept(absl::Span<FlushSource* const> swept, Due due);
+  void NoteSwept(absl::Span<FlushSource* const> swept, Due due,
+                 absl::Duration took);
   void NoteOutcome(uint64_t rows, size_t bytes, const absl::Status& status);
 
   RowStore& store_;
@@ -169,8 +185,11 @@ class WriteBehind {
   absl::Duration stored_until_ ABSL_GUARDED_BY(mu_);
   size_t next_leaving_ ABSL_GUARDED_BY(mu_) = 0;  // of sources_: is asked first
   Due last_due_ ABSL_GUARDED_BY(mu_) = Due::kNothing;  // of the last round
-  uint64_t activity_ ABSL_GUARDED_BY(mu_) = 0;     // when it was looked at last
-  absl::Duration active_at_ ABSL_GUARDED_BY(mu_);  // when it had grown last
+  uint64_t log_bytes_high_ ABSL_GUARDED_BY(mu_);
+  uint64_t log_bytes_hurry_ ABSL_GUARDED_BY(mu_);
+  // The time spent in the rounds of the current pass, and of the last one.
+  absl::Duration pass_time_ ABSL_GUARDED_BY(mu_);
+  absl::Duration last_pass_time_ ABSL_GUARDED_BY(mu_);
   bool round_running_ ABSL_GUARDED_BY(mu_) = false;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   int flush_all_waiters_ ABSL_GUARDED_BY(mu_) = 0;

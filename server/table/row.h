@@ -17,13 +17,17 @@ namespace paramo {
 class RowLayout {
  public:
   // `slot_floats`: of all slots, RuleInfo::SlotFloats(dim).
-  RowLayout(uint32_t dim, size_t slot_floats)
-      : dim_(dim), slot_floats_(slot_floats) {}
+  // `element_bytes`: of one number of the value, which is padded to 4 bytes.
+  RowLayout(uint32_t dim, size_t slot_floats,
+            size_t element_bytes = sizeof(float))
+      : dim_(dim),
+        value_bytes_((dim * element_bytes + 3) & ~size_t{3}),
+        slot_floats_(slot_floats) {}
 
   uint32_t dim() const { return dim_; }
 
   static constexpr size_t value_offset() { return sizeof(RowHeader); }
-  size_t value_bytes() const { return size_t{dim_} * sizeof(float); }
+  size_t value_bytes() const { return value_bytes_; }
   size_t slots_offset() const { return value_offset() + value_bytes(); }
   size_t record_bytes() const {
     return slots_offset() + slot_floats_ * sizeof(float);
@@ -35,6 +39,7 @@ class RowLayout {
 
  private:
   uint32_t dim_;
+  size_t value_bytes_;
   size_t slot_floats_;
 };
 

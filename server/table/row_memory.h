@@ -1,6 +1,7 @@
 // Divides the memory that a server has for rows among its table shards.
 #pragma once
 
+#include <algorithm>
 #include <atomic>
 #include <cstdint>
 #include <list>
@@ -21,7 +22,7 @@ class RowMemory {
   struct Usage {
     uint64_t rows = 0;      // row slots in memory, including free ones
     uint64_t demand = 0;    // rows it would hold without the server's limit
-    uint64_t overhead = 0;  // not evictable: indexes and keys of evicted rows
+    uint64_t overhead = 0;  // not evictable, such as the indexes of the store
   };
 
   // Counts one table shard for as long as it exists.
@@ -47,9 +48,15 @@ class RowMemory {
   uint64_t share() const { return share_; }
   uint64_t generation() const { return generation_; }
 
+  // How close the server is to overcommitted(), from 0 to 1.
+  double pressure() const {
+    const double over = static_cast<double>(used_) / capacity_ - 1.1;
+    return std::clamp(over / 0.15, 0.0, 1.0);
+  }
+
   // Changed rows must reach the store before more are admitted.
   bool overcommitted() const { return used_ > capacity_ + capacity_ / 4; }
-  // Eviction cannot make room for more keys.
+  // Eviction cannot make room for more rows.
   bool exhausted() const { return overhead_ > capacity_ - capacity_ / 4; }
 
  private:

@@ -27,6 +27,23 @@ size_t FirstNonFinite(const float* const* grads, size_t n, uint32_t dim,
 
 }  // namespace
 
+absl::Status CheckStorageRange(const TableConfig& table,
+                               absl::Span<const Key> keys,
+                               const float* const* values, const Codec& codec) {
+  if (table.storage == Storage::kF32) return absl::OkStatus();
+  std::vector<float> decoded(table.dim);
+  for (size_t i = 0; i < keys.size(); ++i) {
+    const float* row = codec.Floats(values[i], table.dim, 1, decoded.data());
+    if (FitsStorage(table.storage, row, table.dim)) continue;
+    const Codec& format = CodecOf(table.storage);
+    return absl::InvalidArgumentError(absl::StrCat(
+        "the value of key ", keys[i], " is outside the range of the table's ",
+        format.name, " storage, +-", format.error.largest,
+        "; nothing was applied"));
+  }
+  return absl::OkStatus();
+}
+
 absl::Status CheckFinite(const TableConfig& table, absl::Span<const Key> keys,
                          const float* const* grads, bool with_pulled,
                          bool initial, const Codec& codec) {
@@ -35,7 +52,10 @@ absl::Status CheckFinite(const TableConfig& table, absl::Span<const Key> keys,
   }
   const size_t bad =
       FirstNonFinite(grads, keys.size(), table.dim, with_pulled ? 2 : 1, codec);
-  if (bad == keys.size()) return absl::OkStatus();
+  if (bad == keys.size()) {
+    return initial ? CheckStorageRange(table, keys, grads, codec)
+                   : absl::OkStatus();
+  }
   return absl::InvalidArgumentError(absl::StrCat(
       "the gradient of key ", keys[bad], " (row ", bad, " of ", keys.size(),
       ") holds a NaN or an infinity; nothing was applied. Mend the gradient, "
@@ -55,7 +75,7 @@ absl::Status TableShard::CheckRoom(absl::Span<const Key> keys) const {
   // refuses a little early, within one push of the limit.
   uint64_t missing = 0;
   for (const Key key : keys) {
-    missing += Find(key) == nullptr && !IsCold(key) ? 1 : 0;
+    missing += Find(key) == nullptr && !MayBeCold(key) ? 1 : 0;
   }
   if (rows() + missing <= rows_max_) return absl::OkStatus();
   return absl::ResourceExhaustedError(absl::StrCat(
@@ -79,9 +99,9 @@ ApplyResult TableShard::Apply(absl::Span<const Key> keys,
                       .prepares = !stamp.initial &&
                                   PreparesGradients(config_, stamp.with_pulled),
                       .result = result};
-  if (update.prepares) prepared_.resize(layout_.dim());
+  if (update.prepares) prepared_.resize(config_.dim);
 
-  distinct_.Set(keys, grads, layout_.dim(), *stamp.codec);
+  distinct_.Set(keys, grads, config_.dim, *stamp.codec);
   // A sum of duplicates has no pulled values behind it, and is no first value.
   PARAMO_CHECK((!stamp.with_pulled && !stamp.initial) ||
                distinct_.keys().size() == keys.size());
@@ -94,19 +114,25 @@ void TableShard::ApplyDistinct(const Update& update) {
   const absl::Span<const Key> keys = distinct_.keys();
   const Codec& codec = distinct_.codec();
   const uint32_t per_key = update.stamp.with_pulled ? 2 : 1;
-  if (!codec.in_place) decoded_.resize(size_t{per_key} * layout_.dim());
+  if (!codec.in_place) decoded_.resize(size_t{per_key} * config_.dim);
   ApplyResult& result = update.result;
-  RowFinder finder(index_, arena_, keys, layout_.record_bytes());
+  if (stubs_.size() > 0) {
+    for (const Key key : keys.subspan(0, 256)) stubs_.PrefetchKey(key);
+  }
+  RowFinder finder = rows_.Finder(keys, rows_.record_bytes());
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t row = finder.Next();
     for (const uint32_t soon : finder.begun()) {
-      if (soon != kNoRow) __builtin_prefetch(&dirty_[soon / 64], /*rw=*/1);
+      if (soon != kNoRow) rows_.PrefetchDirtyBit(soon);
     }
-    const float* grad = codec.Floats(distinct_.grads()[i], layout_.dim(),
-                                     per_key, decoded_.data());
+    const float* grad = codec.Floats(distinct_.grads()[i], config_.dim, per_key,
+                                     decoded_.data());
     if (row == kNoRow) {
-      if (config_.admit_after > 1 && !Admit(keys[i], update.stamp)) continue;
-      const bool created = CreateRow(keys[i], grad, update);
+      const uint32_t stub = stubs_.Find(keys[i]);
+      if (config_.admit_after > 1 && !Admit(keys[i], stub, update.stamp)) {
+        continue;
+      }
+      const bool created = CreateRow(keys[i], stub, grad, update);
       result.rows_created += created ? 1 : 0;
       ++(created ? result.rows_updated : result.rows_skipped);
     } else if (IsNewTo(row, update.stamp)) {
@@ -120,15 +146,15 @@ void TableShard::ApplyDistinct(const Update& update) {
 // record that is applied again, of which the row may have been stored.
 bool TableShard::IsNewTo(uint32_t row, const PushStamp& stamp) const {
   return !stamp.initial &&
-         (!stamp.replaying || HeaderOf(arena_.Row(row)).lsn < stamp.lsn);
+         (!stamp.replaying || rows_.Header(row).lsn < stamp.lsn);
 }
 
 bool TableShard::UpdateRow(uint32_t number, const float* grad,
                            const Update& update) {
-  std::byte* row = arena_.Row(number);
-  if (observer_ != nullptr) observer_->BeforeChange(RecordOf(number));
+  std::byte* row = rows_.Row(number);
+  if (observer_ != nullptr) observer_->BeforeChange(rows_.Record(number));
   if (IsSummed(number)) checksum_ -= HashOf(row);
-  const bool updated = ApplyRule(row, Prepare(grad, row, update), update);
+  const bool updated = ApplyRule(row, grad, update);
   if (updated) Touch(number, update.stamp);
   if (!updated && observer_ != nullptr) observer_->ChangeSkipped();
   if (IsSummed(number)) checksum_ += HashOf(row);
@@ -137,12 +163,16 @@ bool TableShard::UpdateRow(uint32_t number, const float* grad,
 
 // False: the row is as it was.
 bool TableShard::ApplyRule(std::byte* row, const float* grad,
-                           const Update& update) const {
-  return config_.rule->Apply({.dim = layout_.dim(),
-                              .rows = &row,
-                              .grads = &grad,
-                              .n = 1,
-                              .lr_scale = update.lr_scale}) == 0;
+                           const Update& update) {
+  std::byte* wide = format_.is_narrow() ? format_.Widen(row) : row;
+  grad = Prepare(grad, wide, update);
+  const bool applied = config_.rule->Apply({.dim = config_.dim,
+                                            .rows = &wide,
+                                            .grads = &grad,
+                                            .n = 1,
+                                            .lr_scale = update.lr_scale}) == 0;
+  return applied &&
+         (wide == row || format_.Narrow(wide, update.stamp.lsn, row));
 }
 
 // The gradient as the rule is to see it, until the next call.
@@ -150,24 +180,24 @@ const float* TableShard::Prepare(const float* grad, const std::byte* row,
                                  const Update& update) {
   if (!update.prepares) return grad;
   const auto* behind = reinterpret_cast<const float*>(
-      reinterpret_cast<const std::byte*>(grad) + layout_.value_bytes());
+      reinterpret_cast<const std::byte*>(grad) + format_.wide().value_bytes());
   const bool mended =
       PrepareGradient(config_,
                       {.grad = grad,
                        .pulled = update.stamp.with_pulled ? behind : nullptr,
                        .value = ValueOf(row)},
-                      layout_.dim(), prepared_.data());
+                      config_.dim, prepared_.data());
   update.result.rows_clipped += mended ? 1 : 0;
   return prepared_.data();
 }
 
 // The row is linked only when its first update has succeeded: a gradient that
 // is refused leaves nothing behind.
-bool TableShard::CreateRow(Key key, const float* grad, const Update& update) {
-  PARAMO_CHECK(!IsCold(key));
+bool TableShard::CreateRow(Key key, uint32_t stub, const float* grad,
+                           const Update& update) {
   if (rows() >= rows_max_) return false;
-  const uint32_t number = TakeRow();
-  std::byte* row = arena_.Row(number);
+  const uint32_t number = AllocateRow();
+  std::byte* row = rows_.Row(number);
   HeaderOf(row) = RowHeader{.key = key,
                             .lsn = 0,
                             .last_use = 0,
@@ -175,34 +205,35 @@ bool TableShard::CreateRow(Key key, const float* grad, const Update& update) {
                             .snapshot_generation = 0,
                             .step = 0};
   if (update.stamp.initial) {
-    std::memcpy(ValueOf(row), grad, layout_.value_bytes());
+    format_.SetValue(grad, row);
   } else {
-    config_.initializer.Fill(config_.seed, key, ValueOf(row), layout_.dim());
+    format_.SetInitialValue(key, row);
   }
-  std::memset(row + layout_.slots_offset(), 0,
-              layout_.record_bytes() - layout_.slots_offset());
-  if (!update.stamp.initial &&
-      !ApplyRule(row, Prepare(grad, row, update), update)) {
-    arena_.Free(number);
+  std::memset(row + layout().slots_offset(), 0,
+              layout().record_bytes() - layout().slots_offset());
+  if (!update.stamp.initial && !ApplyRule(row, grad, update)) {
+    rows_.Discard(number);
     return false;
   }
-  if (IsPending(key)) {
-    if (observer_ != nullptr) observer_->BeforeChange(ReadRecord(key));
-    pending_.Erase(key);
+  if (stub != kNoRow) {
+    if (observer_ != nullptr && stubs_.Header(stub).count > 0) {
+      observer_->BeforeChange(stubs_.Record(stub));
+    }
+    RemoveStub(stub);
   }
-  Link(key, number);
+  rows_.Link(number);
   Touch(number, update.stamp);
   if (IsSummed(number)) checksum_ += HashOf(row);
   return true;
 }
 
 void TableShard::Touch(uint32_t row, const PushStamp& stamp) {
-  RowHeader& header = HeaderOf(arena_.Row(row));
+  RowHeader& header = rows_.Header(row);
   header.lsn = stamp.lsn;
   newest_lsn_ = std::max(newest_lsn_, stamp.lsn);
   header.last_use = stamp.last_use;
   if (header.count != std::numeric_limits<uint32_t>::max()) ++header.count;
-  SetDirty(row);
+  rows_.SetDirty(row);
 }
 
 }  // namespace paramo

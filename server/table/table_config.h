@@ -10,6 +10,7 @@
 #include "server/rule/initializer.h"
 #include "server/rule/rule.h"
 #include "server/rule/schedule.h"
+#include "server/table/value_format.h"
 
 namespace paramo {
 
@@ -46,6 +47,7 @@ struct TableConfig {
   uint64_t memory_budget = 0;  // bytes of rows in memory; 0 = all stay there
   uint32_t admit_after = 0;    // keys with fewer updates are pending
   uint32_t expire_after_seconds = 0;  // 0 = never
+  Storage storage = Storage::kF32;
   // The catalogue's words: a serialized paramo.v1.Table, which is what log
   // records and saved states carry.
   std::string encoded;

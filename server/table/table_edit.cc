@@ -2,9 +2,10 @@
 // and reading rows with their state.
 #include <algorithm>
 #include <cstring>
+#include <string>
 
-#include "common/base/check.h"
-#include "server/table/row_finder.h"
+#include "common/base/random.h"
+#include "server/store/record.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -18,17 +19,11 @@ struct Counters {
 };
 static_assert(sizeof(Counters) == wire::Form::kCounterBytes);
 
-// The bytes before the counters, laid out as they are behind a RowHeader.
-size_t FloatBytes(const RowLayout& layout, wire::Form form) {
+// The bytes before the counters, laid out as they are in a wide record.
+size_t FloatBytes(const RowLayout& wide, wire::Form form) {
   return form.has(wire::Form::kSlots)
-             ? layout.record_bytes() - RowLayout::value_offset()
-             : layout.value_bytes();
-}
-
-RowHeader CopyHeader(absl::Span<const uint8_t> record) {
-  RowHeader header{};
-  std::memcpy(&header, record.data(), sizeof(header));
-  return header;
+             ? wide.record_bytes() - RowLayout::value_offset()
+             : wide.value_bytes();
 }
 
 }  // namespace
@@ -38,20 +33,20 @@ ApplyResult TableShard::Edit(absl::Span<const Key> keys,
   constexpr size_t kKeysAhead = 8;
   ApplyResult result;
   for (size_t i = 0; i < keys.size(); ++i) {
-    if (i + kKeysAhead < keys.size()) {
-      index_.Prefetch(RowIndex::HashOf(keys[i + kKeysAhead]));
-    }
+    if (i + kKeysAhead < keys.size()) rows_.PrefetchKey(keys[i + kKeysAhead]);
     const Key key = keys[i];
-    const uint32_t row = index_.Find(key, RowIndex::HashOf(key), arena_);
-    PARAMO_CHECK(row != kNoRow || !IsCold(key));
-    const auto old = row != kNoRow ? RecordOf(row) : ReadRecord(key);
-    if (stamp.replaying && !old.empty() && CopyHeader(old).lsn >= stamp.lsn) {
+    const uint32_t row = rows_.Find(key);
+    const absl::string_view old =
+        row != kNoRow ? rows_.Record(row) : FindRecord(key).value_or("");
+    if (stamp.replaying && !old.empty() && RecordLsn(old) >= stamp.lsn) {
       continue;
     }
     if (stamp.form.has(wire::Form::kDelete)) {
       if (old.empty()) continue;
       if (observer_ != nullptr) observer_->BeforeDelete(old, stamp.lsn);
-      Remove(key, row, stamp.lsn);
+      if (row != kNoRow) RemoveRow(row, stamp.lsn);
+      newest_deletion_ = stamp.lsn;
+      ChangeStub({key, stamp.lsn, 0, /*count=*/0, 0, 0});
       result.rows_deleted += row != kNoRow ? 1 : 0;
     } else if (row == kNoRow && this->rows() >= rows_max_) {
       ++result.rows_skipped;
@@ -61,147 +56,148 @@ ApplyResult TableShard::Edit(absl::Span<const Key> keys,
              result);
     }
   }
-  if (newest_deletion_ != stamp.lsn) return result;
-  // A flush of a removed row must not settle the next row with its number.
-  for (uint32_t& row : in_flush_) {
-    if (row != kNoRow && !IsFlushing(row)) row = kNoRow;
-  }
   return result;
 }
 
 // `row` is kNoRow for a new or pending key.
 void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
                         const PushStamp& stamp, ApplyResult& result) {
-  const size_t float_bytes = FloatBytes(layout_, stamp.form);
+  const size_t value_bytes = format_.wide().value_bytes();
+  const size_t float_bytes = FloatBytes(format_.wide(), stamp.form);
   const bool has_counters = stamp.form.has(wire::Form::kCounters);
   Counters given;
   if (has_counters) std::memcpy(&given, from + float_bytes, sizeof(given));
   if (given.last_use == 0) given.last_use = stamp.last_use;
+
   if (given.count != 0 && given.count < config_.admit_after) {
-    if (row != kNoRow) Remove(key, row, stamp.lsn);
-    PutPending(key, {stamp.lsn, given.last_use, given.count});
-    dirty_keys_.Add(key);
-    return;
+    if (row != kNoRow) RemoveRow(row, stamp.lsn);
+    return ChangeStub({key, stamp.lsn, given.last_use, given.count, 0, 0});
   }
   if (row == kNoRow) {
-    pending_.Erase(key);
-    row = TakeRow();
-    std::fill_n(arena_.Row(row), layout_.record_bytes(), std::byte{0});
-    HeaderOf(arena_.Row(row)).key = key;
-    Link(key, row);
+    if (const uint32_t stub = stubs_.Find(key); stub != kNoRow)
+      RemoveStub(stub);
+    row = AllocateRow();
+    std::fill_n(rows_.Row(row), rows_.record_bytes(), std::byte{0});
+    rows_.Header(row).key = key;
+    rows_.Link(row);
     ++result.rows_created;
   } else if (IsSummed(row)) {
-    checksum_ -= HashOf(arena_.Row(row));
+    checksum_ -= HashOf(rows_.Row(row));
   }
-  std::memcpy(ValueOf(arena_.Row(row)), from, float_bytes);
+  format_.SetValue(from, rows_.Row(row));
+  std::memcpy(rows_.Row(row) + layout().slots_offset(), from + value_bytes,
+              float_bytes - value_bytes);
   Touch(row, stamp);
-  RowHeader& header = HeaderOf(arena_.Row(row));
+  RowHeader& header = rows_.Header(row);
   header.last_use = given.last_use;
   header.count = given.count != 0 ? given.count
                                   : std::max(header.count, config_.admit_after);
   if (has_counters) header.step = given.step;
-  if (IsSummed(row)) checksum_ += HashOf(arena_.Row(row));
+  if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
   ++result.rows_updated;
 }
 
-// `row` is kNoRow for a pending key.
-void TableShard::Remove(Key key, uint32_t row, Lsn lsn) {
+// The caller puts a stub in its place. If the sweep misses that stub, replay
+// repeats this record, whose result does not depend on the stored row.
+void TableShard::RemoveRow(uint32_t row, Lsn lsn) {
   newest_deletion_ = lsn;
-  dirty_keys_.Add(key);
-  if (row == kNoRow) {
-    pending_.Erase(key);
-  } else {
-    if (IsSummed(row)) checksum_ -= HashOf(arena_.Row(row));
-    SetClean(row);
-    flushing_[row / 64] &= ~(uint64_t{1} << (row % 64));
-    if (row < places_.size()) places_[row] = {};
-    index_.Erase(RowIndex::HashOf(key), row);
-    arena_.Free(row);
-  }
-  NoteRowsMoved(1);
+  if (IsSummed(row)) checksum_ -= HashOf(rows_.Row(row));
+  rows_.Remove(row);
+  row_budget_.NoteChange();
 }
 
 // Whether this push creates the missing row. If not, the push is only counted.
-bool TableShard::Admit(Key key, const PushStamp& stamp) {
-  PARAMO_CHECK(!IsCold(key));
-  const std::optional<RowHeader> seen = pending_.Find(key);
-  if (seen && stamp.replaying && seen->lsn >= stamp.lsn) return false;
-  const uint32_t count = seen ? seen->count + 1 : 1;
-  if (stamp.initial || count >= config_.admit_after) return true;
-  if (seen && observer_ != nullptr) observer_->BeforeChange(ReadRecord(key));
-  PutPending(key, {stamp.lsn, stamp.last_use, count});
-  dirty_keys_.Add(key);
+bool TableShard::Admit(Key key, uint32_t stub, const PushStamp& stamp) {
+  const uint32_t seen = stub == kNoRow ? 0 : stubs_.Header(stub).count;
+  if (seen > 0 && stamp.replaying && stubs_.Header(stub).lsn >= stamp.lsn) {
+    return false;
+  }
+  if (stamp.initial || seen + 1 >= config_.admit_after) return true;
+  if (seen > 0 && observer_ != nullptr) {
+    observer_->BeforeChange(stubs_.Record(stub));
+  }
+  ChangeStub({key, stamp.lsn, stamp.last_use, seen + 1, 0, 0});
   return false;
 }
 
-void TableShard::PutPending(Key key, const PendingKeys::Entry& entry) {
-  pending_.Put(key, entry);
-  newest_lsn_ = std::max(newest_lsn_, entry.lsn);
-  NoteRowsMoved(1);
+// Adds or replaces the key's stub, which becomes dirty.
+void TableShard::ChangeStub(const RowHeader& header) {
+  uint32_t stub = stubs_.Find(header.key);
+  if (stub == kNoRow) {
+    stub = AddStub(header);
+  } else {
+    CountPending(std::exchange(stubs_.Header(stub), header), -1);
+  }
+  CountPending(header, +1);
+  stubs_.SetDirty(stub);
+  newest_lsn_ = std::max(newest_lsn_, header.lsn);
 }
 
-// False: the record is not that of a pending key.
-bool TableShard::RestorePending(absl::Span<const uint8_t> record) {
-  if (record.size() < sizeof(RowHeader)) return false;
-  const RowHeader header = CopyHeader(record);
-  if (header.count >= config_.admit_after) return false;
-  PutPending(header.key, {header.lsn, header.last_use, header.count});
-  return true;
+uint32_t TableShard::AddStub(const RowHeader& header) {
+  const uint32_t stub = stubs_.Allocate();
+  stubs_.Header(stub) = header;
+  stubs_.Link(stub);
+  stub_budget_.NoteChange();
+  return stub;
+}
+
+// The caller puts a dirty row in its place.
+void TableShard::RemoveStub(uint32_t stub) {
+  if (stubs_.SweepAwaits(stub)) owed_.push_back(stubs_.Header(stub));
+  CountPending(stubs_.Header(stub), -1);
+  stubs_.Remove(stub);
+  stub_budget_.NoteChange();
+}
+
+void TableShard::CountPending(const RowHeader& stub, int sign) {
+  if (stub.count == 0) return;
+  pending_keys_ += sign;
+  other_checksum_ +=
+      sign * Mix64(Mix64(Mix64(stub.key) ^ stub.lsn) ^ stub.count);
 }
 
 void TableShard::ForEachExpired(size_t slice, uint32_t now,
                                 absl::FunctionRef<void(Key)> visit) const {
-  // Both times are rounded down, so equality could be up to a second early.
-  const auto check = [&](Key key, uint32_t last_use) {
-    if (uint64_t{last_use} + config_.expire_after_seconds < now) visit(key);
-  };
   // Slices take turns in runs, so that they do not shift as the table grows.
   constexpr uint64_t kRun = 256;
-  for (uint64_t first = slice * kRun; first < arena_.rows();
-       first += kKeyMapParts * kRun) {
-    const uint64_t end = std::min(first + kRun, arena_.rows());
-    for (auto row = static_cast<uint32_t>(first); row < end; ++row) {
-      const RowHeader& header = HeaderOf(arena_.Row(row));
-      if (!arena_.IsFree(row)) check(header.key, header.last_use);
+  for (const RowPool* pool : {&rows_, &stubs_}) {
+    const auto check = [&](uint32_t row) {
+      const RowHeader& header = pool->Header(row);
+      if ((pool == &rows_ || header.count > 0) &&
+          IsExpired(header.last_use, now)) {
+        visit(header.key);
+      }
+    };
+    for (uint64_t first = slice * kRun; first < pool->slots();
+         first += kSlices * kRun) {
+      pool->ForEach(check, first, first + kRun);
     }
   }
-  cold_last_use_.ForEachIn(slice, check);
-  pending_.entries().ForEachIn(slice,
-                               [&](Key key, const PendingKeys::Entry& entry) {
-                                 check(key, entry.last_use);
-                               });
-}
-
-absl::Span<const uint8_t> TableShard::ReadRecord(Key key) const {
-  const uint32_t row = index_.Find(key, RowIndex::HashOf(key), arena_);
-  if (row != kNoRow) return RecordOf(row);
-  const std::optional<RowHeader> pending = pending_.Find(key);
-  return pending ? InitialRecord(*pending) : absl::Span<const uint8_t>();
-}
-
-absl::Span<const uint8_t> TableShard::InitialRecord(
-    const RowHeader& header) const {
-  initial_record_.resize(layout_.record_bytes());  // the slots stay zero
-  std::memcpy(initial_record_.data(), &header, sizeof(header));
-  config_.initializer.Fill(config_.seed, header.key,
-                           &initial_record_[RowLayout::value_offset()],
-                           layout_.dim());
-  return initial_record_;
 }
 
 void TableShard::GatherState(absl::Span<const Key> keys, wire::Form form,
                              absl::FunctionRef<uint8_t*(size_t)> out_of) const {
-  const size_t float_bytes = FloatBytes(layout_, form);
-  RowFinder finder(index_, arena_, keys, sizeof(RowHeader) + float_bytes);
+  const size_t float_bytes = FloatBytes(format_.wide(), form);
+  RowFinder finder = rows_.Finder(keys, rows_.record_bytes());
+  std::string wide;
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t row = finder.Next();
-    PARAMO_CHECK(row != kNoRow || !IsCold(keys[i]));
-    auto record = row != kNoRow ? RecordOf(row) : ReadRecord(keys[i]);
-    if (record.empty()) record = InitialRecord({keys[i], 0, 0, 0, 0, 0});
+    absl::string_view record =
+        row != kNoRow ? rows_.Record(row) : FindRecord(keys[i]).value_or("");
+    RowHeader header{keys[i], 0, 0, 0, 0, 0};
+    if (record.empty()) {
+      record = {reinterpret_cast<const char*>(&header), sizeof(header)};
+    } else {
+      std::memcpy(&header, record.data(), sizeof(header));
+    }
+    if (row == kNoRow || format_.is_narrow()) {
+      wide.clear();
+      format_.AppendWide(record, wide);
+      record = wide;
+    }
     uint8_t* out = out_of(i);
     std::memcpy(out, &record[RowLayout::value_offset()], float_bytes);
     if (!form.has(wire::Form::kCounters)) continue;
-    const RowHeader header = CopyHeader(record);
     const Counters counters{header.step, header.count, header.last_use};
     std::memcpy(out + float_bytes, &counters, sizeof(counters));
   }

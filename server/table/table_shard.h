@@ -4,33 +4,34 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <memory>
 #include <optional>
-#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
+#include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
 #include "common/codec/codec.h"
 #include "common/wire/form.h"
-#include "server/store/row_spill.h"
-#include "server/table/cold_keys.h"
-#include "server/table/dirty_keys.h"
+#include "server/store/shard_flush.h"
 #include "server/table/distinct.h"
-#include "server/table/index.h"
-#include "server/table/pending_keys.h"
-#include "server/table/recent_keys.h"
+#include "server/table/pool_budget.h"
 #include "server/table/row.h"
-#include "server/table/row_arena.h"
+#include "server/table/row_format.h"
 #include "server/table/row_memory.h"
 #include "server/table/row_observer.h"
 #include "server/table/row_pins.h"
+#include "server/table/row_pool.h"
 #include "server/table/table_config.h"
 
 namespace paramo {
+
+class RowStore;
+struct RunSet;
 
 // What a push brings besides keys and gradients.
 struct PushStamp {
@@ -64,6 +65,13 @@ absl::Status CheckFinite(const TableConfig& table, absl::Span<const Key> keys,
                          const float* const* grads, bool with_pulled = false,
                          bool initial = false, const Codec& codec = F32());
 
+// Checks finite `values` [n], rows of dim in `codec`, that are to be stored as
+// they are. Errors: INVALID_ARGUMENT  one is outside the table's 16-bit format
+absl::Status CheckStorageRange(const TableConfig& table,
+                               absl::Span<const Key> keys,
+                               const float* const* values,
+                               const Codec& codec = F32());
+
 // Owned by a shard; made when the table's creation is applied, gone when its
 // drop is. Threads: only the shard's strand; nothing here locks.
 //
@@ -73,10 +81,14 @@ absl::Status CheckFinite(const TableConfig& table, absl::Span<const Key> keys,
 //      restored) since its last deletion; a pull creates nothing. A key with
 //      fewer updates than admit_after is pending: it has a count and no row.
 //   3. Equal sequences of Apply give equal rows, bit for bit, on any machine.
-//   4. A row is dirty from its last change until CollectDirty copies it, and
-//      in flush from then until FlushSettled.
-//   5. A row is in memory or cold: evicted, and then the store has it as it is.
-//      Cold ones count in rows() and checksums, and change nothing in them.
+//   4. A record is dirty from its last change until it is collected, and in
+//      flush from then until FlushSettled.
+//   5. A row or pending key is in memory or cold: evicted, and then the store
+//      has it as it is. Cold ones count in rows() and checksums, and change
+//      nothing in them. The table does not remember which keys are cold.
+//   6. A *stub* is a bare header in memory. With a count it is a pending key.
+//      Without one it says that the key has no row: a deletion that the store
+//      lacks if it is dirty, and otherwise the result of a lookup.
 class TableShard {
  public:
   // `rows_max`: rows beyond it are refused; lower only in tests.
@@ -84,12 +96,13 @@ class TableShard {
              uint64_t rows_max = kRowsPerShardTableMax);
 
   const TableConfig& config() const { return config_; }
-  const RowLayout& layout() const { return layout_; }
+  const RowFormat& format() const { return format_; }
+  const RowLayout& layout() const { return format_.stored(); }
   ShardId shard() const { return shard_; }
 
   // Takes an altered config (rule, parameters, policies, version).
-  // Errors: INVALID_ARGUMENT  id, dim, seed, initializer or the rule's slots
-  //                           differ
+  // Errors: INVALID_ARGUMENT  id, dim, seed, initializer, storage or the rule's
+  //                           slots differ
   absl::Status SetConfig(TableConfig config);
 
   // Both are asked before the push is logged, so that it can be refused whole.
@@ -107,7 +120,7 @@ class TableShard {
                            const Codec& codec = F32()) const;
   absl::Status CheckRoom(absl::Span<const Key> keys) const;
 
-  // Applies one gradient row per key; none of them may be cold.
+  // Applies one gradient row per key. Pin must have found none of them cold.
   //
   // Shapes:  keys [n], any order; duplicates are summed in the order given
   //          (first + second, + third, ...) before policy and rule see them.
@@ -143,8 +156,15 @@ class TableShard {
   void GatherState(absl::Span<const Key> keys, wire::Form form,
                    absl::FunctionRef<uint8_t*(size_t)> out_of) const;
 
-  // Calls visit(key) for the rows and pending keys of one of kKeyMapParts
-  // slices that have expired at `now`, in seconds since 1970.
+  // Whether a record that was last changed at `last_use` has expired at `now`.
+  // Both are in seconds since 1970, rounded down.
+  bool IsExpired(uint32_t last_use, uint32_t now) const {
+    return uint64_t{last_use} + config_.expire_after_seconds < now;
+  }
+
+  // Calls visit(key) for the expired rows and pending keys in memory, of one of
+  // kSlices slices.
+  static constexpr size_t kSlices = 64;
   void ForEachExpired(size_t slice, uint32_t now,
                       absl::FunctionRef<void(Key)> visit) const;
 
@@ -152,156 +172,154 @@ class TableShard {
   // numbers are reused, so after a deletion older RowPins may hold other rows.
   Lsn newest_deletion() const { return newest_deletion_; }
 
-  // The observer sees pending keys as ReadRecord returns them. May be null.
+  // May be null.
   void SetObserver(std::shared_ptr<RowObserver> observer) {
     observer_ = std::move(observer);
   }
   const std::shared_ptr<RowObserver>& observer() const { return observer_; }
 
-  // ---- Write-behind ---------------------------------------------------------
-
-  size_t dirty_rows() const { return dirty_count_; }
-
-  // A sweep goes once over the rows that are there when it begins, so that no
-  // cold row stays dirty for ever.
-  void BeginSweep() {
-    sweep_cursor_ = 0;
-    sweep_end_ = arena_.rows();
-    dirty_keys_.BeginSweep();
+  // The two kinds of record in memory.
+  enum class Part { kRows, kStubs };
+  static constexpr Part kParts[] = {Part::kRows, Part::kStubs};
+  const RowPool& pool(Part part) const {
+    return part == Part::kRows ? rows_ : stubs_;
   }
+
+  // ---- Write-behind (table_flush.cc) ----------------------------------------
+
+  // The store outlives the table. Without one, every key that is not in memory
+  // may be cold once any is, and sweeps write only dirty rows.
+  void SetStore(const RowStore* store) { store_ = store; }
+  const RowStore* store() const { return store_; }
+  std::shared_ptr<const RunSet> stored_runs() const;  // needs a store
+
+  size_t dirty_rows() const { return rows_.dirty() + stubs_.dirty(); }
+
+  // A sweep goes once over the records that are there when it begins, so that
+  // none stays dirty for ever. No record may be in flush. If all rows are in
+  // memory and the store holds many outdated ones, all rows become dirty.
+  void BeginSweep();
   bool SweepDone() const {
-    return sweep_cursor_ >= sweep_end_ && dirty_keys_.done();
+    return rows_.SweepDone() && stubs_.SweepDone() && owed_.empty();
   }
-  // Ends the sweep with its deletions, which must be stored atomically with the
-  // shard's state. A key that exists again goes to `take` instead.
-  void CollectDeleted(
-      absl::FunctionRef<void(absl::Span<const uint8_t> record)> take,
-      absl::FunctionRef<void(Key)> erase);
-  void SweepStored();
 
-  // Hands up to `rows_max` dirty records of the sweep to `take`, which copies
-  // them, marks them clean and returns how many: fewer only when the sweep is
-  // done. The record of a pending key is only a RowHeader.
-  size_t CollectDirty(
-      size_t rows_max,
-      absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
+  // Copies a record: a row, the bare header of a pending key, or a tombstone.
+  using Take = absl::FunctionRef<void(absl::string_view record)>;
+
+  // Hands up to `rows_max` dirty records of the sweep to `take`, marks them
+  // clean and returns how many: fewer only when the sweep is done.
+  size_t CollectDirty(size_t rows_max, Take take);
 
   // The same, of rows that are to make room: it goes round as Evict does, past
   // a dirty row once for each use that it had. Between sweeps or during one.
   // Cost: as Evict, it may look at 64 rows for each of `rows_max`.
-  size_t CollectLeaving(
-      size_t rows_max,
-      absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
+  size_t CollectLeaving(size_t rows_max, Take take, Part part = Part::kRows);
 
-  // What became of what the two have handed out, the oldest of it first, as
-  // many rows as `places`: if it is not stored the rows are dirty again.
-  void FlushSettled(bool stored, absl::Span<const SpillPlace> places);
+  // Settles the oldest `count` records that were collected. If they were not
+  // stored, they are dirty again.
+  void FlushSettled(bool stored, size_t count);
   size_t rows_in_flush() const { return in_flush_.size(); }
 
-  // Takes a record read from disk: inserts it, or replaces a row of lower
-  // lsn. The row is clean.
-  // Errors: DATA_LOSS           wrong size, or not finite, or evicted before
-  //         RESOURCE_EXHAUSTED  no room
-  absl::Status Restore(absl::Span<const uint8_t> record);
+  // Changes whenever stored_runs() may have become outdated for a cold record.
+  uint64_t flushes_settled() const { return flushes_settled_; }
 
-  // ---- Memory budget (table_evict.cc) ---------------------------------------
+  TableUse use() const;
+
+  // If the last sweep made all rows dirty, the newest run that it replaces;
+  // else 0.
+  uint64_t sweep_replaces_up_to() const { return sweep_replaces_up_to_; }
+
+  // ---- Loading and eviction (table_evict.cc) --------------------------------
+
+  // Claims memory for the records of `runs` before they are restored, so that
+  // tables that load together divide it fairly. Null ends the claim.
+  void ExpectRecords(const RunSet* runs);
+
+  // Takes a stored record whose key the table does not have yet. It is clean,
+  // and is cold if the budget has no room for it.
+  // Errors: DATA_LOSS           wrong size, or not finite, or in memory already
+  //         RESOURCE_EXHAUSTED  no room
+  absl::Status Restore(absl::string_view record);
+
+  // Of a record from the store or from a peer.
+  // Errors: DATA_LOSS  wrong size, or not finite
+  absl::Status CheckRecord(absl::string_view record) const;
+  bool IsPendingRecord(absl::string_view record) const;
 
   // Whether rows may be cold: who does not hold them must look.
   bool budgeted() const {
-    return config_.memory_budget > 0 || budget_ != kUnlimited ||
-           cold_.size() > 0;
+    return config_.memory_budget > 0 || row_budget_.bytes() != kUnlimited ||
+           stub_budget_.bytes() != kUnlimited || has_cold();
+  }
+  bool has_cold() const { return cold(Part::kRows) + cold(Part::kStubs) > 0; }
+  uint64_t cold(Part part) const { return budget_of(part).evicted(); }
+
+  // Bytes of records to keep in memory, or kUnlimited: the smaller of this
+  // shard's part of the table's budget and its share of the server's memory.
+  // The table's budget does not apply to stubs.
+  uint64_t budget(Part part = Part::kRows) const {
+    return budget_of(part).bytes();
   }
 
-  // Bytes of rows to keep in memory, or kUnlimited: the smaller of this shard's
-  // part of the table's budget and its share of the server's memory.
-  uint64_t budget() const { return budget_; }
   // Recomputes budget(). From the first call on the table is counted in
   // `memory`, which outlives it; null means that the server has no limit.
   void UpdateBudget(uint32_t shard_count, RowMemory* memory);
+
   // UpdateBudget, Evict and Shrink in full, for a table that is being loaded.
   void FitBudget(uint32_t shard_count, RowMemory* memory);
 
-  // Releases the slots of evicted rows to other tables, down to `bytes` of
-  // slots, by moving the last rows into them. Stops at a row that is pinned, in
-  // flush or awaited by the sweep. Returns the slots released, <= `rows_max`.
-  size_t Shrink(uint64_t bytes, size_t rows_max);
+  // Evicts up to `rows_max` records while those in memory take more than
+  // `bytes`, and returns how many. See RowPool::Evict.
+  size_t Evict(uint64_t bytes, size_t rows_max, Part part = Part::kRows);
+
+  // Releases the slots of evicted rows to other tables. See RowPool::Shrink.
+  size_t Shrink(uint64_t bytes, size_t rows_max, Part part = Part::kRows);
 
   // Whether a request looks for its rows for the first time, which counts as a
   // use of those in memory, or again, when what it missed has come.
   enum class Look { kFirst, kAgain };
 
-  // Where cold rows are read from at once, if that takes no waiting; null: from
-  // nowhere. It outlives the table.
-  void SetSpill(const RowSpill* spill) { spill_ = spill; }
-
-  // Appends to `missing` those of `keys` that are not in memory, cold or never
-  // made (in the order of keys, once for each time they are named). The others
-  // stay there as long as the pins. Cost: as Gather without the copying, and
-  // 2 us for each row that comes from the spill file.
+  // Keeps the rows and stubs of `keys` in memory as long as the pins. Appends
+  // to `missing` the keys that have no row in memory, and to `cold` those of
+  // them that must be fetched before they can be used. A few of the latter turn
+  // out not to be stored. Cost: as Gather without the copying.
   RowPins Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
-              Look look = Look::kFirst);
+              std::vector<Key>& cold, Look look = Look::kFirst);
 
   // Gather for a request that holds no rows. False, and anything in the outs:
-  // some of them have to be waited for. A cold row is only looked at in the
-  // spill file; it comes back to memory when it is pulled again soon, so that
-  // rows that are pulled seldom push out nobody.
+  // some of the keys must be fetched.
   bool TryGather(absl::Span<const Key> keys, const Codec& codec,
                  absl::FunctionRef<uint8_t*(size_t)> out_of);
 
-  // Evicts rows while those in memory take more than `bytes`, `rows_max` at
-  // most: of those that are neither dirty, in flush nor pinned. It goes round,
-  // and past a row once for each use of it, three at most, that it had since it
-  // came in: so one that is used now and then outlives many that are used once.
-  // Returns how many.
-  // Cost: 0.2 us per row; it may look at 64 rows for each that it may evict.
-  size_t Evict(uint64_t bytes, size_t rows_max);
+  // Whether Pin would report the key as cold.
+  bool MayBeCold(Key key) const;
 
-  // Takes back a row that was read since it was cold and had `asked` for its
-  // place; the spill file has it at `place` now. One that came back meanwhile
-  // is left alone, also when it is cold again: it may have changed. Errors:
-  // DATA_LOSS  wrong size, or not finite; the row is cold as before
-  absl::Status FetchBack(absl::Span<const uint8_t> record, SpillPlace asked,
-                         SpillPlace place);
+  // One fetch runs at a time. BeginFetch sorts `keys` and removes duplicates
+  // and those that need no fetch any more. Until EndFetch the others count as
+  // cold, so nothing can change them while they are being read.
+  void BeginFetch(std::vector<Key>& keys);
+  void EndFetch() { fetching_ = {}; }
 
-  bool IsCold(Key key) const { return FindCold(key) != nullptr; }
-  // Where the spill file has it; null: it is not cold.
-  const SpillPlace* FindCold(Key key) const { return cold_.Find(key); }
-  uint64_t resident_rows() const { return arena_.rows() - arena_.freed(); }
-  uint64_t resident_bytes() const { return resident_rows() * layout_.stride(); }
+  // The result of the fetch for one key.
+  // Errors: DATA_LOSS  wrong size, or not finite; the key is cold as before
+  absl::Status FetchBack(absl::string_view record);
+  void NoteNotStored(Key key);
+
+  uint64_t resident_rows() const { return rows_.size(); }
+  uint64_t resident_bytes() const { return rows_.resident_bytes(); }
 
   // ---- Reading --------------------------------------------------------------
 
-  // The record of `key` if it is in memory; valid until the next non-const
-  // call.
+  // The row of `key` if it is in memory; valid until the next non-const call.
   const std::byte* Find(Key key) const;
 
-  // The same as a span; empty for an absent or cold key. A pending key gets a
-  // full record with its initial value, valid until the next call.
-  absl::Span<const uint8_t> ReadRecord(Key key) const;
-  bool IsPending(Key key) const { return pending_.Find(key).has_value(); }
-  uint64_t pending_keys() const { return pending_.entries().size(); }
-  void ForEachPendingKey(absl::FunctionRef<void(Key)> visit) const {
-    pending_.entries().ForEach(visit);
-  }
+  // The stored form of a row or pending key in memory. Empty if a stub says
+  // that the key has neither, and nullopt if memory does not know the key.
+  std::optional<absl::string_view> FindRecord(Key key) const;
 
-  // The record of a row number below row_numbers(), empty if there is none;
-  // valid until the next non-const call.
-  uint64_t row_numbers() const { return arena_.rows(); }
-  absl::Span<const uint8_t> RecordAt(uint64_t row) const {
-    if (arena_.IsFree(static_cast<uint32_t>(row))) return {};
-    return RecordOf(static_cast<uint32_t>(row));
-  }
-
-  // Calls `visit` with every record in memory, in no particular order.
+  // Calls `visit` with every row in memory, in no particular order.
   void ForEachRow(
-      absl::FunctionRef<void(absl::Span<const uint8_t> record)> visit) const;
-
-  // The first `limit` keys >= `from`, ascending. Cost: a pass over all rows.
-  std::vector<Key> Keys(Key from, size_t limit) const;
-  // The same keys in any order, for callers that sort off the strand.
-  std::vector<Key> UnsortedKeys(Key from, size_t limit) const;
-  // Every key, in no particular order.
-  void ForEachKey(absl::FunctionRef<void(Key)> visit) const;
+      absl::FunctionRef<void(absl::string_view record)> visit) const;
 
   // Sum mod 2^64 over rows of XXH3-64(record with last_use = 0): the same for
   // equal rows in any order. Of cold rows as they were when they were evicted.
@@ -312,11 +330,13 @@ class TableShard {
   // for it: that costs a push two hashes of each row. Each call adds up to
   // `rows_max` of the rows that were there before; nothing until it has all.
   std::optional<uint64_t> RollingChecksum(size_t rows_max);
-  // The highest lsn of a row.
+
+  // The highest lsn that has changed or removed a stored record or one here.
   Lsn newest_lsn() const { return newest_lsn_; }
 
-  uint64_t rows() const { return resident_rows() + cold_.size(); }
-  size_t bytes() const;  // memory held: rows, index, cold keys, bits, scratch
+  uint64_t rows() const { return rows_.size() + cold(Part::kRows); }
+  uint64_t pending_keys() const { return pending_keys_; }
+  size_t bytes() const;  // memory held: records, indexes, scratch
 
  private:
   // A stamp, with the learning rate's factor worked out once per push.
@@ -326,111 +346,98 @@ class TableShard {
     bool prepares;  // gradients, before the rule sees them
     ApplyResult& result;
   };
+  // A record that was collected; kNoRow for one of owed_.
+  struct InFlush {
+    uint32_t row;
+    Part part;
+  };
 
+  // table_apply.cc
   void ApplyDistinct(const Update& update);  // what distinct_ holds
   bool IsNewTo(uint32_t row, const PushStamp& stamp) const;
   bool UpdateRow(uint32_t number, const float* grad, const Update& update);
-  bool ApplyRule(std::byte* row, const float* grad, const Update& update) const;
+  bool ApplyRule(std::byte* row, const float* grad, const Update& update);
   const float* Prepare(const float* grad, const std::byte* row,
                        const Update& update);
-  bool CreateRow(Key key, const float* grad, const Update& update);
-  bool Admit(Key key, const PushStamp& stamp);
-  void PutPending(Key key, const PendingKeys::Entry& entry);
-  bool RestorePending(absl::Span<const uint8_t> record);
+  bool CreateRow(Key key, uint32_t stub, const float* grad,
+                 const Update& update);
+  void Touch(uint32_t row, const PushStamp& stamp);
+
+  // table_edit.cc
   ApplyResult Edit(absl::Span<const Key> keys, const float* const* rows,
                    const PushStamp& stamp);
   void Assign(Key key, uint32_t row, const uint8_t* from,
               const PushStamp& stamp, ApplyResult& result);
-  void Remove(Key key, uint32_t row, Lsn lsn);
-  bool CollectKey(
-      Key key, absl::FunctionRef<void(absl::Span<const uint8_t> record)> take);
-  absl::Span<const uint8_t> InitialRecord(const RowHeader& header) const;
-  bool IsDirty(uint32_t row) const {
-    return (dirty_[row / 64] >> (row % 64) & 1) != 0;
-  }
-  bool IsFlushing(uint32_t row) const {
-    return (flushing_[row / 64] >> (row % 64) & 1) != 0;
-  }
-  uint32_t TakeRow();  // of arena_, with its bits; to be filled, then linked
-  void Link(Key key, uint32_t row);  // makes it findable
-  absl::Status CheckRecord(absl::Span<const uint8_t> record) const;
-  void Touch(uint32_t row, const PushStamp& stamp);
-  void SetDirty(uint32_t row);
-  void HandToStore(uint32_t row);
-  void SetClean(uint32_t row);
+  void RemoveRow(uint32_t row, Lsn lsn);
+  bool Admit(Key key, uint32_t stub, const PushStamp& stamp);
+  void ChangeStub(const RowHeader& header);
+  uint32_t AddStub(const RowHeader& header);
+  void RemoveStub(uint32_t stub);
+  void CountPending(const RowHeader& stub, int sign);
+
+  // table_gather.cc
   template <typename OutOf>
   void GatherRows(absl::Span<const Key> keys, const Codec& codec,
                   OutOf out_of) const;
-  void WriteInitial(Key key, const Codec& codec, std::vector<float>& scratch,
-                    uint8_t* out) const;
-  absl::Span<const uint8_t> RecordOf(uint32_t row) const;
+
+  // table_flush.cc
+  size_t CollectOwed(size_t rows_max, Take take);
+  void Collect(Part part, uint32_t row, Take take);
+
+  // table_evict.cc
+  void AddRow(absl::string_view record);
+  void KeepCold(std::vector<Key>& keys, size_t first) const;
+
+  // table_shard.cc
+  uint32_t AllocateRow();
   uint64_t HashOf(std::byte* row) const;
-  size_t EvictRows(absl::Span<const uint32_t> rows);
-  bool TryMoveToFreeSlot(uint32_t row);
-  void NoteRowsMoved(size_t rows);
-  void ReportUsage();
-  uint32_t Recall(Key key);
-  bool GatherAbsent(Key key, const Codec& codec, uint8_t* out);
-  const float* Glance(Key key, SpillPlace place);
-  void CountUse(uint32_t row);
-  void TakeBack(Key key, uint32_t row, SpillPlace place);
+  uint64_t HashOf(absl::string_view record) const;
+
   bool IsSummed(uint32_t row) const { return row < summed_; }
-  bool IsPinned(uint32_t row) const {
-    return row < pins_->size() && (*pins_)[row] > 0;
+  RowPool& mutable_pool(Part part) {
+    return part == Part::kRows ? rows_ : stubs_;
+  }
+  const PoolBudget& budget_of(Part part) const {
+    return part == Part::kRows ? row_budget_ : stub_budget_;
+  }
+  PoolBudget& budget_of(Part part) {
+    return part == Part::kRows ? row_budget_ : stub_budget_;
   }
 
   // Fixed at construction; config_ changes only by SetConfig.
   TableConfig config_;
   const ShardId shard_;
   const uint64_t rows_max_;
-  const RowLayout layout_;
+  const RowFormat format_;
 
-  RowArena arena_;
-  RowIndex index_;
-  PendingKeys pending_;
+  RowPool rows_;
+  RowPool stubs_{sizeof(RowHeader), sizeof(RowHeader)};
+  PoolBudget row_budget_{rows_};
+  PoolBudget stub_budget_{stubs_};
+  uint64_t pending_keys_ = 0;              // including cold ones
   std::shared_ptr<RowObserver> observer_;  // shared with a running snapshot
-
-  bool sums_ = false;      // RollingChecksum was called
-  size_t summed_ = 0;      // rows below this number are in checksum_
-  uint64_t checksum_ = 0;  // without cold ones
   Lsn newest_lsn_ = 0;
   Lsn newest_deletion_ = 0;
 
-  std::vector<uint64_t> dirty_;  // one bit per row number
-  size_t dirty_count_ = 0;
-  size_t sweep_cursor_ = 0;  // row number where CollectDirty goes on
-  size_t sweep_end_ = 0;
-  std::vector<uint64_t> flushing_;  // a bit per row number: in flush or free
-  std::vector<uint32_t> in_flush_;  // their numbers; kNoRow: pending or deleted
-  DirtyKeys dirty_keys_;
+  bool sums_ = false;            // RollingChecksum was called
+  size_t summed_ = 0;            // rows below this number are in checksum_
+  uint64_t checksum_ = 0;        // of rows in memory
+  uint64_t other_checksum_ = 0;  // of cold rows and all pending keys
 
-  uint64_t configured_budget_ = kUnlimited;  // this shard's part
-  uint64_t budget_ = kUnlimited;
-  std::unique_ptr<RowMemory::Account> account_;  // or null
-  size_t unreported_bytes_ = 0;  // of rows that came or went since ReportUsage
-
-  ColdKeys cold_;
-  KeyMap<uint32_t> cold_last_use_;  // only if rows expire
-  RecentKeys pulled_cold_;
-  uint64_t cold_checksum_ = 0;
-  const RowSpill* spill_ = nullptr;
-  // Of clean rows, by row number: where the spill file has them as they are.
-  std::vector<SpillPlace> places_;
-  std::vector<uint8_t> uses_;  // by row number; 0 beyond its end
-  std::shared_ptr<PinCounts> pins_ = std::make_shared<PinCounts>();
-  size_t hand_ = 0;          // row number where Evict goes on
-  size_t leaving_hand_ = 0;  // and CollectLeaving
+  const RowStore* store_ = nullptr;
+  std::deque<InFlush> in_flush_;
+  // Stubs that the sweep awaited when rows replaced them. It may miss those
+  // rows, and replay would then start from an outdated record.
+  std::vector<RowHeader> owed_;
+  uint64_t sweep_replaces_up_to_ = 0;
+  uint64_t flushes_settled_ = 0;
+  std::vector<Key> fetching_;  // ascending
 
   // Scratch of Apply.
   DistinctKeys distinct_;
-  std::vector<float> decoded_;   // one gradient
-  std::vector<float> prepared_;  // the same, as the rule is to see it
-
-  mutable std::vector<uint8_t> initial_record_;  // scratch of InitialRecord
-
-  // Scratch of Pin and TryGather.
-  std::vector<uint32_t> absent_;  // which of the keys are not in memory
-  std::vector<uint8_t> glanced_;  // a cold row's record
+  std::vector<float> decoded_;             // one gradient
+  std::vector<float> prepared_;            // the same, as the rule is to see it
+  mutable std::vector<std::byte> hashed_;  // scratch of HashOf
 };
 
 }  // namespace paramo

@@ -1,5 +1,5 @@
 paramo_test(server_service
-  SOURCES data_service_test.cc helpers_test.cc key_lists_test.cc log_replay_test.cc peer_links_test.cc row_fetcher_test.cc shard_host_test.cc
+  SOURCES data_service_test.cc helpers_test.cc key_lists_test.cc log_replay_test.cc peer_links_test.cc shard_host_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
   LABELS unit)
 # Counts every operator new of its process.

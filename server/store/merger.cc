@@ -1,0 +1,71 @@
+#include "server/store/merger.h"
+
+#include <pthread.h>
+
+#include <algorithm>
+#include <utility>
+
+#include "common/base/log.h"
+#include "common/base/status.h"
+
+namespace paramo {
+namespace {
+
+constexpr int kThreads = 2;
+constexpr absl::Duration kPollInterval = absl::Milliseconds(100);
+constexpr absl::Duration kRetryInterval = absl::Seconds(1);
+
+// A pass leaves partly obsolete files that its next batches make obsolete, so
+// these are compacted only when they are many, or when flushing has paused.
+constexpr uint64_t kBusyWasteBytes = uint64_t{128} << 20;
+constexpr uint64_t kIdleWasteBytes = uint64_t{256} << 10;
+constexpr int kPollsUntilIdle = 20;
+
+}  // namespace
+
+Merger::Merger(RowStore& store, std::function<bool(uint64_t)> may_write)
+    : store_(store), may_write_(std::move(may_write)) {
+  for (int i = 0; i < kThreads; ++i) threads_.emplace_back([this] { Run(); });
+}
+
+Merger::~Merger() {
+  {
+    MutexLock lock(mu_);
+    stopping_.store(true, std::memory_order_relaxed);
+    wake_.NotifyAll();
+  }
+  for (std::thread& thread : threads_) thread.join();
+}
+
+void Merger::Run() {
+  pthread_setname_np(pthread_self(), "row-merge");
+  uint64_t ingests = 0;
+  int quiet_polls = 0;
+  bool failing = false;
+  while (!stopping_.load(std::memory_order_relaxed)) {
+    const uint64_t before = std::exchange(ingests, store_.ingests());
+    quiet_polls =
+        before == ingests ? std::min(quiet_polls + 1, kPollsUntilIdle) : 0;
+    const absl::StatusOr<bool> merged = store_.MergeSome(
+        {.waste_bytes =
+             quiet_polls == kPollsUntilIdle ? kIdleWasteBytes : kBusyWasteBytes,
+         .may_write = may_write_,
+         .cancelled = &stopping_});
+    if (absl::IsCancelled(merged.status())) return;
+    if (absl::IsDataLoss(merged.status())) {
+      LogError("%s", ToString(merged.status()));
+    } else if (!merged.ok() && !failing) {
+      LogWarning("merging rows failed and will be retried: %s",
+                 ToString(merged.status()));
+    }
+    failing = !merged.ok();
+    if (failing || !*merged) Pause(failing ? kRetryInterval : kPollInterval);
+  }
+}
+
+void Merger::Pause(absl::Duration time) {
+  MutexLock lock(mu_);
+  if (!stopping_.load(std::memory_order_relaxed)) wake_.WaitFor(mu_, time);
+}
+
+}  // namespace paramo

@@ -1,0 +1,39 @@
+// The threads that merge a store's runs in the background.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <functional>
+#include <thread>
+#include <vector>
+
+#include "common/base/mutex.h"
+#include "server/store/row_store.h"
+
+namespace paramo {
+
+// Owned by the server and destroyed before the store; that cancels the merges
+// in progress. There are two threads, so that short merges continue during a
+// long one.
+class Merger {
+ public:
+  // `may_write` tells whether the disk has room for a file. It may be null.
+  Merger(RowStore& store, std::function<bool(uint64_t bytes)> may_write);
+  ~Merger();
+  Merger(const Merger&) = delete;
+  Merger& operator=(const Merger&) = delete;
+
+ private:
+  void Run();
+  void Pause(absl::Duration time);
+
+  RowStore& store_;
+  const std::function<bool(uint64_t)> may_write_;
+  // Written under mu_. Relaxed: a running merge only polls it.
+  std::atomic<bool> stopping_{false};
+  Mutex mu_;
+  CondVar wake_;
+  std::vector<std::thread> threads_;
+};
+
+}  // namespace paramo

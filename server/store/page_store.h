@@ -1,0 +1,156 @@
+// The RocksDB database in <data directory>/rows: files of numbered pages, and
+// small entries that describe them. See docs/formats/data_dir.md.
+//
+// A page's key begins with the number of its file, so no two files overlap.
+// RocksDB therefore never compacts them, and a file can be deleted whole.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
+#include "common/base/ids.h"
+
+namespace rocksdb {
+class Iterator;
+class SstFileWriter;
+}  // namespace rocksdb
+
+namespace paramo {
+
+class PageStore;
+struct ReleasedFiles;
+
+// A file in the database. It is deleted after its last owner has released it.
+class PageFile {
+ public:
+  PageFile(uint64_t id, uint64_t bytes, std::shared_ptr<ReleasedFiles> released)
+      : id_(id), bytes_(bytes), released_(std::move(released)) {}
+  ~PageFile();
+  PageFile(const PageFile&) = delete;
+  PageFile& operator=(const PageFile&) = delete;
+
+  uint64_t id() const { return id_; }
+  uint64_t bytes() const { return bytes_; }  // on disk
+
+ private:
+  const uint64_t id_;
+  const uint64_t bytes_;
+  const std::shared_ptr<ReleasedFiles> released_;  // shared with the PageStore
+};
+
+// How a file is written.
+struct WriteStyle {
+  bool cached = false;   // through the page cache, because it will be read soon
+  bool hurried = false;  // in large writes, which leave less disk to the log
+};
+
+// A file under construction, outside the database. Threads: one at a time.
+class PageFileWriter {
+ public:
+  ~PageFileWriter();  // deletes the file unless it was committed
+
+  uint64_t id() const { return id_; }
+  uint32_t pages() const { return pages_; }
+
+  // Errors: of the disk
+  absl::Status Add(absl::string_view page);
+  absl::Status Finish();
+
+ private:
+  friend class PageStore;
+  PageFileWriter(uint64_t id, std::string path,
+                 std::unique_ptr<rocksdb::SstFileWriter> writer);
+
+  const uint64_t id_;
+  const std::string path_;
+  const std::unique_ptr<rocksdb::SstFileWriter> writer_;
+  uint32_t pages_ = 0;
+  uint64_t bytes_ = 0;
+};
+
+// Reads consecutive pages of a file. Threads: one at a time.
+class PageReader {
+ public:
+  ~PageReader();
+
+  // The result is valid until the next call.
+  // Errors: DATA_LOSS  the page is missing or damaged
+  absl::StatusOr<absl::string_view> Next();
+
+ private:
+  friend class PageStore;
+  PageReader(std::unique_ptr<rocksdb::Iterator> pages, uint64_t file,
+             uint32_t page);
+
+  const std::unique_ptr<rocksdb::Iterator> pages_;
+  const uint64_t file_;
+  uint32_t page_;
+  bool started_ = false;
+};
+
+// Must be destroyed before main returns, and after its readers and writers.
+// Threads: any.
+class PageStore {
+ public:
+  // Errors: as RowStore::Open
+  static absl::StatusOr<std::unique_ptr<PageStore>> Open(
+      const std::string& data_dir, bool create);
+  ~PageStore();
+
+  // Whether the database has the layout of releases 0.1.0 and 0.2.0, with one
+  // value per row. It has no pages then, and must only be read.
+  bool has_row_layout() const;
+
+  // Calls `visit` with the rows of that layout, in key order.
+  absl::Status ScanRowLayout(
+      TableId table, ShardId shard,
+      absl::FunctionRef<absl::Status(absl::string_view record)> visit) const;
+
+  // The files that the database had when it was opened. Call once.
+  std::map<uint64_t, std::shared_ptr<const PageFile>> TakeFiles();
+
+  // Errors: of the disk
+  absl::StatusOr<std::unique_ptr<PageFileWriter>> NewFile(WriteStyle style);
+
+  // Entries by key. A missing value deletes the entry.
+  using Entries = std::map<std::string, std::optional<absl::string_view>>;
+
+  // Adds the finished `file`, if any, and the entries: durably, and all or
+  // none. Returns the file, or null if it has no pages. Errors:
+  // RESOURCE_EXHAUSTED  disk full; others of the disk Cost:   about 10 ms.
+  absl::StatusOr<std::shared_ptr<const PageFile>> Commit(
+      const PageFileWriter* file, const Entries& entries);
+
+  // Deletes the files that have lost their last owner. Files that cannot be
+  // deleted are tried again by the next call.
+  void DeleteReleasedFiles();
+
+  absl::StatusOr<std::optional<std::string>> GetEntry(
+      absl::string_view key) const;
+  absl::Status ScanEntries(absl::FunctionRef<absl::Status(
+                               absl::string_view key, absl::string_view value)>
+                               visit) const;
+
+  // Errors: DATA_LOSS  the page is missing or damaged
+  absl::Status ReadPage(uint64_t file, uint32_t page, std::string& bytes) const;
+  std::unique_ptr<PageReader> ReadPages(uint64_t file, uint32_t first_page,
+                                        size_t readahead_bytes) const;
+
+  // Of all files, on disk.
+  uint64_t bytes() const;
+
+ private:
+  struct Impl;
+  explicit PageStore(std::unique_ptr<Impl> impl);
+
+  const std::unique_ptr<Impl> impl_;
+};
+
+}  // namespace paramo

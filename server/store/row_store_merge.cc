@@ -1,0 +1,122 @@
+// Merging runs. The policy is in merge_policy.h, and the threads in merger.h.
+#include <algorithm>
+#include <utility>
+
+#include "absl/algorithm/container.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "server/store/record.h"
+#include "server/store/row_store.h"
+#include "server/store/run_reader.h"
+#include "server/store/run_writer.h"
+
+namespace paramo {
+namespace {
+
+// Small merges share a file and a commit.
+constexpr uint64_t kMergedTogetherBytes = uint64_t{64} << 20;
+
+absl::Status CopyRecords(RunCursor& cursor, bool keep_tombstones,
+                         const std::atomic<bool>* cancelled, RunWriter& writer,
+                         bool& reading) {
+  while (cancelled == nullptr || !cancelled->load(std::memory_order_relaxed)) {
+    reading = true;
+    PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, cursor.Next());
+    reading = false;
+    if (record.empty()) return absl::OkStatus();
+    if (keep_tombstones || !IsTombstone(record)) {
+      PARAMO_RETURN_IF_ERROR(writer.Add(record));
+    }
+  }
+  return absl::CancelledError("the merge was cancelled");
+}
+
+// False if a sweep, a drop or a checkpoint has removed one of the inputs.
+bool ReplaceInputs(const MergeTask& task, std::optional<Run> merged,
+                   RunSet& set) {
+  const auto first = absl::c_search(
+      set.runs, task.inputs,
+      [](const Run& a, const Run& b) { return a.extent == b.extent; });
+  if (first == set.runs.end()) return false;
+  const auto after =
+      set.runs.erase(first, first + static_cast<ptrdiff_t>(task.inputs.size()));
+  if (!merged) return true;
+  merged->sequence = task.inputs.back().sequence;
+  set.runs.insert(after, *std::move(merged));
+  return true;
+}
+
+}  // namespace
+
+absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
+  PARAMO_RETURN_IF_ERROR(damage_);
+  std::vector<MergeTask> tasks =
+      directory_.ClaimMerges(kMergedTogetherBytes, limits.waste_bytes);
+  const bool due = !tasks.empty();
+  const MergeTask* reading = nullptr;
+  absl::Status status = due ? Merge(tasks, limits, reading) : absl::OkStatus();
+  for (const MergeTask& task : tasks) {
+    const bool damaged = &task == reading && absl::IsDataLoss(status);
+    directory_.ReleaseMerge(task, damaged);
+    if (!damaged) continue;
+    status = Annotate(status, absl::StrCat("merging table ", task.id.second,
+                                           " of shard ", task.id.first));
+  }
+  tasks.clear();
+  pages_->DeleteReleasedFiles();
+  PARAMO_RETURN_IF_ERROR(status);
+  return due;
+}
+
+// After a read error, `reading` is the task whose input failed.
+absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
+                             const MergeLimits& limits,
+                             const MergeTask*& reading) {
+  uint64_t input_bytes = 0;
+  bool cached = false;
+  for (const MergeTask& task : tasks) {
+    for (const Run& run : task.inputs) input_bytes += run.extent.bytes;
+    cached = cached || !task.resident;
+  }
+  if (limits.may_write && !limits.may_write(input_bytes)) {
+    return absl::ResourceExhaustedError(absl::StrCat(
+        "the disk has no room to merge ", input_bytes, " bytes of rows"));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto file, pages_->NewFile({.cached = cached}));
+  RunWriter writer(*file);
+  std::vector<std::optional<Run>> merged;
+  uint64_t bytes = 0;
+  for (const MergeTask& task : tasks) {
+    uint64_t records = 0;
+    for (const Run& run : task.inputs) records += run.extent.records;
+    writer.Begin(
+        directory_.DensityFor(records, directory_.Get(task.id)->records()));
+    RunCursor cursor(*pages_, task.inputs);
+    bool read_failed = false;
+    const absl::Status copied = CopyRecords(
+        cursor, !task.includes_oldest, limits.cancelled, writer, read_failed);
+    if (read_failed) reading = &task;
+    PARAMO_RETURN_IF_ERROR(copied);
+    PARAMO_ASSIGN_OR_RETURN(merged.emplace_back(), writer.End());
+    if (merged.back()) bytes += merged.back()->extent.bytes;
+  }
+  PARAMO_RETURN_IF_ERROR(file->Finish());
+
+  MutexLock lock(commit_mu_);
+  Changes changes;
+  for (size_t i = 0; i < tasks.size(); ++i) {
+    const TableShardId id = tasks[i].id;
+    const auto changed = changes.find(id);
+    RunSet set =
+        changed == changes.end() ? *directory_.Get(id) : *changed->second;
+    if (ReplaceInputs(tasks[i], std::move(merged[i]), set)) {
+      changes[id] = std::move(set);
+    }
+  }
+  if (changes.empty()) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(Commit(file.get(), std::move(changes), {}));
+  bytes_merged_.fetch_add(bytes, std::memory_order_relaxed);
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

@@ -1,0 +1,241 @@
+#include "server/store/run_directory.h"
+
+#include <algorithm>
+#include <tuple>
+
+#include "absl/algorithm/container.h"
+#include "server/store/merge_policy.h"
+#include "server/store/page_store.h"
+
+namespace paramo {
+namespace {
+
+// A page's first key, and its entry in RocksDB's index.
+constexpr uint64_t kIndexBytesPerPage = sizeof(Key) + 6;
+constexpr uint64_t kPageBytesMin = 4 << 10;
+constexpr uint64_t kPageBytesMax = 256 << 10;
+
+uint64_t IndexBytes(const Run& run) {
+  return run.extent.pages * kIndexBytesPerPage +
+         (run.filter == nullptr ? 0 : run.filter->bytes());
+}
+
+// With the offsets in its pages and the framing of RocksDB's blocks.
+uint64_t DiskBytes(const RunExtent& extent) {
+  return extent.bytes + 4 * extent.records + 48 * uint64_t{extent.pages};
+}
+
+std::vector<uint64_t> SizesOf(absl::Span<const Run> runs) {
+  std::vector<uint64_t> sizes;
+  for (const Run& run : runs) sizes.push_back(run.extent.bytes);
+  return sizes;
+}
+
+}  // namespace
+
+std::shared_ptr<const RunSet> RunDirectory::Get(TableShardId id) const {
+  MutexLock lock(mu_);
+  const auto entry = entries_.find(id);
+  return entry == entries_.end() ? empty_ : entry->second.set;
+}
+
+std::vector<TableShardId> RunDirectory::List() const {
+  MutexLock lock(mu_);
+  std::vector<TableShardId> ids;
+  ids.reserve(entries_.size());
+  for (const auto& [id, entry] : entries_) ids.push_back(id);
+  return ids;
+}
+
+void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
+  std::shared_ptr<const RunSet> old;  // freed without the lock
+  MutexLock lock(mu_);
+  Entry& entry = entries_[id];
+  old = std::move(entry.set);
+  if (old != nullptr) Count(*old, -1);
+  if (!set) {
+    entries_.erase(id);
+    due_.erase(id);
+    return;
+  }
+  if (old != nullptr && set->runs.size() < old->runs.size()) {
+    entry.damaged = false;
+  }
+  entry.set = std::make_shared<const RunSet>(*std::move(set));
+  Count(*entry.set, +1);
+  Review(id, entry);
+}
+
+void RunDirectory::SetUse(TableShardId id, TableUse use) {
+  MutexLock lock(mu_);
+  const auto entry = entries_.find(id);
+  if (entry == entries_.end()) return;
+  entry->second.use = use;
+  Review(id, entry->second);
+}
+
+void RunDirectory::Count(const RunSet& set, int sign) {
+  for (const Run& run : set.runs) {
+    totals_.runs += sign;
+    totals_.records += sign * run.extent.records;
+    totals_.run_bytes += sign * run.extent.bytes;
+    totals_.index_bytes += sign * IndexBytes(run);
+    FileUse& file = files_[run.extent.file];
+    file.bytes = run.file == nullptr ? 0 : run.file->bytes();
+    file.live_bytes += sign * DiskBytes(run.extent);
+    if (file.live_bytes == 0) files_.erase(run.extent.file);
+  }
+}
+
+void RunDirectory::Review(TableShardId id, const Entry& entry) {
+  due_.erase(id);
+  if (!entry.use || entry.damaged) return;
+  const std::vector<uint64_t> sizes = SizesOf(entry.set->runs);
+  if (!ChooseMerge(sizes, *entry.use).empty()) {
+    due_[id] = MergeDebt(sizes, *entry.use);
+  }
+}
+
+// Every lookup probes the small runs too, and more bits cost little there.
+// Pages grow with the store, so that their index takes about a third of the
+// budget.
+RunDensity RunDirectory::DensityFor(uint64_t records,
+                                    uint64_t all_records) const {
+  const uint64_t bits_per_key = records < all_records / 8 ? 16 : 10;
+  MutexLock lock(mu_);
+  return {.page_bytes = std::clamp(totals_.run_bytes * kIndexBytesPerPage /
+                                       (index_bytes_max_ / 3 + 1),
+                                   kPageBytesMin, kPageBytesMax),
+          .filter_bytes =
+              std::min(records * bits_per_key / 8, index_bytes_max_ / 4)};
+}
+
+void RunDirectory::FitIndexes() {
+  std::vector<std::tuple<size_t, TableShardId, size_t>> filters;
+  {
+    MutexLock lock(mu_);
+    if (totals_.index_bytes <= index_bytes_max_) return;
+    for (const auto& [id, entry] : entries_) {
+      for (size_t i = 0; i < entry.set->runs.size(); ++i) {
+        const auto& filter = entry.set->runs[i].filter;
+        if (filter != nullptr) filters.emplace_back(filter->bytes(), id, i);
+      }
+    }
+  }
+  absl::c_make_heap(filters);
+  while (!filters.empty() && totals().index_bytes > index_bytes_max_) {
+    absl::c_pop_heap(filters);
+    auto& [bytes, id, index] = filters.back();
+    RunSet set = *Get(id);
+    auto& filter = set.runs[index].filter;
+    filter = std::make_shared<const KeyFilter>(filter->Folded());
+    if (filter->bytes() == bytes) return;  // all are as small as they can be
+    bytes = filter->bytes();
+    Set(id, std::move(set));
+    absl::c_push_heap(filters);
+  }
+}
+
+std::vector<MergeTask> RunDirectory::ClaimMerges(uint64_t bytes_max,
+                                                 uint64_t waste_bytes) {
+  MutexLock lock(mu_);
+  std::vector<MergeTask> tasks = PlanMoves(bytes_max, waste_bytes);
+  std::vector<std::tuple<double, size_t, TableShardId>> urgent;
+  if (tasks.empty()) {
+    for (const auto& [id, debt] : due_) {
+      urgent.emplace_back(debt, entries_.at(id).set->runs.size(), id);
+    }
+  }
+  std::sort(urgent.rbegin(), urgent.rend());
+  uint64_t bytes = 0;
+  for (const auto& [debt, runs, id] : urgent) {
+    std::optional<MergeTask> task = PlanMerge(id);
+    if (!task) continue;
+    for (const Run& run : task->inputs) bytes += run.extent.bytes;
+    if (!tasks.empty() && bytes > bytes_max) break;
+    tasks.push_back(*std::move(task));
+  }
+  for (const MergeTask& task : tasks) {
+    claimed_.emplace(task.id, task.inputs.back().sequence);
+  }
+  return tasks;
+}
+
+// Runs that were added during a long merge are merged beside it.
+std::optional<MergeTask> RunDirectory::PlanMerge(TableShardId id) const {
+  const Entry& entry = entries_.at(id);
+  absl::Span<const Run> runs = entry.set->runs;
+  TableUse use = *entry.use;
+  for (auto claim = claimed_.lower_bound({id, 0});
+       claim != claimed_.end() && claim->first == id; ++claim) {
+    while (!runs.empty() && runs.front().sequence <= claim->second) {
+      runs.remove_prefix(1);
+    }
+  }
+  const MergeRange range = ChooseMerge(SizesOf(runs), use);
+  if (range.empty()) return std::nullopt;
+  return MergeTask{
+      .id = id,
+      .inputs = {runs.begin() + range.begin, runs.begin() + range.end},
+      .includes_oldest = &runs[range.begin] == entry.set->runs.data(),
+      .resident = use.resident};
+}
+
+std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
+                                               uint64_t waste_bytes) const {
+  std::vector<std::pair<double, uint64_t>> sparse;  // live fraction, file
+  uint64_t wasted = 0;
+  for (const auto& [id, file] : files_) {
+    // RocksDB adds about a kilobyte to every file.
+    if (file.live_bytes + (4 << 10) >= file.bytes / 3 * 2) continue;
+    wasted += file.bytes - file.live_bytes;
+    sparse.emplace_back(
+        static_cast<double>(file.live_bytes) / static_cast<double>(file.bytes),
+        id);
+  }
+  if (wasted <= totals_.run_bytes / 4 + waste_bytes) return {};
+  absl::c_sort(sparse);
+  std::set<uint64_t> chosen;
+  uint64_t bytes = 0;
+  for (const auto& [fraction, id] : sparse) {
+    bytes += files_.at(id).live_bytes;
+    if (!chosen.empty() && bytes > bytes_max) break;
+    chosen.insert(id);
+  }
+  std::vector<MergeTask> tasks;
+  for (const auto& [id, entry] : entries_) {
+    const auto claim = claimed_.lower_bound({id, 0});
+    if (!entry.use || entry.damaged ||
+        (claim != claimed_.end() && claim->first == id)) {
+      continue;
+    }
+    for (const Run& run : entry.set->runs) {
+      if (!chosen.contains(run.extent.file)) continue;
+      tasks.push_back({id, {run}, false, entry.use->resident});
+    }
+  }
+  return tasks;
+}
+
+void RunDirectory::ReleaseMerge(const MergeTask& task, bool damaged) {
+  MutexLock lock(mu_);
+  claimed_.erase(claimed_.find({task.id, task.inputs.back().sequence}));
+  const auto entry = entries_.find(task.id);
+  if (!damaged || entry == entries_.end()) return;
+  entry->second.damaged = true;
+  due_.erase(task.id);
+}
+
+RunDirectory::Totals RunDirectory::totals() const {
+  MutexLock lock(mu_);
+  return totals_;
+}
+
+double RunDirectory::merge_debt() const {
+  MutexLock lock(mu_);
+  double highest = 0;
+  for (const auto& [id, debt] : due_) highest = std::max(highest, debt);
+  return highest;
+}
+
+}  // namespace paramo

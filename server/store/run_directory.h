@@ -1,0 +1,104 @@
+// The runs of all table shards of a store, in memory.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <set>
+#include <utility>
+#include <vector>
+
+#include "absl/container/flat_hash_map.h"
+#include "common/base/ids.h"
+#include "common/base/mutex.h"
+#include "server/store/run.h"
+#include "server/store/run_writer.h"
+#include "server/store/shard_flush.h"
+
+namespace paramo {
+
+using TableShardId = std::pair<ShardId, TableId>;
+
+// Consecutive runs of one table shard that are to become one run.
+struct MergeTask {
+  TableShardId id;
+  std::vector<Run> inputs;
+  bool includes_oldest = false;  // so tombstones can be dropped
+  bool resident = false;
+};
+
+// Keeps the runs' indexes within a memory budget and plans merges. It does no
+// I/O. Threads: any; the store serializes calls of Set and FitIndexes.
+class RunDirectory {
+ public:
+  explicit RunDirectory(uint64_t index_bytes_max)
+      : index_bytes_max_(index_bytes_max) {}
+
+  // Never null.
+  std::shared_ptr<const RunSet> Get(TableShardId id) const;
+  std::vector<TableShardId> List() const;
+
+  // Without a set, the table shard is removed.
+  void Set(TableShardId id, std::optional<RunSet> set);
+  void SetUse(TableShardId id, TableUse use);
+
+  // For a new run of at most `records`, of a table shard that has
+  // `all_records`.
+  RunDensity DensityFor(uint64_t records, uint64_t all_records) const;
+
+  // Halves the largest filters until the indexes fit their budget.
+  void FitIndexes();
+
+  // Claims the most urgent merges, of about `bytes_max` in all. Live runs are
+  // also moved out of files that are mostly obsolete, once such files waste a
+  // quarter of the live bytes plus `waste_bytes`.
+  std::vector<MergeTask> ClaimMerges(uint64_t bytes_max, uint64_t waste_bytes);
+  // A damaged table shard is not merged again until one of its runs is removed.
+  void ReleaseMerge(const MergeTask& task, bool damaged);
+
+  struct Totals {
+    uint64_t runs = 0;
+    uint64_t records = 0;
+    uint64_t run_bytes = 0;
+    uint64_t index_bytes = 0;
+  };
+  Totals totals() const;
+  // The highest MergeDebt of any table shard.
+  double merge_debt() const;
+
+ private:
+  struct Entry {
+    std::shared_ptr<const RunSet> set;
+    std::optional<TableUse> use;  // no merges while it is unknown
+    bool damaged = false;
+  };
+  struct FileUse {
+    uint64_t bytes = 0;
+    uint64_t live_bytes = 0;
+  };
+
+  void Count(const RunSet& set, int sign) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Review(TableShardId id, const Entry& entry)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  std::optional<MergeTask> PlanMerge(TableShardId id) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  std::vector<MergeTask> PlanMoves(uint64_t bytes_max,
+                                   uint64_t waste_bytes) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+
+  const uint64_t index_bytes_max_;
+  const std::shared_ptr<const RunSet> empty_ = std::make_shared<RunSet>();
+
+  mutable Mutex mu_;
+  absl::flat_hash_map<TableShardId, Entry> entries_ ABSL_GUARDED_BY(mu_);
+  std::map<uint64_t, FileUse> files_ ABSL_GUARDED_BY(mu_);
+  // The table shards that have a merge due, with their debt.
+  std::map<TableShardId, double> due_ ABSL_GUARDED_BY(mu_);
+  // For each claimed merge, the sequence number of its newest input.
+  std::multiset<std::pair<TableShardId, uint64_t>> claimed_
+      ABSL_GUARDED_BY(mu_);
+  Totals totals_ ABSL_GUARDED_BY(mu_);
+};
+
+}  // namespace paramo

@@ -1,0 +1,190 @@
+#include "server/table/row_pool.h"
+
+#include <algorithm>
+#include <cstring>
+#include <utility>
+
+#include "common/base/check.h"
+#include "common/mem/prefetch.h"
+
+namespace paramo {
+namespace {
+
+// A table that is all dirty, or all in use, must not hold the strand.
+constexpr size_t kLooksPerEviction = 64;
+
+// Under Zipf 1.0 with a tenth of a million rows in memory and batches of 1,024,
+// a count of 1 misses 0.214 of the rows and 3 misses 0.206; more gains nothing.
+constexpr uint8_t kUsesMax = 3;
+
+// Their cache misses overlap.
+constexpr size_t kEvictedTogether = 32;
+
+// Grows by an eighth, because doubling would waste much of a memory budget.
+template <typename T>
+void GrowTo(std::vector<T>& values, size_t size) {
+  if (values.size() >= size) return;
+  if (values.capacity() < size) values.reserve(size + size / 8);
+  values.resize(size);
+}
+
+}  // namespace
+
+size_t RowPool::bytes() const {
+  return arena_.bytes() + index_.bytes() +
+         3 * live_.capacity() * sizeof(uint64_t) + uses_.capacity() +
+         pins_->capacity() * sizeof(uint32_t);
+}
+
+uint32_t RowPool::Allocate() {
+  const uint32_t row = arena_.Take();
+  if (row / 64 == live_.size()) {
+    for (Bits* bits : {&live_, &dirty_, &flushing_}) bits->push_back(0);
+  }
+  if (row < uses_.size()) uses_[row] = 0;
+  return row;
+}
+
+void RowPool::Link(uint32_t row) {
+  index_.Insert(RowIndex::HashOf(Header(row).key), row, arena_);
+  live_[row / 64] |= BitOf(row);
+  ++size_;
+}
+
+void RowPool::Remove(uint32_t row) {
+  index_.Erase(RowIndex::HashOf(Header(row).key), row);
+  live_[row / 64] &= ~BitOf(row);
+  --size_;
+  SetClean(row);
+  if (!Has(flushing_, row)) arena_.Free(row);
+}
+
+void RowPool::SetClean(uint32_t row) {
+  dirty_count_ -= IsDirty(row) ? 1 : 0;
+  dirty_[row / 64] &= ~BitOf(row);
+}
+
+void RowPool::SetAllDirty() {
+  dirty_ = live_;
+  dirty_count_ = size_;
+}
+
+uint32_t RowPool::NextToSweep() {
+  while (sweep_cursor_ < sweep_end_) {
+    const size_t word = sweep_cursor_ / 64;
+    const uint64_t ahead =
+        dirty_[word] & (~uint64_t{0} << (sweep_cursor_ % 64));
+    if (ahead == 0) {
+      sweep_cursor_ = (word + 1) * 64;
+      continue;
+    }
+    const size_t row = word * 64 + __builtin_ctzll(ahead);
+    sweep_cursor_ = row + 1;
+    if (row < sweep_end_) return static_cast<uint32_t>(row);
+  }
+  return kNoRow;
+}
+
+uint32_t RowPool::NextToClean(size_t& looks) {
+  looks = std::min<size_t>(looks, (kUsesMax + 1) * slots());
+  return AdvanceHand(cleaning_hand_, /*dirty=*/true, looks);
+}
+
+// The next dirty or clean record that is not in flush and has no use left.
+uint32_t RowPool::AdvanceHand(size_t& hand, bool dirty, size_t& looks) {
+  while (looks > 0 && size_ > 0) {
+    if (hand >= slots()) hand = 0;
+    const size_t word = hand / 64;
+    const uint64_t ahead = (dirty ? dirty_[word] : ~dirty_[word]) &
+                           live_[word] & ~flushing_[word] &
+                           (~uint64_t{0} << (hand % 64));
+    const size_t next = std::min<size_t>(
+        word * 64 + (ahead == 0 ? 64 : __builtin_ctzll(ahead) + 1), slots());
+    looks -= std::min(looks, next - hand);
+    hand = next;
+    if (ahead == 0) continue;
+    const auto row = static_cast<uint32_t>(next - 1);
+    if (row >= uses_.size() || uses_[row] == 0) return row;
+    --uses_[row];
+  }
+  return kNoRow;
+}
+
+void RowPool::StartFlush(uint32_t row) {
+  PARAMO_CHECK(!Has(flushing_, row));
+  SetClean(row);
+  flushing_[row / 64] |= BitOf(row);
+  ++flushing_count_;
+}
+
+void RowPool::EndFlush(uint32_t row, bool stored) {
+  flushing_[row / 64] &= ~BitOf(row);
+  --flushing_count_;
+  if (!IsLive(row)) {
+    arena_.Free(row);
+  } else if (!stored) {
+    SetDirty(row);
+  }
+}
+
+void RowPool::CountUse(uint32_t row) {
+  if (row >= uses_.size()) GrowTo(uses_, slots());
+  if (uses_[row] < kUsesMax) ++uses_[row];
+}
+
+RowPins::Set RowPool::NewPins() {
+  GrowTo(*pins_, slots());
+  return RowPins::Set(pins_);
+}
+
+size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before) {
+  count = std::min<size_t>(count, size_ - dirty_count_);
+  size_t looks = std::min<size_t>(
+      (kUsesMax + 1) * slots(), std::max<size_t>(count, 2) * kLooksPerEviction);
+  size_t evicted = 0;
+  while (evicted < count && looks > 0 && size_ > 0) {
+    uint32_t chosen[kEvictedTogether];
+    size_t n = 0;
+    while (n < std::min(kEvictedTogether, count - evicted)) {
+      const uint32_t row = AdvanceHand(evicting_hand_, /*dirty=*/false, looks);
+      if (row == kNoRow) break;
+      if (IsPinned(row)) continue;
+      live_[row / 64] &= ~BitOf(row);  // so that the hand does not return to it
+      Prefetch(Row(row), record_bytes_);
+      chosen[n++] = row;
+    }
+    for (size_t i = 0; i < n; ++i) PrefetchKey(Header(chosen[i]).key);
+    for (size_t i = 0; i < n; ++i) {
+      before(chosen[i]);
+      Remove(chosen[i]);
+    }
+    evicted += n;
+  }
+  return evicted;
+}
+
+size_t RowPool::Shrink(uint64_t bytes, size_t count,
+                       absl::FunctionRef<void(uint32_t, uint32_t)> moved) {
+  size_t released = 0;
+  while (released < count && arena_.freed() > 0 && slots() * stride_ > bytes) {
+    const auto last = static_cast<uint32_t>(slots() - 1);
+    if (Has(flushing_, last)) break;
+    if (IsLive(last)) {
+      // A slot behind the cursor would hide the record from the sweep.
+      if (SweepAwaits(last) || IsPinned(last)) break;
+      const uint32_t to = Allocate();
+      std::memcpy(Row(to), Row(last), record_bytes_);
+      if (IsDirty(last)) SetDirty(to);
+      if (last < uses_.size()) uses_[to] = uses_[last];
+      Remove(last);
+      Link(to);
+      moved(last, to);
+    }
+    arena_.PopFree();
+    sweep_end_ = std::min<size_t>(sweep_end_, last);
+    ++released;
+  }
+  return released;
+}
+
+}  // namespace paramo

@@ -1,0 +1,167 @@
+// The records of one size that a table shard has in memory: where they are,
+// whether the store has them, and which of them to evict next.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "absl/strings/string_view.h"
+#include "absl/types/span.h"
+#include "server/table/index.h"
+#include "server/table/row.h"
+#include "server/table/row_arena.h"
+#include "server/table/row_finder.h"
+#include "server/table/row_pins.h"
+
+namespace paramo {
+
+// A record is known by its number, which Shrink may change and which is reused
+// after Remove. Threads: one at a time.
+//
+// Invariants:
+//   1. A record is dirty from its last change until StartFlush, and in flush
+//      from then until EndFlush. It may be both.
+//   2. The number of a record in flush is not reused, even after Remove.
+//   3. A sweep visits every record that is dirty when it begins, unless that is
+//      flushed or removed first.
+class RowPool {
+ public:
+  // Memory per record besides its stride: the index, bits, pins and use count.
+  static constexpr size_t kOverheadBytes = 14;
+
+  RowPool(size_t record_bytes, size_t stride)
+      : record_bytes_(record_bytes), stride_(stride), arena_(stride) {}
+
+  size_t record_bytes() const { return record_bytes_; }
+  size_t stride() const { return stride_; }
+  uint64_t size() const { return size_; }
+  uint64_t resident_bytes() const { return size_ * stride_; }
+  // Numbers are below this. It includes free ones.
+  uint64_t slots() const { return arena_.rows(); }
+  size_t bytes() const;  // all memory held
+
+  // ---- Records --------------------------------------------------------------
+
+  // kNoRow if the key is absent.
+  uint32_t Find(Key key) const {
+    return size_ == 0 ? kNoRow
+                      : index_.Find(key, RowIndex::HashOf(key), arena_);
+  }
+  // `bytes`: how much of each record the caller is going to touch.
+  RowFinder Finder(absl::Span<const Key> keys, size_t bytes) const {
+    return {index_, arena_, keys, bytes};
+  }
+  void PrefetchKey(Key key) const { index_.Prefetch(RowIndex::HashOf(key)); }
+
+  bool IsLive(uint32_t row) const { return Has(live_, row); }
+  std::byte* Row(uint32_t row) { return arena_.Row(row); }
+  const std::byte* Row(uint32_t row) const { return arena_.Row(row); }
+  RowHeader& Header(uint32_t row) { return HeaderOf(Row(row)); }
+  const RowHeader& Header(uint32_t row) const { return HeaderOf(Row(row)); }
+  absl::string_view Record(uint32_t row) const {
+    return {reinterpret_cast<const char*>(Row(row)), record_bytes_};
+  }
+
+  // Calls visit(number) for the records with numbers in [first, end).
+  template <typename Visit>
+  void ForEach(Visit visit, uint64_t first = 0, uint64_t end = kNoRow) const {
+    end = std::min(end, slots());
+    for (auto row = static_cast<uint32_t>(first); row < end; ++row) {
+      if (IsLive(row)) visit(row);
+    }
+  }
+
+  // A slot to fill, header included, and then to Link or Discard.
+  uint32_t Allocate();
+  void Link(uint32_t row);  // its key must be absent; the record is clean
+  void Discard(uint32_t row) { arena_.Free(row); }
+  void Remove(uint32_t row);
+
+  // ---- Flushing -------------------------------------------------------------
+
+  size_t dirty() const { return dirty_count_; }
+  size_t in_flush() const { return flushing_count_; }
+  bool IsDirty(uint32_t row) const { return Has(dirty_, row); }
+  void PrefetchDirtyBit(uint32_t row) const {
+    __builtin_prefetch(&dirty_[row / 64], /*rw=*/1);
+  }
+  void SetDirty(uint32_t row) {
+    dirty_count_ += IsDirty(row) ? 0 : 1;
+    dirty_[row / 64] |= BitOf(row);
+  }
+  void SetAllDirty();
+
+  void BeginSweep() {
+    sweep_cursor_ = 0;
+    sweep_end_ = slots();
+  }
+  bool SweepDone() const { return sweep_cursor_ >= sweep_end_; }
+  bool SweepAwaits(uint32_t row) const {
+    return IsDirty(row) && sweep_cursor_ <= row && row < sweep_end_;
+  }
+  // The sweep's next dirty record, or kNoRow at its end.
+  uint32_t NextToSweep();
+
+  // The next dirty record that was not used lately, or kNoRow once `looks`
+  // records have been passed. Counts `looks` down.
+  uint32_t NextToClean(size_t& looks);
+
+  void StartFlush(uint32_t row);
+  // A record that was not stored becomes dirty again.
+  void EndFlush(uint32_t row, bool stored);
+
+  // ---- Eviction -------------------------------------------------------------
+
+  // The clock hand passes a record once for each use, up to three.
+  void CountUse(uint32_t row);
+  RowPins::Set NewPins();
+  bool IsPinned(uint32_t row) const {
+    return row < pins_->size() && (*pins_)[row] > 0;
+  }
+
+  // Removes up to `count` records that are neither dirty, in flush nor pinned,
+  // and calls `before` with each. Returns how many.
+  // Cost: it may look at 64 records for each of `count`.
+  size_t Evict(size_t count, absl::FunctionRef<void(uint32_t row)> before);
+
+  // Releases up to `count` free slots, down to `bytes` of slots, by moving the
+  // last records into them. Stops at a record that is pinned, in flush or
+  // awaited by the sweep. Returns how many.
+  size_t Shrink(uint64_t bytes, size_t count,
+                absl::FunctionRef<void(uint32_t from, uint32_t to)> moved);
+
+ private:
+  using Bits = std::vector<uint64_t>;
+  static uint64_t BitOf(uint32_t row) { return uint64_t{1} << (row % 64); }
+  static bool Has(const Bits& bits, uint32_t row) {
+    return (bits[row / 64] & BitOf(row)) != 0;
+  }
+
+  void SetClean(uint32_t row);
+  uint32_t AdvanceHand(size_t& hand, bool dirty, size_t& looks);
+
+  const size_t record_bytes_;
+  const size_t stride_;
+  RowArena arena_;
+  RowIndex index_;
+  uint64_t size_ = 0;
+
+  Bits live_;
+  Bits dirty_;
+  Bits flushing_;
+  size_t dirty_count_ = 0;
+  size_t flushing_count_ = 0;
+  size_t sweep_cursor_ = 0;
+  size_t sweep_end_ = 0;
+
+  std::vector<uint8_t> uses_;  // by number; 0 beyond its end
+  // Shared with the RowPins, which may outlive the table.
+  std::shared_ptr<PinCounts> pins_ = std::make_shared<PinCounts>();
+  size_t evicting_hand_ = 0;
+  size_t cleaning_hand_ = 0;
+};
+
+}  // namespace paramo

@@ -1,0 +1,36 @@
+// Fills a table from the store, at startup or from a checkpoint.
+#pragma once
+
+#include <cstdint>
+
+#include "absl/functional/function_ref.h"
+#include "absl/status/status.h"
+#include "server/store/row_store.h"
+#include "server/table/row_memory.h"
+#include "server/table/table_shard.h"
+
+namespace paramo {
+
+// Calls its argument with every stored record of the table, once.
+using ScanRecords = absl::FunctionRef<absl::Status(RowStore::Visit)>;
+
+// Restores the records into `table`, which keeps within its budget meanwhile.
+// `memory` may be null. Blocks on the disk.
+// Errors: those of `scan` and of TableShard::Restore
+inline absl::Status LoadRecords(TableShard& table, uint32_t shard_count,
+                                RowMemory* memory, ScanRecords scan) {
+  uint64_t generation = memory == nullptr ? 0 : memory->generation();
+  table.UpdateBudget(shard_count, memory);
+  absl::Status status = scan([&](absl::string_view record) {
+    if (memory != nullptr && generation != memory->generation()) {
+      generation = memory->generation();
+      table.FitBudget(shard_count, memory);
+    }
+    return table.Restore(record);
+  });
+  table.ExpectRecords(nullptr);
+  table.FitBudget(shard_count, memory);
+  return status;
+}
+
+}  // namespace paramo
