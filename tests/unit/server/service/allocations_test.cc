@@ -53,7 +53,8 @@ class QuietPort final : public ShardPort {
   void Release(Lsn) override {}
   void FetchRows(ColdTables, std::function<void(FetchedRows)>) override {}
   void NoteStopped() override {}
-  void Wipe(std::vector<TableId>) override {}
+  void Wipe() override {}
+  void ReadStore(std::function<void()>) override {}
   bool WriteLog(const Record& record, Durability) override {
     if (record.kind() == RecordKind::kPush) return true;
     shard_->Post([this, lsn = record.lsn()] {  // a takeover waits for a sync

@@ -13,9 +13,10 @@ namespace paramo {
 class InstantPort : public ShardPort {
  public:
   bool HasRoom(size_t) const override { return true; }
+  bool IsShortOfLog() const override { return short_of_log_; }
   void Release(Lsn lsn) override { released_ = lsn; }
   void NoteStopped() override {}
-  void Wipe(std::vector<TableId>) override {
+  void Wipe() override {
     ++wipes_;
     log_.clear();
     shard_->Post([this] { shard_->Wiped(); });
@@ -25,6 +26,7 @@ class InstantPort : public ShardPort {
     fetches_.push_back({std::move(rows), std::move(done)});
     if (!fetches_held_) GoFetches();
   }
+  void ReadStore(std::function<void()> read) override { read(); }
   bool WriteLog(const Record& record, Durability) override {
     // A copy: a log does not keep the request that a push came with.
     log_.push_back({record.header, Rope::FromString(record.payload.Flatten())});
@@ -45,9 +47,15 @@ class InstantPort : public ShardPort {
     reports_.push_back(report);
   }
   void ReadLog(const ReplicaId&, Lsn, size_t) override {}
-  void SendCheckpoint(const ReplicaId&) override {}
+  void SendCheckpoint(const ReplicaId& learner) override {
+    if (send_checkpoint_) send_checkpoint_(learner);
+  }
 
   void SetShard(Shard* shard) { shard_ = shard; }
+  void SetShortOfLog(bool is_short) { short_of_log_ = is_short; }
+  void SetCheckpointSender(std::function<void(const ReplicaId&)> send) {
+    send_checkpoint_ = std::move(send);
+  }
   // Until Go, nothing that is written counts as written.
   void Hold() { held_ = true; }
   // But for these last ones.
@@ -91,6 +99,8 @@ class InstantPort : public ShardPort {
 
   Shard* shard_ = nullptr;
   bool held_ = false;
+  bool short_of_log_ = false;
+  std::function<void(const ReplicaId&)> send_checkpoint_;
   std::function<FetchedRows(const ColdTables&)> store_;
   bool fetches_held_ = false;
   std::vector<std::pair<ColdTables, std::function<void(FetchedRows)>>> fetches_;

@@ -8,6 +8,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -18,6 +19,9 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/shard.h"
+#include "server/store/record.h"
+#include "server/store/row_store.h"
+#include "server/table/table_load.h"
 #include "tests/unit/server/shard/instant_port.h"
 
 namespace paramo {
@@ -40,7 +44,11 @@ class ShardHarness {
  public:
   // One table: dim 3, rule sgd with lr 1, zeros; so a row is minus the sum of
   // its gradients.
-  explicit ShardHarness(SyncKind sync = SyncKind::kAsync) {
+  // Flushes go to `store`, which outlives the harness, or to a map if it is
+  // null. A TableScan of cold rows needs a store.
+  explicit ShardHarness(SyncKind sync = SyncKind::kAsync,
+                        RowStore* store = nullptr)
+      : store_(store) {
     spec_.set_id(kTable);
     spec_.mutable_spec()->set_name("t");
     spec_.mutable_spec()->set_dim(kDim);
@@ -76,13 +84,12 @@ class ShardHarness {
     options.rounds = &rounds_;
     options.round_memory = round_memory_;
     options.port = &port_;
-    options.spill = spill_;
+    options.store = store_;
     shard_ = std::make_unique<Shard>(options);
     port_.SetShard(shard_.get());
   }
 
   // Of the shard that Restart or MakeShard makes next.
-  void SetSpill(RowSpill* spill) { spill_ = spill; }
   void SetRoundMemory(RoundMemory* memory) { round_memory_ = memory; }
 
   // Makes the view's table another version of itself; Apply brings it.
@@ -250,48 +257,68 @@ class ShardHarness {
   }
 
   // What write-behind stores at a time; empty when there is nothing.
-  ShardFlush FlushSome() {
+  ShardFlush FlushSome(size_t rows_max = 2) {
     ShardFlush flush;
-    shard_->Collect(2, [&flush](ShardFlush f) { flush = std::move(f); });
-    shard_->Flushed(flush, absl::OkStatus());
+    shard_->Collect(rows_max, [&flush](ShardFlush f) { flush = std::move(f); });
     Store(flush);
+    shard_->Flushed(flush, absl::OkStatus());
     return flush;
   }
 
   void Store(const ShardFlush& flush) {
+    if (!flush.state.empty()) stored_state_ = flush.state;
+    if (store_ != nullptr) {
+      EXPECT_EQ(store_->Ingest({flush}, RowStore::Pace::kHurried),
+                absl::OkStatus());
+      return;
+    }
     for (const RowRecord& row : flush.rows) {
       stored_rows_[row.key] = std::string(flush.Record(row));
+      if (IsTombstone(flush.Record(row))) stored_rows_.erase(row.key);
     }
-    for (const auto& [table, key] : flush.deleted) stored_rows_.erase(key);
-    if (!flush.state.empty()) stored_state_ = flush.state;
   }
 
   // Stores rows that keep the shard above a budget.
   void FlushLeaving() {
     ShardFlush flush;
     shard_->CollectLeaving(5, [&flush](ShardFlush f) { flush = std::move(f); });
+    Store(flush);
     shard_->Flushed(flush, absl::OkStatus());
-    for (const RowRecord& row : flush.rows) {
-      stored_rows_[row.key] = std::string(flush.Record(row));
-    }
   }
 
   // What the store would say to a fetch.
-  FetchedRows ReadStored(const ColdTables& rows) {
+  FetchedRows ReadStored(ColdTables rows) {
     FetchedRows fetched;
-    for (const auto& [table, wanted] : rows) {
-      for (const auto& [key, place] : wanted.places) {
-        auto row = stored_rows_.find(key);
-        if (row != stored_rows_.end()) {
-          fetched.rows.AddRow(table, row->second);
-        } else {
-          fetched.failed[{table, key}] = absl::DataLossError("row lost");
-        }
-      }
+    const auto stored = [this](Key key) { return stored_rows_.contains(key); };
+    std::vector<Key> lost;
+    std::erase_if(rows[kTable], [&](Key key) {
+      if (lost_.contains(key)) lost.push_back(key);
+      return lost_.contains(key);
+    });
+    if (store_ != nullptr) fetched = FetchRows(*store_, 2, rows);
+    for (const Key key : rows[kTable]) {
+      if (stored(key)) fetched.rows.AddRow(kTable, stored_rows_[key]);
+    }
+    for (const Key key : lost) {
+      fetched.failed[{kTable, key}] = absl::DataLossError("row lost");
     }
     return fetched;
   }
-  std::map<Key, std::string>& stored_rows() { return stored_rows_; }
+  // Every later fetch of the key fails.
+  void LoseRow(Key key) { lost_.insert(key); }
+
+  // The stored rows and pending keys.
+  std::map<Key, std::string> stored_rows() const {
+    std::map<Key, std::string> rows = stored_rows_;
+    const auto add = [&](absl::string_view record) {
+      rows[RecordKey(record)] = std::string(record);
+      return absl::OkStatus();
+    };
+    if (store_ != nullptr) {
+      EXPECT_EQ(store_->ScanShard(kTable, 2, add), absl::OkStatus());
+    }
+    return rows;
+  }
 
   // The shard stops, and another begins with what it stored.
   void Restart() {
@@ -317,16 +344,19 @@ class ShardHarness {
     EXPECT_TRUE(state.ParseFromString(stored_state_));
     tables.push_back(
         std::make_unique<TableShard>(*view_.tables.at(kTable), ShardId{2}));
-    for (const auto& [key, record] : stored_rows_) {
-      EXPECT_TRUE(tables[0]
-                      ->Restore(absl::MakeConstSpan(
-                          reinterpret_cast<const uint8_t*>(record.data()),
-                          record.size()))
-                      .ok());
+    tables[0]->SetStore(store_);
+    const auto scan = [this](RowStore::Visit restore) {
+      absl::Status status;
+      for (const auto& [key, record] : stored_rows()) {
+        status.Update(restore(record));
+      }
+      return status;
+    };
+    if (store_ != nullptr) {
+      tables[0]->ExpectRecords(tables[0]->stored_runs().get());
     }
-    if (tables[0]->budgeted()) {
-      tables[0]->Evict(BudgetOf(tables[0]->config(), kShardCount), SIZE_MAX);
-    }
+    EXPECT_EQ(LoadRecords(*tables[0], kShardCount, nullptr, scan),
+              absl::OkStatus());
     const ShardConfig& config = view_.shards[2].config;
     MakeShard();
     // A shard that nothing has happened to has stored no state.
@@ -382,12 +412,12 @@ class ShardHarness {
     return sent;
   }
 
+  RowStore* const store_;
   FakeClock clock_;
   InstantPort port_;
   MetricsRegistry metrics_;
   ShardCounters counters_{metrics_};
   std::atomic<size_t> parked_{0};
-  RowSpill* spill_ = nullptr;
   Budget held_{kHeldBytesDefault};
   RoundMemory in_memory_{held_, nullptr};
   RoundMemory* round_memory_ = &in_memory_;
@@ -398,6 +428,7 @@ class ShardHarness {
   std::unique_ptr<Shard> shard_;
   std::map<Key, std::string> stored_rows_;  // as of the last Flush
   std::string stored_state_;
+  std::set<Key> lost_;
 };
 
 }  // namespace paramo
