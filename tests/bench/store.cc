@@ -38,10 +38,8 @@ class Store final : public Bench {
 
     PARAMO_ASSIGN_OR_RETURN(FetchBack fetch,
                             FetchBackCases(log_.directory, cold_rows_));
-    const size_t spilled = plan.Add(std::move(fetch.spilled));
     const size_t stored = plan.Add(std::move(fetch.stored));
     const size_t read = plan.Add(std::move(fetch.floor));
-    plan.Compare(spilled, read, Unit::kRows);
     plan.Compare(stored, read, Unit::kRows);
     return absl::OkStatus();
   }

@@ -45,11 +45,9 @@ absl::StatusOr<Subject> WriteBehindCase(Lab& lab, const std::string& rule,
 
 // ---- store_fetch.cc ----
 
-// Rows that were evicted and are asked for again: read by as many at a time as
-// a server does, out of `rows` that the spill file has, and out of as many that
-// only RocksDB has. Floor: as many bytes read at random places of a file.
+// Rows that were evicted and are asked for again: 128 at a time, out of `rows`
+// in the store. Floor: as many bytes read at random places of a file.
 struct FetchBack {
-  Subject spilled;
   Subject stored;
   Subject floor;
 };

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cerrno>
 #include <filesystem>
+#include <set>
 #include <utility>
 #include <vector>
 
@@ -13,6 +14,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "server/store/row_fetch.h"
+#include "server/store/row_store.h"
 #include "tests/bench/local_floors.h"
 #include "tests/bench/store_cases.h"
 
@@ -20,7 +22,6 @@ namespace paramo::bench {
 namespace {
 
 constexpr TableId kTable = 1;
-// As service/row_fetcher.cc has it.
 constexpr size_t kRowsTogether = 128;
 // Rows that are stored at once, so that not all are copied in memory.
 constexpr size_t kBatchRows = 65536;
@@ -33,47 +34,39 @@ class ColdShard {
     std::filesystem::create_directories(path);
     auto cold = std::make_shared<ColdShard>();
     PARAMO_ASSIGN_OR_RETURN(cold->store_, RowStore::Open(path, {}));
-    PARAMO_ASSIGN_OR_RETURN(cold->spill_, RowSpill::Open(path, kSpillBytesMax));
-    while (cold->places_.size() < rows) {
+    while (cold->rows_ < rows) {
       PARAMO_RETURN_IF_ERROR(
-          cold->Evict(std::min(kBatchRows, rows - cold->places_.size())));
+          cold->Evict(std::min(kBatchRows, rows - cold->rows_)));
     }
     return cold;
   }
 
-  enum class From { kSpill, kStore };
-  absl::Status Fetch(From from) {
-    RowsAsked asked;
-    ColdRows& rows = asked.tables[kTable];
-    rows.record_bytes = kStoredRowBytes;
-    while (rows.places.size() < std::min(kRowsTogether, places_.size())) {
-      const Key key = gen_.Below(places_.size());
-      rows.places[key] = places_[key];
+  absl::Status Fetch() {
+    std::set<Key> keys;
+    while (keys.size() < std::min(kRowsTogether, rows_)) {
+      keys.insert(gen_.Below(rows_));
     }
-    const FetchedRows fetched = FetchRows(
-        *store_, from == From::kSpill ? spill_.get() : nullptr, {asked})[0];
-    const ShardFlush& found =
-        from == From::kSpill ? fetched.spilled : fetched.rows;
-    if (found.rows.size() == rows.places.size()) return absl::OkStatus();
-    return absl::ResourceExhaustedError(
-        "evicted rows are not where they were put: there is little room on the "
-        "disk; free some, or name another directory in TMPDIR");
+    const FetchedRows fetched =
+        FetchRows(*store_, /*shard=*/0, {{kTable, {keys.begin(), keys.end()}}});
+    if (!fetched.failed.empty()) return fetched.failed.begin()->second;
+    if (fetched.rows.rows.size() == keys.size()) return absl::OkStatus();
+    return absl::DataLossError("the store did not return all evicted rows");
   }
 
  private:
   absl::Status Evict(size_t rows) {
     FlushBatch batch(1);
     for (size_t i = 0; i < rows; ++i) {
-      batch[0].AddRow(kTable, MakeStoredRow(places_.size() + i, /*lsn=*/1));
+      batch[0].AddRow(kTable, MakeStoredRow(rows_++, /*lsn=*/1));
     }
-    const std::vector<SpillPlace> places = spill_->Add(batch[0]);
-    places_.insert(places_.end(), places.begin(), places.end());
+    batch[0].tables.push_back(
+        {.table = kTable,
+         .use = {.live_bytes = rows_ * kStoredRowBytes, .resident = false}});
     return store_->Ingest(batch);
   }
 
   std::unique_ptr<RowStore> store_;
-  std::unique_ptr<RowSpill> spill_;
-  std::vector<SpillPlace> places_;  // by key
+  size_t rows_ = 0;
   BitGen gen_{/*seed=*/5};
 };
 
@@ -83,7 +76,7 @@ absl::StatusOr<std::shared_ptr<Descriptor>> MakeFile(const std::string& path,
   auto fd = std::make_shared<Descriptor>(
       ::open(path.c_str(), O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0644));
   if (!fd->valid()) return ErrnoStatus(errno, path);
-  ::posix_fadvise(fd->get(), 0, 0, POSIX_FADV_RANDOM);  // as for the spill file
+  ::posix_fadvise(fd->get(), 0, 0, POSIX_FADV_RANDOM);
   const std::string row(kStoredRowBytes, 'f');
   for (size_t i = 0; i < rows; ++i) {
     if (::write(fd->get(), row.data(), row.size()) !=
@@ -111,10 +104,7 @@ absl::StatusOr<FetchBack> FetchBackCases(const std::string& directory,
                    }};
   };
   FetchBack cases;
-  cases.spilled = subject("fetch-back, spill file",
-                          [=] { return cold->Fetch(ColdShard::From::kSpill); });
-  cases.stored = subject("fetch-back, store",
-                         [=] { return cold->Fetch(ColdShard::From::kStore); });
+  cases.stored = subject("fetch-back, store", [=] { return cold->Fetch(); });
   cases.floor = subject(
       "read at random places",
       [=, gen = BitGen(/*seed=*/6),
