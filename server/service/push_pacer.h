@@ -33,7 +33,7 @@ class PushPacer {
   void SetPressure(double pressure);
   double own_pressure() const { return own_.load(std::memory_order_relaxed); }
 
-  // A follower's pressure counts for the next second or two, up to a cap.
+  // A follower's pressure counts for up to a second, and up to a cap.
   void NotePeerPressure(double pressure);
 
   // The higher of the two.
