@@ -3,6 +3,8 @@
 //
 //   0            32                32 + 4 dim
 //   | RowHeader  | value [dim] f32 | slots of the rule, f32 |
+//
+// With 16-bit storage the value takes 2 dim bytes, padded to a multiple of 4.
 #pragma once
 
 #include <cstddef>

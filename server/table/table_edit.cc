@@ -70,8 +70,12 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
   if (given.last_use == 0) given.last_use = stamp.last_use;
 
   if (given.count != 0 && given.count < config_.admit_after) {
-    if (row != kNoRow) RemoveRow(row, stamp.lsn);
-    return ChangeStub({key, stamp.lsn, given.last_use, given.count, 0, 0});
+    const RowHeader pending{key, stamp.lsn, given.last_use, given.count, 0, 0};
+    if (row != kNoRow) {
+      if (rows_.SweepAwaits(row)) owed_.push_back(pending);
+      RemoveRow(row, stamp.lsn);
+    }
+    return ChangeStub(pending);
   }
   if (row == kNoRow) {
     if (const uint32_t stub = stubs_.Find(key); stub != kNoRow)

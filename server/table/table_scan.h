@@ -44,12 +44,14 @@ class TableScan {
                           absl::FunctionRef<void(absl::string_view)> visit);
 
   bool done() const { return done_; }
+  // Applies from the next Prepare on.
+  void set_batch_bytes(size_t bytes) { batch_bytes_ = bytes; }
 
  private:
   bool RefreshRuns(const TableShard& table);
   Key EndOfBatch() const;
 
-  const size_t batch_bytes_;
+  size_t batch_bytes_;
   const Lsn since_;
   size_t record_bytes_ = 0;
   Key from_ = 0;

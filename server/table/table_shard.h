@@ -426,8 +426,9 @@ class TableShard {
 
   const RowStore* store_ = nullptr;
   std::deque<InFlush> in_flush_;
-  // Stubs that the sweep awaited when rows replaced them. It may miss those
-  // rows, and replay would then start from an outdated record.
+  // Stubs of keys that moved between the pools while the sweep awaited them.
+  // The sweep may miss the new record. Replay would then start from an outdated
+  // one, and runs that replace all others would lack the key.
   std::vector<RowHeader> owed_;
   uint64_t sweep_replaces_up_to_ = 0;
   uint64_t flushes_settled_ = 0;

@@ -45,14 +45,49 @@ TEST(RowMemory, ATableReleasesMemoryToALaterOne) {
   EXPECT_EQ(first.rows(), 3000u);
 }
 
+TEST(PoolBudget, IsUnlimitedOnlyWhileThePoolFitsItsShare) {
+  constexpr uint64_t kCapacity = 1 << 20;
+  constexpr uint64_t kCost = 64 + RowPool::kOverheadBytes;
+  RowMemory memory(kCapacity);
+  const RowPool pool(/*record_bytes=*/60, /*stride=*/64);
+  PoolBudget budget(pool);
+  budget.Update(kUnlimited, &memory);
+  EXPECT_EQ(budget.bytes(), kUnlimited);
+
+  budget.Expect(kCapacity);
+  budget.Update(kUnlimited, &memory);
+  EXPECT_EQ(budget.bytes(), kCapacity / kCost * 64);
+  budget.Update(/*configured=*/640, &memory);
+  EXPECT_EQ(budget.bytes(), 640u);
+  EXPECT_EQ(memory.share(), kUnlimited);  // the pool asks only for its budget
+
+  budget.Expect(0);
+  budget.Update(kUnlimited, &memory);
+  EXPECT_EQ(budget.bytes(), kUnlimited);
+}
+
+TEST(PoolBudget, ATableIsCountedAsLongAsItExists) {
+  RowMemory memory(64 << 20);
+  {
+    TableShard table(MakeConfig(1024), 0);
+    table.UpdateBudget(/*shard_count=*/1, &memory);
+    EXPECT_EQ(memory.used(), 0u);
+    for (Key key = 0; key < 1000; ++key) {
+      Apply(table, {{key}, {std::vector<float>(1024, 1)}}, key + 1);
+    }
+    EXPECT_NEAR(memory.used(), table.resident_bytes(), 2 * kBlockUnitBytes);
+  }
+  EXPECT_EQ(memory.used(), 0u);
+}
+
 // Runs random operations on a table that shrinks and on one that never evicts.
 class ShrinkTest : public testing::TestWithParam<int> {
  protected:
   static constexpr uint32_t kDim = 256;
 
   void Push(Key key) {
-    if (table_.IsCold(key)) {
-      ASSERT_TRUE(table_.FetchBack(store_.at(key), {}, {}).ok());
+    if (table_.Find(key) == nullptr && store_.contains(key)) {
+      ASSERT_TRUE(table_.FetchBack(store_.at(key)).ok());
     }
     const TestPush push = {{key}, {std::vector<float>(kDim, 1)}};
     changed_[key] = ++lsn_;
@@ -68,7 +103,7 @@ class ShrinkTest : public testing::TestWithParam<int> {
       due_ = changed_;
       table_.BeginSweep();
     }
-    table_.CollectDirty(rows, [&](absl::Span<const uint8_t> record) {
+    table_.CollectDirty(rows, [&](absl::string_view record) {
       RowHeader header;
       std::memcpy(&header, record.data(), sizeof(header));
       store_[header.key].assign(record.begin(), record.end());
@@ -78,7 +113,7 @@ class ShrinkTest : public testing::TestWithParam<int> {
 
   TableShard table_{MakeConfig(kDim), 0};
   TableShard twin_{MakeConfig(kDim), 0};
-  std::map<Key, std::vector<uint8_t>> store_;
+  std::map<Key, std::string> store_;
   std::map<Key, Lsn> changed_, due_, stored_;
   Lsn lsn_ = 0;
 };
@@ -90,8 +125,8 @@ TEST_P(ShrinkTest, PreservesRowsSweepsPinsAndChecksums) {
   for (int step = 0; step < 400; ++step) {
     for (size_t i = random() % 30; i > 0; --i) Push(random() % 300);
     const Key pinned = random() % 300;
-    std::vector<Key> missing;
-    const RowPins pins = table_.Pin({pinned}, missing);
+    std::vector<Key> missing, cold;
+    const RowPins pins = table_.Pin({pinned}, missing, cold);
     const std::byte* address = table_.Find(pinned);
     Sweep(random() % 40);
     table_.Evict(0, random() % 40);

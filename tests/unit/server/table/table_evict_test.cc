@@ -1,4 +1,5 @@
 // Rows that leave memory for the store, and come back.
+#include <functional>
 #include <limits>
 #include <optional>
 #include <set>
@@ -7,7 +8,6 @@
 #include <gtest/gtest.h>
 
 #include "common/base/random.h"
-#include "tests/unit/server/store/store_test_util.h"
 #include "tests/unit/server/table/table_test_util.h"
 
 namespace paramo {
@@ -35,63 +35,45 @@ class EvictTest : public ::testing::Test {
 
   // Hands rows out; they are in `stored_` from then on, settled or not.
   void Collect(size_t rows_max = 1000) {
-    if (table_->SweepDone()) table_->BeginSweep();
+    if (table_->SweepDone() && table_->rows_in_flush() == 0) {
+      table_->BeginSweep();
+    }
     table_->CollectDirty(rows_max, Store());
   }
-  std::function<void(absl::Span<const uint8_t> record)> Store() {
-    return [this](absl::Span<const uint8_t> record) {
+  std::function<void(absl::string_view record)> Store() {
+    return [this](absl::string_view record) {
       Key key;
       std::memcpy(&key, record.data(), sizeof(key));
       stored_[key].assign(record.begin(), record.end());
-      flushed_.AddRow(
-          7, {reinterpret_cast<const char*>(record.data()), record.size()});
     };
   }
-  void Settled(bool stored) {
-    std::vector<SpillPlace> places(flushed_.rows.size());
-    if (spill_ != nullptr && stored) places = spill_->Add(flushed_);
-    table_->FlushSettled(stored, places);
-    flushed_ = {};
-  }
+  void Settled(bool stored) { Settle(*table_, stored); }
   void Flush() {
     Collect();
     Settled(/*stored=*/true);
   }
-  // False: files here cannot be asked without waiting for them.
-  bool OpenSpill() {
-    spill_ = *RowSpill::Open(dir_.path(), kSpillBytesDefault);
-    table_->SetSpill(spill_.get());
-    const SpillPlace place = spill_->Add(MakeFlush(7, 0, 0, 1, 1))[0];
-    std::vector<uint8_t> record(MakeRecord(0, 1).size());
-    return spill_->Read(place, RowSpill::Wait::kNever, absl::MakeSpan(record));
-  }
-  SpillPlace PlaceOf(Key key) const {
-    const SpillPlace* place = table_->FindCold(key);
-    return place == nullptr ? SpillPlace() : *place;
-  }
-  absl::Status FetchBack(absl::Span<const uint8_t> record, Key key = 1) {
-    return table_->FetchBack(record, PlaceOf(key), SpillPlace());
-  }
   // As the shard does it; returns the keys that had to be fetched.
   std::set<Key> Fetch(const std::vector<Key>& keys) {
-    std::vector<Key> missing;
-    std::set<Key> cold;
-    table_->Pin(keys, missing);
-    for (const Key key : missing) {
-      if (!table_->IsCold(key)) continue;
-      EXPECT_TRUE(FetchBack(stored_.at(key), key).ok());
-      cold.insert(key);
+    std::vector<Key> missing, cold;
+    table_->Pin(keys, missing, cold);
+    table_->BeginFetch(cold);
+    std::set<Key> fetched;
+    for (const Key key : cold) {
+      if (!stored_.contains(key)) continue;
+      EXPECT_TRUE(table_->FetchBack(stored_.at(key)).ok());
+      fetched.insert(key);
     }
-    return cold;
+    table_->EndFetch();
+    return fetched;
   }
   std::set<Key> Resident() const {
     std::set<Key> keys;
     for (const auto& [key, record] : Hot()) keys.insert(key);
     return keys;
   }
-  std::map<Key, std::vector<uint8_t>> Hot() const {
-    std::map<Key, std::vector<uint8_t>> rows;
-    table_->ForEachRow([&rows](absl::Span<const uint8_t> record) {
+  std::map<Key, std::string> Hot() const {
+    std::map<Key, std::string> rows;
+    table_->ForEachRow([&rows](absl::string_view record) {
       Key key;
       std::memcpy(&key, record.data(), sizeof(key));
       rows[key].assign(record.begin(), record.end());
@@ -101,10 +83,7 @@ class EvictTest : public ::testing::Test {
   size_t EvictAll() { return table_->Evict(0, 1000) + table_->Evict(0, 1000); }
 
   std::optional<TableShard> table_{std::in_place, Config(), ShardId{0}};
-  std::map<Key, std::vector<uint8_t>> stored_;
-  ShardFlush flushed_;  // since the last Settled
-  TempDir dir_;
-  std::unique_ptr<RowSpill> spill_;
+  std::map<Key, std::string> stored_;
 };
 
 TEST_F(EvictTest, OnlyRowsThatTheStoreHasAsTheyAre) {
@@ -144,7 +123,7 @@ TEST_F(EvictTest, TheStoreGetsFirstWhatIsToLeave) {
 TEST_F(EvictTest, WhatIsToLeaveGoesOnWhereItStopped) {
   Apply(*table_, Ones({1, 2, 3, 4, 5}), 1);
   std::vector<Key> given;
-  const auto note = [&](absl::Span<const uint8_t> record) {
+  const auto note = [&](absl::string_view record) {
     Store()(record);
     Key key;
     std::memcpy(&key, record.data(), sizeof(key));
@@ -188,9 +167,9 @@ TEST_F(EvictTest, RowsThatWereUsedOftenOutliveThoseThatWereUsedOnce) {
 TEST_F(EvictTest, AskingAgainWhenTheRestHasComeIsNoSecondUse) {
   Apply(*table_, Ones({1, 2}), 1);
   Flush();
-  std::vector<Key> missing;
-  table_->Pin(std::vector<Key>{1}, missing, TableShard::Look::kAgain);
-  table_->Pin(std::vector<Key>{2}, missing);
+  std::vector<Key> missing, cold;
+  table_->Pin({1}, missing, cold, TableShard::Look::kAgain);
+  table_->Pin({2}, missing, cold);
   EXPECT_EQ(table_->Evict(table_->layout().stride(), 1), 1u);
   EXPECT_THAT(Resident(), ElementsAre(2));
 }
@@ -198,9 +177,9 @@ TEST_F(EvictTest, AskingAgainWhenTheRestHasComeIsNoSecondUse) {
 TEST_F(EvictTest, PinnedRowsStayUntilTheyAreReleased) {
   Apply(*table_, Ones({1, 2, 3}), 1);
   Flush();
-  std::vector<Key> cold;
-  RowPins first = table_->Pin(std::vector<Key>{2, 2}, cold);
-  RowPins second = table_->Pin(std::vector<Key>{2, 3}, cold);
+  std::vector<Key> missing, cold;
+  RowPins first = table_->Pin(std::vector<Key>{2, 2}, missing, cold);
+  RowPins second = table_->Pin(std::vector<Key>{2, 3}, missing, cold);
   EXPECT_THAT(cold, IsEmpty());
   EXPECT_EQ(EvictAll(), 1u);
   second = RowPins();
@@ -221,134 +200,47 @@ TEST_F(EvictTest, EvictedRowsCountAndComeBackAsTheyWere) {
   EXPECT_EQ(table_->resident_rows(), 0u);
   EXPECT_EQ(table_->Checksum(), checksum);
   EXPECT_EQ(table_->RollingChecksum(10), checksum);
-  EXPECT_THAT(table_->Keys(2, 10), ElementsAre(2, 3));
   EXPECT_THAT(Fetch({9, 3, 1, 2}), UnorderedElementsAre(1, 2, 3));
   EXPECT_EQ(Hot(), before);
   EXPECT_EQ(table_->Checksum(), checksum);
   EXPECT_EQ(table_->dirty_rows(), 0u);
   // A second answer of the store, older by now, changes nothing.
   Apply(*table_, Ones({2}), 3);
-  EXPECT_TRUE(FetchBack(stored_.at(2), 2).ok());
+  EXPECT_TRUE(absl::IsDataLoss(table_->FetchBack(stored_.at(2))));
   EXPECT_EQ(table_->RollingChecksum(10), table_->Checksum());
   EXPECT_EQ(HeaderOf(table_->Find(2)).lsn, 3u);
 }
 
-// ---- The spill file ---------------------------------------------------------
-
-TEST_F(EvictTest, RowsComeBackFromTheSpillFileWithoutTheStore) {
-  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
-  Apply(*table_, Ones({1, 2, 3}), 1);
+TEST_F(EvictTest, APullWithoutPinsGivesUpOnAKeyThatMayBeCold) {
+  Apply(*table_, Ones({1, 2}), 1);
   Flush();
-  Apply(*table_, Ones({2}), 2);
-  Flush();
-  const auto before = Hot();
-  const uint64_t checksum = table_->Checksum();
-  for (int round = 0; round < 2; ++round) {  // the second time unchanged
-    EXPECT_EQ(EvictAll(), 3u);
-    std::vector<Key> missing;
-    const RowPins pins = table_->Pin(std::vector<Key>{3, 9, 2, 3, 1}, missing);
-    EXPECT_THAT(missing, ElementsAre(9));  // never made
-    EXPECT_EQ(pins.size(), 4u);
-    EXPECT_EQ(Hot(), before);
-    EXPECT_EQ(table_->Checksum(), checksum);
-    EXPECT_EQ(table_->dirty_rows(), 0u);
-  }
-}
-
-TEST_F(EvictTest, ARowThatIsPulledOnceStaysWhereItIs) {
-  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
-  Apply(*table_, Ones({1, 2, 3}), 1);
-  Flush();
-  const std::vector<Key> keys = {1, 2, 9, 1, 1, 1};
+  const std::vector<Key> keys = {1, 2, 9};
   const std::vector<float> expected = Pull(*table_, keys);
-  EXPECT_EQ(EvictAll(), 3u);
   std::vector<float> pulled(expected.size());
-  const auto gather = [&](absl::Span<const Key> some) {
-    return table_->TryGather(some, F32(), [&](size_t i) {
+  const auto gather = [&] {
+    return table_->TryGather(keys, F32(), [&](size_t i) {
       return reinterpret_cast<uint8_t*>(pulled.data() + 3 * i);
     });
   };
-  EXPECT_TRUE(gather({2}));
-  EXPECT_THAT(Resident(), IsEmpty());
-  EXPECT_TRUE(gather(keys));
-  EXPECT_EQ(pulled, expected);
-  EXPECT_THAT(Resident(), ElementsAre(1, 2));
-  // Who leaves begins anew.
-  EXPECT_EQ(table_->Evict(0, 1000) + EvictAll(), 2u);
-  EXPECT_TRUE(gather({2}));
-  EXPECT_THAT(Resident(), IsEmpty());
-  spill_ = *RowSpill::Open(dir_.path(), 0);  // another, which has nothing
-  table_->SetSpill(spill_.get());
-  EXPECT_FALSE(gather({3}));
-}
-
-TEST_F(EvictTest, RepeatedScansBringHardlyAnyRowBack) {
-  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
-  std::vector<Key> keys;
-  for (Key key = 0; key < 10'000; ++key) keys.push_back(key);
-  Apply(*table_, Ones(keys), 1);
-  while (table_->dirty_rows() > 0) Flush();
-  while (table_->resident_rows() > 0) EvictAll();
-  uint8_t row[3 * sizeof(float)];
-  for (int scan = 0; scan < 3; ++scan) {
-    ASSERT_TRUE(table_->TryGather(keys, F32(), [&](size_t) { return row; }));
-  }
-  EXPECT_LT(table_->resident_rows(), 10u);
-}
-
-TEST_F(EvictTest, WhatTheSpillFileDoesNotHaveIsMissing) {
-  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
-  Apply(*table_, Ones({1, 2}), 1);
-  Flush();
-  Apply(*table_, Ones({1}), 2);
-  Collect();
-  table_->FlushSettled(/*stored=*/true, {{SpillPlace()}});  // disk full
-  flushed_ = {};
   EXPECT_EQ(EvictAll(), 2u);
-  std::vector<Key> missing;
-  table_->Pin(std::vector<Key>{1, 2}, missing);
-  EXPECT_THAT(missing, ElementsAre(1));  // not as it was before that
-  EXPECT_TRUE(FetchBack(stored_.at(1)).ok());
-  EXPECT_EQ(HeaderOf(table_->Find(1)).lsn, 2u);
-}
-
-// A request asks the store for a row whose page is not in memory; another finds
-// it there a moment later, and changes the row, which is evicted again before
-// the store's answer is looked at.
-TEST_F(EvictTest, AnAnswerThatIsOlderThanTheColdRowIsLeftAlone) {
-  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
-  Apply(*table_, Ones({1}), 1);
-  Flush();
-  EXPECT_EQ(EvictAll(), 1u);
-  const SpillPlace asked = PlaceOf(1);
-  const std::vector<uint8_t> answer = stored_.at(1);
-  std::vector<Key> missing;
-  table_->Pin(std::vector<Key>{1}, missing);
-  Apply(*table_, Ones({1}), 2);
-  Flush();
-  EXPECT_EQ(EvictAll(), 1u);
-  EXPECT_TRUE(table_->FetchBack(answer, asked, asked).ok());
-  EXPECT_TRUE(table_->IsCold(1));
-  EXPECT_TRUE(FetchBack(stored_.at(1)).ok());
-  EXPECT_EQ(HeaderOf(table_->Find(1)).lsn, 2u);
+  EXPECT_FALSE(gather());
+  Fetch(keys);
+  EXPECT_TRUE(gather());
+  EXPECT_EQ(pulled, expected);
 }
 
 // Of two copies of a row on their way to the store the older one is settled
 // first. The row must not be evicted for what that one says.
 TEST_F(EvictTest, ARowInFlushIsNotHandedOutOnceMore) {
-  if (!OpenSpill()) GTEST_SKIP() << "no RWF_NOWAIT here";
   Apply(*table_, Ones({1}), 1);
   EXPECT_EQ(table_->CollectLeaving(1000, Store()), 1u);
-  const ShardFlush first = std::exchange(flushed_, {});
   Apply(*table_, Ones({1}), 2);
   EXPECT_EQ(table_->CollectLeaving(1000, Store()), 0u);
-  table_->FlushSettled(/*stored=*/true, spill_->Add(first));
+  Settled(/*stored=*/true);
   EXPECT_EQ(EvictAll(), 0u);  // dirty
   Flush();
   EXPECT_EQ(EvictAll(), 1u);
-  std::vector<Key> missing;
-  const RowPins pins = table_->Pin(std::vector<Key>{1}, missing);
-  ASSERT_THAT(missing, IsEmpty());
+  EXPECT_THAT(Fetch({1}), ElementsAre(1));
   EXPECT_EQ(HeaderOf(table_->Find(1)).lsn, 2u);
 }
 
@@ -356,28 +248,26 @@ TEST_F(EvictTest, ADamagedRecordIsRefusedAndTheRowStaysCold) {
   Apply(*table_, Ones({1}), 1);
   Flush();
   EvictAll();
-  std::vector<uint8_t> record = stored_.at(1);
+  std::string record = stored_.at(1);
   record.pop_back();
-  EXPECT_EQ(FetchBack(record).code(), absl::StatusCode::kDataLoss);
+  EXPECT_EQ(table_->FetchBack(record).code(), absl::StatusCode::kDataLoss);
   record = stored_.at(1);
   const float nan = std::numeric_limits<float>::quiet_NaN();
   std::memcpy(record.data() + 36, &nan, sizeof(nan));
-  EXPECT_EQ(FetchBack(record).code(), absl::StatusCode::kDataLoss);
-  EXPECT_TRUE(table_->IsCold(1));
-  EXPECT_TRUE(FetchBack(stored_.at(1)).ok());
-  EXPECT_FALSE(table_->IsCold(1));
+  EXPECT_EQ(table_->FetchBack(record).code(), absl::StatusCode::kDataLoss);
+  EXPECT_TRUE(table_->MayBeCold(1));
+  EXPECT_TRUE(table_->FetchBack(stored_.at(1)).ok());
+  EXPECT_FALSE(table_->MayBeCold(1));
 }
 
 TEST_F(EvictTest, RowsThatAreEvictedCountAgainstTheLimitOfRows) {
   TableShard small(Config(), 0, /*rows_max=*/3);
   Apply(small, Ones({1, 2, 3}), 1);
   small.BeginSweep();
-  small.CollectDirty(10, [](absl::Span<const uint8_t>) {});
+  small.CollectDirty(10, [](absl::string_view) {});
   Settle(small, true);
   EXPECT_EQ(small.Evict(0, 10), 3u);
   EXPECT_TRUE(small.CheckRoom(std::vector<Key>{1, 2, 3}).ok());
-  EXPECT_EQ(small.CheckRoom(std::vector<Key>{4}).code(),
-            absl::StatusCode::kResourceExhausted);
   EXPECT_EQ(Apply(small, Ones({4}), 2).rows_skipped, 1u);
 }
 
@@ -390,9 +280,6 @@ TEST_F(EvictTest, ABudgetChangesNoBit) {
       BitGen gen(seed);
       table_.emplace(Config(rule), ShardId{0});
       stored_.clear();
-      flushed_ = {};
-      if (seed % 2 == 0) OpenSpill();
-      table_->SetSpill(spill_.get());
       TableShard whole(Config(rule), 0);
       for (Lsn lsn = 1; lsn <= 100; ++lsn) {
         TestPush push;
@@ -423,7 +310,7 @@ TEST_F(EvictTest, ABudgetChangesNoBit) {
       EXPECT_LT(table_->resident_rows(), table_->rows());
       EXPECT_EQ(table_->Checksum(), whole.Checksum());
       EXPECT_EQ(table_->RollingChecksum(60), whole.Checksum());
-      Fetch(whole.Keys(0, 10'000));
+      for (const auto& [key, record] : Records(whole)) Fetch({key});
       EXPECT_EQ(Hot(), Records(whole));
     }
   }

@@ -53,12 +53,12 @@ class Model {
     return value;
   }
 
-  const std::map<Key, std::vector<uint8_t>>& rows() const { return rows_; }
+  const std::map<Key, std::string>& rows() const { return rows_; }
   std::set<Key>& dirty() { return dirty_; }
 
  private:
   bool ApplyOne(Key key, const float* grad, Lsn lsn, uint32_t last_use) {
-    std::vector<uint8_t> record(layout_.record_bytes());
+    std::string record(layout_.record_bytes(), '\0');
     const auto it = rows_.find(key);
     if (it != rows_.end()) {
       record = it->second;
@@ -83,7 +83,7 @@ class Model {
 
   const TableConfig config_;
   const RowLayout layout_;
-  std::map<Key, std::vector<uint8_t>> rows_;
+  std::map<Key, std::string> rows_;
   std::set<Key> dirty_;
 };
 

@@ -4,6 +4,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "server/table/table_scan.h"
 #include "tests/unit/server/table/table_test_util.h"
 
 namespace paramo {
@@ -28,6 +29,7 @@ TEST(TableDirty, RowsAreDirtyFromChangeToCollection) {
   EXPECT_EQ(table.dirty_rows(), 3u);
   EXPECT_THAT(Collect(table, 10), ElementsAre(1, 2, 3));
   EXPECT_EQ(table.dirty_rows(), 0u);
+  Settle(table, /*stored=*/true);
   EXPECT_THAT(Collect(table, 10), IsEmpty());
   Apply(table, Ones({2}), 2);  // changed after its collection
   EXPECT_THAT(Collect(table, 10), ElementsAre(2));
@@ -43,9 +45,9 @@ TEST(TableDirty, ChangingTwiceIsDirtyOnce) {
 TEST(TableDirty, CollectedRecordIsTheWholeRow) {
   TableShard table(MakeConfig(3, "adam"), 0);
   Apply(table, Ones({42}, 3), 5);
-  std::vector<uint8_t> copy;
+  std::string copy;
   table.BeginSweep();
-  table.CollectDirty(1, [&copy](absl::Span<const uint8_t> record) {
+  table.CollectDirty(1, [&copy](absl::string_view record) {
     copy.assign(record.begin(), record.end());
   });
   EXPECT_EQ(copy.size(), 32u + 3 * 3 * 4);
@@ -94,7 +96,7 @@ TEST(TableRestore, RoundTripIsExactAndClean) {
   Apply(table, push, 1, 50);
   Apply(table, push, 2, 51);
   TableShard restored(MakeConfig(5, "adam"), 0);
-  table.ForEachRow([&restored](absl::Span<const uint8_t> record) {
+  table.ForEachRow([&restored](absl::string_view record) {
     EXPECT_TRUE(restored.Restore(record).ok());
   });
   EXPECT_EQ(Records(restored), Records(table));
@@ -102,19 +104,15 @@ TEST(TableRestore, RoundTripIsExactAndClean) {
   EXPECT_EQ(restored.dirty_rows(), 0u);
 }
 
-TEST(TableRestore, OnlyNewerRecordsReplace) {
+TEST(TableRestore, AKeyThatComesTwiceIsDataLoss) {
   TableShard old_table(MakeConfig(1), 0), table(MakeConfig(1), 0);
   Apply(old_table, Ones({1}), 5);
-  const auto old_record = Records(old_table).at(1);
-  Apply(table, Ones({1}), 5);
   Apply(table, Ones({1}), 6);
   const auto record = Records(table).at(1);
-  EXPECT_TRUE(table.Restore(old_record).ok());
+  EXPECT_EQ(table.Restore(Records(old_table).at(1)).code(),
+            absl::StatusCode::kDataLoss);
   EXPECT_EQ(Records(table).at(1), record);
-  EXPECT_EQ(table.dirty_rows(), 1u);  // and still not stored
-  EXPECT_TRUE(old_table.Restore(record).ok());
-  EXPECT_EQ(Records(old_table).at(1), record);
-  EXPECT_EQ(old_table.dirty_rows(), 0u);
+  EXPECT_EQ(table.dirty_rows(), 1u);
 }
 
 TEST(TableRestore, DamagedRecordsAreDataLoss) {
@@ -122,7 +120,7 @@ TEST(TableRestore, DamagedRecordsAreDataLoss) {
   Apply(table, Ones({1}, 2), 5);
   const auto good = Records(table).at(1);
   TableShard target(MakeConfig(2, "momentum"), 0);
-  auto expect_loss = [&target](const std::vector<uint8_t>& record) {
+  auto expect_loss = [&target](const std::string& record) {
     EXPECT_EQ(target.Restore(record).code(), absl::StatusCode::kDataLoss);
   };
   expect_loss({});
@@ -165,11 +163,12 @@ TEST(TableAlter, TakesRuleOfTheSameSlotsAndNewParameters) {
 
 TEST(TableAlter, RefusesWhatIsFixed) {
   TableShard table(MakeConfig(2), 0);
-  std::vector<TableConfig> configs(4, MakeConfig(2));
+  std::vector<TableConfig> configs(5, MakeConfig(2));
   configs[0].dim = 3;
   configs[1].seed = 6;
   configs[2].initializer = {.kind = Initializer::Kind::kConstant, .a = 1};
   configs[3].id = 8;
+  configs[4].storage = Storage::kF16;
   for (const TableConfig& config : configs) {
     EXPECT_EQ(table.SetConfig(config).code(),
               absl::StatusCode::kInvalidArgument);
@@ -194,10 +193,13 @@ TEST(TableAlter, RefusesSlotsOfAnotherMeaningOrWidth) {
 TEST(TableKeys, AscendingFromAndLimited) {
   TableShard table(MakeConfig(1), 0);
   Apply(table, Ones({50, 10, 40, ~Key{0}, 20, 0, 30}), 1);
-  EXPECT_THAT(table.Keys(0, 3), ElementsAre(0, 10, 20));
-  EXPECT_THAT(table.Keys(11, 3), ElementsAre(20, 30, 40));
-  EXPECT_THAT(table.Keys(50, 100), ElementsAre(50, ~Key{0}));
-  EXPECT_THAT(table.Keys(0, 0), IsEmpty());
+  const auto keys = [&table](Key from, size_t limit) {
+    return KeyListing(table, from, limit).Finish().value();
+  };
+  EXPECT_THAT(keys(0, 3), ElementsAre(0, 10, 20));
+  EXPECT_THAT(keys(11, 3), ElementsAre(20, 30, 40));
+  EXPECT_THAT(keys(50, 100), ElementsAre(50, ~Key{0}));
+  EXPECT_THAT(keys(0, 0), IsEmpty());
 }
 
 TEST(TableChecksum, SeesEverythingButOrderAndLastUse) {

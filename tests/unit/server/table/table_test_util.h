@@ -58,7 +58,7 @@ inline std::vector<Key> Collect(TableShard& table, size_t rows_max) {
   std::vector<Key> keys;
   if (table.SweepDone()) table.BeginSweep();
   const size_t taken =
-      table.CollectDirty(rows_max, [&keys](absl::Span<const uint8_t> record) {
+      table.CollectDirty(rows_max, [&keys](absl::string_view record) {
         RowHeader header;
         std::memcpy(&header, record.data(), sizeof(header));
         keys.push_back(header.key);
@@ -67,14 +67,14 @@ inline std::vector<Key> Collect(TableShard& table, size_t rows_max) {
   return keys;
 }
 
-// What became of all that Collect has given; no spill file has it.
+// What became of all that Collect has given.
 inline void Settle(TableShard& table, bool stored) {
-  table.FlushSettled(stored, std::vector<SpillPlace>(table.rows_in_flush()));
+  table.FlushSettled(stored, table.rows_in_flush());
 }
 
-inline std::map<Key, std::vector<uint8_t>> Records(const TableShard& table) {
-  std::map<Key, std::vector<uint8_t>> records;
-  table.ForEachRow([&records](absl::Span<const uint8_t> record) {
+inline std::map<Key, std::string> Records(const TableShard& table) {
+  std::map<Key, std::string> records;
+  table.ForEachRow([&records](absl::string_view record) {
     RowHeader header;
     std::memcpy(&header, record.data(), sizeof(header));
     records[header.key].assign(record.begin(), record.end());

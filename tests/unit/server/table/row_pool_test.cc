@@ -1,0 +1,79 @@
+// The numbered invariants of RowPool, and what Shrink may move.
+#include "server/table/row_pool.h"
+
+#include <gtest/gtest.h>
+
+namespace paramo {
+namespace {
+
+class RowPoolTest : public testing::Test {
+ protected:
+  uint32_t Add(Key key) {
+    const uint32_t row = pool_.Allocate();
+    pool_.Header(row) = {key, 1, 0, 1, 0, 0};
+    pool_.Link(row);
+    return row;
+  }
+  size_t Shrink() {
+    return pool_.Shrink(0, SIZE_MAX, [](uint32_t, uint32_t) {});
+  }
+
+  RowPool pool_{sizeof(RowHeader), sizeof(RowHeader)};
+};
+
+// Invariant 1.
+TEST_F(RowPoolTest, ARecordMayBeDirtyAndInFlushAtOnce) {
+  const uint32_t row = Add(5);
+  pool_.SetDirty(row);
+  pool_.StartFlush(row);
+  EXPECT_EQ(pool_.dirty(), 0u);
+  pool_.SetDirty(row);
+  EXPECT_EQ(pool_.in_flush(), 1u);
+  pool_.EndFlush(row, /*stored=*/true);
+  EXPECT_EQ(pool_.dirty(), 1u);
+  EXPECT_EQ(pool_.in_flush(), 0u);
+}
+
+// Invariant 2.
+TEST_F(RowPoolTest, TheNumberOfARecordInFlushIsNotReused) {
+  const uint32_t row = Add(5);
+  pool_.StartFlush(row);
+  pool_.Remove(row);
+  EXPECT_EQ(pool_.Find(5), kNoRow);
+  EXPECT_NE(Add(5), row);
+  pool_.EndFlush(row, /*stored=*/false);
+  EXPECT_EQ(pool_.dirty(), 0u);
+  EXPECT_EQ(Add(6), row);
+}
+
+// Invariant 3.
+TEST_F(RowPoolTest, ShrinkDoesNotHideARecordFromTheSweep) {
+  for (Key key = 0; key < 130; ++key) Add(key);
+  pool_.SetDirty(64);
+  pool_.SetDirty(129);
+  pool_.BeginSweep();
+  EXPECT_EQ(pool_.NextToSweep(), 64u);
+  pool_.Remove(0);
+  EXPECT_EQ(Shrink(), 0u);
+  EXPECT_EQ(pool_.NextToSweep(), 129u);
+  EXPECT_TRUE(pool_.SweepDone());
+  EXPECT_EQ(Shrink(), 1u);
+  EXPECT_EQ(pool_.Find(129), 0u);
+  EXPECT_TRUE(pool_.IsDirty(0));
+}
+
+TEST_F(RowPoolTest, ShrinkStopsAtAPinnedRecord) {
+  for (Key key = 0; key < 4; ++key) Add(key);
+  RowPins::Set pins = pool_.NewPins();
+  pins.Add(2);
+  pool_.Remove(0);
+  pool_.Remove(1);
+  EXPECT_EQ(Shrink(), 1u);
+  EXPECT_EQ(pool_.Find(2), 2u);
+  pins.Release();
+  EXPECT_EQ(Shrink(), 1u);
+  EXPECT_EQ(pool_.slots(), 2u);
+}
+
+}  // namespace
+}  // namespace paramo

@@ -1,0 +1,155 @@
+// A table that evicts, flushes and crashes equals one that stays in memory.
+#include <cstdlib>
+
+#include <gtest/gtest.h>
+
+#include "tests/unit/server/table/table_history.h"
+
+namespace paramo {
+namespace {
+
+TableConfig RandomTableConfig(BitGen& random) {
+  constexpr const char* kRules[] = {"sgd", "adagrad", "rowwise_adagrad",
+                                    "adam"};
+  const auto dim = static_cast<uint32_t>(1 + random.Below(9));
+  TableConfig config = MakeConfig(dim, kRules[random.Below(4)]);
+  config.initializer = {.kind = Initializer::Kind::kUniform, .a = 0.5};
+  config.policy = NonFinitePolicy::kSkipRow;
+  config.storage = static_cast<Storage>(random.Below(3));
+  config.admit_after = static_cast<uint32_t>(random.Below(5));
+  return config;
+}
+
+// `table` may have cold records, which only the checksum covers.
+void ExpectEqualsTwin(const TableShard& table, const TableHistory& history) {
+  const TableShard& twin = history.twin();
+  ASSERT_EQ(table.rows(), twin.rows());
+  ASSERT_EQ(table.pending_keys(), twin.pending_keys());
+  for (const Key key : history.keys()) {
+    const absl::string_view expected = twin.FindRecord(key).value_or("");
+    if (!table.MayBeCold(key)) {
+      ASSERT_EQ(table.FindRecord(key).value_or(""), expected) << "key " << key;
+    }
+  }
+  ASSERT_EQ(table.Checksum(), twin.Checksum());
+}
+
+// Checks what a crash at this moment would leave, without causing one.
+void ExpectReplayGivesTwin(TableHistory& history) {
+  StoredTable& stored = history.stored();
+  const std::optional<StoredTable::State> state = stored.LoadState();
+  if (!state) return;
+  TableShard table(history.twin().config(), 0);
+  const auto runs = stored.table().stored_runs();
+  table.ExpectRecords(runs.get());
+  CheckOk(stored.store().ScanRuns(
+      *runs, [&](absl::string_view record) { return table.Restore(record); }));
+  const Lsn newest = std::max(table.newest_lsn(), state->newest_deletion);
+  for (Lsn lsn = state->lsn; lsn < history.lsn(); ++lsn) {
+    history.log()[lsn].ApplyTo(table, newest);
+  }
+  SCOPED_TRACE(absl::StrCat("replayed after lsn ", state->lsn));
+  ExpectEqualsTwin(table, history);
+}
+
+void ExpectPullEqualsTwin(TableHistory& history) {
+  const std::vector<Key> keys = history.RandomKeys();
+  const std::vector<float> expected = Pull(history.twin(), keys);
+  TableShard& table = history.stored().table();
+  std::vector<float> pulled(expected.size());
+  if (!table.TryGather(keys, F32(), [&](size_t i) {
+        return reinterpret_cast<uint8_t*>(&pulled[i * table.config().dim]);
+      })) {
+    const RowPins pins = history.stored().Hold(keys);
+    pulled = Pull(table, keys);
+  }
+  EXPECT_EQ(pulled, expected);
+}
+
+struct Coverage {
+  int replacing_sweeps = 0;
+  int steps_with_cold_rows = 0;
+  int steps_with_cold_pending_keys = 0;
+  int rolling_checksums = 0;
+};
+
+void RunHistory(uint64_t seed, Coverage& coverage) {
+  BitGen random(seed);
+  const TableConfig config = RandomTableConfig(random);
+  TableHistory history(config, random.Next(), /*keys=*/8 + random.Below(40));
+  StoredTable& stored = history.stored();
+  for (int step = 0; step < 600 && !testing::Test::HasFailure(); ++step) {
+    SCOPED_TRACE(absl::StrCat("seed ", seed, ", step ", step));
+    if (history.Step()) ExpectReplayGivesTwin(history);
+    if (random.Below(history.replaying() ? 60 : 300) == 0) stored.Restart();
+    const auto sum = stored.table().RollingChecksum(random.Below(3));
+    if (sum) {
+      EXPECT_EQ(*sum, stored.table().Checksum());
+      ++coverage.rolling_checksums;
+    }
+    if (history.replaying()) continue;
+    ExpectEqualsTwin(stored.table(), history);
+    if (random.Below(20) == 0) ExpectPullEqualsTwin(history);
+    coverage.steps_with_cold_rows +=
+        stored.table().cold(TableShard::Part::kRows) > 0;
+    coverage.steps_with_cold_pending_keys +=
+        stored.table().cold(TableShard::Part::kStubs) > 0;
+  }
+  if (testing::Test::HasFailure()) return;
+  SCOPED_TRACE(absl::StrCat("seed ", seed, ", at the end"));
+  while (history.replaying()) history.ApplyNext();
+  stored.Hold(history.keys());
+  EXPECT_FALSE(stored.table().has_cold());
+  ExpectEqualsTwin(stored.table(), history);
+  coverage.replacing_sweeps += stored.replacing_sweeps();
+}
+
+// PARAMO_TABLE_SEEDS=5000 makes a longer run.
+TEST(StoredTable, EqualsATableThatNeverEvictsOrCrashes) {
+  const char* wanted = std::getenv("PARAMO_TABLE_SEEDS");
+  const uint64_t seeds =
+      wanted == nullptr ? 16 : std::strtoull(wanted, nullptr, 10);
+  Coverage coverage;
+  for (uint64_t seed = 0; seed < seeds; ++seed) {
+    RunHistory(seed, coverage);
+    if (HasFailure()) return;
+  }
+  EXPECT_GT(coverage.replacing_sweeps, 0);
+  EXPECT_GT(coverage.steps_with_cold_rows, 0);
+  EXPECT_GT(coverage.steps_with_cold_pending_keys, 0);
+  EXPECT_GT(coverage.rolling_checksums, 0);
+}
+
+// The row takes a slot that the sweep does not cover, and replay starts after
+// the push that was counted.
+TEST(StoredTable, ASweepStoresAPendingKeyThatIsAdmittedMeanwhile) {
+  TableConfig config = MakeConfig(1);
+  config.admit_after = 2;
+  TableHistory history(config, /*seed=*/0, /*keys=*/2);
+  const TableChange push = {.push = {{0}, {{1}}}};
+  history.Append(push);
+  history.stored().CollectSweep(0);
+  history.Append(push);
+  history.stored().CollectSweep(10);
+  history.stored().StoreBatch();
+  history.stored().Restart();
+  ASSERT_EQ(history.stored().applied(), 1u);
+  history.ApplyNext();
+  EXPECT_EQ(history.stored().table().rows(), 1u);
+}
+
+TEST(StoredTable, TheRowLimitCountsColdRowsButDoesNotRefuseThem) {
+  StoredTable stored(MakeConfig(1), /*index_bytes_max=*/1 << 20);
+  stored.Apply({.push = {{1, 2}, {{1}, {1}}}, .stamp = {.lsn = 1}});
+  stored.StoreAll();
+  TableShard full(MakeConfig(1), 0, /*rows_max=*/2);
+  full.SetStore(&stored.store());
+  stored.table().ForEachRow(
+      [&](absl::string_view record) { CheckOk(full.Restore(record)); });
+  ASSERT_EQ(full.Evict(0, 2), 2u);
+  EXPECT_TRUE(full.CheckRoom({1, 2}).ok());
+  EXPECT_TRUE(absl::IsResourceExhausted(full.CheckRoom({3})));
+}
+
+}  // namespace
+}  // namespace paramo
