@@ -4,25 +4,41 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "common/base/status.h"
 
 namespace paramo {
 namespace {
 
-// Copying a batch occupies the strand for about 0.1 ms.
-constexpr size_t kBatchBytes = size_t{128} << 10;
+constexpr double kCopyBytesPerSecond = 1e9;
+constexpr size_t kMinBatchBytes = size_t{128} << 10;
+constexpr size_t kMaxBatchBytes = size_t{4} << 20;
+
+// A batch occupies the strand for about as long as batches wait for it. Small
+// requests are then not delayed, and large ones cannot starve the snapshot.
+size_t NextBatchBytes(size_t previous, absl::Duration waited) {
+  const double matching = absl::ToDoubleSeconds(waited) * kCopyBytesPerSecond;
+  const size_t target = static_cast<size_t>(
+      std::clamp<double>(matching, kMinBatchBytes, kMaxBatchBytes));
+  return (3 * previous + target) / 4;
+}
 
 absl::Status ReadUnchangedRows(const CapturedTable& table, RunCaptureStep run,
                                EmitRecords emit) {
-  TableScan scan(kBatchBytes, table.range.since);
+  size_t batch_bytes = kMinBatchBytes;
+  TableScan scan(batch_bytes, table.range.since);
   PARAMO_RETURN_IF_ERROR(
       run([&](TableCapture& capture) { capture.Begin(scan); }));
   std::string records;
   while (!scan.done()) {
     records.clear();
     PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
-    PARAMO_RETURN_IF_ERROR(
-        run([&](TableCapture& capture) { capture.CopyRows(scan, records); }));
+    const absl::Time posted = absl::Now();
+    PARAMO_RETURN_IF_ERROR(run([&](TableCapture& capture) {
+      batch_bytes = NextBatchBytes(batch_bytes, absl::Now() - posted);
+      capture.CopyRows(scan, records);
+    }));
+    scan.set_batch_bytes(batch_bytes);
     PARAMO_RETURN_IF_ERROR(emit(records));
   }
   return absl::OkStatus();
