@@ -39,9 +39,23 @@ struct RowExpirer::Reading {
 
 RowExpirer::Batch RowExpirer::Next(const ShardTables& tables, uint32_t now,
                                    InUse in_use) {
+  // The last batch stayed pinned so that its record needed no second fetch.
+  if (reading_ == nullptr) candidates_.Release();
   if (due_.empty() && now != checked_) FindDueTables(tables, now);
   Batch batch = NextCold(tables, now, in_use);
   return batch.keys.empty() ? NextResident(tables, now, in_use) : batch;
+}
+
+bool RowExpirer::HoldCandidates(const ShardTables& tables) {
+  if (reading_ == nullptr || !reading_->done.load(std::memory_order_acquire)) {
+    return false;
+  }
+  TableShard* table = tables.Find(cold_due_.front());
+  if (table == nullptr || !reading_->found.ok()) return false;
+  ColdRowLoader::HeldRows held =
+      loader_.Hold(*table, reading_->found->keys, TableShard::Look::kAgain);
+  candidates_ = std::move(held.pins);
+  return held.fetch != 0;
 }
 
 void RowExpirer::Reset() {
@@ -109,10 +123,7 @@ RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
   std::optional<Key> next;
   if (table != nullptr && reading_->found.ok()) {
     const std::vector<Key>& keys = reading_->found->keys;
-    ColdRowLoader::HeldRows held =
-        loader_.Hold(*table, keys, TableShard::Look::kAgain);
-    candidates_ = std::move(held.pins);
-    if (held.fetch != 0 && ++reading_->waits < kFetchWaitsMax) return {};
+    if (HoldCandidates(tables) && ++reading_->waits < kFetchWaitsMax) return {};
     const KeySet spared = keys.empty() ? KeySet() : in_use(batch.table);
     for (const Key key : keys) {
       const absl::string_view record = table->FindRecord(key).value_or("");
@@ -127,7 +138,6 @@ RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
              ToString(reading_->found.status()));
   }
   reading_ = nullptr;
-  candidates_.Release();
   cold_from_ = next.value_or(0);
   if (!next) cold_due_.erase(cold_due_.begin());
   return batch;

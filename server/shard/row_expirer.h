@@ -35,6 +35,12 @@ class RowExpirer {
   // have an update on its way; those do not expire.
   Batch Next(const ShardTables& tables, uint32_t now, InUse in_use);
 
+  // Pins the cold rows that are being checked, as far as they have been
+  // fetched, and requests the others. Returns whether the loader is still
+  // fetching some. Call it after every fetch, before eviction can take the rows
+  // again.
+  bool HoldCandidates(const ShardTables& tables);
+
   // Abandons the scans in progress, and releases their rows.
   void Reset();
 

@@ -155,6 +155,7 @@ void Shard::OnFetched(uint64_t fetch, FetchedRows fetched) {
     return task.fetch <= fetch;
   };
   cold_.Receive(fetch, std::move(fetched), [&] {
+    expirer_.HoldCandidates(tables_);
     replica_->Resume();
     RunBehind();
     for (SectionTask* task : cold_.TakeWaiting(has_rows)) {

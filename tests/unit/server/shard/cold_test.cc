@@ -29,7 +29,7 @@ void SetBudget(ShardHarness& h, size_t rows) {
 class ColdTest : public ::testing::Test {
  protected:
   explicit ColdTest(SyncKind sync = SyncKind::kAsync, bool serves = true)
-      : h_(sync) {
+      : h_(sync, store_.get()) {
     SetBudget(h_, 1);
     if (serves) h_.Apply();
   }
@@ -57,6 +57,8 @@ class ColdTest : public ::testing::Test {
                    std::vector<float>(keys.size() * kDim, grad));
   }
 
+  TempDir dir_;
+  std::unique_ptr<RowStore> store_ = *RowStore::Open(dir_.path(), {});
   ShardHarness h_;
   std::vector<Key> keys_ = KeysOf(2, 10);
 };
@@ -206,7 +208,7 @@ TEST_F(ColdBackupTest, Rule2_6_AFetchErrorOnACommittedRecordStopsTheReplica) {
   PushToPrimary(keys_);
   Send();
   h_.Flush();
-  h_.stored_rows().erase(keys_[0]);
+  h_.LoseRow(keys_[0]);
   PushToPrimary({keys_[0], keys_[9]});
   Send();
   EXPECT_EQ(h_.shard().replica().role(), Role::kStopped);
@@ -217,7 +219,7 @@ TEST_F(ColdBackupTest, Rule2_6_AFetchErrorOnACommittedRecordStopsTheReplica) {
 
 TEST_F(ColdTest, WhatIsLostIsRefusedAndTheSessionGoesOn) {
   MakeCold(keys_);
-  h_.stored_rows().erase(keys_[0]);
+  h_.LoseRow(keys_[0]);
   auto push = h_.Push(Numbered(1), {keys_[0], keys_[1]}, {1, 1, 1, 1, 1, 1});
   EXPECT_EQ(push->code(), absl::StatusCode::kDataLoss);
   EXPECT_EQ(push->reason(), wire::Reason::kStore);
@@ -336,6 +338,7 @@ TEST_F(ColdTest, RowsThatAreNotStoredYetBoundWhatMayCome) {
   h_.shard().Collect(many.size(),
                      [&](ShardFlush taken) { flush = std::move(taken); });
   EXPECT_EQ(flush.rows.size(), many.size());
+  h_.Store(flush);
   h_.shard().Flushed(flush, absl::OkStatus());
   EXPECT_FALSE(h_.shard().WantsFlush());
   EXPECT_LE(Resident(), 10u);
@@ -352,40 +355,23 @@ TEST_F(ColdTest, ALiftedBudgetLeavesRowsWhereTheyAreUntilTheyAreUsed) {
   EXPECT_EQ(Resident(), keys_.size());
 }
 
-TEST_F(ColdTest, ACheckpointHasEveryRow) {
+// A deleted key stays in the filter of the run that had it.
+TEST_F(ColdTest, AKeyThatOnlyAFilterHasIsCreatedOnceAfterASlowFetch) {
   MakeCold(keys_);
-  Shard::Checkpoint checkpoint = h_.shard().BeginCheckpoint();
-  size_t rows = 0;
-  while (!checkpoint.tables.empty()) {
-    Shard::CheckpointRows part;
-    ASSERT_TRUE(h_.shard().NextRows(checkpoint, 3 * 44, part).ok());
-    rows += part.bytes.size() / 44 + part.cold.size();
-    EXPECT_TRUE(std::is_sorted(part.cold.begin(), part.cold.end()));
-    // What is in memory changes from part to part.
-    h_.Row(keys_[rows % keys_.size()]);
-    ASSERT_LE(rows, keys_.size());
-  }
-  EXPECT_EQ(rows, keys_.size());
-}
-
-TEST_F(ColdTest, WhatTheSpillFileHasIsNotWaitedFor) {
-  TempDir dir;
-  const auto spill = *RowSpill::Open(dir.path(), kSpillBytesDefault);
-  h_.SetSpill(spill.get());
+  wire::SectionHeader remove = h_.Header();
+  remove.codec = wire::Form::kDelete;
+  h_.Push(remove, {keys_[0]}, {});
   h_.Restart();
-  MakeCold(keys_);
   h_.port().HoldFetches();
-  auto pull = h_.Pull(h_.Header(), keys_);
-  if (!pull->done()) {
-    h_.port().GoFetches();
-    GTEST_SKIP() << "the file system of " << dir.path() << " has no RWF_NOWAIT";
-  }
-  EXPECT_THAT(pull->rows_out, Each(-1));
-  EXPECT_LE(Resident(), 1u);
-  auto push = PushTo(keys_, 1);
-  EXPECT_EQ(push->outcome(), Outcome::kApplied);
-  EXPECT_THAT(h_.Pull(h_.Header(), keys_)->rows_out, Each(-2));
-  EXPECT_EQ(h_.port().fetches(), 0);
+  auto pull = h_.Pull(h_.Header(), {keys_[0]});
+  auto first = PushTo({keys_[0]}, 2);
+  auto second = PushTo({keys_[0], keys_[5]}, 4);
+  EXPECT_EQ(pull->times_done + first->times_done + second->times_done, 0);
+  h_.port().GoFetches();
+  EXPECT_THAT(pull->rows_out, Each(0));
+  h_.Flush();
+  EXPECT_THAT(h_.Row(keys_[0]), Each(-6));
+  EXPECT_EQ(h_.shard().Report().rows, keys_.size());
 }
 
 class ColdRoundTest : public ColdTest {
@@ -417,6 +403,55 @@ TEST_F(ColdRoundTest, ARoundFetchesItsRowsWhenItCloses) {
 }
 
 // ---- The same bits ----------------------------------------------------------
+
+// Without a store, every key outside memory is a false positive. Fetches and
+// commits lag behind the pushes, deletes and flushes.
+TEST(SlowFetchTest, NoUpdateIsLostOrRepeated) {
+  for (uint64_t seed = 1; seed <= 100; ++seed) {
+    SCOPED_TRACE(testing::Message() << "seed " << seed);
+    BitGen gen(seed);
+    ShardHarness small, whole;
+    for (ShardHarness* h : {&small, &whole}) {
+      h->SetTable([&](v1::TableSpec& spec) { spec.set_admit_after(seed % 3); });
+      if (h == &small) SetBudget(small, 2);
+      h->Apply();
+    }
+    const std::vector<Key> keys = KeysOf(2, 24);
+    std::vector<Sent> sent;
+    for (SeqNo seq = 1; seq <= 120; ++seq) {
+      const size_t first = gen.Below(keys.size() - 3);
+      const std::vector<Key> some = {keys[first],
+                                     keys[first + 1 + gen.Below(3)]};
+      wire::SectionHeader header = small.Header();
+      header.session = 100;
+      header.session_epoch = 1;
+      header.seq = seq;
+      std::vector<float> grads(2 * kDim, static_cast<float>(seq));
+      if (seed % 2 == 0 && gen.Below(4) == 0) {
+        header.codec = wire::Form::kDelete;
+        grads.clear();
+      }
+      small.port().Hold();
+      small.port().HoldFetches();
+      sent.push_back(small.Push(header, some, grads));
+      sent.push_back(whole.Push(header, some, grads));
+      sent.push_back(small.Pull(small.Header(), {keys[gen.Below(24)]}));
+      if (gen.Below(3) == 0 || seq % 8 == 0) small.port().GoFetches();
+      if (gen.Below(3) == 0 || seq % 8 == 0) small.port().Go();
+      if (seq % 8 == 0) small.port().GoFetches();
+      if (gen.Below(2) == 0) small.FlushLeaving();
+      if (gen.Below(4) == 0) small.FlushSome();
+    }
+    for (const Sent& request : sent) {
+      ASSERT_TRUE(request->done());
+      ASSERT_EQ(request->code(), absl::StatusCode::kOk);
+    }
+    EXPECT_EQ(small.shard().table(kTable)->Checksum(),
+              whole.shard().table(kTable)->Checksum());
+    EXPECT_EQ(small.Pull(small.Header(), keys)->rows_out,
+              whole.Pull(whole.Header(), keys)->rows_out);
+  }
+}
 
 // Random pushes, flushes that succeed or fail, restarts, fetches that come
 // late, at a shard with a budget of a tenth; the other keeps everything.

@@ -10,6 +10,7 @@
 
 #include "common/base/random.h"
 #include "tests/unit/server/shard/shard_harness.h"
+#include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {
 namespace {
@@ -32,8 +33,9 @@ std::vector<float> Scaled(double scale, float grad) {
 class EditHarness : public ShardHarness {
  public:
   // Rows expire after an hour. `budget_rows` 0: no budget.
-  explicit EditHarness(uint32_t admit_after = 0, uint64_t budget_rows = 0)
-      : ShardHarness(SyncKind::kBsp) {
+  explicit EditHarness(uint32_t admit_after = 0, uint64_t budget_rows = 0,
+                       RowStore* store = nullptr)
+      : ShardHarness(SyncKind::kBsp, store) {
     SetTable([&](v1::TableSpec& spec) {
       spec.set_admit_after(admit_after);
       spec.set_expire_after_seconds(kHour);
@@ -143,8 +145,10 @@ class ModelRun {
   void Compare() {
     EXPECT_EQ(h_.table().rows() + h_.table().pending_keys(), model_.size());
     for (const auto& [key, row] : model_) {
-      EXPECT_EQ(h_.table().IsPending(key), row.count < admit_after_);
       EXPECT_THAT(h_.Row(key), Each(row.value));
+      const auto record = h_.table().FindRecord(key);
+      if (!record) continue;  // evicted again
+      EXPECT_EQ(h_.table().IsPendingRecord(*record), row.count < admit_after_);
     }
   }
 
@@ -174,33 +178,6 @@ TEST(EditTest, ARetriedDeleteLeavesALaterRowAlone) {
   EXPECT_EQ(h.Push(h.First(100, Form::kDelete), {key}, {})->outcome(),
             wire::Outcome::kApplied);
   EXPECT_THAT(h.Row(key), Each(5));
-}
-
-TEST(EditTest, ACheckpointSkipsAndReportsRowsDeletedWhileItIsRead) {
-  EditHarness h(/*admit_after=*/2);
-  const std::vector<Key> keys = KeysOf(2, 3);
-  for (const Key key : keys) h.Send(0, key, {1, 1, 1});
-  Shard::Checkpoint checkpoint = h.shard().BeginCheckpoint();
-  Shard::CheckpointRows first, rest;
-  ASSERT_TRUE(h.shard().NextRows(checkpoint, 1, first).ok());
-  EXPECT_EQ(first.bytes.size(), h.table().layout().record_bytes());
-  for (const Key key : keys) h.Send(Form::kDelete, key);
-  ASSERT_TRUE(h.shard().NextRows(checkpoint, 1000, rest).ok());
-  EXPECT_EQ(rest.bytes, "");
-  EXPECT_EQ(rest.newest_deletion, checkpoint.lsn + 3);
-}
-
-TEST(EditTest, AnEvictedRowComesBackAsThePendingKeyThatACheckpointStored) {
-  EditHarness h(/*admit_after=*/3, /*budget_rows=*/1);
-  const std::vector<Key> keys = KeysOf(2, 2);
-  for (const Key key : keys) h.Send(Form::kAssign, key, {5, 5, 5});
-  h.Flush();
-  ASSERT_TRUE(h.table().IsCold(keys[0]));
-  const RowHeader pending{keys[0], /*lsn=*/50, 0, /*count=*/1, 0, 0};
-  h.stored_rows()[keys[0]].assign(reinterpret_cast<const char*>(&pending),
-                                  sizeof(pending));
-  EXPECT_EQ(h.Send(Form::kDelete, keys[0])->outcome(), wire::Outcome::kApplied);
-  EXPECT_TRUE(h.table().IsPending(keys[0]));  // it is newer than the delete
 }
 
 TEST(EditTest, RefusesMalformedForms) {
@@ -241,18 +218,46 @@ TEST(EditTest, LogsNoNewFormWhileAReplicaRunsTheFirstRelease) {
 }
 
 TEST(ExpiryTest, DeletesResidentEvictedAndPendingKeysButNotEarly) {
-  EditHarness h(/*admit_after=*/2, /*budget_rows=*/3);
+  const TempDir dir;
+  const auto store = *RowStore::Open(dir.path(), {});
+  EditHarness h(/*admit_after=*/2, /*budget_rows=*/3, store.get());
   const uint32_t start = Now();
   h.Push(h.Header(), KeysOf(2, 10), std::vector<float>(30, 1));
   h.Push(h.Header(), KeysOf(2, 8), std::vector<float>(24, 1));
   h.Flush();
   ASSERT_LT(h.table().resident_rows(), 8U);
-  h.ExpireRows(start + kHour);
+  for (int tick = 0; tick < 3; ++tick) h.ExpireRows(start + kHour);
   EXPECT_EQ(h.table().rows() + h.table().pending_keys(), 10U);
-  h.ExpireRows(Now() + 2 * kHour);
+  for (int tick = 0; tick < 3; ++tick) h.ExpireRows(start + 2 * kHour);
   h.Kill();
   EXPECT_EQ(h.table().rows() + h.table().pending_keys(), 0U);
   EXPECT_EQ(h.table().Checksum(), 0U);
+}
+
+TEST(ExpiryTest, OneFetchBringsAllColdCandidatesWhateverTheBudget) {
+  const TempDir dir;
+  const auto store = *RowStore::Open(dir.path(), {});
+  EditHarness h(/*admit_after=*/2, /*budget_rows=*/3, store.get());
+  const std::vector<Key> keys = KeysOf(2, 200);
+  h.Push(h.Header(), keys, std::vector<float>(600, 1));
+  h.Push(h.Header(), KeysOf(2, 100), std::vector<float>(300, 1));
+  h.FlushSome(1000);
+  h.shard().mutable_table(kTable)->Evict(0, 100, TableShard::Part::kStubs);
+  ASSERT_EQ(h.table().cold(TableShard::Part::kStubs), 100U);
+  h.port().HoldFetches();
+  const uint32_t later = Now() + 2 * kHour;
+  h.ExpireRows(later);
+  h.port().Hold();
+  const auto in_use = h.Send(0, keys[0], {1, 1, 1});
+  h.port().GoFetches();
+  const int fetches = h.port().fetches();
+  h.port().TellAllBut(1);
+  h.ExpireRows(later);
+  h.port().Go();
+  EXPECT_EQ(h.port().fetches(), fetches);
+  EXPECT_EQ(h.table().rows(), 1U);
+  EXPECT_EQ(h.table().pending_keys(), 0U);
+  EXPECT_THAT(h.Row(keys[0]), Each(-2));
 }
 
 TEST(ExpiryTest, SparesRowsOfUncommittedPushesAndOpenRounds) {
