@@ -1,8 +1,7 @@
 // A page holds consecutive records of a run and is one value in RocksDB. See
 // docs/formats/data_dir.md.
 //
-//   | record | record | ... | end offset u32 | end offset u32 | ... | count u32
-//   |
+//   | record | record | ... | end offset u32 | ... | count u32 |
 #pragma once
 
 #include <cstddef>

@@ -115,6 +115,7 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
   const std::string dir = absl::StrCat(data_dir, "/rows");
   auto impl = std::make_unique<Impl>(dir);
   impl->entry_options = MakeEntryOptions(create);
+  impl->entry_options.listeners.push_back(impl->full_disk);
   impl->page_options = MakePageOptions(impl->entry_options);
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
     const rocksdb::Options& rocks = impl->entry_options;
@@ -204,6 +205,10 @@ absl::Status PageStore::ScanRowLayout(
 
 std::map<uint64_t, std::shared_ptr<const PageFile>> PageStore::TakeFiles() {
   return std::exchange(impl_->found_files, {});
+}
+
+void PageStore::ReserveFileId(uint64_t id) {
+  impl_->next_file = std::max<uint64_t>(impl_->next_file, id + 1);
 }
 
 absl::StatusOr<std::optional<std::string>> PageStore::GetEntry(

@@ -116,6 +116,9 @@ class PageStore {
   // The files that the database had when it was opened. Call once.
   std::map<uint64_t, std::shared_ptr<const PageFile>> TakeFiles();
 
+  // New files get higher numbers than `id`. Call before NewFile.
+  void ReserveFileId(uint64_t id);
+
   // Errors: of the disk
   absl::StatusOr<std::unique_ptr<PageFileWriter>> NewFile(WriteStyle style);
 
@@ -123,8 +126,10 @@ class PageStore {
   using Entries = std::map<std::string, std::optional<absl::string_view>>;
 
   // Adds the finished `file`, if any, and the entries: durably, and all or
-  // none. Returns the file, or null if it has no pages. Errors:
-  // RESOURCE_EXHAUSTED  disk full; others of the disk Cost:   about 10 ms.
+  // none. Returns the file, or null if it has no pages.
+  //
+  // Errors: RESOURCE_EXHAUSTED  disk full; others of the disk
+  // Cost:   about 10 ms.
   absl::StatusOr<std::shared_ptr<const PageFile>> Commit(
       const PageFileWriter* file, const Entries& entries);
 

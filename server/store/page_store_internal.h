@@ -15,6 +15,7 @@
 #include "common/base/mutex.h"
 #include "common/rocks/high_water_mark.h"
 #include "server/store/big_endian.h"
+#include "server/store/full_disk_listener_internal.h"
 #include "server/store/page_store.h"
 
 namespace paramo {
@@ -48,6 +49,9 @@ struct PageStore::Impl {
   rocksdb::Options page_options;
   rocksdb::Options entry_options;
   bool takes_direct_writes = false;
+  // Shared with the database.
+  const std::shared_ptr<FullDiskListener> full_disk =
+      std::make_shared<FullDiskListener>();
   rocksdb::DB* db = nullptr;
   rocksdb::ColumnFamilyHandle* default_cf = nullptr;  // always empty
   rocksdb::ColumnFamilyHandle* pages_cf = nullptr;    // or that of the rows
@@ -62,8 +66,6 @@ struct PageStore::Impl {
   // pages change during an ingestion.
   Mutex write_mu;
   HighWaterMark mark;  // used under write_mu once the store is open
-  // After some errors RocksDB refuses writes until it is told to resume.
-  bool resume ABSL_GUARDED_BY(write_mu) = false;
 };
 
 }  // namespace paramo

@@ -105,14 +105,12 @@ absl::StatusOr<std::shared_ptr<const PageFile>> PageStore::Commit(
   }
   if (args.empty()) return nullptr;
 
-  // The ingestion shows whether this helped.
-  if (impl_->resume) impl_->db->Resume().PermitUncheckedError();
   // With a snapshot, every ingestion takes a sequence number for the mark, and
   // entries go to level 0 without the search of other levels in which RocksDB
   // 7.8 can abort during a compaction.
   const rocksdb::ManagedSnapshot snapshot(impl_->db);
-  const rocksdb::Status status = impl_->db->IngestExternalFiles(args);
-  impl_->resume = !status.ok();
+  const rocksdb::Status status = impl_->full_disk->Change(
+      *impl_->db, [&] { return impl_->db->IngestExternalFiles(args); });
   PARAMO_RETURN_IF_ERROR(FromRocks(status, "ingesting rows"));
   impl_->mark.Advance();
   if (!has_pages) return nullptr;
@@ -141,13 +139,11 @@ void PageStore::DeleteReleasedFiles() {
     ranges.emplace_back(&bounds[i], &bounds[i + 1]);
   }
   MutexLock lock(impl_->write_mu);
-  if (impl_->resume) impl_->db->Resume().PermitUncheckedError();
-  if (rocksdb::DeleteFilesInRanges(impl_->db, impl_->pages_cf, ranges.data(),
-                                   ranges.size())
-          .ok()) {
-    return;
-  }
-  impl_->resume = true;
+  const rocksdb::Status status = impl_->full_disk->Change(*impl_->db, [&] {
+    return rocksdb::DeleteFilesInRanges(impl_->db, impl_->pages_cf,
+                                        ranges.data(), ranges.size());
+  });
+  if (status.ok()) return;
   MutexLock retry(released.mu);
   released.ids.insert(released.ids.end(), ids.begin(), ids.end());
 }

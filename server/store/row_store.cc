@@ -67,6 +67,8 @@ absl::Status RowStore::ReadDirectory() {
         for (Run& run : set.runs) {
           run.sequence = next_sequence_++;
           // Reading a run without a file reports the loss, for its shard alone.
+          // It must not find the pages of a new file with the same number.
+          pages_->ReserveFileId(run.extent.file);
           const auto file = files.find(run.extent.file);
           if (file != files.end()) run.file = file->second;
         }

@@ -119,8 +119,11 @@ class RowStore {
   };
 
   // Does the most urgent merges, about 64 MiB or one large one. Returns false
-  // if none is due. Several threads may merge at once. Errors: DATA_LOSS  a run
-  // is damaged; it is left out from then on
+  // if none is due. Several threads may merge at once.
+  //
+  // Errors: DATA_LOSS           a run is damaged; from then on only newer runs
+  //                             of its table shard are merged
+  //         RESOURCE_EXHAUSTED  the disk has room for none of the merges
   //         CANCELLED; others of the disk
   absl::StatusOr<bool> MergeSome(const MergeLimits& limits);
 

@@ -16,6 +16,29 @@ namespace {
 // Small merges share a file and a commit.
 constexpr uint64_t kMergedTogetherBytes = uint64_t{64} << 20;
 
+// On a nearly full disk the smaller merges still run, because they free space.
+absl::StatusOr<std::vector<MergeTask>> ClaimMergesThatFit(
+    RunDirectory& directory, const RowStore::MergeLimits& limits) {
+  uint64_t refused_bytes = 0;
+  for (uint64_t room_bytes = UINT64_MAX;; room_bytes = refused_bytes / 2) {
+    std::vector<MergeTask> tasks = directory.ClaimMerges(
+        kMergedTogetherBytes, limits.waste_bytes, room_bytes);
+    if (tasks.empty() && refused_bytes > 0) {
+      return absl::ResourceExhaustedError(absl::StrCat(
+          "the disk has no room to merge ", refused_bytes, " bytes of rows"));
+    }
+    uint64_t bytes = 0;
+    for (const MergeTask& task : tasks) bytes += task.input_bytes();
+    if (tasks.empty() || !limits.may_write || limits.may_write(bytes)) {
+      return tasks;
+    }
+    for (const MergeTask& task : tasks) {
+      directory.ReleaseMerge(task, /*damaged=*/false);
+    }
+    refused_bytes = bytes;
+  }
+}
+
 absl::Status CopyRecords(RunCursor& cursor, bool keep_tombstones,
                          const std::atomic<bool>* cancelled, RunWriter& writer,
                          bool& reading) {
@@ -50,8 +73,9 @@ bool ReplaceInputs(const MergeTask& task, std::optional<Run> merged,
 
 absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   PARAMO_RETURN_IF_ERROR(damage_);
-  std::vector<MergeTask> tasks =
-      directory_.ClaimMerges(kMergedTogetherBytes, limits.waste_bytes);
+  pages_->DeleteReleasedFiles();
+  PARAMO_ASSIGN_OR_RETURN(std::vector<MergeTask> tasks,
+                          ClaimMergesThatFit(directory_, limits));
   const bool due = !tasks.empty();
   const MergeTask* reading = nullptr;
   absl::Status status = due ? Merge(tasks, limits, reading) : absl::OkStatus();
@@ -72,16 +96,8 @@ absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
 absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
                              const MergeLimits& limits,
                              const MergeTask*& reading) {
-  uint64_t input_bytes = 0;
-  bool cached = false;
-  for (const MergeTask& task : tasks) {
-    for (const Run& run : task.inputs) input_bytes += run.extent.bytes;
-    cached = cached || !task.resident;
-  }
-  if (limits.may_write && !limits.may_write(input_bytes)) {
-    return absl::ResourceExhaustedError(absl::StrCat(
-        "the disk has no room to merge ", input_bytes, " bytes of rows"));
-  }
+  const bool cached = absl::c_any_of(
+      tasks, [](const MergeTask& task) { return !task.resident; });
   PARAMO_ASSIGN_OR_RETURN(const auto file, pages_->NewFile({.cached = cached}));
   RunWriter writer(*file);
   std::vector<std::optional<Run>> merged;

@@ -31,7 +31,20 @@ std::vector<uint64_t> SizesOf(absl::Span<const Run> runs) {
   return sizes;
 }
 
+absl::Span<const Run> NewerThan(uint64_t sequence, absl::Span<const Run> runs) {
+  while (!runs.empty() && runs.front().sequence <= sequence) {
+    runs.remove_prefix(1);
+  }
+  return runs;
+}
+
 }  // namespace
+
+uint64_t MergeTask::input_bytes() const {
+  uint64_t bytes = 0;
+  for (const Run& run : inputs) bytes += run.extent.bytes;
+  return bytes;
+}
 
 std::shared_ptr<const RunSet> RunDirectory::Get(TableShardId id) const {
   MutexLock lock(mu_);
@@ -57,9 +70,6 @@ void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
     entries_.erase(id);
     due_.erase(id);
     return;
-  }
-  if (old != nullptr && set->runs.size() < old->runs.size()) {
-    entry.damaged = false;
   }
   entry.set = std::make_shared<const RunSet>(*std::move(set));
   Count(*entry.set, +1);
@@ -89,8 +99,9 @@ void RunDirectory::Count(const RunSet& set, int sign) {
 
 void RunDirectory::Review(TableShardId id, const Entry& entry) {
   due_.erase(id);
-  if (!entry.use || entry.damaged) return;
-  const std::vector<uint64_t> sizes = SizesOf(entry.set->runs);
+  if (!entry.use) return;
+  const std::vector<uint64_t> sizes =
+      SizesOf(NewerThan(entry.damaged_up_to, entry.set->runs));
   if (!ChooseMerge(sizes, *entry.use).empty()) {
     due_[id] = MergeDebt(sizes, *entry.use);
   }
@@ -137,9 +148,11 @@ void RunDirectory::FitIndexes() {
 }
 
 std::vector<MergeTask> RunDirectory::ClaimMerges(uint64_t bytes_max,
-                                                 uint64_t waste_bytes) {
+                                                 uint64_t waste_bytes,
+                                                 uint64_t room_bytes) {
+  bytes_max = std::min(bytes_max, room_bytes);
   MutexLock lock(mu_);
-  std::vector<MergeTask> tasks = PlanMoves(bytes_max, waste_bytes);
+  std::vector<MergeTask> tasks = PlanMoves(bytes_max, waste_bytes, room_bytes);
   std::vector<std::tuple<double, size_t, TableShardId>> urgent;
   if (tasks.empty()) {
     for (const auto& [id, debt] : due_) {
@@ -150,8 +163,8 @@ std::vector<MergeTask> RunDirectory::ClaimMerges(uint64_t bytes_max,
   uint64_t bytes = 0;
   for (const auto& [debt, runs, id] : urgent) {
     std::optional<MergeTask> task = PlanMerge(id);
-    if (!task) continue;
-    for (const Run& run : task->inputs) bytes += run.extent.bytes;
+    if (!task || task->input_bytes() > room_bytes) continue;
+    bytes += task->input_bytes();
     if (!tasks.empty() && bytes > bytes_max) break;
     tasks.push_back(*std::move(task));
   }
@@ -164,13 +177,11 @@ std::vector<MergeTask> RunDirectory::ClaimMerges(uint64_t bytes_max,
 // Runs that were added during a long merge are merged beside it.
 std::optional<MergeTask> RunDirectory::PlanMerge(TableShardId id) const {
   const Entry& entry = entries_.at(id);
-  absl::Span<const Run> runs = entry.set->runs;
-  TableUse use = *entry.use;
+  absl::Span<const Run> runs = NewerThan(entry.damaged_up_to, entry.set->runs);
+  const TableUse use = *entry.use;
   for (auto claim = claimed_.lower_bound({id, 0});
        claim != claimed_.end() && claim->first == id; ++claim) {
-    while (!runs.empty() && runs.front().sequence <= claim->second) {
-      runs.remove_prefix(1);
-    }
+    runs = NewerThan(claim->second, runs);
   }
   const MergeRange range = ChooseMerge(SizesOf(runs), use);
   if (range.empty()) return std::nullopt;
@@ -182,7 +193,8 @@ std::optional<MergeTask> RunDirectory::PlanMerge(TableShardId id) const {
 }
 
 std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
-                                               uint64_t waste_bytes) const {
+                                               uint64_t waste_bytes,
+                                               uint64_t room_bytes) const {
   std::vector<std::pair<double, uint64_t>> sparse;  // live fraction, file
   uint64_t wasted = 0;
   for (const auto& [id, file] : files_) {
@@ -198,6 +210,7 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
   std::set<uint64_t> chosen;
   uint64_t bytes = 0;
   for (const auto& [fraction, id] : sparse) {
+    if (files_.at(id).live_bytes > room_bytes) continue;
     bytes += files_.at(id).live_bytes;
     if (!chosen.empty() && bytes > bytes_max) break;
     chosen.insert(id);
@@ -205,11 +218,10 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
   std::vector<MergeTask> tasks;
   for (const auto& [id, entry] : entries_) {
     const auto claim = claimed_.lower_bound({id, 0});
-    if (!entry.use || entry.damaged ||
-        (claim != claimed_.end() && claim->first == id)) {
+    if (!entry.use || (claim != claimed_.end() && claim->first == id)) {
       continue;
     }
-    for (const Run& run : entry.set->runs) {
+    for (const Run& run : NewerThan(entry.damaged_up_to, entry.set->runs)) {
       if (!chosen.contains(run.extent.file)) continue;
       tasks.push_back({id, {run}, false, entry.use->resident});
     }
@@ -222,8 +234,9 @@ void RunDirectory::ReleaseMerge(const MergeTask& task, bool damaged) {
   claimed_.erase(claimed_.find({task.id, task.inputs.back().sequence}));
   const auto entry = entries_.find(task.id);
   if (!damaged || entry == entries_.end()) return;
-  entry->second.damaged = true;
-  due_.erase(task.id);
+  entry->second.damaged_up_to =
+      std::max(entry->second.damaged_up_to, task.inputs.back().sequence);
+  Review(task.id, entry->second);
 }
 
 RunDirectory::Totals RunDirectory::totals() const {

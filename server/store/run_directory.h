@@ -26,6 +26,8 @@ struct MergeTask {
   std::vector<Run> inputs;
   bool includes_oldest = false;  // so tombstones can be dropped
   bool resident = false;
+
+  uint64_t input_bytes() const;
 };
 
 // Keeps the runs' indexes within a memory budget and plans merges. It does no
@@ -52,9 +54,11 @@ class RunDirectory {
 
   // Claims the most urgent merges, of about `bytes_max` in all. Live runs are
   // also moved out of files that are mostly obsolete, once such files waste a
-  // quarter of the live bytes plus `waste_bytes`.
-  std::vector<MergeTask> ClaimMerges(uint64_t bytes_max, uint64_t waste_bytes);
-  // A damaged table shard is not merged again until one of its runs is removed.
+  // quarter of the live bytes plus `waste_bytes`. The inputs never exceed
+  // `room_bytes`.
+  std::vector<MergeTask> ClaimMerges(uint64_t bytes_max, uint64_t waste_bytes,
+                                     uint64_t room_bytes);
+  // The inputs of a damaged task, and older runs, are not merged again.
   void ReleaseMerge(const MergeTask& task, bool damaged);
 
   struct Totals {
@@ -71,7 +75,7 @@ class RunDirectory {
   struct Entry {
     std::shared_ptr<const RunSet> set;
     std::optional<TableUse> use;  // no merges while it is unknown
-    bool damaged = false;
+    uint64_t damaged_up_to = 0;   // a sequence number
   };
   struct FileUse {
     uint64_t bytes = 0;
@@ -83,8 +87,8 @@ class RunDirectory {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   std::optional<MergeTask> PlanMerge(TableShardId id) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  std::vector<MergeTask> PlanMoves(uint64_t bytes_max,
-                                   uint64_t waste_bytes) const
+  std::vector<MergeTask> PlanMoves(uint64_t bytes_max, uint64_t waste_bytes,
+                                   uint64_t room_bytes) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const uint64_t index_bytes_max_;

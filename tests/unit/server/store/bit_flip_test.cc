@@ -4,7 +4,7 @@
 #include <vector>
 
 #include "server/store/meta_store.h"
-#include "tests/unit/server/store/store_test_util.h"
+#include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
 namespace {
@@ -125,10 +125,11 @@ TEST(HighWaterMark, AcceptsAStoreAfterCompactionsAndDrops) {
   const TempDir dir;
   for (Lsn lsn = 1; lsn <= 12; ++lsn) {
     ASSERT_NE(MustOpen(dir.path()), nullptr);
-    const auto store = MustOpen(dir.path(), {.compaction_files = 2});
+    const auto store = MustOpen(dir.path());
     ASSERT_NE(store, nullptr);
-    ASSERT_TRUE(store->Ingest({MakeFlush(1, 0, 0, 50, lsn)}).ok());
-    ASSERT_TRUE(WaitUntil([&] { return store->Stats().l0_files <= 2; }));
+    ASSERT_TRUE(
+        store->Ingest({WithColdUse(MakeFlush(1, 0, 0, 500, lsn), 500)}).ok());
+    ASSERT_TRUE(MergeUntilDone(*store).ok());
     ASSERT_TRUE(lsn % 4 != 3 || store->DropTable(1).ok());
   }
 }

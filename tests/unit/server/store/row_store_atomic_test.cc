@@ -6,9 +6,10 @@
 
 #include <cstdio>
 #include <optional>
+#include <thread>
 
 #include "absl/time/clock.h"
-#include "tests/unit/server/store/store_test_util.h"
+#include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
 namespace {
@@ -19,8 +20,9 @@ constexpr ShardId kShards = 8;
 FlushBatch MakeBatch(Lsn lsn, size_t rows_per_shard) {
   FlushBatch batch;
   for (ShardId shard = 0; shard < kShards; ++shard) {
-    batch.push_back(
-        MakeFlush(1, shard, 0, rows_per_shard, lsn, absl::StrCat(lsn)));
+    batch.push_back(WithColdUse(
+        MakeFlush(1, shard, 0, rows_per_shard, lsn, absl::StrCat(lsn)),
+        rows_per_shard));
   }
   return batch;
 }
@@ -85,8 +87,13 @@ TEST(RowStoreAtomic, Rule4_2_DiskFullAtAnyPageStoresAllOrNothing) {
 constexpr char kChildDirectory[] = "PARAMO_TEST_STORE_CHILD";
 constexpr size_t kKillRows = 500;
 
+// Merges commit and delete files beside the ingests.
 [[noreturn]] void IngestUntilKilled(const std::string& dir) {
   auto store = MustOpen(dir);
+  std::thread([&store] {
+    while (store->MergeSome({}).ok()) std::this_thread::yield();
+    _exit(1);
+  }).detach();
   for (Lsn lsn = StoredLsn(*store, kKillRows) + 1;; ++lsn) {
     if (!store->Ingest(MakeBatch(lsn, kKillRows)).ok()) _exit(1);
     std::printf("%d\n", static_cast<int>(lsn));
@@ -117,9 +124,11 @@ struct Child {
     reports = fdopen(ends[0], "r");
   }
   ~Child() {
-    std::fclose(reports);
     kill(pid, SIGKILL);
-    waitpid(pid, nullptr, 0);
+    int status = 0;
+    waitpid(pid, &status, 0);
+    EXPECT_TRUE(WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL) << status;
+    std::fclose(reports);
   }
   // The next lsn that the child reports as stored; 0 at its end.
   Lsn NextReport() {
@@ -137,13 +146,13 @@ TEST(RowStoreAtomic, Rule4_2_KilledIngestIsStoredWholeOrNot) {
   const uint64_t seed = MakeRandomId();
   SCOPED_TRACE(absl::StrCat("seed ", seed));
   BitGen random(seed);
-  for (int round = 0; round < 6; ++round) {
+  for (int round = 0; round < 8; ++round) {
     Lsn reported = 0;
     {
       Child child(dir.path());
       reported = child.NextReport();
       ASSERT_GT(reported, 0u) << "the child could not ingest";
-      // Anywhere within the following ingest, each of which takes some 20 ms.
+      // Anywhere within the following ingests and merges.
       absl::SleepFor(absl::Microseconds(random.Below(40'000)));
     }
     auto store = MustOpen(dir.path());

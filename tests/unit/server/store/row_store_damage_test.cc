@@ -1,14 +1,15 @@
 // What the disk can do to a row store, and that it is noticed.
+#include <functional>
 #include <optional>
 #include <vector>
 
 #include <gmock/gmock.h>
+#include <rocksdb/convenience.h>
 #include <rocksdb/db.h>
-#include <rocksdb/sst_file_writer.h>
 
 #include "server/store/row_fetch.h"
 #include "server/store/row_store.h"
-#include "tests/unit/server/store/store_test_util.h"
+#include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
 namespace {
@@ -44,6 +45,31 @@ class RowStoreDamage : public ::testing::Test {
     }
     return largest;
   }
+  void FlipABitInTheRows() const {
+    std::string bytes = ReadWholeFile(RowsFile());
+    bytes[bytes.size() / 2] ^= 1;
+    // In place, because an open store keeps the file open.
+    std::fstream(RowsFile(), std::ios::binary | std::ios::in | std::ios::out)
+        << bytes;
+  }
+  // Changes the closed database through RocksDB, so all checksums are right.
+  void Forge(const std::function<rocksdb::Status(
+                 rocksdb::DB&, rocksdb::ColumnFamilyHandle* pages,
+                 rocksdb::ColumnFamilyHandle* entries)>& change) const {
+    rocksdb::ColumnFamilyOptions pages;
+    pages.num_levels = 2;
+    pages.disable_auto_compactions = true;
+    rocksdb::DB* db = nullptr;
+    std::vector<rocksdb::ColumnFamilyHandle*> handles;
+    ASSERT_TRUE(
+        rocksdb::DB::Open(rocksdb::DBOptions(), rows_dir(),
+                          {{"default", {}}, {"pages", pages}, {"state", {}}},
+                          &handles, &db)
+            .ok());
+    EXPECT_TRUE(change(*db, handles[1], handles[2]).ok());
+    for (auto* handle : handles) db->DestroyColumnFamilyHandle(handle);
+    delete db;
+  }
   absl::Status OpenStatus() const {
     return RowStore::Open(dir_.path(), RowStoreOptions()).status();
   }
@@ -52,39 +78,105 @@ class RowStoreDamage : public ::testing::Test {
 };
 
 TEST_F(RowStoreDamage, FlippedBitInARowIsDataLossForItsReaders) {
-  std::string bytes = ReadWholeFile(RowsFile());
-  bytes[bytes.size() / 2] ^= 1;
-  WriteWholeFile(RowsFile(), bytes);
+  FlipABitInTheRows();
   auto store = MustOpen(dir_.path());
-  auto status = store->ScanShard(
-      1, 0, [](absl::string_view) { return absl::OkStatus(); });
-  EXPECT_EQ(status.code(), absl::StatusCode::kDataLoss);
-  EXPECT_THAT(std::string(status.message()), HasSubstr("table 1 shard 0"));
+  EXPECT_TRUE(absl::IsDataLoss(store->ScanShard(1, 0, IgnoreRecord)));
+  EXPECT_TRUE(absl::IsDataLoss(store->LoadTable(1, 0, IgnoreRecord)));
 }
 
-// Of rows that a shard wants back: all but those in the bad block, and those
-// that are not there by name.
-TEST_F(RowStoreDamage, AFlippedBitCostsAFetchTheRowsOfItsBlock) {
-  std::string bytes = ReadWholeFile(RowsFile());
-  bytes[bytes.size() / 2] ^= 1;
-  WriteWholeFile(RowsFile(), bytes);
+TEST_F(RowStoreDamage, AFlippedBitCostsAFetchTheRowsOfItsPage) {
   auto store = MustOpen(dir_.path());
-  RowsAsked asked;
-  for (Key key = 0; key < 2001; ++key) {
-    asked.tables[1].places.try_emplace(key);
-  }
-  const FetchedRows fetched = FetchRows(*store, /*spill=*/nullptr, {asked})[0];
-  EXPECT_EQ(fetched.rows.rows.size() + fetched.failed.size(), 2001u);
-  EXPECT_GT(fetched.failed.size(), 1u);
-  EXPECT_LT(fetched.failed.size(), 35u);  // of 272 bytes, in 8 KiB
+  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+  FlipABitInTheRows();
+  ColdTables asked;
+  for (Key key = 0; key < 2000; ++key) asked[1].push_back(key);
+  const FetchedRows fetched = FetchRows(*store, 0, asked);
+  EXPECT_EQ(fetched.failed.size(), 14u);  // of 272 bytes, in 4 KiB
+  EXPECT_EQ(fetched.rows.rows.size(), 2000u - 14);
   for (const auto& [key, status] : fetched.failed) {
     EXPECT_EQ(status.code(), absl::StatusCode::kDataLoss);
+    EXPECT_THAT(std::string(status.message()),
+                HasSubstr("of table 1, shard 0"));
   }
-  EXPECT_THAT(std::string(fetched.failed.at({1, 2000}).message()),
-              HasSubstr("row 2000 of table 1, shard 0 was evicted"));
   for (const RowRecord& row : fetched.rows.rows) {
     EXPECT_EQ(fetched.rows.Record(row), MakeRecord(row.key, 1));
   }
+}
+
+TEST_F(RowStoreDamage, MissingPagesAreDataLossAndNotAbsentRows) {
+  auto store = MustOpen(dir_.path());
+  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+  // A copy of the run list that does not keep the file alive.
+  auto set = std::make_shared<RunSet>(*store->Runs(1, 0));
+  set->runs[0].file = nullptr;
+  ASSERT_TRUE(store->Ingest({MakeFlush(2, 0, 0, 2000, 2)}).ok());
+  ASSERT_TRUE(store->DropTable(1).ok());
+  EXPECT_TRUE(
+      absl::IsDataLoss(RunLookup(store->pages(), set).Find(7).status()));
+  for (const Key from : {0, 1000}) {
+    EXPECT_TRUE(absl::IsDataLoss(
+        RunCursor(store->pages(), set->runs, from).Next().status()));
+  }
+}
+
+TEST_F(RowStoreDamage, ANewFileDoesNotTakeThePlaceOfALostOne) {
+  Forge([](rocksdb::DB& db, auto* pages, auto*) {
+    return rocksdb::DeleteFilesInRange(&db, pages, nullptr, nullptr);
+  });
+  auto store = MustOpen(dir_.path());
+  ASSERT_TRUE(store->Ingest({MakeFlush(2, 0, 0, 2000, 2)}).ok());
+  EXPECT_TRUE(absl::IsDataLoss(store->ScanShard(1, 0, IgnoreRecord)));
+  EXPECT_EQ(ReadShard(*store, 2, 0).size(), 2000u);
+}
+
+TEST_F(RowStoreDamage, AMalformedRunListCostsOnlyItsTableShard) {
+  Forge([](rocksdb::DB& db, auto*, auto* entries) {
+    return db.Put({}, entries, RunsEntryKey({0, 0}), "garbage");
+  });
+  // The first store must not delete the files of the lists it did not read.
+  for (int opens = 0; opens < 2; ++opens) {
+    auto store = MustOpen(dir_.path());
+    EXPECT_TRUE(absl::IsDataLoss(store->damage()));
+    EXPECT_TRUE(absl::IsDataLoss(store->ScanShard(0, 0, IgnoreRecord)));
+    EXPECT_TRUE(absl::IsDataLoss(store->Ingest({MakeFlush(2, 0, 0, 1, 2)})));
+    EXPECT_TRUE(absl::IsDataLoss(store->DropTable(2)));
+    EXPECT_TRUE(absl::IsDataLoss(store->MergeSome({}).status()));
+    EXPECT_EQ(ReadShard(*store, 1, 0).size(), 2000u);
+  }
+}
+
+TEST_F(RowStoreDamage, MergesLeaveOutADamagedRunAndContinueWithNewerOnes) {
+  auto store = MustOpen(dir_.path());
+  FlipABitInTheRows();
+  Lsn lsn = 1;
+  const auto add_runs = [&](ShardId shard) {
+    for (int i = 0; i < 12; ++i) {
+      const ShardFlush flush = MakeFlush(1, shard, 0, 100, ++lsn);
+      ASSERT_TRUE(store->Ingest({WithColdUse(flush, 100)}).ok());
+    }
+  };
+  add_runs(0);
+  add_runs(1);
+  const absl::Status status = MergeUntilDone(*store);
+  EXPECT_TRUE(absl::IsDataLoss(status));
+  EXPECT_THAT(std::string(status.message()), HasSubstr("table 1 of shard 0"));
+  EXPECT_EQ(MergeUntilDone(*store), absl::OkStatus());
+  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 13u);
+  EXPECT_EQ(store->Runs(1, 1)->runs.size(), 1u);
+  EXPECT_EQ(store->merge_debt(), 0);
+
+  add_runs(0);
+  EXPECT_EQ(MergeUntilDone(*store), absl::OkStatus());
+  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 14u);
+
+  // A copy of the shard repairs it, even if that has more runs.
+  RowStore::Staged staged;
+  for (int i = 0; i < 15; ++i) {
+    ASSERT_TRUE(store->Stage(MakeFlush(1, 0, 0, 100, ++lsn), staged).ok());
+  }
+  ASSERT_TRUE(store->ReplaceShard(0, staged, "state").ok());
+  EXPECT_EQ(MergeUntilDone(*store), absl::OkStatus());
+  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 1u);
 }
 
 TEST_F(RowStoreDamage, TruncatedFileIsRefusedAtOpen) {
@@ -130,36 +222,16 @@ TEST_F(RowStoreDamage, AnotherProgramsDatabaseIsRefusedAtOpen) {
   }
 }
 
-// Invariant 3: checksums are right, yet the record is not the row it is filed
-// under (a bug in any layer below would look like this).
-TEST_F(RowStoreDamage, RecordUnderAnotherKeyIsDataLoss) {
-  const std::string sst = dir_.path() + "/forged.sst";
-  const rocksdb::Options options;
-  rocksdb::SstFileWriter writer(rocksdb::EnvOptions(), options);
-  ASSERT_TRUE(writer.Open(sst).ok());
-  // table 4, shard 0, key 1 holds the record of key 2.
-  const std::string key("\0\0\0\4\0\0\0\0\0\0\0\0\0\0\0\1", 16);
-  ASSERT_TRUE(writer.Put(key, MakeRecord(2, 1)).ok());
-  ASSERT_TRUE(writer.Finish().ok());
-  rocksdb::DB* db = nullptr;
-  std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  ASSERT_TRUE(rocksdb::DB::Open(rocksdb::DBOptions(), rows_dir(),
-                                {{"default", {}}, {"rows", {}}, {"state", {}}},
-                                &handles, &db)
-                  .ok());
-  ASSERT_TRUE(db->IngestExternalFile(handles[1], {sst}, {}).ok());
-  for (auto* handle : handles) db->DestroyColumnFamilyHandle(handle);
-  delete db;
-
+// Invariant 3: the checksums are right, but the page is not the expected one.
+TEST_F(RowStoreDamage, APageOfAnotherRunIsDataLoss) {
   auto store = MustOpen(dir_.path());
-  auto status = store->ScanShard(
-      4, 0, [](absl::string_view) { return absl::OkStatus(); });
-  EXPECT_EQ(status.code(), absl::StatusCode::kDataLoss);
-  RowsAsked asked;
-  asked.tables[4].places.try_emplace(1);
-  const FetchedRows fetched = FetchRows(*store, /*spill=*/nullptr, {asked})[0];
-  ASSERT_EQ(fetched.failed.size(), 1u);
-  EXPECT_EQ(fetched.failed.begin()->second.code(), absl::StatusCode::kDataLoss);
+  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+  auto shifted = std::make_shared<RunSet>(*store->Runs(1, 0));
+  ++shifted->runs[0].extent.first_page;
+  --shifted->runs[0].extent.pages;
+  EXPECT_TRUE(
+      absl::IsDataLoss(RunLookup(store->pages(), shifted).Find(7).status()));
+  EXPECT_TRUE(absl::IsDataLoss(store->ScanRuns(*shifted, IgnoreRecord)));
 }
 
 TEST_F(RowStoreDamage, SecondOpenOfTheSameStoreIsRefused) {

@@ -1,17 +1,13 @@
 #include "server/store/row_store.h"
 
-#include <algorithm>
 #include <optional>
 #include <vector>
 
-#include <gmock/gmock.h>
-
-#include "tests/unit/server/store/store_test_util.h"
+#include "server/store/row_fetch.h"
+#include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
 namespace {
-
-using ::testing::HasSubstr;
 
 TEST(RowStore, ReopensWithIdenticalRowsAndStates) {
   TempDir dir;
@@ -37,7 +33,7 @@ TEST(RowStore, ReopensWithIdenticalRowsAndStates) {
   EXPECT_EQ(*store->LoadState(1), std::nullopt);
 }
 
-TEST(RowStore, ALargeBatchOfAnIdleServerIsTwoFilesAndAllOfItsRows) {
+TEST(RowStore, StoresAllRowsOfALargeHurriedBatch) {
   constexpr size_t kRows = 130'001;  // 35 MB
   TempDir dir;
   auto store = MustOpen(dir.path());
@@ -45,9 +41,9 @@ TEST(RowStore, ALargeBatchOfAnIdleServerIsTwoFilesAndAllOfItsRows) {
   ASSERT_TRUE(store
                   ->Ingest({MakeFlush(1, 0, 0, kRows, 7),
                             MakeFlush(1, 0, 64'000, 2000, 8, "state")},
-                           RowStore::Pace::kAlone)
+                           RowStore::Pace::kHurried)
                   .ok());
-  EXPECT_EQ(store->Stats().l0_files, 2u);
+  EXPECT_EQ(store->Stats().rows_ingested, kRows);
   const auto rows = ReadShard(*store, 1, 0);
   ASSERT_EQ(rows.size(), kRows);
   for (const auto& [key, record] : rows) {
@@ -108,26 +104,18 @@ TEST(RowStore, AcceptsRowsOfDifferentSizesAndAnEmptyBatch) {
   EXPECT_EQ(ReadShard(*store, 1, 0)[2], MakeRecord(2, 1, 300 << 10));
 }
 
-TEST(RowStore, MultiGetFindsStoredKeysInAnyOrder) {
+TEST(RowStore, FetchReturnsTheStoredKeysOfOneShard) {
   TempDir dir;
   auto store = MustOpen(dir.path());
   ASSERT_TRUE(store->Ingest({MakeFlush(1, 2, 0, 1000, 5)}).ok());
-  ASSERT_TRUE(store->Ingest({MakeFlush(1, 3, 5000, 10, 5)}).ok());
-  std::vector<RowId> rows;
-  for (Key key = 0; key < 2000; key += 3) rows.push_back({1, 2, key});
-  for (bool sorted : {true, false}) {
-    if (!sorted) std::reverse(rows.begin(), rows.end());
-    size_t found = 0, asked = 0;
-    store->MultiGet(rows, [&](size_t i, const auto& record) {
-      ++asked;
-      EXPECT_EQ(record.ok(), rows[i].key < 1000) << record.status();
-      EXPECT_TRUE(record.ok() || absl::IsNotFound(record.status()));
-      if (!record.ok()) return;
-      ++found;
-      EXPECT_EQ(*record, MakeRecord(rows[i].key, 5));
-    });
-    EXPECT_EQ(asked, rows.size());
-    EXPECT_EQ(found, 334u);  // multiples of 3 below 1000
+  ASSERT_TRUE(store->Ingest({MakeFlush(1, 3, 1000, 10, 5)}).ok());
+  ColdTables asked = {{9, {1}}};
+  for (Key key = 0; key < 2000; key += 3) asked[1].push_back(key);
+  const FetchedRows fetched = FetchRows(*store, 2, asked);
+  EXPECT_TRUE(fetched.failed.empty());
+  ASSERT_EQ(fetched.rows.rows.size(), 334u);  // multiples of 3 below 1000
+  for (size_t i = 0; i < 334; ++i) {
+    EXPECT_EQ(fetched.rows.Record(fetched.rows.rows[i]), MakeRecord(3 * i, 5));
   }
 }
 
@@ -182,9 +170,8 @@ TEST(RowStore, DropShardDeletesItsRowsAndStateAndNoOthers) {
                                 MakeFlush(2, 6, 0, 50, lsn, "other")})
                       .ok());
     }
-    const TableId tables[] = {1, 2, 3};
-    ASSERT_TRUE(store->DropShard(5, tables).ok());
-    ASSERT_TRUE(store->DropShard(5, tables).ok());  // may be repeated
+    ASSERT_TRUE(store->DropShard(5).ok());
+    ASSERT_TRUE(store->DropShard(5).ok());  // may be repeated
   }
   auto store = MustOpen(dir.path());
   EXPECT_EQ(ReadShard(*store, 1, 4).size(), 50u);
@@ -196,40 +183,6 @@ TEST(RowStore, DropShardDeletesItsRowsAndStateAndNoOthers) {
   ASSERT_TRUE(store->Ingest({MakeFlush(2, 5, 7, 1, 9, "next")}).ok());
   EXPECT_EQ(ReadShard(*store, 2, 5).size(), 1u);
   EXPECT_EQ(*store->LoadState(5), std::optional<std::string>("next"));
-}
-
-TEST(RowStore, IngestWaitsForCompactionWhenLevel0IsFull) {
-  TempDir dir;
-  RowStoreOptions options;
-  options.l0_files_max = 4;
-  options.compaction_files = 2;
-  auto store = MustOpen(dir.path(), options);
-  for (Lsn lsn = 1; lsn <= 30; ++lsn) {
-    ASSERT_TRUE(store->Ingest({MakeFlush(1, 0, 0, 20000, lsn)}).ok());
-    EXPECT_LE(store->Stats().l0_files, 4u);
-  }
-  EXPECT_EQ(store->Stats().ingests, 30u);
-  EXPECT_EQ(ReadShard(*store, 1, 0)[0], MakeRecord(0, 30));
-}
-
-TEST(RowStore, IngestGivesUpWhenCompactionMakesNoRoom) {
-  TempDir dir;
-  RowStoreOptions options;
-  options.l0_files_max = 3;
-  options.compaction_files = 1000;  // never
-  options.l0_wait_max = absl::Milliseconds(20);
-  auto store = MustOpen(dir.path(), options);
-  absl::Status status;
-  int ingests = 0;
-  while (status.ok() && ingests < 20) {
-    status = store->Ingest({MakeFlush(1, 0, 0, 10, ++ingests, "s")});
-  }
-  EXPECT_EQ(status.code(), absl::StatusCode::kUnavailable);
-  EXPECT_THAT(std::string(status.message()), HasSubstr("level-0 files"));
-  EXPECT_EQ(store->Stats().l0_files, 3u);
-  EXPECT_EQ(store->Stats().l0_waits, 1u);
-  // Nothing of the refused batch is there.
-  EXPECT_EQ(ReadShard(*store, 1, 0)[0], MakeRecord(0, ingests - 1));
 }
 
 TEST(RowStore, LeavesNoFilesOfInterruptedIngests) {

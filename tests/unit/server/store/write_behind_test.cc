@@ -308,20 +308,77 @@ TEST_F(WriteBehindTest, RowsThatAreToLeaveDoNotWaitForTheEndOfAPass) {
   EXPECT_EQ(dirty, (std::vector<size_t>{5, 5, 4}));
 }
 
-TEST_F(WriteBehindTest, HurriesWhenTheServerIsIdle) {
+TEST_F(WriteBehindTest, SetLogBytesMovesBothTriggers) {
   MakeShards(1);
   auto store = MustOpen(dir_.path());
-  for (const uint64_t requests : {0, 1}) {  // between any two looks
-    WriteBehindOptions options;
-    options.activity = [requests, sum = uint64_t{0}]() mutable {
-      return sum += requests;
-    };
-    shards_[0]->Write(0, requests + 1);
-    auto behind = Start(*store, clock_, options);
-    clock_.Advance(options.interval);
-    ASSERT_TRUE(WaitUntil([&] { return behind->Stats().rounds == 1; }));
-    EXPECT_EQ(behind->Stats().hurried, 1 - requests);
-  }
+  auto behind = Start(*store, clock_);  // its clock stands still
+  shards_[0]->Write(0, 1);
+  behind->SetLogBytes(MemoryShard::kLogBytes, 2 * MemoryShard::kLogBytes);
+  ASSERT_TRUE(WaitUntil([&] { return behind->Stats().rounds == 1; }));
+  EXPECT_EQ(behind->Stats().hurried, 0u);
+  behind->SetLogBytes(MemoryShard::kLogBytes, MemoryShard::kLogBytes);
+  shards_[0]->Write(0, 2);
+  ASSERT_TRUE(WaitUntil([&] { return behind->Stats().rounds == 2; }));
+  EXPECT_EQ(behind->Stats().hurried, 1u);
+}
+
+TEST_F(WriteBehindTest, IntervalStretchesToFourTimesTheLastPass) {
+  MakeShards(1);
+  auto store = MustOpen(dir_.path());
+  std::atomic<bool> stretches{true};
+  std::atomic<int> looks{0};
+  WriteBehindOptions options;
+  options.interval = absl::Seconds(1);
+  options.may_stretch_interval = [&] { return stretches.load(); };
+  options.between_rounds = [&] { ++looks; };
+  Lsn lsn = 1;
+  options.before_ingest = [&] {  // takes 5 s and leaves the shard dirty
+    clock_.Advance(absl::Seconds(5));
+    shards_[0]->Write(0, ++lsn);
+    if (lsn == 4) stretches = true;
+    return absl::OkStatus();
+  };
+  shards_[0]->Write(0, 1);
+  auto behind = Start(*store, clock_, options);
+  const auto rounds_after = [&](absl::Duration time) {
+    clock_.Advance(time);
+    const int seen = looks;
+    EXPECT_TRUE(WaitUntil([&] { return looks >= seen + 2; }));
+    return behind->Stats().rounds;
+  };
+  ASSERT_TRUE(WaitUntil([&] { return looks > 0; }));
+  // The first pass lasts from 1 s to 6 s, so the next one is due at 21 s.
+  EXPECT_EQ(rounds_after(absl::Seconds(1)), 1u);
+  EXPECT_EQ(rounds_after(absl::Seconds(14)), 1u);
+  EXPECT_EQ(rounds_after(absl::Seconds(1)), 2u);
+  stretches = false;
+  EXPECT_EQ(rounds_after(absl::ZeroDuration()), 3u);
+}
+
+TEST_F(WriteBehindTest, BatchesShrinkToTheRoomOnTheDisk) {
+  MakeShards(1);
+  for (Key key = 0; key < 2000; ++key) shards_[0]->Write(key, 1);
+  auto store = MustOpen(dir_.path());
+  std::atomic<uint64_t> room{1000};
+  std::atomic<int> reported{0};
+  WriteBehindOptions options;
+  options.rows_per_collect = 10;
+  options.may_write = [&](uint64_t bytes) { return bytes <= room; };
+  options.on_failure = [&](const absl::Status& status) {
+    EXPECT_TRUE(absl::IsResourceExhausted(status));
+    ++reported;
+  };
+  auto behind = Start(*store, clock_, options);
+  clock_.Advance(options.interval);
+  ASSERT_TRUE(WaitUntil([&] { return behind->Stats().failures == 1; }));
+  EXPECT_EQ(reported, 1);
+  EXPECT_EQ(shards_[0]->collects(), 0);
+
+  room = 200'000;
+  clock_.Advance(options.backoff_min);
+  ASSERT_TRUE(behind->FlushAll(kPatience).ok());
+  EXPECT_EQ(store->Stats().ingests, 5u);  // 544,000 bytes, 128 KiB at a time
+  ExpectStored(*store);
 }
 
 TEST_F(WriteBehindTest, Rule4_2_RowsChangedMeanwhileStayDirtyUntilStored) {
@@ -401,14 +458,12 @@ TEST_F(WriteBehindTest, RemovedSourceIsNotAskedAgain) {
 }
 
 TEST_F(WriteBehindTest, FailedIngestIsTriedAgainAndLosesNothing) {
-  RowStoreOptions store_options;
-  store_options.l0_files_max = 0;  // refuses every ingest
-  store_options.l0_wait_max = absl::ZeroDuration();
   MakeShards(3);
   for (auto& shard : shards_) shard->Write(1, 1);
   {
-    auto store = MustOpen(dir_.path(), store_options);
+    auto store = MustOpen(dir_.path());
     WriteBehindOptions options;
+    options.before_ingest = [] { return absl::UnavailableError("no sync"); };
     options.backoff_min = absl::Milliseconds(1);
     options.backoff_max = absl::Milliseconds(4);
     const SteadyClock clock;
@@ -424,7 +479,7 @@ TEST_F(WriteBehindTest, FailedIngestIsTriedAgainAndLosesNothing) {
     const absl::Status status = behind->FlushAll(absl::ZeroDuration());
     EXPECT_THAT(std::string(status.message()),
                 HasSubstr("3 rows are still not in the store"));
-    EXPECT_THAT(std::string(status.message()), HasSubstr("level-0"));
+    EXPECT_THAT(std::string(status.message()), HasSubstr("no sync"));
     behind->Stop();
     EXPECT_GE(shards_[0]->failures(), 5);
     EXPECT_EQ(shards_[0]->unsettled(), 0);
