@@ -2,7 +2,8 @@
 add_library(paramo_tests_chaos STATIC
   client_load.cc clients.cc cluster.cc cluster_shape.cc faults.cc inspect.cc
   isolation.cc judge.cc ledger.cc oracle.cc proxy.cc proxy_link.cc replay.cc
-  report.cc run.cc scalar_rule.cc shard_logs.cc socket_owner.cc)
+  report.cc run.cc scalar_rule.cc shard_logs.cc socket_owner.cc
+  storage_watch.cc)
 target_include_directories(paramo_tests_chaos PUBLIC ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_tests_chaos
   PUBLIC paramo::client_cli paramo::client_core paramo::client_include
@@ -32,6 +33,9 @@ add_test(NAME chaos.Etcd
 add_test(NAME chaos.Replay
   COMMAND paramo-chaos --rule adam --replicas 2 --faults 12 --seed 1
     --kinds kill9,stop,worker_kill)
+add_test(NAME chaos.Evicting
+  COMMAND paramo-chaos --evict --replicas 2 --faults 12 --seed 1
+    --kinds kill9,stop,partition,disk_full)
 # Their clients push without a pause, so each takes two of CTest's slots.
-set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Replay
+set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
   PROPERTIES LABELS chaos TIMEOUT 600 PROCESSORS 2 COST 100)

@@ -58,6 +58,9 @@ void DeclareRun(Config& config, Options& options) {
   config.Choice("store", run.store, {"embedded", "etcd"},
                 "of the coordinator; etcd: three members of it are started, "
                 "and two coordinators");
+  config.Switch("evict", run.evict,
+                "give the tables a tiny memory budget; fail unless rows were "
+                "flushed, evicted, fetched and merged");
   config.Text("json", options.json, "JSON Lines go here; - = stdout")
       .Unit("FILE");
   config.Example("paramo-chaos --faults 20 --kinds kill9,stop --seed 7");
@@ -86,6 +89,12 @@ void Explain(const Summary& summary, Report& report) {
       "divergent replicas %d",
       v.attempted, v.acked, v.failed, v.unknown, v.found, v.lost, v.duplicated,
       v.recovered, v.unexpected, summary.divergent_replicas));
+  const StorageWork& s = summary.storage;
+  report.Text(
+      absl::StrFormat("rows flushed %d, evicted %d, fetched %d; merged bytes "
+                      "%d; checkpoints %d",
+                      s.rows_flushed, s.rows_evicted, s.rows_fetched,
+                      s.merged_bytes, s.checkpoints));
   if (!summary.error.empty()) report.Text("error: " + summary.error);
   report.Text(absl::StrFormat("%s: seed %d, %.1f s",
                               summary.pass() ? "PASS" : "FAIL", summary.seed,

@@ -86,6 +86,10 @@ std::string ChaosCluster::data_dir(int node) const {
   return absl::StrCat(workplace_.directory(), "/", At(node).name);
 }
 
+std::string ChaosCluster::metrics_address(int server) const {
+  return cli::ReadReadyFile(At(server).ready_file)["metrics"];
+}
+
 std::vector<std::string> ChaosCluster::log_dirs() const {
   std::vector<std::string> dirs;
   for (int i = 0; i < servers(); ++i) dirs.push_back(data_dir(i) + "/log");
@@ -171,8 +175,9 @@ absl::Status ChaosCluster::PrepareServer(int server, Isolation& isolation) {
                "--data-dir", data_dir(server),
                // Often, so that faults meet what is written to the store, and
                // segments that are written over old ones.
-               "--flush-interval", "2s", "--flush-log-bytes", "8MiB",
-               "--log-segment-bytes", "2MiB"};
+               "--flush-interval", options_.short_log ? "100ms" : "2s",
+               "--flush-log-bytes", "8MiB", "--log-segment-bytes",
+               options_.short_log ? "128KiB" : "2MiB"};
   if (options_.keep_log) made.args.push_back("--keep-log");
   if (options_.disk_bytes == 0) return absl::OkStatus();
   std::filesystem::create_directories(data_dir(server));

@@ -49,6 +49,8 @@ struct ClusterOptions {
   // Two coordinators over three members of etcd; else one over its own store.
   bool etcd = false;
   bool keep_log = false;  // servers cut nothing of theirs
+  // The log is cut within a short fault, so that learners need checkpoints.
+  bool short_log = false;
 };
 
 // What the cluster says about itself.
@@ -96,6 +98,7 @@ class ChaosCluster {
   std::vector<std::string> AllIps(int server) const;
   std::vector<std::string> DataIps(int server) const;
   std::string data_dir(int node) const;
+  std::string metrics_address(int server) const;
 
   // In order; the logs of all, as a start would find them, lie in log_dirs.
   void StopServers() { StopAll(servers_); }
@@ -109,7 +112,11 @@ class ChaosCluster {
   // Replicas that found themselves different from their primary: each compares
   // its checksum once a second and stops when they differ, and its server's log
   // says so. What differs in a run's last second may go unseen.
-  uint64_t CountDivergent();
+  uint64_t CountDivergent() {
+    return CountLogLines("differs from its primary");
+  }
+  // The lines with `text` in the logs of all servers.
+  uint64_t CountLogLines(const char* text);
 
  private:
   struct Node {

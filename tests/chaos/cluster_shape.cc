@@ -115,15 +115,15 @@ absl::Status ChaosCluster::CheckAlive() {
   return absl::OkStatus();
 }
 
-uint64_t ChaosCluster::CountDivergent() {
-  uint64_t divergent = 0;
+uint64_t ChaosCluster::CountLogLines(const char* text) {
+  uint64_t count = 0;
   for (const Node& node : servers_) {
     std::ifstream log(node.process->log_file());
     for (std::string line; std::getline(log, line);) {
-      divergent += absl::StrContains(line, "differs from its primary") ? 1 : 0;
+      count += absl::StrContains(line, text) ? 1 : 0;
     }
   }
-  return divergent;
+  return count;
 }
 
 }  // namespace paramo::chaos

@@ -15,6 +15,8 @@ namespace paramo::chaos {
 namespace {
 
 constexpr absl::Duration kReadWithin = absl::Seconds(30);
+// A header, one value and up to two slots, rounded up to 16 bytes.
+constexpr uint64_t kRowBytes = 48;
 
 absl::StatusOr<absl::flat_hash_map<Key, float>> ReadRows(
     const std::string& addresses, const char* table) {
@@ -53,7 +55,7 @@ std::array<ShardId, 4> Layout::ShardsOfPush(uint32_t client,
 
 absl::StatusOr<Layout> MakeTables(const std::string& addresses,
                                   const std::string& durability,
-                                  const ScalarRule& rule) {
+                                  const ScalarRule& rule, bool evict) {
   ConnectOptions options;
   options.addresses = addresses;
   auto cluster = Cluster::Connect(options);
@@ -63,7 +65,9 @@ absl::StatusOr<Layout> MakeTables(const std::string& addresses,
   for (auto [name, id] : {std::pair(kOwnTable, &layout.own),
                           std::pair(kCounterTable, &layout.counter),
                           std::pair(kPairTable, &layout.pairs)}) {
-    auto table = (*cluster)->CreateTable(ChaosTable(name, durability, rule));
+    TableSpec spec = ChaosTable(name, durability, rule);
+    if (evict) spec.memory_budget = 2 * kRowBytes * layout.shards;
+    auto table = (*cluster)->CreateTable(spec);
     PARAMO_RETURN_IF_ERROR(cli::FromClient(table.status()));
     *id = table->info().id;
   }

@@ -26,10 +26,11 @@ struct Layout {
   std::array<ShardId, 4> ShardsOfPush(uint32_t client, uint64_t number) const;
 };
 
+// With `evict`, each shard keeps two rows of each table in memory.
 // Errors: UNAVAILABLE  and what else creating a table can say
 absl::StatusOr<Layout> MakeTables(const std::string& addresses,
                                   const std::string& durability,
-                                  const ScalarRule& rule);
+                                  const ScalarRule& rule, bool evict);
 
 // Every row there is.
 struct Contents {

@@ -101,6 +101,11 @@ std::string ToJson(const Summary& summary) {
   }
   AddCounts(summary.verdict, object);
   object["divergent_replicas"] = summary.divergent_replicas;
+  object["storage"] = {{"rows_flushed", summary.storage.rows_flushed},
+                       {"rows_evicted", summary.storage.rows_evicted},
+                       {"rows_fetched", summary.storage.rows_fetched},
+                       {"merged_bytes", summary.storage.merged_bytes},
+                       {"checkpoints", summary.storage.checkpoints}};
   object["outage_ms"] = Object::object();
   for (const auto& [kind, outages] : summary.outages) {
     Object& entry = object["outage_ms"][kind];

@@ -28,6 +28,15 @@ struct FaultRecord {
   std::string not_landed;  // why it does not count; empty: it landed
 };
 
+// Of all servers together.
+struct StorageWork {
+  uint64_t rows_flushed = 0;
+  uint64_t rows_evicted = 0;
+  uint64_t rows_fetched = 0;
+  uint64_t merged_bytes = 0;
+  uint64_t checkpoints = 0;  // installed by learners
+};
+
 // The last line.
 struct Summary {
   uint64_t seed = 0;
@@ -36,6 +45,7 @@ struct Summary {
   std::map<std::string, std::string> skipped;
   Verdict verdict;
   uint64_t divergent_replicas = 0;
+  StorageWork storage;
   std::map<std::string, std::vector<absl::Duration>> outages;
   absl::Duration duration;
   std::string error;  // why the run is no proof, whatever it counted

@@ -16,6 +16,7 @@
 #include "tests/chaos/inspect.h"
 #include "tests/chaos/judge.h"
 #include "tests/chaos/ledger.h"
+#include "tests/chaos/storage_watch.h"
 
 namespace paramo::chaos {
 namespace {
@@ -75,6 +76,7 @@ class Run {
   BitGen random_;
   std::vector<FaultKind> kinds_;
   Layout layout_;
+  StorageWatch storage_;
   std::vector<int> server_of_shard_;
   std::unique_ptr<ChaosCluster> cluster_;
   std::unique_ptr<Clients> clients_;  // stopped before the cluster
@@ -102,6 +104,7 @@ absl::Status Run::Start(Summary& summary) {
   cluster.shards = options_.shards;
   cluster.seed = random_.Next();
   cluster.keep_log = rule_.has_state();
+  cluster.short_log = options_.evict;
   cluster.etcd = options_.store == "etcd";
   cluster.disk_bytes =
       DiskBytesFor(kinds_, cluster.keep_log ? options_.faults : 0);
@@ -109,7 +112,8 @@ absl::Status Run::Start(Summary& summary) {
       cluster_,
       ChaosCluster::Start(cluster, workplace_, isolation_, interrupt_));
   PARAMO_ASSIGN_OR_RETURN(
-      layout_, MakeTables(cluster_->address(), options_.durability, rule_));
+      layout_, MakeTables(cluster_->address(), options_.durability, rule_,
+                          options_.evict));
   clients_ = std::make_unique<Clients>(workplace_, cluster_->address(),
                                        rule_.name(), random_.Next());
   for (int i = 0; i < options_.clients; ++i) {
@@ -168,6 +172,7 @@ Concerns Run::On(const Fault& fault) const {
 absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind) {
   const Concerns anybody = [](uint32_t, uint64_t) { return true; };
   PARAMO_RETURN_IF_ERROR(cluster_->WaitUntilWhole(kWholeWithin));
+  storage_.Read(*cluster_);
   const int64_t whole_ns = MonotonicNanos();
   PARAMO_RETURN_IF_ERROR(WaitForAnswers(whole_ns, anybody));
   PARAMO_RETURN_IF_ERROR(WaitFor(
@@ -268,13 +273,21 @@ absl::Status Run::Judge(Summary& summary) {
   absl::Status whole = cluster_->WaitUntilWhole(kWholeWithin);
   if (absl::IsCancelled(whole)) return whole;  // half of it would look lost
   if (status.ok()) status = whole;
+  // Reading the tables back would count as fetches.
+  storage_.Read(*cluster_);
+  summary.storage = storage_.Total(*cluster_);
   // What cannot be read is not there.
   auto evidence = Gather(*cluster_, layout_, rule_);
   if (status.ok()) status = evidence.status();
   summary.verdict = JudgeAll(evidence.ok() ? *evidence : Evidence(), layout_,
                              clients_->histories(), report_);
   summary.divergent_replicas = cluster_->CountDivergent();
-  return status;
+  if (!status.ok() || !options_.evict) return status;
+  // A killed server misses records, which its primary keeps only if the rule
+  // needs the whole log.
+  const bool copies = options_.replicas > 1 && !rule_.has_state() &&
+                      summary.faults_landed.contains(Name(FaultKind::kKill9));
+  return CheckExercised(summary.storage, copies);
 }
 
 }  // namespace

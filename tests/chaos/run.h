@@ -31,6 +31,7 @@ struct RunOptions {
   std::string durability = "logged";
   std::string store = "embedded";
   std::string rule = "sgd";
+  bool evict = false;  // tables do not fit into memory
 };
 
 // Blocks until the run is over; its findings are in the summary, and so is what
