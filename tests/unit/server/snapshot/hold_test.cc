@@ -91,11 +91,9 @@ class HoldTest : public testing::Test {
   ShardHarness h_{SyncKind::kBsp};
   TempDir dir_;
   FakeClock clock_;
-  std::unique_ptr<RowStore> store_ = MustOpen(dir_.path());
   SnapshotAgent agent_{
       {.data_dir = dir_.path(),
        .shards = [this] { return std::vector<Shard*>(3, &h_.shard()); },
-       .rows = store_.get(),
        .counters = &h_.counters(),
        .clock = &clock_}};
   v1::HoldRequest hold_;
