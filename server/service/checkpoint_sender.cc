@@ -154,7 +154,7 @@ void CheckpointSender::Stop() {
 }
 
 void CheckpointSender::Run(Shard& shard, const ReplicaId& learner) {
-  const CopyId id(shard.id(), learner);
+  const CopyId id(&shard, learner);
   {
     // A copy of an earlier term ends at its next step.
     MutexLock lock(mu_);

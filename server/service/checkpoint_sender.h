@@ -33,7 +33,7 @@ class CheckpointSender {
   void Stop();
 
  private:
-  using CopyId = std::pair<ShardId, ReplicaId>;
+  using CopyId = std::pair<const Shard*, ReplicaId>;
 
   void Run(Shard& shard, const ReplicaId& learner);
 

@@ -12,12 +12,21 @@
 #include "server/table/table_load.h"
 
 namespace paramo {
+namespace {
+
+// A sender may pause to list and sort the keys of a large table.
+constexpr int kIdleTicksMax = 60;
+
+}  // namespace
 
 // Shared between the map and a writer, which alone uses it while `writing`.
 struct CheckpointTaker::Incoming {
+  Shard* shard = nullptr;
   uint64_t id = 0;
   uint32_t next = 1;
   bool writing = false;
+  int idle_ticks = 0;         // since the last part or write
+  Lsn log_end = 0;            // of the replica when the checkpoint began
   size_t buffered_bytes = 0;  // of `rows`, as the taker's thread sees it
   v1::ShardState state;
   std::map<TableId, std::unique_ptr<TableShard>> tables;
@@ -49,6 +58,7 @@ void CheckpointTaker::Take(Shard& shard, const v1::CheckpointPart& part,
   }
   const std::shared_ptr<Incoming> incoming = found->second;
   ++incoming->next;
+  incoming->idle_ticks = 0;
   incoming->state.set_newest_deletion(part.newest_deletion());
   const absl::Status added = AddRows(*incoming, part);
   if (!added.ok()) return done(Abort(shard, added));
@@ -76,18 +86,40 @@ void CheckpointTaker::Take(Shard& shard, const v1::CheckpointPart& part,
 void CheckpointTaker::Forget(ShardId shard) { incoming_.erase(shard); }
 
 void CheckpointTaker::OnConfigured(Shard& shard) {
-  if (!incoming_.contains(shard.id())) return;
-  bool learns = false;
-  RunOn(shard, [&] {
-    learns = shard.replica().role() == Role::kLearner;
-    if (!learns) shard.AbortInstall();
-  });
-  if (!learns) Forget(shard.id());
+  const auto found = incoming_.find(shard.id());
+  if (found == incoming_.end()) return;
+  const HistoryId history = found->second->state.history();
+  const Epoch epoch = found->second->state.epoch();
+  bool wanted = false;
+  RunOn(shard, [&] { wanted = shard.TakesCheckpointOf(history, epoch); });
+  if (!wanted) Abandon(shard);
+}
+
+// A primary sends no records to a learner that it is copying to.
+void CheckpointTaker::Tick() {
+  std::vector<Shard*> given_up;
+  for (const auto& [id, incoming] : incoming_) {
+    if (incoming->writing || incoming->idle_ticks++ == 0) continue;
+    Shard* shard = incoming->shard;
+    Lsn log_end = 0;
+    RunOn(*shard, [&] { log_end = shard->replica().last(); });
+    if (log_end != incoming->log_end || incoming->idle_ticks > kIdleTicksMax) {
+      given_up.push_back(shard);
+    }
+  }
+  for (Shard* shard : given_up) {
+    LogInfo("the rest of the checkpoint of shard %d did not come", shard->id());
+    Abandon(*shard);
+  }
+}
+
+void CheckpointTaker::Abandon(Shard& shard) {
+  Forget(shard.id());
+  RunOn(shard, [&] { shard.AbortInstall(); });
 }
 
 absl::Status CheckpointTaker::Abort(Shard& shard, absl::Status why) {
-  Forget(shard.id());
-  RunOn(shard, [&] { shard.AbortInstall(); });
+  Abandon(shard);
   return why;
 }
 
@@ -95,11 +127,13 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
                                     const v1::CheckpointPart& part) {
   PARAMO_RETURN_IF_ERROR(options_.check_disk());
   auto incoming = std::make_shared<Incoming>();
+  incoming->shard = &shard;
   incoming->id = part.id();
   incoming->rows.shard = shard.id();
   if (!incoming->state.ParseFromString(part.state())) {
     return absl::InvalidArgumentError("the checkpoint's state cannot be read");
   }
+  PARAMO_RETURN_IF_ERROR(shard.CheckState(incoming->state));
   for (const v1::Table& table : incoming->state.tables()) {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(table));
     incoming->tables[table.id()] =
@@ -109,6 +143,7 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
   RunOn(shard, [&] {
     ready =
         shard.BeginInstall(incoming->state.history(), incoming->state.epoch());
+    incoming->log_end = shard.replica().last();
   });
   PARAMO_RETURN_IF_ERROR(ready);
   incoming_[shard.id()] = std::move(incoming);
@@ -181,7 +216,7 @@ absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {
   PARAMO_RETURN_IF_ERROR(options_.before_install());
   // Promises are saved on this thread, so the role cannot change from here on.
   absl::Status status;
-  RunOn(shard, [&] { status = shard.ConfirmInstall(incoming.state.lsn()); });
+  RunOn(shard, [&] { status = shard.ConfirmInstall(incoming.state); });
   PARAMO_RETURN_IF_ERROR(status);
   PARAMO_RETURN_IF_ERROR(options_.rows->ReplaceShard(
       shard.id(), incoming.staged, incoming.state.SerializeAsString()));

@@ -8,6 +8,7 @@
 #include <memory>
 
 #include "absl/status/status.h"
+#include "absl/time/time.h"
 #include "server/service/worker_pool.h"
 #include "server/store/row_store.h"
 
@@ -52,9 +53,15 @@ class CheckpointTaker {
   // Discards the shard's incoming checkpoint.
   void Forget(ShardId shard);
 
-  // The shard has another configuration. If it is no longer a learner, the rest
-  // of its checkpoint may never come.
+  // The shard has another configuration. Its checkpoint is abandoned if the
+  // term is over or the replica is no longer a learner.
   void OnConfigured(Shard& shard);
+
+  // Abandons the checkpoints whose senders have given up or died, so that their
+  // shards flush and apply again. Call it every kTickPeriod while busy().
+  static constexpr absl::Duration kTickPeriod = absl::Seconds(1);
+  void Tick();
+  bool busy() const { return !incoming_.empty(); }
 
   void Stop();
 
@@ -67,6 +74,7 @@ class CheckpointTaker {
   bool ShouldWrite(const Incoming& incoming) const;
   absl::Status Write(Shard& shard, Incoming& incoming, bool last);
   absl::Status Install(Shard& shard, Incoming& incoming);
+  void Abandon(Shard& shard);
   absl::Status Abort(Shard& shard, absl::Status why);
 
   const Options options_;

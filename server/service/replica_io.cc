@@ -244,13 +244,26 @@ void ReplicaIo::TakeCheckpoint(std::string bytes,
 
 void ReplicaIo::Run() {
   pthread_setname_np(pthread_self(), "replica-io");
+  const SteadyClock clock;
+  absl::Duration next_tick = clock.Now();
   for (;;) {
+    if (clock.Now() >= next_tick) {
+      taker_.Tick();
+      next_tick = clock.Now() + CheckpointTaker::kTickPeriod;
+    }
     std::map<ShardId, Promise> promises;
     std::function<void()> job;
     {
       MutexLock lock(mu_);
-      while (promises_.empty() && jobs_.empty() && !stopping_) wake_.Wait(mu_);
       if (stopping_) return;
+      if (promises_.empty() && jobs_.empty()) {
+        if (taker_.busy()) {
+          wake_.WaitFor(mu_, next_tick - clock.Now());
+        } else {
+          wake_.Wait(mu_);
+        }
+        continue;
+      }
       promises = std::exchange(promises_, {});
       if (promises.empty()) {
         job = std::move(jobs_.front());

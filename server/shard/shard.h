@@ -219,11 +219,16 @@ class Shard final : public ReplicaListener, public FlushSource {
   // over `log_bytes` of the server's log.
   bool CopyIsCheaper(const ReplicaId& peer, uint64_t log_bytes) const;
 
+  // Errors: DATA_LOSS  `state` is of another shard or format
+  absl::Status CheckState(const v1::ShardState& state) const;
+  // Whether this replica is a learner in the term of a checkpoint of `epoch`.
+  bool TakesCheckpointOf(HistoryId history, Epoch epoch) const;
+
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);
   // Precedes the store's last write, which replaces the replica's own rows and
-  // state. After it succeeds, Install does not refuse the checkpoint.
-  absl::Status ConfirmInstall(Lsn lsn);
+  // state. If Install then fails, the replica stops.
+  absl::Status ConfirmInstall(const v1::ShardState& state);
   void AbortInstall();
   absl::Status Install(const v1::ShardState& state,
                        std::vector<std::unique_ptr<TableShard>> tables);

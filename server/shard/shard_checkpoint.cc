@@ -38,10 +38,14 @@ Shard::Checkpoint Shard::BeginCheckpoint() {
   return checkpoint;
 }
 
+// The promise is ahead of the configuration while it is being saved.
+bool Shard::TakesCheckpointOf(HistoryId history, Epoch epoch) const {
+  return replica_->role() == Role::kLearner && history == config().history &&
+         epoch >= replica_->promise().term;
+}
+
 absl::Status Shard::BeginInstall(HistoryId history, Epoch epoch) {
-  // A primary of before will not send the rest of it.
-  if (replica_->role() != Role::kLearner || history != config().history ||
-      epoch < config().term) {
+  if (!TakesCheckpointOf(history, epoch)) {
     return absl::FailedPreconditionError("not a learner of this shard");
   }
   // A flush under way could put older rows, or an older state, over what comes
@@ -56,8 +60,10 @@ absl::Status Shard::BeginInstall(HistoryId history, Epoch epoch) {
   return absl::OkStatus();
 }
 
-absl::Status Shard::ConfirmInstall(Lsn lsn) {
-  if (bootstrap_.installing() && replica_->ExpectCheckpoint(lsn)) {
+absl::Status Shard::ConfirmInstall(const v1::ShardState& state) {
+  if (bootstrap_.installing() &&
+      TakesCheckpointOf(state.history(), state.epoch()) &&
+      replica_->ExpectCheckpoint(state.lsn())) {
     return absl::OkStatus();
   }
   return absl::FailedPreconditionError("the checkpoint is not needed");
@@ -72,11 +78,18 @@ void Shard::AbortInstall() {
 absl::Status Shard::Install(const v1::ShardState& state,
                             std::vector<std::unique_ptr<TableShard>> tables) {
   bootstrap_.AbortInstall();
-  if (bootstrap_.wiping() || replica_->role() != Role::kLearner ||
-      state.lsn() <= replica_->committed()) {
-    return absl::FailedPreconditionError("the checkpoint is not needed");
+  if (bootstrap_.wiping()) {
+    return absl::FailedPreconditionError("the replica is being deleted");
   }
-  PARAMO_RETURN_IF_ERROR(ReplaceState(&state, std::move(tables)));
+  const absl::Status replaced =
+      replica_->role() == Role::kLearner && state.lsn() > replica_->committed()
+          ? ReplaceState(&state, std::move(tables))
+          : absl::AbortedError("the replica changed during a checkpoint");
+  if (!replaced.ok()) {
+    // The stored rows no longer match the tables in memory.
+    replica_->Stop(absl::DataLossError(replaced.message()));
+    return replaced;
+  }
   bootstrap_.Complete();
   replica_->OnCheckpointInstalled(
       {applied_, applied_header_.crc32c, applied_header_.epoch},

@@ -22,26 +22,9 @@ void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
   // What is being deleted is nobody's base any more, not even if it is named.
   if (bootstrap_.wiping()) return;  // Wiped looks again
   const ShardConfig& next = view_->shards[options_.id].config;
-  if (bootstrap_.has_partial_copy() && next.base == options_.self &&
-      next.history != config().history) {
-    replica_->Stop(absl::FailedPreconditionError(
-        "it was to go on from here while a copy was coming in; start the "
-        "server again, then promote it once more"));
-  }
   // Promoted unsafely all the same, it begins empty.
-  if (bootstrap_.state() == Bootstrap::State::kRowsLost && applied_ == 0 &&
-      next.base == options_.self && next.history != replica_->history()) {
-    return OnVoid();
-  }
-  // Nobody will send the rest of a copy that is coming in, and the store has
-  // some of its rows already, newer than the log that the next primary goes on
-  // with. Nor will anybody where the copy was given up because this replica was
-  // dropped. What an operator may go on from stays.
-  const Role role = replica_->role();
-  const bool is_half = (role == Role::kLearner && bootstrap_.installing()) ||
-                       (role == Role::kNone && bootstrap_.has_partial_copy());
-  if (is_half && next.term != config().term &&
-      next.history == config().history) {
+  if (bootstrap_.rows_lost() && applied_ == 0 && next.base == options_.self &&
+      next.history != replica_->history()) {
     return OnVoid();
   }
   replica_->Configure(next, options_.clock->Now());

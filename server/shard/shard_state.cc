@@ -132,19 +132,23 @@ void Shard::FinishReplay(std::vector<Record> tail) {
   if (view_ != nullptr) ApplyView(std::shared_ptr(view_));
 }
 
+absl::Status Shard::CheckState(const v1::ShardState& state) const {
+  if (state.format() == kStateFormat && state.shard() == options_.id) {
+    return absl::OkStatus();
+  }
+  return absl::DataLossError(
+      absl::StrCat("state of shard ", options_.id, " has format ",
+                   state.format(), " (this build reads ", kStateFormat,
+                   ") and says it is of shard ", state.shard()));
+}
+
 // Replaces all replicated state. A null `saved` is the state of a new shard.
 absl::Status Shard::ReplaceState(
     const v1::ShardState* saved,
     std::vector<std::unique_ptr<TableShard>> tables) {
   const v1::ShardState& state =
       saved != nullptr ? *saved : v1::ShardState::default_instance();
-  if (saved != nullptr &&
-      (state.format() != kStateFormat || state.shard() != options_.id)) {
-    return absl::DataLossError(
-        absl::StrCat("state of shard ", options_.id, " has format ",
-                     state.format(), " (this build reads ", kStateFormat,
-                     ") and says it is of shard ", state.shard()));
-  }
+  if (saved != nullptr) PARAMO_RETURN_IF_ERROR(CheckState(state));
   cold_.Reset();
   expirer_.Reset();
   RefuseAll(

@@ -1,10 +1,6 @@
-// Learners under load, refused checkpoints, and backups at rest.
+// Learners under load, the log that is kept for them, and backups at rest.
 #include <gtest/gtest.h>
 
-#include <filesystem>
-
-#include "paramo/v1/shard_state.pb.h"
-#include "server/service/checkpoints.h"
 #include "tests/unit/server/replication/replication_testing.h"
 #include "tests/unit/server/shard/shard_harness.h"
 
@@ -114,8 +110,8 @@ TEST_F(CatchUpTest, TheTimeoutsApplyUnlessTheBackupHasShutDown) {
   EXPECT_GT(a_.Reports(ReplicaReport::Kind::kDrop), 0U);
 }
 
-TEST(StuckCopyTest, Rule3_12_TheLogIsReleasedWithoutAnotherSweep) {
-  ShardHarness harness;
+// The primary keeps more log for a copy than it would for any other peer.
+void KeepLogForACopy(ShardHarness& harness) {
   harness.Apply();
   harness.Restart();  // the first records are no longer in memory
   ShardConfig& config = harness.view().shards[2].config;
@@ -141,57 +137,29 @@ TEST(StuckCopyTest, Rule3_12_TheLogIsReleasedWithoutAnotherSweep) {
   for (int i = 0; i < 500; ++i) harness.Push(harness.Header(), keys, ones);
   harness.Flush();
   ASSERT_LT(harness.port().released(), shard.Report().lsn);
+}
 
+TEST(StuckCopyTest, NoLogIsKeptOnceTheServerIsShortOfIt) {
+  ShardHarness harness;
+  KeepLogForACopy(harness);
+  harness.port().SetShortOfLog(true);
+  harness.shard().WithReplica([](Replica&, absl::Duration) {});
+  EXPECT_EQ(harness.port().released(), harness.shard().Report().lsn);
+  harness.Push(harness.Header(), KeysOf(2, 1), {1, 1, 1});
+  harness.Flush();
+  EXPECT_EQ(harness.port().released(), harness.shard().Report().lsn);
+}
+
+TEST(StuckCopyTest, Rule3_12_TheLogIsReleasedWithoutAnotherSweep) {
+  ShardHarness harness;
+  KeepLogForACopy(harness);
+  Shard& shard = harness.shard();
   for (int ms = 0; ms < 11'000; ms += 10) {
     shard.WithReplica([ms](Replica& replica, absl::Duration now) {
       replica.Tick(now + absl::Milliseconds(ms));
     });
   }
   EXPECT_EQ(harness.port().released(), shard.Report().lsn);
-}
-
-// The replica goes on from its own state, and may have evicted the row.
-TEST(RefusedCheckpointTest, DeletesNoStoredRow) {
-  std::string dir = ::testing::TempDir() + "checkpoint-XXXXXX";
-  ASSERT_NE(mkdtemp(dir.data()), nullptr);
-  RowStoreOptions options;
-  options.create = true;
-  auto store = RowStore::Open(dir, options).value();
-  ShardHarness harness;
-  harness.Apply();
-  harness.Push(harness.Header(), KeysOf(2, 1), {1, 1, 1});
-  Shard& shard = harness.shard();
-  FlushBatch batch;
-  shard.Collect(100,
-                [&](ShardFlush flush) { batch.push_back(std::move(flush)); });
-  shard.Flushed(batch[0], absl::OkStatus());
-  ASSERT_TRUE(store->Ingest(batch).ok());
-  ShardConfig& config = harness.view().shards[2].config;
-  config.in_sync = {kB};
-  config.learners = {kSelf};
-  config.primary = kB.server;
-  harness.NextTerm();
-  harness.Apply();
-
-  // The primary deleted the row while it sent a checkpoint that is not newer.
-  CheckpointTaker taker(*store);
-  v1::CheckpointPart part;
-  part.set_state(shard.BeginCheckpoint().state);
-  ASSERT_EQ(taker.Take(shard, part), absl::OkStatus());
-  part.set_index(1);
-  part.set_last(true);
-  part.set_newest_deletion(100);
-  EXPECT_TRUE(absl::IsFailedPrecondition(taker.Take(shard, part)));
-
-  int rows = 0;
-  const auto count = [&](absl::string_view) {
-    ++rows;
-    return absl::OkStatus();
-  };
-  EXPECT_TRUE(store->ScanShard(harness.Header().table, 2, count).ok());
-  EXPECT_EQ(rows, 1);
-  store.reset();
-  std::filesystem::remove_all(dir);
 }
 
 }  // namespace

@@ -87,13 +87,14 @@ class LogReplayTest : public ::testing::Test, private LogListener {
     Shutdown();
     const auto fail = [](const absl::Status& why) { ADD_FAILURE() << why; };
     log_ = std::make_unique<ServerLog>(OpenLog(), 1, fail);
-    io_ = std::make_unique<ReplicaIo>(*meta_, *rows_, nullptr, *log_, links_,
-                                      fail);
+    io_ = std::make_unique<ReplicaIo>(*meta_, *rows_, *log_, links_, fail,
+                                      ReplicaIo::Options());
     std::vector<StoredShard> stored(1);
     stored[0].state = state_;
     host_ = std::make_unique<ShardHost>(*rows_, std::move(stored), *meta_,
                                         clock_, counters_, [] {});
-    host_->SetWorld(*log_, links_, *io_, reports_, nullptr, round_memory_);
+    host_->SetWorld(*log_, {&log_->log(), &links_, io_.get(), &reports_},
+                    round_memory_);
     host_->ReportTo(progress_);
     const absl::Status applied = host_->Apply(ViewWith(primary), kMe);
     EXPECT_TRUE(applied.ok()) << applied;

@@ -221,7 +221,8 @@ TEST_F(PeerLinksTest, GeneratedCodeReadsAndWritesTheSameBytes) {
   EXPECT_EQ(request.from_incarnation(), kHere.incarnation);
   EXPECT_EQ(request.to_incarnation(), kThere.incarnation);
   EXPECT_EQ(request.messages(), EncodePeerMessages({&message, 1}).Flatten());
-  here_.links->SendCheckpoint(kThere, "a part", [](const absl::Status&) {});
+  here_.links->SendCheckpoint(kThere, "a part", kPatience,
+                              [](const absl::Status&) {});
   EXPECT_EQ(TakeRequest().checkpoint(), "a part");
 }
 

@@ -79,8 +79,7 @@ class ShardHostTest : public ::testing::Test {
   ShardCounters counters_{metrics_};
   ServerLog log_{OpenLog(), 1, [](const absl::Status&) {}};
   PeerLinks links_{1, [](const ReplicaId&, const Rope&) {}};
-  ReplicaIo io_{*meta_, *rows_, /*spill=*/nullptr,
-                log_,   links_, [](const absl::Status&) {}};
+  ReplicaIo io_{*meta_, *rows_, log_, links_, [](const absl::Status&) {}, {}};
   ReportBoard reports_{[] {}};
   Budget held_{kHeldBytesDefault};
   RoundMemory round_memory_{held_, nullptr};
@@ -89,7 +88,7 @@ class ShardHostTest : public ::testing::Test {
 
 // Shards look their configuration up by their number.
 TEST_F(ShardHostTest, RefusesAStateWithAnotherNumberOfShards) {
-  host_.SetWorld(log_, links_, io_, reports_, nullptr, round_memory_);
+  host_.SetWorld(log_, {&log_.log(), &links_, &io_, &reports_}, round_memory_);
   ASSERT_TRUE(host_.Apply(View(2), kSelf).ok());
   for (size_t shards : {1, 4}) {
     EXPECT_EQ(host_.Apply(View(shards), kSelf).code(),
@@ -138,7 +137,7 @@ TEST_F(ShardHostTest, RowsThatTheLogLacksAreStoredWithAState) {
       payload);
   EXPECT_TRUE(host.IsLoggedInFull(log.recovery()));
 
-  host.SetWorld(log, links_, io_, reports_, nullptr, round_memory_);
+  host.SetWorld(log, {&log.log(), &links_, &io_, &reports_}, round_memory_);
   ASSERT_TRUE(host.Apply(ViewOfOthers(), kSelf).ok());
   host.ForEachShard([](Shard& shard) {
     ASSERT_EQ(shard.Report().last.lsn, 1u);
@@ -151,7 +150,7 @@ TEST_F(ShardHostTest, RowsThatTheLogLacksAreStoredWithAState) {
 // Its log was relieved of them.
 TEST_F(ShardHostTest, LoadsTheRecordsThatAreStoredWithAState) {
   ShardHost host(*rows_, StoredRecords(), *meta_, clock_, counters_, [] {});
-  host.SetWorld(log_, links_, io_, reports_, nullptr, round_memory_);
+  host.SetWorld(log_, {&log_.log(), &links_, &io_, &reports_}, round_memory_);
   ASSERT_TRUE(host.Apply(ViewOfOthers(), kSelf).ok());
   host.ForEachShard(
       [](Shard& shard) { EXPECT_EQ(shard.Report().last.lsn, 2u); });
@@ -162,11 +161,12 @@ TEST_F(ShardHostTest, LoadsTheRecordsThatAreStoredWithAState) {
 // Nobody may ever send the rest: its primary may have lost the connection.
 TEST_F(ShardHostTest, WhoIsDroppedInTheMiddleOfACopyGivesItUp) {
   ShardHost host(*rows_, StoredRecords(), *meta_, clock_, counters_, [] {});
-  host.SetWorld(log_, links_, io_, reports_, nullptr, round_memory_);
+  host.SetWorld(log_, {&log_.log(), &links_, &io_, &reports_}, round_memory_);
   auto view = std::make_shared<ClusterView>(*ViewOfOthers());
   view->shards[0].config.learners = {kSelf};
   ASSERT_TRUE(host.Apply(view, kSelf).ok());
   v1::ShardState state;
+  state.set_format(2);
   state.set_history(7);
   state.set_epoch(1);
   v1::CheckpointPart part;

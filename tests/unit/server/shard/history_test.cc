@@ -123,46 +123,15 @@ class ShardCopyTest : public ShardHistoryTest {
   }
 };
 
-// Part of a copy is in the store: it fits the records here only after a
-// restart.
-TEST_F(ShardCopyTest, HalfACopyIsNoBase) {
+TEST_F(ShardCopyTest, FlushesPauseWhileACopyComesIn) {
   Follow(2);
   ShardConfig& config = h_.view().shards[2].config;
   EXPECT_FALSE(Begin(kNext).ok());
   EXPECT_GT(h_.shard().DirtyRows(), 0u);
   EXPECT_TRUE(Begin(config.history).ok());
   EXPECT_EQ(h_.shard().DirtyRows(), 0u) << "a stop would wait in vain";
-  config.in_sync = {kSelf};
-  config.learners.clear();
-  config.primary = 1;
-  Promote(kSelf);
-  EXPECT_EQ(h_.shard().replica().role(), Role::kStopped);
-}
-
-// The next primary may go on from the log here, as if there were no copy.
-TEST_F(ShardCopyTest, HalfACopyIsGivenUpWithItsPrimary) {
-  Follow(2);
-  ASSERT_TRUE(Begin(h_.view().shards[2].config.history).ok());
-  h_.Apply();  // nothing new
-  EXPECT_EQ(h_.port().wipes(), 0);
-  Follow(3);
-  EXPECT_EQ(h_.port().wipes(), 1);
-  EXPECT_EQ(h_.shard().replica().role(), Role::kLearner);
-}
-
-// It was dropped before that, and stored what it had.
-TEST_F(ShardCopyTest, HalfACopyIsNotGoneOnFromInAnotherTerm) {
-  Follow(2);
-  ShardConfig& config = h_.view().shards[2].config;
-  ASSERT_TRUE(Begin(config.history).ok());
-  config.learners.clear();
-  ++config.epoch;
-  h_.Apply();
   h_.shard().Post([&] { h_.shard().AbortInstall(); });
-  EXPECT_GT(h_.shard().DirtyRows(), 0u);
-  EXPECT_EQ(h_.port().wipes(), 0) << "it may be named again in this term";
-  Follow(3);
-  EXPECT_EQ(h_.port().wipes(), 1);
+  EXPECT_FALSE(h_.Flush().rows.empty());
 }
 
 // It waited here while its primary died.

@@ -8,13 +8,17 @@
 namespace paramo {
 namespace {
 
-TEST(BootstrapTest, InstalledCheckpointEndsTheLossOfRows) {
+TEST(BootstrapTest, OnlyAnInstalledCheckpointEndsTheLossOfRows) {
   Bootstrap bootstrap;
   bootstrap.LoseRows();
   ASSERT_TRUE(bootstrap.BeginInstall());
   EXPECT_FALSE(bootstrap.may_flush());
+  ASSERT_TRUE(bootstrap.AbortInstall());
+  EXPECT_TRUE(bootstrap.may_flush());
+  EXPECT_TRUE(bootstrap.rows_lost());
+  ASSERT_TRUE(bootstrap.BeginInstall());
   bootstrap.Complete();
-  EXPECT_EQ(bootstrap.state(), Bootstrap::State::kIntact);
+  EXPECT_FALSE(bootstrap.rows_lost());
 }
 
 TEST(BootstrapTest, WipeStartsOnceAndExcludesCheckpoints) {
