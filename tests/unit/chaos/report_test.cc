@@ -5,6 +5,8 @@
 
 #include "nlohmann/json.hpp"
 
+#include "tests/chaos/storage_watch.h"
+
 namespace paramo::chaos {
 namespace {
 
@@ -40,6 +42,16 @@ TEST(Report, TheLastLineHasTheseFieldsAndNoOthers) {
   EXPECT_EQ(json["outage_ms"]["stop"]["p50"], 20);
   EXPECT_EQ(json["outage_ms"]["stop"]["max"], 40);
   EXPECT_EQ(json["pass"], true);
+}
+
+TEST(Report, AnEvictingRunNamesTheWorkThatDidNotHappen) {
+  StorageWork work = {1, 1, 1, 1, /*checkpoints=*/0};
+  EXPECT_TRUE(CheckExercised(work, /*expects_checkpoints=*/false).ok());
+  EXPECT_THAT(CheckExercised(work, /*expects_checkpoints=*/true).message(),
+              testing::HasSubstr("checkpoint"));
+  work.merged_bytes = 0;
+  EXPECT_THAT(CheckExercised(work, /*expects_checkpoints=*/false).message(),
+              testing::HasSubstr("merged"));
 }
 
 TEST(Report, ARunPassesOnlyWhenNothingIsWrong) {
