@@ -13,6 +13,7 @@
 #include "common/wire/reply.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/shard/shard.h"
+#include "server/table/table_scan.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "tests/unit/server/service/served_shards.h"
 #include "tests/unit/server/shard/instant_port.h"
@@ -144,7 +145,8 @@ class Service : ServedShards<InstantPort> {
 
   static void CheckRows(const TableShard& table, bool applied) {
     PARAMO_CHECK(applied || table.rows() == 0);
-    for (Key key : table.Keys(0, 64)) {
+    const std::vector<Key> keys = KeyListing(table, 0, 64).Finish().value();
+    for (Key key : keys) {
       float row[2];
       table.Gather({&key, 1}, reinterpret_cast<uint8_t*>(row));
       PARAMO_CHECK(std::isfinite(row[0]) && std::isfinite(row[1]));
