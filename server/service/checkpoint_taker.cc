@@ -125,7 +125,6 @@ absl::Status CheckpointTaker::Abort(Shard& shard, absl::Status why) {
 
 absl::Status CheckpointTaker::Begin(Shard& shard,
                                     const v1::CheckpointPart& part) {
-  PARAMO_RETURN_IF_ERROR(options_.check_disk());
   auto incoming = std::make_shared<Incoming>();
   incoming->shard = &shard;
   incoming->id = part.id();
@@ -134,6 +133,10 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
     return absl::InvalidArgumentError("the checkpoint's state cannot be read");
   }
   PARAMO_RETURN_IF_ERROR(shard.CheckState(incoming->state));
+  if (absl::Status room = options_.check_disk(); !room.ok()) {
+    RunOn(shard, [&] { shard.MakeRoomFor(incoming->state); });
+    return room;
+  }
   for (const v1::Table& table : incoming->state.tables()) {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(table));
     incoming->tables[table.id()] =

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <ctime>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -343,6 +344,7 @@ void ShardHost::DropVanishedTables() {
     unused = vanished_;
   }
   if (unused.empty() || clock_.Now() < drop_again_at_) return;
+  std::set<std::pair<TableId, ShardId>> needed;
   ForEachShard([&](Shard& shard) {
     const Replica& replica = shard.replica();
     const bool is_named = replica.role() != Role::kNone ||
@@ -351,14 +353,21 @@ void ShardHost::DropVanishedTables() {
     // Nobody will tell it of the drop.
     if (!is_named || replica.role() == Role::kStopped) return;
     // Its tables come with the copy that it waits for, or later in its log.
-    if (replica.role() == Role::kLearner || shard.replaying()) unused.clear();
-    std::erase_if(unused,
-                  [&](TableId id) { return shard.table(id) != nullptr; });
+    const bool awaits = replica.role() == Role::kLearner || shard.replaying();
+    for (const TableId id : unused) {
+      if (awaits || shard.table(id) != nullptr) needed.emplace(id, shard.id());
+    }
   });
   for (const TableId id : unused) {
-    LogInfo("table %d was dropped; removing its rows", id);
-    absl::Status dropped = rows_.DropTable(id);
-    if (dropped.ok()) dropped = ForgetTable(id);
+    // The other shards do not wait: a learner may need their disk space.
+    absl::Status dropped = rows_.DropWhere([&](TableId table, ShardId shard) {
+      return table == id && !needed.contains({id, shard});
+    });
+    const auto waiting = needed.lower_bound({id, 0});
+    if (dropped.ok() && (waiting == needed.end() || waiting->first != id)) {
+      LogInfo("table %d was dropped; removing its rows", id);
+      dropped = ForgetTable(id);
+    }
     if (dropped.ok()) continue;
     LogError("%s; it is tried again", ToString(dropped));
     drop_again_at_ = clock_.Now() + kDropAgainAfter;

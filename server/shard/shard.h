@@ -223,6 +223,9 @@ class Shard final : public ReplicaListener, public FlushSource {
   absl::Status CheckState(const v1::ShardState& state) const;
   // Whether this replica is a learner in the term of a checkpoint of `epoch`.
   bool TakesCheckpointOf(HistoryId history, Epoch epoch) const;
+  // The disk has no room for a checkpoint with `state`. Deletes this learner's
+  // outdated copy if it holds a table that was dropped to make room.
+  void MakeRoomFor(const v1::ShardState& state);
 
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);

@@ -13,6 +13,7 @@
 #include "common/base/check.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/routing/lineage.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/shard.h"
 
@@ -42,6 +43,17 @@ Shard::Checkpoint Shard::BeginCheckpoint() {
 bool Shard::TakesCheckpointOf(HistoryId history, Epoch epoch) const {
   return replica_->role() == Role::kLearner && history == config().history &&
          epoch >= replica_->promise().term;
+}
+
+// A learner that lacks the checkpoint's records counts for no commit.
+void Shard::MakeRoomFor(const v1::ShardState& state) {
+  if (!TakesCheckpointOf(state.history(), state.epoch()) ||
+      state.lsn() <= replica_->last() || view_->state == nullptr) {
+    return;
+  }
+  for (const auto& [id, table] : tables_) {
+    if (IsTableDropped(*view_->state, id)) return OnVoid();
+  }
 }
 
 absl::Status Shard::BeginInstall(HistoryId history, Epoch epoch) {

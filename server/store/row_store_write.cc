@@ -208,6 +208,7 @@ absl::Status RowStore::DropWhere(
     for (const TableShardId& id : directory_.List()) {
       if (matches(id.second, id.first)) changes[id] = std::nullopt;
     }
+    if (changes.empty()) return damage_;
     PARAMO_RETURN_IF_ERROR(Commit(nullptr, std::move(changes), {}));
   }
   pages_->DeleteReleasedFiles();
