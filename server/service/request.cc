@@ -15,7 +15,7 @@ namespace {
 
 // A thread is woken for no less: two would be done with 64 KiB no sooner.
 constexpr size_t kHelpedBytesMin = size_t{192} << 10;
-// Rows that are read from the spill file take four times as long.
+// Rows that are read from the store take four times as long.
 constexpr size_t kHelpedColdBytesMin = kHelpedBytesMin / 4;
 
 [[gnu::always_inline]] inline void PrefetchPayload(const SectionTask& task) {

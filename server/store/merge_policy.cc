@@ -8,6 +8,8 @@ namespace {
 
 constexpr double kMergeAllRatio = 1.75;
 constexpr size_t kFanIn = 6;
+// Very uneven flushes leave this many runs with no similar neighbours.
+constexpr size_t kRunsMany = 20;
 constexpr size_t kResidentFanIn = 16;
 constexpr uint64_t kResidentMergeBytesMax = uint64_t{64} << 20;
 // Smaller runs count as this size, because rewriting them costs the same.
@@ -15,6 +17,17 @@ constexpr uint64_t kRunBytesMin = uint64_t{16} << 10;
 
 uint64_t Sum(absl::Span<const uint64_t> bytes) {
   return std::accumulate(bytes.begin(), bytes.end(), uint64_t{0});
+}
+
+MergeRange CheapestNeighbours(absl::Span<const uint64_t> run_bytes) {
+  size_t best = 0;
+  for (size_t begin = 1; begin + kFanIn <= run_bytes.size(); ++begin) {
+    if (Sum(run_bytes.subspan(begin, kFanIn)) <
+        Sum(run_bytes.subspan(best, kFanIn))) {
+      best = begin;
+    }
+  }
+  return {best, best + kFanIn};
 }
 
 }  // namespace
@@ -43,7 +56,8 @@ MergeRange ChooseMerge(absl::Span<const uint64_t> run_bytes, TableUse use) {
       }
     }
   }
-  return best;
+  const bool crowded = !use.resident && best.empty() && count >= kRunsMany;
+  return crowded ? CheapestNeighbours(run_bytes) : best;
 }
 
 double MergeDebt(absl::Span<const uint64_t> run_bytes, TableUse use) {

@@ -21,7 +21,8 @@ struct MergeRange {
 //
 // All runs are merged when they take 1.75 times the size of the rows. Otherwise
 // six or more neighbours are merged if that at least triples the largest, so a
-// row is rewritten at most log3(table size / flush size) times.
+// row is rewritten about log3(table size / flush size) times. From 20 runs on,
+// the smallest six neighbours are merged regardless.
 //
 // A resident table is never read, and its sweeps replace all its runs from time
 // to time. Only its small runs are merged.

@@ -98,9 +98,10 @@ absl::Status FinishReplacingRows(const std::string& data_dir) {
     if (!fs::exists(NewIn(data_dir), error)) return absl::OkStatus();
     PARAMO_RETURN_IF_ERROR(InstallNewRows(data_dir));
   }
-  fs::remove_all(MigratedIn(data_dir), error);
-  if (error)
-    return ErrnoStatus(error.value(), "removing " + MigratedIn(data_dir));
+  for (const auto& left : {MigratedIn(data_dir), UnfinishedIn(data_dir)}) {
+    fs::remove_all(left, error);
+    if (error) return ErrnoStatus(error.value(), "removing " + left);
+  }
   return absl::OkStatus();
 }
 

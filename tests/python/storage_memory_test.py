@@ -83,19 +83,49 @@ def test_a_new_replica_copies_more_than_the_limit(root):
         check(cluster, "large", LIMIT)
 
 
-def test_new_keys_are_refused_when_keys_alone_fill_the_memory(root):
-    keys = np.arange(50_000)
-    ones = np.ones((len(keys), 1), np.float32)
+@pytest.mark.parametrize("admit_after", [1, 2])
+def test_keys_that_do_not_fit_into_memory_train_and_restart(root, admit_after):
+    """Rows get 32 MiB, which is 8 bytes for each of these keys."""
+    count, batch = 4_000_000, 50_000
+    spread = np.uint64(0x9E3779B97F4A7C15)
+    ones = np.ones((batch, 1), np.float32)
+    sample = np.arange(0, count, count // batch, dtype=np.uint64) * spread
     with StorageCluster(root, flags=FLAGS) as cluster:
         cluster.start()
+        with paramo.connect(cluster.address, timeout=60, deadline=60) as client:
+            table = client.table("narrow", dim=1, rule=paramo.SGD(lr=1),
+                                 admit_after=admit_after)
+            for first in range(0, count, batch):
+                table.push(np.arange(first, first + batch, dtype=np.uint64)
+                           * spread, ones)
+        check_peak(cluster, "server-1")
+        cluster.kill()
+        cluster.start()
+        with paramo.connect(cluster.address, timeout=60, deadline=60) as client:
+            table = client.table("narrow")
+            table.push(sample, ones)
+            assert (table.pull(sample) == admit_after - 3).all()
+            assert (table.read(sample + spread).state["count"] == 1).all()
+            assert not table.read(sample + np.uint64(1)).state["count"].any()
+            assert client.snapshot("all", str(root / "snapshots"))
+        check_peak(cluster, "server-1")
+
+
+def test_new_keys_are_refused_when_tables_alone_fill_the_memory(root):
+    keys = np.arange(2000)
+    ones = np.ones((len(keys), 1), np.float32)
+    with StorageCluster(root, shards=64, flags=FLAGS) as cluster:
+        cluster.start()
         with paramo.connect(cluster.address, timeout=60) as client:
-            table = client.table("narrow", dim=1, rule=paramo.SGD(lr=1))
+            tables = [client.table(f"t{i}", dim=1, rule=paramo.SGD(lr=1))
+                      for i in range(16)]
             with pytest.raises(paramo.ResourceExhausted, match="memory-limit"):
-                for first in range(0, LIMIT // 16, len(keys)):
-                    table.push(first + keys, ones)
-            table.push(keys, ones)
-            assert (table.pull(keys) == -2).all()
-            client.drop("narrow")
+                for table in tables:
+                    table.push(keys, ones)
+            tables[0].push(keys, ones)
+            assert (tables[0].pull(keys) == -2).all()
+            for i in range(8):
+                client.drop(f"t{i}")
             client.table("next", dim=1).push(keys, ones)
         check_peak(cluster, "server-1")
 
@@ -114,10 +144,10 @@ def test_the_default_limit_follows_the_address_space_limit(root):
 
 def test_defaults_follow_the_limit_and_the_cpus(root):
     one_cpu = ["taskset", "-c", str(min(os.sched_getaffinity(0)))]
-    flags = ["--memory-limit=2GiB", "--reply-bytes=252MiB"]
+    flags = ["--memory-limit=2GiB", "--reply-bytes=188MiB"]
     with StorageCluster(root, flags=flags, wrapper=one_cpu) as cluster:
         cluster.start()
-        # (2048 - 128 base - 512 received - 252 - 128 buffer - 128 log) * 2 / 3
+        # (2048 - 128 base - 512 received - 188 - 128 buffer - 192 store) * 2 / 3
         assert "600 MiB for rows; 1 threads" in cluster.output("server-1")
         fill(cluster, "small", LIMIT // 16)
         check(cluster, "small", LIMIT // 16)

@@ -1,9 +1,15 @@
 paramo_test(server_service
-  SOURCES data_service_test.cc helpers_test.cc key_lists_test.cc log_replay_test.cc peer_links_test.cc shard_host_test.cc
+  SOURCES checkpoint_test.cc data_service_test.cc helpers_test.cc key_lists_test.cc log_replay_test.cc peer_links_test.cc
+          shard_host_test.cc
+  ALONE checkpoint_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
   LABELS unit)
 # Counts every operator new of its process.
 paramo_test(server_allocations
   SOURCES allocations_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
+  LABELS unit)
+paramo_test(server_pacing
+  SOURCES pacing_test.cc
+  DEPS paramo::server_service
   LABELS unit)

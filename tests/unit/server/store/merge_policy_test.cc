@@ -86,7 +86,7 @@ TEST(MergePolicy, BoundsRunsRewritesAndSpaceUnderIrregularUpdates) {
     ASSERT_LT(std::reduce(table.runs.begin(), table.runs.end()),
               2 * kLiveBytes);
   }
-  EXPECT_LE(table.runs_max, 80U);
+  EXPECT_LE(table.runs_max, 20U);
   EXPECT_LE(table.merged / table.flushed, 6);
 }
 
