@@ -239,6 +239,7 @@ class LargeBench final : public Bench {
 
   // A run can take an hour, so each figure also appears as progress.
   void Report(const std::string& prefix, Row row) {
+    row.explained_in = "Large tables";
     row.name = absl::StrCat(prefix, " ", row.name);
     absl::FPrintF(stderr, "large: %s = %.4g %s\n", row.name, row.value,
                   NameOf(row.unit));

@@ -35,9 +35,8 @@ foreach(file ${files})
   paramo_python_test(${name} ${file})
 endforeach()
 
-# Writes gigabytes, and compaction gets only the CPU time that others leave.
-# It runs first, so that no slot stays empty while other tests finish.
-set_tests_properties(python.storage_memory PROPERTIES RUN_SERIAL ON COST 1000)
+# The longest test runs first, so that it does not finish alone.
+set_tests_properties(python.storage_memory PROPERTIES COST 1000)
 
 # The examples in docstrings.
 paramo_python_test(doctest -p conftest --doctest-modules
