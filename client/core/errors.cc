@@ -259,12 +259,12 @@ std::string HintFor(Code code, uint32_t reason) {
     case Reason::kUnknownTable:
       return "the table does not exist any more: create it or open another";
     case Reason::kNonFinite:
-      return "look for a NaN or an infinity in the gradients, or let the table "
-             "leave out such rows: `paramo table alter TABLE --non-finite "
-             "skip`";
+      return "look for a NaN, an infinity or a value too large for the table's "
+             "storage; to leave out such gradients, run `paramo table alter "
+             "TABLE --non-finite skip`";
     case Reason::kRows:
       return "drop a table, raise the servers' --memory-limit, or use more "
-             "servers and shards";
+             "servers";
     case Reason::kStore:
       return "a row cannot be read from its server's disk: check that disk; "
              "with "

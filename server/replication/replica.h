@@ -67,6 +67,8 @@ class ReplicaListener {
   virtual bool IsBacklogged() const { return false; }
   // Whether a follower may log this record now. If not, it is sent again.
   virtual bool HasRoomFor(const Record& /*record*/) const { return true; }
+  // Whether a learner may respond to its primary, and so come to be in sync.
+  virtual bool MayCatchUp() const { return true; }
   // Whether the applied records kept for lagging peers must be released. Those
   // peers are then served from the log.
   virtual bool IsShortOfMemory() const { return false; }

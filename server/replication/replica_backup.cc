@@ -30,7 +30,9 @@ PeerVerdict Replica::OnAppend(const ReplicaId& from,
   }
   heard_at_ = std::max(heard_at_, ticked_at_);
   RestartLog();  // it may have been left
-  if (installing_) return PeerVerdict::kGap;
+  if (installing_ || (role_ == Role::kLearner && !listener_.MayCatchUp())) {
+    return PeerVerdict::kGap;
+  }
   if (!WellFormed(message)) return PeerVerdict::kMalformed;
   const PeerVerdict start = MatchStart(message);
   if (start != PeerVerdict::kTaken) return start;

@@ -345,6 +345,7 @@ void ShardHost::DropVanishedTables() {
   }
   if (unused.empty() || clock_.Now() < drop_again_at_) return;
   std::set<std::pair<TableId, ShardId>> needed;
+  bool learning = false;
   ForEachShard([&](Shard& shard) {
     const Replica& replica = shard.replica();
     const bool is_named = replica.role() != Role::kNone ||
@@ -353,7 +354,9 @@ void ShardHost::DropVanishedTables() {
     // Nobody will tell it of the drop.
     if (!is_named || replica.role() == Role::kStopped) return;
     // Its tables come with the copy that it waits for, or later in its log.
-    const bool awaits = replica.role() == Role::kLearner || shard.replaying();
+    const bool learns = replica.role() == Role::kLearner;
+    const bool awaits = (learns && shard.MayInstall()) || shard.replaying();
+    learning = learning || learns;
     for (const TableId id : unused) {
       if (awaits || shard.table(id) != nullptr) needed.emplace(id, shard.id());
     }
@@ -364,7 +367,8 @@ void ShardHost::DropVanishedTables() {
       return table == id && !needed.contains({id, shard});
     });
     const auto waiting = needed.lower_bound({id, 0});
-    if (dropped.ok() && (waiting == needed.end() || waiting->first != id)) {
+    if (dropped.ok() && !learning &&
+        (waiting == needed.end() || waiting->first != id)) {
       LogInfo("table %d was dropped; removing its rows", id);
       dropped = ForgetTable(id);
     }

@@ -59,13 +59,14 @@ Refusal RowEvictor::CheckMemory(const TableShard& table,
   };
   if (memory_ != nullptr && memory_->exhausted() &&
       std::any_of(keys.begin(), keys.end(), is_new)) {
-    return {
-        absl::ResourceExhaustedError(absl::StrCat(
-            "the server has no memory for new rows of table ",
-            table.config().name,
-            ": indexes and the tables' first blocks fill most of the ",
-            memory_->capacity(), " bytes that --memory-limit leaves for rows")),
-        wire::Reason::kRows};
+    return {absl::ResourceExhaustedError(absl::StrCat(
+                "the server has no memory for new rows of table ",
+                table.config().name,
+                ": indexes and the tables' first blocks fill most of the ",
+                memory_->capacity(),
+                " bytes that --memory-limit leaves for rows; "
+                "each table takes 32 KiB on each shard")),
+            wire::Reason::kRows};
   }
   for (const Part part : TableShard::kParts) {
     const double overdraft = Overdraft(table, part);

@@ -226,6 +226,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   // The disk has no room for a checkpoint with `state`. Deletes this learner's
   // outdated copy if it holds a table that was dropped to make room.
   void MakeRoomFor(const v1::ShardState& state);
+  // False while the disk is full and no checkpoint is arriving.
+  bool MayInstall() const;
 
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);
@@ -258,6 +260,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool Ready(const Record& record) override;
   bool IsBacklogged() const override;
   bool HasRoomFor(const Record& record) const override;
+  bool MayCatchUp() const override;
+  bool HoldsDroppedTable() const;
   // A record keeps its whole request charged to the budget for requests.
   bool IsShortOfMemory() const override {
     return options_.round_memory->IsNearlyFull();

@@ -8,6 +8,7 @@
 //   a TableScan of each table ----> staged runs, which no reader sees
 //   (end) ------------------------> new tables; runs and state replace the
 //                                   stored ones; Install: all at once
+#include <algorithm>
 #include <utility>
 
 #include "common/base/check.h"
@@ -45,14 +46,28 @@ bool Shard::TakesCheckpointOf(HistoryId history, Epoch epoch) const {
          epoch >= replica_->promise().term;
 }
 
+bool Shard::HoldsDroppedTable() const {
+  if (view_ == nullptr || view_->state == nullptr) return false;
+  return std::any_of(tables_.begin(), tables_.end(), [&](const auto& entry) {
+    return IsTableDropped(*view_->state, entry.first);
+  });
+}
+
+// A shard must not move to a full disk, where it would take no pushes. But the
+// record of a drop frees space.
+bool Shard::MayCatchUp() const {
+  return options_.port->CheckDisk().ok() || HoldsDroppedTable();
+}
+
+bool Shard::MayInstall() const {
+  return options_.port->CheckDisk().ok() || bootstrap_.installing();
+}
+
 // A learner that lacks the checkpoint's records counts for no commit.
 void Shard::MakeRoomFor(const v1::ShardState& state) {
-  if (!TakesCheckpointOf(state.history(), state.epoch()) ||
-      state.lsn() <= replica_->last() || view_->state == nullptr) {
-    return;
-  }
-  for (const auto& [id, table] : tables_) {
-    if (IsTableDropped(*view_->state, id)) return OnVoid();
+  if (TakesCheckpointOf(state.history(), state.epoch()) &&
+      state.lsn() > replica_->last() && HoldsDroppedTable()) {
+    OnVoid();
   }
 }
 

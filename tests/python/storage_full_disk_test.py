@@ -125,6 +125,9 @@ def test_deleting_a_filler_resumes_pushes(nodes: StorageCluster,
     wait_for_gauges(nodes, full=True)
     for name in nodes.servers:
         assert nodes.metric(name, "paramo_disk_free_bytes") < 20 << 20
+    with pytest.raises(subprocess.CalledProcessError) as doctor:
+        nodes.cli("doctor")
+    assert b"full, so pushes are refused" in doctor.value.stdout
     blocks.check()
     delete_fillers(nodes)
     expect_recovery(nodes, blocks)

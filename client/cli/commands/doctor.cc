@@ -26,6 +26,7 @@
 #include "common/base/cpu.h"
 #include "common/base/status.h"
 #include "common/tls/flags.h"
+#include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::cli {
@@ -187,6 +188,33 @@ Finding Servers(const v1::ClusterState& state, absl::Duration timeout,
   return {"servers", Verdict::kGood, absl::StrCat(probes.size(), " up"), ""};
 }
 
+// A server that does not respond, or does not let this user ask, is left out.
+std::vector<Finding> FullDisks(const v1::ClusterState& state,
+                               absl::Duration timeout,
+                               const tls::CredentialsPtr& tls) {
+  std::map<std::string, std::future<bool>> probes;
+  for (const v1::Server& server : state.servers()) {
+    if (server.status() != v1::SERVER_STATUS_UP || server.drained()) continue;
+    probes[server.address()] = std::async(std::launch::async, [&] {
+      const auto stats = client::Control({server.address()}, tls)
+                             .Stats(server.address(), timeout);
+      if (!stats.ok()) return false;
+      for (const v1::Metric& metric : (*stats)->metrics()) {
+        if (metric.name() == "paramo_disk_full") return metric.value() > 0;
+      }
+      return false;
+    });
+  }
+  std::vector<std::string> full;
+  for (auto& [address, is_full] : probes) {
+    if (is_full.get()) full.push_back(address);
+  }
+  if (full.empty()) return {};
+  return {{"server disks", Verdict::kBad,
+           "full, so pushes are refused: " + absl::StrJoin(full, ", "),
+           "drop a table, delete other files or enlarge the disk"}};
+}
+
 std::vector<Finding> AskCluster(const ClusterFlags& flags) {
   if (flags.address.empty()) {
     return {{"cluster", Verdict::kGood, "none named (PARAMO_ADDRESS)", ""}};
@@ -197,9 +225,14 @@ std::vector<Finding> AskCluster(const ClusterFlags& flags) {
     return {{"cluster", Verdict::kBad, "no answer from " + flags.Addresses(),
              std::string(state.status().message())}};
   }
-  return {{"cluster", Verdict::kGood, flags.Addresses() + " answers", ""},
-          Servers(**state, flags.timeout, flags.tls),
-          Shards(**state)};
+  std::vector<Finding> findings = {
+      {"cluster", Verdict::kGood, flags.Addresses() + " answers", ""},
+      Servers(**state, flags.timeout, flags.tls),
+      Shards(**state)};
+  for (Finding& finding : FullDisks(**state, flags.timeout, flags.tls)) {
+    findings.push_back(std::move(finding));
+  }
+  return findings;
 }
 
 const char* Name(Verdict verdict) {
