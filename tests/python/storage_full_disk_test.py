@@ -1,5 +1,6 @@
 """On a full disk, servers refuse pushes, serve pulls and drops, and resume."""
 
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -165,3 +166,26 @@ def test_a_kill_on_a_full_disk_loses_no_acknowledged_push(
         blocks.table = again.table(blocks.name)
         blocks.check()
         expect_recovery(nodes, blocks)
+
+
+@pytest.mark.parametrize("nodes", [2], indirect=True)
+def test_a_server_with_a_full_disk_takes_on_no_shard(
+        nodes: StorageCluster, client: paramo.Cluster) -> None:
+    def in_sync_counts() -> set[int]:
+        return {len(str(shard["in_sync"]).split())
+                for shard in nodes.cli("shard", "list")}
+
+    blocks = Blocks(client, "kept")
+    blocks.push()
+    nodes.kill("server-2")
+    wait_until(lambda: in_sync_counts() == {1}, period=0.1)
+    filler = nodes.root / "server-2" / "filler"
+    free = shutil.disk_usage(filler.parent).free
+    filler.write_bytes(bytes(free - (12 << 20)))
+    nodes.start()
+    # The server lacks no rows, so it would join after one message per shard.
+    ignored = 'paramo_peer_refused_total{reason="gap"}'
+    wait_until(lambda: nodes.metric("server-2", ignored) >= 4 * nodes.shards)
+    assert in_sync_counts() == {1}
+    filler.unlink()
+    expect_recovery(nodes, blocks)
