@@ -63,8 +63,8 @@ void DeclareResources(Config& config, ServerOptions& server) {
       .Rare();
   config.Duration("replay-time", server.replay_time,
                   {absl::Seconds(1), absl::Hours(1)},
-                  "longest that a restart after a crash should replay the "
-                  "log; longer allows faster pushes to large tables");
+                  "limit for replaying the log after a crash; more allows "
+                  "faster pushes");
   size("flush-log-bytes", server.flush_log_bytes, {1},
        "fixed amount of unflushed log at which rows are flushed continuously; "
        "overrides --replay-time")

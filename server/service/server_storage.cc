@@ -145,6 +145,7 @@ absl::Status ServerStorage::StartWatching() {
                               .disk = *disk_,
                               .write_behind = *write_behind_,
                               .memory = row_memory_,
+                              .held = context_.held,
                               .pacer = context_.pacer,
                               .replaying = replaying},
       BudgetOptions());

@@ -59,7 +59,8 @@ bool StorageMonitor::Sample(absl::Duration elapsed) {
   budget_.Update(
       {.unflushed_log = flush.unstored_log_bytes,
        .log_on_disk = context_.log.keeps_all() ? 0 : log.segment_bytes,
-       .tables = std::max(store.run_bytes, context_.memory.used()),
+       .tables = std::max(store.run_bytes, context_.memory.used()) +
+                 context_.held.held(),
        .disk_free = context_.disk.free_bytes(),
        .logged_total = log.position,
        .stored_total = store.bytes_ingested + store.bytes_merged,

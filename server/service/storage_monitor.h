@@ -8,6 +8,7 @@
 
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
+#include "common/mem/budget.h"
 #include "server/log/log.h"
 #include "server/service/log_budget.h"
 #include "server/service/push_pacer.h"
@@ -34,6 +35,7 @@ class StorageMonitor {
     const DiskGuard& disk;
     WriteBehind& write_behind;
     RowMemory& memory;
+    const Budget& held;  // requests, and the open rounds that flushes rewrite
     PushPacer& pacer;
     std::function<bool()> replaying;
   };

@@ -52,13 +52,12 @@ constexpr Entry kBenches[] = {
      "floor: PyTorch's Gloo backend", MakeAllReduceBench},
     {"large",
      "tables of 10^6 to 10^8 rows: pushes, snapshot, restart, catch-up",
-     "once per size, at default settings; floor: the disk (see below)",
-     MakeLargeBench},
+     "once per size, at default settings; floor: the disk", MakeLargeBench},
 };
 
 constexpr char kAbout[] = R"(paramo bench: how fast this machine's Paramo is
 
-Usage: paramo bench BENCH [FLAGS]
+Usage: paramo bench BENCH [FLAGS]     (BENCH --help lists the flags)
 
 )";
 
@@ -73,22 +72,6 @@ turns, is a round; there are --rounds of them. A row shows
   ratio      value / of floor; beside it what is asked, and whether it is met
 Noisy is a row during which others used the machine. The exit status is 0 also
 when targets are missed. docs/benchmarks.md has results and how to read them.
-
-`large` has no rounds and measures no CPU time. It keeps 4 pushes of 8,192
-hashed keys in flight to an Adagrad table, and reports the rate, the waits and
-the peak memory of a server in each phase:
-  fill       every key once
-  sustained  --seconds of pushes, with the rate over time and the disk writes
-  snapshot   a full snapshot while pushes continue
-  restart    from SIGKILL of all servers until a pull returns unchanged rows;
-             the page cache is left as it is
-  rejoin     with --servers 2: one returns after a third of --seconds
-  rebuild    with --servers 2: one returns without its data directory
-  resident   without a memory limit: Zipf keys with a tenth of the rows in
-             memory, against all of them
-Its data goes under $TMPDIR and is deleted. It needs free space of three times
-the table and 4 GiB per server, and once the table for the snapshot: 68 GB for
-10^8 rows. `all` runs it with 10^5 rows only.
 
 Examples:
   paramo bench rows --rows 256 --dim 16 --rule adam --keys zipf
@@ -153,7 +136,7 @@ std::string Help() {
                           entry.summary, entry.about);
   }
   absl::StrAppend(&out, "  all       all of them, in less than 20 minutes\n",
-                  "\n`paramo bench BENCH --help` lists its flags.\n", kReading);
+                  kReading);
   return out;
 }
 

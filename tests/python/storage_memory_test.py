@@ -147,7 +147,7 @@ def test_defaults_follow_the_limit_and_the_cpus(root):
     flags = ["--memory-limit=2GiB", "--reply-bytes=188MiB"]
     with StorageCluster(root, flags=flags, wrapper=one_cpu) as cluster:
         cluster.start()
-        # (2048 - 128 base - 512 received - 188 - 128 buffer - 192 store) * 2 / 3
+        # 2/3 of 2048 - 128 base - 512 received - 188 - 128 buffer - 192 store
         assert "600 MiB for rows; 1 threads" in cluster.output("server-1")
         fill(cluster, "small", LIMIT // 16)
         check(cluster, "small", LIMIT // 16)

@@ -65,7 +65,10 @@ int RunTableCreate(const Args& args) {
               {"replicated", "logged", "synced"},
               "which failures a push survives")
       .FlagOnly();
-  config.Choice("codec", table.codec, CodecNames(), "how values travel")
+  config
+      .Choice("codec", table.codec, CodecNames(),
+              "on the wire: f32, f16, bf16 or int8")
+      .Unit("CODEC")
       .FlagOnly();
   config.Choice("storage", table.storage, StorageNames(), "how values are kept")
       .FlagOnly();

@@ -259,9 +259,14 @@ absl::StatusOr<std::string> DemoJobFile(const DemoJob& job) {
   return job.name == "debgraph" ? GraphFile(job) : FashionFile(job);
 }
 
+// Whether the job computes what the reference does, up to float32 rounding.
+static bool MatchesReference(const DemoJob& job) {
+  return job.sync == "bsp" && !job.compresses() && job.storage == "f32";
+}
+
 std::string Allowed(const DemoJob& job) {
   const std::string most = absl::StrFormat("%.4f", job.tolerance);
-  return job.sync == "bsp" && !job.compresses()
+  return MatchesReference(job)
              ? absl::StrCat("allowed ", most)
              : absl::StrCat("allowed: at most ", most, " worse");
 }
@@ -269,9 +274,8 @@ std::string Allowed(const DemoJob& job) {
 bool Passes(const DemoJob& job, double metric, double reference) {
   const double difference = metric - reference;
   if (!std::isfinite(difference)) return false;
-  return job.sync == "bsp" && !job.compresses()
-             ? std::abs(difference) <= job.tolerance
-             : difference >= -job.tolerance;
+  return MatchesReference(job) ? std::abs(difference) <= job.tolerance
+                               : difference >= -job.tolerance;
 }
 
 }  // namespace paramo::cli

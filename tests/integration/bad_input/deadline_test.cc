@@ -180,14 +180,17 @@ TEST_F(DeadlineTest, W7_BytesOfAnOpenRoundAreBounded) {
   section.set_session(session_);
   section.set_session_epoch(1);
   section.set_clock(job_->first_clock());
-  const double refused = server().Refused("overloaded");
+  const double refused = server().Refused("too_large");
   v1::Reply reply;
   uint64_t sent = 0;
   do {
     push.set_id(++sent);
     section.set_seq(sent);
-    ASSERT_TRUE(stream.Write(push));
-    ASSERT_TRUE(stream.Read(&reply));
+    do {  // a slow disk makes the server ask for a retry
+      ASSERT_TRUE(stream.Write(push));
+      ASSERT_TRUE(stream.Read(&reply));
+    } while (reply.code() == 0 &&
+             reply.push(0).reason() == v1::REASON_OVERLOADED);
     ASSERT_LE(sent, kShardRoundBytesMax / bytes + 1);
   } while (reply.code() == 0 && reply.push(0).code() == 0);
   EXPECT_EQ(sent, kShardRoundBytesMax / bytes + 1);

@@ -146,6 +146,10 @@ TEST(DemoJob, PassesOnlyNearTheReference) {
   async.sync = "async";
   EXPECT_TRUE(Passes(async, 0.890, 0.875));
   EXPECT_FALSE(Passes(async, 0.860, 0.875));
+  DemoJob rounded;
+  rounded.storage = "bf16";
+  EXPECT_TRUE(Passes(rounded, 0.890, 0.875));
+  EXPECT_FALSE(Passes(rounded, 0.860, 0.875));
   EXPECT_EQ(Allowed(bsp), "allowed 0.0100");
   EXPECT_EQ(Allowed(async), "allowed: at most 0.0100 worse");
 }
