@@ -9,43 +9,7 @@ namespace {
 // Of some 20 KiB each; those of large calls are not kept.
 constexpr size_t kSpareCallsMax = 64;
 constexpr size_t kSpareParcelsMax = 256;
-
-void CutPart(uint32_t index, const Part& part, std::vector<Parcel>& parcels) {
-  // A delete counts like a push, because the server loads its evicted rows.
-  const size_t row_bytes =
-      8 + std::max(part.value_bytes(), part.codec->row_bytes(part.dim()));
-  const uint32_t rows_max = static_cast<uint32_t>(
-      std::max<size_t>(1, kRequestBytesTarget / row_bytes));
-  for (const ShardRun& run : part.split().runs) {
-    for (uint32_t begin = run.begin; begin < run.end; begin += rows_max) {
-      Parcel parcel;
-      parcel.shard = run.shard;
-      parcel.part = index;
-      parcel.begin = begin;
-      parcel.end = std::min(run.end, begin + rows_max);
-      parcel.is_pull = part.is_pull;
-      parcel.bytes = kSectionBytes + row_bytes * (parcel.end - begin);
-      parcels.push_back(parcel);
-    }
-  }
-}
-
-void MarkEndOfClock(uint32_t shard_count, std::vector<Parcel>& parcels) {
-  std::vector<bool> marked(shard_count, false);
-  for (size_t i = parcels.size(); i-- > 0;) {
-    if (marked[parcels[i].shard]) continue;
-    parcels[i].end_of_clock = true;
-    marked[parcels[i].shard] = true;
-  }
-  for (ShardId shard = 0; shard < shard_count; ++shard) {
-    if (marked[shard]) continue;
-    Parcel parcel;
-    parcel.shard = shard;
-    parcel.end_of_clock = true;
-    parcel.bytes = kSectionBytes;
-    parcels.push_back(parcel);
-  }
-}
+constexpr size_t kSpareSlicesMax = 8192;
 
 }  // namespace
 
@@ -58,7 +22,8 @@ std::shared_ptr<Call> CallPool::Take() {
 
 void CallPool::Give(std::shared_ptr<Call> call) {
   if (call.use_count() > 1 || calls_.size() >= kSpareCallsMax ||
-      call->parcels.capacity() > kSpareParcelsMax) {
+      call->parcels.capacity() > kSpareParcelsMax ||
+      call->slices.capacity() > kSpareSlicesMax) {
     return;
   }
   Call fresh;
@@ -68,20 +33,21 @@ void CallPool::Give(std::shared_ptr<Call> call) {
   };
   keep_memory(call->parts, fresh.parts);
   keep_memory(call->parcels, fresh.parcels);
+  keep_memory(call->slices, fresh.slices);
   keep_memory(call->progress, fresh.progress);
   *call = std::move(fresh);
   calls_.push_back(std::move(call));
 }
 
-void MakeParcels(std::span<const Part> parts, uint32_t shard_count,
-                 bool end_of_clock, std::vector<Parcel>& parcels) {
-  for (uint32_t i = 0; i < parts.size(); ++i) {
-    if (!parts[i].is_pull) CutPart(i, parts[i], parcels);
-  }
-  if (end_of_clock) MarkEndOfClock(shard_count, parcels);
-  for (uint32_t i = 0; i < parts.size(); ++i) {
-    if (parts[i].is_pull) CutPart(i, parts[i], parcels);
-  }
+const wire::PartReply* Progress::PartAt(size_t index) const {
+  const auto found = std::ranges::find(parts, index, &wire::PartReply::index);
+  return found == parts.end() ? nullptr : &*found;
+}
+
+wire::Outcome Progress::OutcomeAt(size_t index) const {
+  const wire::PartReply* part = PartAt(index);
+  if (part == nullptr) return static_cast<wire::Outcome>(answer.outcome);
+  return part->code == 0 ? wire::Outcome::kDropped : wire::Outcome::kNone;
 }
 
 }  // namespace paramo::client

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string_view>
 #include <variant>
@@ -15,6 +16,7 @@
 #include "common/base/ids.h"
 #include "common/codec/codec.h"
 #include "common/wire/form.h"
+#include "common/wire/reply.h"
 #include "common/wire/section.h"
 #include "paramo/future.h"
 #include "paramo/options.h"
@@ -44,7 +46,11 @@ struct Part {
   const Codec* codec = &F32();    // of values, on the wire
   std::span<float> rows;          // pulls
   Split key_split;                // of `keys`
-  const Split* blocks = nullptr;  // a tensor's instead, of its handle
+  // Instead: that of a tensor's blocks, of a plan, or of an earlier pull.
+  std::shared_ptr<const Split> shared_split;
+  // Of the table when the call began. A bundle has it in its payload, which
+  // must be the same in a retry.
+  uint32_t version = 0;
 
   // What travels besides the values.
   wire::Form form;
@@ -59,7 +65,9 @@ struct Part {
   std::vector<uint8_t> encoded;             // [blocks, encoded_row_bytes]
   size_t encoded_row_bytes = 0;
 
-  const Split& split() const { return blocks ? *blocks : key_split; }
+  const Split& split() const {
+    return shared_split ? *shared_split : key_split;
+  }
   uint32_t dim() const { return handle->info.spec.dim; }
   // Bytes of a row on the wire.
   size_t value_bytes() const {
@@ -72,18 +80,26 @@ struct Part {
   }
 };
 
-// What becomes one section: distinct keys [begin, end) of a part, all on one
-// shard. Fixed when the call starts.
-struct Parcel {
+// Distinct keys [begin, end) of a part, all on one shard.
+struct Slice {
   static constexpr uint32_t kNoPart = ~0u;
 
-  ShardId shard = 0;
   uint32_t part = kNoPart;  // kNoPart: nothing but an end of clock
   uint32_t begin = 0;
   uint32_t end = 0;
+};
+
+// What becomes one section: a slice, or a bundle of slices that begins with
+// this one. Fixed when the call starts.
+struct Parcel : Slice {
+  ShardId shard = 0;
+  uint32_t first_slice = 0;  // in Call::slices
+  uint32_t slices = 1;
   bool is_pull = false;
   bool end_of_clock = false;
   size_t bytes = 0;  // of the section or of its answer, the larger
+
+  bool is_bundle() const { return slices > 1; }
 };
 
 enum class ParcelState : uint8_t {
@@ -113,8 +129,14 @@ struct Progress {
   Lsn floor_lsn = 0;
   std::string_view endpoint;  // Delivery's
   wire::SectionReplyHeader answer;
-  bool request_refused = false;  // `answer` did not come from the shard
-  absl::Status error;            // why it was not answered well (the last time)
+  std::vector<wire::PartReply> parts;  // of that answer
+  bool request_refused = false;        // `answer` did not come from the shard
+  absl::Status error;  // why it was not answered well (the last time)
+
+  // The entry of `parts` for slice `index` of the parcel, or null.
+  const wire::PartReply* PartAt(size_t index) const;
+  // kNone: the slice was not taken.
+  wire::Outcome OutcomeAt(size_t index) const;
 };
 
 // Life: shared by Delivery, by requests in flight and by threads working on
@@ -123,10 +145,12 @@ struct Progress {
 struct Call {
   // Fixed before Start.
   std::vector<Part> parts;
-  std::vector<Parcel> parcels;          // pushes first
+  std::vector<Parcel> parcels;          // by shard; in each, pushes first
+  std::vector<Slice> slices;            // in the same order
   std::shared_ptr<Session> session;     // null: pulls without a session
   std::shared_ptr<StepResiduals> step;  // null unless the step is compressed
   uint64_t clock = 0;
+  uint64_t pull_clock = 0;
   uint32_t examples = 1;
   uint64_t data_position = 0;
   absl::Duration start;
@@ -136,6 +160,11 @@ struct Call {
   // Nobody waits for a filler.
   std::variant<std::monostate, Promise<Status>, Promise<Result<PushAck>>>
       promise;
+  // If set, it gets the result of the pulls, and `promise` that of the pushes
+  // alone. Servers then hold a request with pulls for at most `hold`, so a pull
+  // that waits for other workers never makes the pushes time out.
+  std::optional<Promise<Status>> pull_promise;
+  absl::Duration hold = absl::InfiniteDuration();
 
   // Owned by Delivery.
   uint64_t number = 0;
@@ -149,6 +178,11 @@ struct Call {
   // Delivery looks at it unasked then, or before.
   absl::Duration wake = absl::InfiniteDuration();
   absl::Duration next_log;
+
+  std::span<const Slice> SlicesOf(const Parcel& parcel) const {
+    if (!parcel.is_bundle()) return {static_cast<const Slice*>(&parcel), 1};
+    return {&slices[parcel.first_slice], parcel.slices};
+  }
 };
 
 // Calls that are over, kept for the memory of their lists: the next ones ask
@@ -172,10 +206,17 @@ class CallPool {
 // the next is written. One row may exceed it (dim 65,536 is 256 KiB).
 inline constexpr size_t kRequestBytesTarget = size_t{4} << 20;
 
-// Cuts the parts of a call into parcels, pushes first. With `end_of_clock`,
-// the last push parcel of every shard carries the mark, and shards that no
-// push touches get an empty one.
-void MakeParcels(std::span<const Part> parts, uint32_t shard_count,
-                 bool end_of_clock, std::vector<Parcel>& parcels);
+struct ParcelOptions {
+  uint32_t shard_count = 1;
+  // The last push parcel of every shard carries the mark, and shards that no
+  // push touches get an empty one.
+  bool end_of_clock = false;
+  // The slices of one shard share a parcel where they can: pulls do, and so do
+  // the gradients of different tables of one durability.
+  bool bundles = false;
+};
+
+// Cuts call.parts into call.parcels and call.slices (parcels.cc).
+void MakeParcels(const ParcelOptions& options, Call& call);
 
 }  // namespace paramo::client

@@ -9,6 +9,7 @@
 #include "client/core/error_feedback.h"
 #include "client/core/errors.h"
 #include "client/core/part_form.h"
+#include "client/core/planned_keys.h"
 #include "client/core/step_residuals.h"
 #include "client/core/wire_request.h"
 #include "common/base/limits.h"
@@ -78,10 +79,6 @@ absl::StatusOr<wire::ReplyView> Parse(absl::StatusOr<Rope> reply) {
                                           ToString(view.status())));
 }
 
-bool NeedsKeys(const SectionResult& result) {
-  return result.header.reason == static_cast<uint32_t>(wire::Reason::kNeedKeys);
-}
-
 template <typename T>
 Future<T> Ready(T value) {
   Promise<T> promise;
@@ -93,12 +90,29 @@ Future<T> Ready(T value) {
 
 // ---- Calls ------------------------------------------------------------------
 
-void Core::SplitPart(bool whole, Part& part) {
+Split Core::Route(const TableHandle& handle, std::span<const uint64_t> keys) {
+  keys_routed_.fetch_add(keys.size(), std::memory_order_relaxed);
+  return SplitKeys(handle.info.id, keys, view_->map()->shard_count());
+}
+
+void Core::SplitPart(bool whole, const std::shared_ptr<const PlannedKeys>& plan,
+                     Part& part) {
+  const TableHandle& handle = *part.handle;
+  part.version = handle.version->load(std::memory_order_relaxed);
   if (whole) {
-    part.blocks = part.handle->blocks.get();
+    part.shared_split = handle.blocks;
+  } else if (plan != nullptr && plan->handle == part.handle &&
+             plan->keys.data() == part.keys.data() &&
+             plan->keys.size() == part.keys.size()) {
+    part.shared_split = {plan, &plan->split};
+  } else if (!RecentSplits::IsKept(part.keys.size())) {
+    part.key_split = Route(handle, part.keys);
+  } else if (part.is_pull) {
+    part.shared_split = std::make_shared<Split>(Route(handle, part.keys));
+    recent_splits_.NotePull(handle.info.id, part.keys, part.shared_split);
   } else {
-    part.key_split =
-        SplitKeys(part.handle->info.id, part.keys, view_->map()->shard_count());
+    part.shared_split = recent_splits_.TakeForPush(handle.info.id, part.keys);
+    if (part.shared_split == nullptr) part.key_split = Route(handle, part.keys);
   }
 }
 
@@ -113,7 +127,7 @@ Status Core::AddPart(const PullPart& in, const std::string& codec, Call& call) {
   part.handle = in.handle;
   part.keys = in.keys;
   part.rows = in.rows;
-  SplitPart(in.whole, part);
+  SplitPart(in.whole, in.plan, part);
   if (const absl::Status bad = SetForm(in, part); !bad.ok()) {
     return BadPart(handle, std::string(bad.message()));
   }
@@ -140,7 +154,7 @@ Status Core::AddPart(const PushPart& in, const std::string& codec, Call& call) {
   part.grads = in.grads;
   part.pulled = in.pulled;
   part.initial = in.initial;
-  SplitPart(in.whole, part);
+  SplitPart(in.whole, in.plan, part);
   if (in.initial && !part.split().starts.empty()) {
     return BadPart(handle, "a key occurs twice; a row has one first value");
   }
@@ -165,7 +179,7 @@ std::shared_ptr<Call> Core::NewCall(std::shared_ptr<Session> session,
     call = calls_.Take();
   }
   call->session = std::move(session);
-  call->clock = options.clock;
+  call->clock = call->pull_clock = options.clock;
   call->examples = options.examples;
   call->data_position = options.data_position;
   call->start = clock_.Now();
@@ -186,8 +200,37 @@ Future<Status> Core::Pull(std::span<const PullPart> parts,
   Promise<Status> promise(arrivals());
   Future<Status> future = promise.future();
   call->promise = std::move(promise);
-  Start(std::move(call));
+  Start(std::move(call), /*end_of_clock=*/false);
   return future;
+}
+
+Status Core::PreparePush(std::span<const PushPart> pushes,
+                         std::span<const PullPart> pulls,
+                         const CallOptions& options, Call& call) {
+  call.parts.reserve(pushes.size() + pulls.size());
+  for (const PushPart& part : pushes) {
+    if (Status bad = AddPart(part, options.codec, call); !bad.ok()) return bad;
+  }
+  for (const PullPart& part : pulls) {
+    if (Status bad = AddPart(part, options.codec, call); !bad.ok()) return bad;
+  }
+  // Only now, so that an invalid part changes no residual.
+  bool compressed = false;
+  for (Part& part : call.parts) {
+    if (part.feedback == nullptr) continue;
+    part.feedback->Encode(part);
+    compressed = true;
+  }
+  if ((compressed || options.end_of_clock) && call.session != nullptr) {
+    MutexLock lock(mu_);
+    std::shared_ptr<StepResiduals>& step = call.session->step();
+    if (compressed && step == nullptr) step = std::make_shared<StepResiduals>();
+    call.step = options.end_of_clock ? std::exchange(step, nullptr) : step;
+  }
+  pushes_.fetch_add(1, std::memory_order_relaxed);
+  if (!pulls.empty()) pulls_.fetch_add(1, std::memory_order_relaxed);
+  call.is_push = true;
+  return Status();
 }
 
 Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
@@ -195,39 +238,33 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
                                    std::shared_ptr<Session> session,
                                    const CallOptions& options) {
   std::shared_ptr<Call> call = NewCall(std::move(session), options);
-  for (const PushPart& part : pushes) {
-    if (Status bad = AddPart(part, options.codec, *call); !bad.ok()) {
-      return Ready<Result<PushAck>>(bad);
-    }
+  if (Status bad = PreparePush(pushes, pulls, options, *call); !bad.ok()) {
+    return Ready<Result<PushAck>>(bad);
   }
-  for (const PullPart& part : pulls) {
-    if (Status bad = AddPart(part, options.codec, *call); !bad.ok()) {
-      return Ready<Result<PushAck>>(bad);
-    }
-  }
-  // Only now, so that an invalid part changes no residual.
-  bool compressed = false;
-  for (Part& part : call->parts) {
-    if (part.feedback == nullptr) continue;
-    part.feedback->Encode(part);
-    compressed = true;
-  }
-  if ((compressed || options.end_of_clock) && call->session != nullptr) {
-    MutexLock lock(mu_);
-    std::shared_ptr<StepResiduals>& step = call->session->step();
-    if (compressed && step == nullptr) step = std::make_shared<StepResiduals>();
-    call->step = options.end_of_clock ? std::exchange(step, nullptr) : step;
-  }
-  pushes_.fetch_add(1, std::memory_order_relaxed);
-  if (!pulls.empty()) pulls_.fetch_add(1, std::memory_order_relaxed);
-  call->is_push = true;
-  MakeParcels(call->parts, view_->map()->shard_count(), options.end_of_clock,
-              call->parcels);
   Promise<Result<PushAck>> promise(arrivals());
   Future<Result<PushAck>> future = promise.future();
   call->promise = std::move(promise);
-  Start(std::move(call));
+  Start(std::move(call), options.end_of_clock);
   return future;
+}
+
+PushPullFutures Core::PushPull(std::span<const PushPart> pushes,
+                               std::span<const PullPart> pulls,
+                               std::shared_ptr<Session> session,
+                               const CallOptions& options, uint64_t pull_clock,
+                               absl::Duration hold) {
+  std::shared_ptr<Call> call = NewCall(std::move(session), options);
+  if (Status bad = PreparePush(pushes, pulls, options, *call); !bad.ok()) {
+    return {Ready<Result<PushAck>>(bad), Ready(bad)};
+  }
+  call->pull_clock = pull_clock;
+  call->hold = hold;
+  Promise<Result<PushAck>> promise(arrivals());
+  PushPullFutures futures{promise.future(),
+                          call->pull_promise.emplace(arrivals()).future()};
+  call->promise = std::move(promise);
+  Start(std::move(call), options.end_of_clock);
+  return futures;
 }
 
 Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
@@ -246,11 +283,9 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
   return Push(pushes, pulls, *std::move(session), rest);
 }
 
-void Core::Start(std::shared_ptr<Call> call) {
-  if (!call->is_push) {
-    MakeParcels(call->parts, view_->map()->shard_count(),
-                /*end_of_clock=*/false, call->parcels);
-  }
+void Core::Start(std::shared_ptr<Call> call, bool end_of_clock) {
+  const std::shared_ptr<const ShardMap> map = view_->map();
+  MakeParcels({map->shard_count(), end_of_clock, map->takes_bundles()}, *call);
   Step([&](absl::Duration now, Effects& effects) {
     mu_.AssertHeld();
     delivery_.Start(std::move(call), now, effects);
@@ -286,6 +321,7 @@ ClusterStats Core::stats() {
   ClusterStats stats;
   stats.pushes = pushes_.load(std::memory_order_relaxed);
   stats.pulls = pulls_.load(std::memory_order_relaxed);
+  stats.keys_routed = keys_routed_.load(std::memory_order_relaxed);
   stats.bytes_sent = bytes_sent_.load(std::memory_order_relaxed);
   stats.bytes_received = bytes_received_.load(std::memory_order_relaxed);
   stats.parked =
@@ -300,6 +336,9 @@ ClusterStats Core::stats() {
   }
   MutexLock lock(mu_);
   stats.requests = delivery_.counters().requests;
+  stats.calls = delivery_.counters().calls;
+  stats.push_sections = delivery_.counters().push_sections;
+  stats.pull_sections = delivery_.counters().pull_sections;
   stats.retries = delivery_.counters().retries;
   return stats;
 }
@@ -354,11 +393,10 @@ void Core::Send(const Outgoing& out) {
   DataChannel& channel = IsBulk(out) ? *lanes.bulk : *lanes.small;
   const uint64_t id = channel.NextId();
   const size_t reply_bytes = ReplyBytes(out);
-  Message message =
-      WriteRequest(out, id, view_->map()->cluster_id(), *lanes.sent_lists,
-                   [&channel, reply_bytes](size_t bytes) {
-                     return channel.MakeBlock(bytes, reply_bytes);
-                   });
+  Message message = WriteRequest(out, id, view_->map()->cluster_id(),
+                                 [&channel, reply_bytes](size_t bytes) {
+                                   return channel.MakeBlock(bytes, reply_bytes);
+                                 });
   bytes_sent_.fetch_add(MessageBytes(message), std::memory_order_relaxed);
   // Two words: a std::function asks for no memory for them.
   channel.Send(id, std::move(message), out.timeout,
@@ -385,9 +423,6 @@ void Core::OnDone(uint64_t flight, absl::StatusOr<Rope> reply) {
   });
   if (claimed.call == nullptr) return;
   const SectionResults results = ReadReply(*view, claimed);
-  if (std::any_of(results.begin(), results.end(), NeedsKeys)) {
-    LanesTo(claimed.address).sent_lists->OnNeedKeys();
-  }
   Step([&](absl::Duration now, Effects& effects) {
     mu_.AssertHeld();
     claimed.call->parked =

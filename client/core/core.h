@@ -24,13 +24,14 @@
 #include "client/core/call.h"
 #include "client/core/control.h"
 #include "client/core/delivery.h"
-#include "client/core/sent_lists.h"
+#include "client/core/recent_splits.h"
 #include "client/core/startup_notes.h"
 #include "client/core/view.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "common/mem/rope.h"
 #include "paramo/cluster.h"
+#include "paramo/job.h"
 
 namespace paramo {
 
@@ -79,6 +80,18 @@ class Core final : private Arrivals {
                                std::span<const PullPart> pulls,
                                const CallOptions& options);
 
+  // The same for a job's step, with a result for each half. The pulls are for
+  // `pull_clock`, and fail with DEADLINE_EXCEEDED if servers hold them for
+  // `hold`.
+  PushPullFutures PushPull(std::span<const PushPart> pushes,
+                           std::span<const PullPart> pulls,
+                           std::shared_ptr<Session> session,
+                           const CallOptions& options, uint64_t pull_clock,
+                           absl::Duration hold);
+
+  // Deduplicates keys and groups them by shard.
+  Split Route(const TableHandle& handle, std::span<const uint64_t> keys);
+
   Status Flush(std::chrono::milliseconds deadline);
   ClusterStats stats();
   Clock& clock() { return clock_; }
@@ -100,7 +113,6 @@ class Core final : private Arrivals {
   struct Lanes {
     std::unique_ptr<DataChannel> small;
     std::unique_ptr<DataChannel> bulk;
-    std::shared_ptr<SentLists> sent_lists;  // both channels' Hellos tell it
   };
 
   explicit Core(ConnectOptions options);
@@ -110,10 +122,14 @@ class Core final : private Arrivals {
   Result<std::shared_ptr<Session>> DefaultSession(absl::Duration until);
   std::shared_ptr<Call> NewCall(std::shared_ptr<Session> session,
                                 const CallOptions& options);
-  void SplitPart(bool whole, Part& part);
+  void SplitPart(bool whole, const std::shared_ptr<const PlannedKeys>& plan,
+                 Part& part);
+  Status PreparePush(std::span<const PushPart> pushes,
+                     std::span<const PullPart> pulls,
+                     const CallOptions& options, Call& call);
   Status AddPart(const PullPart& in, const std::string& codec, Call& call);
   Status AddPart(const PushPart& in, const std::string& codec, Call& call);
-  void Start(std::shared_ptr<Call> call);
+  void Start(std::shared_ptr<Call> call, bool end_of_clock);
 
   // Runs `step` of the state machine under the lock, then what it asks for.
   void Step(absl::FunctionRef<void(absl::Duration now, Effects&)> step);
@@ -129,9 +145,8 @@ class Core final : private Arrivals {
   absl::Status WaitForShards();
   void AskStartingServers();
   Lanes& LanesTo(std::string_view address);
-  std::unique_ptr<DataChannel> MakeChannel(
-      const std::string& address, const char* lane, bool shm,
-      const std::shared_ptr<SentLists>& sent_lists);
+  std::unique_ptr<DataChannel> MakeChannel(const std::string& address,
+                                           const char* lane, bool shm);
 
   const ConnectOptions options_;
   SteadyClock clock_;
@@ -140,6 +155,7 @@ class Core final : private Arrivals {
   std::unique_ptr<View> view_;
   std::thread timer_;
   StartupNotes startup_notes_;
+  RecentSplits recent_splits_;
 
   Mutex mu_;
   CondVar timer_wake_;
@@ -163,6 +179,7 @@ class Core final : private Arrivals {
   // Relaxed counters.
   std::atomic<uint64_t> pushes_{0};
   std::atomic<uint64_t> pulls_{0};
+  std::atomic<uint64_t> keys_routed_{0};
   std::atomic<int64_t> parked_us_{0};
   std::atomic<uint64_t> bytes_sent_{0};
   std::atomic<uint64_t> bytes_received_{0};

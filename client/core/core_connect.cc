@@ -35,8 +35,7 @@ Message EmptyRequest(uint64_t id, uint64_t cluster_id) {
 }
 
 // The server's half of the first exchange on a connection.
-absl::Status CheckHello(const Rope& reply, uint64_t cluster_id,
-                        SentLists& sent_lists) {
+absl::Status CheckHello(const Rope& reply, uint64_t cluster_id) {
   PARAMO_ASSIGN_OR_RETURN(const wire::ReplyView view, wire::ParseReply(reply));
   // The address came from our cluster's state, so a server of another cluster
   // there means that the state is old, or that the server is still starting.
@@ -61,7 +60,6 @@ absl::Status CheckHello(const Rope& reply, uint64_t cluster_id,
     return absl::UnavailableError(
         "the server there belongs to another cluster, or is starting");
   }
-  sent_lists.OnHello(*view.hello);
   return absl::OkStatus();
 }
 
@@ -231,15 +229,13 @@ Core::Lanes& Core::LanesTo(std::string_view address) {
   if (found != channels_.end()) return found->second;
   const std::string name(address);
   Lanes& lanes = channels_[name];
-  lanes.sent_lists = std::make_shared<SentLists>();
-  lanes.small = MakeChannel(name, "small", /*shm=*/false, lanes.sent_lists);
-  lanes.bulk = MakeChannel(name, "bulk", options_.shm, lanes.sent_lists);
+  lanes.small = MakeChannel(name, "small", /*shm=*/false);
+  lanes.bulk = MakeChannel(name, "bulk", options_.shm);
   return lanes;
 }
 
-std::unique_ptr<DataChannel> Core::MakeChannel(
-    const std::string& address, const char* lane, bool shm,
-    const std::shared_ptr<SentLists>& sent_lists) {
+std::unique_ptr<DataChannel> Core::MakeChannel(const std::string& address,
+                                               const char* lane, bool shm) {
   DataChannel::Options options;
   options.shm = shm;
   options.tls = control_->tls();
@@ -252,9 +248,8 @@ std::unique_ptr<DataChannel> Core::MakeChannel(
   hello.cluster_incarnation = map->cluster_incarnation();
   hello.build = "paramo client 0.3.0";
   options.hello = [hello] { return wire::WriteHelloRequest(/*id=*/0, hello); };
-  options.check_hello = [cluster_id = hello.cluster_id,
-                         sent_lists](const Rope& reply) {
-    return CheckHello(reply, cluster_id, *sent_lists);
+  options.check_hello = [cluster_id = hello.cluster_id](const Rope& reply) {
+    return CheckHello(reply, cluster_id);
   };
   options.probe = [cluster_id = hello.cluster_id](uint64_t id) {
     return EmptyRequest(id, cluster_id);

@@ -31,10 +31,8 @@
 // What is retried: UNAVAILABLE and broken connections (after a jittered,
 // doubling delay), ABORTED (as soon as a newer shard map is here, or after the
 // delay), RESOURCE_EXHAUSTED with a retry-after, damaged frames. A retried
-// push keeps its number and its payload, byte for byte; what went as a hash of
-// its keys goes with them. (A server that does not know the hash says ABORTED,
-// NEED_KEYS, and is sent them at once.) When too much fails, every delay is the
-// longest (retry_budget.h).
+// push keeps its number and its payload, byte for byte. When too much fails,
+// every delay is the longest (retry_budget.h).
 //
 // Numbers. A push that gives up at its deadline with a number that no server
 // has answered leaves a *filler*: an empty push with that number, resent until
@@ -78,7 +76,6 @@ struct Outgoing {
   struct Section {
     uint32_t parcel;
     wire::SectionHeader header;
-    bool again = false;  // not the parcel's first attempt
   };
   uint64_t flight = 0;  // names the attempt; not the id on the wire
   std::shared_ptr<Call> call;
@@ -86,7 +83,7 @@ struct Outgoing {
   std::string_view address;  // Delivery's
   size_t bytes = 0;  // of the request or its reply, the larger; an estimate
   absl::Duration timeout;
-  std::vector<Section> sections;  // pushes first
+  std::vector<Section> sections;  // in the order of the parcels
 };
 
 // A reply's call, busy until OnReply, and which of its sections still want
@@ -107,6 +104,7 @@ struct SectionResult {
   // The server looked at this section; otherwise at the request as a whole, or
   // its answer could not be used.
   bool answered = true;
+  std::vector<wire::PartReply> parts = {};  // of a bundle
 };
 
 // What the caller has to do, after releasing its lock.
@@ -114,13 +112,16 @@ struct Effects {
   absl::InlinedVector<Outgoing, kFewServers> send;
   absl::InlinedVector<std::shared_ptr<Call>, kFewServers> done;
   std::vector<std::string> log;
-  bool refresh = false;  // the shard map may be old: ask for a newer one
+  bool refresh = false;      // the shard map may be old: ask for a newer one
   bool ask_servers = false;  // a shard has had no primary for some time
 };
 
 struct DeliveryCounters {
   uint64_t requests = 0;
   uint64_t retries = 0;
+  uint64_t calls = 0;  // fillers are not counted, here or in the next two
+  uint64_t push_sections = 0;
+  uint64_t pull_sections = 0;
 };
 
 // Invariants
@@ -205,7 +206,7 @@ class Delivery {
                       absl::Duration now);
   void AddToRequest(const std::shared_ptr<Call>& call, uint32_t parcel,
                     Outgoing& out);
-  bool MayPull(const Call& call, const Parcel& pull, uint64_t flight) const;
+  static bool MayPull(const Call& call, uint32_t pull, uint64_t flight);
   wire::SectionHeader MakeHeader(const Call& call, uint32_t parcel) const;
   void Launch(Outgoing out, Effects& effects);
 

@@ -156,13 +156,18 @@ void Delivery::HandleAnswer(const std::shared_ptr<Call>& call, uint32_t index,
       return;
     }
     // PushPull: the push of this shard was not taken, so this is too old.
-    if (!MayPull(*call, parcel, 0)) {
+    if (!MayPull(*call, index, 0)) {
       progress.state = ParcelState::kReady;
       return;
     }
   }
   progress.answer = result.header;
+  progress.parts = result.parts;
   progress.error = absl::OkStatus();
+  for (const wire::PartReply& part : result.parts) {
+    progress.error.Update(
+        {static_cast<absl::StatusCode>(part.code), part.message});
+  }
   if (call->session != nullptr) {
     call->session->Saw(parcel.shard, result.header.history, result.header.epoch,
                        result.header.lsn);
@@ -181,6 +186,7 @@ void Delivery::HandleRefusal(const std::shared_ptr<Call>& call, uint32_t index,
   const auto code = static_cast<absl::StatusCode>(header.code);
   const absl::Status why(code, result.message);
   progress.answer = header;
+  progress.parts = result.parts;
   progress.request_refused = !result.answered;
   const bool numbered = progress.seq != 0;
   if (numbered && EndsSession(ReasonOf(result))) {
@@ -202,19 +208,21 @@ void Delivery::HandleRefusal(const std::shared_ptr<Call>& call, uint32_t index,
     return;
   }
   switch (code) {
-    case absl::StatusCode::kAborted: {
-      // What is sent again has its keys: it goes at once.
-      const bool needs_keys =
-          ReasonOf(result) == Reason::kNeedKeys && progress.attempts == 1;
-      effects.refresh |= !needs_keys;
+    case absl::StatusCode::kAborted:
+      effects.refresh = true;
       RetryLater(*call, index, why, backoff,
                  /*wants_map=*/true, now);
       // The map may have come while the request was under way.
-      if (needs_keys || progress.epoch != map_->shard(parcel.shard).epoch) {
+      if (progress.epoch != map_->shard(parcel.shard).epoch) {
         progress.state = ParcelState::kReady;
       }
       return;
-    }
+    case absl::StatusCode::kDeadlineExceeded:
+      // The server was given less time than the pushes have.
+      if (parcel.is_pull || !call->pull_promise.has_value()) break;
+      progress.left = true;
+      RetryLater(*call, index, why, backoff, /*wants_map=*/false, now);
+      return;
     case absl::StatusCode::kUnavailable:
       // It may have been appended before its primary changed.
       progress.left = true;
@@ -256,6 +264,7 @@ void Delivery::HandleRefusal(const std::shared_ptr<Call>& call, uint32_t index,
       // whether the push was applied.
       progress.left = true;
       progress.answer = {};
+      progress.parts.clear();
     }
     Fill(*call, {index}, now, effects);
   }
@@ -269,6 +278,7 @@ void Delivery::RetryLater(Call& call, uint32_t parcel, absl::Status why,
   Progress& progress = call.progress[parcel];
   progress.state = ParcelState::kWaiting;
   progress.flight = 0;
+  progress.parts.clear();
   progress.error = std::move(why);
   progress.due = now + delay;
   progress.wants_map = wants_map;

@@ -19,6 +19,18 @@ constexpr absl::Duration kAskServersAfter = absl::Milliseconds(300);
 // As many as are written at a time, nearly always.
 constexpr size_t kSpareSectionsMax = 16;
 
+// A request of this size ends with the sections of a shard, so that the server
+// works on it while the next one is written.
+constexpr size_t kRequestBytesEnough = size_t{1} << 20;
+
+bool IsFull(const Outgoing& out, const Parcel& next) {
+  const Parcel& last = out.call->parcels[out.sections.back().parcel];
+  return out.bytes + next.bytes > kRequestBytesTarget ||
+         out.sections.size() >= kSectionsMax ||
+         (last.is_bundle() && last.shard != next.shard &&
+          out.bytes >= kRequestBytesEnough);
+}
+
 }  // namespace
 
 // The pushes of a new call wait for their numbers, behind those of earlier
@@ -26,8 +38,7 @@ constexpr size_t kSpareSectionsMax = 16;
 void Delivery::Admit(const std::shared_ptr<Call>& call) {
   for (uint32_t i = 0; i < call->parcels.size(); ++i) {
     Progress& progress = call->progress[i];
-    if (call->parcels[i].is_pull) break;
-    if (progress.state == ParcelState::kReady) {
+    if (!call->parcels[i].is_pull && progress.state == ParcelState::kReady) {
       progress.state = ParcelState::kQueued;
     }
   }
@@ -158,16 +169,14 @@ void Delivery::SendReady(const std::shared_ptr<Call>& call, absl::Duration now,
     auto out =
         std::find_if(requests.begin(), requests.end(),
                      [&](const Outgoing& o) { return o.server == server; });
-    if (out != requests.end() &&
-        (out->bytes + parcel.bytes > kRequestBytesTarget ||
-         out->sections.size() >= kSectionsMax)) {
+    if (out != requests.end() && IsFull(*out, parcel)) {
       Launch(std::move(*out), effects);
       requests.erase(out);
       out = requests.end();
       if (!IsSendable(call, i, now, effects)) continue;
     }
     const bool open = out != requests.end();
-    if (parcel.is_pull && !MayPull(*call, parcel, open ? out->flight : 0)) {
+    if (parcel.is_pull && !MayPull(*call, i, open ? out->flight : 0)) {
       continue;
     }
     if (!open) {
@@ -225,12 +234,11 @@ void Delivery::OnWritten(Outgoing out, Effects& effects) {
 
 // A pull of a PushPull must see the pushes of its shard: it goes with them in
 // one request (`flight`), or after they are settled.
-bool Delivery::MayPull(const Call& call, const Parcel& pull,
-                       uint64_t flight) const {
+bool Delivery::MayPull(const Call& call, uint32_t pull, uint64_t flight) {
   if (!call.is_push) return true;
-  for (uint32_t i = 0; i < call.parcels.size(); ++i) {
-    if (call.parcels[i].is_pull) break;
-    if (call.parcels[i].shard != pull.shard) continue;
+  const ShardId shard = call.parcels[pull].shard;
+  for (uint32_t i = pull; i-- > 0 && call.parcels[i].shard == shard;) {
+    if (call.parcels[i].is_pull) continue;
     const Progress& push = call.progress[i];
     const bool together = push.state == ParcelState::kInFlight && flight != 0 &&
                           push.flight == flight;
@@ -243,8 +251,7 @@ void Delivery::AddToRequest(const std::shared_ptr<Call>& call, uint32_t parcel,
                             Outgoing& out) {
   Progress& progress = call->progress[parcel];
   const ShardId shard = call->parcels[parcel].shard;
-  const bool again = progress.attempts++ > 0;
-  if (again) ++counters_.retries;
+  if (progress.attempts++ > 0) ++counters_.retries;
   progress.state = ParcelState::kInFlight;
   progress.flight = out.flight;
   progress.epoch = map_->shard(shard).epoch;
@@ -263,7 +270,7 @@ void Delivery::AddToRequest(const std::shared_ptr<Call>& call, uint32_t parcel,
     progress.floor_epoch = call->session->floor_epoch(shard);
     progress.floor_lsn = call->session->floor_lsn(shard);
   }
-  out.sections.push_back({parcel, MakeHeader(*call, parcel), again});
+  out.sections.push_back({parcel, MakeHeader(*call, parcel)});
   out.bytes += call->parcels[parcel].bytes;
 }
 
@@ -282,11 +289,16 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
   }
   header.seq = progress.seq;
   header.colour = call.colour;
-  header.clock = call.clock;
+  header.clock = parcel.is_pull ? call.pull_clock : call.clock;
   header.examples = call.examples;
   // An end of clock without rows names a table too, when the call has one.
   header.flags = parcel.end_of_clock ? wire::kFlagEndOfClock : 0;
-  if (!call.parts.empty()) {
+  if (parcel.is_bundle()) {
+    header.codec = wire::kBundleCodec;
+  } else if (!call.parts.empty()) {
+    if (parcel.end - parcel.begin >= kKeyListKeysMin) {
+      header.flags |= wire::kFlagNoKeyList;
+    }
     const bool empty = parcel.part == Parcel::kNoPart;
     const Part& part = call.parts[empty ? 0 : parcel.part];
     header.table = part.handle->info.id;

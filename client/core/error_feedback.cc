@@ -71,12 +71,12 @@ void ErrorFeedback::Encode(Part& part) {
   }
 }
 
-void ErrorFeedback::TakeBack(const Part& part, const Parcel& parcel,
+void ErrorFeedback::TakeBack(const Part& part, const Slice& slice,
                              Gradient gradient) {
   const uint32_t dim = part.dim();
   std::vector<float> sent(dim);
   MutexLock lock(mu_);
-  for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
+  for (uint32_t u = slice.begin; u < slice.end; ++u) {
     const size_t block = part.split().First(u);
     const uint8_t* row = &part.encoded[block * part.encoded_row_bytes];
     if (!part.codec->finite(row, dim)) continue;

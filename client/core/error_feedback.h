@@ -27,9 +27,9 @@ class ErrorFeedback {
   // send the same bytes. The remainder becomes the residual.
   void Encode(Part& part);
 
-  // Corrects the residual for a parcel that the servers did not use.
+  // Corrects the residual for a slice that the servers did not use.
   enum class Gradient { kKeep, kDiscard };
-  void TakeBack(const Part& part, const Parcel& parcel, Gradient gradient);
+  void TakeBack(const Part& part, const Slice& slice, Gradient gradient);
 
   std::vector<float> residual();
   Status SetResidual(std::span<const float> residual);

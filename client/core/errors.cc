@@ -19,15 +19,16 @@ using wire::Outcome;
 using wire::Reason;
 
 // "push of tables ads, users".
-std::string What(const Call& call) {
+std::string What(const Call& call, bool of_pulls = false) {
   std::vector<std::string> tables;
   for (const Part& part : call.parts) {
+    if (call.pull_promise.has_value() && part.is_pull != of_pulls) continue;
     const std::string& name = part.handle->info.spec.name;
     if (std::find(tables.begin(), tables.end(), name) == tables.end()) {
       tables.push_back(name);
     }
   }
-  std::string what = call.is_push ? "push" : "pull";
+  std::string what = call.is_push && !of_pulls ? "push" : "pull";
   if (tables.empty()) return what;
   if (call.parts[0].form.has(wire::Form::kAssign)) what = "assign";
   if (call.parts[0].form.has(wire::Form::kDelete)) what = "delete";
@@ -40,7 +41,7 @@ std::string What(const Call& call) {
   return what;
 }
 
-// Parcels of a push by what became of them.
+// Slices of a push by what became of them.
 struct Tally {
   int taken = 0;    // applied, accumulated or dropped: answered well
   int refused = 0;  // certainly not applied
@@ -63,41 +64,58 @@ bool MayBeApplied(const Progress& progress) {
   return progress.left && !final_answer;
 }
 
+// A bundle is answered well although some of its parts may be rejected.
+bool IsTaken(const Progress& progress, size_t slice) {
+  return progress.error.ok() ||
+         (progress.answer.code == 0 && !progress.parts.empty() &&
+          progress.OutcomeAt(slice) != Outcome::kNone);
+}
+
+bool IsRefused(const Progress& progress, size_t slice) {
+  if (progress.answer.code == 0 && !progress.parts.empty()) {
+    return !IsTaken(progress, slice);
+  }
+  return !progress.error.ok() && !MayBeApplied(progress);
+}
+
+// Calls visit(slice, its parcel's progress, its index in the parcel).
+template <typename Visit>
+void ForEachPushedSlice(const Call& call, Visit visit) {
+  for (size_t i = 0; i < call.parcels.size(); ++i) {
+    if (call.parcels[i].is_pull) continue;
+    const std::span<const Slice> slices = call.SlicesOf(call.parcels[i]);
+    for (size_t s = 0; s < slices.size(); ++s) {
+      visit(slices[s], call.progress[i], s);
+    }
+  }
+}
+
 // Returns what the servers certainly did not use to the residuals.
 void SettleResiduals(const Call& call) {
   using Gradient = ErrorFeedback::Gradient;
   if (call.step == nullptr) return;
   call.step->OnFinished(call);
-  for (size_t i = 0; i < call.parcels.size(); ++i) {
-    const Parcel& parcel = call.parcels[i];
-    if (parcel.part == Parcel::kNoPart) continue;
-    const Part& part = call.parts[parcel.part];
-    if (part.feedback == nullptr) continue;
-    const Progress& progress = call.progress[i];
-    const auto outcome = static_cast<Outcome>(progress.answer.outcome);
-    if (!progress.error.ok() && !MayBeApplied(progress)) {
-      part.feedback->TakeBack(part, parcel, Gradient::kDiscard);
-    } else if (outcome == Outcome::kDropped) {
-      part.feedback->TakeBack(part, parcel, Gradient::kKeep);
-    }
-  }
+  ForEachPushedSlice(
+      call, [&](const Slice& slice, const Progress& progress, size_t index) {
+        if (slice.part == Slice::kNoPart) return;
+        const Part& part = call.parts[slice.part];
+        if (part.feedback == nullptr) return;
+        if (IsRefused(progress, index)) {
+          part.feedback->TakeBack(part, slice, Gradient::kDiscard);
+        } else if (progress.OutcomeAt(index) == Outcome::kDropped) {
+          part.feedback->TakeBack(part, slice, Gradient::kKeep);
+        }
+      });
 }
 
 Tally Count(const Call& call) {
   Tally tally;
-  for (uint32_t i = 0; i < call.parcels.size(); ++i) {
-    if (call.parcels[i].is_pull) continue;
-    const Progress& progress = call.progress[i];
-    if (progress.error.ok()) {
-      ++tally.taken;
-      continue;
-    }
-    if (MayBeApplied(progress)) {
-      ++tally.unknown;
-    } else {
-      ++tally.refused;
-    }
-  }
+  ForEachPushedSlice(call,
+                     [&](const Slice&, const Progress& progress, size_t index) {
+                       ++(IsTaken(progress, index)     ? tally.taken
+                          : IsRefused(progress, index) ? tally.refused
+                                                       : tally.unknown);
+                     });
   return tally;
 }
 
@@ -108,11 +126,14 @@ Applied AppliedOf(const Tally& tally) {
 }
 
 // The parcel whose error is told: the first definite one, else the first.
-uint32_t WorstParcel(const Call& call) {
+uint32_t WorstParcel(const Call& call, bool of_pulls) {
   uint32_t first = static_cast<uint32_t>(call.parcels.size());
   for (uint32_t i = 0; i < call.parcels.size(); ++i) {
     const absl::Status& error = call.progress[i].error;
     if (error.ok()) continue;
+    if (call.pull_promise.has_value() && call.parcels[i].is_pull != of_pulls) {
+      continue;
+    }
     if (error.code() != absl::StatusCode::kDeadlineExceeded &&
         error.code() != absl::StatusCode::kCancelled) {
       return i;
@@ -162,8 +183,8 @@ std::string DescribeWait(const Call& call, absl::Duration now) {
   return absl::StrCat(text, ")");
 }
 
-Status MakeStatus(const Call& call, absl::Duration now) {
-  const uint32_t worst = WorstParcel(call);
+Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
+  const uint32_t worst = WorstParcel(call, of_pulls);
   if (worst == call.parcels.size()) return Status();
   const Parcel& parcel = call.parcels[worst];
   const Progress& progress = call.progress[worst];
@@ -172,22 +193,26 @@ Status MakeStatus(const Call& call, absl::Duration now) {
   ErrorDetails details;
   const absl::string_view message = progress.error.message();
   details.message = std::string(message.data(), message.size());
-  details.action = What(call);
-  if (parcel.part != Parcel::kNoPart) {
-    details.table = call.parts[parcel.part].handle->info.spec.name;
+  details.action = What(call, of_pulls);
+  const auto named = std::ranges::find_if(
+      progress.parts,
+      [](const wire::PartReply& part) { return part.code != 0; });
+  const bool is_named = named != progress.parts.end();
+  const Slice& slice = call.SlicesOf(parcel)[is_named ? named->index : 0];
+  if (slice.part != Slice::kNoPart) {
+    details.table = call.parts[slice.part].handle->info.spec.name;
   }
   details.shard = parcel.shard;
   details.endpoint = progress.endpoint;
   details.attempts = progress.attempts;
   details.elapsed = absl::ToChronoMilliseconds(now - call.start);
   const bool answered =
+      is_named ||
       progress.answer.code == static_cast<uint32_t>(progress.error.code());
-  details.hint = HintFor(code, answered ? progress.answer.reason : 0);
-  if (answered) {
-    details.reason =
-        wire::ReasonName(static_cast<Reason>(progress.answer.reason));
-  }
-  if (call.is_push) {
+  const uint32_t reason = is_named ? named->reason : progress.answer.reason;
+  details.hint = HintFor(code, answered ? reason : 0);
+  if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
+  if (call.is_push && !of_pulls) {
     const Tally tally = Count(call);
     details.applied = AppliedOf(tally);
     details.sections_taken = tally.taken;
@@ -207,10 +232,12 @@ PushAck MakeAck(const Call& call) {
     ack.replicas =
         first ? answer.replicas : std::min(ack.replicas, answer.replicas);
     ack.rows_skipped += answer.rows_skipped;
-    const auto outcome = static_cast<Outcome>(answer.outcome);
-    ack.applied += outcome == Outcome::kApplied;
-    ack.accumulated += outcome == Outcome::kAccumulated;
-    ack.dropped += outcome == Outcome::kDropped;
+    for (size_t slice = 0; slice < call.parcels[i].slices; ++slice) {
+      const Outcome outcome = call.progress[i].OutcomeAt(slice);
+      ack.applied += outcome == Outcome::kApplied;
+      ack.accumulated += outcome == Outcome::kAccumulated;
+      ack.dropped += outcome == Outcome::kDropped;
+    }
     first = false;
   }
   return ack;
@@ -227,6 +254,9 @@ void KeepPromise(Call& call, absl::Duration now) {
       push->Set(MakeAck(call));
     } else {
       push->Set(std::move(status));
+    }
+    if (call.pull_promise.has_value()) {
+      call.pull_promise->Set(MakeStatus(call, now, /*of_pulls=*/true));
     }
   }
 }

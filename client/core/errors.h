@@ -17,7 +17,8 @@ std::string DescribeWait(const Call& call, absl::Duration now);
 
 // The outcome of a call whose parcels are all settled; OK when every one was
 // answered well.
-Status MakeStatus(const Call& call, absl::Duration now);
+// A call with a pull_promise has one for its pushes and one for its pulls.
+Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls = false);
 
 // The answer of a push that went well everywhere.
 PushAck MakeAck(const Call& call);

@@ -76,6 +76,12 @@ Result<PushAck> Job::Push(std::span<const PushPart> parts,
   return PushAsync(parts, options).get();
 }
 
+PushPullFutures Job::PushPullAsync(std::span<const PushPart> pushes,
+                                   std::span<const PullPart> pulls,
+                                   const StepOptions& options) {
+  return core_->PushPull(pushes, pulls, options);
+}
+
 // ---- Coordination -----------------------------------------------------------
 
 Result<DataLeases> Job::LeaseData(std::span<const DataPosition> positions,

@@ -29,6 +29,17 @@ constexpr absl::Duration kJoinRetry = absl::Milliseconds(50);
 // How long a worker that has failed waits for its pushes in flight.
 constexpr absl::Duration kFailedDrain = absl::Seconds(1);
 
+CallOptions CallOf(const StepOptions& step) {
+  CallOptions call;
+  call.clock = step.clock;
+  call.examples = step.examples;
+  call.data_position = step.data_position;
+  call.deadline = step.deadline;
+  call.end_of_clock = step.ends_step;
+  call.codec = step.codec;
+  return call;
+}
+
 std::string HostName() {
   char name[256] = {};
   return gethostname(name, sizeof(name) - 1) == 0 ? name : "unknown";
@@ -158,20 +169,30 @@ Future<Status> JobCore::Pull(std::span<const PullPart> parts,
 
 Future<Result<PushAck>> JobCore::Push(std::span<const PushPart> parts,
                                       const StepOptions& step) {
-  CallOptions call;
-  call.clock = step.clock;
-  call.examples = step.examples;
-  call.data_position = step.data_position;
-  call.deadline = step.deadline;
-  call.end_of_clock = step.ends_step;
-  call.codec = step.codec;
   // Edits use the member's session, which fences them, but begin no step.
   if (!step.ends_step && !parts.empty() &&
       std::all_of(parts.begin(), parts.end(), [](const PushPart& part) {
         return part.kind != PushPart::Kind::kGradient;
       })) {
-    return core_.Push(parts, {}, session_, call);
+    return core_.Push(parts, {}, session_, CallOf(step));
   }
+  return Track(core_.Push(parts, {}, session_, BeginPush(step)), step);
+}
+
+PushPullFutures JobCore::PushPull(std::span<const PushPart> pushes,
+                                  std::span<const PullPart> pulls,
+                                  const StepOptions& step) {
+  const std::chrono::milliseconds timeout =
+      step.deadline.count() > 0 ? step.deadline : timeout_.load();
+  PushPullFutures futures = pulls_->PushPull(
+      pushes, pulls, BeginPush(step), step.clock + (step.ends_step ? 1 : 0),
+      absl::FromChrono(timeout));
+  futures.push = Track(std::move(futures.push), step);
+  return futures;
+}
+
+CallOptions JobCore::BeginPush(const StepOptions& step) {
+  CallOptions call = CallOf(step);
   // Servers hold back a push this far ahead until the peers catch up.
   if (call.deadline.count() <= 0 && spec_.sync.has_rounds() &&
       step.clock >= ledger_->steps().visible + kRoundsAheadMax) {
@@ -181,12 +202,16 @@ Future<Result<PushAck>> JobCore::Push(std::span<const PushPart> parts,
     feed->BeforeStepEnds(step.clock);
   }
   ledger_->OnSend(step);
+  return call;
+}
+
+Future<Result<PushAck>> JobCore::Track(Future<Result<PushAck>> push,
+                                       const StepOptions& step) {
   Promise<Result<PushAck>> promise(core_.arrivals());
-  core_.Push(parts, {}, session_, call)
-      .then([ledger = ledger_, step, promise](Result<PushAck> ack) mutable {
-        ledger->OnResponse(step, ack);
-        promise.Set(std::move(ack));
-      });
+  push.then([ledger = ledger_, step, promise](Result<PushAck> ack) mutable {
+    ledger->OnResponse(step, ack);
+    promise.Set(std::move(ack));
+  });
   return promise.future();
 }
 

@@ -40,6 +40,9 @@ class JobCore {
   Future<Status> Pull(std::span<const PullPart> parts, const CallOptions& call);
   Future<Result<PushAck>> Push(std::span<const PushPart> parts,
                                const StepOptions& step);
+  PushPullFutures PushPull(std::span<const PushPart> pushes,
+                           std::span<const PullPart> pulls,
+                           const StepOptions& step);
   Result<DataLeases> LeaseData(std::span<const DataPosition> positions,
                                uint32_t want, std::optional<uint64_t> clock,
                                absl::Duration timeout);
@@ -58,6 +61,9 @@ class JobCore {
   template <typename Request>
   Request MemberRequest() const;
   BatchFeed* StartedFeed();
+  CallOptions BeginPush(const StepOptions& step);
+  Future<Result<PushAck>> Track(Future<Result<PushAck>> push,
+                                const StepOptions& step);
   Status SettleSteps(bool failed);
   void RunHeartbeats();
   void Beat();

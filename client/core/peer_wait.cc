@@ -26,29 +26,74 @@ struct GatedPulls::Pending {
   absl::Duration started_at;
   absl::Duration sent_at;
   absl::Duration deadline;
+  bool push_failed = false;  // of a PushPull
 };
 
 GatedPulls::GatedPulls(Core& core, std::shared_ptr<Session> session,
                        std::string job)
     : core_(core), session_(std::move(session)), job_(std::move(job)) {}
 
-Future<Status> GatedPulls::Pull(std::span<const PullPart> parts,
-                                const CallOptions& options,
-                                absl::Duration timeout) {
+std::shared_ptr<GatedPulls::Pending> GatedPulls::Add(
+    std::span<const PullPart> parts, const CallOptions& options,
+    absl::Duration timeout) {
   const absl::Duration now = core_.clock().Now();
-  const auto pull = std::make_shared<Pending>(
+  auto pull = std::make_shared<Pending>(
       Pending{.parts = {parts.begin(), parts.end()},
               .options = options,
               .promise = Promise<Status>(core_.arrivals()),
               .started_at = now,
               .sent_at = now,
               .deadline = now + timeout});
+  MutexLock lock(mu_);
+  clocks_.insert(options.clock);
+  return pull;
+}
+
+void GatedPulls::Finish(Pending& pull, Status status) {
   {
     MutexLock lock(mu_);
-    clocks_.insert(options.clock);
+    clocks_.erase(clocks_.find(pull.options.clock));
+    wait_.Reset();
   }
+  pull.promise.Set(std::move(status));
+}
+
+Future<Status> GatedPulls::Pull(std::span<const PullPart> parts,
+                                const CallOptions& options,
+                                absl::Duration timeout) {
+  const std::shared_ptr<Pending> pull = Add(parts, options, timeout);
   Send(pull);
   return pull->promise.future();
+}
+
+PushPullFutures GatedPulls::PushPull(std::span<const PushPart> pushes,
+                                     std::span<const PullPart> pulls,
+                                     const CallOptions& options,
+                                     uint64_t pull_clock,
+                                     absl::Duration timeout) {
+  // The push is acknowledged no later than this, however slow the peers are.
+  constexpr absl::Duration kHold = absl::Seconds(2);
+  CallOptions alone;
+  alone.clock = pull_clock;
+  alone.codec = options.codec;
+  const std::shared_ptr<Pending> pull = Add(pulls, alone, timeout);
+  PushPullFutures first =
+      core_.PushPull(pushes, pulls, session_, options, pull_clock,
+                     std::min(kHold, timeout / 2));
+  Promise<Result<PushAck>> pushed(core_.arrivals());
+  first.push.then([pull, pushed](Result<PushAck> ack) mutable {
+    pull->push_failed = !ack.ok();
+    pushed.Set(std::move(ack));
+  });
+  first.pull.then([self = shared_from_this(), pull](Status status) {
+    bool again = status.code() == Code::kDeadlineExceeded && !pull->push_failed;
+    if (again) {
+      MutexLock lock(self->mu_);
+      again = !self->closed_;
+    }
+    again ? self->Send(pull) : self->Finish(*pull, std::move(status));
+  });
+  return {pushed.future(), pull->promise.future()};
 }
 
 void GatedPulls::Send(const std::shared_ptr<Pending>& pull) {
@@ -89,15 +134,11 @@ void GatedPulls::OnResponse(const std::shared_ptr<Pending>& pull,
       details.hint = kJobTimeoutHint;
       status = Status(Code::kDeadlineExceeded, std::move(details));
     }
-    if (!retry) {
-      clocks_.erase(clocks_.find(pull->options.clock));
-      wait_.Reset();
-    }
   }
   if (retry) {
     Send(pull);
   } else {
-    pull->promise.Set(std::move(status));
+    Finish(*pull, std::move(status));
   }
 }
 

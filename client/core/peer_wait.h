@@ -51,6 +51,13 @@ class GatedPulls : public std::enable_shared_from_this<GatedPulls> {
   Future<Status> Pull(std::span<const PullPart> parts,
                       const CallOptions& options, absl::Duration timeout);
 
+  // Sends the pulls, which are for `pull_clock`, with a push. If the servers
+  // hold them for long, they continue alone.
+  PushPullFutures PushPull(std::span<const PushPart> pushes,
+                           std::span<const PullPart> pulls,
+                           const CallOptions& options, uint64_t pull_clock,
+                           absl::Duration timeout);
+
   // The highest clock of a pending pull; 0 if there is none.
   uint64_t PendingClock();
   // Takes the coordinator's list of the workers that those pulls wait for.
@@ -60,6 +67,10 @@ class GatedPulls : public std::enable_shared_from_this<GatedPulls> {
 
  private:
   struct Pending;
+  std::shared_ptr<Pending> Add(std::span<const PullPart> parts,
+                               const CallOptions& options,
+                               absl::Duration timeout);
+  void Finish(Pending& pull, Status status);
   void Send(const std::shared_ptr<Pending>& pull);
   void OnResponse(const std::shared_ptr<Pending>& pull, Status status);
 

@@ -31,6 +31,7 @@ struct Split {
   absl::InlinedVector<ShardRun, kShardsDefault> runs;  // touched, ascending
   absl::InlinedVector<uint32_t, kFewKeys> order;
   absl::InlinedVector<uint32_t, kFewKeys + 1> starts;
+  bool in_order = false;  // distinct key u is at position u
 
   // Position of the first occurrence of distinct key `u`.
   uint32_t First(uint32_t u) const {

@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <optional>
 #include <set>
+#include <utility>
 #include <vector>
 
 #include "client/core/call.h"
@@ -27,7 +28,7 @@ class StepResiduals {
   struct Accumulated {
     uint64_t clock;
     Part part;  // its gradients are no longer valid
-    std::vector<Parcel> parcels;
+    std::vector<std::pair<ShardId, Slice>> slices;
   };
 
   void TakeBackUnused() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);

@@ -2,15 +2,14 @@
 
 #include <algorithm>
 #include <cstring>
-#include <optional>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "common/hash/hash128.h"
 #include "common/mem/prefetch.h"
+#include "common/wire/bundle.h"
 #include "common/wire/request.h"
 
 namespace paramo::client {
@@ -46,37 +45,73 @@ void AddTo(float* sum, const float* row, size_t floats) {
   for (size_t i = 0; i < floats; ++i) sum[i] += row[i];
 }
 
-// The keys of the sections, one list behind the other. What is too short to go
-// as a hash needs no memory.
-using KeyList = absl::InlinedVector<Key, kKeyListKeysMin>;
-KeyList ListKeys(const Outgoing& out) {
-  const Call& call = *out.call;
-  size_t count = 0;
-  for (const Outgoing::Section& section : out.sections) {
-    const Parcel& parcel = call.parcels[section.parcel];
-    count += parcel.end - parcel.begin;
-  }
-  KeyList keys(count);
-  Key* next = keys.data();
-  for (const Outgoing::Section& section : out.sections) {
-    const Parcel& parcel = call.parcels[section.parcel];
-    if (parcel.begin == parcel.end) continue;
-    const Part& part = call.parts[parcel.part];
-    const Split& split = part.split();
-    for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
-      *next++ = part.KeyAt(split.First(u));
-    }
-  }
-  return keys;
+// Of a push's value block, or of a pull's answer.
+size_t ValueBytes(const Call& call, const Slice& slice) {
+  if (slice.begin == slice.end) return 0;
+  const Part& part = call.parts[slice.part];
+  return part.form.prefix_bytes() +
+         (slice.end - slice.begin) * part.value_bytes();
 }
 
-// Whether the section's list goes as its hash, and as which.
-std::optional<Hash128> HashToSend(std::span<const Key> list, bool again,
-                                  SentLists& sent) {
-  if (list.size() < kKeyListKeysMin || list.size() > kKeyListKeysMax) return {};
-  const Hash128 hash = HashBytes128(list.data(), list.size_bytes());
-  if (!sent.GoesAsHash(hash, again)) return {};
-  return hash;
+size_t ValueBytes(const Call& call, std::span<const Slice> slices) {
+  size_t bytes = 0;
+  for (const Slice& slice : slices) bytes += ValueBytes(call, slice);
+  return bytes;
+}
+
+// The size of a parcel's key block, in keys.
+size_t KeyBlockWords(const Call& call, const Parcel& parcel) {
+  size_t words = parcel.is_bundle()
+                     ? wire::DirectoryBytes(parcel.slices) / sizeof(Key)
+                     : 0;
+  for (const Slice& slice : call.SlicesOf(parcel)) {
+    words += slice.end - slice.begin;
+  }
+  return words;
+}
+
+template <typename T>
+uint8_t* Put(const T& value, uint8_t* out) {
+  std::memcpy(out, &value, sizeof(value));
+  return out + sizeof(value);
+}
+
+uint8_t* WriteDirectory(const Call& call, const Parcel& parcel, uint8_t* out) {
+  out = Put(uint64_t{parcel.slices}, out);
+  for (const Slice& slice : call.SlicesOf(parcel)) {
+    const Part& part = call.parts[slice.part];
+    wire::BundleEntry entry;
+    entry.table = part.handle->info.id;
+    entry.table_version = part.version;
+    entry.codec = part.codec->id | part.form.bits();
+    entry.keys = slice.end - slice.begin;
+    if (!parcel.is_pull) {
+      entry.value_bytes = static_cast<uint32_t>(ValueBytes(call, slice));
+    }
+    if (!part.pulled.empty()) entry.flags |= wire::kFlagWithPulled;
+    if (part.initial) entry.flags |= wire::kFlagInitial;
+    out = Put(entry, out);
+  }
+  return out;
+}
+
+void WriteKeys(const Call& call, const Parcel& parcel, uint8_t* out) {
+  if (parcel.begin == parcel.end) return;
+  if (parcel.is_bundle()) out = WriteDirectory(call, parcel, out);
+  for (const Slice& slice : call.SlicesOf(parcel)) {
+    const Part& part = call.parts[slice.part];
+    const Split& split = part.split();
+    for (uint32_t u = slice.begin; u < slice.end; ++u) {
+      out = Put(part.KeyAt(split.First(u)), out);
+    }
+  }
+}
+
+// Whether the slice's rows lie in the caller's `floats` as they travel.
+bool TravelsAsItLies(const Part& part, const Slice& slice, size_t floats) {
+  return part.split().in_order && part.codec->in_place &&
+         part.value_bytes() == part.dim() * sizeof(float) &&
+         size_t{slice.end} * part.dim() <= floats;
 }
 
 // Rows of the caller's as they are sent: filled up with zeros at a tensor's
@@ -123,7 +158,7 @@ uint8_t* WriteState(std::span<const T> items, size_t width, size_t position,
   return out + width * sizeof(T);
 }
 
-void WriteValues(const Part& part, const Parcel& parcel,
+void WriteValues(const Part& part, const Slice& slice,
                  const wire::SectionHeader& header, uint8_t* out) {
   if (part.form.has(wire::Form::kDelete)) return;
   std::memcpy(out, &part.lr_scale, part.form.prefix_bytes());
@@ -131,14 +166,19 @@ void WriteValues(const Part& part, const Parcel& parcel,
   const size_t dim = part.dim();
   const Split& split = part.split();
   if (part.feedback != nullptr) {
-    for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
+    for (uint32_t u = slice.begin; u < slice.end; ++u) {
       out = WriteState<uint8_t>(part.encoded, part.encoded_row_bytes,
                                 split.First(u), out);
     }
     return;
   }
+  if (TravelsAsItLies(part, slice, part.grads.size())) {
+    std::memcpy(out, &part.grads[slice.begin * dim],
+                (slice.end - slice.begin) * dim * sizeof(float));
+    return;
+  }
   RowWriter writer(*part.codec, part.dim());
-  for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
+  for (uint32_t u = slice.begin; u < slice.end; ++u) {
     PrefetchAhead(split, u, part.grads.data(), dim);
     const std::span<const uint32_t> positions = split.Positions(u);
     // What is sent as it is needs none.
@@ -213,14 +253,17 @@ void TakeState(RopeReader& reader, size_t width,
 
 // Rows in `codec` are decoded into the caller's, whole or cut at a tensor's
 // end.
-void TakeRows(const Rope& rope, wire::ByteRange values, const Codec& codec,
-              const Part& part, const Parcel& parcel) {
-  RopeReader reader(rope, values.offset);
+void TakeRows(RopeReader& reader, const Part& part, const Slice& slice) {
+  const Codec& codec = *part.codec;
   const uint32_t dim = part.dim();
   const size_t row_bytes = codec.row_bytes(dim);
+  if (TravelsAsItLies(part, slice, part.rows.size())) {
+    const size_t bytes = (slice.end - slice.begin) * row_bytes;
+    return reader.Read(bytes, bytes, &part.rows[size_t{slice.begin} * dim]);
+  }
   const Split& split = part.split();
   std::vector<float> decoded;
-  for (uint32_t u = parcel.begin; u < parcel.end; ++u) {
+  for (uint32_t u = slice.begin; u < slice.end; ++u) {
     PrefetchAhead(split, u, part.rows.data(), dim);
     const std::span<const uint32_t> positions = split.Positions(u);
     float* row = part.rows.data() + size_t{positions[0]} * dim;
@@ -258,8 +301,15 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   SectionResult result;
   result.header = section.header;
   result.message = section.message;
+  result.parts = section.parts;
+  if (std::ranges::any_of(section.parts, [&](const wire::PartReply& part) {
+        return part.index >= parcel.slices;
+      })) {
+    return Failed(absl::StatusCode::kInternal, Reason::kMalformed,
+                  "the server answered for a part that was not sent");
+  }
   if (section.header.reason == static_cast<uint32_t>(Reason::kCodec) &&
-      parcel.part != Parcel::kNoPart &&
+      !parcel.is_bundle() && parcel.part != Parcel::kNoPart &&
       (!call.parts[parcel.part].form.plain() ||
        call.parts[parcel.part].feedback != nullptr)) {
     result.header.code =
@@ -277,9 +327,10 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   }
   if (!parcel.is_pull) return result;
   const Part& part = call.parts[parcel.part];
-  const size_t wanted = part.value_bytes() * (parcel.end - parcel.begin);
-  if (section.values.size != wanted ||
-      section.header.codec != (part.codec->id | part.form.bits())) {
+  const size_t wanted = ValueBytes(call, call.SlicesOf(parcel));
+  const uint32_t codec = parcel.is_bundle() ? wire::kBundleCodec
+                                            : part.codec->id | part.form.bits();
+  if (section.values.size != wanted || section.header.codec != codec) {
     return Failed(
         absl::StatusCode::kInternal, Reason::kDimensions,
         absl::StrCat("the server answered a pull with ", section.values.size,
@@ -290,7 +341,10 @@ SectionResult ReadSection(const wire::ReplyView& reply,
     return Failed(absl::StatusCode::kDataLoss, Reason::kChecksum,
                   "the rows were damaged on the way here");
   }
-  TakeRows(reply.rope, section.values, *part.codec, part, parcel);
+  RopeReader reader(reply.rope, section.values.offset);
+  for (const Slice& slice : call.SlicesOf(parcel)) {
+    TakeRows(reader, call.parts[slice.part], slice);
+  }
   return result;
 }
 
@@ -301,6 +355,9 @@ uint32_t ServerDeadlineMs(const Outgoing& out) {
   constexpr int64_t kAheadMs = 50;  // an answer's way on a busy machine
   int64_t ms = absl::ToInt64Milliseconds(out.timeout);
   if (!out.call->is_push) ms -= std::min(ms / 8, kAheadMs);
+  if (out.call->pull_promise.has_value() && ReplyBytes(out) > 0) {
+    ms = std::min(ms / 2, absl::ToInt64Milliseconds(out.call->hold));
+  }
   return static_cast<uint32_t>(std::clamp<int64_t>(ms, 1, kDeadlineMaxMs));
 }
 
@@ -322,36 +379,40 @@ size_t ReplyBytes(const Outgoing& out) {
 }
 
 Message WriteRequest(const Outgoing& out, uint64_t id, uint64_t cluster_id,
-                     SentLists& sent,
                      absl::FunctionRef<Buffer(size_t bytes)> make_block) {
   const Call& call = *out.call;
-  const KeyList keys = ListKeys(out);
-  const Key* next = keys.data();
+  const auto for_each_section = [&](auto visit) {
+    for (const bool pulls : {false, true}) {
+      for (const Outgoing::Section& section : out.sections) {
+        const Parcel& parcel = call.parcels[section.parcel];
+        if (parcel.is_pull == pulls) visit(section.header, parcel);
+      }
+    }
+  };
   wire::RequestWriter writer(id, cluster_id, ServerDeadlineMs(out));
-  for (const Outgoing::Section& section : out.sections) {
-    const Parcel& parcel = call.parcels[section.parcel];
-    const size_t rows = parcel.end - parcel.begin;
+  for_each_section([&](const wire::SectionHeader& header,
+                       const Parcel& parcel) {
+    const size_t words = KeyBlockWords(call, parcel);
     if (parcel.is_pull) {
-      writer.AddPull(section.header, rows);
-    } else if (rows == 0) {
-      writer.AddPush(section.header, 0, 0);
+      writer.AddPull(header, words);
     } else {
-      const Part& part = call.parts[parcel.part];
-      writer.AddPush(section.header, rows,
-                     part.form.prefix_bytes() + rows * part.value_bytes());
+      writer.AddPush(header, words, ValueBytes(call, call.SlicesOf(parcel)));
     }
-    writer.SetKeys(next, HashToSend({next, rows}, section.again, sent));
-    next += rows;
-  }
+  });
   writer.Allocate(make_block(writer.ByteSize()));
-  for (size_t s = 0; s < out.sections.size(); ++s) {
-    const Parcel& parcel = call.parcels[out.sections[s].parcel];
-    if (!parcel.is_pull && parcel.begin != parcel.end) {
-      WriteValues(call.parts[parcel.part], parcel, out.sections[s].header,
-                  writer.values(s));
-    }
-    writer.Seal(s);
-  }
+  size_t s = 0;
+  for_each_section(
+      [&](const wire::SectionHeader& header, const Parcel& parcel) {
+        WriteKeys(call, parcel, writer.keys(s));
+        if (!parcel.is_pull && parcel.begin != parcel.end) {
+          uint8_t* values = writer.values(s);
+          for (const Slice& slice : call.SlicesOf(parcel)) {
+            WriteValues(call.parts[slice.part], slice, header, values);
+            values += ValueBytes(call, slice);
+          }
+        }
+        writer.Seal(s++);
+      });
   return writer.Take();
 }
 

@@ -22,8 +22,10 @@ Borrowed::~Borrowed() {
 const Py_buffer& Borrowed::Take(py::handle array, int flags,
                                 const char* formats, size_t item_bytes) {
   Py_buffer view;
-  if (PyObject_GetBuffer(array.ptr(), &view,
-                         PyBUF_C_CONTIGUOUS | PyBUF_FORMAT | flags) != 0) {
+  if (PyObject_GetBuffer(
+          array.ptr(), &view,
+          ((flags & PyBUF_STRIDES) != 0 ? 0 : PyBUF_C_CONTIGUOUS) |
+              PyBUF_FORMAT | flags) != 0) {
     throw py::error_already_set();
   }
   views_.push_back(view);
@@ -47,6 +49,26 @@ std::span<const float> Borrowed::Floats(py::handle array) {
 
 std::span<float> Borrowed::WritableFloats(py::handle array) {
   return SpanOf<float>(Take(array, PyBUF_WRITABLE, "f", sizeof(float)));
+}
+
+std::span<const int64_t> Borrowed::Offsets(py::handle array) {
+  return SpanOf<const int64_t>(Take(array, 0, "lq", sizeof(int64_t)));
+}
+
+std::span<const float> Borrowed::Matrix(py::handle array, size_t& stride) {
+  constexpr auto kItem = static_cast<Py_ssize_t>(sizeof(float));
+  const Py_buffer& view = Take(array, PyBUF_STRIDES, "f", sizeof(float));
+  if (view.ndim != 2) throw py::type_error("expected a matrix");
+  const auto rows = static_cast<size_t>(view.shape[0]);
+  const auto columns = static_cast<size_t>(view.shape[1]);
+  stride = columns;
+  if (rows == 0) return {};
+  if ((columns > 1 && view.strides[1] != kItem) ||
+      (rows > 1 && (view.strides[0] < kItem || view.strides[0] % kItem != 0))) {
+    throw py::type_error("expected a matrix with contiguous rows");
+  }
+  if (rows > 1) stride = static_cast<size_t>(view.strides[0] / kItem);
+  return {static_cast<const float*>(view.buf), (rows - 1) * stride + columns};
 }
 
 std::span<RowCounters> Borrowed::Counters(py::handle array) {

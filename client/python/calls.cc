@@ -13,10 +13,12 @@
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/pending_pull.h"
+#include "client/python/pending_step.h"
 #include "client/python/wait.h"
 #include "paramo/cluster.h"
 #include "paramo/compression.h"
 #include "paramo/job.h"
+#include "paramo/key_plan.h"
 
 namespace py = pybind11;
 
@@ -33,14 +35,17 @@ struct Call {
   std::vector<Part> parts;
 };
 
-// Parts are tuples: (table, keys, rows), or (tensor, None, values).
-// A fourth item is a dict of options (_Part in paramo/_core.pyi).
+// Parts are tuples: (table, keys or a KeyPlan, rows), or (tensor, None,
+// values). A fourth item is a dict of options (_Part in paramo/_core.pyi).
 std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
   auto call = std::make_shared<Call<PullPart>>();
   for (const py::handle item : parts) {
     const auto part = py::reinterpret_borrow<py::tuple>(item);
     if (part[1].is_none()) {
       call->parts.emplace_back(part[0].cast<const Tensor&>(),
+                               call->memory.WritableFloats(part[2]));
+    } else if (py::isinstance<KeyPlan>(part[1])) {
+      call->parts.emplace_back(part[1].cast<const KeyPlan&>(),
                                call->memory.WritableFloats(part[2]));
     } else {
       call->parts.emplace_back(part[0].cast<const Table&>(),
@@ -61,6 +66,9 @@ std::shared_ptr<Call<PushPart>> PushCall(const py::list& parts, bool initial) {
     const auto part = py::reinterpret_borrow<py::tuple>(item);
     if (part[1].is_none()) {
       call->parts.emplace_back(part[0].cast<const Tensor&>(),
+                               call->memory.Floats(part[2]));
+    } else if (py::isinstance<KeyPlan>(part[1])) {
+      call->parts.emplace_back(part[1].cast<const KeyPlan&>(),
                                call->memory.Floats(part[2]));
     } else {
       call->parts.emplace_back(part[0].cast<const Table&>(),
@@ -127,23 +135,44 @@ Future<Status> StartPull(Job& job, std::span<const PullPart> parts,
   return job.PullAsync(parts, options.clock, options.deadline, options.codec);
 }
 
+PushOptions PushOptionsOf(const Options& options) {
+  return {.clock = options.clock,
+          .examples = options.examples,
+          .deadline = options.deadline,
+          .codec = options.codec};
+}
+
+StepOptions StepOptionsOf(const Options& options) {
+  return {.clock = options.clock,
+          .examples = options.examples,
+          .data_position = options.data_position,
+          .deadline = options.deadline,
+          .ends_step = options.ends_step,
+          .codec = options.codec};
+}
+
 Future<Result<PushAck>> StartPush(Cluster& cluster,
                                   std::span<const PushPart> parts,
                                   const Options& options) {
-  return cluster.PushAsync(parts, {.clock = options.clock,
-                                   .examples = options.examples,
-                                   .deadline = options.deadline,
-                                   .codec = options.codec});
+  return cluster.PushAsync(parts, PushOptionsOf(options));
 }
 
 Future<Result<PushAck>> StartPush(Job& job, std::span<const PushPart> parts,
                                   const Options& options) {
-  return job.PushAsync(parts, {.clock = options.clock,
-                               .examples = options.examples,
-                               .data_position = options.data_position,
-                               .deadline = options.deadline,
-                               .ends_step = options.ends_step,
-                               .codec = options.codec});
+  return job.PushAsync(parts, StepOptionsOf(options));
+}
+
+PushPullFutures StartPushPull(Cluster& cluster,
+                              std::span<const PushPart> pushes,
+                              std::span<const PullPart> pulls,
+                              const Options& options) {
+  return {cluster.PushPullAsync(pushes, pulls, PushOptionsOf(options)), {}};
+}
+
+PushPullFutures StartPushPull(Job& job, std::span<const PushPart> pushes,
+                              std::span<const PullPart> pulls,
+                              const Options& options) {
+  return job.PushPullAsync(pushes, pulls, StepOptionsOf(options));
 }
 
 Handle ClusterOf(const Handle& cluster) { return cluster; }
@@ -221,20 +250,46 @@ void PushAsync(Owner owner, const py::list& parts, py::object done,
                 });
 }
 
+template <typename Owner>
+std::unique_ptr<PendingStep> PushPull(Owner owner, const py::list& pushes,
+                                      const py::list& pulls,
+                                      const py::kwargs& in) {
+  const Options options = OptionsOf(in);
+  const auto use = ClusterOf(owner)->Open();
+  const auto caller = CallerOf(owner, *use);
+  const std::pair calls(PushCall(pushes, options.initial), PullCall(pulls));
+  PushPullFutures futures;
+  {
+    py::gil_scoped_release released;
+    futures = StartPushPull(*caller, calls.first->parts, calls.second->parts,
+                            options);
+  }
+  return std::make_unique<PendingStep>(
+      std::move(futures),
+      std::make_shared<std::remove_const_t<decltype(calls)>>(calls),
+      ClusterOf(owner));
+}
+
 }  // namespace
 
 void BindCalls(py::module_& module) {
+  py::class_<PendingStep>(module, "PendingStep")
+      .def("wait_for_push",
+           [](PendingStep& step) { return TupleOf(step.WaitForPush()); })
+      .def("wait_for_pull", &PendingStep::WaitForPull);
   py::class_<PendingPull>(module, "PendingPull")
       .def("report", &PendingPull::Report);
   py::class_<ClusterHandle, Handle>(module.attr("Cluster"))
       .def("pull", &Pull<const Handle&>)
       .def("push", &Push<const Handle&>)
       .def("pull_async", &PullAsync<const Handle&>)
+      .def("push_pull", &PushPull<const Handle&>)
       .def("push_async", &PushAsync<const Handle&>);
   py::class_<JobHandle, std::shared_ptr<JobHandle>>(module.attr("Job"))
       .def("pull", &Pull<JobHandle&>)
       .def("push", &Push<JobHandle&>)
       .def("pull_async", &PullAsync<JobHandle&>)
+      .def("push_pull", &PushPull<JobHandle&>)
       .def("push_async", &PushAsync<JobHandle&>);
 }
 

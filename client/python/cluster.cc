@@ -104,6 +104,10 @@ py::dict DictOf(const ClusterStats& stats) {
   out["bytes_received"] = stats.bytes_received;
   out["shm_bytes"] = stats.shm_bytes;
   out["shm_full"] = stats.shm_full;
+  out["calls"] = stats.calls;
+  out["push_sections"] = stats.push_sections;
+  out["pull_sections"] = stats.pull_sections;
+  out["keys_routed"] = stats.keys_routed;
   out["parked_us"] = stats.parked.count();
   return out;
 }

@@ -10,6 +10,7 @@ PYBIND11_MODULE(_core, module) {
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
   paramo::python::BindCluster(module);
   paramo::python::BindJob(module);
+  paramo::python::BindKeyPlan(module);
   paramo::python::BindCalls(module);
   paramo::python::BindCompression(module);
   paramo::python::BindGossip(module);

@@ -87,20 +87,24 @@ inline constexpr size_t kReadBlockBytes = size_t{64} << 10;
 // what is held by design, so that 16 of the largest messages can be on the way.
 inline constexpr size_t kReceiveBytesDefault = 2 * kHeldBytesDefault;
 
+// Tables in one section (docs/formats/wire.md, "Bundles").
+inline constexpr size_t kBundlePartsMax = 1024;
+
+// Committed records that a backup may acknowledge without having applied them.
+// A takeover must apply them first, which takes about a millisecond per shard.
+inline constexpr size_t kUnappliedBytesMax = size_t{1} << 20;
+
 // ---- Key lists --------------------------------------------------------------
 
 // Lists of so many keys are remembered by servers, and named by their hash when
-// a client sends them again. Shorter ones cost more to look up than to send at
-// 10 Gb/s (docs/benchmarks.md); a client's largest section has a list of 4 MiB.
+// a released client sends them again. Shorter ones cost more to look up than to
+// send at 10 Gb/s; a client's largest section has a list of 4 MiB.
 inline constexpr size_t kKeyListKeysMin = 256;
 inline constexpr size_t kKeyListKeysMax = size_t{512} << 10;
 
 // Of a server. 8 Mi keys: what 500 workers that pull 16,384 keys a step have
 // pulled and not pushed yet.
 inline constexpr size_t kKeyListsBytesMax = size_t{64} << 20;
-
-// Hashes of lists sent to one server that a client remembers, of 16 bytes.
-inline constexpr size_t kSentListsMax = size_t{64} << 10;
 
 // ---- Sessions ---------------------------------------------------------------
 
@@ -225,10 +229,12 @@ inline constexpr uint64_t kSpillBytesMax = uint64_t{64} << 30;
 // A server raises it with the size of its tables (server/service/log_budget.h).
 inline constexpr uint64_t kUnstoredLogBytesDefault = uint64_t{256} << 20;
 
-// At this multiple of that trigger, flushes no longer yield the disk to the log.
+// At this multiple of that trigger, flushes no longer yield the disk to the
+// log.
 inline constexpr uint64_t kHurriedLogFactor = 2;
 
-// At this multiple of the largest trigger, the log on disk takes no more pushes.
+// At this multiple of the largest trigger, the log on disk takes no more
+// pushes.
 inline constexpr uint64_t kFullLogFactor = 16;
 
 // The longest that a push is delayed when storage sets the pace.

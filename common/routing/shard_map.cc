@@ -4,10 +4,24 @@
 
 #include "absl/strings/str_format.h"
 #include "common/base/check.h"
+#include "common/routing/releases.h"
 #include "common/routing/routing.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
+namespace {
+
+bool IsInUse(const v1::ClusterState& state, const v1::Server& server) {
+  if (server.status() != v1::SERVER_STATUS_DOWN) return true;
+  for (const v1::Shard& shard : state.shards()) {
+    for (const v1::Replica& replica : shard.in_sync()) {
+      if (replica.server() == server.id()) return true;
+    }
+  }
+  return false;
+}
+
+}  // namespace
 
 absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     const v1::ClusterState& state) {
@@ -28,6 +42,9 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     location.incarnation = server.incarnation();
     location.address = server.address();
     map->servers_.push_back(std::move(location));
+    if (LacksBundles(server.build()) && IsInUse(state, server)) {
+      map->takes_bundles_ = false;
+    }
   }
   auto by_id = [](const ServerLocation& a, const ServerLocation& b) {
     return a.id < b.id;

@@ -48,6 +48,9 @@ class ShardMap {
   uint32_t shard_count() const { return static_cast<uint32_t>(shards_.size()); }
   // False while some shard has no primary: the cluster is still starting.
   bool complete() const { return complete_; }
+  // Whether a section may have several tables: no server of an earlier release
+  // is up or holds a replica.
+  bool takes_bundles() const { return takes_bundles_; }
 
   const ShardLocation& shard(ShardId id) const { return shards_[id]; }
   const std::vector<ServerLocation>& servers() const { return servers_; }
@@ -62,6 +65,7 @@ class ShardMap {
   uint64_t cluster_id_ = 0;
   uint64_t cluster_incarnation_ = 0;
   bool complete_ = true;
+  bool takes_bundles_ = true;
   std::vector<ServerLocation> servers_;  // ascending by id
   std::vector<ShardLocation> shards_;    // index = shard id
 };

@@ -1,5 +1,5 @@
 paramo_library(common/wire
-  SOURCES checksum.cc envelope.cc generated.cc reason.cc reply.cc request.cc seal.cc
+  SOURCES bundle.cc checksum.cc envelope.cc generated.cc reason.cc reply.cc request.cc seal.cc
   ALONE generated.cc
   DEPS paramo::common_base paramo::common_mem paramo::common_hash
   PRIVATE_DEPS paramo::proto)

@@ -223,6 +223,10 @@ SectionReplyView FromProto(const v1::SectionReply& proto,
   for (const v1::Redirect& redirect : proto.redirects()) {
     view.redirects.push_back({redirect.shard(), redirect.address()});
   }
+  for (const v1::PartReply& part : proto.parts()) {
+    view.parts.push_back(
+        {part.index(), part.code(), part.reason(), part.message()});
+  }
   return view;
 }
 

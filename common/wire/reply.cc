@@ -20,6 +20,7 @@ constexpr int kParkedField = 9;  // of Reply
 constexpr int kMessageField = 17;
 constexpr int kValuesField = 18;
 constexpr int kRedirectsField = 19;
+constexpr int kPartsField = 20;
 
 bool TakeSectionReply(Cursor& cursor, SectionReplyView& section) {
   size_t end;
@@ -55,7 +56,7 @@ bool ParseCanonical(const Rope& rope, ReplyView& view) {
       });
 }
 
-// Bytes of a block field with tag and length; 17 to 19 all take a 2-byte tag.
+// Bytes of a block field with tag and length; 17 to 20 all take a 2-byte tag.
 size_t BlockBytes(size_t size) { return 2 + VarintBytes(size) + size; }
 
 size_t RedirectBytes(const Redirect& redirect) {
@@ -67,12 +68,21 @@ size_t RedirectBytes(const Redirect& redirect) {
   return bytes;
 }
 
+size_t PartBytes(const PartReply& part) {
+  return 4 + VarintBytes(part.index) + VarintBytes(part.code) +
+         VarintBytes(part.reason) + VarintBytes(part.message.size()) +
+         part.message.size();
+}
+
 size_t BodyBytes(const SectionReply& reply, bool with_values, size_t values) {
   size_t bytes = kSectionReplyHeaderBytes;
   if (!reply.message.empty()) bytes += BlockBytes(reply.message.size());
   if (with_values) bytes += BlockBytes(values);
   for (const Redirect& redirect : reply.redirects) {
     bytes += BlockBytes(RedirectBytes(redirect));
+  }
+  for (const PartReply& part : reply.parts) {
+    bytes += BlockBytes(PartBytes(part));
   }
   return bytes;
 }
@@ -95,6 +105,17 @@ uint8_t* PutRedirect(uint8_t* out, const Redirect& redirect) {
     out = PutBlock(out, 2, redirect.address.data(), redirect.address.size());
   }
   return out;
+}
+
+uint8_t* PutPart(uint8_t* out, const PartReply& part) {
+  out = PutVarint(out, BytesTag(kPartsField));
+  out = PutVarint(out, PartBytes(part));
+  uint32_t field = 0;
+  for (const uint32_t value : {part.index, part.code, part.reason}) {
+    out = PutVarint(out, ++field << 3 | kVarint);
+    out = PutVarint(out, value);
+  }
+  return PutBlock(out, 4, part.message.data(), part.message.size());
 }
 
 // Bytes of the fields before the sections.
@@ -120,6 +141,7 @@ uint8_t* PutSection(uint8_t* out, int field, const SectionReply& reply,
   for (const Redirect& redirect : reply.redirects) {
     out = PutRedirect(out, redirect);
   }
+  for (const PartReply& part : reply.parts) out = PutPart(out, part);
   return out;
 }
 
@@ -193,7 +215,9 @@ Message ReplyWriter::Take(absl::Span<SectionReply> push,
   // Rows already lie where they belong unless some section has more or less
   // to say than planned; the whole is then laid out anew.
   bool as_planned = total == block_.size();
-  for (const SectionReply& reply : push) as_planned &= reply.message.empty();
+  for (const SectionReply& reply : push) {
+    as_planned &= reply.message.empty() && reply.parts.empty();
+  }
   for (const SectionReply& reply : pull) as_planned &= reply.header.code == 0;
   Buffer fresh;
   if (!as_planned) fresh = Buffer(total);

@@ -22,11 +22,20 @@ struct Redirect {
   std::string address;
 };
 
+// The result of a part of a bundle, where it differs from the section's.
+struct PartReply {
+  uint32_t index = 0;
+  uint32_t code = 0;    // absl::StatusCode; 0: its table was dropped meanwhile
+  uint32_t reason = 0;  // Reason
+  std::string message = {};
+};
+
 struct SectionReplyView {
   SectionReplyHeader header;
   std::string message;
   ByteRange values;  // within the rope; [n, dim] for a pull
   std::vector<Redirect> redirects;
+  std::vector<PartReply> parts;
 };
 
 struct ReplyView {
@@ -58,6 +67,7 @@ struct SectionReply {
   SectionReplyHeader header;
   std::string message;              // empty unless header.code != 0
   std::vector<Redirect> redirects;  // nearly always empty
+  std::vector<PartReply> parts;     // likewise; ascending by index
 };
 
 // Lays a Reply out in one block. Value space is reserved for every pull up

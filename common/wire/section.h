@@ -38,6 +38,10 @@ inline constexpr uint32_t kAllSectionFields = ((1u << 20) - 1) & ~1u;
 inline constexpr uint32_t kFlagEndOfClock = 1;
 inline constexpr uint32_t kFlagWithPulled = 2;
 inline constexpr uint32_t kFlagInitial = 4;
+inline constexpr uint32_t kFlagNoKeyList = 8;
+
+// SectionHeader::codec of a bundle (common/wire/bundle.h).
+inline constexpr uint32_t kBundleCodec = 1U << 13;
 
 // Header of one section of a push or pull.
 struct SectionHeader {
@@ -66,6 +70,7 @@ struct SectionHeader {
   bool end_of_clock() const { return (flags & kFlagEndOfClock) != 0; }
   bool with_pulled() const { return (flags & kFlagWithPulled) != 0; }
   bool initial() const { return (flags & kFlagInitial) != 0; }
+  bool is_bundle() const { return codec == kBundleCodec; }
 };
 inline constexpr size_t kSectionHeaderBytes = 139;  // as it is encoded
 

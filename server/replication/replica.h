@@ -69,6 +69,11 @@ class ReplicaListener {
   virtual bool HasRoomFor(const Record& /*record*/) const { return true; }
   // Whether a learner may respond to its primary, and so come to be in sync.
   virtual bool MayCatchUp() const { return true; }
+  // Whether `peer` can apply the record. If not, it gets a checkpoint.
+  virtual bool IsReadableBy(const ReplicaId& /*peer*/,
+                            const Record& /*record*/) const {
+    return true;
+  }
   // Whether the applied records kept for lagging peers must be released. Those
   // peers are then served from the log.
   virtual bool IsShortOfMemory() const { return false; }
@@ -208,8 +213,12 @@ class Replica {
   // The log's own reports, in its order: everything written up to the record
   // or mark with `lsn` has `level` (kWritten, later perhaps kSynced).
   void OnLogged(Lsn lsn, Durability level, absl::Duration now);
+  // With kLater a backup acknowledges without applying what the message has
+  // committed, up to kUnappliedBytesMax. The caller then calls ApplyDeferred.
+  enum class Applying { kNow, kLater };
   PeerVerdict OnMessage(const ReplicaId& from, PeerMessage message,
-                        absl::Duration now);
+                        absl::Duration now, Applying applying = Applying::kNow);
+  void ApplyDeferred();
   void OnLogRead(const ReplicaId& peer, std::vector<Record> records,
                  absl::Duration now);
   void OnLogCut(const ReplicaId& peer, absl::Duration now);
@@ -256,6 +265,8 @@ class Replica {
   // Whether the peer could take a checkpoint in place of records. One that has
   // had a checkpoint follows the log from there.
   bool MayCopyTo(const ReplicaId& peer) const;
+  // Whether records commit only once the replica on `server` holds them.
+  bool CommitNeeds(uint32_t server) const;
   // No timeout is running, so Tick may be called ten times less often.
   bool IsIdle() const;
 
@@ -284,7 +295,7 @@ class Replica {
                     absl::Duration now, size_t unlogged = 0);
   void AdvanceCommit();
   void Pump(Peer& peer, absl::Duration now);
-  bool IsForPeers(const Record& record) const;
+  bool IsFor(const Peer& peer, const Record& record) const;
   void SendRecords(Peer& peer, std::vector<SentRecord> records,
                    absl::Duration now);
   void SendHeartbeat(Peer& peer, std::optional<uint64_t> sum,
@@ -300,7 +311,9 @@ class Replica {
   Peer* FindPeer(const ReplicaId& id);
 
   // replica_backup.cc
-  PeerVerdict OnAppend(const ReplicaId& from, const PeerMessage& message);
+  PeerVerdict OnAppend(const ReplicaId& from, const PeerMessage& message,
+                       Applying applying);
+  void FollowCommit(Lsn lsn, Applying applying);
   bool Follows(const ReplicaId& from, const PeerMessage& message) const;
   void Refuse(const ReplicaId& from, const PeerMessage& message);
   PeerVerdict MatchStart(const PeerMessage& message);
@@ -383,6 +396,7 @@ class Replica {
   Lsn sum_lsn_ = 0;                        // to compare there; 0 = nothing
   uint64_t sum_ = 0;
   bool expects_checkpoint_ = false;
+  bool deferred_ = false;  // committed records wait for ApplyDeferred
 
   // Leading.
   std::map<ReplicaId, Peer> peers_;

@@ -56,9 +56,10 @@ void Replica::AdvanceCommit() {
 }
 
 // Whether a peer that has all before it comes to our state by it.
-bool Replica::IsForPeers(const Record& record) const {
+bool Replica::IsFor(const Peer& peer, const Record& record) const {
   return record.header.history == history_ && record.whole() &&
-         record.kind() != RecordKind::kLoss;
+         record.kind() != RecordKind::kLoss &&
+         listener_.IsReadableBy(peer.id, record);
 }
 
 void Replica::Pump(Peer& peer, absl::Duration now) {
@@ -74,7 +75,7 @@ void Replica::Pump(Peer& peer, absl::Duration now) {
       effects_.ReadLog(peer.id, peer.next, kPeerAppendBytes);
       return;
     }
-    if (!IsForPeers(tail_.at(peer.next).record)) return SendState(peer);
+    if (!IsFor(peer, tail_.at(peer.next).record)) return SendState(peer);
     std::vector<SentRecord> records;
     size_t bytes = 0;
     for (Lsn lsn = peer.next; lsn <= last() && records.size() < kPeerRecordsMax;
@@ -82,7 +83,7 @@ void Replica::Pump(Peer& peer, absl::Duration now) {
       const SentRecord& sent = tail_.at(lsn);
       bytes += sent.record.bytes();
       if (!records.empty() &&
-          (bytes > kPeerAppendBytes || !IsForPeers(sent.record))) {
+          (bytes > kPeerAppendBytes || !IsFor(peer, sent.record))) {
         break;
       }
       records.push_back(sent);

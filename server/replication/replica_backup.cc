@@ -9,17 +9,18 @@
 namespace paramo {
 
 PeerVerdict Replica::OnMessage(const ReplicaId& from, PeerMessage message,
-                               absl::Duration now) {
+                               absl::Duration now, Applying applying) {
   if (message.history != history_ || message.shard != options_.shard) {
     if (message.kind == PeerMessage::Kind::kAppend) Refuse(from, message);
     return PeerVerdict::kNotHeld;
   }
-  return message.kind == PeerMessage::Kind::kAck ? OnAck(from, message, now)
-                                                 : OnAppend(from, message);
+  return message.kind == PeerMessage::Kind::kAck
+             ? OnAck(from, message, now)
+             : OnAppend(from, message, applying);
 }
 
-PeerVerdict Replica::OnAppend(const ReplicaId& from,
-                              const PeerMessage& message) {
+PeerVerdict Replica::OnAppend(const ReplicaId& from, const PeerMessage& message,
+                              Applying applying) {
   if (!Follows(from, message)) {
     Refuse(from, message);
     return role_ == Role::kNone ? PeerVerdict::kNotHeld
@@ -34,6 +35,9 @@ PeerVerdict Replica::OnAppend(const ReplicaId& from,
     return PeerVerdict::kGap;
   }
   if (!WellFormed(message)) return PeerVerdict::kMalformed;
+  // A newer checksum must not replace one that is yet to be compared.
+  if (message.has(PeerMessage::kWithSum)) ApplyDeferred();
+  if (role_ == Role::kStopped) return PeerVerdict::kDiverged;
   const PeerVerdict start = MatchStart(message);
   if (start != PeerVerdict::kTaken) return start;
   for (const SentRecord& sent : message.records) {
@@ -44,11 +48,33 @@ PeerVerdict Replica::OnAppend(const ReplicaId& from,
     sum_lsn_ = message.sum_lsn;
     sum_ = message.sum;
   }
-  if (!expects_checkpoint_) CommitTo(std::min(message.committed, matched_));
+  if (!expects_checkpoint_) {
+    FollowCommit(std::min(message.committed, matched_), applying);
+  }
   CompareSum();
   if (role_ == Role::kStopped) return PeerVerdict::kDiverged;
   if (have() > acked_ || message.records.empty()) SendAck(0);
   return PeerVerdict::kTaken;
+}
+
+// Rule 2.10. A learner applies first, so that its acknowledgements show the
+// pace that it can keep.
+void Replica::FollowCommit(Lsn lsn, Applying applying) {
+  if (applying == Applying::kLater && role_ == Role::kBackup) {
+    deferred_ = deferred_ || lsn > committed_;
+    committed_ = std::max(committed_, lsn);
+    size_t bytes = 0;
+    for (Lsn at = applied_ + 1; at <= committed_; ++at) {
+      bytes += tail_.at(at).record.bytes();
+      if (bytes > kUnappliedBytesMax) return ApplyDeferred();
+    }
+    return;
+  }
+  CommitTo(lsn);
+}
+
+void Replica::ApplyDeferred() {
+  if (std::exchange(deferred_, false)) Resume();
 }
 
 // Whether the sender is the primary whose term this replica is in.
@@ -147,7 +173,9 @@ bool Replica::TakeRecord(const SentRecord& sent, Epoch term) {
     if (!TruncateTo(lsn - 1)) return false;
   }
   if (uncommitted_bytes_ > 2 * options_.tail_bytes_max) return false;
-  if (listener_.IsBacklogged() || !listener_.HasRoomFor(sent.record)) {
+  if (listener_.IsBacklogged()) ApplyDeferred();
+  if (role_ == Role::kStopped || listener_.IsBacklogged() ||
+      !listener_.HasRoomFor(sent.record)) {
     return false;
   }
   AppendToLog(sent.record, sent.level);

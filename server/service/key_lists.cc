@@ -34,8 +34,11 @@ void KeyLists::Expand(wire::RequestView& request) {
   size_t end = request.rope.size();
   for (auto* sections : {&request.push, &request.pull}) {
     for (wire::SectionView& section : *sections) {
+      if (section.header.is_bundle()) continue;
       if (!section.list.has_value()) {
-        Remember(request.rope, section.keys);
+        if ((section.header.flags & wire::kFlagNoKeyList) == 0) {
+          Remember(request.rope, section.keys);
+        }
         continue;
       }
       List keys = Find(*section.list);

@@ -14,7 +14,7 @@ namespace paramo {
 namespace {
 
 // Of records that are read and not yet applied, over all shards.
-constexpr size_t kUnappliedBytesMax = size_t{16} << 20;
+constexpr size_t kReadAheadBytesMax = size_t{16} << 20;
 // The reader hands over this much at a time, and a strand task applies at most
 // this much: about 4000 rows of 32 floats, or a millisecond or two.
 constexpr size_t kChunkBytes = size_t{512} << 10;
@@ -119,7 +119,7 @@ bool LogReplayer::Enqueue(std::vector<Record> records) {
   }
   read_bytes_ = reader_->bytes_done();
   Report();
-  while (unapplied_bytes_ >= kUnappliedBytesMax && !stopping_) room_.Wait(mu_);
+  while (unapplied_bytes_ >= kReadAheadBytesMax && !stopping_) room_.Wait(mu_);
   return !stopping_;
 }
 
@@ -188,7 +188,7 @@ void LogReplayer::OnIdle(Lane& lane) {
   if (!std::exchange(lane.applying, false)) return;
   MutexLock lock(mu_);
   unapplied_bytes_ -= std::exchange(lane.taken_bytes, 0);
-  if (unapplied_bytes_ <= kUnappliedBytesMax / 2) room_.NotifyOne();
+  if (unapplied_bytes_ <= kReadAheadBytesMax / 2) room_.NotifyOne();
   lane.scheduled = false;
   if (!lane.queued.empty() || lane.given == lane.plan.committed.lsn) {
     Schedule(lane);

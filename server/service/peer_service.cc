@@ -5,12 +5,16 @@
 
 #include "common/base/together.h"
 #include "common/wire/reply.h"
+#include "server/service/helpers.h"
 #include "server/service/replica_io.h"
 #include "server/service/shard_host.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
 namespace {
+
+// Waking a thread costs more than the records of fewer shards.
+constexpr size_t kHelpedShardsMin = 8;
 
 Counter& Refused(MetricsRegistry& metrics, const char* reason) {
   return metrics.AddCounter("paramo_peer_refused_total",
@@ -21,10 +25,11 @@ Counter& Refused(MetricsRegistry& metrics, const char* reason) {
 }  // namespace
 
 PeerService::PeerService(ShardHost& shards, PeerLinks& links, PushPacer& pacer,
-                         MetricsRegistry& metrics)
+                         Helpers& helpers, MetricsRegistry& metrics)
     : shards_(shards),
       links_(links),
       pacer_(pacer),
+      helpers_(helpers),
       malformed_(Refused(metrics, "malformed")),
       damaged_(Refused(metrics, "damaged")),
       other_cluster_(Refused(metrics, "other_cluster")),
@@ -69,24 +74,43 @@ void PeerService::Handle(std::unique_ptr<IncomingCall> call) {
   if (!request->checkpoint.empty()) {
     return TakeCheckpoint(std::move(call), *std::move(request));
   }
+  std::vector<Shard*> deferred;
   const std::vector<PeerMessage> acks = links_.AcksDuring(request->from, [&] {
-    Deliver(request->from, std::move(request->messages));
+    deferred = Deliver(request->from, std::move(request->messages));
   });
   call->Reply(WritePeerReply(request->id, acks));
+  ApplyDeferred(std::move(deferred));
+}
+
+// On an idle helper if there is one, so that this thread can read the primary's
+// next message.
+void PeerService::ApplyDeferred(std::vector<Shard*> shards) {
+  if (shards.empty()) return;
+  const bool is_large = shards.size() >= kHelpedShardsMin;
+  const auto apply = [shards = std::move(shards)] {
+    for (Shard* shard : shards) {
+      shard->Post([shard] {
+        shard->WithReplica(
+            [](Replica& replica, absl::Duration) { replica.ApplyDeferred(); });
+      });
+    }
+  };
+  if (!is_large || !helpers_.Call(apply)) apply();
 }
 
 void PeerService::HandleReply(const ReplicaId& from, const Rope& reply) {
   absl::StatusOr<std::vector<PeerMessage>> messages = ParsePeerReply(reply);
   if (!messages.ok()) return CountUnread(messages.status());
-  Deliver(from, *std::move(messages));
+  ApplyDeferred(Deliver(from, *std::move(messages)));
 }
 
 void PeerService::CountUnread(const absl::Status& status) {
   (absl::IsDataLoss(status) ? damaged_ : malformed_).Add();
 }
 
-void PeerService::Deliver(const ReplicaId& from,
-                          std::vector<PeerMessage> messages) {
+std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
+                                         std::vector<PeerMessage> messages) {
+  std::vector<Shard*> deferred;
   const Together together;
   const std::vector<Shard*> all = shards_.shards();
   uint64_t pressure = 0;
@@ -99,10 +123,11 @@ void PeerService::Deliver(const ReplicaId& from,
       continue;
     }
     Shard* shard = all[message.shard];
+    if (message.kind == PeerMessage::Kind::kAppend) deferred.push_back(shard);
     shard->Post([this, shard, from, message = std::move(message)]() mutable {
       shard->WithReplica([&](Replica& replica, absl::Duration now) {
-        const PeerVerdict verdict =
-            replica.OnMessage(from, std::move(message), now);
+        const PeerVerdict verdict = replica.OnMessage(
+            from, std::move(message), now, Replica::Applying::kLater);
         if (verdict == PeerVerdict::kTaken) return;
         verdicts_[static_cast<size_t>(verdict)]->Add();
       });
@@ -110,6 +135,7 @@ void PeerService::Deliver(const ReplicaId& from,
   }
   if (pressure > 0)
     pacer_.NotePeerPressure(static_cast<double>(pressure) / 1e6);
+  return deferred;
 }
 
 void PeerService::TakeCheckpoint(std::unique_ptr<IncomingCall> call,

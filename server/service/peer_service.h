@@ -17,6 +17,7 @@
 
 namespace paramo {
 
+class Helpers;
 class ReplicaIo;
 class ShardHost;
 
@@ -25,7 +26,7 @@ class PeerService {
  public:
   // All outlive it.
   PeerService(ShardHost& shards, PeerLinks& links, PushPacer& pacer,
-              MetricsRegistry& metrics);
+              Helpers& helpers, MetricsRegistry& metrics);
 
   // Before this nobody is heard. `io` outlives the transport.
   void Start(const ServerIdentity& self, ReplicaIo& io);
@@ -45,7 +46,10 @@ class PeerService {
   }
 
  private:
-  void Deliver(const ReplicaId& from, std::vector<PeerMessage> messages);
+  // Returns the shards that may have deferred applying records.
+  std::vector<Shard*> Deliver(const ReplicaId& from,
+                              std::vector<PeerMessage> messages);
+  void ApplyDeferred(std::vector<Shard*> shards);
   void CountUnread(const absl::Status& status);
   void TakeCheckpoint(std::unique_ptr<IncomingCall> call,
                       PeerRequestView request);
@@ -53,6 +57,7 @@ class PeerService {
   ShardHost& shards_;
   PeerLinks& links_;
   PushPacer& pacer_;
+  Helpers& helpers_;
   Counter& malformed_;
   Counter& damaged_;
   Counter& other_cluster_;

@@ -15,11 +15,10 @@ namespace paramo {
 namespace {
 
 // Of one row that answers a pull; 0 for an unknown table.
-size_t AnswerRowBytes(const wire::SectionHeader& header, const Codec& codec,
-                      const ClusterView& view) {
-  const TableConfig* table = view.FindTable(header.table);
+size_t AnswerRowBytes(const wire::BundleEntry& entry, const Codec& codec,
+                      const TableConfig* table) {
   if (table == nullptr) return 0;
-  const wire::Form form(header.codec);
+  const wire::Form form(entry.codec);
   return form.RowBytes(codec.row_bytes(table->dim),
                        form.plain() ? 0 : table->SlotFloats());
 }
@@ -55,14 +54,12 @@ class Planner {
     slots.emplace_back();
     slots.back().first = served_.tasks.size();
     ServedSection whole;
+    served_.may_be_cold |= HasBudget(section.header.table);
     whole.data = data_;
     whole.section = section;
     whole.is_pull = is_pull;
     whole.follows_push = is_pull && !served_.push.empty();
     whole.deadline = context_.deadline;
-    const TableConfig* table = context_.view.FindTable(section.header.table);
-    whole.out_dim = table == nullptr ? 0 : table->dim;
-    served_.may_be_cold |= table != nullptr && table->memory_budget > 0;
     size_t n = section.keys.size / sizeof(Key);
     whole.keys = space_.Keys(n);
     if (!is_pull) {
@@ -71,10 +68,15 @@ class Planner {
     }
 
     wire::SectionReply& refused = replies.emplace_back();
-    absl::Status codec;
-    if (is_pull) codec = ChooseCodec(whole);
-    if (!codec.ok()) {
-      RefuseWhole(section, codec, wire::Reason::kCodec, refused);
+    const DecodeError error = is_pull ? ReserveRows(whole) : DecodeError();
+    if (section.header.is_bundle() &&
+        (section.list.has_value() || !section.header.has(wire::kShard))) {
+      RefuseWhole(section,
+                  absl::InvalidArgumentError(
+                      "a bundle must name its shard and carry its keys"),
+                  wire::Reason::kMalformed, refused);
+    } else if (!error.status.ok()) {
+      RefuseWhole(section, error.status, error.reason, refused);
     } else if (section.list.has_value()) {
       Refuse(refused,
              absl::AbortedError(absl::StrCat(
@@ -113,15 +115,27 @@ class Planner {
     Refuse(refused, status, reason);
   }
 
-  // How the answer to a pull is to be written; reserves the space for it.
-  absl::Status ChooseCodec(ServedSection& pull) {
-    const auto codec = CodecOf(pull.header(), /*is_pull=*/true);
-    if (codec.ok()) {
-      pull.codec = *codec;
-      pull.row_bytes = AnswerRowBytes(pull.header(), **codec, context_.view);
+  bool HasBudget(TableId id) const {
+    const TableConfig* table = context_.view.FindTable(id);
+    return table != nullptr && table->memory_budget > 0;
+  }
+
+  // Lists the parts of a pull, and reserves the space for their rows.
+  DecodeError ReserveRows(ServedSection& pull) {
+    size_t& bytes = served_.pull_bytes.emplace_back();
+    const DecodeError error = ListParts(pull);
+    for (TablePart& part : pull.parts) {
+      const auto codec = CodecOf(part.entry.codec, /*is_pull=*/true);
+      if (!codec.ok()) return {codec.status(), wire::Reason::kCodec};
+      const TableConfig* table = context_.view.FindTable(part.table());
+      served_.may_be_cold |= table != nullptr && table->memory_budget > 0;
+      part.codec = *codec;
+      part.row_bytes = AnswerRowBytes(part.entry, **codec, table);
+      part.out_dim = table == nullptr ? 0 : table->dim;
+      part.out_offset = bytes;
+      bytes += part.keys.size() * part.row_bytes;
     }
-    served_.pull_bytes.push_back(pull.keys.size() * pull.row_bytes);
-    return codec.status();
+    return error;
   }
 
   void Submit(ServedSection&& task) {
@@ -168,8 +182,8 @@ class Planner {
         part.keys[i] = keys[indices[i]];
         if (part.is_pull) {
           // Relative to the section's values; ServedRequest::Run adds those.
-          part.outs.push_back(
-              reinterpret_cast<uint8_t*>(indices[i] * whole.row_bytes));
+          part.outs.push_back(reinterpret_cast<uint8_t*>(
+              indices[i] * whole.parts[0].row_bytes));
         } else {
           part.rows[i] = rows[indices[i]];
         }
@@ -186,15 +200,18 @@ class Planner {
     if (whole.keys.empty()) {
       return {absl::InvalidArgumentError("no keys"), wire::Reason::kKeys};
     }
-    DecodeError error = DecodeKeyBlock(whole);
+    const Rope& rope = whole.data->rope;
+    ListParts(whole);
+    TablePart& part = whole.parts[0];
+    DecodeError error = DecodeKeyBlock(rope, part);
     if (!error.status.ok() || whole.is_pull) return error;
-    error = CheckExtras(whole, table);
+    error = CheckExtras(part, table);
     if (error.status.ok()) {
-      error = DecodeRows(whole, table.dim, table.SlotFloats());
+      error = DecodeRows(rope, part, table.dim, table.SlotFloats());
     }
     if (!error.status.ok()) return error;
     // Here and not only per shard, so that no other shard applies its part.
-    return CheckValues(whole, table);
+    return CheckValues(part, table);
   }
 
   ServedSection Part(const ServedSection& whole, ShardId shard, size_t at,
@@ -207,15 +224,20 @@ class Planner {
     part.is_pull = whole.is_pull;
     part.follows_push = whole.follows_push;
     part.deadline = whole.deadline;
-    part.out_dim = whole.out_dim;
-    part.codec = whole.codec;
-    part.row_bytes = whole.row_bytes;
-    part.lr_scale = whole.lr_scale;
-    part.seams = whole.seams;
     part.decoded = true;
     part.shard = context_.shards[shard];
     part.keys = whole.keys.subspan(at, n);
     if (!whole.is_pull) part.rows = whole.rows.subspan(at, n);
+    const TablePart& all = whole.parts[0];
+    TablePart& own = part.parts.emplace_back();
+    own.entry = all.entry;
+    own.keys = part.keys;
+    own.rows = part.rows;
+    own.codec = all.codec;
+    own.row_bytes = all.row_bytes;
+    own.lr_scale = all.lr_scale;
+    own.seams = all.seams;
+    own.out_dim = all.out_dim;
     return part;
   }
 
@@ -285,11 +307,14 @@ void PlanSections(const PlanContext& context,
 
 size_t PulledBytes(const wire::RequestView& request, const ClusterView& view) {
   size_t bytes = 0;
+  const auto add = [&](const wire::PartView& part) {
+    const auto codec = CodecOf(part.entry.codec, /*is_pull=*/true);
+    if (!codec.ok()) return;  // refused
+    bytes += part.entry.keys * AnswerRowBytes(part.entry, **codec,
+                                              view.FindTable(part.entry.table));
+  };
   for (const wire::SectionView& section : request.pull) {
-    const auto codec = CodecOf(section.header, /*is_pull=*/true);
-    if (!codec.ok()) continue;  // refused
-    bytes += section.keys.size / sizeof(Key) *
-             AnswerRowBytes(section.header, **codec, view);
+    wire::ForEachPart(request.rope, section, add).IgnoreError();  // refused
   }
   return bytes;
 }

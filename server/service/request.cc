@@ -34,6 +34,8 @@ constexpr size_t kHelpedColdBytesMin = kHelpedBytesMin / 4;
 
 ServedSection::ServedSection() : SectionTask(&ServedSection::Begin) {
   done = [](SectionTask* task) {
+    // The request's pulls may wait for a round that needs this memory.
+    task->data.reset();
     static_cast<ServedSection*>(task)->request->TaskDone();
   };
 }

@@ -3,11 +3,24 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/tls/permissions.h"
+#include "common/wire/bundle.h"
 
 namespace paramo {
 namespace {
 
-absl::Status CheckOneSection(const tls::Identity& caller,
+absl::Status CheckTable(const tls::Identity& caller,
+                        const wire::BundleEntry& entry,
+                        const ClusterView& view) {
+  if (const TableConfig* table = view.FindTable(entry.table)) {
+    return caller.CheckName(table->name);
+  }
+  // The section must not reach its shard, which may already know the table.
+  const bool newer = entry.table_version > 0 && entry.table > view.newest_table;
+  return {newer ? absl::StatusCode::kAborted : absl::StatusCode::kNotFound,
+          absl::StrCat("no table with id ", entry.table)};
+}
+
+absl::Status CheckOneSection(const tls::Identity& caller, const Rope& rope,
                              const wire::SectionView& section,
                              const ClusterView& view) {
   const wire::SectionHeader& header = section.header;
@@ -19,14 +32,12 @@ absl::Status CheckOneSection(const tls::Identity& caller,
   if (section.keys.size == 0 && !section.list) {
     return absl::OkStatus();
   }
-  if (const TableConfig* table = view.FindTable(header.table)) {
-    return caller.CheckName(table->name);
-  }
-  // The section must not reach its shard, which may already know the table.
-  const bool newer =
-      header.table_version > 0 && header.table > view.newest_table;
-  return {newer ? absl::StatusCode::kAborted : absl::StatusCode::kNotFound,
-          absl::StrCat("no table with id ", header.table)};
+  absl::Status status;
+  PARAMO_RETURN_IF_ERROR(
+      wire::ForEachPart(rope, section, [&](const wire::PartView& part) {
+        if (status.ok()) status = CheckTable(caller, part.entry, view);
+      }));
+  return status;
 }
 
 }  // namespace
@@ -41,7 +52,8 @@ absl::Status CheckSectionAccess(const tls::Identity& caller,
     if (sections->empty()) continue;
     PARAMO_RETURN_IF_ERROR(tls::CheckMethod(caller, method));
     for (const wire::SectionView& section : *sections) {
-      PARAMO_RETURN_IF_ERROR(CheckOneSection(caller, section, view));
+      PARAMO_RETURN_IF_ERROR(
+          CheckOneSection(caller, request.rope, section, view));
     }
   }
   return absl::OkStatus();

@@ -208,8 +208,8 @@ absl::Status Server::Parts::Listen() {
                                                counters, helpers.get());
   data_service->SetStartup(storage.progress());
   data_service->SetPacer(pacer);
-  peer_service =
-      std::make_unique<PeerService>(storage.shards(), links, pacer, metrics);
+  peer_service = std::make_unique<PeerService>(storage.shards(), links, pacer,
+                                               *helpers, metrics);
   snapshots = std::make_unique<SnapshotAgent>(SnapshotAgent::Options{
       .data_dir = options.data_dir,
       .shards = [this] { return storage.shards().shards(); },

@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/routing/releases.h"
 #include "common/routing/routing.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -61,6 +62,20 @@ ShardConfig ConfigOf(const v1::Shard& shard) {
   config.fencing = shard.fencing();
   config.min_insync = std::max(1u, shard.min_insync());
   return config;
+}
+
+std::vector<uint32_t> WithoutBundles(const v1::ClusterState& state,
+                                     const v1::Shard& shard) {
+  std::vector<uint32_t> servers;
+  for (const v1::Server& server : state.servers()) {
+    if (!LacksBundles(server.build())) continue;
+    for (const auto* replicas : {&shard.in_sync(), &shard.learners()}) {
+      for (const v1::Replica& replica : *replicas) {
+        if (replica.server() == server.id()) servers.push_back(server.id());
+      }
+    }
+  }
+  return servers;
 }
 
 bool HasOldReplica(const v1::ClusterState& state, const v1::Shard& shard) {
@@ -221,7 +236,8 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
   PARAMO_RETURN_IF_ERROR(CheckShards(*state));
   for (const v1::Shard& shard : state->shards()) {
     view->shards.push_back({ConfigOf(shard), addresses[shard.primary()],
-                            HasOldReplica(*state, shard)});
+                            HasOldReplica(*state, shard),
+                            WithoutBundles(*state, shard)});
   }
   for (const v1::Table& table : state->tables()) {
     auto config = MakeTableConfig(table);

@@ -30,6 +30,8 @@ struct ShardView {
   std::string address;  // of the primary
   // A replica runs release 0.1.0, which would misread newer log records.
   bool has_old_replica = false;
+  // The servers with a replica that cannot read a bundle.
+  std::vector<uint32_t> without_bundles = {};
 };
 
 // One incarnation of a worker. A rank that changed hands has several, in order

@@ -19,24 +19,20 @@ ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
   return held;
 }
 
-Refusal ColdRowLoader::HoldFor(TableShard& table, SectionTask& task) {
+Refusal ColdRowLoader::HoldFor(TableShard& table, TablePart& part, bool waited,
+                               uint64_t& fetch) {
+  const bool again = waited && part.pinned != nullptr;
+  if (part.pinned == nullptr) part.pinned = std::make_unique<PinnedRows>();
   // A pinned row may have been deleted, created again and evicted.
-  const absl::Span<const Key> again =
-      table.newest_deletion() != 0 ? task.keys : absl::MakeSpan(task.unpinned);
-  HeldRows held = task.fetch != 0 ? Hold(table, again, TableShard::Look::kAgain)
-                                  : Hold(table, task.keys);
-  task.pins.Add(std::move(held.pins));
-  task.unpinned = std::move(held.missing);
-  task.fetch = held.fetch;
+  const absl::Span<const Key> keys = again && table.newest_deletion() == 0
+                                         ? absl::MakeSpan(part.pinned->missing)
+                                         : part.keys;
+  HeldRows held = Hold(
+      table, keys, again ? TableShard::Look::kAgain : TableShard::Look::kFirst);
+  part.pinned->pins.Add(std::move(held.pins));
+  part.pinned->missing = std::move(held.missing);
+  fetch = std::max(fetch, held.fetch);
   return {held.failed, wire::Reason::kStore};
-}
-
-bool ColdRowLoader::GatherAtOnce(TableShard& table, const SectionTask& task) {
-  if (task.fetch != 0) return false;
-  const size_t row_bytes = task.codec->row_bytes(table.layout().dim());
-  return table.TryGather(task.keys, *task.codec, [&](size_t i) {
-    return task.outs.empty() ? task.out + i * row_bytes : task.outs[i];
-  });
 }
 
 Refusal ColdRowLoader::Wait(SectionTask* task) {

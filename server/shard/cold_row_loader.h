@@ -41,10 +41,10 @@ class ColdRowLoader {
   // Pins the resident rows of `keys` and requests the evicted ones.
   HeldRows Hold(TableShard& table, absl::Span<const Key> keys,
                 TableShard::Look look = TableShard::Look::kFirst);
-  // The same for a request, which must Wait if `task.fetch` is then set.
-  Refusal HoldFor(TableShard& table, SectionTask& task);
-  // Serves a pull without pinning rows. False: use HoldFor.
-  static bool GatherAtOnce(TableShard& table, const SectionTask& task);
+  // The same for a part of a request, which must Wait if `fetch` is raised
+  // above 0. `waited`: the request has waited for a fetch since it last asked.
+  Refusal HoldFor(TableShard& table, TablePart& part, bool waited,
+                  uint64_t& fetch);
 
   // Keeps the rows of the next record pinned until it is applied.
   void KeepForRecord(std::vector<HeldRows> rows) {

@@ -44,19 +44,19 @@ size_t PointAtRows(const Rope& rope, size_t offset, size_t row_bytes,
 }
 
 // Whether each row, or both rows of a key, are such as the codec makes.
-DecodeError CheckRows(const SectionTask& task, uint32_t dim, size_t per_key) {
-  const Codec& codec = *task.codec;
+DecodeError CheckRows(const TablePart& part, uint32_t dim, size_t per_key) {
+  const Codec& codec = *part.codec;
   if (codec.valid == nullptr) return {};
-  for (size_t i = 0; i < task.rows.size(); ++i) {
-    const auto* row = reinterpret_cast<const uint8_t*>(task.rows[i]);
+  for (size_t i = 0; i < part.rows.size(); ++i) {
+    const auto* row = reinterpret_cast<const uint8_t*>(part.rows[i]);
     for (size_t at = 0; at < per_key; ++at, row += codec.row_bytes(dim)) {
-      if (EncodedBytes(codec, row, dim) * per_key == task.row_bytes &&
+      if (EncodedBytes(codec, row, dim) * per_key == part.row_bytes &&
           codec.valid(row, dim)) {
         continue;
       }
       return Wrong(wire::Reason::kCodec,
-                   absl::StrCat("the values of key ", task.keys[i], " (row ", i,
-                                " of ", task.rows.size(), ") are no row in ",
+                   absl::StrCat("the values of key ", part.keys[i], " (row ", i,
+                                " of ", part.rows.size(), ") are no row in ",
                                 codec.name, "; see docs/formats/codecs.md"));
     }
   }
@@ -65,19 +65,19 @@ DecodeError CheckRows(const SectionTask& task, uint32_t dim, size_t per_key) {
 
 // Bounds what a top-k or sign section expands to. Summing duplicate keys would
 // decode all its rows at once.
-DecodeError CheckCompressed(const SectionTask& task, uint32_t dim) {
-  if (task.header().with_pulled() || task.header().initial()) {
+DecodeError CheckCompressed(const TablePart& part, uint32_t dim) {
+  if (part.with_pulled() || part.initial()) {
     return Wrong(wire::Reason::kUnsupported,
                  "pulled and initial values cannot be compressed");
   }
-  if (task.keys.size() * dim * sizeof(float) > kPushBytesMax) {
+  if (part.keys.size() * dim * sizeof(float) > kPushBytesMax) {
     return Wrong(wire::Reason::kDimensions,
-                 absl::StrCat(task.keys.size(), " compressed rows of dim ", dim,
+                 absl::StrCat(part.keys.size(), " compressed rows of dim ", dim,
                               " decode to more than ", kPushBytesMax,
                               " bytes; send fewer keys at a time"));
   }
-  if (std::ranges::adjacent_find(task.keys, std::greater_equal()) !=
-      task.keys.end()) {
+  if (std::ranges::adjacent_find(part.keys, std::greater_equal()) !=
+      part.keys.end()) {
     return Wrong(wire::Reason::kKeys,
                  "the keys of compressed rows must be strictly ascending");
   }
@@ -85,55 +85,89 @@ DecodeError CheckCompressed(const SectionTask& task, uint32_t dim) {
 }
 
 // The encoded size that every row of the section must have.
-size_t FirstRowBytes(const SectionTask& task, uint32_t dim) {
+size_t FirstRowBytes(const Rope& rope, const TablePart& part, uint32_t dim) {
   uint8_t head[kTopKHeaderBytes] = {};
-  const size_t prefix = task.form().prefix_bytes();
-  const wire::ByteRange values = task.section.values;
-  if (task.codec->id == kCodecTopK && values.size >= prefix + sizeof(head)) {
-    task.data->rope.Copy(values.offset + prefix, sizeof(head), head);
+  const size_t prefix = part.form().prefix_bytes();
+  const wire::ByteRange values = part.value_block;
+  if (part.codec->id == kCodecTopK && values.size >= prefix + sizeof(head)) {
+    rope.Copy(values.offset + prefix, sizeof(head), head);
   }
-  return EncodedBytes(*task.codec, head, dim);
+  return EncodedBytes(*part.codec, head, dim);
 }
 
 }  // namespace
 
-DecodeError DecodeKeyBlock(SectionTask& task) {
-  if (task.section.keys.size % sizeof(Key) != 0) {
+DecodeError ListParts(SectionTask& task) {
+  if (!task.parts.empty()) return {};
+  const wire::SectionView& section = task.section;
+  const auto add = [&](const wire::PartView& view) {
+    const size_t first = (view.keys.offset - section.keys.offset) / sizeof(Key);
+    if (task.parts.empty() && first > 0) {
+      task.parts.reserve(first * sizeof(Key) / sizeof(wire::BundleEntry));
+    }
+    TablePart& part = task.parts.emplace_back();
+    part.entry = view.entry;
+    part.key_block = view.keys;
+    part.value_block = view.values;
+    part.keys = task.keys.subspan(first, view.entry.keys);
+    if (!task.is_pull) part.rows = task.rows.subspan(first, view.entry.keys);
+  };
+  return {wire::ForEachPart(task.data->rope, section, add),
+          wire::Reason::kMalformed};
+}
+
+DecodeError CheckPushedBundle(const SectionTask& task) {
+  absl::InlinedVector<TableId, 64> tables;
+  for (const TablePart& part : task.parts) {
+    if (part.rejected() || part.entry.reason != 0) {
+      return Wrong(wire::Reason::kMalformed,
+                   "malformed bundle: code and reason of a part must be 0");
+    }
+    tables.push_back(part.table());
+  }
+  std::sort(tables.begin(), tables.end());
+  const auto twice = std::adjacent_find(tables.begin(), tables.end());
+  if (twice == tables.end()) return {};
+  return Wrong(wire::Reason::kMalformed,
+               absl::StrCat("malformed bundle: it pushes table ", *twice,
+                            " twice; use two sections"));
+}
+
+DecodeError DecodeKeyBlock(const Rope& rope, TablePart& part) {
+  if (part.key_block.size % sizeof(Key) != 0) {
     return Wrong(wire::Reason::kKeys,
-                 absl::StrCat("key block of ", task.section.keys.size,
+                 absl::StrCat("key block of ", part.key_block.size,
                               " bytes is not a multiple of 8; keys are u64, "
                               "little-endian"));
   }
-  task.data->rope.Copy(task.section.keys.offset, task.section.keys.size,
-                       task.keys.data());
+  rope.Copy(part.key_block.offset, part.key_block.size, part.keys.data());
   return {};
 }
 
-DecodeError DecodeKeys(SectionTask& task, uint32_t shard_count) {
-  if (task.decoded) return {};
-  DecodeError error = DecodeKeyBlock(task);
+DecodeError DecodeKeys(const Rope& rope, TablePart& part, ShardId shard,
+                       uint32_t shard_count) {
+  DecodeError error = DecodeKeyBlock(rope, part);
   if (!error.status.ok()) return error;
-  const wire::SectionHeader& header = task.header();
-  for (Key key : task.keys) {
-    ShardId shard = ShardOf(header.table, key, shard_count);
-    if (shard != header.shard) {
+  for (Key key : part.keys) {
+    const ShardId owner = ShardOf(part.table(), key, shard_count);
+    if (owner != shard) {
       return Wrong(wire::Reason::kKeys,
-                   absl::StrCat("key ", key, " of table ", header.table,
-                                " belongs to shard ", shard, ", not ",
-                                header.shard, "; see docs/formats/routing.md"));
+                   absl::StrCat("key ", key, " of table ", part.table(),
+                                " belongs to shard ", owner, ", not ", shard,
+                                "; see docs/formats/routing.md"));
     }
   }
   return {};
 }
 
-DecodeError CheckExtras(const SectionTask& task, const TableConfig& table) {
-  const bool pulled = task.header().with_pulled();
-  const bool initial = task.header().initial();
-  if ((pulled || initial) && task.form().edits()) {
+DecodeError CheckExtras(const TablePart& part, const TableConfig& table) {
+  const bool pulled = part.with_pulled();
+  const bool initial = part.initial();
+  if ((pulled || initial) && part.form().edits()) {
     return Wrong(wire::Reason::kUnsupported,
                  "an assign or delete cannot carry pulled or initial values");
   }
-  if (!pulled && !initial && !task.form().has(wire::Form::kAssign)) return {};
+  if (!pulled && !initial && !part.form().has(wire::Form::kAssign)) return {};
   if (pulled && initial) {
     return Wrong(wire::Reason::kUnsupported,
                  "first values of rows are no gradients: they come without "
@@ -146,8 +180,8 @@ DecodeError CheckExtras(const SectionTask& task, const TableConfig& table) {
                               "compensation, so it takes no pulled values: set "
                               "delay_compensation, or push gradients alone"));
   }
-  for (size_t i = 1; i < task.keys.size(); ++i) {
-    if (task.keys[i - 1] < task.keys[i]) continue;
+  for (size_t i = 1; i < part.keys.size(); ++i) {
+    if (part.keys[i - 1] < part.keys[i]) continue;
     return Wrong(wire::Reason::kKeys,
                  "keys that come with pulled, first or assigned values must "
                  "be strictly ascending: no duplicates, sorted");
@@ -155,86 +189,82 @@ DecodeError CheckExtras(const SectionTask& task, const TableConfig& table) {
   return {};
 }
 
-DecodeError CheckValues(const SectionTask& task, const TableConfig& table) {
-  const wire::Form form = task.form();
+DecodeError CheckValues(const TablePart& part, const TableConfig& table) {
+  const wire::Form form = part.form();
   if (form.has(wire::Form::kDelete)) return {};
   if (!form.has(wire::Form::kAssign)) {
-    return {CheckFinite(table, task.keys, task.rows.data(),
-                        task.header().with_pulled(), task.header().initial(),
-                        *task.codec),
+    return {CheckFinite(table, part.keys, part.rows.data(), part.with_pulled(),
+                        part.initial(), *part.codec),
             wire::Reason::kNonFinite};
   }
   const size_t floats =
       table.dim + (form.has(wire::Form::kSlots) ? table.SlotFloats() : 0);
-  for (size_t i = 0; i < task.keys.size(); ++i) {
-    if (AllFinite(task.rows[i], floats)) continue;
+  for (size_t i = 0; i < part.keys.size(); ++i) {
+    if (AllFinite(part.rows[i], floats)) continue;
     return Wrong(wire::Reason::kNonFinite,
-                 absl::StrCat("the row assigned to key ", task.keys[i],
+                 absl::StrCat("the row assigned to key ", part.keys[i],
                               " has a NaN or an infinity"));
   }
-  return {CheckStorageRange(table, task.keys, task.rows.data()),
+  return {CheckStorageRange(table, part.keys, part.rows.data()),
           wire::Reason::kNonFinite};
 }
 
-absl::StatusOr<const Codec*> CodecOf(const wire::SectionHeader& header,
-                                     bool is_pull) {
-  const wire::Form form(header.codec);
-  const uint32_t id = wire::Form::CodecOf(header.codec);
+absl::StatusOr<const Codec*> CodecOf(uint32_t field, bool is_pull) {
+  const wire::Form form(field);
+  const uint32_t id = wire::Form::CodecOf(field);
   const bool valid =
       (is_pull ? form.IsValidForPull() : form.IsValidForPush()) &&
       (id == kCodecF32 || !form.has(~wire::Form::kLrScale));
   if (valid && !is_pull) return FindPushCodec(id);
-  return FindCodec(valid ? id : header.codec);  // no codec has a form's bits
+  return FindCodec(valid ? id : field);  // no codec has a form's bits
 }
 
-DecodeError DecodeRows(SectionTask& task, uint32_t dim, size_t slot_floats) {
-  if (task.decoded) return {};
-  auto codec = CodecOf(task.header(), /*is_pull=*/false);
+DecodeError DecodeRows(const Rope& rope, TablePart& part, uint32_t dim,
+                       size_t slot_floats) {
+  auto codec = CodecOf(part.entry.codec, /*is_pull=*/false);
   if (!codec.ok()) return {codec.status(), wire::Reason::kCodec};
-  task.codec = *codec;
-  if (task.codec->needs_memory) {
-    DecodeError error = CheckCompressed(task, dim);
+  part.codec = *codec;
+  if (part.codec->needs_memory) {
+    DecodeError error = CheckCompressed(part, dim);
     if (!error.status.ok()) return error;
   }
-  const size_t per_key = task.header().with_pulled() ? 2 : 1;
-  const wire::Form form = task.form();
+  const size_t per_key = part.with_pulled() ? 2 : 1;
+  const wire::Form form = part.form();
   const size_t row_bytes =
-      form.RowBytes(per_key * FirstRowBytes(task, dim), slot_floats);
-  task.row_bytes = row_bytes;
+      form.RowBytes(per_key * FirstRowBytes(rope, part, dim), slot_floats);
+  part.row_bytes = row_bytes;
   // No overflow: keys are bounded by kKeysMax and dim by kDimMax.
-  size_t expected = form.prefix_bytes() + task.keys.size() * row_bytes;
-  if (task.section.values.size != expected) {
+  size_t expected = form.prefix_bytes() + part.keys.size() * row_bytes;
+  if (part.value_block.size != expected) {
     return Wrong(
         wire::Reason::kDimensions,
-        absl::StrCat(
-            "value block has ", task.section.values.size, " bytes; ",
-            task.keys.size(), " keys of dim ", dim,
-            task.header().with_pulled() ? " and their pulled values" : "",
-            " in ", (*codec)->name, " take ", expected));
+        absl::StrCat("value block has ", part.value_block.size, " bytes; ",
+                     part.keys.size(), " keys of dim ", dim,
+                     part.with_pulled() ? " and their pulled values" : "",
+                     " in ", (*codec)->name, " take ", expected));
   }
   if (form.has(wire::Form::kDelete)) return {};
   if (form.has(wire::Form::kLrScale)) {
-    task.data->rope.Copy(task.section.values.offset, sizeof(task.lr_scale),
-                         &task.lr_scale);
-    if (!wire::IsValidLrScale(task.lr_scale)) {
+    rope.Copy(part.value_block.offset, sizeof(part.lr_scale), &part.lr_scale);
+    if (!wire::IsValidLrScale(part.lr_scale)) {
       return Wrong(wire::Reason::kUnsupported,
-                   absl::StrCat("lr_scale is ", task.lr_scale,
+                   absl::StrCat("lr_scale is ", part.lr_scale,
                                 "; it must be 0 to ", wire::kLrScaleMax));
     }
   }
-  const size_t offset = task.section.values.offset + form.prefix_bytes();
-  size_t seams = PointAtRows(task.data->rope, offset, row_bytes, task.rows);
+  const size_t offset = part.value_block.offset + form.prefix_bytes();
+  size_t seams = PointAtRows(rope, offset, row_bytes, part.rows);
   if (seams > 0) {
-    task.seams = std::shared_ptr<uint8_t[]>(new uint8_t[seams * row_bytes]);
+    part.seams = std::shared_ptr<uint8_t[]>(new uint8_t[seams * row_bytes]);
   }
-  uint8_t* copy = task.seams.get();
-  for (size_t i = 0; seams > 0 && i < task.rows.size(); ++i) {
-    if (task.rows[i] != nullptr) continue;
-    task.data->rope.Copy(offset + i * row_bytes, row_bytes, copy);
-    task.rows[i] = reinterpret_cast<const float*>(copy);
+  uint8_t* copy = part.seams.get();
+  for (size_t i = 0; seams > 0 && i < part.rows.size(); ++i) {
+    if (part.rows[i] != nullptr) continue;
+    rope.Copy(offset + i * row_bytes, row_bytes, copy);
+    part.rows[i] = reinterpret_cast<const float*>(copy);
     copy += row_bytes;
   }
-  return CheckRows(task, dim, per_key);
+  return CheckRows(part, dim, per_key);
 }
 
 }  // namespace paramo

@@ -1,5 +1,6 @@
 #include "server/shard/push_record.h"
 
+#include <algorithm>
 #include <cstring>
 #include <utility>
 
@@ -18,49 +19,73 @@ static_assert(kPushBytesMax + wire::kSectionHeaderBytes + 2 * 7 <=
               kLogPayloadBytesMax);
 
 // Keys and rows of a split section's part, one behind the other.
-Rope CopyPart(const SectionTask& task) {
-  const size_t row_bytes = task.row_bytes;
+std::string CopyPart(const TablePart& part) {
+  const size_t row_bytes = part.row_bytes;
   std::string bytes;
-  bytes.reserve(task.keys.size() * (sizeof(Key) + row_bytes));
-  bytes.append(reinterpret_cast<const char*>(task.keys.data()),
-               task.keys.size() * sizeof(Key));
-  bytes.append(reinterpret_cast<const char*>(&task.lr_scale),
-               task.form().prefix_bytes());
-  for (const float* row : task.rows) {
+  bytes.reserve(part.keys.size() * (sizeof(Key) + row_bytes));
+  bytes.append(reinterpret_cast<const char*>(part.keys.data()),
+               part.keys.size() * sizeof(Key));
+  bytes.append(reinterpret_cast<const char*>(&part.lr_scale),
+               part.form().prefix_bytes());
+  for (const float* row : part.rows) {
     if (row_bytes == 0) break;  // a delete has no rows
     bytes.append(reinterpret_cast<const char*>(row), row_bytes);
   }
-  return Rope::FromString(std::move(bytes));
+  return bytes;
 }
 
-}  // namespace
-
-Rope EncodePush(const SectionTask& task) {
-  if (!task.decoded) {
-    return wire::EncodeSection(task.header(), task.data->rope,
-                               task.section.keys, task.section.values,
-                               *task.frame, task.data);
+// Both blocks of a bundle, with the rejections written into its directory.
+std::string CopyWithRejections(const SectionTask& task) {
+  const wire::ByteRange keys = task.section.keys;
+  const wire::ByteRange values = task.section.values;
+  std::string bytes(keys.size + values.size, '\0');
+  task.data->rope.Copy(keys.offset, keys.size, bytes.data());
+  task.data->rope.Copy(values.offset, values.size, bytes.data() + keys.size);
+  for (size_t i = 0; i < task.parts.size(); ++i) {
+    std::memcpy(&bytes[wire::DirectoryBytes(i)], &task.parts[i].entry,
+                sizeof(wire::BundleEntry));
   }
+  return bytes;
+}
+
+// `blocks`: `key_bytes` of key block, then the value block.
+Rope EncodeCopy(const wire::SectionHeader& header, std::string blocks,
+                size_t key_bytes) {
   struct Copy {
     Rope rope;
     wire::SectionFrame frame;
   };
   auto copy = std::make_shared<Copy>();
-  copy->rope = CopyPart(task);
-  const size_t key_bytes = task.keys.size() * sizeof(Key);
-  return wire::EncodeSection(task.header(), copy->rope, {0, key_bytes},
+  copy->rope = Rope::FromString(std::move(blocks));
+  return wire::EncodeSection(header, copy->rope, {0, key_bytes},
                              {key_bytes, copy->rope.size() - key_bytes},
                              copy->frame, copy);
 }
 
+}  // namespace
+
+Rope EncodePush(const SectionTask& task) {
+  if (task.decoded) {
+    const TablePart& part = task.parts[0];
+    return EncodeCopy(task.header(), CopyPart(part),
+                      part.keys.size() * sizeof(Key));
+  }
+  if (std::ranges::any_of(task.parts, &TablePart::rejected)) {
+    return EncodeCopy(task.header(), CopyWithRejections(task),
+                      task.section.keys.size);
+  }
+  return wire::EncodeSection(task.header(), task.data->rope, task.section.keys,
+                             task.section.values, *task.frame, task.data);
+}
+
 Rope EncodeDelete(ShardId shard, TableId table, absl::Span<Key> keys) {
-  SectionTask task(nullptr);
-  task.section.header.shard = shard;
-  task.section.header.table = table;
-  task.section.header.codec = wire::Form::kDelete;
-  task.keys = keys;
-  task.decoded = true;
-  return EncodePush(task);
+  wire::SectionHeader header;
+  header.shard = shard;
+  header.table = table;
+  header.codec = wire::Form::kDelete;
+  const size_t bytes = keys.size() * sizeof(Key);
+  return EncodeCopy(header, {reinterpret_cast<const char*>(keys.data()), bytes},
+                    bytes);
 }
 
 size_t RowBytesOf(const Rope& payload) {
@@ -73,15 +98,23 @@ absl::Status DecodePush(const Rope& payload, const ShardTables& tables,
   task.data = std::make_shared<RequestData>();
   task.data->rope = payload;
   const size_t n = task.section.keys.size / sizeof(Key);
-  const TableShard* table = tables.Find(task.header().table);
-  if (n == 0 || table == nullptr) return absl::OkStatus();
   task.data->keys.resize(n);
   task.data->rows.resize(n);
   task.keys = absl::MakeSpan(task.data->keys);
   task.rows = absl::MakeSpan(task.data->rows);
-  DecodeError error = DecodeKeyBlock(task);
-  if (error.status.ok()) {
-    error = DecodeRows(task, table->config().dim, table->config().SlotFloats());
+  DecodeError error = ListParts(task);
+  for (TablePart& part : task.parts) {
+    if (part.rejected()) {
+      task.reply.parts.push_back({static_cast<uint32_t>(&part - &task.parts[0]),
+                                  part.entry.code, part.entry.reason});
+    }
+    const TableShard* table = tables.Find(part.table());
+    if (part.keys.empty() || part.rejected() || table == nullptr) continue;
+    error = DecodeKeyBlock(payload, part);
+    if (!error.status.ok()) break;
+    error = DecodeRows(payload, part, table->config().dim,
+                       table->config().SlotFloats());
+    if (!error.status.ok()) break;
   }
   if (error.status.ok()) return absl::OkStatus();
   return absl::DataLossError(error.status.message());

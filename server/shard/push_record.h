@@ -9,7 +9,8 @@
 namespace paramo {
 
 // The canonical section of a validated push, sharing the bytes that the client
-// sent. A part of a section that the server split is copied together.
+// sent. A part of a section that the server split is copied together, and so is
+// a bundle with rejected parts.
 Rope EncodePush(const SectionTask& task);
 
 // A push without a session that deletes `keys`.
@@ -20,9 +21,9 @@ Rope EncodeDelete(ShardId shard, TableId table, absl::Span<Key> keys);
 size_t RowBytesOf(const Rope& payload);
 
 // Makes `task` ready to be applied, as it was on the server that appended it:
-// data, section, keys and row addresses. If its table is
-// not there (any more), only the header counts. Errors: DATA_LOSS  the
-// payload is not one that EncodePush made
+// data, section and parts. A part that was rejected, or whose table is not
+// there (any more), is listed but not decoded. task.reply names the former.
+// Errors: DATA_LOSS  the payload is not one that EncodePush made
 absl::Status DecodePush(const Rope& payload, const ShardTables& tables,
                         SectionTask& task);
 

@@ -1,8 +1,10 @@
 #include "server/shard/refusal.h"
 
+#include <algorithm>
 #include <string>
 
 #include "common/base/limits.h"
+#include "server/shard/section_task.h"
 
 namespace paramo {
 
@@ -15,6 +17,19 @@ void WriteRefusal(const absl::Status& status, wire::Reason reason,
     reply.header.retry_after_ms = kRetryAfterMs;
   }
   reply.message = std::string(status.message().substr(0, kErrorBytesMax));
+}
+
+void NamePart(SectionTask& task, const TablePart& part,
+              const Refusal& refusal) {
+  std::vector<wire::PartReply>& parts = task.reply.parts;
+  const auto index = static_cast<uint32_t>(&part - task.parts.data());
+  // One message is enough, and bounds the response.
+  const absl::string_view message =
+      parts.empty() ? refusal.status.message().substr(0, kErrorBytesMax) : "";
+  parts.insert(
+      std::ranges::upper_bound(parts, index, {}, &wire::PartReply::index),
+      {index, static_cast<uint32_t>(refusal.status.code()),
+       static_cast<uint32_t>(refusal.reason), std::string(message)});
 }
 
 }  // namespace paramo

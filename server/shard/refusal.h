@@ -10,6 +10,7 @@
 namespace paramo {
 
 struct SectionTask;
+struct TablePart;
 
 // Why a section is refused. An OK status means that it is not.
 struct Refusal {
@@ -24,5 +25,8 @@ using RefuseTask = std::function<void(SectionTask*, const Refusal&)>;
 // Writes it to `reply`, the message cut at kErrorBytesMax, and counts it.
 void WriteRefusal(const absl::Status& status, wire::Reason reason,
                   ShardCounters& counters, wire::SectionReply& reply);
+
+// Adds the refusal of `part`, one of task.parts, to task.reply.parts.
+void NamePart(SectionTask& task, const TablePart& part, const Refusal& refusal);
 
 }  // namespace paramo

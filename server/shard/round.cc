@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <functional>
 #include <utility>
 
 namespace paramo {
@@ -11,10 +12,25 @@ namespace {
 // One gradient row of a round.
 struct Term {
   Key key;
-  uint32_t order;  // position in the sum
   float weight;
   const float* row;
   const Contribution* part;
+};
+
+// A contribution with its share of the round.
+struct Share {
+  const Contribution* part;
+  float weight;
+};
+
+// Memory that the tables of one round use in turn.
+struct Scratch {
+  std::vector<Term> terms;
+  std::vector<Term> merged;
+  std::vector<float> sums;
+  std::vector<float> decoded;
+  std::vector<Key> keys;
+  std::vector<const float*> rows;
 };
 
 // Floats summed at a time: 64 KiB, which stay in L2 until the rule reads them.
@@ -54,16 +70,49 @@ double MeanLrScale(absl::Span<const Term> terms) {
   return excess == 0 ? first : first + excess / weights;
 }
 
-void ApplyMean(TableId table, uint32_t dim, std::vector<Term>& terms,
+bool IsAscending(absl::Span<const Key> keys) {
+  return std::ranges::adjacent_find(keys, std::greater_equal()) == keys.end();
+}
+
+// Lists the terms by key; those of one key stay in the order of `shares`.
+// Clients send ascending keys, so merging is enough for a few workers.
+void ListTerms(absl::Span<const Share> shares, Scratch& scratch) {
+  constexpr size_t kMergedMax = 4;
+  const auto by_key = [](const Term& a, const Term& b) {
+    return a.key < b.key;
+  };
+  std::vector<Term>& terms = scratch.terms;
+  terms.clear();
+  bool merges = shares.size() <= kMergedMax;
+  for (const auto& [part, weight] : shares) {
+    const auto before = static_cast<ptrdiff_t>(terms.size());
+    for (size_t i = 0; i < part->keys.size(); ++i) {
+      terms.push_back({part->keys[i], weight, part->rows[i], part});
+    }
+    merges = merges && IsAscending(part->keys);
+    if (!merges || before == 0) continue;
+    scratch.merged.resize(terms.size());
+    std::merge(terms.begin(), terms.begin() + before, terms.begin() + before,
+               terms.end(), scratch.merged.begin(), by_key);
+    terms.swap(scratch.merged);
+  }
+  if (!merges) std::stable_sort(terms.begin(), terms.end(), by_key);
+}
+
+// `shares` are those of one table.
+void ApplyMean(uint32_t dim, absl::Span<const Share> shares, Scratch& scratch,
                absl::FunctionRef<void(const MeanGradient&)> apply) {
-  std::sort(terms.begin(), terms.end(), [](const Term& a, const Term& b) {
-    return a.key != b.key ? a.key < b.key : a.order < b.order;
-  });
+  const Contribution& first = *shares[0].part;
+  const TableId table = first.table;
+  if (shares.size() == 1 && shares[0].weight == 1 && first.codec->in_place &&
+      IsAscending(first.keys)) {
+    return apply({table, first.keys, first.rows, first.lr_scale});
+  }
+  ListTerms(shares, scratch);
+  auto& [terms, merged, sums, decoded, keys, rows] = scratch;
   const size_t batch_rows = std::max<size_t>(1, kFloatsPerBatch / dim);
-  std::vector<float> sums(std::min(batch_rows, terms.size()) * dim);
-  std::vector<float> scratch(dim);
-  std::vector<Key> keys;
-  std::vector<const float*> rows;
+  sums.resize(std::max(sums.size(), std::min(batch_rows, terms.size()) * dim));
+  decoded.resize(std::max<size_t>(decoded.size(), dim));
   size_t at = 0;
   while (at < terms.size()) {
     keys.clear();
@@ -77,7 +126,7 @@ void ApplyMean(TableId table, uint32_t dim, std::vector<Term>& terms,
       if (!keys.empty() && scale != lr_scale) break;
       lr_scale = scale;
       float* acc = sums.data() + keys.size() * dim;
-      SumTerms(of_key, dim, scratch.data(), acc);
+      SumTerms(of_key, dim, decoded.data(), acc);
       keys.push_back(terms[at].key);
       rows.push_back(acc);
       at = end;
@@ -121,30 +170,35 @@ void RoundBuffer::Forget(const WorkerStep& step) {
 
 void RoundBuffer::Close(WorkerClock round,
                         absl::FunctionRef<uint32_t(TableId)> dim_of,
-                        absl::FunctionRef<void(const MeanGradient&)> apply) {
+                        absl::FunctionRef<void(const MeanGradient&)> apply,
+                        absl::FunctionRef<void(const Contribution&)> announce) {
   auto open = rounds_.find(round);
   if (open == rounds_.end()) return;
   uint64_t examples = 0;
   for (const auto& [worker, step] : open->second) {
     if (step.ended) examples += step.examples;
   }
-  std::map<TableId, std::vector<Term>> terms_of;
-  uint32_t order = 0;
+  std::vector<Share> shares;
   for (const auto& [worker, step] : open->second) {
     if (!step.ended || step.examples == 0) continue;
-    float weight =
+    const float weight =
         static_cast<float>(step.examples) / static_cast<float>(examples);
-    for (const Contribution& part : step.parts) {
-      std::vector<Term>& terms = terms_of[part.table];
-      for (size_t i = 0; i < part.keys.size(); ++i) {
-        terms.push_back({part.keys[i], order, weight, part.rows[i], &part});
-      }
-      ++order;
-    }
+    for (const Contribution& part : step.parts)
+      shares.push_back({&part, weight});
   }
-  for (auto& [table, terms] : terms_of) {
-    uint32_t dim = dim_of(table);
-    if (dim != 0) ApplyMean(table, dim, terms, apply);  // 0: dropped meanwhile
+  const auto table_of = [](const Share& share) { return share.part->table; };
+  std::ranges::stable_sort(shares, {}, table_of);
+  for (const Share& share : shares) announce(*share.part);
+  Scratch scratch;
+  for (auto begin = shares.begin(); begin != shares.end();) {
+    const TableId table = table_of(*begin);
+    const auto end =
+        std::ranges::upper_bound(begin, shares.end(), table, {}, table_of);
+    if (const uint32_t dim = dim_of(table); dim != 0) {  // 0: dropped meanwhile
+      ApplyMean(dim, {&*begin, static_cast<size_t>(end - begin)}, scratch,
+                apply);
+    }
+    begin = end;
   }
   for (const auto& [worker, step] : open->second) Forget(step);
   rounds_.erase(open);

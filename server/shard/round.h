@@ -42,7 +42,7 @@ struct WorkerStep {
 struct MeanGradient {
   TableId table = 0;
   absl::Span<const Key> keys;
-  absl::Span<const float* const> rows;
+  absl::Span<const float* const> rows;  // at any alignment
   double lr_scale = 1;
 };
 
@@ -65,8 +65,12 @@ class RoundBuffer {
   // mean = sum over workers, in order of worker id and then of sequence, of
   // (examples of the step / examples of the round) x gradient, each term added
   // with one fused multiply-add: the same bits whatever the arrival order.
-  void Close(WorkerClock round, absl::FunctionRef<uint32_t(TableId)> dim_of,
-             absl::FunctionRef<void(const MeanGradient&)> apply);
+  // Before that, `announce` gets each contribution in the order of its use.
+  void Close(
+      WorkerClock round, absl::FunctionRef<uint32_t(TableId)> dim_of,
+      absl::FunctionRef<void(const MeanGradient&)> apply,
+      absl::FunctionRef<void(const Contribution&)> announce =
+          [](const Contribution&) {});
 
   const std::map<WorkerClock, Steps>& rounds() const { return rounds_; }
   size_t bytes() const { return bytes_; }  // of all contributions

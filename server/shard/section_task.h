@@ -6,18 +6,17 @@
 #include <memory>
 #include <vector>
 
+#include "absl/container/inlined_vector.h"
 #include "absl/time/time.h"
 #include "absl/types/span.h"
 #include "common/base/ids.h"
-#include "common/codec/codec.h"
 #include "common/mem/budget.h"
 #include "common/mem/pool.h"
 #include "common/mem/rope.h"
 #include "common/strand/strand.h"
-#include "common/wire/form.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
-#include "server/table/row_pins.h"
+#include "server/shard/table_part.h"
 
 namespace paramo {
 
@@ -56,29 +55,24 @@ struct SectionTask : StrandTask {
   wire::SectionView section;
   bool is_pull = false;
   bool follows_push = false;  // a pull that sees the pushes of its request
-  // [n] each, within data. Decoded already when the service split the section.
+  // Space for the parts, within data: an item for every 8 bytes of key block.
   absl::Span<Key> keys;
-  absl::Span<const float*> rows;        // pushes; as Codec::Floats takes them
+  absl::Span<const float*> rows;  // pushes
+  // Listed by the service for a pull or a section that it split, and by the
+  // shard for other pushes.
+  absl::InlinedVector<TablePart, 1> parts;
   wire::SectionFrame* frame = nullptr;  // pushes that are not split; in data
-  const Codec* codec = &F32();          // of rows, and of what a pull gets
-  bool decoded = false;
-  size_t row_bytes = 0;  // of each of `rows`, or of a pulled row with its state
-  double lr_scale = 1;
+  bool decoded = false;                 // the service split the section
   // Pulls: where the rows go; outs[i] for key i when the section was split.
   uint8_t* out = nullptr;
   std::vector<uint8_t*> outs;
-  uint32_t out_dim = 0;       // the width that space was reserved for
   absl::Duration deadline;    // steady time, as the next
   absl::Duration held_until;  // of a push that waits for the number before it
   void (*done)(SectionTask*) = nullptr;
 
   // Filled by the shard.
   wire::SectionReply reply;
-  // Rows that straddle two pieces of the message, copied to lie in one.
-  std::shared_ptr<uint8_t[]> seams;
   std::vector<Key> own_keys;  // of a parked pull
-  RowPins pins;               // its rows stay in memory until it is done
-  std::vector<Key> unpinned;  // its rows that were not in memory
   uint64_t fetch = 0;         // it waits for rows from the store: which fetch
   // Of a push: pulls of its request that came before it was appended.
   std::vector<SectionTask*> followers;
@@ -86,7 +80,10 @@ struct SectionTask : StrandTask {
   absl::Duration parked;     // how long it was
 
   const wire::SectionHeader& header() const { return section.header; }
-  wire::Form form() const { return wire::Form(header().codec); }
+  // Where a pull's row for key `i` of `part` goes.
+  uint8_t* OutOf(const TablePart& part, size_t i) const {
+    return outs.empty() ? out + part.out_offset + i * part.row_bytes : outs[i];
+  }
 };
 
 }  // namespace paramo

@@ -10,6 +10,18 @@ void Session::Record(SeqNo seq, const Answer& answer) {
   PARAMO_CHECK(seq == last_ + 1);  // invariant 1
   last_ = seq;
   answers_[last_ % kSessionWindow] = answer;
+  if (!parts_.empty()) parts_.erase(seq - kSessionWindow);
+}
+
+void Session::RecordParts(SeqNo seq, absl::Span<const wire::PartReply> parts) {
+  for (const wire::PartReply& part : parts) {
+    parts_[seq].push_back({part.index, part.code, part.reason});
+  }
+}
+
+std::vector<wire::PartReply> Session::PartsOf(SeqNo seq) const {
+  const auto found = parts_.find(seq);
+  return found == parts_.end() ? std::vector<wire::PartReply>() : found->second;
 }
 
 SeqVerdict SessionGate::Check(SeqNo seq, const Session* session) const {

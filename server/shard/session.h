@@ -17,6 +17,7 @@
 #include "common/base/ids.h"
 #include "common/base/limits.h"
 #include "common/base/ring.h"
+#include "common/wire/reply.h"
 
 namespace paramo {
 
@@ -53,6 +54,10 @@ class Session {
   const Answer& AnswerOf(SeqNo seq) const {
     return answers_[seq % kSessionWindow];
   }
+  // The parts of a bundle in the window whose results differ from its answer.
+  // Their messages are not kept.
+  void RecordParts(SeqNo seq, absl::Span<const wire::PartReply> parts);
+  std::vector<wire::PartReply> PartsOf(SeqNo seq) const;
   // For restoring: the answer of a number in the window.
   void RestoreAnswer(SeqNo seq, const Answer& answer) {
     answers_[seq % kSessionWindow] = answer;
@@ -63,6 +68,7 @@ class Session {
   uint32_t colour_ = 0;
   SeqNo last_;  // the newest number answered
   std::array<Answer, kSessionWindow> answers_{};
+  std::map<SeqNo, std::vector<wire::PartReply>> parts_;  // nearly always empty
 };
 
 enum class SeqVerdict {

@@ -33,6 +33,12 @@ v1::SessionState SaveSession(SessionId id, const Session& session) {
     out.set_reason(answer.reason);
     out.set_lsn(answer.lsn);
     out.set_rows_skipped(answer.rows_skipped);
+    for (const wire::PartReply& part : session.PartsOf(seq)) {
+      v1::SessionState::Part& saved = *out.add_parts();
+      saved.set_index(part.index);
+      saved.set_code(part.code);
+      saved.set_reason(part.reason);
+    }
   }
   return proto;
 }
@@ -51,6 +57,10 @@ Session RestoreSession(const v1::SessionState& proto) {
     answer.lsn = saved.lsn();
     answer.rows_skipped = saved.rows_skipped();
     session.RestoreAnswer(++seq, answer);
+    for (const v1::SessionState::Part& part : saved.parts()) {
+      const wire::PartReply reply{part.index(), part.code(), part.reason()};
+      session.RecordParts(seq, {&reply, 1});
+    }
   }
   return session;
 }

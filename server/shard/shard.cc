@@ -58,22 +58,6 @@ void Shard::Handle(SectionTask* task) {
   }
 }
 
-// A table that this server has yet to hear of, or that its log has yet to
-// have, is worth another try.
-Refusal Shard::NoTable(const wire::SectionHeader& header) const {
-  const bool seen = header.table_version > 0;  // by who sent this
-  if (view_ != nullptr && (view_->FindTable(header.table) != nullptr ||
-                           (seen && header.table > view_->newest_table))) {
-    return {absl::AbortedError(absl::StrCat("table ", header.table,
-                                            " has not arrived here yet")),
-            wire::Reason::kTableVersion};
-  }
-  return {absl::NotFoundError(
-              absl::StrCat("no table with id ", header.table,
-                           "; it may have been dropped: list the tables")),
-          wire::Reason::kUnknownTable};
-}
-
 ShardReport Shard::Report() const {
   ShardReport report;
   report.shard = options_.id;
@@ -170,7 +154,7 @@ void Shard::Finish(SectionTask* task) {
   if (table != nullptr) {
     reply.table_version = table->config().version;
   }
-  task->pins.Release();
+  for (TablePart& part : task->parts) part.pinned.reset();
   RunFollowers(std::exchange(task->followers, {}));
   task->done(task);
 }
@@ -183,7 +167,16 @@ void Shard::NoteRefusal(wire::SectionReply& reply, const Refusal& refusal) {
   WriteRefusal(refusal.status, refusal.reason, *options_.counters, reply);
 }
 
+void Shard::RefusePart(SectionTask* task, const TablePart& part,
+                       const Refusal& refusal) {
+  task->reply.parts.clear();
+  if (task->header().is_bundle()) NamePart(*task, part, refusal);
+  NoteRefusal(task->reply, refusal);
+  Finish(task);
+}
+
 void Shard::Refuse(SectionTask* task, const Refusal& refusal) {
+  task->reply.parts.clear();
   NoteRefusal(task->reply, refusal);
   Finish(task);
 }

@@ -261,6 +261,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool IsBacklogged() const override;
   bool HasRoomFor(const Record& record) const override;
   bool MayCatchUp() const override;
+  bool IsReadableBy(const ReplicaId& peer, const Record& record) const override;
   bool HoldsDroppedTable() const;
   // A record keeps its whole request charged to the budget for requests.
   bool IsShortOfMemory() const override {
@@ -290,10 +291,11 @@ class Shard final : public ReplicaListener, public FlushSource {
   void HandleFresh(SectionTask* task, SessionGate* gate);
   void AnswerDuplicate(SectionTask* task, const Session& session);
   Refusal CheckMember(SessionId session) const;
-  Refusal NoTable(const wire::SectionHeader& header) const;  // shard.cc
   void TakeHeld(SessionId session);
-  Refusal Validate(SectionTask& task) const;
-  Refusal CheckExtras(const SectionTask& task, const TableShard& table) const;
+  Refusal Validate(SectionTask& task);
+  Refusal ListBundle(SectionTask& task) const;
+  bool RejectsAlone(SectionTask& task, TablePart& part, const Refusal& refusal);
+  Durability DurabilityOf(const SectionTask& task) const;
   Refusal CheckLogRoom(const SectionTask& task) const;
 
   // shard_apply.cc
@@ -312,10 +314,13 @@ class Shard final : public ReplicaListener, public FlushSource {
 
   // shard_pull.cc
   void Pull(SectionTask* task);
-  Refusal CheckPull(SectionTask& task) const;
+  Refusal CheckPull(const SectionTask& task) const;
+  Refusal CheckPulledPart(const SectionTask& task, TablePart& part) const;
   Lsn NeededLsn(const SectionTask& task) const;
   SectionTask* PushBefore(const SectionTask& pull);
   void Gather(SectionTask* task);
+  static void CopyRows(const SectionTask& task, const TablePart& part,
+                       const TableShard& table);
   void AnswerParked(ShardJob& job);
 
   // shard_lifecycle.cc
@@ -352,7 +357,7 @@ class Shard final : public ReplicaListener, public FlushSource {
 
   // shard_cold.cc
   using HeldRows = ColdRowLoader::HeldRows;
-  Refusal HoldRowsOf(SectionTask* task);
+  Refusal HoldPushedRows(SectionTask& task);
   void WaitForRows(SectionTask* task);
   bool ReadyForPush(const Record& record);
   bool ReadyForRound(const Record& record);
@@ -376,6 +381,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   void Finish(SectionTask* task);
   void RunFollowers(const std::vector<SectionTask*>& pulls);
   void Refuse(SectionTask* task, const Refusal& refusal);
+  void RefusePart(SectionTask* task, const TablePart& part,
+                  const Refusal& refusal);
   void RefuseAll(const std::vector<SectionTask*>& tasks,
                  const Refusal& refusal);
   void NoteRefusal(wire::SectionReply& reply, const Refusal& refusal);

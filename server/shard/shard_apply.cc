@@ -9,6 +9,7 @@
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/push_record.h"
 #include "server/shard/shard.h"
+#include "server/table/row_prefetcher.h"
 
 namespace paramo {
 namespace {
@@ -21,17 +22,17 @@ absl::Status Parse(const Record& record, Proto& proto) {
 
 // From the section's header and from membership and clocks, which change only
 // by applied records: the same on every replica.
-PushStamp StampOf(const SectionTask& task, const TableShard& table,
-                  const JobMember* membership, Lsn lsn) {
-  const wire::SectionHeader& header = task.header();
+PushStamp StampOf(const wire::SectionHeader& header, const TablePart& part,
+                  const TableShard& table, const JobMember* membership,
+                  Lsn lsn) {
   PushStamp stamp;
   stamp.lsn = lsn;
   stamp.clock = header.clock;
-  stamp.with_pulled = header.with_pulled();
-  stamp.initial = header.initial();
-  stamp.codec = task.codec;
-  stamp.lr_scale = task.lr_scale;
-  stamp.form = task.form();
+  stamp.with_pulled = part.with_pulled();
+  stamp.initial = part.initial();
+  stamp.codec = part.codec;
+  stamp.lr_scale = part.lr_scale;
+  stamp.form = part.form();
   if (table.config().staleness_scaling && membership != nullptr) {
     const WorkerClock fastest = membership->job->policy().FastestClock();
     stamp.staleness = fastest > header.clock ? fastest - header.clock : 0;
@@ -119,10 +120,13 @@ absl::Status Shard::ApplyPush(const Record& record, SectionTask* task) {
                                  .outcome = reply.outcome,
                                  .rows_skipped = reply.rows_skipped,
                                  .lsn = reply.lsn});
+    session->RecordParts(header.seq, push.reply.parts);
   }
   // Of one that has left, the successor may have the worker's place already.
-  const bool ends_step =
-      membership != nullptr && !membership->left && header.end_of_clock();
+  // The mark belongs to the last part, as if each had a section of its own.
+  const bool ends_step = membership != nullptr && !membership->left &&
+                         header.end_of_clock() &&
+                         (push.parts.empty() || !push.parts.back().rejected());
   if (ends_step) membership->job->EndStep(membership->worker, header, outcome);
   if (task != nullptr) Finish(task);
   if (numbered) Settle(header);
@@ -146,20 +150,34 @@ absl::StatusOr<Session*> Shard::SessionOf(const wire::SectionHeader& header) {
 wire::Outcome Shard::ApplyGradient(SectionTask& task,
                                    const JobMember* membership, Lsn lsn) {
   const wire::SectionHeader& header = task.header();
-  // A push that only ends a step has no rows.
-  const bool has_rows = task.section.keys.size > 0 || !task.keys.empty();
-  TableShard* table = tables_.Find(header.table);
-  if (has_rows && table == nullptr) return wire::Outcome::kDropped;
-  switch (jobs_.Admit(header)) {
+  const Admission admission = jobs_.Admit(header);
+  absl::InlinedVector<std::pair<const TablePart*, TableShard*>, 64> taken;
+  RowPrefetcher ahead(RowPrefetcher::Use::kUpdate);
+  for (const TablePart& part : task.parts) {
+    // A push that only ends a step has no rows.
+    if (part.keys.empty() || part.rejected()) continue;
+    if (TableShard* table = tables_.Find(part.table())) {
+      taken.emplace_back(&part, table);
+      if (admission == Admission::kApply) ahead.Add(*table, part.keys);
+    } else if (header.is_bundle()) {
+      NamePart(task, part, {});
+    } else {
+      return wire::Outcome::kDropped;
+    }
+  }
+  switch (admission) {
     case Admission::kApply:
-      if (has_rows) {
+      for (const auto& [part, table] : taken) {
+        ahead.Before(*table);
         task.reply.header.rows_skipped +=
-            tables_.Apply(*table, task.keys, task.rows.data(),
-                          StampOf(task, *table, membership, lsn));
+            tables_.Apply(*table, part->keys, part->rows.data(),
+                          StampOf(header, *part, *table, membership, lsn));
       }
       return wire::Outcome::kApplied;
     case Admission::kAccumulate:
-      if (has_rows) membership->job->Accumulate(membership->worker, task);
+      for (const auto& [part, table] : taken) {
+        membership->job->Accumulate(membership->worker, task, *part);
+      }
       return wire::Outcome::kAccumulated;
     case Admission::kDrop:
     case Admission::kNotAMember:

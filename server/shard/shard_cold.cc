@@ -20,16 +20,18 @@ namespace paramo {
 
 // ---- Holding rows -----------------------------------------------------------
 
-// Rows that the rule is about to change or a pull to copy. task->fetch tells
-// whether they have to be waited for; those that are there are held meanwhile.
-Refusal Shard::HoldRowsOf(SectionTask* task) {
-  TableShard* table = tables_.Find(task->header().table);
+// Rows that the rule is about to change. task.fetch tells whether they have to
+// be waited for; those that are there are held meanwhile.
+Refusal Shard::HoldPushedRows(SectionTask& task) {
+  const bool waited = std::exchange(task.fetch, 0) != 0;
   // A contribution needs its rows when its round closes.
-  if (table != nullptr && table->budgeted() &&
-      (task->is_pull || jobs_.Admit(task->header()) == Admission::kApply)) {
-    return cold_.HoldFor(*table, *task);
+  if (jobs_.Admit(task.header()) != Admission::kApply) return {};
+  for (TablePart& part : task.parts) {
+    TableShard* table = tables_.Find(part.table());
+    if (part.rejected() || table == nullptr || !table->budgeted()) continue;
+    const Refusal lost = cold_.HoldFor(*table, part, waited, task.fetch);
+    if (lost.refused() && !RejectsAlone(task, part, lost)) return lost;
   }
-  task->fetch = 0;
   return {};
 }
 
@@ -74,21 +76,21 @@ bool Shard::ReadyForPush(const Record& record) {
   const bool ours = !waiting_.empty() && waiting_.front().lsn == record.lsn();
   SectionTask decoded(nullptr);
   const SectionTask& push = ours ? *waiting_.front().task : decoded;
-  // A row that was missing then may have been made, stored and evicted since.
-  // So may a pinned row that was deleted.
-  if (ours && push.pins.size() == push.keys.size() &&
-      tables_.newest_deletion() == 0) {
-    return true;
-  }
   if (!ours && !Decode(record, decoded).ok()) return true;
-  TableShard* table = tables_.Find(push.header().table);
-  if (table == nullptr || !table->budgeted() ||
-      jobs_.Admit(push.header()) != Admission::kApply) {
-    return true;
-  }
+  if (jobs_.Admit(push.header()) != Admission::kApply) return true;
   std::vector<HeldRows> rows;
-  rows.push_back(cold_.Hold(*table, push.keys));
-  return AreReady(std::move(rows));
+  for (const TablePart& part : push.parts) {
+    // A row that was missing then may have been made, stored and evicted since.
+    // So may a pinned row that was deleted.
+    if (part.pinned != nullptr && tables_.newest_deletion() == 0 &&
+        part.pinned->pins.size() == part.keys.size()) {
+      continue;
+    }
+    TableShard* table = tables_.Find(part.table());
+    if (part.rejected() || table == nullptr || !table->budgeted()) continue;
+    rows.push_back(cold_.Hold(*table, part.keys));
+  }
+  return rows.empty() || AreReady(std::move(rows));
 }
 
 bool Shard::ReadyForRound(const Record& record) {
@@ -129,13 +131,15 @@ bool Shard::AreReady(std::vector<HeldRows> rows) {
 void Shard::Prefetch(const Record& record) {
   if (evictor_.budgeted().empty() || record.kind() != RecordKind::kPush) return;
   SectionTask push(nullptr);
-  const absl::Status decoded = Decode(record, push);
-  TableShard* table = tables_.Find(push.header().table);
-  if (!decoded.ok() || table == nullptr || !table->budgeted() ||
-      push.keys.empty()) {
-    return;
+  if (!Decode(record, push).ok()) return;
+  for (const TablePart& part : push.parts) {
+    TableShard* table = tables_.Find(part.table());
+    if (part.rejected() || part.keys.empty() || table == nullptr ||
+        !table->budgeted()) {
+      continue;
+    }
+    cold_.Hold(*table, part.keys);
   }
-  cold_.Hold(*table, push.keys);
 }
 
 // ---- Fetching ---------------------------------------------------------------

@@ -10,6 +10,7 @@
 #include "common/base/status.h"
 #include "common/codec/compressed.h"
 #include "paramo/v1/shard_state.pb.h"
+#include "server/table/row_prefetcher.h"
 
 namespace paramo {
 namespace {
@@ -126,16 +127,17 @@ JobView ShardJob::WithoutMembers() const {
   return view;
 }
 
-void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
+void ShardJob::Accumulate(WorkerId worker, const SectionTask& push,
+                          const TablePart& rows) {
   Contribution part;
-  part.table = push.header().table;
+  part.table = rows.table();
   part.examples = push.header().examples;
-  part.keys = push.keys;
-  part.rows = push.rows;
-  part.codec = push.codec;
-  part.lr_scale = push.lr_scale;
+  part.keys = rows.keys;
+  part.rows = rows.rows;
+  part.codec = rows.codec;
+  part.lr_scale = rows.lr_scale;
   part.data = push.data;
-  part.seams = push.seams;
+  part.seams = rows.seams;
   context_.memory.Keep(part, EncodedBytes(*part.codec, part.rows[0],
                                           context_.tables.DimOf(part.table)));
   rounds_.Add(push.header().clock, worker, std::move(part));
@@ -157,11 +159,18 @@ absl::Status ShardJob::CloseRound(Lsn lsn) {
   const WorkerClock round = policy_->open_round();
   PARAMO_RETURN_IF_ERROR(RoundMemory::Check(rounds_, round));
   ShardTables& tables = context_.tables;
+  RowPrefetcher ahead(RowPrefetcher::Use::kUpdate);
   rounds_.Close(
       round, [&](TableId id) { return tables.DimOf(id); },
       [&](const MeanGradient& mean) {
-        tables.Apply(*tables.Find(mean.table), mean.keys, mean.rows.data(),
+        TableShard& table = *tables.Find(mean.table);
+        ahead.Before(table);
+        tables.Apply(table, mean.keys, mean.rows.data(),
                      {.lsn = lsn, .clock = round, .lr_scale = mean.lr_scale});
+      },
+      [&](const Contribution& part) {
+        const TableShard* table = tables.Find(part.table);
+        if (table != nullptr) ahead.Add(*table, part.keys);
       });
   policy_->CloseRound(round);
   policy_->PassEmptyRounds(rounds_.first());

@@ -62,7 +62,8 @@ class ShardJob {
   bool draining() const { return deserted() && !rounds_.rounds().empty(); }
 
   // Keeps the rows of a push until its round closes.
-  void Accumulate(WorkerId worker, const SectionTask& push);
+  void Accumulate(WorkerId worker, const SectionTask& push,
+                  const TablePart& rows);
   void EndStep(WorkerId worker, const wire::SectionHeader& header,
                wire::Outcome outcome);
   // Applies the mean gradient of the open round as record `lsn`.

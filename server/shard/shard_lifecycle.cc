@@ -287,7 +287,9 @@ RowExpirer::KeySet Shard::KeysInUse(TableId table) const {
     if (of == table) keys.insert(more.begin(), more.end());
   };
   for (size_t i = 0; i < waiting_.size(); ++i) {
-    add(waiting_[i].task->header().table, waiting_[i].task->keys);
+    for (const TablePart& part : waiting_[i].task->parts) {
+      if (!part.rejected()) add(part.table(), part.keys);
+    }
   }
   for (const auto& [id, job] : jobs_) {
     for (const auto& [clock, steps] : job->rounds().rounds()) {

@@ -6,15 +6,21 @@
 
 #include "absl/strings/str_cat.h"
 #include "server/shard/decode.h"
+#include "server/shard/push_checker.h"
 #include "server/shard/shard.h"
+#include "server/table/row_prefetcher.h"
 
 namespace paramo {
 
 void Shard::Pull(SectionTask* task) {
-  tables_.PrefetchTable(task->header().table);
+  for (const TablePart& part : task->parts) tables_.PrefetchTable(part.table());
   Refusal refusal = Fence(*task);
   if (!refusal.refused()) refusal = CheckPull(*task);
   if (refusal.refused()) return Refuse(task, refusal);
+  for (TablePart& part : task->parts) {
+    refusal = CheckPulledPart(*task, part);
+    if (refusal.refused()) return RefusePart(task, part, refusal);
+  }
   if (SectionTask* push = task->follows_push ? PushBefore(*task) : nullptr) {
     push->followers.push_back(task);
     return;
@@ -56,20 +62,13 @@ SectionTask* Shard::PushBefore(const SectionTask& pull) {
   return nullptr;
 }
 
-Refusal Shard::CheckPull(SectionTask& task) const {
+Refusal Shard::CheckPull(const SectionTask& task) const {
   absl::Status crc = wire::CheckCrc(task.data->rope, task.section);
   if (!crc.ok()) return {crc, wire::Reason::kChecksum};
   if (task.keys.empty()) {
     return {absl::InvalidArgumentError("no keys to pull"), wire::Reason::kKeys};
   }
   const wire::SectionHeader& header = task.header();
-  const TableShard* table = this->table(header.table);
-  if (table == nullptr) return NoTable(header);
-  if (header.table_version > table->config().version ||
-      task.out_dim != table->config().dim) {
-    return {absl::AbortedError("the table's version has not arrived here yet"),
-            wire::Reason::kTableVersion};
-  }
   // The session has seen a newer state than this server has.
   if (header.floor_epoch > config().epoch || header.floor_lsn > appended()) {
     return {absl::AbortedError(
@@ -78,37 +77,70 @@ Refusal Shard::CheckPull(SectionTask& task) const {
                              header.floor_epoch, ", lsn ", header.floor_lsn)),
             wire::Reason::kWrongEpoch};
   }
-  DecodeError error = DecodeKeys(task, options_.shard_count);
+  return {};
+}
+
+Refusal Shard::CheckPulledPart(const SectionTask& task, TablePart& part) const {
+  const TableShard* table = this->table(part.table());
+  if (table == nullptr) return NoTable(view_.get(), part);
+  if (part.entry.table_version > table->config().version ||
+      part.out_dim != table->config().dim) {
+    return {absl::AbortedError("the table's version has not arrived here yet"),
+            wire::Reason::kTableVersion};
+  }
+  if (task.decoded) return {};
+  const DecodeError error =
+      DecodeKeys(task.data->rope, part, options_.id, options_.shard_count);
   return {error.status, error.reason};
 }
 
+// All parts are copied in one turn of the strand, so they are of one lsn.
 void Shard::Gather(SectionTask* task) {
-  TableShard* found = tables_.Find(task->header().table);
-  if (found == nullptr) {  // dropped while the pull was parked
-    return Refuse(task, {absl::NotFoundError("the table was dropped"),
+  const bool waited = std::exchange(task->fetch, 0) != 0;
+  absl::InlinedVector<std::pair<const TablePart*, const TableShard*>, 64> left;
+  RowPrefetcher ahead(RowPrefetcher::Use::kRead);
+  size_t rows = 0;
+  for (TablePart& part : task->parts) {
+    TableShard* table = tables_.Find(part.table());
+    if (table == nullptr) {  // dropped while the pull was parked
+      return RefusePart(task, part,
+                        {absl::NotFoundError("the table was dropped"),
                          wire::Reason::kUnknownTable});
-  }
-  TableShard& table = *found;
-  const wire::Form form = task->form();
-  if (!table.budgeted() || !form.plain() || !cold_.GatherAtOnce(table, *task)) {
-    const Refusal lost = HoldRowsOf(task);
-    if (lost.refused()) return Refuse(task, lost);
-    if (task->fetch != 0) return WaitForRows(task);
-    if (!form.plain()) {
-      table.GatherState(task->keys, form, [task](size_t i) {
-        return task->outs.empty() ? task->out + i * task->row_bytes
-                                  : task->outs[i];
-      });
-    } else if (task->outs.empty()) {
-      table.Gather(task->keys, task->out, *task->codec);
-    } else {
-      table.Gather(task->keys, task->outs.data(), *task->codec);
     }
+    rows += part.keys.size();
+    if (table->budgeted()) {
+      if (!waited && task->fetch == 0 && part.form().plain() &&
+          table->TryGather(part.keys, *part.codec,
+                           [&](size_t i) { return task->OutOf(part, i); })) {
+        continue;
+      }
+      const Refusal lost = cold_.HoldFor(*table, part, waited, task->fetch);
+      if (lost.refused()) return RefusePart(task, part, lost);
+    }
+    left.emplace_back(&part, table);
+    ahead.Add(*table, part.keys);
   }
-  task->reply.header.codec = task->codec->id | form.bits();
-  options_.counters->pull_rows.Add(task->keys.size());
+  if (task->fetch != 0) return WaitForRows(task);
+  for (const auto& [part, table] : left) {
+    ahead.Before(*table);
+    CopyRows(*task, *part, *table);
+  }
+  task->reply.header.codec = task->header().codec;
+  options_.counters->pull_rows.Add(rows);
   task->reply.header.lsn = applied_;
   Finish(task);
+}
+
+void Shard::CopyRows(const SectionTask& task, const TablePart& part,
+                     const TableShard& table) {
+  if (!part.form().plain()) {
+    table.GatherState(part.keys, part.form(),
+                      [&](size_t i) { return task.OutOf(part, i); });
+  } else if (task.outs.empty()) {
+    table.Gather(part.keys, task.OutOf(part, 0), *part.codec);
+  } else {
+    table.Gather(part.keys, task.outs.data(), *part.codec);
+  }
 }
 
 void Shard::AnswerParked(ShardJob& job) {

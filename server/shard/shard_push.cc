@@ -4,12 +4,13 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
-#include "common/codec/compressed.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/decode.h"
+#include "server/shard/push_checker.h"
 #include "server/shard/push_record.h"
 #include "server/shard/shard.h"
 
@@ -111,8 +112,8 @@ void Shard::TakeHeld(SessionId session) {
   }
 }
 
-// Clock, shape, dimensions, values. Fills task.keys and task.rows.
-Refusal Shard::Validate(SectionTask& task) const {
+// Clock, shape, dimensions, values. Fills task.parts.
+Refusal Shard::Validate(SectionTask& task) {
   const wire::SectionHeader& header = task.header();
   const JobMember* member = jobs_.MemberOf(header.session);
   if (member != nullptr) {
@@ -120,74 +121,82 @@ Refusal Shard::Validate(SectionTask& task) const {
     if (round.refused()) return round;
   }
   if (task.keys.empty() && task.section.keys.size == 0) {
-    if (header.end_of_clock() && task.section.values.size == 0) return {};
+    if (header.end_of_clock() && task.section.values.size == 0 &&
+        !header.is_bundle()) {
+      return {};
+    }
     return {absl::InvalidArgumentError(
                 "no keys; only the end of a clock may be empty"),
             wire::Reason::kKeys};
   }
-  const TableShard* table = this->table(header.table);
-  if (table == nullptr) return NoTable(header);
-  if (header.table_version > table->config().version) {
-    return {
-        absl::AbortedError(absl::StrCat("table version ", header.table_version,
-                                        " has not arrived here yet")),
-        wire::Reason::kTableVersion};
+  if (header.is_bundle()) {
+    const Refusal bundle = ListBundle(task);
+    if (bundle.refused()) return bundle;
+  } else {
+    ListParts(task);
   }
-  const size_t bytes = task.section.keys.size + task.section.values.size;
-  if (bytes > kPushBytesMax) {
-    return {absl::ResourceExhaustedError(absl::StrCat(
-                "a push of ", bytes, " bytes to one shard; at most ",
-                kPushBytesMax, ": send fewer keys at a time")),
-            wire::Reason::kTooLarge};
+  const PushChecker checker{
+      options_.id, options_.shard_count, *view_, tables_, jobs_, evictor_};
+  for (TablePart& part : task.parts) {
+    if (part.rejected()) continue;  // before the push waited for rows
+    const Refusal refusal = checker.Check(task, part);
+    if (refusal.refused() && !RejectsAlone(task, part, refusal)) return refusal;
   }
-  DecodeError error = DecodeKeys(task, options_.shard_count);
-  if (!error.status.ok()) return {error.status, error.reason};
-  Refusal extras = CheckExtras(task, *table);
-  if (extras.refused()) return extras;
-  error = DecodeRows(task, table->config().dim, table->config().SlotFloats());
-  if (error.status.ok()) error = CheckValues(task, table->config());
-  if (!error.status.ok()) return {error.status, error.reason};
-  const absl::Span<const Key> added =
-      task.form().has(wire::Form::kDelete) ? absl::Span<Key>() : task.keys;
-  absl::Status room = table->CheckRoom(added);
-  if (!room.ok()) return {room, wire::Reason::kRows};
-  Refusal memory = evictor_.CheckMemory(*table, added);
-  if (memory.refused()) return memory;
   return CheckLogRoom(task);
 }
 
-// In a round every contribution is computed at the same values: nothing to
-// compensate. And a mean of first values is none.
-Refusal Shard::CheckExtras(const SectionTask& task,
-                           const TableShard& table) const {
-  const uint32_t codec = task.header().codec;
-  if ((!task.form().plain() || codec == kCodecTopK || codec == kCodecSign ||
-       table.config().admit_after > 1) &&
-      view_->shards[options_.id].has_old_replica) {
+// An earlier release cannot read the record. A learner that no commit waits for
+// gets a checkpoint instead (IsReadableBy).
+Refusal Shard::ListBundle(SectionTask& task) const {
+  for (const uint32_t server : view_->shards[options_.id].without_bundles) {
+    if (!replica_->CommitNeeds(server)) continue;
     return {absl::FailedPreconditionError(absl::StrCat(
-                "a replica of shard ", options_.id,
-                " runs release 0.1.0, which lacks assign, delete, admission, "
-                "compression and lr_scale; upgrade every server first")),
+                "server ", server, " has joined shard ", options_.id,
+                " with a release before 0.3.0 while this push was under way; "
+                "push again, or upgrade that server")),
             wire::Reason::kUnsupported};
   }
-  const DecodeError error = paramo::CheckExtras(task, table.config());
+  if (!task.parts.empty()) return {};
+  DecodeError error = ListParts(task);
+  if (error.status.ok()) error = CheckPushedBundle(task);
   if (!error.status.ok()) return {error.status, error.reason};
-  if (task.form().edits()) {
-    if (!task.header().end_of_clock()) return {};
-    const JobMember* member = jobs_.MemberOf(task.header().session);
-    if (member == nullptr || !member->job->has_rounds()) return {};
-    return {absl::InvalidArgumentError(
-                "an assign or delete cannot be part of a round; send it "
-                "through the table or the cluster instead of the job"),
-            wire::Reason::kUnsupported};
+  for (const TablePart& part : task.parts) tables_.PrefetchTable(part.table());
+  return {};
+}
+
+bool Shard::IsReadableBy(const ReplicaId& peer, const Record& record) const {
+  return view_ == nullptr || record.kind() != RecordKind::kPush ||
+         !absl::c_linear_search(view_->shards[options_.id].without_bundles,
+                                peer.server) ||
+         !wire::IsBundle(record.payload);
+}
+
+// A final refusal of one table does not affect the others in its bundle.
+bool Shard::RejectsAlone(SectionTask& task, TablePart& part,
+                         const Refusal& refusal) {
+  if (!task.header().is_bundle() ||
+      !(ConsumesNumber(refusal) || refusal.reason == wire::Reason::kRows)) {
+    return false;
   }
-  if (!task.header().with_pulled() && !task.header().initial()) return {};
-  if (jobs_.Admit(task.header()) != Admission::kAccumulate) return {};
-  return {absl::InvalidArgumentError(
-              "contributions to this job wait for a round, where nothing is "
-              "delayed: push gradients without pulled values, and first values "
-              "outside of the job"),
-          wire::Reason::kUnsupported};
+  part.entry.code = static_cast<uint8_t>(refusal.status.code());
+  part.entry.reason = static_cast<uint8_t>(refusal.reason);
+  options_.counters->CountRefusal(refusal.reason);
+  NamePart(task, part, refusal);
+  return true;
+}
+
+// The strongest durability of its tables.
+Durability Shard::DurabilityOf(const SectionTask& task) const {
+  std::optional<Durability> strongest;
+  const auto add = [&](TableId id) {
+    if (const TableShard* table = this->table(id)) {
+      strongest =
+          std::max(strongest, std::optional(table->config().durability));
+    }
+  };
+  add(task.header().is_bundle() ? 0 : task.header().table);
+  for (const TablePart& part : task.parts) add(part.table());
+  return strongest.value_or(tables_.control_level());
 }
 
 Refusal Shard::CheckLogRoom(const SectionTask& task) const {
@@ -211,7 +220,7 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   }
   Refusal refusal = Validate(*task);
   if (!refusal.refused()) {
-    refusal = HoldRowsOf(task);
+    refusal = HoldPushedRows(*task);
     if (task->fetch != 0) return WaitForRows(task);
   }
   if (refusal.refused() && (gate == nullptr || !ConsumesNumber(refusal))) {
@@ -222,6 +231,7 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   // They wait for the record now; the task may be done when it is appended.
   RunFollowers(std::exchange(task->followers, {}));
   if (refusal.refused()) {
+    task->reply.parts.clear();
     NoteRefusal(task->reply, refusal);
     return Append(RecordKind::kRefusal,
                   Rope::FromString(EncodeRefusal(header, task->reply.header)),
@@ -229,11 +239,7 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   }
   header.shard = options_.id;
   if (!header.has(wire::kExamples)) header.examples = 1;
-  const TableShard* table = this->table(header.table);
-  Append(
-      RecordKind::kPush, EncodePush(*task),
-      table == nullptr ? tables_.control_level() : table->config().durability,
-      task);
+  Append(RecordKind::kPush, EncodePush(*task), DurabilityOf(*task), task);
 }
 
 void Shard::AnswerDuplicate(SectionTask* task, const Session& session) {
@@ -255,10 +261,14 @@ void Shard::AnswerDuplicate(SectionTask* task, const Session& session) {
   reply.reason = answer.reason;
   reply.rows_skipped = answer.rows_skipped;
   reply.lsn = answer.lsn;
-  if (answer.code != 0) {
-    task->reply.message = absl::StrCat(
-        "refused before: ",
-        wire::ReasonName(static_cast<wire::Reason>(answer.reason)));
+  const auto refused_before = [](uint32_t reason) {
+    return absl::StrCat("refused before: ",
+                        wire::ReasonName(static_cast<wire::Reason>(reason)));
+  };
+  if (answer.code != 0) task->reply.message = refused_before(answer.reason);
+  task->reply.parts = session.PartsOf(header.seq);
+  for (wire::PartReply& part : task->reply.parts) {
+    if (part.code != 0) part.message = refused_before(part.reason);
   }
   Finish(task);
 }

@@ -15,6 +15,11 @@ Refusal PullParking::Park(SectionTask& pull) {
   counters_.parked_pulls.Add(1);
   if (pull.data == nullptr) return {};  // it was parked before
   pull.own_keys.assign(pull.keys.begin(), pull.keys.end());
+  for (TablePart& part : pull.parts) {
+    part.keys =
+        absl::MakeSpan(pull.own_keys)
+            .subspan(part.keys.data() - pull.keys.data(), part.keys.size());
+  }
   pull.keys = absl::MakeSpan(pull.own_keys);
   pull.data.reset();
   pull.parked_at = clock_.Now();

@@ -43,6 +43,9 @@ class RowIndex {
     return part.groups() + part.HomeOf(hash);
   }
   void Prefetch(uint64_t hash) const { __builtin_prefetch(HomeOf(hash)); }
+  [[gnu::always_inline]] void PrefetchLayout() const {
+    __builtin_prefetch(parts_.data());
+  }
 
   // The row that `hash` most likely names (a wrong one in about 4 % of cases,
   // by an equal tag), or kNoRow: then no key of this hash is here.

@@ -32,6 +32,10 @@ class RowArena {
     return const_cast<RowArena*>(this)->Row(row);
   }
 
+  [[gnu::always_inline]] void PrefetchLayout() const {
+    __builtin_prefetch(units_.data());
+  }
+
   // Adds row number rows(), uninitialised.
   std::byte* Append() {
     if (rows_ == units_.size() << unit_shift_) Grow();

@@ -54,6 +54,12 @@ class RowPool {
   RowFinder Finder(absl::Span<const Key> keys, size_t bytes) const {
     return {index_, arena_, keys, bytes};
   }
+  const RowIndex& index() const { return index_; }
+  // Loads the directories that every lookup reads.
+  [[gnu::always_inline]] void PrefetchLayout() const {
+    index_.PrefetchLayout();
+    arena_.PrefetchLayout();
+  }
   void PrefetchKey(Key key) const { index_.Prefetch(RowIndex::HashOf(key)); }
 
   bool IsLive(uint32_t row) const { return Has(live_, row); }

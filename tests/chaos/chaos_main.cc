@@ -61,6 +61,11 @@ void DeclareRun(Config& config, Options& options) {
   config.Switch("evict", run.evict,
                 "give the tables a tiny memory budget; fail unless rows were "
                 "flushed, evicted, fetched and merged");
+  config
+      .Text("old-server", run.old_server,
+            "a released paramo-server, which every second server runs until "
+            "its third restart")
+      .Unit("FILE");
   config.Text("json", options.json, "JSON Lines go here; - = stdout")
       .Unit("FILE");
   config.Example("paramo-chaos --faults 20 --kinds kill9,stop --seed 7");

@@ -151,7 +151,8 @@ absl::Status ChaosCluster::PrepareServer(int server, Isolation& isolation) {
   const uint64_t seed = options_.seed + 10 * static_cast<uint64_t>(host);
   Node node;
   node.name = absl::StrCat("server-", host);
-  node.binary = "paramo-server";
+  const bool is_old = server % 2 == 0 && !options_.old_server.empty();
+  node.binary = is_old ? options_.old_server : "paramo-server";
   node.ip = Ip(1, host);
   ProxyOptions front{Ip(2, host), Ip(4, kCoordinatorHost), seed};
   // Peers reach it here too, and a server that is cut off must not.
@@ -260,6 +261,9 @@ void ChaosCluster::PointAt(int number, const std::string& address) {
 
 absl::Status ChaosCluster::Restart(int node) {
   workplace_.Forget(*At(node).process);
+  if (!IsCoordinator(node) && ++At(node).restarts == 3) {
+    At(node).binary = "paramo-server";
+  }
   PARAMO_RETURN_IF_ERROR(Launch(node));
   return Await(At(node));
 }

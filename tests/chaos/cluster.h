@@ -51,6 +51,9 @@ struct ClusterOptions {
   bool keep_log = false;  // servers cut nothing of theirs
   // The log is cut within a short fault, so that learners need checkpoints.
   bool short_log = false;
+  // The absolute path of a released server. Every second server runs it, and is
+  // upgraded at its third restart.
+  std::string old_server;
 };
 
 // What the cluster says about itself.
@@ -122,6 +125,7 @@ class ChaosCluster {
   struct Node {
     std::string name;
     std::string binary;
+    int restarts = 0;
     std::string ip;
     std::string address;  // listens here
     std::string ready_file;

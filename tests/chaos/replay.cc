@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/mem/rope.h"
+#include "common/wire/bundle.h"
 #include "common/wire/request.h"
 #include "server/log/record.h"
 
@@ -32,6 +33,7 @@ class Replayer {
   using Table = absl::flat_hash_map<Key, Row>;
 
   absl::Status ApplyPush(const LogRecord& record);
+  absl::Status ApplyPart(const Rope& payload, const wire::PartView& part);
   Table* TableOf(TableId id);
 
   const Layout& layout_;
@@ -62,23 +64,34 @@ absl::Status Replayer::ApplyPush(const LogRecord& record) {
   PARAMO_ASSIGN_OR_RETURN(const wire::SectionView section,
                           wire::ParseSection(payload));
   const wire::SectionHeader& header = section.header;
-  Table* const table = TableOf(header.table);
-  const size_t count = section.keys.size / sizeof(Key);
-  if (table == nullptr || section.values.size != count * sizeof(float)) {
-    return absl::DataLossError(
-        absl::StrCat("a push to table ", header.table, " with ", count,
-                     " keys and ", section.values.size, " bytes of values"));
-  }
   const bool fresh = seen_
                          .emplace(record.header.shard, header.session,
                                   header.session_epoch, header.seq)
                          .second;
   repeated_ += fresh ? 0 : 1;
+  absl::Status status;
+  PARAMO_RETURN_IF_ERROR(
+      wire::ForEachPart(payload, section, [&](const wire::PartView& part) {
+        status.Update(ApplyPart(payload, part));
+      }));
+  return status;
+}
+
+absl::Status Replayer::ApplyPart(const Rope& payload,
+                                 const wire::PartView& part) {
+  if (part.entry.code != 0) return absl::OkStatus();  // rejected
+  Table* const table = TableOf(part.entry.table);
+  const size_t count = part.entry.keys;
+  if (table == nullptr || part.values.size != count * sizeof(float)) {
+    return absl::DataLossError(
+        absl::StrCat("a push to table ", part.entry.table, " with ", count,
+                     " keys and ", part.values.size, " bytes of values"));
+  }
   for (size_t i = 0; i < count; ++i) {
     Key key = 0;
     float gradient = 0;
-    payload.Copy(section.keys.offset + i * sizeof(key), sizeof(key), &key);
-    payload.Copy(section.values.offset + i * sizeof(gradient), sizeof(gradient),
+    payload.Copy(part.keys.offset + i * sizeof(key), sizeof(key), &key);
+    payload.Copy(part.values.offset + i * sizeof(gradient), sizeof(gradient),
                  &gradient);
     Row& row = (*table)[key];
     rule_.Apply(gradient, row.state);

@@ -105,6 +105,7 @@ absl::Status Run::Start(Summary& summary) {
   cluster.seed = random_.Next();
   cluster.keep_log = rule_.has_state();
   cluster.short_log = options_.evict;
+  cluster.old_server = options_.old_server;
   cluster.etcd = options_.store == "etcd";
   cluster.disk_bytes =
       DiskBytesFor(kinds_, cluster.keep_log ? options_.faults : 0);

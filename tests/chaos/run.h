@@ -32,6 +32,7 @@ struct RunOptions {
   std::string store = "embedded";
   std::string rule = "sgd";
   bool evict = false;  // tables do not fit into memory
+  std::string old_server;  // see ClusterOptions
 };
 
 // Blocks until the run is over; its findings are in the summary, and so is what

@@ -27,6 +27,7 @@ function(paramo_fuzz name)
 endfunction()
 
 paramo_fuzz(arguments paramo::common_config)
+paramo_fuzz(bundle paramo::common_wire)
 paramo_fuzz(cgroup)
 paramo_fuzz(cluster_state paramo::common_routing paramo::server_shard paramo::proto)
 paramo_fuzz(compressed paramo::client_core)

@@ -14,13 +14,13 @@
 namespace paramo {
 namespace {
 
-void CheckKeys(const SectionTask& task, const std::string& bytes,
+void CheckKeys(const TablePart& part, const std::string& bytes, ShardId shard,
                uint32_t shard_count) {
-  PARAMO_CHECK(task.section.keys.size % 8 == 0);
-  for (size_t i = 0; i < task.keys.size(); ++i) {
-    PARAMO_CHECK(std::memcmp(&task.keys[i], bytes.data() + 8 * i, 8) == 0);
-    PARAMO_CHECK(ShardOf(task.header().table, task.keys[i], shard_count) ==
-                 task.header().shard);
+  PARAMO_CHECK(part.key_block.size % 8 == 0);
+  for (size_t i = 0; i < part.keys.size(); ++i) {
+    PARAMO_CHECK(std::memcmp(&part.keys[i], bytes.data() + 8 * i, 8) == 0);
+    PARAMO_CHECK(ShardOf(part.table(), part.keys[i], shard_count) ==
+                 shard);
   }
 }
 
@@ -44,38 +44,38 @@ void CheckDecoded(const Codec& codec, const float* row, uint32_t dim) {
   for (float value : scalar) PARAMO_CHECK(std::isfinite(value));
 }
 
-void CheckRows(const SectionTask& task, const std::string& bytes,
+void CheckRows(const TablePart& part, const std::string& bytes,
                uint32_t dim) {
-  const Codec& codec = *task.codec;
-  PARAMO_CHECK(task.header().codec == codec.id);
-  const uint32_t per_key = task.header().with_pulled() ? 2 : 1;
+  const Codec& codec = *part.codec;
+  PARAMO_CHECK(part.entry.codec == codec.id);
+  const uint32_t per_key = part.with_pulled() ? 2 : 1;
   const size_t row_bytes =
-      task.rows.empty() ? 0 : per_key * EncodedBytes(codec, task.rows[0], dim);
-  PARAMO_CHECK(task.section.values.size == task.keys.size() * row_bytes);
-  for (size_t i = 0; i < task.rows.size(); ++i) {
+      part.rows.empty() ? 0 : per_key * EncodedBytes(codec, part.rows[0], dim);
+  PARAMO_CHECK(part.value_block.size == part.keys.size() * row_bytes);
+  for (size_t i = 0; i < part.rows.size(); ++i) {
     PARAMO_CHECK(
-        std::memcmp(task.rows[i],
-                    bytes.data() + task.section.values.offset + i * row_bytes,
+        std::memcmp(part.rows[i],
+                    bytes.data() + part.value_block.offset + i * row_bytes,
                     row_bytes) == 0);
-    CheckDecoded(codec, task.rows[i], dim);
+    CheckDecoded(codec, part.rows[i], dim);
   }
 }
 
 // Decodes the same bytes in every form but the plain one.
-void CheckForms(SectionTask& task, const std::string& bytes, uint32_t dim) {
-  const uint32_t codec = task.header().codec;
+void CheckForms(const Rope& rope, TablePart& part, const std::string& bytes, uint32_t dim) {
+  const uint32_t codec = part.entry.codec;
   for (uint32_t bits = 1; bits < 32; ++bits) {
-    task.section.header.codec = codec | bits * wire::Form::kLrScale;
-    if (!DecodeRows(task, dim, /*slot_floats=*/1).status.ok()) continue;
-    PARAMO_CHECK(task.form().IsValidForPush());
-    size_t at = task.section.values.offset + task.form().prefix_bytes();
-    for (size_t i = 0; task.row_bytes > 0 && i < task.rows.size(); ++i) {
-      PARAMO_CHECK(std::memcmp(task.rows[i], &bytes[at], task.row_bytes) == 0);
-      at += task.row_bytes;
+    part.entry.codec = codec | bits * wire::Form::kLrScale;
+    if (!DecodeRows(rope, part, dim, /*slot_floats=*/1).status.ok()) continue;
+    PARAMO_CHECK(part.form().IsValidForPush());
+    size_t at = part.value_block.offset + part.form().prefix_bytes();
+    for (size_t i = 0; part.row_bytes > 0 && i < part.rows.size(); ++i) {
+      PARAMO_CHECK(std::memcmp(part.rows[i], &bytes[at], part.row_bytes) == 0);
+      at += part.row_bytes;
     }
     PARAMO_CHECK(at == bytes.size());
   }
-  task.section.header.codec = codec;
+  part.entry.codec = codec;
 }
 
 }  // namespace
@@ -108,16 +108,21 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   task.keys = absl::MakeSpan(task.data->keys);
   task.rows = absl::MakeSpan(task.data->rows);
 
-  if (!DecodeKeys(task, shard_count).status.ok()) return 0;
-  CheckKeys(task, bytes, shard_count);
-  const bool extras_fit = CheckExtras(task, table).status.ok();
-  if (extras_fit && (task.header().with_pulled() || task.header().initial())) {
-    PARAMO_CHECK(std::adjacent_find(task.keys.begin(), task.keys.end(),
+  PARAMO_CHECK(ListParts(task).status.ok());
+  const Rope& rope = task.data->rope;
+  const ShardId shard = task.header().shard;
+  TablePart& part = task.parts[0];
+
+  if (!DecodeKeys(rope, part, shard, shard_count).status.ok()) return 0;
+  CheckKeys(part, bytes, shard, shard_count);
+  const bool extras_fit = CheckExtras(part, table).status.ok();
+  if (extras_fit && (part.with_pulled() || part.initial())) {
+    PARAMO_CHECK(std::adjacent_find(part.keys.begin(), part.keys.end(),
                                     std::greater_equal<Key>()) ==
-                 task.keys.end());
+                 part.keys.end());
   }
-  CheckForms(task, bytes, table.dim);
-  if (!DecodeRows(task, table.dim).status.ok()) return 0;
-  CheckRows(task, bytes, table.dim);
+  CheckForms(rope, part, bytes, table.dim);
+  if (!DecodeRows(rope, part, table.dim).status.ok()) return 0;
+  CheckRows(part, bytes, table.dim);
   return 0;
 }

@@ -26,7 +26,8 @@ OPTIMIZERS = [
     partial(optim.AdamW, eps=1e-3),
 ]
 FEATURES = ["accumulate", "discard", "clip", "scaler", "schedule", "closure",
-            "freeze", "add_group", "modify", "rewind", "warm", "keep_zeros"]
+            "freeze", "add_group", "modify", "rewind", "warm", "keep_zeros",
+            "prefetch"]
 
 
 class Model(nn.Module):
@@ -78,7 +79,8 @@ def train(model, make, features, data, share=slice(None), wrap=None):
             scaler.unscale_(optimizer)
             nn.utils.clip_grad_norm_(optimizer.param_groups[0]["params"], 0.3)
 
-    for step in range(STEPS):
+    ahead = optimizer.prefetch if wrap and "prefetch" in features else iter
+    for step, _ in enumerate(ahead(data)):
         if "freeze" in features:
             model.head.requires_grad_(step > 0)
             model.bag.requires_grad_(step != 3)

@@ -151,7 +151,11 @@ void World::SendPeerMessage(Server& from, const ReplicaId& to,
     }
     HostedShard* host = target->shard(shard);
     if (!host || messages->empty()) return;
-    host->replica().OnMessage(sender, std::move((*messages)[0]), loop_.time());
+    host->replica().OnMessage(sender, std::move((*messages)[0]), loop_.time(),
+                              Replica::Applying::kLater);
+    target->After(loop_.Between(0, 2000), [target, shard] {
+      if (HostedShard* now = target->shard(shard)) now->replica().ApplyDeferred();
+    });
   });
   network_.Send(from.node(), to.server, deliver);
 }

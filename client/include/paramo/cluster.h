@@ -67,6 +67,11 @@ struct ClusterStats {
   // Of pulls that the job's sync policy made wait for other workers, summed
   // over calls; of a call the longest, over its servers.
   std::chrono::microseconds parked{0};
+  uint64_t calls = 0;  // pushes and pulls, with a PushPull counted once
+  // Without retries. A section has the tables of a call on one shard.
+  uint64_t push_sections = 0;
+  uint64_t pull_sections = 0;
+  uint64_t keys_routed = 0;  // that were deduplicated and assigned to shards
 };
 
 // Owns the connections and threads. Destroy it after every future is ready

@@ -146,6 +146,13 @@ struct StepOptions {
   std::string codec = {};  // as in PushOptions
 };
 
+// The two results of Job::PushPullAsync. The arrays of both are in use until
+// `pull` is ready, which is never before `push`.
+struct PushPullFutures {
+  Future<Result<PushAck>> push;
+  Future<Status> pull;  // after a failed push, the rows are unspecified
+};
+
 constexpr uint64_t MakeDataPosition(uint64_t data_shard, uint32_t batches) {
   return data_shard << 32 | batches;
 }
@@ -238,6 +245,12 @@ class Job {
                        const StepOptions& options);
   Future<Result<PushAck>> PushAsync(std::span<const PushPart> parts,
                                     const StepOptions& options);
+
+  // Push and then Pull in one round trip. The pull is for the next step if the
+  // push ends this one, and sees the push as that Pull would. Errors: of both.
+  PushPullFutures PushPullAsync(std::span<const PushPart> pushes,
+                                std::span<const PullPart> pulls,
+                                const StepOptions& options);
 
   // Reports positions of the leases held; takes new ones up to `want` held.
   Result<DataLeases> LeaseData(std::span<const DataPosition> positions,

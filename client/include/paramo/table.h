@@ -121,6 +121,7 @@ class Table {
 
  private:
   friend class client::Core;
+  friend class KeyPlan;
   friend struct PullPart;
   friend struct PushPart;
   explicit Table(std::shared_ptr<const client::TableHandle> handle)

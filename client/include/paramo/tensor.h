@@ -14,10 +14,12 @@ namespace paramo {
 
 namespace client {
 class ErrorFeedback;
-}
+struct PlannedKeys;
+}  // namespace client
 
 inline namespace sdk {
 
+class KeyPlan;
 class PushCompressor;
 
 // Block width of a tensor when TableSpec::dim is 0: 16 KiB per row. Each shard
@@ -67,6 +69,8 @@ struct PullPart {
   PullPart(const Table& table, std::span<const uint64_t> keys,
            std::span<float> rows);
   PullPart(const Tensor& tensor, std::span<float> values);
+  // rows: [u, dim], for plan.keys() (paramo/key_plan.h).
+  PullPart(const KeyPlan& plan, std::span<float> rows);
 
   // Also fetches the rows' state, in RowState's shapes; either span may be
   // empty. The rows then travel as f32.
@@ -83,6 +87,7 @@ struct PullPart {
   std::span<float> rows;
   std::span<float> slots;
   std::span<RowCounters> counters;
+  std::shared_ptr<const client::PlannedKeys> plan;  // owns `keys`, or null
 };
 
 // One table's or tensor's part of a push. Borrows its spans.
@@ -90,6 +95,8 @@ struct PushPart {
   PushPart(const Table& table, std::span<const uint64_t> keys,
            std::span<const float> grads);
   PushPart(const Tensor& tensor, std::span<const float> grads);
+  // grads: [u, dim], for plan.keys() (paramo/key_plan.h).
+  PushPart(const KeyPlan& plan, std::span<const float> grads);
 
   // The same with the values that the gradients were computed at, for tables
   // with delay compensation; as large as `grads`. Of a key that occurs more
@@ -150,6 +157,7 @@ struct PushPart {
   double lr_scale = 1;
   RowState state;
   std::shared_ptr<client::ErrorFeedback> feedback;  // the compressor's, or null
+  std::shared_ptr<const client::PlannedKeys> plan;  // owns `keys`, or null
 };
 
 }  // namespace sdk

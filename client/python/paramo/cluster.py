@@ -8,6 +8,7 @@ import math
 import os
 import warnings
 import weakref
+from collections.abc import Callable
 from html import escape
 from types import TracebackType
 from typing import Any, Mapping, TypeVar
@@ -17,8 +18,8 @@ import numpy as np
 from paramo import _core, gpu
 from paramo.arrays import Context, Rows, array_of
 from paramo.dense import Dense
-from paramo.errors import FailedPrecondition, InvalidArgument
-from paramo.futures import Future, PullFuture
+from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
+from paramo.futures import Future, PullFuture, PushPull
 from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
@@ -112,6 +113,8 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._local = local
         self._job: Job | None = None  # whose steps pulls and pushes belong to
         self._awaited: set[Future[Ack]] = set()  # by close()
+        # Completes the reads that paramo.torch has put off or begun early.
+        self._before_write: Callable[[], None] = lambda: None
         self.address = address
         _open.add(self)
 
@@ -259,6 +262,7 @@ class Cluster(GroupMethods, SnapshotMethods):
 
     def drop(self, name: str) -> None:
         """Removes a table and its rows. Not undone by anything."""
+        self._before_write()
         self._core.drop_table(name)
 
     # ---- Jobs ---------------------------------------------------------------
@@ -309,6 +313,12 @@ class Cluster(GroupMethods, SnapshotMethods):
         calls this."""
         pushes = [] if self._core.forked else list(self._awaited)
         concurrent.futures.wait(pushes)
+        if not (self._core.forked or self.closed):
+            try:
+                self._before_write()
+            except ParamoError as failed:
+                warnings.warn(f"a pending lookup or step failed: {failed}",
+                              RuntimeWarning, stacklevel=2)
         self._core.close()
         if self._local is not None and not self._core.forked:
             self._local.close()
@@ -339,7 +349,8 @@ class Cluster(GroupMethods, SnapshotMethods):
     def stats(self) -> dict[str, int]:
         """Counters since `connect`: pushes, pulls, requests, retries,
         bytes_sent, bytes_received, shm_bytes (of both, through shared memory),
-        shm_full (requests that found no room there), parked_us."""
+        shm_full (requests that found no room there), parked_us, calls (a push
+        with pulls counts once), push_sections, pull_sections, keys_routed."""
         return self._core.stats
 
     def __repr__(self) -> str:
@@ -372,9 +383,21 @@ class Cluster(GroupMethods, SnapshotMethods):
 
     def _push(self, parts: list[Any], deadline: float | None,
               **more: Any) -> Ack:
+        self._before_write()
         caller, options = self._caller(deadline, push=True, **more)
         with Phase(self._meter(), "push"):
             return _ack(caller.push(parts, **options), options["clock"])
+
+    def _push_pull(self, pushes: list[Any], pulls: list[Any]) -> PushPull:
+        """Starts a push that ends the job's step, and pulls that follow it.
+
+        The caller has done what `_before_write` would.
+        """
+        caller, options = self._caller(None, push=True, ends_step=True)
+        with Phase(self._meter(), "push"):
+            return PushPull(caller.push_pull(pushes, pulls, **options), pulls,
+                            lambda raw: _ack(raw, options["clock"]),
+                            self._meter())
 
     def _meter(self) -> StepMeter | None:
         return job._meter if (job := self._job) else None
@@ -395,6 +418,7 @@ class Cluster(GroupMethods, SnapshotMethods):
 
     def _edit(self, parts: list[Any], deadline: float | None) -> Ack:
         """Assigns or deletes, which is never part of a job's step."""
+        self._before_write()
         ms = 0 if deadline is None else _milliseconds(deadline, "deadline")
         return _ack(self._core.push(parts, deadline_ms=ms), 0)
 
@@ -416,6 +440,7 @@ class Cluster(GroupMethods, SnapshotMethods):
 
     def _push_async(self, parts: list[Any], deadline: float | None,
                     **more: Any) -> Future[Ack]:
+        self._before_write()
         caller, options = self._caller(deadline, push=True, **more)
         future: Future[Ack] = Future(self._meter(), "push")
 

@@ -37,6 +37,7 @@ class Connection(Protocol):
 
     _core: Any
     _job: Any
+    _before_write: Any
 
     @property
     def closed(self) -> bool: ...

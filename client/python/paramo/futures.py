@@ -93,3 +93,26 @@ class PullFuture(Future[T]):
         # Ctrl-C may have interrupted an earlier call after it had settled.
         with contextlib.suppress(concurrent.futures.InvalidStateError):
             self._settle(self._rows, error)
+
+
+class PushPull:
+    """A push and the pulls that travel with it. One thread uses it."""
+
+    def __init__(self, call: Any, pulls: list[Any], make_ack: Any,
+                 meter: StepMeter | None) -> None:
+        self._call, self._pulls = call, pulls
+        self._make_ack, self._meter = make_ack, meter
+        self._ack: Any = None
+
+    def ack(self) -> Any:
+        """Waits for the push, and returns its `Ack`."""
+        if self._ack is None:
+            with Phase(self._meter, "push"):
+                self._ack = self._make_ack(self._call.wait_for_push())
+        return self._ack
+
+    def wait(self) -> None:
+        """Waits for the pulls. Call `ack` first."""
+        with Phase(self._meter, "pull"):
+            self._call.wait_for_pull()
+            gpu.deliver(self._pulls)

@@ -95,6 +95,17 @@ class Job:
     def __exit__(self, kind: type[BaseException] | None,
                  error: BaseException | None,
                  traceback: TracebackType | None) -> None:
+        try:
+            if kind is None and self._core and not self._cluster.closed:
+                self._cluster._before_write()
+        except BaseException as failed:
+            kind, error = type(failed), failed
+            raise
+        finally:
+            self._leave(kind, error)
+
+    def _leave(self, kind: type[BaseException] | None,
+               error: BaseException | None) -> None:
         self._cluster._job = None
         core, self._core = self._core, None
         batch, self._batch = self._batch, None
@@ -141,6 +152,7 @@ class Job:
         Raises:
             DeadlineExceeded: with the ranks that are missing.
         """
+        self._cluster._before_write()  # a peer may write behind the barrier
         with self.measure("wait"):
             self._core.barrier(name, round((deadline or 0) * 1000))
 
@@ -207,14 +219,18 @@ class Job:
                   deadline: float | None) -> Ack:
         loss = _loss_value(loss)
         ack = self._cluster._push(parts, deadline, ends_step=True)
+        self._advance(loss)
+        return ack
+
+    def _advance(self, loss: float | None) -> None:
         self._clock += 1
         self._pushed = False
         self._local_steps = 0
         self._record_step(loss, self._examples)
-        return ack
 
     def _skip_to(self, clock: int) -> None:
         """Ends every step below `clock`, so that no peer waits for them."""
+        self._cluster._before_write()
         if self._pushed and self.clock().dropped:
             warnings.warn(
                 f"job {self.name}: the pushes of step {self._clock - 1} were "

@@ -143,6 +143,7 @@ class SnapshotMethods:
     """The snapshot operations of a Cluster."""
 
     _core: core.Cluster
+    _before_write: Callable[[], None]
 
     def snapshot(self, name: str, url: Location | SnapshotStore, *,
                  tables: Tables = None, full: bool = False,
@@ -159,6 +160,7 @@ class SnapshotMethods:
             AlreadyExists: the store has a snapshot of that name.
             ResourceExhausted: the store is full.
         """
+        self._before_write()
         return CreatedSnapshot(**core.create_snapshot(
             self._core, name, _text(url), _names(tables), full,
             _adapt(progress)))
@@ -185,6 +187,7 @@ class SnapshotMethods:
             FailedPrecondition: a table to replace has another dim or shape, or
                 a job to replace has live workers.
         """
+        self._before_write()
         return _info(core.restore_snapshot(
             self._core, name, _text(url), _names(tables), dict(rename or {}),
             prefix, overwrite, jobs, _adapt(progress)))

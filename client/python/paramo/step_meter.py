@@ -42,7 +42,7 @@ class StepMeter:
         """Begins a phase and returns the previous one."""
         now = perf_counter()
         previous, self._phase = self._phase, phase
-        if previous == "pull":
+        if previous in ("pull", "push"):  # a push may carry pulls
             # Servers report how long the sync policy has held pulls back.
             parked_us = self._stats()["parked_us"]
             parked = (parked_us - self._parked_us) / 1e6

@@ -34,10 +34,11 @@ def rate(step, seconds):
 
 
 def zipf_batches():
-    """Returns keys [batches, TABLES, BATCH]."""
+    """Returns 16 batches, each with the distinct keys of every table."""
     odds = 1 / np.arange(1, ROWS + 1)
-    return np.random.default_rng(1).choice(ROWS, (16, TABLES, BATCH),
+    keys = np.random.default_rng(1).choice(ROWS, (16, TABLES, BATCH),
                                            p=odds / odds.sum())
+    return [[np.unique(ids) for ids in batch] for batch in keys]
 
 
 @contextlib.contextmanager
@@ -47,18 +48,23 @@ def cluster_of(replicas=1, shards=64):
         yield cluster, [process["pid"] for process in local.processes]
 
 
-def sparse_steps(seconds, shards):
+def sparse_step(cluster):
     batches, grads = zipf_batches(), np.ones((BATCH, DIM), np.float32)
+    tables = [cluster.table(f"t{i}", DIM, rule=paramo.Adagrad())
+              for i in range(TABLES)]
+
+    def step(number):
+        keys = dict(zip(tables, batches[number % 16], strict=True))
+        cluster.pull(keys)
+        cluster.push({table: (ids, grads[:len(ids)])
+                      for table, ids in keys.items()})
+
+    return step
+
+
+def sparse_steps(seconds, shards):
     with cluster_of(shards=shards) as (cluster, _):
-        tables = [cluster.table(f"t{i}", DIM, rule=paramo.Adagrad())
-                  for i in range(TABLES)]
-
-        def step(number):
-            keys = dict(zip(tables, batches[number % 16], strict=True))
-            cluster.pull(keys)
-            cluster.push({table: (ids, grads) for table, ids in keys.items()})
-
-        return rate(step, seconds)
+        return rate(sparse_step(cluster), seconds)
 
 
 def cpu_seconds(pids):
@@ -82,6 +88,17 @@ def push_cpu(seconds, replicas, dense):
                     tensor.push({"w": grads})
                 else:
                     table.push(keys[number % len(keys)], grads)
+        return 1e6 * (cpu_seconds(pids) - start) / calls
+
+
+def step_cpu(seconds, replicas):
+    """Returns the CPU microseconds of all processes for one sparse step."""
+    with cluster_of(replicas) as (cluster, pids):
+        step = sparse_step(cluster)
+        for calls in (32, int(100 * seconds)):
+            start = cpu_seconds(pids)
+            for number in range(calls):
+                step(number)
         return 1e6 * (cpu_seconds(pids) - start) / calls
 
 
@@ -131,6 +148,8 @@ CASES = {
     "sparse": ("steps/s", {"8 shards": (sparse_steps, 8),
                            "64 shards": (sparse_steps, 64),
                            "torch rpc": (rpc_steps,)}),
+    "sparse-cpu": ("CPU us/step", {"one replica": (step_cpu, 1),
+                                   "two replicas": (step_cpu, 2)}),
     "rows": ("CPU us/push", push_sides(False)),
     "dense": ("CPU us/push", push_sides(True)),
     "mlp1m": ("steps/s", mlp_sides(500)),

@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 
 import torch
-from step_bench import BATCH, DIM, ROWS, TABLES, rate, zipf_batches
+from step_bench import DIM, ROWS, TABLES, rate, zipf_batches
 from torch import distributed, nn
 from torch.distributed import rpc
 
@@ -17,7 +17,7 @@ import paramo.torch
 
 os.environ.update(GLOO_SOCKET_IFNAME="lo", TP_SOCKET_IFNAME="lo")
 torch.set_num_threads(1)
-_tables = []  # (weights, squares), in the RPC server
+_tables = []  # weights and squares of all tables, in the RPC server
 
 
 def on_two_ranks(function, *arguments):
@@ -66,34 +66,33 @@ def train_over_rpc(seconds):
 
 
 def serve_pull(keys):
-    return [_tables[i][0].index_select(0, ids) for i, ids in enumerate(keys)]
+    return _tables[0].index_select(0, keys)
 
 
 def serve_push(keys, grads):
-    for (weights, squares), ids, grad in zip(_tables, keys, grads, strict=True):
-        total = squares.index_select(0, ids).addcmul_(grad, grad)
-        squares.index_copy_(0, ids, total)
-        weights.index_add_(0, ids, -0.01 * grad / (total.sqrt() + 1e-10))
+    weights, squares = _tables
+    total = squares.index_select(0, keys).addcmul_(grads, grads)
+    squares.index_copy_(0, keys, total)
+    weights.index_add_(0, keys, -0.01 * grads / (total.sqrt() + 1e-10))
 
 
 def rpc_rank(rank, store, seconds):
     if rank == 1:
-        _tables.extend(torch.zeros(TABLES, 2, ROWS, DIM))
+        _tables.extend(torch.zeros(2, TABLES * ROWS, DIM))
     rpc.init_rpc(f"rank{rank}", rank=rank, world_size=2,
                  rpc_backend_options=rpc.TensorPipeRpcBackendOptions(
                      init_method=store, _transports=["uv"],
                      _channels=["basic"]))
-    batches, grads = torch.from_numpy(zipf_batches()), torch.ones(BATCH, DIM)
+    # One key space, so that each message has one tensor of keys.
+    batches = [torch.cat([torch.from_numpy(ids) + table * ROWS
+                          for table, ids in enumerate(batch)])
+               for batch in zipf_batches()]
+    grads = [torch.ones(len(keys), DIM) for keys in batches]
 
     def step(number):
-        pairs = [x.unique(return_inverse=True) for x in batches[number % 16]]
-        keys = [ids for ids, _ in pairs]
-        rows = rpc.rpc_sync("rank1", serve_pull, (keys,))
-        for values, (_, inverse) in zip(rows, pairs, strict=True):
-            values.index_select(0, inverse)
-        rpc.rpc_sync("rank1", serve_push, (keys, [
-            torch.zeros(len(ids), DIM).index_add_(0, inverse, grads)
-            for ids, inverse in pairs]))
+        keys = batches[number % 16]
+        rpc.rpc_sync("rank1", serve_pull, (keys,))
+        rpc.rpc_sync("rank1", serve_push, (keys, grads[number % 16]))
 
     result = rate(step, seconds) if rank == 0 else None
     rpc.shutdown()

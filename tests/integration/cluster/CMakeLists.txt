@@ -8,7 +8,7 @@ target_compile_definitions(paramo_tests_integration_cluster PRIVATE
 
 paramo_test(cluster
   SOURCES budget_test.cc client_model_test.cc codec_test.cc control_plane_test.cc damaged_store_test.cc
-    restart_test.cc failover_test.cc key_lists_test.cc large_round_test.cc move_test.cc repair_test.cc shared_memory_test.cc
+    restart_test.cc failover_test.cc large_round_test.cc move_test.cc repair_test.cc shared_memory_test.cc
     simple_client_test.cc unsafe_promote_test.cc
   DEPS paramo::tests_integration_cluster paramo::common_routing ZLIB::ZLIB
   LABELS integration

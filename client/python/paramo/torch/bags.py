@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import torch
@@ -15,11 +16,12 @@ from paramo.futures import Future
 from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
 from paramo.torch import callers
+from paramo.torch.lookup import Bags as Pooling
+from paramo.torch.lookup import Gradients, Lookup, Output, check_keys, track
 from paramo.torch.messages import invalid, warn
-from paramo.torch.module import Gradients, Lookup, TableModule
+from paramo.torch.module import TableModule
 from paramo.torch.registry import registry
 from paramo.torch.rows import Rows, digest, find_table, table_name
-from paramo.torch.translate import array, key_array
 
 # The arguments of nn.EmbeddingBag.forward, by feature.
 Bags = Mapping[str, tuple[Any, ...]]
@@ -31,15 +33,33 @@ class Pulled:
 
     bags: Bags
     lookups: dict[str, Lookup]
-    rows: Future[dict[str, Tensor]]
+    arrival: Future[bool]
 
-    @property
+    @cached_property
     def keys(self) -> dict[str, Tensor]:
-        return {name: lookup.keys for name, lookup in self.lookups.items()}
+        """The distinct keys of each feature, ascending."""
+        return {name: lookup.keys.sort()[0].to(self.bags[name][0].device)
+                for name, lookup in self.lookups.items()}
 
     @property
     def inverse(self) -> dict[str, Tensor]:
-        return {name: lookup.inverse for name, lookup in self.lookups.items()}
+        """For each value of each feature, its position in `keys`."""
+        return {name: torch.searchsorted(keys, _values(self.bags[name]).long())
+                for name, keys in self.keys.items()}
+
+    @cached_property
+    def rows(self) -> Future[dict[str, Tensor]]:
+        """The rows of `keys`, [u, dim] by feature."""
+        rows: Future[dict[str, Tensor]] = Future()
+        self.arrival.add_done_callback(lambda done: rows._settle({
+            name: x.values[x.keys.argsort()].to(self.bags[name][0].device)
+            for name, x in self.lookups.items()}, done.exception()))
+        return rows
+
+
+def _values(bag: tuple[Any, ...]) -> Tensor:
+    ids: Tensor = bag[0]
+    return ids.reshape(-1) if len(bag) > 1 and bag[1] is not None else ids
 
 
 class EmbeddingBags(TableModule):
@@ -106,13 +126,12 @@ class EmbeddingBags(TableModule):
                     for name, x in bags.to_dict().items()}
         bags = {name: (bag,) if isinstance(bag, Tensor) else bag
                 for name, bag in bags.items()}
-        lookups = {
-            name: Lookup(self._feature(name), ids.reshape(-1)
-                         if rest and rest[0] is not None else ids)
-            for name, (ids, *rest) in bags.items()}
+        lookups = {}
+        for name, (ids, *_) in bags.items():
+            check_keys(self._feature(name), ids)
+            lookups[name] = Lookup(self._feature(name), ids)
         return Pulled(bags, lookups, self.cluster._pull_async(
-            [lookup.part for lookup in lookups.values()],
-            {name: lookup.values for name, lookup in lookups.items()}, None))
+            [lookup.part() for lookup in lookups.values()], True, None))
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, bags: Bags | Pulled) -> dict[str, Tensor]:
@@ -126,12 +145,17 @@ class EmbeddingBags(TableModule):
         if not isinstance(bags, Pulled):
             self.flush()
             bags = self.fetch(bags)
-        bags.rows.result()
-        values = self._track(list(bags.lookups.values()), self._receive)
-        return {name: lookup.pool(values[index], *bags.bags[name][1:],
-                                  mode=self.mode, padding_idx=self.padding_idx,
-                                  include_last_offset=self.include_last_offset)
-                for index, (name, lookup) in enumerate(bags.lookups.items())}
+        outputs = {name: Output(lookup, Pooling(
+            _values(bags.bags[name]), *bags.bags[name][1:], mode=self.mode,
+            padding_idx=self.padding_idx,
+            include_last_offset=self.include_last_offset), torch.float32)
+            for name, lookup in bags.lookups.items()}
+        bags.arrival.result()
+        for lookup in bags.lookups.values():
+            lookup.receive()
+        values = track(list(bags.lookups.values()), self._receive)
+        return {name: output.tensor(values[index])
+                for index, (name, output) in enumerate(outputs.items())}
 
     def flush(self) -> None:
         """Waits for all pushes and raises the first error."""
@@ -213,10 +237,11 @@ class EmbeddingBags(TableModule):
         for lookup, grad in grads:
             rows = lookup.rows
             if rows.owner() is not None:
-                rows.gradient.add(lookup.keys, grad)
+                lookup.add_gradient(grad)
             else:
-                parts.append((rows.table or rows.create())._push_part(
-                    key_array(lookup.keys), array(grad)))
+                parts.append(rows.part_for(
+                    rows.table or rows.create(), lookup.keys, grad,
+                    planned=lookup.planned()))
         if parts:
             while len(self._pushes) >= self._in_flight:
                 self._pushes.popleft().result()

@@ -16,7 +16,7 @@ from paramo.torch.registry import default_cluster, registry
 def distribute(model: nn.Module, optimizer: optim.Optimizer,
                cluster: Cluster | None = None, *, name: str | None = None,
                table_options: Mapping[str, Any] | None = None,
-               **options: Any) -> DistributedOptimizer:
+               defer: bool = True, **options: Any) -> DistributedOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
     An `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is sparse, or
@@ -25,6 +25,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
 
     Args:
         table_options: further arguments of each `Embedding`.
+        defer: a table pulls when an output is first used, so that all tables
+            called until then share one request. With False, each call pulls.
         cluster, name, options: as for `DistributedOptimizer`, as are errors.
     """
     cluster = cluster or default_cluster()
@@ -47,6 +49,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         if module.sparse or not translate.updates_unused_rows(rule, group):
             _convert(module, cluster=cluster, name=f"{name}.rows.{path}",
                      **(table_options or {}))
+            module._defers = defer
     wrapped = DistributedOptimizer(optimizer, cluster, name=name, **options)
     if options.get("sync"):
         wrapped._share([*model.buffers(), *(

@@ -10,9 +10,11 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.torch import plain_step
+from paramo.torch.lookup import Bags, Gradients, Output, check_keys, track
 from paramo.torch.messages import check_existing, invalid
-from paramo.torch.module import Gradients, Lookup, TableModule
+from paramo.torch.module import TableModule
 from paramo.torch.placeholder import unchecked, warn_of_value
+from paramo.torch.reads import reads
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows, digest
 
@@ -20,6 +22,7 @@ from paramo.torch.rows import Rows, digest
 class _SingleTable(TableModule):
     num_embeddings: Any  # unlike in torch.nn, it may be None
     max_norm: float | None
+    _defers = False  # the pull, until an output is used
 
     def __init__(self, num_embeddings: int | None, embedding_dim: int,
                  padding_idx: int | None = None, max_norm: float | None = None,
@@ -84,15 +87,25 @@ class _SingleTable(TableModule):
         return (f"{self.num_embeddings}, {self.embedding_dim}, "
                 f"name={self._rows[''].name!r}")
 
-    def _look_up(self, ids: Tensor) -> tuple[Lookup, Tensor]:
-        handle = self._rows[""].gradient.handle
+    def _look_up(self, ids: Tensor, bags: Bags) -> Tensor:
+        rows = self._rows[""]
+        handle = rows.gradient.handle
         if self._parameters.get("weight") is not handle:
             raise _replaced()  # by functional_call, for example
-        lookup = Lookup(self._rows[""], ids)
-        self.cluster._pull([lookup.part], None)
         with unchecked():
             dtype = handle.dtype
-        return lookup, self._track([lookup], _accumulate)[0].to(dtype)
+        shared = reads(self.cluster)
+        lookup = shared.look_up(rows, ids)
+        if not (lookup.arrived or self._defers):
+            self.cluster._pull([lookup.part()], None)
+            lookup.receive()
+        output = Output(lookup, bags, dtype)
+        if lookup.arrived:
+            return output.tensor(track([lookup], _accumulate)[0])
+        output.wait = shared.pull
+        result = output.tensor(track([lookup], _accumulate)[0])
+        shared.add(output)
+        return result
 
 
 def _replaced() -> Exception:
@@ -102,7 +115,7 @@ def _replaced() -> Exception:
 
 def _accumulate(grads: Gradients) -> None:
     for lookup, grad in grads:
-        lookup.rows.gradient.add(lookup.keys, grad)
+        lookup.add_gradient(grad)
         plain_step.average_after_backward(lookup.rows)
 
 
@@ -127,9 +140,8 @@ class Embedding(_SingleTable, nn.Embedding):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, input: Tensor) -> Tensor:
         """Returns [..., dim] for integer keys of any shape."""
-        lookup, values = self._look_up(input)
-        return nn.functional.embedding(lookup.inverse, values,
-                                       lookup.position(self.padding_idx))
+        check_keys(self._rows[""], input)
+        return self._look_up(input, Bags(input, padding_idx=self.padding_idx))
 
 
 class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
@@ -153,7 +165,8 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
     def forward(self, input: Tensor, offsets: Tensor | None = None,
                 per_sample_weights: Tensor | None = None) -> Tensor:
         """Returns [bags, dim] for keys [n] with offsets, or [bags, length]."""
-        lookup, values = self._look_up(input)
-        return lookup.pool(values, offsets, per_sample_weights, mode=self.mode,
-                           padding_idx=self.padding_idx,
-                           include_last_offset=self.include_last_offset)
+        check_keys(self._rows[""], input)
+        return self._look_up(input, Bags(
+            input, offsets, per_sample_weights, mode=self.mode,
+            padding_idx=self.padding_idx,
+            include_last_offset=self.include_last_offset))

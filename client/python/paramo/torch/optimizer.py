@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import weakref
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 from torch import Tensor, nn
@@ -23,13 +23,17 @@ from paramo.torch.messages import (
     warn_resumed,
 )
 from paramo.torch.parameter import RemoteParameter
+from paramo.torch.prefetcher import KeysOf, Prefetcher
 from paramo.torch.registry import default_cluster, live_modules, registry
 from paramo.torch.rows import Rows, all_rows, by_handle
+from paramo.torch.steps import Steps
 from paramo.torch.translate import Group
+
+T = TypeVar("T")
 
 
 class DistributedOptimizer(torch.optim.Optimizer):
-    """Pushes dense and row gradients at `step`, then pulls the parameters.
+    """Pushes all gradients and pulls the parameters in one call at `step`.
 
     All workers start from the first one's values.
 
@@ -75,6 +79,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._adopted: list[Rows] = []  # not given to any optimizer by the user
         self._averaged = self._buffers_checked = False
         self._job: Job | None = None
+        self._steps = Steps(self._cluster)
         self._registry.optimizers.append(weakref.ref(self))
         try:
             if sync is not None:
@@ -129,15 +134,34 @@ class DistributedOptimizer(torch.optim.Optimizer):
                     parts += remote.push_parts(rule, group)
         if job := self._cluster._job:
             job._examples = examples
-            ack = job._end_step(parts, loss, None)
-        else:
-            ack = self._cluster._push(parts, None)
+        ack = self._steps.send(parts, list(self._dense.values()), loss)
         for rows in self._adopted:  # the program may never zero them
             rows.gradient.mark_sent()
-        self._pull()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = True
         return result if closure else ack
+
+    def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
+                 keys: KeysOf | None = None) -> Iterator[T]:
+        """Yields the loader's batches; each step pulls the next one's rows.
+
+        Args:
+            staleness: with 0, results are the same as without prefetching, and
+                a step waits for the servers once. With k, `step` does not wait
+                for its own response: rows and dense parameters may lack the
+                last k steps, and it returns the `Ack` of an earlier step.
+            keys: returns `{embedding module: its input}` for a batch, or a list
+                of inputs for a module that is called repeatedly. It is needed
+                if an input is not a tensor of the batch, or a slice of one.
+
+        Raises:
+            InvalidArgument: `staleness` is not an integer from 0 to 16.
+        """
+        if not isinstance(staleness, int) or not 0 <= staleness <= 16:
+            raise invalid(f"staleness is {staleness!r}",
+                          "pass a number of steps from 0 to 16")
+        return Prefetcher(self._cluster, self._steps, loader, staleness,
+                          keys).run()
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         self.optimizer.zero_grad(set_to_none)
@@ -177,6 +201,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def state_dict(self) -> dict[str, Any]:
         """Returns PyTorch's format, with the moments from the servers."""
+        self._steps.drain()
         self._bind_tables()
         saved: dict[str, Any] = {"state": {}, "param_groups": []}
         first = 0
@@ -215,6 +240,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 != [len(self._given(group)) for group in self.param_groups]):
             raise invalid("the saved parameter groups have other sizes",
                           "build the optimizer as it was when it was saved")
+        self._steps.drain()
         self._bind_tables()
         peers.before_assign(self._cluster)
         for number, group in enumerate(self.param_groups):
@@ -246,6 +272,16 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def __exit__(self, *error: Any) -> None:
         if weakref.ref(self) not in self._registry.optimizers:
             return
+        try:
+            if error[0] is None and not self._cluster.closed:
+                self._cluster._before_write()
+        except BaseException as failed:
+            error = (type(failed), failed, None)
+            raise
+        finally:
+            self._leave(error)
+
+    def _leave(self, error: tuple[Any, ...]) -> None:
         self._registry.optimizers.remove(weakref.ref(self))
         self._registry.names.discard(self.name)
         unsent = any(rows.gradient.get() for rows in self._adopted)
@@ -354,6 +390,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if state or remote.modified():
                 changed.append((remote, state))
         if changed:
+            self._steps.drain()
             peers.before_assign(self._cluster)
         for remote, state in changed:
             remote.assign(state)

@@ -39,10 +39,19 @@ class RemoteParameter:
         if self._hook is not None:
             self._hook.remove()
 
-    def pull_part(self) -> Any:
-        return self._dense._pull_parts({self._key: array(self._pulled)})[0][0]
+    def buffer(self, shared: bool) -> Tensor:
+        """Returns memory for a pull; `shared` if nothing else runs meanwhile."""
+        return self._pulled if shared else torch.empty_like(self._pulled)
 
-    def accept_pull(self) -> None:
+    def pull_part(self, buffer: Tensor | None = None) -> Any:
+        out = array(self._pulled if buffer is None else buffer)
+        return self._dense._pull_parts({self._key: out})[0][0]
+
+    def accept_pull(self, buffer: Tensor | None = None) -> None:
+        if buffer is not None and buffer is not self._pulled:
+            if self.modified():  # the next step uploads the program's value
+                return
+            self._pulled = buffer
         self._parameter.data.copy_(self._pulled.view_as(self._parameter))
 
     def modified(self) -> bool:

@@ -8,13 +8,15 @@ import re
 import uuid
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 
+from paramo import _core
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
+from paramo.row_state import with_lr_scale
 from paramo.rules import Rule
 from paramo.table import Table
 from paramo.torch import peers, translate
@@ -53,6 +55,14 @@ def find_table(cluster: Cluster, name: str) -> Table | None:
         return None
 
 
+class PlannedKeys(NamedTuple):
+    """The distinct keys of a lookup, with the plan that routes them."""
+
+    keys: Tensor
+    table: Table
+    plan: _core.KeyPlan
+
+
 class Rows:
     """One table with its gradient.
 
@@ -80,6 +90,7 @@ class Rows:
         self.is_copy = False
         self.count = count  # num_embeddings
         self.gradient = RowGradient(count, dim)
+        self.planned: PlannedKeys | None = None  # of the last backward pass
         self._initial: Table | None = None
         self._first_lr = 0.0
         self.checks = RowChecks(self.name)
@@ -232,7 +243,17 @@ class Rows:
                 self.rule, translate.rule_of(optimizer, group), group)
             grad = translate.effective_gradient(
                 grad, lambda: self.pull(keys), self.rule, group)
-        return [self.source()._push_part(key_array(keys), array(grad), scale)]
+        return [self.part_for(self.source(), keys, grad, self.planned, scale)]
+
+    def part_for(self, table: Table, keys: Tensor, grad: Tensor,
+                 planned: PlannedKeys | None, lr_scale: float = 1.0) -> Any:
+        """Returns a push of `grad`, which reuses `planned` if that fits."""
+        if (planned and planned.keys is keys and planned.table is table
+                and grad.shape == (len(keys), self.dim)
+                and grad.dtype is torch.float32):
+            return with_lr_scale((table._core, planned.plan, array(grad.cpu())),
+                                 lr_scale)
+        return table._push_part(key_array(keys), array(grad), lr_scale)
 
     def _resumes(self, table: Table) -> bool:
         found = next(table.scan(batch_rows=1), None) is not None

@@ -112,7 +112,7 @@ class AllocationsTest : public testing::Test {
       part.rows = rows_;
     }
     part.key_split = SplitKeys(/*table=*/1, keys_, kShards);
-    MakeParcels(call->parts, kShards, /*end_of_clock=*/false, call->parcels);
+    MakeParcels({.shard_count = kShards, .bundles = true}, *call);
     return call;
   }
 
@@ -121,7 +121,7 @@ class AllocationsTest : public testing::Test {
     delivery_.Start(std::move(call), kNow, effects);
     for (Outgoing& out : std::exchange(effects.send, {})) {
       const Message message =
-          WriteRequest(out, /*id=*/1, /*cluster_id=*/1, sent_lists_,
+          WriteRequest(out, /*id=*/1, /*cluster_id=*/1,
                        [](size_t bytes) { return Buffer(bytes); });
       counting = false;
       const wire::ReplyView reply = AnswerTo(out);
@@ -165,7 +165,6 @@ class AllocationsTest : public testing::Test {
       std::make_shared<Session>(7, 1, kShards);
   std::vector<uint64_t> keys_ = std::vector<uint64_t>(kShards);
   std::vector<float> rows_ = std::vector<float>(kShards * kDim);
-  SentLists sent_lists_;
   CallPool calls_;
   Delivery delivery_{1};
 };

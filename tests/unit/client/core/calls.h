@@ -2,6 +2,7 @@
 // network.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <memory>
 #include <string>
@@ -96,8 +97,8 @@ inline std::shared_ptr<Call> MakeCall(
   call->session = std::move(session);
   call->start = start;
   call->deadline = deadline;
-  MakeParcels(call->parts, shards, end_of_clock, call->parcels);
-  call->is_push = !call->parcels.empty() && !call->parcels[0].is_pull;
+  MakeParcels({shards, end_of_clock, /*bundles=*/true}, *call);
+  call->is_push = !std::ranges::all_of(call->parcels, &Parcel::is_pull);
   return call;
 }
 

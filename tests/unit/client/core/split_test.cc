@@ -106,9 +106,10 @@ TEST(Parcels, AreCutAtTheRequestTarget) {
   std::vector<uint64_t> keys(600);
   std::iota(keys.begin(), keys.end(), uint64_t{0});
   const std::vector<float> grads(600 * 4096);
-  std::vector<Parcel> parcels;
-  const Part part = PushOf(handle, keys, grads, 1);
-  MakeParcels({&part, 1}, 1, false, parcels);
+  Call call;
+  call.parts = {PushOf(handle, keys, grads, 1)};
+  MakeParcels({}, call);
+  const std::vector<Parcel>& parcels = call.parcels;
   ASSERT_EQ(parcels.size(), 3u);
   uint32_t next = 0;
   for (const Parcel& parcel : parcels) {
@@ -124,11 +125,12 @@ TEST(Parcels, EndTheClockOncePerShardOnTheLastPush) {
   const uint32_t shards = 8;
   const std::vector<uint64_t> keys = {1, 2, 3};
   const std::vector<float> grads(3);
-  const std::vector<Part> parts = {
+  Call call;
+  call.parts = {
       PushOf(MakeHandle(1, 1), keys, grads, shards),
       PushOf(MakeHandle(2, 1), keys, grads, shards)};
-  std::vector<Parcel> parcels;
-  MakeParcels(parts, shards, true, parcels);
+  MakeParcels({.shard_count = shards, .end_of_clock = true}, call);
+  const std::vector<Parcel>& parcels = call.parcels;
   std::vector<int> marks(shards, 0);
   std::vector<bool> ended(shards, false);
   for (const Parcel& parcel : parcels) {

@@ -77,7 +77,7 @@ TEST_F(CompressedPushTest, RefusesInitialValuesDuplicateKeysAndPulls) {
   EXPECT_EQ(Push(kCodecTopK, rows, wire::kFlagInitial), Reason::kUnsupported);
   keys_[1] = keys_[0];
   EXPECT_EQ(Push(kCodecTopK, rows), Reason::kKeys);
-  EXPECT_FALSE(CodecOf({.codec = kCodecTopK}, /*is_pull=*/true).ok());
+  EXPECT_FALSE(CodecOf(kCodecTopK, /*is_pull=*/true).ok());
 }
 
 TEST_F(CompressedPushTest, RefusesWhileAReplicaRunsTheFirstRelease) {
@@ -93,10 +93,10 @@ TEST(CompressedFormatTest, BoundsTheExpansion) {
   EXPECT_FALSE(TopKCodec().valid(one_value, kTopKSparsityMax + 1));
   std::vector<Key> keys(4096);  // x 4,096 floats = 64 MiB
   std::iota(keys.begin(), keys.end(), 0);
-  SectionTask task(nullptr);
-  task.section.header.codec = kCodecTopK;
-  task.keys = absl::MakeSpan(keys);
-  EXPECT_THAT(DecodeRows(task, 4096).status.ToString(),
+  TablePart part;
+  part.entry.codec = kCodecTopK;
+  part.keys = absl::MakeSpan(keys);
+  EXPECT_THAT(DecodeRows(Rope(), part, 4096).status.ToString(),
               ::testing::HasSubstr("decode to more than"));
 }
 

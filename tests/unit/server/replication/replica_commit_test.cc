@@ -39,6 +39,46 @@ TEST_F(ReplicaCommitTest, AloneCommitsWhenItsLogHasTheRecord) {
   EXPECT_EQ(node.replica.replicas(), 1u);
 }
 
+class DeferredApplyTest : public ReplicaCommitTest {
+ protected:
+  // A record that B acknowledges, and whose commit it hears of with the next.
+  void Replicate(const std::string& bytes) {
+    Push(a(), bytes, Durability::kMemory);
+    for (auto& [to, message] : std::exchange(a().outbox, {})) {
+      b().replica.OnMessage(kA, message, wiring_.now(),
+                            Replica::Applying::kLater);
+    }
+    wiring_.Deliver(kB);
+    ASSERT_EQ(a().replica.committed(), a().replica.last());
+  }
+};
+
+TEST_F(DeferredApplyTest, Rule2_10_ABackupAcknowledgesBeforeItApplies) {
+  Lead();
+  for (int i = 0; i < 5; ++i) Replicate("x");
+  EXPECT_EQ(b().replica.committed(), 5U);
+  EXPECT_LE(b().replica.applied(), 1U);
+  b().replica.ApplyDeferred();
+  EXPECT_EQ(b().replica.applied(), 5U);
+}
+
+TEST_F(DeferredApplyTest, Rule2_10_TheBacklogIsBounded) {
+  Lead();
+  for (int i = 0; i < 20; ++i) {
+    Replicate(std::string(kUnappliedBytesMax / 4, 'x'));
+    EXPECT_LE(b().replica.committed() - b().replica.applied(), 4U);
+  }
+}
+
+TEST_F(DeferredApplyTest, Rule2_10_ATakeoverAppliesTheBacklogFirst) {
+  Lead();
+  for (const char* bytes : {"x", "y", "z"}) Replicate(bytes);
+  b().replica.Configure(Config(2, 2, kB.server, {kB}), wiring_.now());
+  wiring_.Settle();
+  EXPECT_EQ(b().replica.role(), Role::kPrimary);
+  EXPECT_THAT(b().AppliedPayloads(), ElementsAre("", "x", "y", "z", ""));
+}
+
 TEST_F(ReplicaCommitTest, AloneInMemoryCommitsWithinAppend) {
   Node& node = wiring_.Add(kA);
   wiring_.Configure(Config(1, 1, kA.server, {kA}));

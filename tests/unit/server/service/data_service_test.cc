@@ -190,7 +190,7 @@ TEST_F(DataServiceTest, PushAndPullGoToTheirShard) {
 }
 
 // The number is not consumed, and what is logged has the keys.
-TEST_F(DataServiceTest, AsksForTheKeysOfAListThatItDoesNotKnow) {
+TEST_F(DataServiceTest, Rule2_4_AsksForTheKeysOfAnUnknownListAndLogsThem) {
   std::vector<Key> keys;
   for (Key key = 0; keys.size() < kKeyListKeysMin; ++key) {
     if (ShardOf(kTable, key, kShards) == 0) keys.push_back(key);

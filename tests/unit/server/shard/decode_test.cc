@@ -37,28 +37,31 @@ struct Decoded {
     task.section.header.table = kTable;
     task.section.keys = {0, n * 8};
     task.section.values = {n * 8, value_bytes};
+    ListParts(task);
   }
+  const Rope& rope() const { return task.data->rope; }
+  TablePart& part() { return task.parts[0]; }
   SectionTask task;
 };
 
 TEST(DecodeTest, RowsLieInPlaceWhenTheyAreInOnePiece) {
   Decoded d(4, 4 * 12, 1000);
-  ASSERT_TRUE(DecodeKeys(d.task, kShardCount).status.ok());
-  ASSERT_TRUE(DecodeRows(d.task, kDim).status.ok());
+  ASSERT_TRUE(DecodeKeys(d.rope(), d.part(), 2, kShardCount).status.ok());
+  ASSERT_TRUE(DecodeRows(d.rope(), d.part(), kDim).status.ok());
   const uint8_t* data = d.task.data->rope.pieces()[0].data;
-  EXPECT_EQ(reinterpret_cast<const uint8_t*>(d.task.rows[1]), data + 32 + 12);
-  EXPECT_EQ(d.task.seams, nullptr);
+  EXPECT_EQ(reinterpret_cast<const uint8_t*>(d.part().rows[1]), data + 32 + 12);
+  EXPECT_EQ(d.part().seams, nullptr);
 }
 
 TEST(DecodeTest, OnlyRowsOnASeamAreCopied) {
   Decoded d(4, 4 * 12, 50);  // pieces of 50: the seam falls into row 1
-  ASSERT_TRUE(DecodeRows(d.task, kDim).status.ok());
-  EXPECT_EQ(reinterpret_cast<const uint8_t*>(d.task.rows[1]),
-            d.task.seams.get());
-  EXPECT_NE(d.task.rows[0], nullptr);
+  ASSERT_TRUE(DecodeRows(d.rope(), d.part(), kDim).status.ok());
+  EXPECT_EQ(reinterpret_cast<const uint8_t*>(d.part().rows[1]),
+            d.part().seams.get());
+  EXPECT_NE(d.part().rows[0], nullptr);
   for (size_t row = 0; row < 4; ++row) {
     float values[3];
-    memcpy(values, d.task.rows[row], 12);
+    memcpy(values, d.part().rows[row], 12);
     EXPECT_EQ(values[0], row * 3.0f) << row;
     EXPECT_EQ(values[2], row * 3.0f + 2) << row;
   }
@@ -66,17 +69,17 @@ TEST(DecodeTest, OnlyRowsOnASeamAreCopied) {
 
 TEST(DecodeTest, ARowOverManyPieces) {
   Decoded d(2, 2 * 12, 1);
-  ASSERT_TRUE(DecodeRows(d.task, kDim).status.ok());
+  ASSERT_TRUE(DecodeRows(d.rope(), d.part(), kDim).status.ok());
   float values[3];
-  memcpy(values, d.task.rows[1], 12);
+  memcpy(values, d.part().rows[1], 12);
   EXPECT_EQ(values[1], 4.0f);
 }
 
 TEST(DecodeTest, RaggedBlocksAreRefused) {
   Decoded d(2, 23, 1000);
-  EXPECT_EQ(DecodeRows(d.task, kDim).reason, wire::Reason::kDimensions);
-  d.task.section.keys.size = 15;
-  EXPECT_EQ(DecodeKeys(d.task, kShardCount).reason, wire::Reason::kKeys);
+  EXPECT_EQ(DecodeRows(d.rope(), d.part(), kDim).reason, wire::Reason::kDimensions);
+  d.part().key_block.size = 15;
+  EXPECT_EQ(DecodeKeys(d.rope(), d.part(), 2, kShardCount).reason, wire::Reason::kKeys);
 }
 
 }  // namespace

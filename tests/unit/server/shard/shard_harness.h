@@ -18,6 +18,7 @@
 #include "common/wire/request.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
+#include "server/shard/decode.h"
 #include "server/shard/shard.h"
 #include "server/store/record.h"
 #include "server/store/row_store.h"
@@ -357,6 +358,11 @@ class ShardHarness {
     }
     EXPECT_EQ(LoadRecords(*tables[0], kShardCount, nullptr, scan),
               absl::OkStatus());
+    // The rows of further tables come from the log alone.
+    for (const auto& [id, table] : view_.tables) {
+      if (id == kTable) continue;
+      tables.push_back(std::make_unique<TableShard>(*table, ShardId{2}));
+    }
     const ShardConfig& config = view_.shards[2].config;
     MakeShard();
     // A shard that nothing has happened to has stored no state.
@@ -375,13 +381,20 @@ class ShardHarness {
     pull.section = view_of_.pull[0];
     pull.is_pull = true;
     pull.shard = shard_.get();
-    pull.out_dim = kDim;
     pull.deadline = deadline;
-    pull.rows_out.resize(pull.keys.size() * kDim, -777);
+    ListParts(pull);
+    size_t rows = 0;
+    for (TablePart& part : pull.parts) {
+      part.out_dim = kDim;
+      part.codec = *FindCodec(part.entry.codec);
+      part.row_bytes = part.codec->row_bytes(kDim);
+      part.out_offset = rows * part.row_bytes;
+      rows += part.keys.size();
+    }
+    pull.rows_out.resize(rows * kDim, -777);
     pull.out = reinterpret_cast<uint8_t*>(pull.rows_out.data());
-    pull.codec = *FindCodec(pull.section.header.codec);
-    if (!pull.codec->in_place) {
-      pull.encoded_out.resize(pull.keys.size() * pull.codec->row_bytes(kDim));
+    if (!pull.parts[0].codec->in_place) {
+      pull.encoded_out.resize(rows * pull.parts[0].row_bytes);
       pull.out = pull.encoded_out.data();
     }
   }

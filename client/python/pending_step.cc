@@ -1,0 +1,50 @@
+#include "client/python/pending_step.h"
+
+#include <pybind11/pybind11.h>
+
+#include "client/python/callbacks.h"
+#include "client/python/errors.h"
+#include "client/python/wait.h"
+
+namespace py = pybind11;
+
+namespace paramo::python {
+
+PendingStep::~PendingStep() {
+  const auto keep_until = [this](auto& future) {
+    if (future.ready()) return;
+    future.then([arrays = std::move(arrays_)](const auto&) mutable {
+      PostCallback([arrays = std::move(arrays)] {});
+    });
+  };
+  if (futures_.pull.valid()) {
+    keep_until(futures_.pull);
+  } else if (futures_.push.valid()) {
+    keep_until(futures_.push);
+  }
+}
+
+template <typename T>
+T PendingStep::Take(Future<T>& future) {
+  if (!future.valid()) throw py::value_error("the result was already taken");
+  while (!future.ready()) {
+    // A cluster that is closed fails its calls; one that is gone has done so.
+    const std::shared_ptr<ClusterHandle> cluster = cluster_.lock();
+    if (cluster == nullptr) throw py::value_error("the cluster is closed");
+    const auto use = cluster->Open();
+    {
+      const py::gil_scoped_release released;
+      if (future.wait_for(kSignalsEvery)) break;
+    }
+    if (PyErr_CheckSignals() != 0) throw py::error_already_set();
+  }
+  return std::exchange(future, {}).get();
+}
+
+PushAck PendingStep::WaitForPush() { return ValueOrRaise(Take(futures_.push)); }
+
+void PendingStep::WaitForPull() {
+  if (futures_.pull.valid()) RaiseUnlessOk(Take(futures_.pull));
+}
+
+}  // namespace paramo::python

@@ -1,0 +1,93 @@
+#include "server/shard/push_checker.h"
+
+#include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
+#include "common/codec/compressed.h"
+#include "server/shard/decode.h"
+
+namespace paramo {
+
+Refusal NoTable(const ClusterView* view, const TablePart& part) {
+  const bool seen = part.entry.table_version > 0;  // by the sender
+  if (view != nullptr && (view->FindTable(part.table()) != nullptr ||
+                          (seen && part.table() > view->newest_table))) {
+    return {absl::AbortedError(absl::StrCat("table ", part.table(),
+                                            " has not arrived here yet")),
+            wire::Reason::kTableVersion};
+  }
+  return {absl::NotFoundError(
+              absl::StrCat("no table with id ", part.table(),
+                           "; it may have been dropped: list the tables")),
+          wire::Reason::kUnknownTable};
+}
+
+Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
+  const TableShard* table = tables.Find(part.table());
+  if (table == nullptr) return NoTable(&view, part);
+  const TableConfig& config = table->config();
+  if (part.entry.table_version > config.version) {
+    return {absl::AbortedError(absl::StrCat("table version ",
+                                            part.entry.table_version,
+                                            " has not arrived here yet")),
+            wire::Reason::kTableVersion};
+  }
+  const size_t bytes = task.section.keys.size + task.section.values.size;
+  if (bytes > kPushBytesMax) {
+    return {absl::ResourceExhaustedError(absl::StrCat(
+                "a push of ", bytes, " bytes to one shard; at most ",
+                kPushBytesMax, ": send fewer keys at a time")),
+            wire::Reason::kTooLarge};
+  }
+  const Rope& rope = task.data->rope;
+  DecodeError error;
+  if (!task.decoded) error = DecodeKeys(rope, part, shard, shard_count);
+  if (!error.status.ok()) return {error.status, error.reason};
+  Refusal form = CheckForm(task, part, *table);
+  if (form.refused()) return form;
+  if (!task.decoded) {
+    error = DecodeRows(rope, part, config.dim, config.SlotFloats());
+  }
+  if (error.status.ok()) error = CheckValues(part, config);
+  if (!error.status.ok()) return {error.status, error.reason};
+  const absl::Span<const Key> added =
+      part.form().has(wire::Form::kDelete) ? absl::Span<Key>() : part.keys;
+  const absl::Status room = table->CheckRoom(added);
+  if (!room.ok()) return {room, wire::Reason::kRows};
+  return evictor.CheckMemory(*table, added);
+}
+
+// In a round every contribution is computed at the same values: nothing to
+// compensate. And a mean of first values is none.
+Refusal PushChecker::CheckForm(const SectionTask& task, const TablePart& part,
+                               const TableShard& table) const {
+  const uint32_t codec = part.entry.codec;
+  if ((!part.form().plain() || codec == kCodecTopK || codec == kCodecSign ||
+       table.config().admit_after > 1) &&
+      view.shards[shard].has_old_replica) {
+    return {absl::FailedPreconditionError(absl::StrCat(
+                "a replica of shard ", shard,
+                " runs release 0.1.0, which lacks assign, delete, admission, "
+                "compression and lr_scale; upgrade every server first")),
+            wire::Reason::kUnsupported};
+  }
+  const DecodeError error = CheckExtras(part, table.config());
+  if (!error.status.ok()) return {error.status, error.reason};
+  if (part.form().edits()) {
+    if (!task.header().end_of_clock()) return {};
+    const JobMember* member = jobs.MemberOf(task.header().session);
+    if (member == nullptr || !member->job->has_rounds()) return {};
+    return {absl::InvalidArgumentError(
+                "an assign or delete cannot be part of a round; send it "
+                "through the table or the cluster instead of the job"),
+            wire::Reason::kUnsupported};
+  }
+  if (!part.with_pulled() && !part.initial()) return {};
+  if (jobs.Admit(task.header()) != Admission::kAccumulate) return {};
+  return {absl::InvalidArgumentError(
+              "contributions to this job wait for a round, where nothing is "
+              "delayed: push gradients without pulled values, and first values "
+              "outside of the job"),
+          wire::Reason::kUnsupported};
+}
+
+}  // namespace paramo

@@ -1,0 +1,327 @@
+"""The round trips of a step: deferred lookups and prefetching."""
+
+import copy
+import dataclasses
+import io
+import threading
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+from storage_cluster import wait_until
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+remote = pytest.importorskip("paramo.torch")
+nn = torch.nn
+
+ROWS, BATCH = 500, 256
+
+
+class Recommender(nn.Module):
+    def __init__(self, tables, keys=lambda ids: ids):
+        super().__init__()
+        torch.manual_seed(0)
+        self.keys = keys
+        self.tables = nn.ModuleList(
+            nn.EmbeddingBag(ROWS, 2) if i % 2 else nn.Embedding(ROWS, 2)
+            for i in range(tables)
+        )
+        self.top = nn.Linear(2 * tables, 1)
+
+    def forward(self, ids):
+        outputs = [
+            table(self.keys(ids[:, i : i + 1])).view(len(ids), 2)
+            for i, table in enumerate(self.tables)
+        ]
+        return (self.top(torch.cat(outputs, 1)) - 1).pow(2).mean()
+
+
+def batches(tables, count=8, seed=1):
+    generator = torch.Generator().manual_seed(seed)
+    return torch.randint(ROWS, (count, BATCH, tables), generator=generator)
+
+
+def sgd(model):
+    return torch.optim.SGD(model.parameters(), 0.05)
+
+
+def train(model, optimizer, loader, cluster=None):
+    """Returns the change of the cluster's counters in each step."""
+    counts = []
+    for ids in loader:
+        before = cluster.stats if cluster else {}
+        optimizer.zero_grad()
+        model(ids).backward()
+        optimizer.step()
+        counts.append({k: cluster.stats[k] - v for k, v in before.items()})
+    return counts
+
+
+def plain_weights(model, data):
+    model = copy.deepcopy(model)
+    train(model, sgd(model), data)
+    return model.state_dict()
+
+
+@pytest.fixture(scope="module")
+def address():
+    with paramo.LocalCluster(shards=64) as local:
+        yield local.address
+
+
+@pytest.fixture
+def client(address):
+    with paramo.connect(address) as client, warnings.catch_warnings():
+        warnings.simplefilter("error", remote.DifferenceWarning)
+        yield client
+
+
+def distributed(model, client, name, **options):
+    return remote.distribute(model, sgd(model), client, name=name, **options)
+
+
+@pytest.mark.parametrize(
+    "tables, sync", [(26, None), (26, paramo.BSP()), (200, paramo.BSP())]
+)
+def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
+    model, data = Recommender(tables), batches(tables)
+    expected = plain_weights(model, data)
+    with distributed(model, client, name, sync=sync) as optimizer:
+        for counts in train(model, optimizer, data[:3], client):
+            assert counts["calls"] == 2
+            assert counts["push_sections"] <= 64
+            assert counts["pull_sections"] <= 64 + 2  # rows, and two tensors
+            assert counts["keys_routed"] == tables * BATCH
+        ahead = train(model, optimizer, optimizer.prefetch(data[3:]), client)
+        for counts in ahead[1:-1]:
+            assert counts["calls"] == 1
+            assert counts["push_sections"] <= 64
+            assert counts["pull_sections"] <= 64
+            assert counts["keys_routed"] == tables * BATCH
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+def test_without_deferring_each_table_pulls(client, name):
+    model = Recommender(4)
+    with distributed(model, client, name, defer=False) as optimizer:
+        assert type(model.tables[0](torch.tensor([1]))) is torch.Tensor
+        assert train(model, optimizer, batches(4, 1), client)[0]["calls"] == 5
+
+
+class Twice(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx, x):
+        return torch.from_numpy(x.detach().numpy() * 2)
+
+    @staticmethod
+    def backward(ctx, grad):
+        return 2 * grad
+
+
+def scripted(x):
+    return x.relu() + x
+
+
+def saved(x):
+    stream = io.BytesIO()
+    torch.save(x, stream)
+    return torch.load(io.BytesIO(stream.getvalue()))
+
+
+def in_thread(x):
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(torch.sin, x).result()
+
+
+def set_into(x):
+    out = torch.zeros(4, 2)
+    out[1:] = x
+    return out
+
+
+def changed_through_a_view(x):
+    x.unsqueeze(0).mul_(3)
+    return x
+
+
+USES = {
+    "in place": lambda x: x.mul_(3).add_(1).t_(),
+    "view": changed_through_a_view,
+    "index": lambda x: x[1:, 0],
+    "set": set_into,
+    "tensor": lambda x: torch.tensor(x),
+    "as_tensor": lambda x: torch.as_tensor(x, dtype=torch.float64),
+    "data": lambda x: x.data,
+    "list": lambda x: torch.tensor(x.tolist()),
+    "numpy": lambda x: torch.from_numpy(x.numpy(force=True)),
+    "print": lambda x: torch.tensor([float(repr(x)[9:14].strip(" ,"))]),
+    "save": lambda x: saved(x).detach(),
+    "function": Twice.apply,
+    "script": lambda x: torch.jit.script(scripted)(x),
+    "compile": lambda x: torch.compile(scripted, backend="aot_eager")(x),
+    "checkpoint": lambda x: torch.utils.checkpoint.checkpoint(
+        torch.sin, x, use_reentrant=True
+    ),
+    "keyword": lambda x: torch.add(torch.ones(2), other=x),
+    "linear": lambda x: nn.functional.linear(x, torch.ones(5, 2)),
+    "thread": in_thread,
+    "nothing": lambda x: x,
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*(copy construct|deprecated|not a leaf)")
+@pytest.mark.parametrize("use", USES)
+def test_a_deferred_output_is_an_ordinary_tensor(client, name, use):
+    plain = nn.Embedding(5, 2)
+    model, results = copy.deepcopy(plain), []
+    with distributed(model, client, name) as optimizer:
+        for module, stepper in ((plain, sgd(plain)), (model, optimizer)):
+            result = USES[use](module(torch.tensor([4, 0, 4])))
+            if result.requires_grad:
+                result.backward(torch.ones(result.shape, dtype=result.dtype))
+            stepper.step()
+            results.append((result.detach().clone(), module.state_dict()))
+    torch.testing.assert_close(*results)
+
+
+def test_an_output_has_the_rows_of_its_call(client, name):
+    model = nn.Embedding(5, 2)
+    before, ids = model.weight.detach().clone(), torch.arange(5)
+    with distributed(model, client, name) as optimizer:
+        model(ids).sum().backward()
+        with torch.inference_mode():
+            early = model(ids)
+        optimizer.step()
+        late = model(ids)
+        ids.zero_()
+        model.load_state_dict({"weight": torch.zeros(5, 2)})
+        last = model(ids)
+    client.close()
+    torch.testing.assert_close(early.clone(), before)
+    torch.testing.assert_close(late.clone(), before - 0.05)
+    assert not np.asarray(last.detach()).any()
+
+
+@dataclasses.dataclass
+class Batch:
+    note: str
+    columns: dict
+
+
+def test_prefetch_finds_keys_in_objects_and_float_columns(client, name):
+    model, data = Recommender(3), batches(3)
+    data[0, :, 1] = data[0, :, 0]  # the first guess for this column is wrong
+    expected = plain_weights(model, data)
+    loader = [Batch("x", {"all": ids.float().numpy()}) for ids in data]
+    with distributed(model, client, name) as optimizer:
+        inputs = (
+            torch.from_numpy(batch.columns["all"]).long()
+            for batch in optimizer.prefetch(loader)
+        )
+        counts = train(model, optimizer, inputs, client)
+        assert [step["calls"] for step in counts] == [2, 2, 1, 1, 1, 1, 1, 1]
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+def test_computed_keys_warn_and_can_be_named(client, name):
+    model, data = Recommender(2, lambda ids: ids * 7 % ROWS), batches(2, 12)
+    expected = plain_weights(model, data)
+
+    def keys(ids):
+        return {t: ids[:, i] * 7 % ROWS for i, t in enumerate(model.tables)}
+
+    with distributed(model, client, name) as optimizer:
+        with pytest.warns(remote.DifferenceWarning, match="keys=lambda"):
+            train(model, optimizer, optimizer.prefetch(data[:8]))
+        ahead = optimizer.prefetch(data[8:], keys=keys)
+        counts = train(model, optimizer, ahead, client)
+        assert [step["calls"] for step in counts] == [2, 1, 1, 1]
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+def test_an_error_of_the_loader_comes_after_the_steps_before_it(client, name):
+    model, data = Recommender(2), batches(2, 3)
+    expected = plain_weights(model, data)
+
+    def loader():
+        yield from data
+        raise OSError("unreadable")
+
+    with distributed(model, client, name) as optimizer:
+        with pytest.raises(OSError, match="unreadable"):
+            train(model, optimizer, optimizer.prefetch(loader()))
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+@pytest.mark.parametrize("sync", [None, paramo.BSP(), paramo.SSP(1)])
+@pytest.mark.parametrize("staleness", [0, 1, 3])
+def test_staleness_is_bounded_and_no_step_is_lost(
+    client, name, sync, staleness
+):
+    """Every step subtracts 1 from a row and from a dense parameter."""
+    model = nn.Embedding.from_pretrained(torch.zeros(2, 1), freeze=False)
+    count = nn.Parameter(torch.zeros(1))
+    optimizer = torch.optim.SGD([model.weight, count], 1)
+    with remote.distribute(
+        model, optimizer, client, name=name, sync=sync
+    ) as optimizer:
+        loader = [torch.tensor([1])] * 20
+        ahead = optimizer.prefetch(loader, staleness=staleness)
+        for step, ids in enumerate(ahead):
+            row = model(ids)
+            for value in (row, count):
+                assert step - staleness <= -value.item() <= step
+            (row + count).backward()
+            optimizer.step()
+            optimizer.zero_grad(set_to_none=False)
+        assert count.item() == model.state_dict()["weight"][1] == -20
+
+
+def test_a_stale_step_does_not_wait_for_a_peer(address, name):
+    stepped = threading.Event()
+
+    def work(rank):
+        model = Recommender(2)
+        with (
+            paramo.connect(address) as client,
+            distributed(
+                model, client, name, sync=paramo.BSP(), workers=2
+            ) as optimizer,
+        ):
+            assert rank == 0 or stepped.wait(60)
+            data = batches(2, seed=rank)
+            for ids in optimizer.prefetch(data, staleness=1):
+                train(model, optimizer, [ids])
+                stepped.set()
+            return model.state_dict()
+
+    with ThreadPoolExecutor() as pool:
+        torch.testing.assert_close(*pool.map(work, range(2)), rtol=0, atol=0)
+
+
+def test_a_step_outlasts_a_peer_that_is_slower_than_the_deadline(address, name):
+    clients = [paramo.connect(address, deadline=1) for _ in range(2)]
+
+    def work(rank):
+        model = Recommender(2)
+        with distributed(
+            model, clients[rank], name, sync=paramo.BSP(), workers=2
+        ) as optimizer:
+            if rank == 1:  # until the peer has sent its pull twice more
+                ready.wait(60)
+                wait_until(lambda: clients[0].stats["pulls"] >= pulls[0] + 4)
+            else:
+                pulls.append(clients[0].stats["pulls"])
+                ready.set()
+            train(model, optimizer, batches(2, 1))
+            return model.state_dict()
+
+    pulls, ready = [], threading.Event()
+    with clients[0], clients[1], ThreadPoolExecutor() as pool:
+        results = list(pool.map(work, range(2)))
+    expected = plain_weights(Recommender(2), batches(2, 1))
+    for weights in results:
+        torch.testing.assert_close(weights, expected)
