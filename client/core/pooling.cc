@@ -1,11 +1,11 @@
 // KeyPlan: pooling rows into bags, and summing the bags' gradients by key.
 #include <algorithm>
-#include <cstring>
 #include <string>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "client/core/planned_keys.h"
+#include "common/mem/prefetch.h"
 #include "paramo/key_plan.h"
 
 namespace paramo {
@@ -14,6 +14,15 @@ namespace {
 using Mode = Bags::Mode;
 
 constexpr uint32_t kNoKey = ~uint32_t{0};
+
+// The gradients of one table are usually columns of a wider matrix, so each
+// is a cache miss.
+constexpr size_t kBagsAhead = 16;
+
+void SetScaled(const float* __restrict from, float scale, size_t dim,
+               float* __restrict to) {
+  for (size_t i = 0; i < dim; ++i) to[i] = scale * from[i];
+}
 
 void AddScaled(const float* __restrict from, float scale, size_t dim,
                float* __restrict to) {
@@ -67,20 +76,21 @@ class Pooler {
 
   void Forward(size_t bag, float* out) const {
     if (bags_.mode == Mode::kRows) {
-      std::memcpy(out, Row(plan_.inverse[bag]), dim_ * sizeof(float));
-      return;
+      return SetScaled(Row(plan_.inverse[bag]), 1, dim_, out);
     }
-    std::fill_n(out, dim_, 0.0F);
     size_t count = 0;
     ForEachKey(bag, [&](size_t position, uint32_t key) {
       const float* row = Row(key);
-      if (bags_.mode != Mode::kMax || count == 0) {
+      if (count == 0) {
+        SetScaled(row, WeightAt(position), dim_, out);
+      } else if (bags_.mode != Mode::kMax) {
         AddScaled(row, WeightAt(position), dim_, out);
       } else {
         for (size_t i = 0; i < dim_; ++i) out[i] = std::max(out[i], row[i]);
       }
       ++count;
     });
+    if (count == 0) std::fill_n(out, dim_, 0.0F);
     if (bags_.mode != Mode::kMean || count < 2) return;
     for (size_t i = 0; i < dim_; ++i) out[i] /= static_cast<float>(count);
   }
@@ -167,6 +177,7 @@ Status KeyPlan::Pool(const Bags& bags, std::span<const float> rows,
                            pooler.outputs() * pooler.dim());
   }
   if (!problem.empty()) return BadPooling(*planned_, std::move(problem));
+  for (size_t at = 0; at < rows.size(); at += 16) __builtin_prefetch(&rows[at]);
   for (size_t bag = 0; bag < pooler.outputs(); ++bag) {
     pooler.Forward(bag, out.data() + bag * pooler.dim());
   }
@@ -195,6 +206,9 @@ Status KeyPlan::SumGradients(const Bags& bags, std::span<const float> rows,
   std::ranges::fill(weight_grads, 0.0F);
   for (size_t bag = 0; bag < pooler.outputs(); ++bag) {
     const float* grad = grads.values.data() + bag * stride;
+    if (bag + kBagsAhead < pooler.outputs()) {
+      Prefetch(grad + kBagsAhead * stride, pooler.dim() * sizeof(float));
+    }
     pooler.Backward(bag, grad, row_grads.data());
     if (weight_grads.empty()) continue;
     pooler.BackwardOfWeights(bag, grad, weight_grads.data());

@@ -51,7 +51,7 @@ std::span<float> Borrowed::WritableFloats(py::handle array) {
   return SpanOf<float>(Take(array, PyBUF_WRITABLE, "f", sizeof(float)));
 }
 
-std::span<const int64_t> Borrowed::Offsets(py::handle array) {
+std::span<const int64_t> Borrowed::Integers(py::handle array) {
   return SpanOf<const int64_t>(Take(array, 0, "lq", sizeof(int64_t)));
 }
 

@@ -28,7 +28,7 @@ class Borrowed {
   std::span<const uint64_t> Keys(pybind11::handle array);
   std::span<const float> Floats(pybind11::handle array);
   std::span<float> WritableFloats(pybind11::handle array);
-  std::span<const int64_t> Offsets(pybind11::handle array);
+  std::span<const int64_t> Integers(pybind11::handle array);
   // A float32 matrix whose rows are contiguous, from its first element to its
   // last. `stride` gets the floats from one row to the next.
   std::span<const float> Matrix(pybind11::handle array, size_t& stride);

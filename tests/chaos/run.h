@@ -31,7 +31,7 @@ struct RunOptions {
   std::string durability = "logged";
   std::string store = "embedded";
   std::string rule = "sgd";
-  bool evict = false;  // tables do not fit into memory
+  bool evict = false;      // tables do not fit into memory
   std::string old_server;  // see ClusterOptions
 };
 

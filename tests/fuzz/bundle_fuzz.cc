@@ -22,7 +22,8 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
 
   std::vector<wire::PartView> parts;
   const absl::Status listed = wire::ForEachPart(
-      rope, section, [&](const wire::PartView& part) { parts.push_back(part); });
+      rope, section,
+      [&](const wire::PartView& part) { parts.push_back(part); });
   PARAMO_CHECK(listed.ok() != parts.empty());
   if (!listed.ok()) return 0;
   size_t keys = wire::DirectoryBytes(parts.size());

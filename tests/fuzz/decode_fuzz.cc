@@ -19,8 +19,7 @@ void CheckKeys(const TablePart& part, const std::string& bytes, ShardId shard,
   PARAMO_CHECK(part.key_block.size % 8 == 0);
   for (size_t i = 0; i < part.keys.size(); ++i) {
     PARAMO_CHECK(std::memcmp(&part.keys[i], bytes.data() + 8 * i, 8) == 0);
-    PARAMO_CHECK(ShardOf(part.table(), part.keys[i], shard_count) ==
-                 shard);
+    PARAMO_CHECK(ShardOf(part.table(), part.keys[i], shard_count) == shard);
   }
 }
 
@@ -44,8 +43,7 @@ void CheckDecoded(const Codec& codec, const float* row, uint32_t dim) {
   for (float value : scalar) PARAMO_CHECK(std::isfinite(value));
 }
 
-void CheckRows(const TablePart& part, const std::string& bytes,
-               uint32_t dim) {
+void CheckRows(const TablePart& part, const std::string& bytes, uint32_t dim) {
   const Codec& codec = *part.codec;
   PARAMO_CHECK(part.entry.codec == codec.id);
   const uint32_t per_key = part.with_pulled() ? 2 : 1;
@@ -62,7 +60,8 @@ void CheckRows(const TablePart& part, const std::string& bytes,
 }
 
 // Decodes the same bytes in every form but the plain one.
-void CheckForms(const Rope& rope, TablePart& part, const std::string& bytes, uint32_t dim) {
+void CheckForms(const Rope& rope, TablePart& part, const std::string& bytes,
+                uint32_t dim) {
   const uint32_t codec = part.entry.codec;
   for (uint32_t bits = 1; bits < 32; ++bits) {
     part.entry.codec = codec | bits * wire::Form::kLrScale;

@@ -154,7 +154,8 @@ void World::SendPeerMessage(Server& from, const ReplicaId& to,
     host->replica().OnMessage(sender, std::move((*messages)[0]), loop_.time(),
                               Replica::Applying::kLater);
     target->After(loop_.Between(0, 2000), [target, shard] {
-      if (HostedShard* now = target->shard(shard)) now->replica().ApplyDeferred();
+      if (HostedShard* now = target->shard(shard))
+        now->replica().ApplyDeferred();
     });
   });
   network_.Send(from.node(), to.server, deliver);

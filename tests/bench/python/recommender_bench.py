@@ -4,7 +4,8 @@
 
 The model has 26 tables of 100,000 x 16 floats and a two-layer MLP. It trains
 with Adagrad on Zipf keys, in global batches of 2,048. Every worker has one
-thread, and Paramo has its default settings. The systems take turns in each
+thread, and Paramo has the default settings of a deployed cluster: 64 shards
+and logged tables. The systems take turns in each
 round, in new processes. Prints examples per second as JSON.
 """
 
@@ -147,7 +148,7 @@ def measure(system, args):
     workers = 1 if system == "process" else args.workers
     with contextlib.ExitStack() as stack:
         if system in PARAMO:
-            local = paramo.LocalCluster(PARAMO[system][0])
+            local = paramo.LocalCluster(PARAMO[system][0], shards=64)
             address = stack.enter_context(local).address
         else:
             folder = stack.enter_context(tempfile.TemporaryDirectory())

@@ -154,7 +154,7 @@ class EmbeddingBags(TableModule):
         for lookup in bags.lookups.values():
             lookup.receive()
         values = track(list(bags.lookups.values()), self._receive)
-        return {name: output.tensor(values[index])
+        return {name: output.tensor_of(values[index])
                 for index, (name, output) in enumerate(outputs.items())}
 
     def flush(self) -> None:

@@ -10,7 +10,7 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.torch import plain_step
-from paramo.torch.lookup import Bags, Gradients, Output, check_keys, track
+from paramo.torch.lookup import Bags, Gradients, Output, check_keys
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import TableModule
 from paramo.torch.placeholder import unchecked, warn_of_value
@@ -101,9 +101,9 @@ class _SingleTable(TableModule):
             lookup.receive()
         output = Output(lookup, bags, dtype)
         if lookup.arrived:
-            return output.tensor(track([lookup], _accumulate)[0])
+            return output.tensor(_accumulate)
         output.wait = shared.pull
-        result = output.tensor(track([lookup], _accumulate)[0])
+        result = output.tensor(_accumulate)
         shared.add(output)
         return result
 

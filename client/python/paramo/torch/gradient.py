@@ -1,6 +1,6 @@
 """Accumulates row gradients where PyTorch's utilities can see them."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 import torch
@@ -23,25 +23,30 @@ class Fingerprint:
     """Reveals a change to a gradient after the backward pass.
 
     It samples the values, because writes through `data` keep the version.
+    Only a worker with peers needs that, which `wanted` tells.
     """
 
-    def __init__(self) -> None:
-        self._version, self._sample = 0, torch.empty(0)
+    def __init__(self, wanted: Callable[[], Any]) -> None:
+        self._wanted = wanted
+        self._recorded: tuple[int, bytes] | None = None
 
     def record(self, grad: Tensor | None) -> None:
         if grad is not None:
-            self._version, self._sample = grad._version, _sample(grad).clone()
+            self._recorded = _sample(grad) if self._wanted() else None
 
     def differs(self, grad: Tensor | None) -> bool:
-        return grad is not None and (
-            grad._version != self._version
-            or not _sample(grad).equal(self._sample.to(grad.device))
-        ) and bool(grad.any())
+        return (grad is not None and self._recorded is not None
+                and _sample(grad) != self._recorded and bool(grad.any()))
 
 
-def _sample(grad: Tensor) -> Tensor:
-    values = (grad._values() if grad.is_sparse else grad).detach().reshape(-1)
-    return values[::len(values) // 1024 | 1]
+def _sample(grad: Tensor) -> tuple[int, bytes]:
+    values = grad._values() if grad.is_sparse else grad
+    step = values.numel() // 256 | 1
+    if values.is_cpu and values.dtype is torch.float32:
+        sample = values.numpy(force=True).reshape(-1)[::step]
+    else:
+        sample = values.reshape(-1)[::step].float().numpy(force=True)
+    return grad._version, sample.tobytes()
 
 
 class RowGradient:
@@ -51,11 +56,12 @@ class RowGradient:
     and `zero_grad` work unchanged.
     """
 
-    def __init__(self, count: int | None, dim: int) -> None:
+    def __init__(self, count: int | None, dim: int,
+                 has_peers: Callable[[], Any]) -> None:
         self.handle = Placeholder(torch.zeros(1, 1, dtype=torch.float32))
         self.handle.table_shape = torch.empty((count, dim) if count else (1, 1),
                                               device="meta")
-        self._fingerprint = Fingerprint()
+        self._fingerprint = Fingerprint(has_peers)
         self._sent: Tensor | None = None
 
     def take_over(self, weight: Tensor) -> None:
@@ -86,7 +92,7 @@ class RowGradient:
 
     def set(self, value: Sparse | None) -> None:
         with unchecked():
-            if value is not None and len(value[0]):
+            if value is not None and value[0].numel():
                 self.handle.set_grad(*value)
                 self._fingerprint.record(self.handle.grad)
             else:

@@ -18,9 +18,15 @@ from paramo import _core
 from paramo.torch.deferred import Deferred
 from paramo.torch.messages import invalid
 from paramo.torch.rows import PlannedKeys, Rows
-from paramo.torch.translate import array, key_array
+from paramo.torch.translate import array
 
 _MODES = {None: 0, "sum": 1, "mean": 2, "max": 3}  # Bags::Mode
+
+# The input that makes a lookup part of the graph. It gets no gradient.
+with torch.inference_mode(False):
+    _ANCHOR = torch.empty(0, device="cpu", requires_grad=True)
+
+Gradients = list[tuple["Lookup", Tensor]]
 
 
 def check_keys(rows: Rows, ids: Tensor) -> None:
@@ -34,9 +40,11 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
     rows.checks.check_saved()
 
 
-def flat_keys(ids: Tensor) -> Any:
-    """Returns [n] uint64, which may share the memory of `ids`."""
-    return key_array(ids.long()).reshape(-1)
+def _int64(tensor: Tensor) -> Any:
+    """Returns a contiguous array, which may share the tensor's memory."""
+    if tensor.dtype is torch.int64 and tensor.is_cpu and tensor.is_contiguous():
+        return tensor.numpy()
+    return array(tensor.cpu().long())
 
 
 class Lookup:
@@ -51,11 +59,15 @@ class Lookup:
         self.rows = rows
         self.table = rows.source()
         self.plan = _core.KeyPlan(rows.cluster._core, self.table._core,
-                                  flat_keys(ids))
-        self.keys = torch.from_numpy(np.frombuffer(self.plan.keys(), np.int64))
-        self.array = np.empty((len(self.keys), rows.dim), np.float32)
-        self.values = torch.from_numpy(self.array)
+                                  _int64(ids))
+        keys = np.frombuffer(self.plan.keys(), np.int64)
+        self.keys = torch.from_numpy(keys)
+        self.array = np.empty((len(keys), rows.dim), np.float32)
         self.arrived = False
+
+    @property
+    def values(self) -> Tensor:
+        return torch.from_numpy(self.array)
 
     def part(self) -> Any:
         """Returns its share of a pull. Call `receive` after that pull."""
@@ -63,11 +75,11 @@ class Lookup:
 
     def receive(self) -> None:
         if not self.arrived and self.rows.staged is not None:
-            self.rows.overlay(self.keys, torch.from_numpy(self.array))
+            self.rows.overlay(self.keys, self.values)
         self.arrived = True
 
     def matches(self, ids: Tensor) -> bool:
-        return self.plan.matches(self.rows.source()._core, flat_keys(ids))
+        return self.plan.matches(self.rows.source()._core, _int64(ids))
 
     def add_gradient(self, grad: Tensor) -> None:
         """Accumulates `grad`, [u, dim], for the table's next step."""
@@ -92,41 +104,38 @@ class Bags:
                  padding_idx: int | None = None,
                  include_last_offset: bool = False) -> None:
         self.device, self.weights = ids.device, weights
-        self.shape: tuple[int, ...] = tuple(ids.shape)
-        bounds = None
-        if mode is not None:
-            bounds = _bounds(ids, offsets, include_last_offset)
-            if bounds is None or (weights is not None and (
-                    mode != "sum" or weights.shape != ids.shape)):
-                # PyTorch raises the error that a program may expect.
-                torch.nn.functional.embedding_bag(
-                    torch.zeros_like(ids).long(),
-                    torch.zeros(1, 1, device=ids.device),
-                    None if offsets is None else offsets.long(), mode=mode,
-                    per_sample_weights=weights,
-                    include_last_offset=include_last_offset)
-                raise invalid("the offsets of the bags do not ascend",
-                              "pass the start of each bag in the input")
-            self.shape = (len(bounds) - 1,)
-        self.spec = (
-            _MODES[mode], bounds,
-            None if weights is None else array(weights.cpu().float()).copy(),
-            None if padding_idx is None else padding_idx % 2**64)
+        self.shape: tuple[int, ...] = ids.shape
+        try:
+            if mode is not None:
+                self.shape = (_count_bags(ids, offsets, include_last_offset),)
+            if weights is not None and (mode != "sum"
+                                        or weights.shape != ids.shape):
+                raise ValueError("invalid weights")
+            self.core = _core.Bags(
+                _MODES[mode], ids.numel(), self.shape[0] if mode else 0,
+                None if offsets is None else _int64(offsets),
+                None if weights is None else array(weights.cpu().float()),
+                None if padding_idx is None else padding_idx % 2**64)
+            return
+        except ValueError:
+            pass
+        # PyTorch raises the error that a program may expect.
+        torch.nn.functional.embedding_bag(
+            torch.zeros(ids.shape, dtype=torch.int64), torch.zeros(1, 1),
+            None if offsets is None else offsets.cpu().long(),
+            mode=mode or "sum", include_last_offset=include_last_offset,
+            per_sample_weights=None if weights is None else weights.cpu())
+        raise invalid("the offsets of the bags do not ascend",
+                      "pass the start of each bag in the input")
 
 
-def _bounds(ids: Tensor, offsets: Tensor | None, has_last: bool) -> Any:
-    """Returns [bags + 1] int64, or None if the arguments are invalid."""
-    if ids.dim() == 2 and offsets is None:
-        return np.arange(len(ids) + 1, dtype=np.int64) * ids.shape[1]
-    if ids.dim() != 1 or offsets is None or offsets.dim() != 1:
-        return None
-    count = len(offsets)
-    bounds = np.empty(count + (not has_last), np.int64)
-    bounds[count:] = len(ids) if count else 0
-    bounds[:count] = array(offsets.cpu())
-    valid = (len(bounds) and bounds[0] == 0 and bounds[-1] <= len(ids)
-             and not (bounds[1:] < bounds[:-1]).any())
-    return bounds if valid else None
+def _count_bags(ids: Tensor, offsets: Tensor | None, has_last: bool) -> int:
+    if offsets is None and ids.dim() == 2:
+        return ids.shape[0]
+    if (offsets is None or ids.dim() != 1 or offsets.dim() != 1
+            or offsets.shape[0] < has_last):
+        raise ValueError("invalid offsets")
+    return offsets.shape[0] - has_last
 
 
 class Output:
@@ -139,10 +148,36 @@ class Output:
         # Pulls the rows and calls `fill`; set while that is outstanding.
         self.wait: Callable[[], None] | None = None
 
-    def tensor(self, values: Tensor) -> Tensor:
+    def tensor(self, receive: Callable[[Gradients], None]) -> Tensor:
+        """Returns the output. A backward pass calls `receive`."""
+        weights = self.bags.weights
+        if weights is not None and weights.requires_grad:
+            # A separate node for the rows, which autograd.grad can leave out.
+            return self.tensor_of(track([self.lookup], receive)[0])
+        if not (torch.is_grad_enabled() and self.lookup.rows.gradient.trains()):
+            return self._take()
+        result: Tensor = _PoolAndTrack.apply(_ANCHOR, self, receive)
+        return result
+
+    def tensor_of(self, values: Tensor) -> Tensor:
         """Returns the output, as a function of `values` from `track`."""
         result: Tensor = _Pool.apply(values, self.bags.weights, self)
         return result
+
+    def sum_gradients(self, grad: Tensor, weight_grads: Any = None) -> Tensor:
+        """Returns the gradient of the rows, [u, dim], for the output's."""
+        if self.wait is not None:
+            self.wait()
+        lookup, dim = self.lookup, self.lookup.rows.dim
+        if grad.dtype is not torch.float32 or not grad.is_cpu:
+            grad = grad.cpu().float()
+        grads = grad.numpy(force=True).reshape(-1, dim)
+        if grads.strides[1] != 4 or grads.strides[0] < 4 * dim:
+            grads = grads.copy()
+        sums = np.empty_like(lookup.array)
+        lookup.plan.sum_gradients(self.bags.core, self.rows(), grads, sums,
+                                  weight_grads)
+        return torch.from_numpy(sums)
 
     def fill(self) -> None:
         buffer = self._buffer
@@ -150,10 +185,10 @@ class Output:
             return
         lookup, dtype = self.lookup, self._dtype
         if dtype is torch.float32 and buffer.is_cpu:
-            lookup.plan.pool(self.bags.spec, lookup.array, buffer.numpy())
+            lookup.plan.pool(self.bags.core, lookup.array, buffer.numpy())
         else:
             pooled = np.empty(buffer.shape, np.float32)
-            lookup.plan.pool(self.bags.spec, self.rows(), pooled)
+            lookup.plan.pool(self.bags.core, self.rows(), pooled)
             with torch.inference_mode(buffer.is_inference()):
                 buffer.data.copy_(torch.from_numpy(pooled))
         self._buffer = self.wait = None
@@ -187,37 +222,41 @@ class _Pool(torch.autograd.Function):
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
-        output: Output = ctx.output
-        if output.wait is not None:
-            output.wait()
-        lookup, weights = output.lookup, output.bags.weights
-        grads = grad.cpu().float().reshape(-1, lookup.rows.dim)
-        if grads.stride(1) != 1 or grads.stride(0) < lookup.rows.dim:
-            grads = grads.clone(memory_format=torch.contiguous_format)
-        sums = np.empty_like(lookup.array)
-        weight_grads = (np.empty(weights.shape, np.float32)
-                        if weights is not None and ctx.needs_input_grad[1]
-                        else None)
-        lookup.plan.sum_gradients(output.bags.spec, output.rows(),
-                                  grads.detach().numpy(), sums, weight_grads)
-        return (torch.from_numpy(sums),
-                None if weights is None or weight_grads is None
-                else torch.from_numpy(weight_grads).to(weights), None)
+        weights = ctx.output.bags.weights
+        if not ctx.needs_input_grad[1]:
+            return ctx.output.sum_gradients(grad), None, None
+        weight_grads = np.empty(weights.shape, np.float32)
+        sums = ctx.output.sum_gradients(grad, weight_grads)
+        return sums, torch.from_numpy(weight_grads).to(weights), None
 
 
-Gradients = list[tuple[Lookup, Tensor]]
+class _PoolAndTrack(torch.autograd.Function):
+    """`_Track` and `_Pool` of one lookup in one node, which is cheaper."""
+
+    @staticmethod
+    def forward(ctx: Any, _anchor: Tensor, output: Output,
+                receive: Callable[[Gradients], None]) -> Tensor:
+        ctx.output, ctx.receive = output, receive
+        return output._take()
+
+    @staticmethod
+    def backward(ctx: Any, grad: Tensor) -> tuple[None, ...]:
+        lookup = ctx.output.lookup
+        if lookup.rows.gradient.trains():
+            ctx.receive([(lookup, ctx.output.sum_gradients(grad))])
+        return None, None, None
 
 
 class _Track(torch.autograd.Function):
     """Puts pulled rows into the graph and reports their gradients."""
 
     @staticmethod
-    def forward(ctx: Any, _anchor: Tensor, lookups: Sequence[Lookup],
+    def forward(ctx: Any, _anchor: Tensor | None, lookups: Sequence[Lookup],
                 trains: Sequence[bool], receive: Callable[[Gradients], None]
                 ) -> tuple[Tensor, ...]:
         ctx.lookups, ctx.trains, ctx.receive = lookups, trains, receive
         ctx.set_materialize_grads(False)
-        return tuple(torch.from_numpy(lookup.array) for lookup in lookups)
+        return tuple(lookup.values for lookup in lookups)
 
     @staticmethod
     @once_differentiable
@@ -232,6 +271,6 @@ def track(lookups: Sequence[Lookup],
           receive: Callable[[Gradients], None]) -> Sequence[Tensor]:
     """Returns the lookups' rows. A backward pass calls `receive` once."""
     trains = [lookup.rows.gradient.trains() for lookup in lookups]
-    anchor = torch.empty(0, requires_grad=any(trains))
+    anchor = _ANCHOR if any(trains) else None
     values: Sequence[Tensor] = _Track.apply(anchor, lookups, trains, receive)
     return values

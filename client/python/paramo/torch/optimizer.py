@@ -23,6 +23,7 @@ from paramo.torch.messages import (
     warn_resumed,
 )
 from paramo.torch.parameter import RemoteParameter
+from paramo.torch.placeholder import unchecked
 from paramo.torch.prefetcher import KeysOf, Prefetcher
 from paramo.torch.registry import default_cluster, live_modules, registry
 from paramo.torch.rows import Rows, all_rows, by_handle
@@ -164,7 +165,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
                           keys).run()
 
     def zero_grad(self, set_to_none: bool = True) -> None:
-        self.optimizer.zero_grad(set_to_none)
+        with unchecked():
+            self.optimizer.zero_grad(set_to_none)
         self._clear_adopted()
 
     def average_gradients(self, examples: int = 1) -> None:

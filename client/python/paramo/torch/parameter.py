@@ -7,7 +7,7 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.rules import Rule
-from paramo.torch import translate
+from paramo.torch import peers, translate
 from paramo.torch.gradient import Fingerprint
 from paramo.torch.messages import invalid
 from paramo.torch.translate import Group, array
@@ -29,7 +29,8 @@ class RemoteParameter:
             memory_format=torch.contiguous_format)
         self._dense = cluster.dense(prefix, {self._key: self._pulled.cpu()},
                                     rule=rule, **options)
-        fingerprint = self._fingerprint = Fingerprint()
+        fingerprint = self._fingerprint = Fingerprint(
+            lambda: peers.shared_job(cluster))
         fingerprint.record(parameter.grad)
         self._hook = (parameter.register_post_accumulate_grad_hook(
             lambda tensor: fingerprint.record(tensor.grad))

@@ -89,7 +89,8 @@ class Rows:
         self.unscaled = False  # the module removes the loss scale itself
         self.is_copy = False
         self.count = count  # num_embeddings
-        self.gradient = RowGradient(count, dim)
+        self.gradient = RowGradient(count, dim,
+                                    lambda: peers.shared_job(cluster))
         self.planned: PlannedKeys | None = None  # of the last backward pass
         self._initial: Table | None = None
         self._first_lr = 0.0

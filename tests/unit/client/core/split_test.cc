@@ -126,9 +126,8 @@ TEST(Parcels, EndTheClockOncePerShardOnTheLastPush) {
   const std::vector<uint64_t> keys = {1, 2, 3};
   const std::vector<float> grads(3);
   Call call;
-  call.parts = {
-      PushOf(MakeHandle(1, 1), keys, grads, shards),
-      PushOf(MakeHandle(2, 1), keys, grads, shards)};
+  call.parts = {PushOf(MakeHandle(1, 1), keys, grads, shards),
+                PushOf(MakeHandle(2, 1), keys, grads, shards)};
   MakeParcels({.shard_count = shards, .end_of_clock = true}, call);
   const std::vector<Parcel>& parcels = call.parcels;
   std::vector<int> marks(shards, 0);

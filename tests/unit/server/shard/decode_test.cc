@@ -77,9 +77,11 @@ TEST(DecodeTest, ARowOverManyPieces) {
 
 TEST(DecodeTest, RaggedBlocksAreRefused) {
   Decoded d(2, 23, 1000);
-  EXPECT_EQ(DecodeRows(d.rope(), d.part(), kDim).reason, wire::Reason::kDimensions);
+  EXPECT_EQ(DecodeRows(d.rope(), d.part(), kDim).reason,
+            wire::Reason::kDimensions);
   d.part().key_block.size = 15;
-  EXPECT_EQ(DecodeKeys(d.rope(), d.part(), 2, kShardCount).reason, wire::Reason::kKeys);
+  EXPECT_EQ(DecodeKeys(d.rope(), d.part(), 2, kShardCount).reason,
+            wire::Reason::kKeys);
 }
 
 }  // namespace
