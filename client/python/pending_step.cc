@@ -26,7 +26,6 @@ PendingStep::~PendingStep() {
 
 template <typename T>
 T PendingStep::Take(Future<T>& future) {
-  if (!future.valid()) throw py::value_error("the result was already taken");
   while (!future.ready()) {
     // A cluster that is closed fails its calls; one that is gone has done so.
     const std::shared_ptr<ClusterHandle> cluster = cluster_.lock();
@@ -41,10 +40,14 @@ T PendingStep::Take(Future<T>& future) {
   return std::exchange(future, {}).get();
 }
 
-PushAck PendingStep::WaitForPush() { return ValueOrRaise(Take(futures_.push)); }
+PushAck PendingStep::WaitForPush() {
+  if (!pushed_.has_value()) pushed_.emplace(Take(futures_.push));
+  return ValueOrRaise(Result<PushAck>(*pushed_));
+}
 
 void PendingStep::WaitForPull() {
-  if (futures_.pull.valid()) RaiseUnlessOk(Take(futures_.pull));
+  if (futures_.pull.valid()) pulled_ = Take(futures_.pull);
+  RaiseUnlessOk(pulled_);
 }
 
 }  // namespace paramo::python

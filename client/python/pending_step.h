@@ -2,6 +2,7 @@
 #pragma once
 
 #include <memory>
+#include <optional>
 #include <utility>
 
 #include "client/python/handle.h"
@@ -24,7 +25,7 @@ class PendingStep {
   PendingStep& operator=(const PendingStep&) = delete;
 
   // Each waits, and raises the error of its half or that of a signal handler.
-  // Call them in this order, until each has returned or raised a ParamoError.
+  // Call them in this order. A repeated call has the same result.
   PushAck WaitForPush();
   void WaitForPull();
 
@@ -33,6 +34,8 @@ class PendingStep {
   T Take(Future<T>& future);
 
   PushPullFutures futures_;
+  std::optional<Result<PushAck>> pushed_;
+  Status pulled_;
   std::shared_ptr<void> arrays_;  // shared with the task that releases them
   const std::weak_ptr<ClusterHandle> cluster_;
 };

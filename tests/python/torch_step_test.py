@@ -168,6 +168,7 @@ USES = {
     "keyword": lambda x: torch.add(torch.ones(2), other=x),
     "linear": lambda x: nn.functional.linear(x, torch.ones(5, 2)),
     "thread": in_thread,
+    "parameter": lambda x: saved(copy.deepcopy(nn.Parameter(x))).detach(),
     "nothing": lambda x: x,
 }
 
@@ -325,3 +326,103 @@ def test_a_step_outlasts_a_peer_that_is_slower_than_the_deadline(address, name):
     expected = plain_weights(Recommender(2), batches(2, 1))
     for weights in results:
         torch.testing.assert_close(weights, expected)
+
+
+class Counters(nn.Module):
+    """Each step subtracts `scale` from a row and from a dense parameter."""
+
+    def __init__(self):
+        super().__init__()
+        self.rows = nn.Embedding.from_pretrained(torch.zeros(2, 1), False)
+        self.dense = nn.Parameter(torch.zeros(2))
+
+    def step(self, optimizer, scale=1):
+        optimizer.zero_grad()
+        (self.rows(torch.tensor(1)) * scale + self.dense.sum()).backward()
+        optimizer.step()
+
+    def counts(self):
+        state = self.state_dict()
+        return -state["rows.weight"][1].item(), -state["dense"][1].item()
+
+
+@pytest.fixture(params=[None, paramo.BSP()], ids=["alone", "bsp"])
+def counting(request, client, name):
+    model = Counters()
+    optimizer = torch.optim.SGD(model.parameters(), 1)
+    with remote.distribute(
+        model, optimizer, client, name=name, sync=request.param, timeout=30
+    ) as optimizer:
+        yield model, optimizer
+
+
+def test_a_wrapped_loader_serves_every_epoch(counting):
+    model, optimizer = counting
+    loader = optimizer.prefetch(torch.utils.data.DataLoader(range(6), 2))
+    assert (len(loader), loader.batch_size) == (3, 2)
+    for _ in range(3):
+        for _ in loader:
+            model.step(optimizer)
+    assert model.counts() == (9, 9)
+
+
+@pytest.mark.parametrize("staleness", [0, 2])
+def test_a_rejected_last_step_is_reported_and_training_continues(
+    counting, staleness
+):
+    model, optimizer = counting
+    with pytest.raises(paramo.InvalidArgument, match="NaN"):
+        for step in optimizer.prefetch(range(9), staleness=staleness):
+            model.step(optimizer, torch.nan if step == 2 else 1)
+            if step == 2:
+                break
+        model.counts()
+    assert model.counts() == (2, 3)
+    model.step(optimizer)
+    assert model.counts() == (3, 4)
+
+
+@pytest.mark.parametrize("where", ["_push_pull", "ack", "wait"])
+def test_an_interrupted_step_is_applied_once(counting, monkeypatch, where):
+    model, optimizer = counting
+    owner = paramo.Cluster if where == "_push_pull" else paramo.futures.PushPull
+    method = getattr(owner, where)
+
+    def interrupted(*args):
+        method(*args)
+        raise KeyboardInterrupt
+
+    for steps in (1, 3):
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+            patch.setattr(owner, where, interrupted)
+            model.step(optimizer)
+        if steps == 1:
+            assert model.counts() == (1, 1)
+        model.step(optimizer)
+        assert model.counts() == (steps + 1, steps + 1)
+
+
+def test_clipping_weights_in_a_stale_loop_loses_no_step(counting):
+    model, optimizer = counting
+    with pytest.warns(remote.DifferenceWarning, match="staleness=0"):
+        for _ in optimizer.prefetch(range(20), staleness=2):
+            model.step(optimizer)
+            model.dense.data[0].clamp_(min=-0.5)
+    assert model.counts() == (20, 20)
+    assert model.dense[0] == -0.5
+
+
+@pytest.mark.parametrize(
+    "keys, message",
+    [
+        (lambda _: None, "returned a NoneType"),
+        (lambda model: {"rows": torch.tensor(1)}, "names a str"),
+        (lambda model: {model.rows: [1]}, "returned a int for"),
+        (lambda model: {nn.Embedding(7, 1): []}, r"Embedding\(7, 1\), which"),
+    ],
+)
+def test_a_slip_in_keys_is_named(counting, keys, message):
+    model, optimizer = counting
+    with pytest.raises(paramo.InvalidArgument, match=message):
+        for _ in optimizer.prefetch([model] * 2, keys=keys):
+            model.step(optimizer)

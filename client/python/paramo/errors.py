@@ -93,6 +93,8 @@ class ParamoError(Exception):
             return "tables change only when a restore completes"
         if self.action.startswith("collective"):
             return "unchanged"
+        if self.applied is None and not self.action.startswith("pull"):
+            return "unchanged"
         text = _APPLIED[self.applied]
         if self.sections > 0:
             text += (f" ({self.sections_taken} of {self.sections} sections"

@@ -104,6 +104,10 @@ class PushPull:
         self._make_ack, self._meter = make_ack, meter
         self._ack: Any = None
 
+    @property
+    def acknowledged(self) -> bool:
+        return self._ack is not None
+
     def ack(self) -> Any:
         """Waits for the push, and returns its `Ack`."""
         if self._ack is None:

@@ -219,14 +219,14 @@ class Job:
                   deadline: float | None) -> Ack:
         loss = _loss_value(loss)
         ack = self._cluster._push(parts, deadline, ends_step=True)
-        self._advance(loss)
+        self._begin_step(self._clock + 1)
+        self._record_step(loss, self._examples)
         return ack
 
-    def _advance(self, loss: float | None) -> None:
-        self._clock += 1
+    def _begin_step(self, clock: int) -> None:
+        self._clock = clock
         self._pushed = False
         self._local_steps = 0
-        self._record_step(loss, self._examples)
 
     def _skip_to(self, clock: int) -> None:
         """Ends every step below `clock`, so that no peer waits for them."""

@@ -256,6 +256,9 @@ def prefetch(loader: Iterable[Any], embeddings: EmbeddingBags, depth: int = 2,
     The rows are up to `depth` steps old. `bags` extracts the module's input
     from a batch.
     """
+    if isinstance(embeddings, torch.optim.Optimizer):
+        raise invalid("paramo.torch.prefetch takes an EmbeddingBags",
+                      "call optimizer.prefetch(loader)")
     waiting: deque[tuple[Any, Pulled]] = deque()
     for batch in loader:
         waiting.append((batch, embeddings.fetch(bags(batch))))

@@ -25,7 +25,7 @@ class Deferred(Tensor):
     _wait: Callable[[], None] | None = None
 
     @staticmethod
-    def over(buffer: Tensor, wait: Callable[[], None]) -> Deferred:
+    def over(buffer: Tensor, wait: Callable[[], None] | None) -> Deferred:
         """Shares the memory of `buffer`, which `wait` fills."""
         tensor: Deferred = Tensor._make_subclass(Deferred, buffer)
         tensor._wait = wait
@@ -40,6 +40,10 @@ class Deferred(Tensor):
         with torch._C._DisableTorchDispatch():
             result = func(*args, **(kwargs or {}))
         return result if wait is None else Deferred.over(result, wait)
+
+    def detach(self) -> Tensor:
+        """Keeps the class, as `nn.Parameter` requires of a subclass."""
+        return Deferred.over(Tensor.detach(self), None)
 
     # The remaining methods reach the memory without an operator.
 
@@ -59,11 +63,11 @@ class Deferred(Tensor):
         return self._plain().__dlpack__(*args, **kwargs)
 
     def __reduce_ex__(self, protocol: Any) -> Any:
-        plain: Any = self._plain().detach().requires_grad_(self.requires_grad)
+        plain: Any = self._leaf()
         return plain.__reduce_ex__(protocol)
 
     def __deepcopy__(self, memo: Any) -> Any:
-        plain: Any = self._plain()
+        plain: Any = self._leaf() if self.is_leaf else self._plain()
         return plain.__deepcopy__(memo)
 
     def __format__(self, spec: str) -> str:
@@ -71,6 +75,12 @@ class Deferred(Tensor):
 
     def __repr__(self, **_: Any) -> str:  # type: ignore[override]
         return repr(self._plain())
+
+    def _leaf(self) -> Tensor:
+        plain = Tensor.detach(self)
+        if isinstance(self, torch.nn.Parameter):
+            return torch.nn.Parameter(plain, self.requires_grad)
+        return plain.requires_grad_(self.requires_grad)
 
     def _plain(self) -> Tensor:
         plain: Tensor = _aten.alias.default(self)

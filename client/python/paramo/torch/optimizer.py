@@ -24,7 +24,12 @@ from paramo.torch.messages import (
 )
 from paramo.torch.parameter import RemoteParameter
 from paramo.torch.placeholder import unchecked
-from paramo.torch.prefetcher import KeysOf, Prefetcher
+from paramo.torch.prefetcher import (
+    KEYS_HINT,
+    KeysOf,
+    PrefetchedLoader,
+    Prefetcher,
+)
 from paramo.torch.registry import default_cluster, live_modules, registry
 from paramo.torch.rows import Rows, all_rows, by_handle
 from paramo.torch.steps import Steps
@@ -123,6 +128,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if loss is None and (isinstance(result, float) or (
                 isinstance(result, Tensor) and result.numel() == 1)):
             loss = result
+        self._steps.catch_up()
         self._bind_tables()
         self._upload_changes()
         self._warn_of_differences()
@@ -143,8 +149,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         return result if closure else ack
 
     def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
-                 keys: KeysOf | None = None) -> Iterator[T]:
-        """Yields the loader's batches; each step pulls the next one's rows.
+                 keys: KeysOf | None = None) -> PrefetchedLoader[T]:
+        """Wraps a loader, so that each step pulls the next batch's rows.
 
         Args:
             staleness: with 0, results are the same as without prefetching, and
@@ -161,10 +167,13 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if not isinstance(staleness, int) or not 0 <= staleness <= 16:
             raise invalid(f"staleness is {staleness!r}",
                           "pass a number of steps from 0 to 16")
-        return Prefetcher(self._cluster, self._steps, loader, staleness,
-                          keys).run()
+        if keys is not None and not callable(keys):
+            raise invalid(f"keys is a {type(keys).__name__}", KEYS_HINT)
+        return PrefetchedLoader(loader, lambda: Prefetcher(
+            self._cluster, self._steps, loader, staleness, keys).run())
 
     def zero_grad(self, set_to_none: bool = True) -> None:
+        self._steps.catch_up()
         with unchecked():
             self.optimizer.zero_grad(set_to_none)
         self._clear_adopted()
@@ -323,7 +332,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._job.barrier("begin")
             self._share([p for _, p, _ in self._parameters()
                          if not p.requires_grad])
-        self._pull()
+        for remote, values in self._pull(self._dense.values()):
+            remote.accept_pull(values)
         self._bind_tables()
         for module in self._registry.bags:
             module._attach()
@@ -381,8 +391,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _upload_changes(self) -> None:
         """Uploads modified weights and the wrapped optimizer's state."""
-        if new := self._open_tensors():
-            self._cluster._pull([remote.pull_part() for remote in new], None)
+        for remote, values in self._pull(self._open_tensors()):
+            remote.take_as_base(values)
         changed = []
         for parameter, remote in self._dense.items():
             state = self.optimizer.state.pop(parameter, None)
@@ -397,12 +407,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
         for remote, state in changed:
             remote.assign(state)
 
-    def _pull(self) -> None:
-        if self._dense:
-            self._cluster._pull(
-                [remote.pull_part() for remote in self._dense.values()], None)
-        for remote in self._dense.values():
-            remote.accept_pull()
+    def _pull(self, remotes: Iterable[RemoteParameter]
+              ) -> list[tuple[RemoteParameter, Tensor]]:
+        pulled = [(remote, remote.buffer()) for remote in remotes]
+        if pulled:
+            self._cluster._pull([x.pull_part(out) for x, out in pulled], None)
+        return pulled
 
     def _tables(self) -> dict[Rows, Group]:
         return dict.fromkeys(self._adopted, self.param_groups[0]) | {

@@ -27,6 +27,7 @@ class RemoteParameter:
         prefix, self._key = name.rsplit(".", 1)
         self._pulled = torch.atleast_1d(parameter.detach()).clone(
             memory_format=torch.contiguous_format)
+        self._spare: Tensor | None = None
         self._dense = cluster.dense(prefix, {self._key: self._pulled.cpu()},
                                     rule=rule, **options)
         fingerprint = self._fingerprint = Fingerprint(
@@ -40,20 +41,33 @@ class RemoteParameter:
         if self._hook is not None:
             self._hook.remove()
 
-    def buffer(self, shared: bool) -> Tensor:
-        """Returns memory for a pull; `shared` if nothing else runs meanwhile."""
-        return self._pulled if shared else torch.empty_like(self._pulled)
+    def buffer(self) -> Tensor:
+        """Returns memory for a pull, which may fail halfway."""
+        spare, self._spare = self._spare, None
+        return torch.empty_like(self._pulled) if spare is None else spare
 
-    def pull_part(self, buffer: Tensor | None = None) -> Any:
-        out = array(self._pulled if buffer is None else buffer)
-        return self._dense._pull_parts({self._key: out})[0][0]
+    def pull_part(self, buffer: Tensor) -> Any:
+        return self._dense._pull_parts({self._key: array(buffer)})[0][0]
 
-    def accept_pull(self, buffer: Tensor | None = None) -> None:
-        if buffer is not None and buffer is not self._pulled:
-            if self.modified():  # the next step uploads the program's value
-                return
-            self._pulled = buffer
-        self._parameter.data.copy_(self._pulled.view_as(self._parameter))
+    def accept_pull(self, buffer: Tensor, may_be_modified: bool = False) -> bool:
+        """Takes the pulled values, except where the program changed its own.
+
+        Returns whether it did; the next step then uploads the parameter.
+        """
+        if buffer is self._pulled:  # Ctrl-C interrupted an earlier call
+            return False
+        changed = may_be_modified and self.modified()
+        values = buffer
+        if changed:
+            local = self._local()
+            values = local.where(local != self._pulled, buffer)
+        self._parameter.data.copy_(values.view_as(self._parameter))
+        self._spare, self._pulled = self._pulled, buffer
+        return changed
+
+    def take_as_base(self, buffer: Tensor) -> None:
+        """Compares the parameter with these pulled values from now on."""
+        self._pulled = buffer
 
     def modified(self) -> bool:
         if self._pulled.is_cpu:  # Tensor.equal is not vectorized

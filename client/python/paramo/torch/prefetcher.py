@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import torch
 from torch import Tensor, nn
@@ -20,7 +20,10 @@ from paramo.torch.rows import Rows
 from paramo.torch.steps import Steps
 
 # The inputs of a batch's lookups, by embedding module.
-KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | Iterable[Tensor]]]
+KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
+
+KEYS_HINT = "pass keys=lambda batch: {embedding module: tensor of its ids}"
+T = TypeVar("T")
 
 # A table whose keys were mispredicted so often in a row is pulled on demand.
 _MISSES_MAX = 4
@@ -32,6 +35,24 @@ class _Batch:
     step: int = 0  # that pulled its lookups; 0: none
     lookups: dict[Rows, list[tuple[KeySource | None, Lookup]]] = field(
         default_factory=dict)
+
+
+class PrefetchedLoader(Generic[T]):
+    """Has the loader's length and attributes; each loop is a new pass."""
+
+    def __init__(self, loader: Any, start: Callable[[], Iterator[T]]) -> None:
+        self._loader, self._start = loader, start
+
+    def __iter__(self) -> Iterator[T]:
+        return self._start()
+
+    def __len__(self) -> int:
+        return len(self._loader)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self._loader, name)
 
 
 class Prefetcher:
@@ -75,7 +96,8 @@ class Prefetcher:
             self._loader = None
             self.invalidate()
             if not self._cluster.closed:
-                steps.drain()
+                steps.drain_quietly()  # `break` would swallow an error
+        steps.drain()
         if self._error is not None:
             raise self._error
 
@@ -123,8 +145,10 @@ class Prefetcher:
             self._misses[rows] = self._misses.get(rows, 0) + 1
             if self._misses[rows] == _MISSES_MAX:
                 warn(f"prefetch cannot predict the keys of {rows.name}, so "
-                     "each step waits for them. If the model computes its "
-                     "keys, pass keys=lambda batch: {module: ids}")
+                     "each step waits for them. " + (
+                         "keys= returns other ids than the model passes"
+                         if self._keys else
+                         f"If the model computes its keys, {KEYS_HINT}"))
         self._current, self._missed = batch, set()
         self._earlier, self._sources = self._sources or self._earlier, []
 
@@ -144,11 +168,8 @@ class Prefetcher:
     def _predict(self, batch: Any
                  ) -> Iterator[tuple[Rows, KeySource | None, Tensor]]:
         if self._keys is not None:
-            for module, inputs in self._keys(batch).items():
-                rows = _rows_of(module)
-                for ids in [inputs] if isinstance(inputs, Tensor) else inputs:
-                    check_keys(rows, ids)
-                    yield rows, None, ids
+            for rows, ids in _named_inputs(self._keys(batch)):
+                yield rows, None, ids
             return
         tensors = list(key_sources.tensors_of(batch))
         for rows, source in self._sources or self._earlier:
@@ -172,9 +193,20 @@ class Prefetcher:
                    or Constant(ids.detach().clone()))
 
 
-def _rows_of(module: nn.Module) -> Rows:
-    rows: Rows | None = getattr(module, "_rows", {}).get("")
-    if rows is None:
-        raise invalid(f"keys= names {type(module).__name__}, which is no table",
-                      "return {module: ids} for embeddings that are tables")
-    return rows
+def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:
+    """Checks and lists the result of a `KeysOf`."""
+    if not isinstance(named, Mapping):
+        raise invalid(f"keys= returned a {type(named).__name__}", KEYS_HINT)
+    for module, inputs in named.items():
+        if not isinstance(module, (nn.Embedding, nn.EmbeddingBag)):
+            raise invalid(f"keys= names a {type(module).__name__}", KEYS_HINT)
+        rows: Rows | None = getattr(module, "_rows", {}).get("")
+        if rows is None:
+            raise invalid(f"keys= names {module}, which is a dense parameter",
+                          "leave it out; only tables are prefetched")
+        for ids in inputs if isinstance(inputs, (list, tuple)) else [inputs]:
+            if not isinstance(ids, Tensor):
+                raise invalid(f"keys= returned a {type(ids).__name__} for "
+                              f"{rows.name}", KEYS_HINT)
+            check_keys(rows, ids)
+            yield rows, ids
