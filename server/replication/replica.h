@@ -69,6 +69,8 @@ class ReplicaListener {
   virtual bool HasRoomFor(const Record& /*record*/) const { return true; }
   // Whether a learner may respond to its primary, and so come to be in sync.
   virtual bool MayCatchUp() const { return true; }
+  // The last applied record that dropped a table; 0 if none is known.
+  virtual Lsn NewestDrop() const { return 0; }
   // Whether `peer` can apply the record. If not, it gets a checkpoint.
   virtual bool IsReadableBy(const ReplicaId& /*peer*/,
                             const Record& /*record*/) const {

@@ -23,6 +23,8 @@ constexpr int kBusyFactor = 10;
 constexpr absl::Duration kPaceAfter = absl::Seconds(1);
 // The longest that commits wait for such a learner's next acknowledgement.
 constexpr absl::Duration kPaceWaitMax = absl::Seconds(1);
+// A learner that responds but takes no record for this long is stuck.
+constexpr absl::Duration kStuckAfter = absl::Seconds(2);
 // The log is not kept for a learner that makes no progress for this long.
 constexpr absl::Duration kCopyPatience = absl::Seconds(10);
 
@@ -98,6 +100,14 @@ void Replica::TickPeer(Peer& peer, absl::Duration awake, absl::Duration now) {
   peer.chase += awake;
   peer.stall = peer.have < last() ? peer.stall + awake : absl::ZeroDuration();
   JudgePeer(peer, now);
+  // A learner with a full disk cannot log the pushes before the drop that would
+  // free it. Offered a checkpoint, it deletes its outdated copy.
+  if (peer.stall > kStuckAfter && peer.silence < kStuckAfter &&
+      peer.source == Peer::Source::kMemory && !peer.member && !peer.required &&
+      peer.have < listener_.NewestDrop()) {
+    peer.stall = absl::ZeroDuration();
+    SendState(peer);
+  }
   if (peer.source == Peer::Source::kMemory && peer.have + 1 < peer.next &&
       peer.resend_from < peer.next && now - peer.progress_at > peer.patience) {
     peer.progress_at = now;

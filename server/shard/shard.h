@@ -261,6 +261,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool IsBacklogged() const override;
   bool HasRoomFor(const Record& record) const override;
   bool MayCatchUp() const override;
+  Lsn NewestDrop() const override { return tables_.newest_drop(); }
   bool IsReadableBy(const ReplicaId& peer, const Record& record) const override;
   bool HoldsDroppedTable() const;
   // A record keeps its whole request charged to the budget for requests.

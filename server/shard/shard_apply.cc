@@ -237,7 +237,7 @@ absl::Status Shard::ApplyCatalogue(const Record& record) {
   v1::CatalogueRecord proto;
   PARAMO_RETURN_IF_ERROR(Parse(record, proto));
   if (proto.dropped() != 0) {
-    tables_.Drop(proto.dropped());
+    tables_.Drop(proto.dropped(), record.lsn());
   } else {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(proto.table()));
     tables_.Put(*config);

@@ -29,7 +29,8 @@ void ShardTables::Put(const TableConfig& config) {
   UpdateControlLevel();
 }
 
-void ShardTables::Drop(TableId id) {
+void ShardTables::Drop(TableId id, Lsn lsn) {
+  newest_drop_ = lsn;
   if (const TableShard* table = Find(id)) dirty_rows_ -= table->dirty_rows();
   tables_.erase(id);
   UpdateControlLevel();
@@ -38,7 +39,7 @@ void ShardTables::Drop(TableId id) {
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
   tables_.clear();
   dirty_rows_ = 0;
-  newest_stored_ = 0;
+  newest_stored_ = newest_drop_ = 0;
   for (auto& table : tables) {
     NoteStoredRow(table->newest_lsn());
     const TableId id = table->config().id;

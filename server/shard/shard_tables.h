@@ -38,7 +38,9 @@ class ShardTables {
 
   // Creates the table, or alters it if `config` is a newer version.
   void Put(const TableConfig& config);
-  void Drop(TableId id);
+  void Drop(TableId id, Lsn lsn);
+  // The last record that dropped a table since this process started.
+  Lsn newest_drop() const { return newest_drop_; }
   // Replaces all tables with ones whose rows are already in the store.
   void Reset(std::vector<std::unique_ptr<TableShard>> tables);
 
@@ -79,6 +81,7 @@ class ShardTables {
   Durability control_level_ = Durability::kSynced;
   Lsn newest_stored_ = 0;
   Lsn newest_deletion_ = 0;
+  Lsn newest_drop_ = 0;
   size_t dirty_rows_ = 0;
 };
 

@@ -44,6 +44,22 @@ class ReplicaMembershipTest : public ::testing::Test {
   Wiring wiring_;
 };
 
+TEST_F(ReplicaMembershipTest, ALearnerThatIsStuckBeforeADropGetsACheckpoint) {
+  b().has_room = false;
+  MakeLearner();
+  const auto pass_seconds = [this](int seconds) {
+    for (int i = 0; i < 10 * seconds; ++i) {
+      AnswerRead();
+      wiring_.Pass(absl::Milliseconds(100));
+    }
+  };
+  pass_seconds(5);
+  EXPECT_TRUE(a().checkpoints.empty());
+  a().newest_drop = 3;
+  pass_seconds(3);
+  EXPECT_THAT(a().checkpoints, ElementsAre(kB));
+}
+
 TEST_F(ReplicaMembershipTest, Rule3_1_LearnerCatchesUpAndJoins) {
   MakeLearner();
   EXPECT_EQ(a().reads.back().second, 1u);

@@ -68,6 +68,8 @@ class Node final : public ReplicaListener, public ReplicaEffects {
   void OnStopped(const absl::Status& status) override { stopped = status; }
   bool IsShortOfMemory() const override { return short_of_memory; }
   void OnVoid() override { ++void_told; }
+  bool HasRoomFor(const Record&) const override { return has_room; }
+  Lsn NewestDrop() const override { return newest_drop; }
   Lsn NewestChange() override { return newest_change; }
 
   bool WriteLog(const Record& record, Durability level) override {
@@ -99,6 +101,8 @@ class Node final : public ReplicaListener, public ReplicaEffects {
   Lsn newest_change = 0;
   bool whole = true;
   bool short_of_memory = false;
+  bool has_room = true;
+  Lsn newest_drop = 0;
   bool log_keeps = false;  // what it is given outlives the process at once
   uint64_t sum = 0;
   std::vector<std::pair<Record, Durability>> log;
