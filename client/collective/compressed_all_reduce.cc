@@ -4,7 +4,7 @@
 
 #include "client/collective/power_sgd.h"
 #include "client/collective/reduce.h"
-#include "client/core/error_feedback.h"
+#include "client/core/compression/error_feedback.h"
 #include "paramo/compression.h"
 
 namespace paramo {

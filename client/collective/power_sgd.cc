@@ -6,7 +6,7 @@
 #include <numeric>
 
 #include "absl/strings/str_cat.h"
-#include "client/core/error_feedback.h"
+#include "client/core/compression/error_feedback.h"
 #include "common/base/random.h"
 
 namespace paramo::collective {

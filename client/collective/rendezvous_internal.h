@@ -8,7 +8,7 @@
 
 #include "absl/status/statusor.h"
 #include "client/collective/mesh.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "paramo/group.h"

@@ -1,9 +1,15 @@
 paramo_library(client/core
-  SOURCES batch_feed.cc call.cc cluster.cc control.cc control_calls.cc
-    convert.cc core.cc core_connect.cc
-    delivery.cc delivery_reply.cc delivery_send.cc errors.cc job.cc job_core.cc
-    peer_wait.cc part_form.cc rows.cc key_plan.cc pooling.cc recent_splits.cc parcels.cc session.cc split.cc status.cc sync.cc table.cc tried.cc view.cc wire_request.cc
-    compression.cc error_feedback.cc startup_notes.cc step_residuals.cc
+  SOURCES
+    cluster.cc core.cc core_connect.cc rows.cc status.cc table.cc
+    calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
+    calls/pooling.cc calls/recent_splits.cc calls/split.cc calls/wire_request.cc
+    delivery/delivery.cc delivery/delivery_reply.cc delivery/delivery_send.cc
+    delivery/session.cc
+    control/control.cc control/control_calls.cc control/convert.cc
+    control/startup_notes.cc control/tried.cc control/view.cc
+    job/batch_feed.cc job/job.cc job/job_core.cc job/peer_wait.cc job/sync.cc
+    compression/compression.cc compression/error_feedback.cc
+    compression/step_residuals.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec
     paramo::common_mem paramo::common_routing paramo::common_wire
     paramo::common_hash absl::flat_hash_map absl::flat_hash_set

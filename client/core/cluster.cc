@@ -5,9 +5,9 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "client/core/convert.h"
+#include "client/core/calls/errors.h"
+#include "client/core/control/convert.h"
 #include "client/core/core.h"
-#include "client/core/errors.h"
 #include "paramo/job.h"
 #include "paramo/v1/control.pb.h"
 

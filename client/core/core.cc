@@ -6,12 +6,12 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "client/core/error_feedback.h"
-#include "client/core/errors.h"
-#include "client/core/part_form.h"
-#include "client/core/planned_keys.h"
-#include "client/core/step_residuals.h"
-#include "client/core/wire_request.h"
+#include "client/core/calls/errors.h"
+#include "client/core/calls/part_form.h"
+#include "client/core/calls/planned_keys.h"
+#include "client/core/calls/wire_request.h"
+#include "client/core/compression/error_feedback.h"
+#include "client/core/compression/step_residuals.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/transport/client/data_client.h"

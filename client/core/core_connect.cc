@@ -6,8 +6,8 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/calls/errors.h"
 #include "client/core/core.h"
-#include "client/core/errors.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/tls/credentials.h"

@@ -7,8 +7,8 @@
 #include <utility>
 
 #include "absl/time/clock.h"
+#include "client/core/calls/errors.h"
 #include "client/core/core.h"
-#include "client/core/errors.h"
 #include "common/routing/routing.h"
 #include "paramo/tensor.h"
 #include "paramo/v1/admin.pb.h"

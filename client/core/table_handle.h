@@ -5,7 +5,7 @@
 #include <cstdint>
 #include <memory>
 
-#include "client/core/split.h"
+#include "client/core/calls/split.h"
 #include "paramo/spec.h"
 
 namespace paramo::client {

@@ -4,7 +4,7 @@
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/strings/str_cat.h"
-#include "client/core/convert.h"
+#include "client/core/control/convert.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/resources.h"

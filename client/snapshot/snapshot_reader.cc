@@ -1,7 +1,7 @@
 #include "client/snapshot/snapshot_reader.h"
 
 #include "absl/strings/str_cat.h"
-#include "client/core/convert.h"
+#include "client/core/control/convert.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "paramo/v1/manifest.pb.h"

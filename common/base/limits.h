@@ -226,7 +226,8 @@ inline constexpr uint64_t kSpillBytesDefault = uint64_t{4} << 30;
 inline constexpr uint64_t kSpillBytesMax = uint64_t{64} << 30;
 
 // Log that a restart would replay, above which rows are flushed continuously.
-// A server raises it with the size of its tables (server/service/log_budget.h).
+// A server raises it with the size of its tables
+// (server/service/storage/log_budget.h).
 inline constexpr uint64_t kUnstoredLogBytesDefault = uint64_t{256} << 20;
 
 // At this multiple of that trigger, flushes no longer yield the disk to the

@@ -1,10 +1,15 @@
 paramo_library(server/service
-  SOURCES checkpoint_sender.cc checkpoint_taker.cc coordinator_link.cc data_service.cc
-    log_budget.cc push_pacer.cc storage_monitor.cc helpers.cc key_lists.cc
-    memory_plan.cc peer_links.cc peer_service.cc plan.cc
-    replica_io.cc replica_port.cc request.cc restart.cc server.cc
-    section_access.cc server_gauges.cc server_log.cc server_storage.cc shard_host.cc stored_rows.cc
-    commit_hints.cc log_replayer.cc replay_plan.cc startup_progress.cc startup_reporter.cc
+  SOURCES
+    server.cc server_gauges.cc shard_host.cc
+    requests/data_service.cc requests/helpers.cc requests/key_lists.cc requests/plan.cc
+    requests/push_pacer.cc requests/request.cc requests/section_access.cc
+    peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
+    peers/peer_service.cc peers/replica_io.cc peers/replica_port.cc
+    storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
+    storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
+    startup/log_replayer.cc startup/replay_plan.cc startup/startup_progress.cc
+    startup/startup_reporter.cc startup/stored_rows.cc
+    control/coordinator_link.cc control/restart.cc
   DEPS paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
   PRIVATE_DEPS paramo::common_config paramo::common_routing

@@ -5,7 +5,7 @@
 
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
-#include "server/service/server_storage.h"
+#include "server/service/storage/server_storage.h"
 
 namespace paramo {
 

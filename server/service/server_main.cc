@@ -16,8 +16,8 @@
 #include "common/transport/address.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
-#include "server/service/memory_plan.h"
 #include "server/service/server.h"
+#include "server/service/storage/memory_plan.h"
 
 namespace paramo {
 namespace {

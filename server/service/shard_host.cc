@@ -12,8 +12,8 @@
 #include "common/base/together.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
-#include "server/service/in_parallel.h"
 #include "server/service/run_on.h"
+#include "server/service/startup/in_parallel.h"
 
 namespace paramo {
 namespace {

@@ -11,8 +11,8 @@
 #include "common/base/status.h"
 #include "common/snapshot/manifest.h"
 #include "paramo/v1/snapshot.pb.h"
-#include "server/service/in_parallel.h"
 #include "server/service/run_on.h"
+#include "server/service/startup/in_parallel.h"
 
 namespace paramo {
 namespace {

@@ -10,7 +10,7 @@
 #include "absl/status/statusor.h"
 #include "client/cli/interrupt.h"
 #include "client/cli/local/janitor.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "tests/bench/large_usage.h"
 
 namespace paramo::bench::large {

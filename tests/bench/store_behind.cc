@@ -1,7 +1,7 @@
 // Write-behind of an idle server, timed from outside by what its Stats say.
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"

@@ -28,7 +28,7 @@
 #include "client/cli/interrupt.h"
 #include "client/cli/local/janitor.h"
 #include "client/cli/local/process.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/mutex.h"
 #include "tests/chaos/isolation.h"
 #include "tests/chaos/proxy.h"

@@ -4,7 +4,7 @@
 // ours. Oracles: every request is answered exactly once, with a Reply that can
 // be read and has its sections; rows stay finite; when no push was taken,
 // there are none; and in the end no byte is held.
-#include "server/service/data_service.h"
+#include "server/service/requests/data_service.h"
 
 #include <cmath>
 #include <optional>

@@ -5,10 +5,10 @@
 // and then they are the reply's bytes.
 #include "common/wire/reply.h"
 
-#include "client/core/delivery.h"
-#include "client/core/split.h"
+#include "client/core/calls/split.h"
+#include "client/core/calls/wire_request.h"
+#include "client/core/delivery/delivery.h"
 #include "client/core/table_handle.h"
-#include "client/core/wire_request.h"
 #include "common/base/limits.h"
 #include "common/wire/generated.h"
 #include "common/wire/layout.h"

@@ -10,7 +10,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/commands/recovery_plan.h"
 #include "client/cli/describe.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"

@@ -22,7 +22,7 @@
 #include "client/cli/describe.h"
 #include "client/cli/local/process.h"
 #include "client/cli/output.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/cpu.h"
 #include "common/base/status.h"
 #include "common/tls/flags.h"

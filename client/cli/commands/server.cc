@@ -8,7 +8,7 @@
 #include "client/cli/commands/drain.h"
 #include "client/cli/describe.h"
 #include "client/cli/interrupt.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/config/value.h"

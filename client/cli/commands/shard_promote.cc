@@ -6,7 +6,7 @@
 #include "absl/strings/str_join.h"
 #include "client/cli/commands/shard.h"
 #include "client/cli/describe.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"

@@ -1,11 +1,11 @@
 // `paramo status`, `paramo job ...`: what a cluster is doing.
-#include "common/base/status.h"
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands.h"
 #include "client/cli/demo/staleness.h"
 #include "client/cli/describe.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/log.h"
+#include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"

@@ -3,7 +3,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/commands/table_spec.h"
 #include "client/cli/describe.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/tensor.h"

@@ -9,7 +9,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "client/cli/commands.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "paramo/cluster.h"
 #include "paramo/status.h"
 

@@ -18,7 +18,7 @@
 #include "client/cli/local/janitor.h"
 #include "client/cli/local/local_cluster.h"
 #include "client/cli/local/process.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 
 namespace paramo::cli {
 

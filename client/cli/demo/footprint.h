@@ -5,7 +5,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 
 namespace paramo::cli {
 

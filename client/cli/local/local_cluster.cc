@@ -12,7 +12,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
 #include "absl/time/clock.h"
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"

@@ -1,6 +1,6 @@
 // What a server hears of the cluster while its coordinator is dead: that which
 // the coordinator had told others.
-#include "server/service/coordinator_link.h"
+#include "server/service/control/coordinator_link.h"
 
 #include <grpcpp/grpcpp.h>
 

@@ -5,7 +5,7 @@
 #include <future>
 #include <thread>
 
-#include "client/core/control.h"
+#include "client/core/control/control.h"
 #include "gmock/gmock.h"
 #include "tests/integration/coordinator/coordinator_testing.h"
 

@@ -11,8 +11,8 @@
 #include <utility>
 #include <vector>
 
-#include "client/core/errors.h"
-#include "client/core/wire_request.h"
+#include "client/core/calls/errors.h"
+#include "client/core/calls/wire_request.h"
 #include "common/routing/routing.h"
 #include "tests/unit/client/core/calls.h"
 

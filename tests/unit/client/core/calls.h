@@ -8,8 +8,8 @@
 #include <string>
 #include <vector>
 
-#include "client/core/call.h"
-#include "client/core/session.h"
+#include "client/core/calls/call.h"
+#include "client/core/delivery/session.h"
 #include "common/routing/shard_map.h"
 #include "paramo/v1/cluster.pb.h"
 

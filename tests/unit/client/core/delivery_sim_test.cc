@@ -11,7 +11,7 @@
 #include <utility>
 #include <vector>
 
-#include "client/core/delivery.h"
+#include "client/core/delivery/delivery.h"
 #include "tests/unit/client/core/calls.h"
 
 namespace paramo::client {

@@ -1,12 +1,12 @@
-#include "client/core/delivery.h"
+#include "client/core/delivery/delivery.h"
 
 #include <gtest/gtest.h>
 
 #include <utility>
 #include <vector>
 
-#include "client/core/errors.h"
-#include "client/core/wire_request.h"
+#include "client/core/calls/errors.h"
+#include "client/core/calls/wire_request.h"
 #include "common/base/limits.h"
 #include "common/routing/routing.h"
 #include "tests/unit/client/core/calls.h"

@@ -1,4 +1,4 @@
-#include "client/core/session.h"
+#include "client/core/delivery/session.h"
 
 #include <gtest/gtest.h>
 

@@ -1,4 +1,4 @@
-#include "client/core/split.h"
+#include "client/core/calls/split.h"
 
 #include <gtest/gtest.h>
 
@@ -6,7 +6,7 @@
 #include <numeric>
 #include <vector>
 
-#include "client/core/call.h"
+#include "client/core/calls/call.h"
 #include "common/base/random.h"
 #include "common/routing/routing.h"
 #include "tests/unit/client/core/calls.h"

@@ -1,4 +1,4 @@
-#include "client/core/startup_notes.h"
+#include "client/core/control/startup_notes.h"
 
 #include <gtest/gtest.h>
 

@@ -3,8 +3,8 @@
 #include <gtest/gtest.h>
 
 #include "absl/status/status.h"
-#include "client/core/errors.h"
-#include "client/core/tried.h"
+#include "client/core/calls/errors.h"
+#include "client/core/control/tried.h"
 #include "tests/unit/client/core/calls.h"
 
 namespace paramo {

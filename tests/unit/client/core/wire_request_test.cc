@@ -1,4 +1,4 @@
-#include "client/core/wire_request.h"
+#include "client/core/calls/wire_request.h"
 
 #include <gtest/gtest.h>
 

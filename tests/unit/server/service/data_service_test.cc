@@ -1,6 +1,6 @@
 // Requests as a whole: hello, cluster, deadline, budget, splitting. The shards
 // behind are real; only the transport is not there.
-#include "server/service/data_service.h"
+#include "server/service/requests/data_service.h"
 #include "paramo/v1/cluster.pb.h"
 
 #include <gmock/gmock.h>

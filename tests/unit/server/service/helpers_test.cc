@@ -1,5 +1,5 @@
 // Threads that take a part of large requests.
-#include "server/service/helpers.h"
+#include "server/service/requests/helpers.h"
 
 #include <gtest/gtest.h>
 

@@ -1,4 +1,4 @@
-#include "server/service/key_lists.h"
+#include "server/service/requests/key_lists.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

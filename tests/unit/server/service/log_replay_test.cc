@@ -7,8 +7,8 @@
 #include "absl/time/clock.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
-#include "server/service/commit_hints.h"
 #include "server/service/shard_host.h"
+#include "server/service/storage/commit_hints.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {

@@ -8,8 +8,8 @@
 #include <gtest/gtest.h>
 
 #include "common/base/limits.h"
-#include "server/service/log_budget.h"
-#include "server/service/push_pacer.h"
+#include "server/service/requests/push_pacer.h"
+#include "server/service/storage/log_budget.h"
 
 namespace paramo {
 namespace {

@@ -1,4 +1,4 @@
-#include "server/service/peer_links.h"
+#include "server/service/peers/peer_links.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

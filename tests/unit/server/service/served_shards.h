@@ -11,7 +11,7 @@
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
 #include "paramo/v1/cluster.pb.h"
-#include "server/service/data_service.h"
+#include "server/service/requests/data_service.h"
 #include "server/shard/shard.h"
 
 namespace paramo {

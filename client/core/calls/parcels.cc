@@ -1,0 +1,152 @@
+// MakeParcels: which keys of a call travel in which section.
+#include <algorithm>
+#include <numeric>
+
+#include "absl/container/flat_hash_map.h"
+#include "absl/container/inlined_vector.h"
+#include "client/core/calls/call.h"
+#include "common/base/limits.h"
+#include "common/wire/bundle.h"
+
+namespace paramo::client {
+namespace {
+
+// What MakeParcels needs to know about a part.
+struct PartShape {
+  size_t row_bytes = 0;  // with its key
+  uint32_t rows_max = 0;
+  // Slices of one group may share a parcel. A part without one is sent alone.
+  std::optional<int> group;
+  uint32_t same_table = Slice::kNoPart;  // the last earlier push to its table
+};
+
+constexpr int kPullGroup = 1 << 8;  // after those of all durabilities
+
+using Shapes = absl::InlinedVector<PartShape, 4>;
+using Indices = absl::InlinedVector<uint32_t, kShardsDefault + 1>;
+
+Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
+  Shapes shapes(parts.size());
+  absl::flat_hash_map<TableId, uint32_t> pushed;
+  for (uint32_t i = 0; i < parts.size(); ++i) {
+    const Part& part = parts[i];
+    PartShape& shape = shapes[i];
+    // A delete counts like a push, because the server loads its evicted rows.
+    shape.row_bytes = sizeof(Key) + std::max(part.value_bytes(),
+                                             part.codec->row_bytes(part.dim()));
+    shape.rows_max = static_cast<uint32_t>(
+        std::max<size_t>(1, kRequestBytesTarget / shape.row_bytes));
+    if (!bundles || parts.size() == 1) continue;
+    if (part.is_pull) {
+      shape.group = kPullGroup;
+      continue;
+    }
+    if (!part.form.edits()) {
+      shape.group = static_cast<int>(part.handle->info.spec.durability);
+    }
+    const auto [last, is_new] = pushed.try_emplace(part.handle->info.id, i);
+    if (!is_new) shape.same_table = std::exchange(last->second, i);
+  }
+  return shapes;
+}
+
+// Pushes, then pulls. Pushes are put in order of group, unless that could
+// reorder two pushes to one table.
+Indices OrderOf(std::span<const Part> parts, const Shapes& shapes) {
+  Indices order;
+  for (const bool pulls : {false, true}) {
+    for (uint32_t i = 0; i < parts.size(); ++i) {
+      if (parts[i].is_pull == pulls) order.push_back(i);
+    }
+  }
+  const auto group_of = [&](uint32_t i) { return shapes[i].group; };
+  if (!std::ranges::is_sorted(order, {}, group_of) &&
+      std::ranges::all_of(shapes, [](const PartShape& shape) {
+        return shape.same_table == Slice::kNoPart;
+      })) {
+    std::ranges::stable_sort(order, {}, group_of);
+  }
+  return order;
+}
+
+// Fills call.slices by shard, and returns where those of each shard end.
+Indices CutSlices(const Shapes& shapes, uint32_t shard_count, Call& call) {
+  Indices next(shard_count + 1, 0);
+  for (uint32_t i = 0; i < call.parts.size(); ++i) {
+    const uint32_t rows_max = shapes[i].rows_max;
+    for (const ShardRun& run : call.parts[i].split().runs) {
+      const uint32_t rows = run.end - run.begin;
+      next[run.shard + 1] += rows <= rows_max ? 1 : (rows - 1) / rows_max + 1;
+    }
+  }
+  std::partial_sum(next.begin(), next.end(), next.begin());
+  call.slices.resize(next.back());
+  for (const uint32_t i : OrderOf(call.parts, shapes)) {
+    for (const ShardRun& run : call.parts[i].split().runs) {
+      for (uint32_t begin = run.begin; begin < run.end;) {
+        const uint32_t end =
+            begin + std::min(run.end - begin, shapes[i].rows_max);
+        call.slices[next[run.shard]++] = {i, begin, end};
+        begin = end;
+      }
+    }
+  }
+  return next;
+}
+
+// Adds slices [first, end) of one shard, all pushes or all pulls.
+void AddParcels(const Shapes& shapes, ShardId shard, uint32_t first,
+                uint32_t end, Call& call) {
+  for (uint32_t at = first; at < end; ++at) {
+    const Slice& slice = call.slices[at];
+    const PartShape& shape = shapes[slice.part];
+    const size_t bytes = shape.row_bytes * (slice.end - slice.begin);
+    if (at > first && shape.group.has_value()) {
+      Parcel& open = call.parcels.back();
+      // With room for the directory, and for lr_scale before the values.
+      const size_t joined =
+          open.bytes + bytes +
+          (open.is_bundle() ? 1 : 2) * 2 * sizeof(wire::BundleEntry);
+      const bool repeats =
+          slice.part == call.slices[at - 1].part ||
+          (shape.same_table != Slice::kNoPart && shape.same_table >= open.part);
+      if (shape.group == shapes[open.part].group && !repeats &&
+          open.slices < kBundlePartsMax && joined <= kRequestBytesTarget) {
+        ++open.slices;
+        open.bytes = joined;
+        continue;
+      }
+    }
+    call.parcels.push_back({slice, shard, at, /*slices=*/1,
+                            call.parts[slice.part].is_pull,
+                            /*end_of_clock=*/false, kSectionBytes + bytes});
+  }
+}
+
+}  // namespace
+
+void MakeParcels(const ParcelOptions& options, Call& call) {
+  const Shapes shapes = ShapesOf(call.parts, options.bundles);
+  const Indices ends = CutSlices(shapes, options.shard_count, call);
+  uint32_t first = 0;
+  for (ShardId shard = 0; shard < options.shard_count; ++shard) {
+    uint32_t pulls = first;
+    while (pulls < ends[shard] &&
+           !call.parts[call.slices[pulls].part].is_pull) {
+      ++pulls;
+    }
+    AddParcels(shapes, shard, first, pulls, call);
+    if (options.end_of_clock) {
+      if (pulls == first) {
+        Parcel& empty = call.parcels.emplace_back();
+        empty.shard = shard;
+        empty.bytes = kSectionBytes;
+      }
+      call.parcels.back().end_of_clock = true;
+    }
+    AddParcels(shapes, shard, pulls, ends[shard], call);
+    first = ends[shard];
+  }
+}
+
+}  // namespace paramo::client

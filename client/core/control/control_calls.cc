@@ -1,0 +1,266 @@
+// The methods of Control that wrap one RPC each.
+#include "absl/strings/str_cat.h"
+#include "client/core/control/control_internal.h"
+#include "common/base/status.h"
+#include "common/routing/features.h"
+#include "common/routing/storage_formats.h"
+
+namespace paramo::client {
+
+// ---- Coordinator ------------------------------------------------------------
+
+using Coordinator = v1::Coordinator::Stub;
+
+Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
+                                                  absl::Duration timeout) {
+  if (HasRowLifecycle(spec)) {  // a 0.1.0 coordinator does not check this
+    PARAMO_ASSIGN_OR_RETURN(const auto state, State(timeout));
+    PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(*state));
+  }
+  if (spec.storage() != v1::STORAGE_F32) {
+    // An older coordinator accepts the field without checking it, and may even
+    // return it. ListTables points `preferred_` at the coordinator that leads.
+    PARAMO_RETURN_IF_ERROR(ListTables(timeout).status());
+    const size_t leader = preferred_.load(std::memory_order_relaxed);
+    PARAMO_ASSIGN_OR_RETURN(const auto stats,
+                            Stats(addresses_[leader], timeout));
+    if (Lacks16BitStorage(stats->build())) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "the coordinator runs ", stats->build(), ", which lacks storage ",
+          StorageFormatName(spec.storage()),
+          "; upgrade the coordinator and the servers to 0.3.0 or later"));
+    }
+  }
+  v1::CreateTableRequest request;
+  *request.mutable_spec() = spec;
+  PARAMO_ASSIGN_OR_RETURN(
+      auto reply,
+      Ask<v1::CreateTableReply>(&Coordinator::CreateTable, request, timeout));
+  // An older coordinator may have taken over since the check above.
+  if (const int storage = reply->table().spec().storage();
+      storage != spec.storage()) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "table ", spec.name(), " has storage ", StorageFormatName(storage),
+        " instead of ", StorageFormatName(spec.storage()),
+        "; upgrade every coordinator to 0.3.0 or later"));
+  }
+  return reply;
+}
+
+Answer<v1::Table> Control::DescribeTable(const std::string& name,
+                                         absl::Duration timeout) {
+  v1::DescribeTableRequest request;
+  request.set_name(name);
+  return Ask<v1::Table>(&Coordinator::DescribeTable, request, timeout);
+}
+
+Answer<v1::Table> Control::AlterTable(const v1::AlterTableRequest& request,
+                                      absl::Duration timeout) {
+  return Ask<v1::Table>(&Coordinator::AlterTable, request, timeout);
+}
+
+absl::Status Control::DropTable(const std::string& name,
+                                absl::Duration timeout) {
+  const absl::Time deadline = absl::Now() + timeout;
+  Answer<v1::Table> table = DescribeTable(name, timeout);
+  if (!table.ok()) return table.status();
+  v1::DropTableRequest request;
+  request.set_name(name);
+  request.set_id((*table)->id());  // or the second of two would find nothing
+  timeout = deadline - absl::Now();
+  return Ask<v1::DropTableReply>(&Coordinator::DropTable, request, timeout)
+      .status();
+}
+
+Answer<v1::ListTablesReply> Control::ListTables(absl::Duration timeout) {
+  return Ask<v1::ListTablesReply>(&Coordinator::ListTables,
+                                  v1::ListTablesRequest(), timeout);
+}
+
+Answer<v1::OpenSessionReply> Control::OpenSession(absl::Duration timeout) {
+  return Ask<v1::OpenSessionReply>(&Coordinator::OpenSession,
+                                   v1::OpenSessionRequest(), timeout);
+}
+
+Answer<v1::CreateJobReply> Control::CreateJob(const v1::JobSpec& spec,
+                                              absl::Duration timeout) {
+  v1::CreateJobRequest request;
+  *request.mutable_spec() = spec;
+  return Ask<v1::CreateJobReply>(&Coordinator::CreateJob, request, timeout);
+}
+
+Answer<v1::JoinJobReply> Control::JoinJob(const std::string& job,
+                                          const std::string& host, int64_t pid,
+                                          absl::Duration timeout) {
+  v1::JoinJobRequest request;
+  request.set_job(job);
+  request.set_host(host);
+  request.set_pid(pid);
+  return Ask<v1::JoinJobReply>(&Coordinator::JoinJob, request, timeout,
+                               Repeat::kNo);
+}
+
+absl::Status Control::LeaveJob(const v1::LeaveJobRequest& request,
+                               absl::Duration timeout) {
+  return Ask<v1::LeaveJobReply>(&Coordinator::LeaveJob, request, timeout)
+      .status();
+}
+
+Answer<v1::WorkerHeartbeatReply> Control::WorkerHeartbeat(
+    const v1::WorkerHeartbeatRequest& request, absl::Duration timeout) {
+  return Ask<v1::WorkerHeartbeatReply>(&Coordinator::WorkerHeartbeat, request,
+                                       timeout);
+}
+
+Answer<v1::LeaseDataReply> Control::LeaseData(
+    const v1::LeaseDataRequest& request, absl::Duration timeout) {
+  return Ask<v1::LeaseDataReply>(&Coordinator::LeaseData, request, timeout);
+}
+
+absl::Status Control::Barrier(const v1::BarrierRequest& request,
+                              absl::Duration timeout) {
+  return Ask<v1::BarrierReply>(&Coordinator::Barrier, request, timeout)
+      .status();
+}
+
+Answer<v1::JobReport> Control::DescribeJob(const std::string& name,
+                                           absl::Duration timeout) {
+  v1::DescribeJobRequest request;
+  request.set_name(name);
+  return Ask<v1::JobReport>(&Coordinator::DescribeJob, request, timeout);
+}
+
+Answer<v1::ListJobsReply> Control::ListJobs(absl::Duration timeout) {
+  return Ask<v1::ListJobsReply>(&Coordinator::ListJobs, v1::ListJobsRequest(),
+                                timeout);
+}
+
+absl::Status Control::StopJob(const std::string& name, absl::Duration timeout) {
+  v1::StopJobRequest request;
+  request.set_name(name);
+  return Ask<v1::StopJobReply>(&Coordinator::StopJob, request, timeout)
+      .status();
+}
+
+absl::Status Control::DeleteJob(const std::string& name,
+                                absl::Duration timeout) {
+  v1::DeleteJobRequest request;
+  request.set_name(name);
+  return Ask<v1::DeleteJobReply>(&Coordinator::DeleteJob, request, timeout)
+      .status();
+}
+
+absl::Status Control::TransferShard(uint32_t shard, uint32_t server,
+                                    absl::Duration timeout) {
+  v1::TransferShardRequest request;
+  request.set_shard(shard);
+  request.set_to(server);
+  return Ask<v1::TransferShardReply>(&Coordinator::TransferShard, request,
+                                     timeout)
+      .status();
+}
+
+Answer<v1::UnsafePromoteReply> Control::UnsafePromote(uint32_t shard,
+                                                      uint32_t server,
+                                                      absl::Duration timeout) {
+  v1::UnsafePromoteRequest request;
+  request.set_shard(shard);
+  request.set_server(server);
+  request.set_empty(server == 0);
+  request.set_accept_data_loss(true);
+  return Ask<v1::UnsafePromoteReply>(&Coordinator::UnsafePromote, request,
+                                     timeout, Repeat::kNo);
+}
+
+absl::Status Control::DrainServer(uint32_t server, bool undo,
+                                  absl::Duration timeout) {
+  v1::DrainServerRequest request;
+  request.set_server(server);
+  request.set_undo(undo);
+  return Ask<v1::DrainServerReply>(&Coordinator::DrainServer, request, timeout)
+      .status();
+}
+
+Answer<v1::RecoverClusterReply> Control::RecoverCluster(
+    bool allow_missing_servers, absl::Duration timeout) {
+  v1::RecoverClusterRequest request;
+  request.set_allow_missing_servers(allow_missing_servers);
+  return Ask<v1::RecoverClusterReply>(&Coordinator::RecoverCluster, request,
+                                      timeout);
+}
+
+Answer<v1::PollGroupReply> Control::PollGroup(
+    const v1::PollGroupRequest& request, absl::Duration timeout) {
+  return Ask<v1::PollGroupReply>(&v1::Rendezvous::Stub::PollGroup, request,
+                                 timeout);
+}
+
+// ---- Snapshots --------------------------------------------------------------
+
+Answer<v1::SnapshotProgress> Control::CreateSnapshot(
+    const v1::CreateSnapshotRequest& request, absl::Duration timeout) {
+  return Ask<v1::SnapshotProgress>(&v1::Snapshots::Stub::CreateSnapshot,
+                                   request, timeout);
+}
+
+Answer<v1::PublishRestoreReply> Control::PublishRestore(
+    const v1::PublishRestoreRequest& request, absl::Duration timeout) {
+  return Ask<v1::PublishRestoreReply>(&v1::Snapshots::Stub::PublishRestore,
+                                      request, timeout);
+}
+
+absl::Status Control::SetSchedule(const v1::SnapshotSchedule& schedule,
+                                  absl::Duration timeout) {
+  return Ask<v1::ScheduleStatus>(&v1::Snapshots::Stub::SetSchedule, schedule,
+                                 timeout)
+      .status();
+}
+
+absl::Status Control::DeleteSchedule(const std::string& name,
+                                     absl::Duration timeout) {
+  v1::DeleteScheduleRequest request;
+  request.set_name(name);
+  return Ask<v1::DeleteScheduleReply>(&v1::Snapshots::Stub::DeleteSchedule,
+                                      request, timeout)
+      .status();
+}
+
+Answer<v1::ListSchedulesReply> Control::ListSchedules(absl::Duration timeout) {
+  return Ask<v1::ListSchedulesReply>(&v1::Snapshots::Stub::ListSchedules,
+                                     v1::ListSchedulesRequest(), timeout);
+}
+
+// ---- One process ------------------------------------------------------------
+
+Answer<v1::StatsReply> Control::Stats(const std::string& address,
+                                      absl::Duration timeout,
+                                      bool all_replicas) {
+  v1::StatsRequest request;
+  request.set_all_replicas(all_replicas);
+  return AskAdmin<v1::StatsReply>(address, &v1::Admin::Stub::Stats, request,
+                                  timeout);
+}
+
+Answer<v1::ChecksumReply> Control::Checksum(const std::string& address,
+                                            uint32_t table,
+                                            absl::Duration timeout) {
+  v1::ChecksumRequest request;
+  request.set_table(table);
+  return AskAdmin<v1::ChecksumReply>(address, &v1::Admin::Stub::Checksum,
+                                     request, timeout);
+}
+
+Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
+                                            uint32_t table, uint32_t shard,
+                                            uint64_t from, uint32_t limit,
+                                            absl::Duration timeout) {
+  v1::ListKeysRequest request;
+  request.set_table(table);
+  request.set_shard(shard);
+  request.set_from(from);
+  request.set_limit(limit);
+  return AskAdmin<v1::ListKeysReply>(address, &v1::Admin::Stub::ListKeys,
+                                     request, timeout);
+}
+
+}  // namespace paramo::client

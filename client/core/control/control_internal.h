@@ -1,0 +1,191 @@
+// How Control finds the leading coordinator and retries a call.
+#pragma once
+
+#include <grpcpp/grpcpp.h>
+
+#include <algorithm>
+#include <type_traits>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "client/core/control/control.h"
+#include "client/core/control/tried.h"
+#include "common/transport/not_leading.h"
+#include "common/transport/resolver.h"
+#include "paramo/v1/admin.grpc.pb.h"
+#include "paramo/v1/control.grpc.pb.h"
+#include "paramo/v1/rendezvous.grpc.pb.h"
+#include "paramo/v1/snapshot.grpc.pb.h"
+
+namespace paramo::client {
+
+// Between rounds over all addresses when none answers.
+inline constexpr absl::Duration kAskPauseFirst = absl::Milliseconds(20);
+inline constexpr absl::Duration kAskPauseMax = absl::Milliseconds(500);
+
+// With several addresses: for one to connect, and for one to answer. A change
+// waits up to 2 s for the servers.
+inline constexpr absl::Duration kConnectTime = absl::Seconds(1);
+inline constexpr absl::Duration kAttemptTime = absl::Seconds(3);
+
+inline absl::Status AtAddress(const std::string& address,
+                              const absl::Status& status) {
+  if (!absl::IsUnavailable(status)) return status;
+  return absl::UnavailableError(absl::StrCat(address, ": ", status.message()));
+}
+
+inline absl::Status ToAbsl(const grpc::Status& status,
+                           const std::string& address) {
+  return AtAddress(
+      address, absl::Status(static_cast<absl::StatusCode>(status.error_code()),
+                            status.error_message()));
+}
+
+// Tries to connect; false at once when that fails.
+inline bool IsConnected(grpc::Channel& channel, absl::Time deadline) {
+  while (true) {
+    const grpc_connectivity_state state =
+        channel.GetState(/*try_to_connect=*/true);
+    if (state == GRPC_CHANNEL_READY) return true;
+    if (state == GRPC_CHANNEL_TRANSIENT_FAILURE ||
+        !channel.WaitForStateChange(state, absl::ToChronoTime(deadline))) {
+      return false;
+    }
+  }
+}
+
+// A paused coordinator holds its connection and says nothing: while others
+// might lead, it is waited for only so long.
+inline absl::Time AttemptDeadline(size_t addresses, absl::Time deadline) {
+  if (addresses == 1) return deadline;
+  return std::min(deadline, absl::Now() + kAttemptTime);
+}
+
+inline void SetDeadline(grpc::ClientContext& context, absl::Time deadline) {
+  context.set_deadline(absl::ToChronoTime(deadline));
+}
+
+// Why `channel` did not connect, as UNAVAILABLE. gRPC gives the cause only as
+// the error of a call, which fails at once on such a channel.
+inline absl::Status ConnectError(ControlChannel& channel,
+                                 const std::string& address) {
+  const std::shared_ptr<grpc::Channel> current = channel.Get();
+  std::string cause = "no answer";
+  if (IsResolving(*current, address)) {
+    cause = kNameNotResolved;
+  } else if (current->GetState(/*try_to_connect=*/false) ==
+             GRPC_CHANNEL_TRANSIENT_FAILURE) {
+    grpc::ClientContext context;
+    SetDeadline(context, absl::Now() + kAskPauseFirst);
+    v1::ListTablesReply unused;
+    const grpc::Status status =
+        v1::Coordinator::NewStub(current)->ListTables(&context, {}, &unused);
+    if (!status.ok()) absl::StrAppend(&cause, ": ", status.error_message());
+  }
+  return channel.Report(AtAddress(address, absl::UnavailableError(cause)));
+}
+
+// Deduces the service's stub from one of its methods.
+template <typename Stub, typename Signature>
+Stub StubOf(Signature Stub::*);
+
+template <typename Reply, typename Request, typename Method>
+Answer<Reply> Control::Ask(Method method, const Request& request,
+                           absl::Duration timeout, Repeat repeat) {
+  const absl::Time start = absl::Now();
+  Tried tried;
+  Answer<Reply> reply =
+      AskInTurn<Reply>(method, request, start + timeout, repeat, tried);
+  if (reply.ok()) return reply;
+  tried.elapsed = absl::Now() - start;
+  return WithTried(reply.status(), tried);
+}
+
+template <typename Reply, typename Request, typename Method>
+Answer<Reply> Control::AskInTurn(Method method, const Request& request,
+                                 absl::Time deadline, Repeat repeat,
+                                 Tried& tried) {
+  using Stub = decltype(StubOf(method));
+  // One that waits for others, or that may not be sent twice, has all the time.
+  const bool waits =
+      std::is_same_v<Reply, v1::BarrierReply> || repeat == Repeat::kNo;
+  absl::Duration pause = kAskPauseFirst;
+  while (true) {
+    absl::Status last;
+    size_t not_coordinators = 0;
+    const size_t first = preferred_.load(std::memory_order_relaxed);
+    for (size_t i = 0; i < addresses_.size(); ++i) {
+      const size_t index = (first + i) % addresses_.size();
+      const std::string& address = addresses_[index];
+      tried.endpoint = address;
+      ++tried.attempts;
+      ControlChannel& channel = ChannelTo(address);
+      // One that cannot be reached must not use up everybody's time, and has
+      // certainly done nothing.
+      if (addresses_.size() > 1 &&
+          !IsConnected(*channel.Get(),
+                       std::min(deadline, absl::Now() + kConnectTime))) {
+        last = ConnectError(channel, address);
+        continue;
+      }
+      grpc::ClientContext context;
+      SetDeadline(context, waits
+                               ? deadline
+                               : AttemptDeadline(addresses_.size(), deadline));
+      auto reply = std::make_unique<Reply>();
+      Stub stub(channel.Get());
+      const grpc::Status status =
+          (stub.*method)(&context, request, reply.get());
+      last = channel.Report(ToAbsl(status, address));
+      if (status.ok()) {
+        preferred_.store(index, std::memory_order_relaxed);
+        return reply;
+      }
+      if (status.error_code() == grpc::StatusCode::UNIMPLEMENTED) {
+        ++not_coordinators;
+        continue;
+      }
+      const bool nothing_happened =
+          context.GetServerTrailingMetadata().count(kNotLeadingKey) > 0;
+      if (nothing_happened) continue;
+      const bool silent =
+          status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED &&
+          absl::Now() < deadline;
+      if (status.error_code() != grpc::StatusCode::UNAVAILABLE && !silent) {
+        return last;
+      }
+      if (repeat == Repeat::kNo) return last;
+    }
+    if (not_coordinators == addresses_.size()) {
+      return absl::FailedPreconditionError(
+          absl::StrCat("none of the addresses is a coordinator's (",
+                       addresses_[0], addresses_.size() > 1 ? ", ..." : "",
+                       "): add the coordinator's host:port to PARAMO_ADDRESS",
+                       std::is_same_v<Stub, v1::Snapshots::Stub>
+                           ? "; snapshots need version 0.2.0 or later"
+                       : std::is_same_v<Stub, v1::Rendezvous::Stub>
+                           ? "; groups need version 0.2.0 or later"
+                           : ""));
+    }
+    if (absl::Now() + pause >= deadline) return last;
+    absl::SleepFor(pause);
+    pause = std::min(pause * 2, kAskPauseMax);
+  }
+}
+
+template <typename Reply, typename Request, typename Method>
+Answer<Reply> Control::AskAdmin(const std::string& address, Method method,
+                                const Request& request,
+                                absl::Duration timeout) {
+  grpc::ClientContext context;
+  SetDeadline(context, absl::Now() + timeout);
+  auto reply = std::make_unique<Reply>();
+  ControlChannel& channel = ChannelTo(address);
+  auto stub = v1::Admin::NewStub(channel.Get());
+  const grpc::Status status =
+      (stub.get()->*method)(&context, request, reply.get());
+  if (!status.ok()) return channel.Report(ToAbsl(status, address));
+  return reply;
+}
+
+}  // namespace paramo::client

@@ -1,0 +1,109 @@
+#include "paramo/job.h"
+
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "client/core/calls/errors.h"
+#include "client/core/control/convert.h"
+#include "client/core/job/job_core.h"
+#include "paramo/v1/control.pb.h"
+
+namespace paramo {
+
+using client::CallOptions;
+using client::FromAbsl;
+using client::FromProto;
+
+inline namespace sdk {
+
+Job::Job(std::unique_ptr<client::JobCore> core) : core_(std::move(core)) {}
+Job::~Job() = default;
+
+Result<std::unique_ptr<Job>> Job::Join(Cluster& cluster,
+                                       const std::string& name) {
+  auto core = client::JobCore::Join(cluster.core(), name);
+  if (!core.ok()) return core.status();
+  return std::unique_ptr<Job>(new Job(*std::move(core)));
+}
+
+Status Job::Delete(Cluster& cluster, const std::string& name) {
+  client::Core& core = cluster.core();
+  return FromAbsl(core.control().DeleteJob(name, core.Deadline({})),
+                  absl::StrCat("delete job ", name));
+}
+
+void Job::set_timeout(std::chrono::milliseconds timeout) {
+  core_->set_timeout(timeout);
+}
+
+Status Job::SetData(uint64_t examples, uint32_t batch, uint32_t epochs) {
+  return core_->SetData(examples, batch, epochs);
+}
+
+BatchFeed& Job::feed() { return core_->feed(); }
+uint32_t Job::rank() const { return core_->rank(); }
+uint64_t Job::first_clock() const { return core_->first_clock(); }
+const JobSpec& Job::spec() const { return core_->spec(); }
+JobPhase Job::phase() const { return core_->phase(); }
+bool Job::member() const { return core_->member(); }
+void Job::Report(const WorkerProgress& progress) { core_->Report(progress); }
+Status Job::Leave(const std::string& error) { return core_->Leave(error); }
+
+// ---- Steps ------------------------------------------------------------------
+
+Future<Status> Job::PullAsync(std::span<const PullPart> parts, uint64_t clock,
+                              std::chrono::milliseconds deadline,
+                              const std::string& codec) {
+  CallOptions call;
+  call.clock = clock;
+  call.deadline = deadline;
+  call.codec = codec;
+  return core_->Pull(parts, call);
+}
+
+Status Job::Pull(std::span<const PullPart> parts, uint64_t clock,
+                 std::chrono::milliseconds deadline, const std::string& codec) {
+  return PullAsync(parts, clock, deadline, codec).get();
+}
+
+Future<Result<PushAck>> Job::PushAsync(std::span<const PushPart> parts,
+                                       const StepOptions& options) {
+  return core_->Push(parts, options);
+}
+
+Result<PushAck> Job::Push(std::span<const PushPart> parts,
+                          const StepOptions& options) {
+  return PushAsync(parts, options).get();
+}
+
+PushPullFutures Job::PushPullAsync(std::span<const PushPart> pushes,
+                                   std::span<const PullPart> pulls,
+                                   const StepOptions& options) {
+  return core_->PushPull(pushes, pulls, options);
+}
+
+// ---- Coordination -----------------------------------------------------------
+
+Result<DataLeases> Job::LeaseData(std::span<const DataPosition> positions,
+                                  uint32_t want) {
+  return core_->LeaseData(positions, want, std::nullopt,
+                          core_->core().Deadline({}));
+}
+
+Status Job::Barrier(const std::string& name,
+                    std::chrono::milliseconds deadline) {
+  return core_->Barrier(name, deadline);
+}
+
+Result<JobReport> Job::Describe() {
+  auto report = core_->core().control().DescribeJob(spec().name,
+                                                    core_->core().Deadline({}));
+  if (!report.ok()) {
+    return FromAbsl(report.status(),
+                    absl::StrCat("describe job ", spec().name));
+  }
+  return FromProto(**report);
+}
+
+}  // namespace sdk
+}  // namespace paramo

@@ -1,0 +1,378 @@
+#include "client/core/job/job_core.h"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "client/core/calls/errors.h"
+#include "client/core/control/convert.h"
+#include "paramo/v1/control.pb.h"
+
+namespace paramo::client {
+namespace {
+
+// Several heartbeats fit into a lease, and progress is fresh for people.
+absl::Duration HeartbeatEvery(const JobSpec& spec) {
+  // A large job sends 1,000 heartbeats a second, if its lease allows so few.
+  return std::min(absl::FromChrono(spec.lease) / 6,
+                  absl::Milliseconds(std::max<int64_t>(250, spec.workers)));
+}
+
+// A heartbeat that takes longer is overtaken by the next one.
+constexpr absl::Duration kHeartbeatTimeout = absl::Seconds(1);
+constexpr absl::Duration kLeaveTimeout = absl::Seconds(5);
+constexpr absl::Duration kLeaseTimeout = absl::Seconds(5);
+constexpr absl::Duration kJoinRetry = absl::Milliseconds(50);
+// How long a worker that has failed waits for its pushes in flight.
+constexpr absl::Duration kFailedDrain = absl::Seconds(1);
+
+CallOptions CallOf(const StepOptions& step) {
+  CallOptions call;
+  call.clock = step.clock;
+  call.examples = step.examples;
+  call.data_position = step.data_position;
+  call.deadline = step.deadline;
+  call.end_of_clock = step.ends_step;
+  call.codec = step.codec;
+  return call;
+}
+
+std::string HostName() {
+  char name[256] = {};
+  return gethostname(name, sizeof(name) - 1) == 0 ? name : "unknown";
+}
+
+// Whether a rank is free, or its holder has been silent for all of `waited`.
+bool RankMayBecomeFree(const v1::JobReport& job, absl::Duration waited) {
+  if (job.state().phase() >= v1::JOB_PHASE_DONE ||
+      waited >
+          2 * absl::Milliseconds(job.spec().lease_ms()) + absl::Seconds(1)) {
+    return false;
+  }
+  // The coordinator's clock pauses while it stalls, hence the margin.
+  return std::any_of(job.workers().begin(), job.workers().end(),
+                     [&](const v1::WorkerReport& worker) {
+                       return !worker.live() ||
+                              absl::Milliseconds(worker.silent_ms()) >=
+                                  waited / 2;
+                     });
+}
+
+// A worker that was killed keeps its rank until its lease expires, and its
+// replacement may start sooner.
+Answer<v1::JoinJobReply> TakeRank(Core& core, const std::string& name) {
+  const absl::Duration start = core.clock().Now();
+  while (true) {
+    const absl::Duration waited = core.clock().Now() - start;
+    auto reply =
+        core.control().JoinJob(name, HostName(), getpid(), core.Deadline({}));
+    if (!absl::IsFailedPrecondition(reply.status())) return reply;
+    const auto job = core.control().DescribeJob(name, core.Deadline({}));
+    if (!job.ok() || !RankMayBecomeFree(**job, waited)) return reply;
+    absl::SleepFor(kJoinRetry);
+  }
+}
+
+}  // namespace
+
+Result<std::unique_ptr<JobCore>> JobCore::Join(Core& core,
+                                               const std::string& name) {
+  auto reply = TakeRank(core, name);
+  if (!reply.ok()) {
+    return FromAbsl(reply.status(), absl::StrCat("join job ", name));
+  }
+  std::unique_ptr<JobCore> job(new JobCore(core));
+  job->job_ = (*reply)->job();
+  job->rank_ = (*reply)->worker();
+  job->first_clock_ = (*reply)->first_clock();
+  job->spec_ = FromProto((*reply)->spec());
+  if (job->spec_.lease.count() == 0) job->spec_.lease = JobSpec().lease;
+  job->session_ =
+      std::make_shared<Session>((*reply)->session(), (*reply)->session_epoch(),
+                                core.view().map()->shard_count());
+  job->ledger_ = std::make_shared<StepLedger>(job->first_clock_);
+  job->pulls_ = std::make_shared<GatedPulls>(core, job->session_, name);
+  if (job->first_clock_ > 0) {
+    core.Log(absl::StrCat("job ", name, " is unfinished; rank ", job->rank_,
+                          " continues it at step ", job->first_clock_));
+  }
+  JobCore* self = job.get();
+  for (const v1::PassedBarrier& barrier : (*reply)->barriers()) {
+    MutexLock lock(self->mu_);
+    self->barriers_[barrier.name()] = {barrier.count(), /*inherited=*/true};
+  }
+  job->heartbeats_ = std::thread([self] { self->RunHeartbeats(); });
+  return job;
+}
+
+JobCore::~JobCore() { (void)Leave("the worker ended without leaving the job"); }
+
+template <typename Request>
+Request JobCore::MemberRequest() const {
+  Request request;
+  request.set_job(job_);
+  request.set_worker(rank_);
+  request.set_session(session_->id());
+  return request;
+}
+
+Status JobCore::SetData(uint64_t examples, uint32_t batch, uint32_t epochs) {
+  const std::string action = absl::StrCat("set the data of job ", spec_.name);
+  const auto job = core_.control().DescribeJob(spec_.name, core_.Deadline({}));
+  if (!job.ok()) return FromAbsl(job.status(), action);
+  v1::JobSpec spec = (*job)->spec();
+  if (spec.examples() != examples || spec.batch() != batch ||
+      spec.epochs() != epochs) {
+    spec.set_examples(examples);
+    spec.set_batch(batch);
+    spec.set_epochs(epochs);
+    const auto set = core_.control().CreateJob(spec, core_.Deadline({}));
+    if (!set.ok()) return FromAbsl(set.status(), action);
+  }
+  spec_.examples = examples;
+  spec_.batch = batch;
+  spec_.epochs = epochs;
+  spec_.batches_per_data_shard = spec.batches_per_data_shard();
+  return Status();
+}
+
+BatchFeed& JobCore::feed() {
+  MutexLock lock(mu_);
+  if (feed_ != nullptr) return *feed_;
+  BatchFeed::Options options;
+  options.spec = spec_;
+  options.timeout = timeout_;
+  options.log = [this](const std::string& line) { core_.Log(line); };
+  options.lease = [this](std::span<const DataPosition> held, uint32_t want,
+                         uint64_t clock) {
+    return LeaseData(held, want, clock, kLeaseTimeout);
+  };
+  feed_ = std::make_unique<BatchFeed>(std::move(options));
+  return *feed_;
+}
+
+BatchFeed* JobCore::StartedFeed() {
+  MutexLock lock(mu_);
+  return feed_.get();
+}
+
+Future<Status> JobCore::Pull(std::span<const PullPart> parts,
+                             const CallOptions& call) {
+  if (call.deadline.count() > 0 || spec_.sync.kind == Sync::kAsync) {
+    return core_.Pull(parts, session_, call);
+  }
+  return pulls_->Pull(parts, call, absl::FromChrono(timeout_.load()));
+}
+
+Future<Result<PushAck>> JobCore::Push(std::span<const PushPart> parts,
+                                      const StepOptions& step) {
+  // Edits use the member's session, which fences them, but begin no step.
+  if (!step.ends_step && !parts.empty() &&
+      std::all_of(parts.begin(), parts.end(), [](const PushPart& part) {
+        return part.kind != PushPart::Kind::kGradient;
+      })) {
+    return core_.Push(parts, {}, session_, CallOf(step));
+  }
+  return Track(core_.Push(parts, {}, session_, BeginPush(step)), step);
+}
+
+PushPullFutures JobCore::PushPull(std::span<const PushPart> pushes,
+                                  std::span<const PullPart> pulls,
+                                  const StepOptions& step) {
+  const std::chrono::milliseconds timeout =
+      step.deadline.count() > 0 ? step.deadline : timeout_.load();
+  PushPullFutures futures = pulls_->PushPull(
+      pushes, pulls, BeginPush(step), step.clock + (step.ends_step ? 1 : 0),
+      absl::FromChrono(timeout));
+  futures.push = Track(std::move(futures.push), step);
+  return futures;
+}
+
+CallOptions JobCore::BeginPush(const StepOptions& step) {
+  CallOptions call = CallOf(step);
+  // Servers hold back a push this far ahead until the peers catch up.
+  if (call.deadline.count() <= 0 && spec_.sync.has_rounds() &&
+      step.clock >= ledger_->steps().visible + kRoundsAheadMax) {
+    call.deadline = timeout_;
+  }
+  if (BatchFeed* feed = step.ends_step ? StartedFeed() : nullptr) {
+    feed->BeforeStepEnds(step.clock);
+  }
+  ledger_->OnSend(step);
+  return call;
+}
+
+Future<Result<PushAck>> JobCore::Track(Future<Result<PushAck>> push,
+                                       const StepOptions& step) {
+  Promise<Result<PushAck>> promise(core_.arrivals());
+  push.then([ledger = ledger_, step, promise](Result<PushAck> ack) mutable {
+    ledger->OnResponse(step, ack);
+    promise.Set(std::move(ack));
+  });
+  return promise.future();
+}
+
+Result<DataLeases> JobCore::LeaseData(std::span<const DataPosition> positions,
+                                      uint32_t want,
+                                      std::optional<uint64_t> clock,
+                                      absl::Duration timeout) {
+  auto request = MemberRequest<v1::LeaseDataRequest>();
+  request.set_want(want);
+  if (clock.has_value()) request.set_clock(*clock);
+  for (const DataPosition& position : positions) {
+    v1::DataPosition& out = *request.add_positions();
+    out.set_data_shard(position.data_shard);
+    out.set_batches_done(position.batches_done);
+    out.set_finished(position.finished);
+    out.set_end_clock(position.end_clock);
+  }
+  auto reply = core_.control().LeaseData(request, timeout);
+  if (!reply.ok()) {
+    return FromAbsl(reply.status(),
+                    absl::StrCat("lease data of job ", spec_.name));
+  }
+  DataLeases leases;
+  for (const v1::DataPosition& lease : (*reply)->leases()) {
+    leases.leases.push_back(
+        {lease.data_shard(), lease.batches_done(), lease.finished()});
+  }
+  leases.exhausted = (*reply)->exhausted();
+  leases.retry_after = std::chrono::milliseconds((*reply)->retry_after_ms());
+  leases.clock = (*reply)->clock();
+  leases.awaited = (*reply)->awaited();
+  return leases;
+}
+
+Status JobCore::Barrier(const std::string& name,
+                        std::chrono::milliseconds deadline) {
+  auto request = MemberRequest<v1::BarrierRequest>();
+  request.set_name(name);
+  const bool trained = ledger_->steps().trained;
+  {
+    MutexLock lock(mu_);
+    BarrierUse& use = barriers_[name];
+    // The peers passed it while starting up and will not come back.
+    if (std::exchange(use.inherited, false) && !trained) return Status();
+    request.set_generation(use.passed);
+  }
+  const absl::Duration until =
+      core_.clock().Now() +
+      absl::FromChrono(deadline.count() > 0 ? deadline : timeout_.load());
+  while (true) {
+    const absl::Duration left = until - core_.clock().Now();
+    const bool last = left <= kWaitLogEvery + absl::Seconds(1);
+    const absl::Status status =
+        core_.control().Barrier(request, last ? left : kWaitLogEvery);
+    if (status.ok()) break;
+    if (last ||
+        !(absl::IsDeadlineExceeded(status) || absl::IsUnavailable(status)) ||
+        !member()) {
+      return FromAbsl(status,
+                      absl::StrCat("barrier ", name, " of job ", spec_.name));
+    }
+    core_.Log(
+        absl::StrCat("job ", spec_.name, " is waiting: ", status.message()));
+    MutexLock lock(mu_);
+    if (left_) return Status(Code::kCancelled, "this worker has left its job");
+  }
+  MutexLock lock(mu_);
+  barriers_[name].passed = request.generation() + 1;
+  return Status();
+}
+
+void JobCore::Report(const WorkerProgress& progress) {
+  MutexLock lock(mu_);
+  progress_ = progress;
+}
+
+// Waits for the pushes in flight and deals with a step that is still open.
+Status JobCore::SettleSteps(bool failed) {
+  ledger_->Drain(failed ? kFailedDrain : core_.Deadline({}));
+  const StepLedger::Steps steps = ledger_->steps();
+  if (!spec_.sync.has_rounds() || steps.pushed <= steps.ended) return Status();
+  const uint64_t clock = steps.pushed - 1;
+  core_.Log(absl::StrCat("job ", spec_.name, ": rank ", rank_,
+                         " leaves without ending step ", clock,
+                         failed ? "; its pushes are discarded"
+                                : "; its pushes are applied as one step"));
+  if (failed) return Status();
+  const Result<PushAck> ack =
+      Push({}, {.clock = clock, .examples = steps.examples}).get();
+  if (!ack.ok() || ack->dropped == 0) return ack.status();
+  return Status(
+      Code::kFailedPrecondition,
+      absl::StrCat(
+          "the pushes of step ", clock,
+          " were dropped, because its round closed before the step was ended"),
+      "end every step with clock()");
+}
+
+Status JobCore::Leave(const std::string& error) {
+  {
+    MutexLock lock(mu_);
+    if (left_) return Status();
+    left_ = true;
+  }
+  const Status settled = SettleSteps(/*failed=*/!error.empty());
+  pulls_->Close();
+  if (BatchFeed* feed = StartedFeed()) feed->Close();
+  {
+    MutexLock lock(mu_);
+    stopping_ = true;
+    wake_.NotifyAll();
+  }
+  heartbeats_.join();
+  // The last word on progress, so that the job's sums are whole.
+  Beat();
+  auto request = MemberRequest<v1::LeaveJobRequest>();
+  request.set_error(settled.ok() ? error : settled.message());
+  const StepLedger::Steps steps = ledger_->steps();
+  if (steps.ended == steps.acknowledged) request.set_clock(steps.ended);
+  const Status left = FromAbsl(core_.control().LeaveJob(request, kLeaveTimeout),
+                               absl::StrCat("leave job ", spec_.name));
+  // A caller that has failed, or the destructor, may ignore the result.
+  if (!error.empty() && left.code() == Code::kFailedPrecondition) {
+    core_.Log(left.message());
+  }
+  return settled.ok() ? left : settled;
+}
+
+void JobCore::RunHeartbeats() {
+  const absl::Duration every = HeartbeatEvery(spec_);
+  while (true) {
+    Beat();
+    MutexLock lock(mu_);
+    const absl::Time until = absl::Now() + every;
+    while (!stopping_ && absl::Now() < until) {
+      wake_.WaitFor(mu_, until - absl::Now());
+    }
+    if (stopping_) return;
+  }
+}
+
+void JobCore::Beat() {
+  auto request = MemberRequest<v1::WorkerHeartbeatRequest>();
+  request.set_omit_live_workers(true);
+  request.set_ended_clock(ledger_->steps().ended);
+  const uint64_t pulling = pulls_->PendingClock();
+  request.set_awaited_clock(pulling -
+                            std::min<uint64_t>(pulling, spec_.sync.staleness));
+  {
+    MutexLock lock(mu_);
+    ToProto(progress_, *request.mutable_progress());
+  }
+  auto reply = core_.control().WorkerHeartbeat(request, kHeartbeatTimeout);
+  if (reply.ok()) {
+    pulls_->NoteAwaited((*reply)->awaited());
+    phase_.store(static_cast<JobPhase>(static_cast<int>((*reply)->phase())),
+                 std::memory_order_relaxed);
+  } else if (absl::IsNotFound(reply.status())) {
+    member_.store(false, std::memory_order_relaxed);
+  }
+  // Other failures: the coordinator is away; its leases freeze meanwhile.
+}
+
+}  // namespace paramo::client

@@ -1,0 +1,96 @@
+// The machinery behind a Job: its membership, session and heartbeats.
+#pragma once
+
+#include <atomic>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <thread>
+
+#include "client/core/core.h"
+#include "client/core/delivery/session.h"
+#include "client/core/job/peer_wait.h"
+#include "client/core/job/step_ledger.h"
+#include "common/base/mutex.h"
+#include "paramo/batch_feed.h"
+#include "paramo/job.h"
+
+namespace paramo::client {
+
+// Life: made by Job::Join; the destructor stops the heartbeats and leaves.
+// Threads: any.
+class JobCore {
+ public:
+  static Result<std::unique_ptr<JobCore>> Join(Core& core,
+                                               const std::string& name);
+  ~JobCore();
+
+  Core& core() { return core_; }
+  const JobSpec& spec() const { return spec_; }
+  uint32_t rank() const { return rank_; }
+  uint64_t first_clock() const { return first_clock_; }
+  JobPhase phase() const { return phase_.load(std::memory_order_relaxed); }
+  bool member() const { return member_.load(std::memory_order_relaxed); }
+
+  // As the methods of Job.
+  void set_timeout(std::chrono::milliseconds timeout) { timeout_ = timeout; }
+  Status SetData(uint64_t examples, uint32_t batch, uint32_t epochs);
+  BatchFeed& feed();
+  Future<Status> Pull(std::span<const PullPart> parts, const CallOptions& call);
+  Future<Result<PushAck>> Push(std::span<const PushPart> parts,
+                               const StepOptions& step);
+  PushPullFutures PushPull(std::span<const PushPart> pushes,
+                           std::span<const PullPart> pulls,
+                           const StepOptions& step);
+  Result<DataLeases> LeaseData(std::span<const DataPosition> positions,
+                               uint32_t want, std::optional<uint64_t> clock,
+                               absl::Duration timeout);
+  Status Barrier(const std::string& name, std::chrono::milliseconds deadline);
+  void Report(const WorkerProgress& progress);
+  Status Leave(const std::string& error);
+
+ private:
+  explicit JobCore(Core& core) : core_(core) {}
+
+  struct BarrierUse {
+    uint64_t passed = 0;     // generations, by the job
+    bool inherited = false;  // all of them before this member joined
+  };
+
+  template <typename Request>
+  Request MemberRequest() const;
+  BatchFeed* StartedFeed();
+  CallOptions BeginPush(const StepOptions& step);
+  Future<Result<PushAck>> Track(Future<Result<PushAck>> push,
+                                const StepOptions& step);
+  Status SettleSteps(bool failed);
+  void RunHeartbeats();
+  void Beat();
+
+  Core& core_;
+  std::shared_ptr<Session> session_;    // shared with calls in flight
+  std::shared_ptr<StepLedger> ledger_;  // likewise
+  std::shared_ptr<GatedPulls> pulls_;   // likewise
+  JobSpec spec_;
+  uint32_t job_ = 0;
+  uint32_t rank_ = 0;
+  uint64_t first_clock_ = 0;
+  std::atomic<std::chrono::milliseconds> timeout_{kJobTimeoutDefault};
+
+  // Written by the heartbeat thread, read by any; relaxed: news, no order.
+  std::atomic<JobPhase> phase_{JobPhase::kWaiting};
+  std::atomic<bool> member_{true};
+
+  std::thread heartbeats_;
+  Mutex mu_;
+  CondVar wake_;
+  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+  bool left_ ABSL_GUARDED_BY(mu_) = false;
+  WorkerProgress progress_ ABSL_GUARDED_BY(mu_);
+  std::map<std::string, BarrierUse> barriers_ ABSL_GUARDED_BY(mu_);
+  // Last, because its thread uses the members above.
+  std::unique_ptr<BatchFeed> feed_ ABSL_GUARDED_BY(mu_);
+};
+
+}  // namespace paramo::client

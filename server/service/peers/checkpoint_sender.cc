@@ -1,0 +1,200 @@
+#include "server/service/peers/checkpoint_sender.h"
+
+#include <chrono>
+#include <future>
+#include <string>
+
+#include "absl/functional/function_ref.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "paramo/v1/shard_state.pb.h"
+#include "server/service/run_on.h"
+#include "server/shard/shard.h"
+#include "server/table/table_scan.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kCopiesPerServer = 4;
+
+// Replication shares the link and waits behind one part of each copy.
+constexpr size_t kPartBytes = size_t{1} << 20;
+constexpr size_t kStrandBatchBytes = size_t{256} << 10;
+
+// The learner loads the whole shard before it responds to the last part.
+constexpr absl::Duration kPartTimeout = absl::Seconds(30);
+constexpr absl::Duration kLastPartTimeout = absl::Minutes(10);
+
+constexpr absl::Duration kFullDiskPause = absl::Milliseconds(250);
+
+// One checkpoint. It reads the next part while the last one is on its way.
+class Copy {
+ public:
+  Copy(Shard& shard, const ReplicaId& learner, Epoch term, PeerLinks& links,
+       const std::atomic<bool>& stopping)
+      : shard_(shard),
+        learner_(learner),
+        term_(term),
+        links_(links),
+        stopping_(stopping) {
+    part_.set_shard(shard.id());
+    part_.set_id(MakeRandomId());
+  }
+
+  absl::Status Run(Shard::Checkpoint& checkpoint) {
+    part_.set_state(std::move(checkpoint.state));
+    PARAMO_RETURN_IF_ERROR(SendPart());
+    // The learner may refuse, and listing the keys is not free.
+    PARAMO_RETURN_IF_ERROR(AwaitResponse());
+    for (const TableId table : checkpoint.tables) {
+      PARAMO_RETURN_IF_ERROR(SendTable(table));
+    }
+    part_.set_last(true);
+    PARAMO_RETURN_IF_ERROR(
+        Step([&] { part_.set_newest_deletion(shard_.newest_deletion()); }));
+    PARAMO_RETURN_IF_ERROR(SendPart());
+    return AwaitResponse();
+  }
+
+ private:
+  // A table that is dropped meanwhile ends early; the log has the drop.
+  absl::Status SendTable(TableId id) {
+    if (!part_.rows().empty()) PARAMO_RETURN_IF_ERROR(SendPart());
+    part_.set_table(id);
+    TableScan scan(kStrandBatchBytes);
+    bool exists = true;
+    const auto with_table = [&](auto work) {
+      return Step([&] {
+        const TableShard* table = shard_.table(id);
+        exists = table != nullptr;
+        if (exists) work(*table);
+      });
+    };
+    PARAMO_RETURN_IF_ERROR(
+        with_table([&](const TableShard& table) { scan.Begin(table); }));
+    while (exists && !scan.done()) {
+      PARAMO_RETURN_IF_ERROR(scan.Prepare());
+      PARAMO_RETURN_IF_ERROR(with_table([&](const TableShard& table) {
+        scan.Take(table, [&](absl::string_view record) {
+          table.format().AppendStored(record, *part_.mutable_rows());
+        });
+      }));
+      if (part_.rows().size() >= kPartBytes) PARAMO_RETURN_IF_ERROR(SendPart());
+    }
+    return absl::OkStatus();
+  }
+
+  // Runs `work` on the strand if the checkpoint is still wanted.
+  absl::Status Step(absl::FunctionRef<void()> work) {
+    bool wanted = !stopping_.load(std::memory_order_relaxed);
+    RunOn(shard_, [&] {
+      const Replica& replica = shard_.replica();
+      wanted = wanted && replica.config().term == term_ &&
+               replica.AwaitsCheckpoint(learner_);
+      if (wanted) work();
+    });
+    return wanted ? absl::OkStatus()
+                  : absl::CancelledError("it is no longer needed");
+  }
+
+  absl::Status SendPart() {
+    std::string bytes = part_.SerializeAsString();
+    PARAMO_RETURN_IF_ERROR(AwaitResponse());
+    // Shared with the callback, which may come after the copy has ended.
+    const auto responded = std::make_shared<std::promise<absl::Status>>();
+    response_ = responded->get_future();
+    links_.SendCheckpoint(
+        learner_, std::move(bytes),
+        part_.last() ? kLastPartTimeout : kPartTimeout,
+        [responded](const absl::Status& sent) { responded->set_value(sent); });
+    part_.set_index(part_.index() + 1);
+    part_.clear_state();
+    part_.mutable_rows()->clear();
+    return absl::OkStatus();
+  }
+
+  absl::Status AwaitResponse() {
+    if (!response_.valid()) return absl::OkStatus();
+    while (response_.wait_for(std::chrono::milliseconds(100)) !=
+           std::future_status::ready) {
+      PARAMO_RETURN_IF_ERROR(Step([] {}));
+    }
+    return response_.get();
+  }
+
+  Shard& shard_;
+  const ReplicaId learner_;
+  const Epoch term_;
+  PeerLinks& links_;
+  const std::atomic<bool>& stopping_;
+  v1::CheckpointPart part_;  // the next one
+  std::future<absl::Status> response_;
+};
+
+}  // namespace
+
+void CheckpointSender::Send(Shard& shard, const ReplicaId& learner) {
+  MutexLock lock(mu_);
+  if (stopping_.load(std::memory_order_relaxed)) return;
+  shard.QueueCheckpoint();
+  std::unique_ptr<WorkerPool>& pool = pools_[learner.server];
+  if (pool == nullptr) {
+    pool = std::make_unique<WorkerPool>("checkpoint-send", kCopiesPerServer);
+  }
+  pool->Run([this, &shard, learner] { Run(shard, learner); });
+}
+
+void CheckpointSender::Stop() {
+  std::map<uint32_t, std::unique_ptr<WorkerPool>> pools;  // joined at the end
+  MutexLock lock(mu_);
+  stopping_.store(true, std::memory_order_relaxed);
+  pools.swap(pools_);
+  wake_.NotifyAll();
+}
+
+void CheckpointSender::Run(Shard& shard, const ReplicaId& learner) {
+  const CopyId id(&shard, learner);
+  {
+    // A copy of an earlier term ends at its next step.
+    MutexLock lock(mu_);
+    while (!running_.insert(id).second) wake_.Wait(mu_);
+  }
+  Shard::Checkpoint checkpoint;
+  Epoch term = 0;
+  bool wanted = false;
+  RunOn(shard, [&] {
+    checkpoint = shard.BeginCheckpoint();
+    term = shard.replica().config().term;
+    wanted = shard.replica().AwaitsCheckpoint(learner);
+  });
+  const absl::Status sent =
+      wanted ? Copy(shard, learner, term, links_, stopping_).Run(checkpoint)
+             : absl::CancelledError();
+  if (wanted && !sent.ok()) {
+    LogInfo("the checkpoint of shard %d for server %d was not taken: %s",
+            shard.id(), learner.server, ToString(sent));
+  }
+  if (absl::IsResourceExhausted(sent)) {
+    MutexLock lock(mu_);
+    if (!stopping_.load(std::memory_order_relaxed)) {
+      wake_.WaitFor(mu_, kFullDiskPause);
+    }
+  }
+  RunOn(shard, [&] {
+    shard.EndCheckpoint();
+    shard.WithReplica([&](Replica& replica, absl::Duration now) {
+      if (!wanted || replica.config().term != term) return;
+      if (sent.ok()) {
+        replica.OnCheckpointSent(learner, checkpoint.lsn, now);
+      } else {
+        replica.OnCheckpointFailed(learner, now);
+      }
+    });
+  });
+  MutexLock lock(mu_);
+  running_.erase(id);
+  wake_.NotifyAll();
+}
+
+}  // namespace paramo

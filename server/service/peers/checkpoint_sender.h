@@ -1,0 +1,49 @@
+// Sends checkpoints of shards to learners that the log does not reach.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <set>
+#include <utility>
+
+#include "common/base/mutex.h"
+#include "server/replication/config.h"
+#include "server/service/peers/peer_links.h"
+#include "server/service/peers/worker_pool.h"
+
+namespace paramo {
+
+class Shard;
+
+// Copies up to four shards at a time to each server. A checkpoint starts from
+// the shard's state when its turn comes, so the primary keeps only the log of
+// that one copy. Threads: any.
+class CheckpointSender {
+ public:
+  explicit CheckpointSender(PeerLinks& links) : links_(links) {}
+  ~CheckpointSender() { Stop(); }
+
+  // On the shard's strand. The replica's OnCheckpointSent or OnCheckpointFailed
+  // follows, unless it no longer waits for the checkpoint.
+  void Send(Shard& shard, const ReplicaId& learner);
+
+  // Abandons all copies. The shards must still be running.
+  void Stop();
+
+ private:
+  using CopyId = std::pair<const Shard*, ReplicaId>;
+
+  void Run(Shard& shard, const ReplicaId& learner);
+
+  PeerLinks& links_;
+  std::atomic<bool> stopping_{false};  // written under mu_; copies poll it
+
+  Mutex mu_;
+  CondVar wake_;
+  std::map<uint32_t, std::unique_ptr<WorkerPool>> pools_ ABSL_GUARDED_BY(mu_);
+  std::set<CopyId> running_ ABSL_GUARDED_BY(mu_);
+};
+
+}  // namespace paramo

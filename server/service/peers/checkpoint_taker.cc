@@ -1,0 +1,240 @@
+#include "server/service/peers/checkpoint_taker.h"
+
+#include <utility>
+#include <vector>
+
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/shard_state.pb.h"
+#include "server/service/run_on.h"
+#include "server/shard/shard.h"
+#include "server/table/table_load.h"
+
+namespace paramo {
+namespace {
+
+// A sender may pause to list and sort the keys of a large table.
+constexpr int kIdleTicksMax = 60;
+
+}  // namespace
+
+// Shared between the map and a writer, which alone uses it while `writing`.
+struct CheckpointTaker::Incoming {
+  Shard* shard = nullptr;
+  uint64_t id = 0;
+  uint32_t next = 1;
+  bool writing = false;
+  int idle_ticks = 0;         // since the last part or write
+  Lsn log_end = 0;            // of the replica when the checkpoint began
+  size_t buffered_bytes = 0;  // of `rows`, as the taker's thread sees it
+  v1::ShardState state;
+  std::map<TableId, std::unique_ptr<TableShard>> tables;
+  ShardFlush rows;
+  RowStore::Staged staged;
+};
+
+CheckpointTaker::CheckpointTaker(Options options)
+    : options_(std::move(options)) {}
+
+CheckpointTaker::~CheckpointTaker() { Stop(); }
+
+void CheckpointTaker::Stop() {
+  stopping_.store(true, std::memory_order_relaxed);
+  writers_.Stop();
+  incoming_.clear();
+}
+
+void CheckpointTaker::Take(Shard& shard, const v1::CheckpointPart& part,
+                           const Done& done) {
+  if (part.index() == 0) {
+    const absl::Status begun = Begin(shard, part);
+    return done(begun.ok() ? begun : Abort(shard, begun));
+  }
+  const auto found = incoming_.find(shard.id());
+  if (found == incoming_.end() || found->second->id != part.id() ||
+      found->second->next != part.index() || found->second->writing) {
+    return done(absl::AbortedError("not the next part of the checkpoint"));
+  }
+  const std::shared_ptr<Incoming> incoming = found->second;
+  ++incoming->next;
+  incoming->idle_ticks = 0;
+  incoming->state.set_newest_deletion(part.newest_deletion());
+  const absl::Status added = AddRows(*incoming, part);
+  if (!added.ok()) return done(Abort(shard, added));
+  const bool last = part.last();
+  if (!last && !ShouldWrite(*incoming)) return done(absl::OkStatus());
+
+  incoming->writing = true;
+  writers_.Run([this, &shard, incoming, last, done] {
+    const absl::Status written = Write(shard, *incoming, last);
+    options_.post([this, &shard, incoming, last, done, written] {
+      const auto current = incoming_.find(shard.id());
+      if (current == incoming_.end() || current->second != incoming) {
+        return done(absl::AbortedError("the checkpoint was abandoned"));
+      }
+      incoming->writing = false;
+      incoming->buffered_bytes = 0;
+      const absl::Status status =
+          written.ok() && last ? Install(shard, *incoming) : written;
+      if (last) Forget(shard.id());
+      done(status.ok() ? status : Abort(shard, status));
+    });
+  });
+}
+
+void CheckpointTaker::Forget(ShardId shard) { incoming_.erase(shard); }
+
+void CheckpointTaker::OnConfigured(Shard& shard) {
+  const auto found = incoming_.find(shard.id());
+  if (found == incoming_.end()) return;
+  const HistoryId history = found->second->state.history();
+  const Epoch epoch = found->second->state.epoch();
+  bool wanted = false;
+  RunOn(shard, [&] { wanted = shard.TakesCheckpointOf(history, epoch); });
+  if (!wanted) Abandon(shard);
+}
+
+// A primary sends no records to a learner that it is copying to.
+void CheckpointTaker::Tick() {
+  std::vector<Shard*> given_up;
+  for (const auto& [id, incoming] : incoming_) {
+    if (incoming->writing || incoming->idle_ticks++ == 0) continue;
+    Shard* shard = incoming->shard;
+    Lsn log_end = 0;
+    RunOn(*shard, [&] { log_end = shard->replica().last(); });
+    if (log_end != incoming->log_end || incoming->idle_ticks > kIdleTicksMax) {
+      given_up.push_back(shard);
+    }
+  }
+  for (Shard* shard : given_up) {
+    LogInfo("the rest of the checkpoint of shard %d did not come", shard->id());
+    Abandon(*shard);
+  }
+}
+
+void CheckpointTaker::Abandon(Shard& shard) {
+  Forget(shard.id());
+  RunOn(shard, [&] { shard.AbortInstall(); });
+}
+
+absl::Status CheckpointTaker::Abort(Shard& shard, absl::Status why) {
+  Abandon(shard);
+  return why;
+}
+
+absl::Status CheckpointTaker::Begin(Shard& shard,
+                                    const v1::CheckpointPart& part) {
+  auto incoming = std::make_shared<Incoming>();
+  incoming->shard = &shard;
+  incoming->id = part.id();
+  incoming->rows.shard = shard.id();
+  if (!incoming->state.ParseFromString(part.state())) {
+    return absl::InvalidArgumentError("the checkpoint's state cannot be read");
+  }
+  PARAMO_RETURN_IF_ERROR(shard.CheckState(incoming->state));
+  if (absl::Status room = options_.check_disk(); !room.ok()) {
+    RunOn(shard, [&] { shard.MakeRoomFor(incoming->state); });
+    return room;
+  }
+  for (const v1::Table& table : incoming->state.tables()) {
+    PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(table));
+    incoming->tables[table.id()] =
+        std::make_unique<TableShard>(*config, shard.id());
+  }
+  absl::Status ready;
+  RunOn(shard, [&] {
+    ready =
+        shard.BeginInstall(incoming->state.history(), incoming->state.epoch());
+    incoming->log_end = shard.replica().last();
+  });
+  PARAMO_RETURN_IF_ERROR(ready);
+  incoming_[shard.id()] = std::move(incoming);
+  return absl::OkStatus();
+}
+
+absl::Status CheckpointTaker::AddRows(Incoming& incoming,
+                                      const v1::CheckpointPart& part) {
+  if (part.rows().empty()) return absl::OkStatus();
+  const auto found = incoming.tables.find(part.table());
+  if (found == incoming.tables.end()) {
+    return absl::InvalidArgumentError("rows of a table that is not there");
+  }
+  const TableShard& table = *found->second;
+  const size_t record_bytes = table.layout().record_bytes();
+  if (part.rows().size() % record_bytes != 0) {
+    return absl::InvalidArgumentError("rows of impossible length");
+  }
+  for (size_t at = 0; at < part.rows().size(); at += record_bytes) {
+    const absl::string_view record(part.rows().data() + at, record_bytes);
+    PARAMO_RETURN_IF_ERROR(table.CheckRecord(record));
+    incoming.rows.AddRow(part.table(), table.IsPendingRecord(record)
+                                           ? record.substr(0, sizeof(RowHeader))
+                                           : record);
+  }
+  incoming.buffered_bytes = incoming.rows.arena.size() +
+                            incoming.rows.rows.size() * sizeof(RowRecord);
+  return absl::OkStatus();
+}
+
+// Four copies share the buffer evenly. A server of release 0.2.0 sends all its
+// shards at once.
+bool CheckpointTaker::ShouldWrite(const Incoming& incoming) const {
+  size_t bytes = 0;
+  for (const auto& [shard, other] : incoming_) bytes += other->buffered_bytes;
+  return bytes >= options_.buffer_bytes ||
+         incoming.buffered_bytes >= options_.buffer_bytes / 4;
+}
+
+// On a writer's thread. The tables are loaded from the files, because a server
+// of release 0.2.0 may send a key twice.
+absl::Status CheckpointTaker::Write(Shard& shard, Incoming& incoming,
+                                    bool last) {
+  PARAMO_RETURN_IF_ERROR(options_.check_disk());
+  {
+    const ShardFlush rows = std::exchange(incoming.rows, {});
+    incoming.rows.shard = rows.shard;
+    PARAMO_RETURN_IF_ERROR(options_.rows->Stage(rows, incoming.staged));
+  }
+  if (!last) return absl::OkStatus();
+  for (const auto& [id, runs] : incoming.staged) {
+    incoming.tables.at(id)->ExpectRecords(&runs);
+  }
+  for (const auto& entry : incoming.staged) {
+    PARAMO_RETURN_IF_ERROR(LoadRecords(
+        *incoming.tables.at(entry.first), shard.shard_count(),
+        shard.row_memory(), [&](RowStore::Visit restore) {
+          return options_.rows->ScanRuns(
+              entry.second, [&](absl::string_view record) {
+                return stopping_.load(std::memory_order_relaxed)
+                           ? absl::CancelledError("the server is stopping")
+                           : restore(record);
+              });
+        }));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {
+  PARAMO_RETURN_IF_ERROR(options_.before_install());
+  // Promises are saved on this thread, so the role cannot change from here on.
+  absl::Status status;
+  RunOn(shard, [&] { status = shard.ConfirmInstall(incoming.state); });
+  PARAMO_RETURN_IF_ERROR(status);
+  PARAMO_RETURN_IF_ERROR(options_.rows->ReplaceShard(
+      shard.id(), incoming.staged, incoming.state.SerializeAsString()));
+  std::vector<std::unique_ptr<TableShard>> tables;
+  for (auto& [id, table] : incoming.tables) {
+    options_.rows->SetUse(id, shard.id(), table->use());
+    tables.push_back(std::move(table));
+  }
+  RunOn(shard,
+        [&] { status = shard.Install(incoming.state, std::move(tables)); });
+  if (status.ok()) {
+    LogInfo("installed a checkpoint of shard %d at record %d", shard.id(),
+            incoming.state.lsn());
+  }
+  return status;
+}
+
+}  // namespace paramo

@@ -1,0 +1,84 @@
+// What a shard's replica asks of the world, answered by this server: its log,
+// its links to peers, its line to the coordinator.
+#pragma once
+
+#include <utility>
+#include <vector>
+
+#include "server/log/log.h"
+#include "server/service/control/report_board.h"
+#include "server/service/peers/peer_links.h"
+#include "server/service/peers/replica_io.h"
+#include "server/service/storage/storage_monitor.h"
+#include "server/shard/shard_port.h"
+
+namespace paramo {
+
+// What all ports of a server share; all of it outlives them.
+struct ReplicaWorld {
+  Log* log = nullptr;
+  PeerLinks* links = nullptr;
+  ReplicaIo* io = nullptr;
+  ReportBoard* reports = nullptr;
+  // These three may be null.
+  const DiskGuard* disk = nullptr;
+  const StorageMonitor* monitor = nullptr;
+  const PushPacer* pacer = nullptr;
+};
+
+// Owned by the server, one for each shard. Used on the shard's strand.
+class ReplicaPort final : public ShardPort {
+ public:
+  ReplicaPort(const ReplicaWorld& world, ShardId shard)
+      : world_(world), shard_(shard) {}
+
+  bool HasRoom(size_t bytes) const override {
+    return world_.log->HasRoom(bytes) &&
+           (world_.monitor == nullptr || !world_.monitor->log_is_full());
+  }
+  absl::Status CheckDisk() const override {
+    const bool full = world_.disk != nullptr && world_.disk->full();
+    return full ? world_.disk->Check() : absl::OkStatus();
+  }
+  bool IsShortOfLog() const override {
+    return world_.monitor != nullptr && world_.monitor->log_is_short();
+  }
+  void ReadStore(std::function<void()> read) override {
+    world_.io->ReadStore(std::move(read));
+  }
+  void Release(Lsn lsn) override { world_.log->Release(shard_, lsn); }
+
+  void NoteStopped() override { world_.io->NoteStopped(shard_); }
+  void Wipe() override { world_.io->Wipe(shard_); }
+
+  void FetchRows(ColdTables rows,
+                 std::function<void(FetchedRows)> done) override {
+    world_.io->FetchRows(shard_, std::move(rows), std::move(done));
+  }
+
+  bool WriteLog(const Record& record, Durability level) override;
+  void SavePromise(const Promise& promise) override {
+    world_.io->SavePromise(shard_, promise);
+  }
+  void Send(const ReplicaId& to, PeerMessage message) override {
+    if (message.kind == PeerMessage::Kind::kAck && world_.pacer != nullptr) {
+      message.sum = static_cast<uint64_t>(world_.pacer->own_pressure() * 1e6);
+    }
+    world_.links->Send(to, std::move(message));
+  }
+  void Report(const ReplicaReport& report) override {
+    world_.reports->Add(report);
+  }
+  void ReadLog(const ReplicaId& peer, Lsn from, size_t bytes_max) override {
+    world_.io->ReadLog(shard_, peer, from, bytes_max);
+  }
+  void SendCheckpoint(const ReplicaId& learner) override {
+    world_.io->SendCheckpoint(shard_, learner);
+  }
+
+ private:
+  const ReplicaWorld world_;
+  const ShardId shard_;
+};
+
+}  // namespace paramo

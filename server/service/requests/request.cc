@@ -1,0 +1,191 @@
+#include "server/service/requests/request.h"
+
+#include <algorithm>
+#include <limits>
+#include <numeric>
+#include <utility>
+
+#include "common/base/together.h"
+#include "common/mem/prefetch.h"
+#include "server/service/requests/helpers.h"
+#include "server/shard/shard.h"
+
+namespace paramo {
+namespace {
+
+// A thread is woken for no less: two would be done with 64 KiB no sooner.
+constexpr size_t kHelpedBytesMin = size_t{192} << 10;
+// Rows that are read from the store take four times as long.
+constexpr size_t kHelpedColdBytesMin = kHelpedBytesMin / 4;
+
+[[gnu::always_inline]] inline void PrefetchPayload(const SectionTask& task) {
+  Prefetch(task.keys.data(), task.keys.size() * sizeof(Key));
+  if (task.is_pull) return;
+  size_t offset = task.section.keys.offset;
+  for (const Piece& piece : task.data->rope.pieces()) {
+    if (offset < piece.size) {
+      return Prefetch(piece.data + offset, piece.size - offset);
+    }
+    offset -= piece.size;
+  }
+}
+
+}  // namespace
+
+ServedSection::ServedSection() : SectionTask(&ServedSection::Begin) {
+  done = [](SectionTask* task) {
+    // The request's pulls may wait for a round that needs this memory.
+    task->data.reset();
+    static_cast<ServedSection*>(task)->request->TaskDone();
+  };
+}
+
+void ServedSection::Begin(StrandTask* task) {
+  auto* section = static_cast<ServedSection*>(task);
+  const ServedRequest& request = *section->request;
+  if (std::exchange(section->begun_, true) ||
+      request.may_begin(request, *section)) {
+    return Shard::RunTask(task);
+  }
+  section->done(section);
+}
+
+void ServedRequest::Clear() {
+  view.rope = Rope();
+  view.hello.reset();
+  view.push.clear();
+  view.pull.clear();
+  call.reset();
+  push.clear();
+  pull.clear();
+  push_replies.clear();
+  pull_replies.clear();
+  tasks.clear();
+  pull_bytes.clear();
+  may_be_cold = false;
+  reply_charge = BudgetCharge();
+  may_begin = nullptr;
+  on_done = nullptr;
+}
+
+size_t ServedRequest::bytes() const {
+  return VectorBytes(view.push, view.pull, push, pull, push_replies,
+                     pull_replies, tasks, pull_bytes);
+}
+
+void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
+  self_ = std::move(self);
+  writer_.Begin(view.id, state_version, push.size(), pull_bytes,
+                [this](size_t bytes) { return call->MakeBlock(bytes); });
+  for (size_t i = 0; i < pull.size(); ++i) {
+    uint8_t* values = writer_.values(i);
+    for (size_t t = 0; t < pull[i].count; ++t) {
+      ServedSection& task = tasks[pull[i].first + t];
+      // Addresses were relative to the section's values until now.
+      for (uint8_t*& out : task.outs) {
+        out = values + reinterpret_cast<uintptr_t>(out);
+      }
+      task.out = values;
+    }
+  }
+  const size_t bytes =
+      std::accumulate(pull_bytes.begin(), pull_bytes.end(), received_bytes);
+  GroupByShard();
+  next_part_.store(0, std::memory_order_relaxed);
+  left_.store(tasks.size() + 2, std::memory_order_relaxed);
+  // One shard is one thread's work; a helper that takes it would leave this one
+  // free to read request after request.
+  const bool shared = part_count_ > 1;
+  const bool helped =
+      helpers != nullptr &&
+      bytes >= (may_be_cold ? kHelpedColdBytesMin : kHelpedBytesMin) &&
+      shared &&
+      helpers->Call(
+          [this] {
+            Submit();
+            TaskDone();
+          },
+          this);
+  Submit();
+  // The reply does not wait for a helper that has found no core yet.
+  if (!helped || helpers->Withdraw(this)) TaskDone();
+  TaskDone();
+}
+
+// Sections arrive table by table. Running them shard by shard keeps a shard's
+// state in the cache, and lets its records share a replication message.
+void ServedRequest::GroupByShard() {
+  parts_.fill(nullptr);
+  for (auto task = tasks.rbegin(); task != tasks.rend(); ++task) {
+    task->next_in_part =
+        std::exchange(parts_[task->shard->id() % parts_.size()], &*task);
+  }
+  part_count_ =
+      std::remove(parts_.begin(), parts_.end(), nullptr) - parts_.begin();
+}
+
+// The tasks are shared out by shard, so that those of one shard keep their
+// order. Their records leave for other servers together, at the end, and are
+// synced together.
+void ServedRequest::Submit() {
+  const Together together;
+  for (;;) {
+    const size_t part = next_part_.fetch_add(1, std::memory_order_relaxed);
+    if (part >= part_count_) break;
+    for (ServedSection* next = parts_[part]; next != nullptr;) {
+      ServedSection* task = std::exchange(next, next->next_in_part);
+      if (next != nullptr) {
+        PrefetchPayload(*next);
+        if (next->next_in_part) Prefetch(next->next_in_part, sizeof(*next));
+      }
+      task->shard->Submit(task);
+    }
+  }
+}
+
+void ServedRequest::TaskDone() {
+  if (left_.fetch_sub(1, std::memory_order_acq_rel) == 1) Send();
+}
+
+// One answer for a section that was split: the first error, or the sums. An
+// error whose outcome is not none: other shards have applied their part.
+void ServedRequest::Answer(const SectionSlot& slot,
+                           wire::SectionReply& answer) {
+  if (slot.count == 0) return;  // refused: it is there
+  answer = std::move(tasks[slot.first].reply);
+  for (size_t i = 1; i < slot.count; ++i) {
+    wire::SectionReply& part = tasks[slot.first + i].reply;
+    uint32_t outcome = std::max(answer.header.outcome, part.header.outcome);
+    if (answer.header.code == 0 && part.header.code != 0) {
+      answer = std::move(part);
+    }
+    answer.header.outcome = outcome;
+    if (answer.header.code != 0) continue;
+    answer.header.rows_skipped += part.header.rows_skipped;
+    answer.header.lsn = std::max(answer.header.lsn, part.header.lsn);
+    answer.header.clock = std::min(answer.header.clock, part.header.clock);
+  }
+}
+
+uint32_t ServedRequest::ParkedMicros() const {
+  absl::Duration longest;
+  for (const ServedSection& task : tasks) {
+    longest = std::max(longest, task.parked);
+  }
+  return static_cast<uint32_t>(
+      std::min<int64_t>(absl::ToInt64Microseconds(longest),
+                        std::numeric_limits<uint32_t>::max()));
+}
+
+void ServedRequest::Send() {
+  for (size_t i = 0; i < push.size(); ++i) Answer(push[i], push_replies[i]);
+  for (size_t i = 0; i < pull.size(); ++i) Answer(pull[i], pull_replies[i]);
+  Message message = writer_.Take(absl::MakeSpan(push_replies),
+                                 absl::MakeSpan(pull_replies), ParkedMicros());
+  size_t bytes = MessageBytes(message);
+  call->Reply(std::move(message));
+  if (on_done) on_done(*this, bytes);
+  self_.reset();  // from here on this is another request, or none
+}
+
+}  // namespace paramo

@@ -1,0 +1,62 @@
+#include "server/service/requests/section_access.h"
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "common/tls/permissions.h"
+#include "common/wire/bundle.h"
+
+namespace paramo {
+namespace {
+
+absl::Status CheckTable(const tls::Identity& caller,
+                        const wire::BundleEntry& entry,
+                        const ClusterView& view) {
+  if (const TableConfig* table = view.FindTable(entry.table)) {
+    return caller.CheckName(table->name);
+  }
+  // The section must not reach its shard, which may already know the table.
+  const bool newer = entry.table_version > 0 && entry.table > view.newest_table;
+  return {newer ? absl::StatusCode::kAborted : absl::StatusCode::kNotFound,
+          absl::StrCat("no table with id ", entry.table)};
+}
+
+absl::Status CheckOneSection(const tls::Identity& caller, const Rope& rope,
+                             const wire::SectionView& section,
+                             const ClusterView& view) {
+  const wire::SectionHeader& header = section.header;
+  if (header.session != kNoSession) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckSession(header.session));
+  }
+  // A section without keys touches no row. Clients send one to end a step, and
+  // to use up the sequence number of a denied push.
+  if (section.keys.size == 0 && !section.list) {
+    return absl::OkStatus();
+  }
+  absl::Status status;
+  PARAMO_RETURN_IF_ERROR(
+      wire::ForEachPart(rope, section, [&](const wire::PartView& part) {
+        if (status.ok()) status = CheckTable(caller, part.entry, view);
+      }));
+  return status;
+}
+
+}  // namespace
+
+absl::Status CheckSectionAccess(const tls::Identity& caller,
+                                const wire::RequestView& request,
+                                const ClusterView& view) {
+  if (!caller.authenticated()) return absl::OkStatus();
+  for (const auto& [sections, method] :
+       {std::pair(&request.push, "paramo.v1.Data/Push"),
+        std::pair(&request.pull, "paramo.v1.Data/Pull")}) {
+    if (sections->empty()) continue;
+    PARAMO_RETURN_IF_ERROR(tls::CheckMethod(caller, method));
+    for (const wire::SectionView& section : *sections) {
+      PARAMO_RETURN_IF_ERROR(
+          CheckOneSection(caller, request.rope, section, view));
+    }
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

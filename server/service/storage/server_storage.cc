@@ -1,0 +1,275 @@
+#include "server/service/storage/server_storage.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/daemon.h"
+#include "common/base/log.h"
+#include "common/base/resources.h"
+#include "common/base/status.h"
+#include "paramo/v1/cluster.pb.h"
+#include "server/service/startup/stored_rows.h"
+#include "server/service/storage/memory_plan.h"
+
+namespace paramo {
+namespace {
+
+bool AllTablesAreSynced(const v1::ClusterState& state) {
+  return std::all_of(
+      state.tables().begin(), state.tables().end(), [](const v1::Table& table) {
+        return table.spec().durability() == v1::DURABILITY_SYNCED;
+      });
+}
+
+// Without its promises a server must not be taken for the one that made them
+// (rule 3.5), so it comes back as another one, without data.
+absl::Status WithWayOut(const absl::Status& opened, const std::string& dir) {
+  if (!absl::IsDataLoss(opened)) return opened;
+  return absl::DataLossError(absl::StrCat(
+      opened.message(),
+      ". This server cannot know any more what it promised, "
+      "and must not go on as the one it was. Bring it back as a new, empty "
+      "one:\n  mv ",
+      dir, " ", dir,
+      ".damaged\nand start it again as before: "
+      "it gets shards from the servers that have them. What no other server "
+      "has (`paramo shard list`: offline) is only in ",
+      dir, ".damaged; keep that until all is served"));
+}
+
+}  // namespace
+
+ServerStorage::ServerStorage(Context context)
+    : context_(std::move(context)),
+      options_(context_.options),
+      row_memory_(RowMemoryBytes(options_)) {}
+
+absl::Status ServerStorage::Open() {
+  LogInfo("memory limit %d MiB, of which %d MiB for rows; %d threads",
+          options_.memory_limit >> 20, row_memory_.capacity() >> 20,
+          options_.threads);
+  PARAMO_ASSIGN_OR_RETURN(data_dir_, DataDir::Open({options_.data_dir, 0, 0}));
+  // A server that has joined a cluster has had both before.
+  const bool fresh = data_dir_->cluster_id() == 0;
+  auto opened = MetaStore::Open(options_.data_dir, fresh);
+  PARAMO_RETURN_IF_ERROR(WithWayOut(opened.status(), data_dir_->path()));
+  meta_ = *std::move(opened);
+  progress_.Set("loading rows");
+  RowStoreOptions store;
+  store.create = fresh;
+  store.index_bytes_max = row_memory_.capacity() / 5 * 2;
+  PARAMO_ASSIGN_OR_RETURN(
+      StoredRows stored,
+      OpenStoredRows(options_.data_dir, store, *meta_, row_memory_, progress_));
+  rows_ = std::move(stored.store);
+  OpenRoundFile();
+  shards_ = std::make_unique<ShardHost>(
+      *rows_, std::move(stored.shards), *meta_, context_.clock,
+      context_.counters, context_.on_in_force);
+  shards_->ReportTo(progress_);
+  StartWriteBehind();
+  // A new server has no identity to put into its log yet.
+  if (fresh) return absl::OkStatus();
+  progress_.Set("checking the log");
+  return OpenLog();
+}
+
+// Without the file, open rounds stay in memory.
+void ServerStorage::OpenRoundFile() {
+  if (options_.spill_bytes > 0) {
+    // The file is mapped whole.
+    auto opened = RoundFile::Open(
+        options_.data_dir,
+        std::min(options_.spill_bytes, AddressSpaceLimit() / 16));
+    if (opened.ok()) {
+      round_file_ = *std::move(opened);
+    } else {
+      LogWarning("no file for open rounds: %s", ToString(opened.status()));
+    }
+  }
+  round_memory_ =
+      std::make_unique<RoundMemory>(context_.held, round_file_.get());
+}
+
+// The storage monitor sets the triggers.
+void ServerStorage::StartWriteBehind() {
+  WriteBehindOptions flush;
+  flush.bytes_per_ingest = StoreBatchBytes(options_);
+  flush.interval = options_.flush_interval;
+  flush.may_stretch_interval = [this] {
+    return !options_.flush_interval_is_fixed && !shards_->has_unlogged_table();
+  };
+  flush.before_ingest = [this] { return log_->Sync(); };
+  flush.may_write = [this](uint64_t bytes) { return MayWrite(bytes); };
+  flush.on_failure = [this](const absl::Status& status) {
+    if (absl::IsResourceExhausted(status)) ReportOutOfSpace();
+  };
+  flush.between_rounds = [this] { shards_->DropVanishedTables(); };
+  write_behind_ = std::make_unique<WriteBehind>(*rows_, context_.clock, flush);
+}
+
+bool ServerStorage::MayWrite(uint64_t bytes) const {
+  return disk() == nullptr || disk()->MayWrite(bytes);
+}
+
+void ServerStorage::ReportOutOfSpace() const {
+  DiskGuard* disk = watched_disk_.load(std::memory_order_acquire);
+  if (disk != nullptr) disk->ReportOutOfSpace();
+}
+
+LogBudget::Options ServerStorage::BudgetOptions() const {
+  return {.fixed_trigger = options_.flush_log_bytes,
+          .replay_time = options_.replay_time,
+          .segment_bytes = options_.log_segment_bytes};
+}
+
+// After the log has taken the space for its buffer.
+absl::Status ServerStorage::StartWatching() {
+  Log& log = log_->log();
+  PARAMO_ASSIGN_OR_RETURN(
+      disk_, DiskGuard::Open(
+                 {.path = options_.data_dir,
+                  .on_change = [&log](bool full) { log.SetDiskFull(full); }}));
+  watched_disk_.store(disk_.get(), std::memory_order_release);
+  merger_ = std::make_unique<Merger>(
+      *rows_, [this](uint64_t bytes) { return MayWrite(bytes); });
+  const auto replaying = [this] {
+    return shards_->VersionInForce() == 0 || !progress_.Text().empty();
+  };
+  monitor_ = std::make_unique<StorageMonitor>(
+      StorageMonitor::Context{.clock = context_.clock,
+                              .counters = context_.counters,
+                              .log = log,
+                              .rows = *rows_,
+                              .disk = *disk_,
+                              .write_behind = *write_behind_,
+                              .memory = row_memory_,
+                              .held = context_.held,
+                              .pacer = context_.pacer,
+                              .replaying = replaying},
+      BudgetOptions());
+  return absl::OkStatus();
+}
+
+absl::Status ServerStorage::OpenLog() {
+  LogOptions opening;
+  opening.path = absl::StrCat(options_.data_dir, "/log");
+  opening.cluster_id = data_dir_->cluster_id();
+  opening.server_id = data_dir_->server_id();
+  opening.incarnation = data_dir_->incarnation();
+  opening.keep_all = options_.keep_log;
+  opening.segment_bytes = options_.log_segment_bytes;
+  // Of the segments some are not needed, as far as others are behind them.
+  opening.bytes_max =
+      kFullLogFactor * std::max(LogBudget::TriggerMax(BudgetOptions()),
+                                options_.log_segment_bytes);
+  opening.on_out_of_space = [this] { ReportOutOfSpace(); };
+  opening.buffer_bytes = options_.log_buffer_bytes;
+  // The other half is for what a primary sends: nobody refuses that, but it is
+  // acknowledged only when it is kept or written, which slows the primary down.
+  opening.kept_bytes = std::min(kLogKeptBytes, options_.log_buffer_bytes / 2);
+  opening.released = shards_->StoredLsns();
+  opening.on_progress = [this](uint64_t checked, uint64_t total) {
+    progress_.Set("checking the log", checked, total);
+  };
+  PARAMO_ASSIGN_OR_RETURN(std::unique_ptr<Log> opened, Log::Open(opening));
+  log_ = std::make_unique<ServerLog>(std::move(opened), options_.threads,
+                                     context_.on_fatal);
+  PARAMO_RETURN_IF_ERROR(ProveIncarnation(log_->recovery()));
+  incarnation_proven_ = true;
+  PARAMO_RETURN_IF_ERROR(StartWatching());
+  replica_io_ = std::make_unique<ReplicaIo>(
+      *meta_, *rows_, *log_, context_.links, context_.on_fatal,
+      ReplicaIo::Options{.counters = &context_.counters,
+                         .checkpoint_buffer_bytes = StoreBatchBytes(options_),
+                         .check_disk = [this] { return disk_->Check(); }});
+  shards_->SetWorld(*log_,
+                    {.log = &log_->log(),
+                     .links = &context_.links,
+                     .io = replica_io_.get(),
+                     .reports = &context_.reports,
+                     .disk = disk_.get(),
+                     .monitor = monitor_.get(),
+                     .pacer = &context_.pacer},
+                    *round_memory_, &row_memory_);
+  return absl::OkStatus();
+}
+
+// Rule 3.4: an incarnation survives a restart only with proof that nothing
+// acknowledged can be missing.
+absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
+  if (!recovery.cut().empty()) LogInfo("log: %s", recovery.cut());
+  for (const std::string& corruption : recovery.corruptions()) {
+    LogError("log: %s", corruption);
+  }
+  // After a reboot the log holds only what was synced.
+  PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last,
+                          LastClusterState(*meta_));
+  const bool kept_in_log = data_dir_->same_boot()
+                               ? shards_->LogHoldsEverything()
+                               : AllTablesAreSynced(last);
+  PARAMO_ASSIGN_OR_RETURN(const std::vector<ShardId> damaged,
+                          shards_->Damaged(recovery));
+  const bool proven = (data_dir_->last_stop_was_clean() || kept_in_log) &&
+                      shards_->IsLoggedInFull(recovery);
+  if (proven && recovery.corruptions().empty() && damaged.empty()) {
+    return data_dir_->KeepIncarnation();
+  }
+  // Of the last one the coordinator may never have heard.
+  const uint64_t known = data_dir_->continues();
+  if (proven) continues_ = known != 0 ? known : data_dir_->incarnation();
+  LogWarning(
+      "pushes that the last run acknowledged may be missing%s: this server "
+      "goes on as another incarnation",
+      proven                             ? " from damaged shards"
+      : data_dir_->last_stop_was_clean() ? ", for only its memory had them"
+                                         : ", for it did not stop cleanly");
+  // Should this start come to nothing, the next one may take a damaged log for
+  // a whole one. Rows that are lost are noted.
+  return data_dir_->EndIncarnation(recovery.corruptions().empty() ? continues_
+                                                                  : 0);
+}
+
+absl::Status ServerStorage::Adopt(uint64_t cluster_id, uint32_t server_id) {
+  PARAMO_RETURN_IF_ERROR(data_dir_->Adopt(cluster_id, server_id));
+  return log_ == nullptr ? OpenLog() : absl::OkStatus();
+}
+
+absl::Status ServerStorage::Close() {
+  if (!is_open()) return absl::OkStatus();
+  if (monitor_ != nullptr) monitor_->Stop();
+  merger_.reset();
+  if (disk_ != nullptr) disk_->Stop();
+  // What came last is applied, or counts as dirty, before anybody looks.
+  shards_->ForEachShard([](Shard&) {});
+  // Rows follow the log to the disk: without it there is nothing to wait for,
+  // and the sooner the process ends, the sooner it is started again.
+  absl::Status stored;
+  if (log_ != nullptr) stored = log_->failure();
+  // On a full disk the rows stay in the log, and waiting would not help.
+  const bool full = disk_ != nullptr && disk_->full();
+  if (stored.ok()) {
+    stored = write_behind_->FlushAll(full ? absl::Seconds(2) : kStoreAtStopMax);
+  }
+  write_behind_->Stop();
+  write_behind_.reset();
+  context_.links.Stop();
+  if (replica_io_ != nullptr) replica_io_->Stop();
+  absl::Status logged;
+  if (log_ != nullptr) logged = log_->Stop();
+  if (stored.ok()) stored = logged;
+  shards_.reset();
+  log_.reset();
+  rows_.reset();
+  meta_.reset();
+  if (!stored.ok()) return Annotate(stored, "storing rows at the stop");
+  // A start that failed before it knew what a crash had taken: the next one has
+  // to find out.
+  if (!incarnation_proven_ && !data_dir_->last_stop_was_clean()) {
+    return absl::OkStatus();
+  }
+  return data_dir_->MarkClean();
+}
+
+}  // namespace paramo

@@ -1,0 +1,91 @@
+#include "server/service/storage/storage_monitor.h"
+
+#include <pthread.h>
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+namespace paramo {
+namespace {
+
+constexpr absl::Duration kBusyPeriod = absl::Milliseconds(20);
+constexpr absl::Duration kIdlePeriod = absl::Milliseconds(100);
+
+// Debt is paid in steps of a batch, so the pressure falls slowly. It rises
+// quickly, because memory has little headroom.
+constexpr double kRiseSeconds = 0.05;
+constexpr double kFallSeconds = 0.5;
+
+// 8 MB/s. Merges that are behind cost only disk space and read time.
+constexpr double kMergePressureMax = 0.75;
+
+}  // namespace
+
+StorageMonitor::StorageMonitor(Context context,
+                               const LogBudget::Options& budget)
+    : context_(std::move(context)),
+      budget_(budget),
+      indexes_(context_.memory),
+      thread_([this] { Run(); }) {}
+
+void StorageMonitor::Stop() {
+  {
+    MutexLock lock(mu_);
+    stopping_ = true;
+    wake_.NotifyAll();
+  }
+  if (thread_.joinable()) thread_.join();
+}
+
+void StorageMonitor::Run() {
+  pthread_setname_np(pthread_self(), "storage-monitor");
+  absl::Duration sampled = context_.clock.Now();
+  for (;;) {
+    const absl::Duration now = context_.clock.Now();
+    const bool busy = Sample(now - std::exchange(sampled, now));
+    MutexLock lock(mu_);
+    if (!stopping_) wake_.WaitFor(mu_, busy ? kBusyPeriod : kIdlePeriod);
+    if (stopping_) return;
+  }
+}
+
+// Returns whether anything is happening.
+bool StorageMonitor::Sample(absl::Duration elapsed) {
+  const WriteBehindStats flush = context_.write_behind.Stats();
+  const LogStats log = context_.log.Stats();
+  const RowStoreStats store = context_.rows.Stats();
+  indexes_.Set({.overhead = store.index_bytes});
+  budget_.Update(
+      {.unflushed_log = flush.unstored_log_bytes,
+       .log_on_disk = context_.log.keeps_all() ? 0 : log.segment_bytes,
+       .tables = std::max(store.run_bytes, context_.memory.used()) +
+                 context_.held.held(),
+       .disk_free = context_.disk.free_bytes(),
+       .logged_total = log.position,
+       .stored_total = store.bytes_ingested + store.bytes_merged,
+       .replay_work_ns =
+           context_.counters.replay_work_ns.load(std::memory_order_relaxed),
+       .flushing = flush.writing,
+       .replaying = context_.replaying()},
+      elapsed);
+  // A full disk gets space back only when the log's rows are flushed.
+  const uint64_t trigger = context_.disk.full() ? 1 : budget_.trigger();
+  context_.write_behind.SetLogBytes(trigger, trigger + trigger / 4);
+  full_.store(budget_.pressure() >= 1, std::memory_order_relaxed);
+  short_.store(budget_.is_short() || context_.disk.full(),
+               std::memory_order_relaxed);
+
+  const double target =
+      std::min(1.0, std::max({budget_.pressure(), flush.memory_pressure,
+                              kMergePressureMax * context_.rows.merge_debt()}));
+  const double seconds = target > pressure_ ? kRiseSeconds : kFallSeconds;
+  pressure_ = target + (pressure_ - target) *
+                           std::exp(-absl::ToDoubleSeconds(elapsed) / seconds);
+  if (pressure_ < 0.01) pressure_ = 0;
+  context_.pacer.SetPressure(pressure_);
+  return std::exchange(logged_, log.position) != log.position ||
+         flush.writing || context_.pacer.pressure() > 0;
+}
+
+}  // namespace paramo
