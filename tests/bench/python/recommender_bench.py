@@ -60,7 +60,8 @@ class PlainTables(nn.ModuleList):
 
     def forward(self, ids):
         offsets = torch.arange(ids.shape[1])
-        return torch.cat([bag(ids[i], offsets) for i, bag in enumerate(self)], 1)
+        pooled = [bag(ids[i], offsets) for i, bag in enumerate(self)]
+        return torch.cat(pooled, 1)
 
 
 def with_torchrec(args):
@@ -127,7 +128,11 @@ def work(system, args):
         if system in PARAMO:
             cluster = stack.enter_context(paramo.connect(args.address))
             optimizer = paramo.torch.distribute(
-                model, optimizer, cluster, sync=paramo.BSP(), workers=args.workers
+                model,
+                optimizer,
+                cluster,
+                sync=paramo.BSP(),
+                workers=args.workers,
             )
             stack.enter_context(optimizer)
             if (staleness := PARAMO[system][1]) is not None:

@@ -25,7 +25,7 @@ def tensors_of(batch: Any, depth: int = 0) -> Iterator[Tensor]:
             yield batch.detach()
     elif isinstance(batch, np.ndarray):
         if batch.dtype.kind in "iuf" and batch.dtype.isnative:
-            yield torch.from_numpy(np.require(batch, requirements="CW"))
+            yield torch.from_numpy(np.require(batch, requirements=["C", "W"]))
     elif depth < _DEPTH_MAX and not isinstance(batch, (str, bytes, nn.Module)):
         items = (list(batch.values()) if isinstance(batch, Mapping)
                  else batch if isinstance(batch, Sequence)

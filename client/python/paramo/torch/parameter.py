@@ -49,7 +49,8 @@ class RemoteParameter:
     def pull_part(self, buffer: Tensor) -> Any:
         return self._dense._pull_parts({self._key: array(buffer)})[0][0]
 
-    def accept_pull(self, buffer: Tensor, may_be_modified: bool = False) -> bool:
+    def accept_pull(self, buffer: Tensor,
+                    may_be_modified: bool = False) -> bool:
         """Takes the pulled values, except where the program changed its own.
 
         Returns whether it did; the next step then uploads the parameter.

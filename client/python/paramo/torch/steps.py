@@ -23,12 +23,12 @@ from paramo.job import Job, _loss_value
 from paramo.torch.lookup import Lookup
 from paramo.torch.messages import warn
 from paramo.torch.parameter import RemoteParameter
-from paramo.torch.reads import reads
+from paramo.torch.reads import Source, reads
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
 
 
-class Lookahead(Protocol):
+class Lookahead(Source, Protocol):
     """Knows the lookups of the coming batches."""
 
     staleness: int
@@ -125,7 +125,7 @@ class Steps:
                 self._flights.popleft()
 
     def catch_up(self) -> None:
-        """Receives the steps that the staleness does not allow to be missing."""
+        """Receives the steps that are older than the staleness allows."""
         if self._flights or self._unreported:
             self.receive(self.count - self.staleness)
 
@@ -160,7 +160,7 @@ class Steps:
                  "continues with staleness=0")
 
     def _recover(self, flight: _Flight, error: ParamoError) -> None:
-        """Leaves the job and the model ready for the step after a failed one."""
+        """Prepares the job and the model for the step after a failed one."""
         if self._flights:
             return  # a later step ends this one too, and pulls
         if isinstance(error, (InvalidArgument, NotFound, ResourceExhausted)):
