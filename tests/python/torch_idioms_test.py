@@ -249,8 +249,10 @@ def test_stepping_the_wrapped_optimizer_warns(loop):
 @only_distribute
 def test_a_parameter_cannot_take_the_position_of_another(loop):
     loop.start()
-    loop.optimizer.param_groups[0]["params"].insert(
-        0, nn.Parameter(torch.zeros(1, 2)))
+    unnamed = loop.optimizer.param_groups[0]["params"]
+    unnamed.insert(0, nn.Parameter(torch.zeros(1, 2)))
+    loop.train()
+    unnamed.insert(0, nn.Parameter(torch.zeros(1, 2)))
     with pytest.raises(paramo.InvalidArgument, match="position"):
         loop.train()
 

@@ -197,13 +197,12 @@ def table_module(cluster, name):
     lambda p: p.data.clamp_(-0.1, 0.1),
     lambda p: p.data.mul_(0.99),
     lambda p: setattr(p, "data", p.new_zeros(1, 1)),
-    lambda p: p.detach().clone(),
-    lambda p: p.norm(),
-    lambda p: p.square().sum(),
-    lambda p: torch.cat([p, p]),
+    lambda p: p[0].zero_(),
+    lambda p: p.detach().T.add_(1),
+    lambda p: p.__setitem__(0, 1),
+    torch.enable_grad()(lambda p: p.square().sum()),
     lambda p: p.register_hook(torch.neg),
     lambda p: setattr(p, "grad", torch.ones_like(p)),
-    lambda p: nn.utils.parameters_to_vector([p]),
     nn.init.zeros_,
     nn.init.normal_,
 ])
@@ -211,6 +210,26 @@ def test_using_the_value_of_a_placeholder_warns(table_module, use):
     with torch.no_grad(), pytest.warns(remote.DifferenceWarning,
                                        match="placeholder"):
         use(*table_module.parameters())
+
+
+@pytest.mark.parametrize("mode", [torch.no_grad, torch.inference_mode])
+@pytest.mark.parametrize("use", [
+    torch.enable_grad()(lambda p: p.detach().clone()),
+    torch.enable_grad()(lambda p: p.data.norm(dim=1)),
+    lambda p: torch.ones(3, 2) @ p.T,
+    lambda p: p[[4, 1]],
+    lambda p: torch.cat([p, p]),
+    lambda p: torch.tensor(p.detach().numpy()),
+    lambda p: nn.functional.linear(torch.ones(2), weight=p),
+    lambda p: nn.utils.parameters_to_vector([p]),
+])
+def test_reading_a_weight_gives_the_current_rows(table_module, use, mode):
+    optim.SGD(table_module.parameters(), lr=1).step()
+    expected = use(table_module.state_dict()["weight"])
+    with mode():
+        result = use(table_module.weight)
+    assert type(result) is torch.Tensor
+    close(result, expected)
 
 
 @pytest.mark.parametrize("use", [

@@ -8,6 +8,8 @@ to do with the array, and are over when the call is.
 
 from __future__ import annotations
 
+import contextlib
+import sys
 from typing import TYPE_CHECKING, Any, Iterable
 
 import numpy as np
@@ -77,7 +79,12 @@ def deliver(parts: Iterable[tuple[Any, ...]]) -> None:
 def _open(value: Any, name: str, context: Context) -> Any:
     try:
         stream = _core.gpu_stream(int(value.__dlpack_device__()[1]))
-        array = _core.GpuArray(value.__dlpack__(stream=stream))
+        # PyTorch exports only tensors of the current device.
+        torch = sys.modules.get("torch")
+        with (torch.cuda.device(value.device)
+              if torch and isinstance(value, torch.Tensor)
+              else contextlib.nullcontext()):
+            array = _core.GpuArray(value.__dlpack__(stream=stream))
     except (BufferError, RuntimeError, TypeError) as error:
         raise _failed(name, error, context) from error
     if not array.contiguous:

@@ -7,9 +7,10 @@ from paramo.torch.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.convert import distribute
 from paramo.torch.embedding import Embedding, EmbeddingBag
 from paramo.torch.gossip import Gossip
-from paramo.torch.messages import DifferenceWarning
+from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
 from paramo.torch.optimizer import DistributedOptimizer
+from paramo.torch.serving import Attached, attach
 
-__all__ = ["Bags", "DifferenceWarning", "DistributedOptimizer", "Embedding",
-           "EmbeddingBag", "EmbeddingBags", "Gossip", "Pulled",
-           "distribute", "prefetch"]
+__all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
+           "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
+           "Gossip", "Pulled", "attach", "distribute", "prefetch"]

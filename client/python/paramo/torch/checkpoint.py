@@ -46,6 +46,7 @@ def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
 
 
 def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
+    rows.check_writable()
     if "snapshot" in entries:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
         peers.once(rows.cluster, lambda: rows.cluster.restore(
@@ -62,6 +63,10 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
     if values.shape != (len(keys), rows.dim):
         raise invalid(f"the rows for {rows.name} have shape {values.shape}",
                       f"load rows of shape [{len(keys)}, {rows.dim}]")
+    if rows.is_bounded and "weight" in entries and len(keys) != rows.count:
+        raise invalid(f"the checkpoint has {len(keys)} rows for {rows.name}, "
+                      f"which has {rows.count}",
+                      "build the model with the checkpoint's size")
     init = rows.options["init"] or Zeros()
     if ("seed" in entries and int(entries["seed"]) != rows.seed % 2**63
             and not isinstance(init, (Zeros, Constant))):

@@ -36,8 +36,15 @@ class RowChecks:
                 and translate.updates_unused_rows(rule, group)):
             self._warned_of_rule = True
             warn(f"{self._name}: moments and weight decay advance only in the "
-                 "rows that a step uses. Pass rule= to accept this, or keep "
+                 "rows that a step uses" + (
+                     ", and the bias correction counts each row's own steps"
+                     if rule.name in ("adam", "adamw") else "")
+                 + ". Pass rule= or tables= to accept this, or keep "
                  "torch.nn's module as a dense parameter")
+
+    def accept_rule(self) -> None:
+        """The program knows that only the rows in use advance."""
+        self._warned_of_rule = True
 
     def moments_loaded(self) -> None:
         self._state = None

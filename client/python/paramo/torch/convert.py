@@ -1,72 +1,111 @@
 """Moves an existing model and its optimizer to a cluster."""
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from torch import nn, optim
+import torch
+from torch import Tensor, nn, optim
 
 from paramo.cluster import Cluster
-from paramo.torch import translate
+from paramo.torch import peers, selection, translate
 from paramo.torch.embedding import Embedding, EmbeddingBag
+from paramo.torch.messages import invalid
 from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.registry import default_cluster, registry
+from paramo.torch.rows import Rows, find_table, table_name
+from paramo.torch.selection import Tables
 
 
 def distribute(model: nn.Module, optimizer: optim.Optimizer,
                cluster: Cluster | None = None, *, name: str | None = None,
+               tables: Tables | None = None,
                table_options: Mapping[str, Any] | None = None,
                defer: bool = True, **options: Any) -> DistributedOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
-    An `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is sparse, or
-    if the optimizer leaves unused rows alone. Other embeddings, and those with
-    tied weights, hooks or options that tables lack, stay dense parameters.
+    By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
+    sparse, or if the optimizer leaves unused rows alone. One on the meta device
+    always does, without being allocated. Other embeddings, and those with tied
+    weights, hooks or options that tables lack, stay dense parameters.
 
     Args:
-        table_options: further arguments of each `Embedding`.
+        tables: the embeddings to convert instead, under any optimizer: modules,
+            or their names with wildcards. A module stands for all embeddings
+            in it. Only the rows that a step uses advance.
+        table_options: further arguments of each `Embedding`, such as the `init`
+            of those on the meta device.
         defer: a table pulls when an output is first used, so that all tables
             called until then share one request. With False, each call pulls.
         cluster, name, options: as for `DistributedOptimizer`, as are errors.
     """
     cluster = cluster or default_cluster()
     name = name or registry(cluster).unused_name("dense")
-    places = {parameter: (group, translate.rule_of(optimizer, group))
-              for group in optimizer.param_groups
-              for parameter in group["params"]}
-    uses = Counter(p for module in model.modules()
-                   for p in module.parameters(recurse=False))
-    modules: list[tuple[str, Any]] = list(model.named_modules())
-    for path, module in modules:
-        if (type(module) not in (nn.Embedding, nn.EmbeddingBag)
-                or module.weight not in places or uses[module.weight] > 1
-                or module.max_norm is not None or module.scale_grad_by_freq
-                or module._forward_hooks or module._forward_pre_hooks
-                or module._backward_hooks or module.weight._backward_hooks
-                or module.weight._post_accumulate_grad_hooks):
+    for group in optimizer.param_groups:
+        translate.rule_of(optimizer, group)
+    reasons = selection.choose(model, optimizer, tables)
+    weights = {x.weight for x, reason in reasons.items() if reason is None}
+    refuse_meta({path: p for path, p in model.named_parameters()
+                 if p not in weights})
+    peers.refuse_ddp_around(weights)
+    plain = selection.plain_names(model)
+    held = {p for group in optimizer.param_groups for p in group["params"]}
+    for path, module in selection.embeddings(model):
+        if reasons[module] is not None:
             continue
-        group, rule = places[module.weight]
-        if module.sparse or not translate.updates_unused_rows(rule, group):
-            _convert(module, cluster=cluster, name=f"{name}.rows.{path}",
-                     **(table_options or {}))
-            module._defers = defer
-    wrapped = DistributedOptimizer(optimizer, cluster, name=name, **options)
+        own = translate.optimizer_in_backward(module.weight)
+        if own is None and module.weight not in held:
+            raise invalid(f"the optimizer does not hold {plain[path]!r}",
+                          "give it model.parameters(), frozen ones included")
+        if module.weight.is_meta:
+            (own or optimizer).state.pop(module.weight, None)
+        # Releases up to 0.2.0 kept the names of wrappers.
+        stored = table_name(f"{name}.rows.{path}")
+        if path == plain[path] or find_table(cluster, stored) is None:
+            stored = f"{name}.rows.{plain[path]}"
+        rows = to_table(module, defer, cluster=cluster, name=stored,
+                        **(table_options or {}))
+        if own is not None:
+            rows.follow(own)
+        if tables is not None:
+            rows.checks.accept_rule()
+    wrapped = DistributedOptimizer(optimizer, cluster, name=name, model=model,
+                                   **options)
+    wrapped._reasons = {x.weight: why for x, why in reasons.items() if why}
     if options.get("sync"):
         wrapped._share([*model.buffers(), *(
             p for p in model.parameters() if not p.requires_grad)])
     return wrapped
 
 
-def _convert(module: Any, **options: Any) -> None:
+def refuse_meta(parameters: Mapping[str, Tensor]) -> None:
+    if names := [name for name, p in parameters.items() if p.is_meta]:
+        raise invalid(
+            f"{', '.join(names)}: on the meta device, but not a table",
+            "create only embeddings there, or call to_empty and "
+            "reset_parameters on the other modules first")
+
+
+def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     """Changes the objects themselves, so that references stay valid."""
     is_bag = isinstance(module, nn.EmbeddingBag)
     if is_bag:
         options.update(mode=module.mode,
                        include_last_offset=module.include_last_offset)
-    table = (EmbeddingBag if is_bag else Embedding).from_pretrained(
-        module.weight, not module.weight.requires_grad,
-        padding_idx=module.padding_idx, device=module.weight.device,
-        dtype=module.weight.dtype, **options)
-    table._rows[""].take_over(module.weight)
+    weight = module.weight
+    if weight.is_meta:
+        # Unlike swap_tensors, this allows the weak references of optimizers.
+        torch._C._swap_tensor_impl(weight, nn.Parameter(
+            torch.empty(0, dtype=weight.dtype, device="cpu"),
+            weight.requires_grad))
+        shape = module.num_embeddings, module.embedding_dim
+    else:
+        options["_weight"], shape = weight, weight.shape
+    table = (EmbeddingBag if is_bag else Embedding)(
+        *shape, padding_idx=module.padding_idx, device=weight.device,
+        dtype=weight.dtype, **options)
+    rows = table._rows[""]
+    rows.take_over(weight)
+    rows.is_bounded = True
     module.__class__ = type(table)
-    vars(module).update(vars(table) | vars(module))
+    vars(module).update(vars(table) | vars(module), _defers=defer)
+    return rows

@@ -96,6 +96,7 @@ class _SingleTable(TableModule):
             dtype = handle.dtype
         shared = reads(self.cluster)
         lookup = shared.look_up(rows, ids)
+        lookup.check_range()
         if not (lookup.arrived or self._defers):
             self.cluster._pull([lookup.part()], None)
             lookup.receive()

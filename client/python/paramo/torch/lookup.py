@@ -62,12 +62,22 @@ class Lookup:
                                   _int64(ids))
         keys = np.frombuffer(self.plan.keys(), np.int64)
         self.keys = torch.from_numpy(keys)
+        self._highest = int(keys.view(np.uint64).max(initial=0))
         self.array = np.empty((len(keys), rows.dim), np.float32)
         self.arrived = False
 
     @property
     def values(self) -> Tensor:
         return torch.from_numpy(self.array)
+
+    def check_range(self) -> None:
+        """Raises IndexError where the module that was converted would."""
+        count = self.rows.count
+        if self.rows.is_bounded and count and self._highest >= count:
+            key = self._highest - (self._highest >> 63 << 64)
+            raise IndexError(
+                f"index {key} is out of range for {self.rows.name}, which has "
+                f"{count} rows; paramo.torch.Embedding takes any key")
 
     def part(self) -> Any:
         """Returns its share of a pull. Call `receive` after that pull."""

@@ -12,6 +12,10 @@ class DifferenceWarning(UserWarning):
     """The result can differ from that of plain PyTorch."""
 
 
+class DenseEmbeddingWarning(UserWarning):
+    """A large embedding travels whole at every step."""
+
+
 def warn(message: str) -> None:
     warnings.warn(message, DifferenceWarning, stacklevel=2)
 

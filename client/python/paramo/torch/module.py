@@ -10,7 +10,7 @@ from torch import nn
 
 from paramo.cluster import Cluster
 from paramo.torch import callers, checkpoint
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.reads import reads
 from paramo.torch.rows import Rows
 
@@ -71,6 +71,13 @@ class TableModule(nn.Module):
         for name, rows in self._rows.items():
             entries = {key: left.pop(name + key) for key in checkpoint.ENTRIES
                        if name + key in left}
+            if entries and (rows.was_resumed and not self.training
+                            and rows.table is not None):
+                raise invalid(
+                    f"loading would overwrite the trained rows of {rows.name}",
+                    "evaluate a checkpoint in a plain model, or the cluster's "
+                    "weights with paramo.torch.attach; to roll training back, "
+                    "call model.train() first")
             if entries:
                 rows.checks.watch(None)
                 checkpoint.load_rows(rows, entries)

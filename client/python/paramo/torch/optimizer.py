@@ -15,6 +15,7 @@ from paramo.cluster import Cluster
 from paramo.job import Job
 from paramo.rules import Sync
 from paramo.torch import callers, checkpoint, peers, translate, wrapped
+from paramo.torch.layout import Layout
 from paramo.torch.messages import (
     RESET_MOMENTS,
     check_existing,
@@ -22,6 +23,7 @@ from paramo.torch.messages import (
     warn,
     warn_resumed,
 )
+from paramo.torch.naming import Naming
 from paramo.torch.parameter import RemoteParameter
 from paramo.torch.placeholder import unchecked
 from paramo.torch.prefetcher import (
@@ -41,7 +43,8 @@ T = TypeVar("T")
 class DistributedOptimizer(torch.optim.Optimizer):
     """Pushes all gradients and pulls the parameters in one call at `step`.
 
-    All workers start from the first one's values.
+    With `sync`, all workers start from the values of rank 0, which is $RANK if
+    $WORLD_SIZE is the number of workers.
 
     Args:
         optimizer: supplies the rule, the moments and the shared `param_groups`.
@@ -55,6 +58,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             default resumes with a warning.
         compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
             then includes this worker's residuals.
+        model: matches parameters by their names in it, instead of by position.
         options: `durability` and `codec`, as for `Cluster.dense`.
 
     Raises:
@@ -66,7 +70,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  cluster: Cluster | None = None, *, sync: Sync | None = None,
                  name: str | None = None, workers: int = 1,
                  timeout: float = 1800.0, existing: str | None = None,
-                 compress: str | None = None, **options: Any) -> None:
+                 compress: str | None = None, model: nn.Module | None = None,
+                 **options: Any) -> None:
         check_existing(existing)
         if compress not in (None, "none"):
             _core.PushCompressor(str(compress), 0)  # raises before joining
@@ -86,10 +91,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._averaged = self._buffers_checked = False
         self._job: Job | None = None
         self._steps = Steps(self._cluster)
+        self._naming = Naming(self._cluster, self.name, model)
+        self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         self._registry.optimizers.append(weakref.ref(self))
         try:
             if sync is not None:
                 self._join(sync, workers, timeout)
+            elif workers != 1 and not peers.shared_job(self._cluster):
+                raise invalid(f"workers is {workers}, but there is no sync=",
+                              "add sync=paramo.BSP(), or omit workers=")
             self._start()
         except BaseException as error:
             self.__exit__(type(error), error, None)
@@ -200,14 +210,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
         """Copies tensors, or a module's buffers and frozen parameters, from
-        the lowest rank. All workers call it at the same step."""
+        rank 0, or the lowest rank left. All workers call it in one step."""
         if isinstance(source, nn.Module):
             self._buffers_checked = True
             source = [*source.buffers(),
                       *(p for p in source.parameters() if not p.requires_grad)]
         if tensors := [tensor.data for tensor in source]:
-            for index, value in enumerate(
-                    peers.gather(self._cluster, tensors)[0]):
+            ranks = peers.gather(self._cluster,
+                                 (peers.is_first(self._cluster), tensors))
+            for index, value in enumerate(max(ranks, key=lambda x: x[0])[1]):
                 tensors[index].copy_(value)
 
     def state_dict(self) -> dict[str, Any]:
@@ -277,6 +288,22 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """Releases the name and leaves the job that `sync` joined."""
         self.__exit__(None, None, None)
 
+    def __repr__(self) -> str:
+        """Lists which parameters are tables and which are dense, and why."""
+        lines = [f"DistributedOptimizer {self.name!r} of "
+                 f"{type(self.optimizer).__name__}"]
+        paths = {name: path for path, name in self._naming.tables.items()}
+        for rows in self._tables():
+            lines.append(f"  table {paths.get(rows.name) or rows.name}: "
+                         f"{rows.count or 'any number of'} rows of {rows.dim}")
+        for parameter, remote in self._dense.items():
+            why = self._reasons.get(parameter)
+            lines.append(
+                f"  dense {self._naming.paths.get(parameter, remote.name)}: "
+                f"{4 * parameter.numel():,} bytes each way per step"
+                + (f"; not a table, because {why}" if why else ""))
+        return "\n".join(lines)
+
     def __enter__(self) -> DistributedOptimizer:
         return self
 
@@ -322,8 +349,22 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._job, users[job] = job, users.get(job, 0) + 1
 
     def _start(self) -> None:
+        job = self._cluster._job
+        if (job and self._existing == "reset"
+                and peers.is_rejoining(self._cluster)):
+            self._existing = "resume"
+            warn(f"job {job.name!r} is unfinished, so existing="
+                 '"reset" resumes it. To start again, stop all workers and '
+                 f"call cluster.delete_job({job.name!r})")
         if self._existing == "reset":
             peers.once(self._cluster, self._drop_tensors)
+        self._naming.load()
+        if self._existing == "resume":
+            self._naming.check_complete(
+                p for _, p, _ in self._parameters() if p.requires_grad)
+        if self._job is not None and not peers.is_rejoining(self._cluster):
+            peers.once(self._cluster, self._create_tensors)
+            self._naming.load()
         self._open_tensors()
         resumed = any(remote.was_updated() for remote in self._dense.values())
         if resumed and self._existing is None:
@@ -340,7 +381,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
         for parameter in self._dense if resumed else ():
             self.optimizer.state.pop(parameter, None)
         self._upload_changes()
+        self._record_names()
         wrapped.link(self)
+
+    def _create_tensors(self) -> None:
+        self._open_tensors()
+        self._record_names()
+
+    def _record_names(self) -> None:
+        self._naming.record({p: x.name for p, x in self._dense.items()})
 
     def _share(self, tensors: list[Tensor]) -> None:
         """Gives all workers the same initial values of untrained tensors."""
@@ -352,10 +401,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _parameters(self) -> Iterator[tuple[str, Tensor, Group]]:
         """Yields the dense parameters with their names in the cluster."""
-        for number, group in enumerate(self.param_groups):
-            dense = (p for p in group["params"] if id(p) not in by_handle)
-            for index, parameter in enumerate(dense):
-                yield f"{self.name}.{number}.{index}", parameter, group
+        return self._naming.list(self.param_groups)
 
     def _compressed(self) -> dict[int, RemoteParameter]:
         return {index: self._dense[parameter]
@@ -364,8 +410,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _drop_tensors(self) -> None:
         for table in self._cluster.tables():
-            if re.fullmatch(re.escape(self.name) + r"\.\d+\.\d+",
-                            table["name"]):
+            if re.fullmatch(re.escape(self.name) + r"\.\d+\.\d+", table["name"]
+                            ) or table["name"] == Layout.table_for(self.name):
                 self._cluster.drop(table["name"])
 
     def _open_tensors(self) -> list[RemoteParameter]:
@@ -383,6 +429,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 raise invalid("a parameter took the position of another one",
                               "add parameters with add_param_group")
             rule = translate.rule_of(self.optimizer, group)
+            if rule.name == "rowwise_adagrad":
+                raise invalid("RowWiseAdagrad holds a dense parameter",
+                              "give it only embeddings that are tables")
             if rates.get(name):
                 rule = translate.with_lr(rule, rates[name])
             self._dense[parameter] = RemoteParameter(
@@ -391,7 +440,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _upload_changes(self) -> None:
         """Uploads modified weights and the wrapped optimizer's state."""
-        for remote, values in self._pull(self._open_tensors()):
+        if new := self._open_tensors():
+            self._record_names()
+        for remote, values in self._pull(new):
             remote.take_as_base(values)
         changed = []
         for parameter, remote in self._dense.items():
@@ -479,6 +530,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if self._adopted and len(self._registry.open_optimizers()) > 1:
             warn(f"of several optimizers, {self.name!r} drives the embeddings; "
                  "to choose, put their parameters() into a later optimizer")
+        if not self._steps.count and peers.uses_ddp(
+                self._cluster) and peers.under_ddp(self._dense):
+            raise invalid(
+                "every rank would push the gradient that "
+                "DistributedDataParallel has averaged",
+                "remove it, and pass sync=paramo.BSP() and workers=")
         if not peers.shared_job(self._cluster):
             return
         if not averaged and (

@@ -1,15 +1,20 @@
 """Coordination among the workers of a job or of torch.distributed."""
 
 import io
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Collection
 from typing import Any
 
 import numpy as np
 import torch
-from torch import distributed
+from torch import Tensor, distributed
+from torch.nn.parallel import DistributedDataParallel
+from torch.utils._pytree import tree_map_only
 
 from paramo.cluster import Cluster
 from paramo.job import Job
+from paramo.torch.messages import invalid
+from paramo.torch.registry import live_modules
 
 _ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
 
@@ -39,11 +44,41 @@ def rank(cluster: Cluster) -> int | None:
     return distributed.get_rank() if uses_ddp(cluster) else None
 
 
+def is_first(cluster: Cluster) -> bool:
+    """Whether this is rank 0 of the launcher, or else of the job.
+
+    A job numbers its workers in order of arrival.
+    """
+    job = shared_job(cluster)
+    if job and os.getenv("WORLD_SIZE") == str(job._spec["workers"]):
+        return os.getenv("RANK", str(job.rank)) == "0"
+    return not rank(cluster)
+
+
+def under_ddp(parameters: Collection[Tensor]) -> bool:
+    """Whether DistributedDataParallel reduces one of these parameters."""
+    if not (parameters and distributed.is_available()
+            and distributed.is_initialized()):
+        return False
+    wanted = set(parameters)
+    return any(not wanted.isdisjoint(module.parameters())
+               for module in live_modules()
+               if isinstance(module, DistributedDataParallel))
+
+
+def refuse_ddp_around(weights: Collection[Tensor]) -> None:
+    if under_ddp(weights):
+        raise invalid(
+            "DistributedDataParallel already holds the embeddings",
+            "remove it: distribute(..., sync=paramo.BSP(), workers=N) averages "
+            "the gradients itself")
+
+
 def once(cluster: Cluster, action: Callable[[], object]) -> None:
     """Runs `action` on rank 0 while the other workers wait."""
     if job := shared_job(cluster):
         job.barrier("torch-before")
-        if job.rank == 0:
+        if is_first(cluster):
             action()
         job.barrier("torch-after")
     elif uses_ddp(cluster):
@@ -72,7 +107,9 @@ def gather(cluster: Cluster, value: Any) -> list[Any]:
     if not uses_ddp(cluster):
         return [value]
     values = [None] * distributed.get_world_size()
-    distributed.all_gather_object(values, value)
+    # A pickled GPU tensor would be loaded onto the sender's GPU.
+    distributed.all_gather_object(
+        values, tree_map_only(Tensor, Tensor.cpu, value))
     return values
 
 

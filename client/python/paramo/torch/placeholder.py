@@ -7,7 +7,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from paramo.torch import callers
+from paramo.torch import callers, weights
 from paramo.torch.messages import warn
 
 # These match the names that `_name` returns.
@@ -30,8 +30,8 @@ unchecked = torch._C.DisableTorchFunctionSubclass
 class Placeholder(nn.Parameter):
     """A single zero that carries a table's `grad` and `requires_grad`.
 
-    The program sees the table's shape if the number of rows is known, and a
-    warning if it uses the value.
+    If the number of rows is known, the program sees the table's shape and can
+    read its rows without a gradient. Other uses of the value give a warning.
     """
 
     table_shape: Tensor  # on the meta device
@@ -45,6 +45,9 @@ class Placeholder(nn.Parameter):
         if _SIZE.fullmatch(name):
             args = (args[0].table_shape, *args[1:])
         elif name != "grad":
+            read = weights.read(func, args, kwargs or {})
+            if read is not NotImplemented:
+                return read
             warn_of_value()
         elif len(args) > 1 and isinstance(args[1], KeyedGradient):
             return args[0].set_grad(args[1].row_keys, args[1])
@@ -109,9 +112,10 @@ def _warn_of_rows() -> None:
 
 
 def warn_of_value() -> None:
-    warn("an embedding's parameter is a placeholder, so reads, writes and "
-         "hooks do not reach the rows; use init=, state_dict, load_state_dict, "
-         "or a penalty or hook on the embedding's output")
+    warn("an embedding's parameter is a placeholder, so writes, hooks and "
+         "gradients do not reach the rows; read up to 1 GiB of a sized table "
+         "under torch.no_grad(), or use init=, state_dict, load_state_dict, or "
+         "a penalty or hook on the embedding's output")
 
 
 def _name(func: Any) -> str:

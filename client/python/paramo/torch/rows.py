@@ -19,15 +19,14 @@ from paramo.errors import NotFound
 from paramo.row_state import with_lr_scale
 from paramo.rules import Rule
 from paramo.table import Table
-from paramo.torch import peers, translate
+from paramo.torch import peers, translate, weights
 from paramo.torch.checks import RowChecks
 from paramo.torch.gradient import RowGradient, Sparse
-from paramo.torch.messages import warn_resumed
+from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.translate import Group, array, key_array
 
 # All live tables, by the id of their placeholder parameter.
-by_handle: weakref.WeakValueDictionary[int, Rows] = (
-    weakref.WeakValueDictionary())
+by_handle: weakref.WeakValueDictionary[int, Rows] = weights.tables
 
 
 def all_rows() -> list[Rows]:
@@ -89,6 +88,11 @@ class Rows:
         self.unscaled = False  # the module removes the loss scale itself
         self.is_copy = False
         self.count = count  # num_embeddings
+        self.is_bounded = False  # keys must be below `count`
+        self.is_read_only = False
+        self.was_resumed = False  # and has not been trained here since
+        # Has the rule and the rate, although another optimizer sends the steps.
+        self._followed: torch.optim.Optimizer | None = None
         self.gradient = RowGradient(count, dim,
                                     lambda: peers.shared_job(cluster))
         self.planned: PlannedKeys | None = None  # of the last backward pass
@@ -103,6 +107,7 @@ class Rows:
                      {**self.options, "seed": self.seed}, self.count)
         other.staged, other.is_copy = self.stored(), True
         other.pushes_in_backward = self.pushes_in_backward
+        other.is_bounded = self.is_bounded
         handle = self.gradient.handle
         memo[id(handle)] = other.gradient.handle.requires_grad_(
             handle.requires_grad)
@@ -113,6 +118,19 @@ class Rows:
         by_handle[id(weight)] = by_handle.pop(id(self.gradient.handle))
         self.gradient.take_over(weight)
 
+    def follow(self, optimizer: torch.optim.Optimizer) -> None:
+        """Takes the place of an optimizer that steps in the backward pass."""
+        self._followed, self.has_own_rule = optimizer, True
+        self.rule = translate.rule_of(optimizer, optimizer.param_groups[0])
+
+    def read_from(self, table: Table) -> None:
+        self.table, self.staged, self.is_read_only = table, None, True
+
+    def check_writable(self) -> None:
+        if self.is_read_only:
+            raise invalid(f"{self.name} was opened read-only by attach",
+                          "load or train a model that is not attached")
+
     @property
     def seed(self) -> int:
         return int(self.source()._core.info["seed"])
@@ -121,7 +139,10 @@ class Rows:
         """Returns the table that lookups read."""
         if self.table is not None:
             return self.table
-        if self._initial is None and self.existing != "reset":
+        # A reader may have started before the trainer created the table.
+        awaited = (self.existing == "resume" and self._initial is not None
+                   and self._initial.name != self.name)
+        if awaited or (self._initial is None and self.existing != "reset"):
             found = find_table(self.cluster, self.name)
             if found is not None and self._resumes(found):
                 self._initial, self.staged = found, None
@@ -155,16 +176,31 @@ class Rows:
         if self.existing == "reset" and find_table(self.cluster, self.name):
             self.cluster.drop(self.name)
         table = self.open()
-        if not self._resumes(table) and self.staged is not None:
+        resumes = self._resumes(table)
+        if resumes and self.staged is not None and self.is_bounded:
+            self._add_missing(table, *self.staged)
+        elif not resumes and self.staged is not None:
             keys, values = self.staged
             table.assign(key_array(keys), array(values), translate.from_torch(
                 table.rule, moments or {}, values.shape))
         self.staged = None
         return table
 
+    def _add_missing(self, table: Table, keys: Tensor, values: Tensor) -> None:
+        """Uploads the rows by which a vocabulary has grown."""
+        if not table.read(key_array(keys[-1:])).state["count"].all():
+            part = table._push_part(key_array(keys), array(values))
+            self.cluster._core.push([part], initial=True)
+
     def bind(self, optimizer: torch.optim.Optimizer, group: Group) -> None:
         """Creates the table for an optimizer. All workers call this."""
-        self._first_lr = self._first_lr or float(group.get("lr") or 0)
+        self.check_writable()
+        if not self._first_lr:
+            # A warm-up by hand has changed the group's rate before any step.
+            default = optimizer.defaults.get("lr")
+            is_rule = self.rule and self.rule.params().get("lr") == default
+            self._first_lr = float(
+                (default if is_rule else group.get("lr")) or 0)
         if self.table is not None:
             return
         if not self.has_own_rule:
@@ -174,8 +210,10 @@ class Rows:
         if moments and any(getattr(moment, "shape", ()) == (1, 1)
                            for moment in moments.values()):
             moments = None  # allocated for the placeholder
-        if (self.existing != "reset" and peers.is_rejoining(self.cluster)
+        if (peers.is_rejoining(self.cluster)
                 and find_table(self.cluster, self.name)):
+            if self.existing == "reset":  # the peers are training these rows
+                self.existing = "resume"
             self.create(moments)
         else:
             peers.once(self.cluster, lambda: self.create(moments))
@@ -233,9 +271,16 @@ class Rows:
         if held is None:
             return []
         keys, grad = held
-        if self.has_own_rule or self.rule is None:
+        self.was_resumed = False
+        if self._followed is not None:
+            optimizer, group = self._followed, self._followed.param_groups[0]
+        if self.rule is None or (self.has_own_rule and not self._followed):
             first = float(group.get("initial_lr", self._first_lr))
             scale = float(group["lr"]) / first if first else 1.0
+            if scale > 1 and "initial_lr" not in group:
+                warn(f"{self.name} scales its rule's rate by the optimizer's "
+                     "rate over that of the first step. For a warm-up by hand, "
+                     'set the group\'s "initial_lr" to the final rate')
         else:
             self.checks.check_step(
                 optimizer.state.setdefault(self.gradient.handle, {}),
@@ -260,4 +305,5 @@ class Rows:
         found = next(table.scan(batch_rows=1), None) is not None
         if found and self.existing is None:
             warn_resumed(self.name)
+        self.was_resumed = found
         return found

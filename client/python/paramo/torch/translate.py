@@ -19,6 +19,7 @@ _SLOTS = {
     "momentum": {"velocity": "momentum_buffer"},
     "nesterov": {"velocity": "momentum_buffer"},
     "adagrad": {"square_sum": "sum"},
+    "rowwise_adagrad": {"square_sum": "sum"},
     "rmsprop": {"mean_square": "square_avg"},
     "adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
     "adamw": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
@@ -36,6 +37,9 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
             return rule(lr, momentum) if momentum else rules.SGD(lr)
         if kind is optim.Adagrad:
             return rules.Adagrad(lr, group["eps"])
+        if (kind.__module__, kind.__name__) == (
+                "torchrec.optim.rowwise_adagrad", "RowWiseAdagrad"):
+            return rules.RowwiseAdagrad(lr, group["eps"])
         if kind is optim.RMSprop and not group["momentum"]:
             return rules.RMSprop(lr, group["alpha"], group["eps"])
         if kind in (optim.Adam, optim.AdamW, optim.SparseAdam):
@@ -47,9 +51,17 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
     options = {key: value for key, value in group.items() if key != "params"}
     raise invalid(
         f"the servers have no rule for {kind.__name__} with {options}",
-        "use SGD, Adagrad, Adam, AdamW or momentum-free RMSprop, without "
+        "use SGD, Adagrad, Adam, AdamW, momentum-free RMSprop or TorchRec's "
+        "RowWiseAdagrad, without "
         f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
         "give each embedding a rule=")
+
+
+def optimizer_in_backward(parameter: Tensor) -> optim.Optimizer | None:
+    """Returns the optimizer that `_apply_optimizer_in_backward` attached."""
+    attached: list[optim.Optimizer] = vars(parameter).get(
+        "_in_backward_optimizers", [])
+    return attached[0] if attached else None
 
 
 def with_lr(rule: Any, lr: float) -> rules.Rule:
@@ -78,11 +90,14 @@ def effective_gradient(grad: Tensor, weights: Callable[[], Tensor],
 
 
 def updates_unused_rows(rule: rules.Rule, group: Group) -> bool:
-    return rule.name not in ("sgd", "adagrad") or bool(group["weight_decay"])
+    return (rule.name not in ("sgd", "adagrad", "rowwise_adagrad")
+            or bool(group["weight_decay"]))
 
 
 def to_torch(rule: str, state: Mapping[str, Any],
              shape: torch.Size) -> dict[str, Tensor]:
+    if rule == "rowwise_adagrad":
+        shape = torch.Size([shape[0], 1])
     moments = {name: torch.from_numpy(state[slot]).reshape(shape)
                for slot, name in _SLOTS.get(rule, {}).items()}
     if moments and "momentum_buffer" not in moments:
@@ -93,6 +108,8 @@ def to_torch(rule: str, state: Mapping[str, Any],
 def from_torch(rule: str, state: Mapping[str, Any],
                shape: torch.Size) -> dict[str, Any]:
     """Returns the state for an assign; missing moments are zero."""
+    if rule == "rowwise_adagrad":
+        shape = torch.Size([shape[0], 1])
     slots: dict[str, Any] = {
         slot: array(torch.zeros(shape) if state.get(name) is None
                     else state[name].to_dense().reshape(shape).cpu())

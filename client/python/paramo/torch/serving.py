@@ -1,0 +1,143 @@
+"""Opens a trained model for prediction, without writing to the cluster."""
+
+from __future__ import annotations
+
+import threading
+import warnings
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.dense import Dense
+from paramo.errors import NotFound, ParamoError
+from paramo.torch import convert, selection
+from paramo.torch.layout import Layout
+from paramo.torch.messages import invalid, warn
+from paramo.torch.registry import default_cluster
+
+
+class Attached:
+    """Keeps a model's dense parameters up to date; made by `attach`.
+
+    Attributes:
+        lock: held while parameters are replaced. Hold it around a forward pass
+            that must not mix two versions.
+    """
+
+    def __init__(self, dense: Dense, parameters: dict[str, Tensor],
+                 every: float | None) -> None:
+        self._dense, self._parameters = dense, parameters
+        self.lock = threading.Lock()
+        self._closed = threading.Event()
+        self._timer = threading.Thread(target=self._run, args=(every,),
+                                       name="paramo-refresh", daemon=True)
+        self.refresh()
+        if every is not None:
+            self._timer.start()
+
+    def refresh(self) -> None:
+        """Pulls the dense parameters. After an error they are unchanged."""
+        values = self._dense.pull() if self._parameters else {}
+        with self.lock:
+            for name, parameter in self._parameters.items():
+                parameter.data.copy_(
+                    torch.from_numpy(values[name]).view_as(parameter))
+
+    def close(self) -> None:
+        """Stops the timer. The model stays usable."""
+        self._closed.set()
+        if self._timer.is_alive():
+            self._timer.join()
+
+    def __enter__(self) -> Attached:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        self.close()
+
+    def _run(self, every: float) -> None:
+        while not self._closed.wait(every):
+            try:
+                self.refresh()
+            except ParamoError as error:
+                if self._dense._cluster.closed:
+                    return
+                warnings.warn(
+                    f"refreshing {self._dense.name!r} failed: {error}",
+                    RuntimeWarning, stacklevel=1)
+
+
+def attach(model: nn.Module, name: str = "dense",
+           cluster: Cluster | None = None, *,
+           refresh_every: float | None = None) -> Attached:
+    """Makes `model` predict with the weights that `distribute` trains.
+
+    It needs only the reader role. The model's tables read the current rows at
+    every lookup, and its dense parameters are those of the last `refresh`. The
+    model is put in evaluation mode and frozen. Its embeddings may be on the
+    meta device.
+
+    Args:
+        name: as given to `distribute`.
+        cluster: by default, a connection to $PARAMO_ADDRESS.
+        refresh_every: seconds between refreshes by a background thread.
+
+    Raises:
+        NotFound: the cluster has no such model, or lacks a part of it.
+        InvalidArgument: the model has other names or shapes. It is unchanged.
+    """
+    if refresh_every is not None and not refresh_every > 0:
+        raise invalid(f"refresh_every is {refresh_every!r}", "pass seconds")
+    cluster = cluster or default_cluster()
+    layout = _find_layout(cluster, name)
+    plain = selection.plain_names(model)
+    modules = {plain[path]: x for path, x in selection.embeddings(model)}
+    named = {path: p for p, path in selection.parameter_names(model).items()}
+    expected = {*layout.tensors,
+                *(f"{path}.weight".lstrip(".") for path in layout.tables)}
+    if named.keys() != expected or layout.tables.keys() - modules.keys():
+        raise invalid(
+            f"the model differs from the cluster's {name!r} in "
+            + ", ".join(sorted(named.keys() ^ expected) or layout.tables),
+            "build the model with torch.nn modules, as the trainer does")
+    tables = {path: cluster.table(x) for path, x in layout.tables.items()}
+    tensors = {path: cluster._core.open_tensor(stored)
+               for path, stored in layout.tensors.items() if stored}
+    for path, table in tables.items():
+        _check_shape(path, (modules[path].embedding_dim,), (table.dim,))
+    for path, tensor in tensors.items():
+        _check_shape(path, named[path].shape or (1,), tensor.info["shape"])
+    convert.refuse_meta({path: named[path] for path in layout.tensors})
+    local = [path for path, stored in layout.tensors.items() if not stored]
+    local += [path for path, _ in model.named_buffers()
+              if path.endswith("running_mean")]
+    if local:
+        warn(f"the cluster does not hold {', '.join(local)}; load frozen "
+             "parameters and running statistics from a checkpoint")
+    attached = Attached(Dense(cluster, name, tensors),
+                        {path: named[path] for path in tensors}, refresh_every)
+    for path, table in tables.items():
+        convert.to_table(modules[path], cluster=cluster, name=table.name
+                         ).read_from(table)
+    model.eval().requires_grad_(False)
+    return attached
+
+
+def _find_layout(cluster: Cluster, name: str) -> Layout:
+    if layout := Layout.read(cluster, name):
+        return layout
+    names = [table["name"].removesuffix(".layout") for table in cluster.tables()
+             if table["name"].endswith(".layout")]
+    raise NotFound(
+        f"there is no model {name!r}; the cluster has "
+        + (", ".join(map(repr, names)) or "none"), action="attach a model",
+        hint="start its trainer first; one that release 0.2.0 trained needs "
+        "one start of the trainer with a later release")
+
+
+def _check_shape(path: str, shape: Any, stored: Any) -> None:
+    if list(shape) != list(stored):
+        raise invalid(f"{path} has shape {list(shape)}, but the cluster has "
+                      f"{list(stored)}", "build the model as the trainer does")
