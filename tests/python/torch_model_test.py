@@ -14,15 +14,17 @@ remote = pytest.importorskip("paramo.torch")
 nn, optim = torch.nn, torch.optim
 
 IDS = torch.tensor([1, 2, 2])
+SEEDING = threading.Lock()  # workers are threads, and share PyTorch's generator
 
 
 class Shop(nn.Module):
     def __init__(self, items=5, device=None):
         super().__init__()
-        torch.manual_seed(0)
-        self.top = nn.Linear(2, 2)
-        self.last = nn.Linear(2, 2)
-        self.items = nn.Embedding(items, 2, device=device)
+        with SEEDING:
+            torch.manual_seed(0)
+            self.top = nn.Linear(2, 2)
+            self.last = nn.Linear(2, 2)
+            self.items = nn.Embedding(items, 2, device=device)
 
     def forward(self, ids):
         return self.last(self.top(self.items(ids)).tanh())
