@@ -6,7 +6,7 @@
 namespace paramo {
 namespace {
 
-constexpr double kMergeAllRatio = 1.75;
+constexpr double kMergeAllRatio = 1.5;
 constexpr size_t kFanIn = 6;
 // Very uneven flushes leave this many runs with no similar neighbours.
 constexpr size_t kRunsMany = 20;

@@ -19,7 +19,7 @@ struct MergeRange {
 
 // `run_bytes` are the sizes of the runs, oldest first.
 //
-// All runs are merged when they take 1.75 times the size of the rows. Otherwise
+// All runs are merged when they take 1.5 times the size of the rows. Otherwise
 // six or more neighbours are merged if that at least triples the largest, so a
 // row is rewritten about log3(table size / flush size) times. From 20 runs on,
 // the smallest six neighbours are merged regardless.

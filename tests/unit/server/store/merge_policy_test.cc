@@ -55,6 +55,11 @@ TEST(MergePolicy, MergesAllRunsOfAMostlyObsoleteTableUnlessItIsResident) {
   EXPECT_TRUE(ChooseMerge(runs, {.live_bytes = kOneMiB}).empty());
 }
 
+TEST(MergePolicy, MergesAllRunsWhileTheOutputFitsIntoThreeTimesTheTable) {
+  const std::vector<uint64_t> runs = {10 * kOneMiB, 6 * kOneMiB};
+  EXPECT_EQ(ChooseMerge(runs, ColdUse(10 * kOneMiB)).end, 2U);
+}
+
 TEST(MergePolicy, MergesSmallRunsWithoutRewritingALargeOne) {
   std::vector<uint64_t> runs(13, kOneMiB);
   runs[0] = 1000 * kOneMiB;
