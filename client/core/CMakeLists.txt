@@ -1,6 +1,6 @@
 paramo_library(client/core
   SOURCES
-    cluster.cc core.cc core_connect.cc rows.cc status.cc table.cc
+    cluster.cc core.cc core_connect.cc rows.cc status.cc table.cc topk.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
     calls/pooling.cc calls/recent_splits.cc calls/split.cc calls/wire_request.cc
     delivery/delivery.cc delivery/delivery_reply.cc delivery/delivery_send.cc
@@ -13,4 +13,4 @@ paramo_library(client/core
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec
     paramo::common_mem paramo::common_routing paramo::common_wire
     paramo::common_hash absl::flat_hash_map absl::flat_hash_set
-  PRIVATE_DEPS paramo::common_transport paramo::proto_grpc gRPC::grpc++)
+  PRIVATE_DEPS paramo::common_ranking paramo::common_transport paramo::proto_grpc gRPC::grpc++)

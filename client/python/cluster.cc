@@ -11,6 +11,7 @@
 #include <utility>
 
 #include "client/python/bind.h"
+#include "client/python/buffer.h"
 #include "client/python/callbacks.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
@@ -172,6 +173,12 @@ py::list ListTables(const Handle& handle) {
   return out;
 }
 
+template <typename T>
+py::bytearray BytesOf(const std::vector<T>& items) {
+  return {reinterpret_cast<const char*>(items.data()),
+          items.size() * sizeof(T)};
+}
+
 // Returns a function that yields the arrays of the next batch, or None.
 py::cpp_function Scan(const Handle& handle, const Table& table, bool with_slots,
                       size_t batch_rows, int64_t deadline_ms) {
@@ -184,13 +191,30 @@ py::cpp_function Scan(const Handle& handle, const Table& table, bool with_slots,
       return scanner->Next(*batch);
     };
     if (!ValueOrRaise(Ask(handle, next))) return py::none();
-    const auto bytes = [](const auto& items) {
-      return py::bytearray(reinterpret_cast<const char*>(items.data()),
-                           items.size() * sizeof(items[0]));
-    };
-    return py::make_tuple(bytes(batch->keys), bytes(batch->values),
-                          bytes(batch->slots), bytes(batch->counters));
+    return py::make_tuple(BytesOf(batch->keys), BytesOf(batch->values),
+                          BytesOf(batch->slots), BytesOf(batch->counters));
   };
+}
+
+// Returns the number of columns, the keys and the scores.
+py::tuple TopK(const Handle& handle, const Table& table, py::handle queries,
+               size_t k, bool cosine, int64_t deadline_ms) {
+  // The search owns what it uses, because it outlives this call after Ctrl-C.
+  // It then stops at its next page, since `waiting` has expired.
+  const auto waiting = std::make_shared<bool>();
+  const TopKOptions options = {.metric = cosine ? TopKOptions::Metric::kCosine
+                                                : TopKOptions::Metric::kDot,
+                               .deadline = Milliseconds(deadline_ms),
+                               .cancelled = [caller = std::weak_ptr(waiting)] {
+                                 return caller.expired();
+                               }};
+  Borrowed borrowed;
+  const std::span<const float> floats = borrowed.Floats(queries);
+  const TopKRows best = ValueOrRaise(
+      Ask(handle,
+          [table, k, options, copy = std::vector(floats.begin(), floats.end())](
+              Cluster&) { return table.TopK(copy, k, options); }));
+  return py::make_tuple(best.columns, BytesOf(best.keys), BytesOf(best.scores));
 }
 
 std::vector<uint64_t> KeyPerShard(const Handle& handle, const Table& table) {
@@ -235,6 +259,7 @@ void BindCluster(py::module_& module) {
       .def("drop_table", &DropTable)
       .def("list_tables", &ListTables)
       .def("scan", &Scan)
+      .def("topk", &TopK)
       .def("key_per_shard", &KeyPerShard)
       .def("flush", &Flush)
       .def("close", &ClusterHandle::Close)

@@ -34,6 +34,7 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Admin/Stats", kNode | kClients, kScoped},
     {"paramo.v1.Admin/Checksum", kClients, kScoped},
     {"paramo.v1.Admin/ListKeys", kNode | kClients, kScoped},
+    {"paramo.v1.Search/TopK", kClients, kScoped},
 
     // Requests on a stream also need the permission for Pull or Push.
     {"paramo.v1.Data/Stream", kNode | kClients, kScoped},
@@ -76,11 +77,11 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/DrainServer", kAdmin, kAudited},
     {"paramo.v1.Coordinator/RecoverCluster", kAdmin, kAudited},
 
-    {"paramo.v1.Snapshots/CreateSnapshot", kAdmin, kAudited},
+    {"paramo.v1.Snapshots/CreateSnapshot", kWriters, kScoped | kAudited},
     {"paramo.v1.Snapshots/SetSchedule", kAdmin, kAudited},
     {"paramo.v1.Snapshots/DeleteSchedule", kAdmin, kAudited},
     {"paramo.v1.Snapshots/ListSchedules", kAdmin},
-    {"paramo.v1.Snapshots/PublishRestore", kAdmin, kAudited},
+    {"paramo.v1.Snapshots/PublishRestore", kWriters, kScoped | kAudited},
     {"paramo.v1.SnapshotAgent/Hold", kNode},
     {"paramo.v1.SnapshotAgent/Cut", kNode},
     {"paramo.v1.SnapshotAgent/Poll", kNode},

@@ -19,6 +19,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/admin/admin_service.h"
+#include "server/admin/search_service.h"
 #include "server/service/control/coordinator_link.h"
 #include "server/service/control/report_board.h"
 #include "server/service/control/restart.h"
@@ -101,6 +102,7 @@ struct Server::Parts {
   std::unique_ptr<PeerService> peer_service;
   StateWatch state_watch;
   std::unique_ptr<AdminService> admin;
+  std::unique_ptr<SearchService> search;
   std::unique_ptr<SnapshotAgent> snapshots;
   std::unique_ptr<MetricsHttp> metrics_http;
   std::unique_ptr<StartupReporter> startup_reporter;
@@ -144,11 +146,13 @@ void Server::Parts::ReportStartup() {
   admin = std::make_unique<AdminService>(metrics, [this](const auto& read) {
     storage.shards().ForEachShard(read);
   });
+  search = std::make_unique<SearchService>(
+      metrics, [this] { return storage.shards().shards(); });
   DataServer::Options listening;
   // No client can know a port that the kernel has yet to choose.
   const absl::StatusOr<Address> bound = ParseAddress(options.listen);
   if (bound.ok() && bound->port != 0) listening.listen = {options.listen};
-  listening.side = {admin->Service(), state_watch.Service()};
+  listening.side = {admin->Service(), search->Service(), state_watch.Service()};
   listening.connections.per_peer = options.connections_per_peer_max;
   listening.receive_bytes_max = options.receive_bytes_max;
   listening.tls = options.tls;
@@ -229,7 +233,7 @@ absl::Status Server::Parts::Listen() {
       data_service->Handle(std::move(call));
     }
   };
-  listening.side = {admin->Service(), snapshots->Service(),
+  listening.side = {admin->Service(), search->Service(), snapshots->Service(),
                     state_watch.Service()};
   listening.reflection = options.reflection;
   listening.connections.per_peer = options.connections_per_peer_max;
@@ -409,19 +413,28 @@ bool Server::WaitUntilReady(absl::Duration timeout) {
   return true;
 }
 
-void Server::HandOver(absl::Duration timeout) {
+void Server::HandOver(absl::Duration timeout,
+                      const std::function<Await()>& await) {
   Parts& parts = *parts_;
   const absl::Duration deadline = parts.clock.Now() + timeout;
   MutexLock lock(parts.mu);
   parts.stopping = true;
   parts.link->AnnounceStop();
+  const ReplicaId self = {parts.identity.server_id, parts.identity.incarnation};
+  bool told = false;
   while (parts.ready) {
-    const size_t left = CountShardsToHandOver(
-        *parts.state_watch.state(),
-        {parts.identity.server_id, parts.identity.incarnation});
+    const auto state = parts.state_watch.state();
+    const size_t needed = CountShardsToKeepServing(*state, self, await());
+    const size_t left = std::max(needed, CountShardsToHandOver(*state, self));
     if (left == 0) return;
     if (parts.clock.Now() >= deadline || parts.link->LostFor() >= timeout / 5) {
       return LogWarning("stopping with %d shards not handed over", left);
+    }
+    if (needed > 0 && !std::exchange(told, true)) {
+      LogWarning(
+          "%d shards need this server until another one returns or copies "
+          "them; serving for up to %s, or until SIGINT",
+          needed, absl::FormatDuration(timeout));
     }
     parts.changed.WaitFor(parts.mu, absl::Milliseconds(50));
   }
@@ -441,6 +454,7 @@ absl::Status Server::Stop() {
   if (parts->storage.is_open()) parts->storage.shards().StopServing();
   parts->state_watch.Stop();
   if (parts->data_server != nullptr) parts->data_server->Shutdown(kDrainTime);
+  parts->search.reset();
   parts->snapshots.reset();
   parts->gauges.clear();
   absl::Status closed = parts->storage.Close();

@@ -252,6 +252,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   TableShard* mutable_table(TableId id) { return tables_.Find(id); }
 
   ShardReport Report() const;  // strand
+  // Strand. Whether this server answers the shard's pulls.
+  bool serving() const { return serving_ != Serving::kNothing; }
   // Strand; null when not there.
   const TableShard* table(TableId id) const { return tables_.Find(id); }
 

@@ -41,6 +41,15 @@ void TableScan::Begin(const TableShard& table) {
   RefreshRuns(table);
 }
 
+void TableScan::BeginStored(const TableShard& table, Key from) {
+  store_ = table.store();
+  record_bytes_ = table.format().wide().record_bytes();
+  from_ = from;
+  runs_ = table.stored_runs();
+  flushes_settled_ = table.flushes_settled();
+  reseek_ = true;
+}
+
 // A record that changed after runs_ was taken stays in memory until its flush
 // has settled. Returns whether stored_ is outdated.
 bool TableScan::RefreshRuns(const TableShard& table) {

@@ -34,6 +34,9 @@ class TableScan {
 
   // Cost: one pass over the headers in memory.
   void Begin(const TableShard& table);
+  // Instead of Begin: passes only over the keys that the store has, from `from`
+  // on. Cost: constant.
+  void BeginStored(const TableShard& table, Key from);
 
   // Errors: DATA_LOSS  stored rows are missing or damaged; others of the disk
   absl::Status Prepare();

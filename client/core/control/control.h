@@ -48,6 +48,8 @@ class SnapshotSchedule;
 class StatsReply;
 class Table;
 class TableSpec;
+class TopKReply;
+class TopKRequest;
 class UnsafePromoteReply;
 class WorkerHeartbeatReply;
 class WorkerHeartbeatRequest;
@@ -172,6 +174,9 @@ class Control {
   Answer<v1::ListKeysReply> ListKeys(const std::string& address, uint32_t table,
                                      uint32_t shard, uint64_t from,
                                      uint32_t limit, absl::Duration timeout);
+  Answer<v1::TopKReply> TopK(const std::string& address,
+                             const v1::TopKRequest& request,
+                             absl::Duration timeout);
 
   // Whether the first lookup of the host name in `address` is still pending.
   bool IsResolving(const std::string& address);
@@ -189,7 +194,7 @@ class Control {
   template <typename Reply, typename Request, typename Method>
   Answer<Reply> AskInTurn(Method method, const Request& request,
                           absl::Time deadline, Repeat repeat, Tried& tried);
-  // Calls `method` of the Admin stub at `address`.
+  // Calls `method` of a stub at `address`.
   template <typename Reply, typename Request, typename Method>
   Answer<Reply> AskAdmin(const std::string& address, Method method,
                          const Request& request, absl::Duration timeout);

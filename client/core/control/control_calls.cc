@@ -4,6 +4,7 @@
 #include "common/base/status.h"
 #include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
+#include "paramo/v1/search.grpc.pb.h"
 
 namespace paramo::client {
 
@@ -261,6 +262,13 @@ Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
   request.set_limit(limit);
   return AskAdmin<v1::ListKeysReply>(address, &v1::Admin::Stub::ListKeys,
                                      request, timeout);
+}
+
+Answer<v1::TopKReply> Control::TopK(const std::string& address,
+                                    const v1::TopKRequest& request,
+                                    absl::Duration timeout) {
+  return AskAdmin<v1::TopKReply>(address, &v1::Search::Stub::TopK, request,
+                                 timeout);
 }
 
 }  // namespace paramo::client

@@ -181,9 +181,8 @@ Answer<Reply> Control::AskAdmin(const std::string& address, Method method,
   SetDeadline(context, absl::Now() + timeout);
   auto reply = std::make_unique<Reply>();
   ControlChannel& channel = ChannelTo(address);
-  auto stub = v1::Admin::NewStub(channel.Get());
-  const grpc::Status status =
-      (stub.get()->*method)(&context, request, reply.get());
+  decltype(StubOf(method)) stub(channel.Get());
+  const grpc::Status status = (stub.*method)(&context, request, reply.get());
   if (!status.ok()) return channel.Report(ToAbsl(status, address));
   return reply;
 }

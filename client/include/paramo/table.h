@@ -13,6 +13,7 @@
 #include "paramo/rows.h"
 #include "paramo/spec.h"
 #include "paramo/status.h"
+#include "paramo/topk.h"
 
 namespace paramo {
 
@@ -114,6 +115,23 @@ class Table {
 
   // Iterates over all rows, evicted ones included, always in f32.
   RowScanner Scan(const ScanOptions& options = {}) const;
+
+  // Finds the k best rows for each query, exactly, on the servers. Evicted rows
+  // are candidates; keys that were never written or await admission are not.
+  // The search is not a snapshot: a row that exists the whole time is scored
+  // with a value that it had during the call. It continues across failovers.
+  //
+  // Shapes:  queries [q, dim] f32 row-major. k is 1 to 4,096, q is at most
+  //          4,096, and q * max(k, dim) is at most 524,288.
+  // Errors:  INVALID_ARGUMENT     sizes, a limit, a NaN or an infinity
+  //          FAILED_PRECONDITION  a primary runs a release before 0.3.0
+  //          RESOURCE_EXHAUSTED   a server was busy with other searches until
+  //                               the deadline
+  //          CANCELLED            see TopKOptions::cancelled
+  //          others as Pull
+  // Cost:    O(rows * dim * q), on one core of each server.
+  Result<TopKRows> TopK(std::span<const float> queries, size_t k,
+                        const TopKOptions& options = {}) const;
 
   // One key per shard, in shard order. A worker pulls them through its Job to
   // wait until the previous round is applied to the whole table.

@@ -28,10 +28,10 @@ from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
                           RMSprop, Round, RowwiseAdagrad, Rule, Schedule, Sync,
-                          Uniform, Xavier, Zeros)
-from paramo.snapshot import (CreatedSnapshot, SnapshotInfo, SnapshotProgress,
-                             SnapshotSchedule, SnapshotStore)
-from paramo.table import Ack, Table
+                          UncorrectedAdam, Uniform, Xavier, Zeros)
+from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
+                             SnapshotProgress, SnapshotSchedule, SnapshotStore)
+from paramo.table import Ack, Table, TopK
 
 __version__ = "0.3.0"
 
@@ -53,10 +53,12 @@ __all__ = [
     "Gossip", "GossipState", "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
-    "RMSprop", "ResourceExhausted", "Round", "RowBatch", "RowwiseAdagrad",
+    "RMSprop", "ResourceExhausted", "RestorePlan", "Round", "RowBatch",
+    "RowwiseAdagrad",
     "Rule", "SGD", "SSP", "Schedule", "SchemaMismatch", "SessionExpired",
     "Shard",
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
-    "StaleRead", "Sync", "Table", "Unauthenticated", "Unavailable", "Uniform",
-    "Xavier", "Zeros", "connect", "torchrec_library",
+    "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
+    "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",
+    "torchrec_library",
 ]

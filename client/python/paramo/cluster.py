@@ -143,7 +143,8 @@ class Cluster(GroupMethods, SnapshotMethods):
             durability: "logged", "replicated" or "synced".
             codec: how values travel when a call names none: "f32", "f16",
                 "bf16" or "int8". Arrays are float32 whatever it is.
-            memory_budget: bytes of rows in memory; 0: all of them.
+            memory_budget: bytes of rows in memory; 0: all of them. An existing
+                table keeps the budget that `paramo table alter` gave it.
             admit_after: a key gets a row at this push; earlier gradients
                 are discarded.
             expire_after: seconds without a push or assign after which a row
@@ -427,6 +428,13 @@ class Cluster(GroupMethods, SnapshotMethods):
         return self._core.scan(
             table, state,
             0 if batch_rows is None else _count(batch_rows, "batch_rows"),
+            0 if deadline is None else _milliseconds(deadline, "deadline"))
+
+    def _topk(self, table: _core.Table, queries: Any, k: int, metric: str,
+              deadline: float | None) -> tuple[int, bytearray, bytearray]:
+        return self._core.topk(
+            table, queries, _count(k, "k"),
+            bool(_choice(metric, "metric", {"dot": 0, "cosine": 1})),
             0 if deadline is None else _milliseconds(deadline, "deadline"))
 
     def _has_joined(self) -> bool:

@@ -60,3 +60,6 @@ class Connection(Protocol):
 
     def _scanner(self, table: Any, state: bool, batch_rows: int | None,
                  deadline: float | None) -> Any: ...
+
+    def _topk(self, table: Any, queries: Any, k: int, metric: str,
+              deadline: float | None) -> tuple[int, bytearray, bytearray]: ...

@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 from html import escape
-from typing import Any, Iterator, Mapping
+from typing import Any, Iterator, Mapping, NamedTuple
 
 import numpy as np
 
-from paramo.arrays import Context, Keys, Rows, keys_of, out_of, rows_of
+from paramo.arrays import (Context, Keys, Rows, array_of, keys_of, out_of,
+                           rows_of)
 from paramo.connection import Ack as Ack
 from paramo.connection import Connection
 from paramo.futures import Future
 from paramo.row_state import (RowBatch, StateLayout, scanned_batch,
                               with_lr_scale)
 from paramo.rules import Schedule
+
+
+class TopK(NamedTuple):
+    """The result of `Table.topk`: for each query, the highest score first, and
+    the lowest key first among equal scores.
+
+    Attributes:
+        keys: [q, k] uint64.
+        scores: [q, k] float32.
+    """
+
+    keys: Keys
+    scores: Rows
 
 
 class Table:
@@ -189,6 +203,60 @@ class Table:
         self._await_steps(deadline)
         while (raw := fetch()) is not None:
             yield scanned_batch(self._core.info, raw, state)
+
+    def topk(self, queries: Any, k: int, metric: str = "dot", *,
+             deadline: float | None = None) -> TopK:
+        """Finds the `k` best rows for each query, exactly, on the servers.
+
+        All stored rows are candidates, evicted ones included. A key that was
+        never pushed or assigned, or that awaits admission, is not a candidate,
+        although a pull returns an initial value for it. The search is not a
+        snapshot: each row is scored with a value that it had during the call.
+
+        Args:
+            queries: [q, dim] or [dim] float32, finite. q is at most 4,096, and
+                q * max(k, dim) is at most 524,288.
+            k: 1 to 4,096.
+            metric: "dot" or "cosine". The cosine of a zero vector is 0.
+            deadline: seconds per page of about 100 ms of a server's work; the
+                connection's if not given.
+
+        Returns:
+            Keys and scores, each [q, k], or [k] for a query of shape [dim].
+            They have fewer than k columns if the table has fewer rows.
+
+        Raises:
+            InvalidArgument: the array, a NaN or an infinity, or a limit.
+            FailedPrecondition: a server runs a release before 0.3.0.
+            ResourceExhausted: other searches kept a server busy until the
+                deadline.
+            NotFound, DeadlineExceeded: as for `pull`.
+
+        >>> t = getfixture("cluster").table("topk-doc", dim=2)
+        >>> _ = t.assign([4, 5, 6], [[1, 0], [3, 4], [0, 2]])
+        >>> t.topk([[0, 1]], k=2)
+        TopK(keys=array([[5, 6]], dtype=uint64), scores=array([[4., 2.]], ...))
+        >>> t.topk([0, 1], k=2, metric="cosine").keys.tolist()
+        [6, 5]
+        """
+        context = Context("topk", self.name)
+        if hasattr(queries, "detach"):  # a model's output requires a gradient
+            queries = queries.detach()
+        if not isinstance(queries, (list, tuple)):
+            queries = array_of(queries, "queries", context)
+        shape = array_of(queries, "queries", context).shape
+        if len(shape) not in (1, 2) or shape[-1] != self.dim:
+            raise context.mismatch(
+                f"queries has shape {shape}; the table needs (q, {self.dim}) "
+                f"or ({self.dim},)", "pass one row of the table's width for "
+                "each query")
+        checked = rows_of(queries, "queries", shape, context)
+        self._await_steps(deadline)
+        columns, keys, scores = self._cluster._topk(self._core, checked, k,
+                                                    metric, deadline)
+        shape = (*shape[:-1], columns)
+        return TopK(np.frombuffer(keys, np.uint64).reshape(shape),
+                    np.frombuffer(scores, np.float32).reshape(shape))
 
     def __repr__(self) -> str:
         params = ", ".join(f"{k}={v:g}" for k, v in self.rule_params.items())

@@ -1,0 +1,219 @@
+// Table::TopK: asks each shard's primary for the best rows of one page after
+// another, and merges the answers.
+#include "paramo/topk.h"
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <numeric>
+#include <string>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "client/core/calls/errors.h"
+#include "client/core/core.h"
+#include "common/base/mutex.h"
+#include "common/ranking/best_rows.h"
+#include "common/ranking/queries.h"
+#include "paramo/table.h"
+#include "paramo/v1/search.pb.h"
+
+namespace paramo {
+namespace {
+
+// After this long, a page is retried at the shard's current primary.
+constexpr absl::Duration kPageTimeout = absl::Seconds(10);
+constexpr absl::Duration kPageRetryDelay = absl::Milliseconds(50);
+constexpr size_t kSearchThreadsMax = 64;
+
+// Whether the page may succeed later or at another server. A server that lacks
+// the table may not have heard of it yet.
+bool IsTransient(const absl::Status& status) {
+  return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status) ||
+         absl::IsResourceExhausted(status) || absl::IsCancelled(status) ||
+         absl::IsNotFound(status);
+}
+
+// The shards of each thread. A server gets one request at a time, so that a
+// search takes one of its cores.
+std::vector<std::vector<ShardId>> GroupByServer(const ShardMap& map) {
+  std::map<uint32_t, size_t> positions;
+  std::vector<std::vector<ShardId>> groups;
+  for (ShardId shard = 0; shard < map.shard_count(); ++shard) {
+    const size_t position =
+        positions.try_emplace(map.shard(shard).server, positions.size())
+            .first->second %
+        kSearchThreadsMax;
+    groups.resize(std::max(groups.size(), position + 1));
+    groups[position].push_back(shard);
+  }
+  return groups;
+}
+
+// One call. Threads: SearchShards from several at once.
+class TopKSearch {
+ public:
+  TopKSearch(client::Core& core, const Table& table,
+             std::span<const float> queries, size_t k,
+             const TopKOptions& options)
+      : core_(core),
+        table_(table),
+        options_(options),
+        best_(queries.size() / table.dim(), BestRows(k)) {
+    first_request_.set_table(table.info().id);
+    first_request_.mutable_queries()->Add(queries.begin(), queries.end());
+    first_request_.set_k(k);
+    first_request_.set_similarity(options.metric == TopKOptions::Metric::kCosine
+                                      ? v1::TopKRequest::COSINE
+                                      : v1::TopKRequest::DOT);
+  }
+
+  // Stops at the first error of any thread.
+  void SearchShards(const std::vector<ShardId>& shards);
+  Result<TopKRows> Finish();
+
+ private:
+  bool StartPage(v1::TopKRequest& request);
+  Status FetchPage(const v1::TopKRequest& request, v1::TopKReply& reply) const;
+  Status Merge(const v1::TopKReply& reply) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  Status Failure(const absl::Status& status) const {
+    return client::FromAbsl(status, "topk of table", table_.name());
+  }
+
+  client::Core& core_;
+  const Table& table_;
+  const TopKOptions& options_;
+  v1::TopKRequest first_request_;
+
+  Mutex mu_;
+  std::vector<BestRows> best_ ABSL_GUARDED_BY(mu_);
+  Status status_ ABSL_GUARDED_BY(mu_);
+};
+
+void TopKSearch::SearchShards(const std::vector<ShardId>& shards) {
+  v1::TopKRequest request = first_request_;
+  for (const ShardId shard : shards) {
+    request.set_shard(shard);
+    request.clear_cursor();
+    for (bool more = true; more;) {
+      if (!StartPage(request)) return;
+      v1::TopKReply reply;
+      const Status fetched = FetchPage(request, reply);
+      more = reply.has_next();
+      *request.mutable_cursor() = reply.next();
+      MutexLock lock(mu_);
+      if (status_.ok()) status_ = fetched.ok() ? Merge(reply) : fetched;
+    }
+  }
+}
+
+// Sets the floors of `request`, so that the server returns only the rows that
+// can still be among the best. Returns false if the search has failed.
+bool TopKSearch::StartPage(v1::TopKRequest& request) {
+  MutexLock lock(mu_);
+  request.clear_floors();
+  for (const BestRows& rows : best_) request.add_floors(rows.floor());
+  return status_.ok();
+}
+
+Status TopKSearch::FetchPage(const v1::TopKRequest& request,
+                             v1::TopKReply& reply) const {
+  const absl::Duration until =
+      core_.clock().Now() + core_.Deadline(options_.deadline);
+  const auto left = [&] { return until - core_.clock().Now(); };
+  while (!options_.cancelled || !options_.cancelled()) {
+    const std::string address = core_.view().map()->address(request.shard());
+    client::Answer<v1::TopKReply> answer =
+        absl::UnavailableError("a shard has no primary");
+    if (!address.empty()) {
+      answer = core_.control().TopK(address, request,
+                                    std::min(left(), kPageTimeout));
+    }
+    if (answer.ok()) {
+      reply.Swap(answer->get());
+      return {};
+    }
+    if (absl::IsUnimplemented(answer.status())) {
+      return {Code::kFailedPrecondition,
+              absl::StrCat("the server at ", address,
+                           " runs a release before 0.3.0, which has no topk"),
+              "upgrade every server first"};
+    }
+    if (!IsTransient(answer.status())) return Failure(answer.status());
+    absl::SleepFor(kPageRetryDelay);
+    const auto deadline = absl::ToChronoMilliseconds(left());
+    if (deadline.count() <= 0) return Failure(answer.status());
+    // A pull waits for the shard's next primary and reports a dropped table.
+    const Key key = table_.KeyPerShard()[request.shard()];
+    std::vector<float> row(table_.dim());
+    Status served = table_.Pull({&key, 1}, row, {.deadline = deadline});
+    if (!served.ok()) return served;
+  }
+  return Failure(absl::CancelledError("the caller cancelled the search"));
+}
+
+Status TopKSearch::Merge(const v1::TopKReply& reply) {
+  const uint64_t total = std::accumulate(reply.counts().begin(),
+                                         reply.counts().end(), uint64_t{0});
+  if (std::cmp_not_equal(reply.counts_size(), best_.size()) ||
+      std::cmp_not_equal(reply.keys_size(), total) ||
+      std::cmp_not_equal(reply.scores_size(), total) ||
+      std::ranges::any_of(reply.scores(),
+                          [](float score) { return std::isnan(score); })) {
+    return Failure(absl::DataLossError("a server's answer is malformed"));
+  }
+  int next = 0;
+  for (int query = 0; query < reply.counts_size(); ++query) {
+    for (uint32_t i = 0; i < reply.counts(query); ++i, ++next) {
+      best_[query].Add({reply.keys(next), reply.scores(next)});
+    }
+    best_[query].Sorted();  // raises the floor for the next page
+  }
+  return {};
+}
+
+Result<TopKRows> TopKSearch::Finish() {
+  MutexLock lock(mu_);
+  if (!status_.ok()) return status_;
+  // All queries saw the same rows, so their results are equally long.
+  TopKRows result;
+  result.columns = first_request_.k();
+  for (BestRows& rows : best_) {
+    result.columns = std::min(result.columns, rows.Sorted().size());
+  }
+  for (BestRows& rows : best_) {
+    for (const ScoredRow& row : rows.Sorted().first(result.columns)) {
+      result.keys.push_back(row.key);
+      result.scores.push_back(row.score);
+    }
+  }
+  return result;
+}
+
+}  // namespace
+
+inline namespace sdk {
+
+Result<TopKRows> Table::TopK(std::span<const float> queries, size_t k,
+                             const TopKOptions& options) const {
+  const absl::Status valid =
+      CheckQueries({queries.data(), queries.size()}, dim(), k);
+  if (!valid.ok()) return client::FromAbsl(valid, "topk of table", name());
+  client::Core& core = *handle_->core;
+  TopKSearch search(core, *this, queries, k, options);
+  if (queries.empty()) return search.Finish();
+  const auto groups = GroupByServer(*core.view().map());
+  std::vector<std::thread> threads;
+  for (size_t i = 1; i < groups.size(); ++i) {
+    threads.emplace_back([&, i] { search.SearchShards(groups[i]); });
+  }
+  search.SearchShards(groups.front());
+  for (std::thread& thread : threads) thread.join();
+  return search.Finish();
+}
+
+}  // namespace sdk
+}  // namespace paramo

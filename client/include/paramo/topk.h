@@ -1,0 +1,36 @@
+// The options and the result of Table::TopK.
+#pragma once
+
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <vector>
+
+namespace paramo {
+inline namespace sdk {
+
+struct TopKOptions {
+  enum class Metric {
+    kDot,
+    kCosine,  // 0 if the row or the query is zero
+  };
+  Metric metric = Metric::kDot;
+  // Per page of a shard, which is about 100 ms of work; 0 =
+  // ConnectOptions::deadline.
+  std::chrono::milliseconds deadline{0};
+  // Polled between pages, from several threads at once. If it returns true,
+  // the call fails with CANCELLED. May be empty.
+  std::function<bool()> cancelled = nullptr;
+};
+
+// For each query, the highest score first, and the lowest key first among equal
+// scores.
+struct TopKRows {
+  size_t columns = 0;          // k, or the table's rows if it has fewer
+  std::vector<uint64_t> keys;  // [q, columns]
+  std::vector<float> scores;   // [q, columns]
+};
+
+}  // namespace sdk
+}  // namespace paramo

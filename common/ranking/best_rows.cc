@@ -1,0 +1,38 @@
+#include "common/ranking/best_rows.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace paramo {
+
+void BestRows::Add(ScoredRow row) {
+  if (row.score < floor_ || (row.score == floor_ && row.key > floor_key_)) {
+    return;
+  }
+  rows_.push_back(row);
+  pruned_ = false;
+  if (rows_.size() == 2 * k_) Prune();
+}
+
+absl::Span<const ScoredRow> BestRows::Sorted() {
+  Prune();
+  return rows_;
+}
+
+void BestRows::Prune() {
+  if (std::exchange(pruned_, true)) return;
+  std::ranges::sort(rows_, [](const ScoredRow& a, const ScoredRow& b) {
+    return a.key != b.key ? a.key < b.key : a.score > b.score;
+  });
+  rows_.erase(std::ranges::unique(rows_, {}, &ScoredRow::key).begin(),
+              rows_.end());
+  std::ranges::sort(rows_, [](const ScoredRow& a, const ScoredRow& b) {
+    return a.score != b.score ? a.score > b.score : a.key < b.key;
+  });
+  if (rows_.size() < k_) return;
+  rows_.resize(k_);
+  floor_ = rows_.back().score;
+  floor_key_ = rows_.back().key;
+}
+
+}  // namespace paramo

@@ -1,0 +1,39 @@
+// Scores batches of rows against a fixed set of queries.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <vector>
+
+#include "absl/types/span.h"
+#include "common/base/ids.h"
+#include "common/ranking/best_rows.h"
+
+namespace paramo {
+
+enum class Similarity { kDot, kCosine };
+
+// A score is a chain of fused multiply-adds in float32, in the order of the
+// elements, so it has the same bits on any machine and in any batch. It may
+// overflow to an infinity but is never a NaN. The cosine is the dot product of
+// vectors that are normalised in float64; a zero vector stays zero.
+//
+// Threads: one at a time.
+class Scorer {
+ public:
+  // Shapes: queries [q, dim], finite.
+  Scorer(absl::Span<const float> queries, uint32_t dim, Similarity similarity);
+
+  // Adds each row to best[i] with its score for query i.
+  // Shapes: keys [n]; values [n, dim], finite; best [q].
+  void Score(absl::Span<const Key> keys, absl::Span<const float> values,
+             absl::Span<BestRows> best);
+
+ private:
+  const size_t dim_;
+  const Similarity similarity_;
+  std::vector<float> queries_;
+  std::vector<float> tile_;  // [dim, rows of a tile]
+};
+
+}  // namespace paramo

@@ -1,0 +1,161 @@
+#include "server/admin/search_service.h"
+
+#include <chrono>
+#include <cmath>
+#include <utility>
+
+#include "absl/algorithm/container.h"
+#include "absl/random/random.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "common/ranking/queries.h"
+#include "common/ranking/scorer.h"
+#include "paramo/v1/search.pb.h"
+#include "server/service/blocking_method.h"
+#include "server/service/run_on.h"
+#include "server/table/value_scan.h"
+
+namespace paramo {
+namespace {
+
+// A page ends with the first batch after this long.
+constexpr std::chrono::milliseconds kPageTime{100};
+
+// Copying it holds the strand for about 50 us.
+constexpr size_t kBatchBytes = size_t{256} << 10;
+
+absl::Status NotServed(ShardId shard) {
+  return absl::UnavailableError(
+      absl::StrCat("shard ", shard, " is not served here; ask its primary"));
+}
+
+// Runs `read` on the shard's strand.
+absl::Status WithTable(
+    Shard& shard, TableId id,
+    absl::FunctionRef<absl::Status(const TableShard&)> read) {
+  absl::Status status;
+  RunOn(shard, [&] {
+    const TableShard* table = shard.table(id);
+    if (!shard.serving()) {
+      status = NotServed(shard.id());
+    } else if (table == nullptr) {
+      status = absl::NotFoundError(absl::StrCat("no table with id ", id));
+    } else {
+      status = read(*table);
+    }
+  });
+  return status;
+}
+
+// A replica's tables are replaced only while it is not the primary, so a
+// position stays valid for as long as this number does. On the strand.
+uint64_t SourceOf(const Shard& shard, uint64_t nonce) {
+  const Replica& replica = shard.replica();
+  return Mix64(Mix64(nonce ^ replica.history()) + replica.config().term);
+}
+
+absl::Status CheckRequest(const v1::TopKRequest& request, uint32_t dim) {
+  PARAMO_RETURN_IF_ERROR(CheckQueries(request.queries(), dim, request.k()));
+  if (!v1::TopKRequest::Similarity_IsValid(request.similarity())) {
+    return absl::InvalidArgumentError("the similarity is unknown");
+  }
+  const auto& floors = request.floors();
+  if (floors.empty() ||
+      (std::cmp_equal(floors.size(), request.queries_size() / dim) &&
+       absl::c_none_of(floors, [](float f) { return std::isnan(f); }))) {
+    return absl::OkStatus();
+  }
+  return absl::InvalidArgumentError("floors must hold one number per query");
+}
+
+std::vector<BestRows> EmptyResults(const v1::TopKRequest& request,
+                                   uint32_t dim) {
+  std::vector<BestRows> best;
+  for (const float floor : request.floors()) {
+    best.emplace_back(request.k(), floor);
+  }
+  best.resize(request.queries_size() / dim, BestRows(request.k()));
+  return best;
+}
+
+ValueScan::Position PositionOf(const v1::TopKCursor& cursor, uint64_t source) {
+  if (cursor.source() != source) return {};
+  return {.slots_left = cursor.slots_left(),
+          .reads_store = cursor.reads_store(),
+          .next_key = cursor.next_key()};
+}
+
+void FillCursor(const ValueScan::Position& position, uint64_t source,
+                v1::TopKCursor& cursor) {
+  cursor.set_source(source);
+  cursor.set_slots_left(position.slots_left);
+  cursor.set_reads_store(position.reads_store);
+  cursor.set_next_key(position.next_key);
+}
+
+void FillRows(std::vector<BestRows>& best, v1::TopKReply& reply) {
+  for (BestRows& of_query : best) {
+    const absl::Span<const ScoredRow> rows = of_query.Sorted();
+    reply.add_counts(rows.size());
+    for (const ScoredRow& row : rows) {
+      reply.add_keys(row.key);
+      reply.add_scores(row.score);
+    }
+  }
+}
+
+}  // namespace
+
+SearchService::SearchService(MetricsRegistry& metrics, Shards shards)
+    : shards_(std::move(shards)),
+      nonce_(absl::Uniform<uint64_t>(absl::BitGen())),
+      denials_(metrics) {}
+
+absl::Status SearchService::TopK(const v1::TopKRequest& request,
+                                 v1::TopKReply& reply,
+                                 const tls::Identity& caller) {
+  const std::vector<Shard*> shards = shards_();
+  if (request.shard() >= shards.size()) return NotServed(request.shard());
+  Shard& shard = *shards[request.shard()];
+  uint32_t dim = 0;
+  uint64_t source = 0;
+  const auto open = [&](const TableShard& table) {
+    dim = table.config().dim;
+    source = SourceOf(shard, nonce_);
+    return caller.CheckName(table.config().name);
+  };
+  PARAMO_RETURN_IF_ERROR(
+      denials_.Record(caller, "TopK", WithTable(shard, request.table(), open)));
+  PARAMO_RETURN_IF_ERROR(CheckRequest(request, dim));
+
+  const bool cosine = request.similarity() == v1::TopKRequest::COSINE;
+  Scorer scorer(request.queries(), dim,
+                cosine ? Similarity::kCosine : Similarity::kDot);
+  std::vector<BestRows> best = EmptyResults(request, dim);
+  ValueScan scan(kBatchBytes, PositionOf(request.cursor(), source));
+  ValueScan::Batch batch;
+  const auto take = [&](const TableShard& table) {
+    return SourceOf(shard, nonce_) == source ? scan.Take(table, batch)
+                                             : NotServed(shard.id());
+  };
+  const auto end = std::chrono::steady_clock::now() + kPageTime;
+  // The first batch from the store is empty, so a page takes at least two.
+  for (int batches = 0;
+       !scan.done() && (batches < 2 || std::chrono::steady_clock::now() < end);
+       ++batches) {
+    PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
+    PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
+    scorer.Score(batch.keys, batch.values, absl::MakeSpan(best));
+  }
+  FillRows(best, reply);
+  if (!scan.done()) FillCursor(scan.position(), source, *reply.mutable_next());
+  return absl::OkStatus();
+}
+
+SideService SearchService::Service() {
+  return {"paramo.v1.Search",
+          {BlockingMethod("TopK", this, &SearchService::TopK, running_)}};
+}
+
+}  // namespace paramo
