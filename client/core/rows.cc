@@ -78,7 +78,7 @@ std::vector<Slot> SlotsOf(const TableSpec& spec) {
   if (rule == "adagrad") return {{"square_sum", dim}};
   if (rule == "rowwise_adagrad") return {{"square_sum", 1}};
   if (rule == "rmsprop") return {{"mean_square", dim}};
-  if (rule == "adam" || rule == "adamw") {
+  if (rule == "adam" || rule == "adamw" || rule == "uncorrected_adam") {
     return {{"mean", dim}, {"mean_square", dim}};
   }
   if (rule == "ftrl") return {{"z", dim}, {"n", dim}};

@@ -75,7 +75,7 @@ void Core::CreateTable(const v1::CreateTableRequest& request,
     const absl::Status support = CheckRowLifecycleSupport(state);
     if (!support.ok()) return Reply(std::move(done), support);
   }
-  if (v1::Table existing; request.spec().storage() != v1::STORAGE_F32 &&
+  if (v1::Table existing; NeedsNewServers(request.spec()) &&
                           absl::IsNotFound(catalogue_->Describe(
                               request.spec().name(), &existing))) {
     v1::ClusterState state;
@@ -103,6 +103,14 @@ void Core::DescribeTable(const v1::DescribeTableRequest& request,
 
 void Core::AlterTable(const v1::AlterTableRequest& request, v1::Table* reply,
                       absl::Duration, Done done) {
+  v1::TableSpec wanted;
+  *wanted.mutable_rule() = request.rule();
+  if (NeedsNewServers(wanted)) {
+    v1::ClusterState state;
+    membership_->FillState(&state);
+    const absl::Status support = CheckServersSupportStorage(state, wanted);
+    if (!support.ok()) return Reply(std::move(done), support);
+  }
   Answer answer;
   answer.done = std::move(done);
   answer.status = catalogue_->Alter(request, reply);

@@ -27,6 +27,7 @@ RuleEntry NesterovEntry();
 RuleEntry RmspropEntry();
 RuleEntry RowwiseAdagradEntry();
 RuleEntry SgdEntry();
+RuleEntry UncorrectedAdamEntry();
 
 // The learning rate as every rule takes it.
 inline RuleParam LearningRate(double default_value) {

@@ -140,12 +140,19 @@ def adam(w, slots, g, t, p):
     return fma(np.full_like(w, -rate), direction, w), [m, v]
 
 
+def uncorrected_adam(w, slots, g, t, p):
+    m = fma(np.full_like(w, F(p["beta1"])), slots[0], F(1 - p["beta1"]) * g)
+    v = fma(np.full_like(w, F(p["beta2"])), slots[1], F(1 - p["beta2"]) * g * g)
+    direction = m / (np.sqrt(v) + F(p["eps"]))
+    return fma(np.full_like(w, -F(p["lr"])), direction, w), [m, v]
+
+
 # Per rule: the step, slots of one float per element, slots of one per row.
 RULES = {"adagrad": (adagrad, 1, 0), "adam": (adam, 2, 0),
          "adamw": (adamw, 2, 0), "ftrl": (ftrl, 2, 0),
          "momentum": (momentum, 1, 0), "nesterov": (nesterov, 1, 0),
          "rmsprop": (rmsprop, 1, 0), "rowwise_adagrad": (rowwise_adagrad, 0, 1),
-         "sgd": (sgd, 0, 0)}
+         "sgd": (sgd, 0, 0), "uncorrected_adam": (uncorrected_adam, 2, 0)}
 
 # Rule, parameters, dim, steps, scale.
 CASES = [
@@ -175,6 +182,10 @@ CASES = [
     ("rowwise_adagrad", dict(lr=0.01, eps=1e-10), 19, 12, 1.0),
     ("rowwise_adagrad", dict(lr=0.5, eps=0.001), 64, 5, 0.3),
     ("rowwise_adagrad", dict(lr=0.5, eps=0.001), 3, 5, 1.0),
+    ("uncorrected_adam", dict(lr=0.001, beta1=0.9, beta2=0.999, eps=1e-8),
+     19, 12, 1.0),
+    ("uncorrected_adam", dict(lr=0.1, beta1=0.0, beta2=0.5, eps=1e-3),
+     8, 5, 0.3),
 ]
 
 

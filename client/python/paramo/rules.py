@@ -82,6 +82,17 @@ class AdamW(Rule):
 
 
 @dataclass(frozen=True)
+class UncorrectedAdam(Rule):
+    """Adam without bias correction, which a push can supply as `lr_scale`."""
+
+    name: ClassVar[str] = "uncorrected_adam"
+    lr: float = 0.001
+    beta1: float = 0.9
+    beta2: float = 0.999
+    eps: float = 1e-8
+
+
+@dataclass(frozen=True)
 class FTRL(Rule):
     name: ClassVar[str] = "ftrl"
     lr: float = 0.1

@@ -1,6 +1,7 @@
 #include "server/coordinator/tables/storage_support.h"
 
 #include <algorithm>
+#include <string>
 
 #include "absl/strings/str_cat.h"
 #include "common/routing/storage_formats.h"
@@ -23,19 +24,32 @@ bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
   });
 }
 
+// What releases before 0.3.0 lack of `spec`, or "".
+std::string NewOption(const v1::TableSpec& spec) {
+  if (spec.storage() != v1::STORAGE_F32) {
+    return absl::StrCat("storage ", StorageFormatName(spec.storage()));
+  }
+  return spec.rule().name() == "uncorrected_adam" ? "rule uncorrected_adam"
+                                                  : "";
+}
+
 }  // namespace
+
+bool NeedsNewServers(const v1::TableSpec& spec) {
+  return !NewOption(spec).empty();
+}
 
 absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
                                         const v1::TableSpec& spec) {
-  if (spec.storage() == v1::STORAGE_F32) return absl::OkStatus();
+  if (!NeedsNewServers(spec)) return absl::OkStatus();
   for (const v1::Server& server : state.servers()) {
     if (!Lacks16BitStorage(server.build()) || IsRetired(state, server)) {
       continue;
     }
-    return absl::FailedPreconditionError(absl::StrCat(
-        "server ", server.id(), " runs ", server.build(),
-        ", which lacks storage ", StorageFormatName(spec.storage()),
-        "; upgrade it to 0.3.0 or later, or drain and stop it"));
+    return absl::FailedPreconditionError(
+        absl::StrCat("server ", server.id(), " runs ", server.build(),
+                     ", which lacks ", NewOption(spec),
+                     "; upgrade it to 0.3.0 or later, or drain and stop it"));
   }
   return absl::OkStatus();
 }
@@ -44,11 +58,10 @@ absl::Status CheckBuildSupportsTables(const v1::ClusterState& state,
                                       absl::string_view build) {
   if (!Lacks16BitStorage(build)) return absl::OkStatus();
   for (const v1::Table& table : state.tables()) {
-    if (table.spec().storage() == v1::STORAGE_F32) continue;
-    return absl::FailedPreconditionError(
-        absl::StrCat("table ", table.spec().name(), " has storage ",
-                     StorageFormatName(table.spec().storage()), ", which ",
-                     build, " lacks; upgrade this server to 0.3.0 or later"));
+    if (!NeedsNewServers(table.spec())) continue;
+    return absl::FailedPreconditionError(absl::StrCat(
+        "table ", table.spec().name(), " has ", NewOption(table.spec()),
+        ", which ", build, " lacks; upgrade this server to 0.3.0 or later"));
   }
   return absl::OkStatus();
 }

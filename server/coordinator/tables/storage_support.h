@@ -1,5 +1,6 @@
-// Keeps tables with 16-bit storage and servers of older releases apart. Such a
-// server would store float32 values and diverge from the other replicas.
+// Keeps servers of older releases apart from the tables that they cannot hold.
+// With 16-bit storage, such a server would store float32 values and diverge
+// from the other replicas. With a newer rule, it could not apply a push.
 #pragma once
 
 #include "absl/status/status.h"
@@ -11,6 +12,9 @@ namespace v1 {
 class ClusterState;
 class TableSpec;
 }  // namespace v1
+
+// Whether only servers of release 0.3.0 or later can hold such a table.
+bool NeedsNewServers(const v1::TableSpec& spec);
 
 // Whether the servers of `state` can hold a table with this spec. Retired
 // servers do not count, because they must register again to get a shard.

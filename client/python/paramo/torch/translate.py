@@ -8,6 +8,7 @@ import torch
 from torch import Tensor, optim
 
 from paramo import rules
+from paramo.torch.combined import Combined
 from paramo.torch.messages import invalid
 
 Group = dict[str, Any]
@@ -23,12 +24,20 @@ _SLOTS = {
     "rmsprop": {"mean_square": "square_avg"},
     "adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
     "adamw": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+    "uncorrected_adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
 }
+
+
+def member(optimizer: optim.Optimizer, group: Group) -> optim.Optimizer:
+    """Returns the optimizer whose class gives a group its rule."""
+    if isinstance(optimizer, Combined):
+        return optimizer.member(group)
+    return optimizer
 
 
 def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
     """Returns the group's rule. Steps scale its rate, which is never zero."""
-    kind = type(optimizer)
+    kind = type(member(optimizer, group))
     lr = float(group.get("initial_lr", group.get("lr")) or 1)
     if not any(group.get(option) for option in _UNSUPPORTED):
         if kind is optim.SGD:
@@ -44,6 +53,8 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
             return rules.RMSprop(lr, group["alpha"], group["eps"])
         if kind in (optim.Adam, optim.AdamW, optim.SparseAdam):
             beta1, beta2 = map(float, group["betas"])
+            if kind is optim.SparseAdam:  # see sparse_adam.py
+                return rules.UncorrectedAdam(lr, beta1, beta2, group["eps"])
             if kind is optim.AdamW or group.get("decoupled_weight_decay"):
                 return rules.AdamW(lr, beta1, beta2, group["eps"],
                                    group["weight_decay"])
@@ -69,10 +80,16 @@ def with_lr(rule: Any, lr: float) -> rules.Rule:
     return changed
 
 
+def with_row_steps(rule: Any) -> Any:
+    """Returns the rule that SparseAdam had before release 0.3.0, or `rule`."""
+    is_sparse_adam = isinstance(rule, rules.UncorrectedAdam)
+    return rules.Adam(**rule.params()) if is_sparse_adam else rule
+
+
 def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
     """Returns the factor that gives `stored` the group's learning rate."""
     lr = stored.params()["lr"]
-    if with_lr(wanted, lr) != stored:
+    if stored not in (with_lr(wanted, lr), with_lr(with_row_steps(wanted), lr)):
         raise invalid(
             f"the optimizer changed to {wanted}; the servers have {stored}",
             "schedule only the learning rate, as with cycle_momentum=False")
@@ -90,8 +107,9 @@ def effective_gradient(grad: Tensor, weights: Callable[[], Tensor],
 
 
 def updates_unused_rows(rule: rules.Rule, group: Group) -> bool:
-    return (rule.name not in ("sgd", "adagrad", "rowwise_adagrad")
-            or bool(group["weight_decay"]))
+    return (rule.name not in ("sgd", "adagrad", "rowwise_adagrad",
+                              "uncorrected_adam")
+            or bool(group.get("weight_decay")))
 
 
 def to_torch(rule: str, state: Mapping[str, Any],
@@ -114,7 +132,7 @@ def from_torch(rule: str, state: Mapping[str, Any],
         slot: array(torch.zeros(shape) if state.get(name) is None
                     else state[name].to_dense().reshape(shape).cpu())
         for slot, name in _SLOTS.get(rule, {}).items()}
-    if "mean" in slots:
+    if rule in ("adam", "adamw"):
         slots["step"] = int(state.get("step", 0))
     return slots
 

@@ -62,6 +62,26 @@ TEST_F(StorageSupportTest, AdmitsAnOldServerBesideFloat32Tables) {
   EXPECT_TRUE(Register("paramo 0.2.0").ok());
 }
 
+TEST_F(StorageSupportTest, KeepsANewRuleFromAnOldServer) {
+  ASSERT_TRUE(Register("paramo 0.2.0").ok());
+  v1::CreateTableRequest create = Table();
+  create.mutable_spec()->mutable_rule()->set_name("uncorrected_adam");
+  v1::CreateTableReply created;
+  EXPECT_CODE(kFailedPrecondition, Do(&Core::CreateTable, create, &created));
+  ASSERT_TRUE(Create(v1::STORAGE_F32).ok());
+  v1::AlterTableRequest alter;
+  alter.set_name(create.spec().name());
+  *alter.mutable_rule() = create.spec().rule();
+  v1::Table altered;
+  const absl::Status status = Do(&Core::AlterTable, alter, &altered);
+  EXPECT_THAT(std::string(status.message()),
+              HasSubstr("lacks rule uncorrected_adam"));
+
+  v1::ClusterState state;
+  *state.add_tables()->mutable_spec() = create.spec();
+  EXPECT_FALSE(CheckBuildSupportsTables(state, "paramo 0.2.0").ok());
+}
+
 TEST(CheckServersSupportStorage, IgnoresOnlyRetiredServers) {
   v1::TableSpec spec;
   spec.set_storage(v1::STORAGE_BF16);

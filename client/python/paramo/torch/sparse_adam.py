@@ -1,0 +1,79 @@
+"""The bias correction of `torch.optim.SparseAdam`.
+
+SparseAdam corrects all rows by one count: the steps in which the table had a
+gradient. The servers apply Adam without a correction, and each push carries
+the correction in its rate.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+
+from paramo.cluster import Cluster
+from paramo.table import Table
+from paramo.torch import peers
+
+_KEY = [0]
+
+
+class StepCount:
+    """The step count of one table, kept in a table of its own.
+
+    Every step pushes to that table's only row. The servers count a row's
+    updates once per round, so its count is right whichever workers had a
+    gradient, and it is replicated and saved in snapshots like any row.
+    """
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self._cluster = cluster
+        self.name = name
+        self._table: Table | None = None
+        self._known: int | None = None
+        self._known_at: int | None = None  # the step of a shared job
+
+    def advance(self, table: Table) -> tuple[float, Any]:
+        """Returns this step's factor on the rate of `table`, and the part of
+        its push that counts the step."""
+        job = peers.shared_job(self._cluster)
+        # Peers may have had gradients in the steps that this worker skipped.
+        if self._known is None or self._known_at != (job.step if job else None):
+            self._known = self.read()
+        self._known += 1
+        self._known_at = job.step + 1 if job else None
+        factor = (math.sqrt(1 - table.rule_params["beta2"]**self._known)
+                  / (1 - table.rule_params["beta1"]**self._known))
+        return factor, self.open()._push_part(_KEY, [[0.0]])
+
+    def open(self) -> Table:
+        self._table = self._table or self._cluster.table(self.name, 1, seed=1)
+        return self._table
+
+    def forget(self) -> None:
+        """Call this when the table may have been changed or replaced."""
+        self._table = self._known = None
+
+    def read(self) -> int:
+        return int(self.open().read(_KEY).state["count"][0])
+
+    def load(self, state: Mapping[str, Any]) -> dict[str, Any]:
+        """Takes the count from an optimizer's state, the highest if it has one
+        per row. Returns the state for the rows, which do not count steps."""
+        self.forget()
+        steps = torch.as_tensor(state.get("step", 0))
+        if count := int(steps.max()) if steps.numel() else 0:
+            self.open().assign(_KEY, [[0.0]], {"step": 0, "count": count})
+        else:
+            self.open().delete(_KEY)
+        return {name: torch.zeros_like(steps) if name == "step" else value
+                for name, value in state.items()}
+
+    def saved(self, state: dict[str, Any]) -> dict[str, Any]:
+        """Returns an optimizer's state with the count as its "step"."""
+        if "keys" in state:
+            steps = torch.full_like(state["keys"], self.read())
+            return {**state, "step": steps}
+        return {**state, "step": self.read()} if state else state

@@ -1,0 +1,52 @@
+// Adam without bias correction, for a client that puts the correction into the
+// rate of each push (Kingma and Ba 2015, end of section 2). That is how
+// PyTorch's SparseAdam works, whose t counts the steps of the whole table.
+//   m' = beta1 m + (1 - beta1) g
+//   v' = beta2 v + (1 - beta2) g^2
+//   w' = w - lr m' / (sqrt(v') + eps)
+#include "server/rule/adam_kernel.h"
+#include "server/rule/registry.h"
+
+namespace paramo {
+namespace {
+
+struct UncorrectedAdam {
+  static constexpr uint32_t kSlots = AdamKernel::kSlots;
+  static constexpr bool kCountsSteps = false;
+  using Step = AdamKernel::Step;
+
+  AdamKernel adam;
+
+  Step AtStep(uint32_t /*t*/, double lr_scale) const {
+    Step step = adam.AtStep(1, lr_scale);
+    step.rate = static_cast<float>(adam.lr * lr_scale);
+    step.scale = 1;
+    return step;
+  }
+};
+
+}  // namespace
+
+RuleEntry UncorrectedAdamEntry() {
+  const RuleInfo adam = AdamEntry().info;
+  RuleInfo info{
+      .name = "uncorrected_adam",
+      .help =
+          "m' = beta1 m + (1 - beta1) g; v' = beta2 v + (1 - beta2) g^2; "
+          "w' = w - lr m' / (sqrt(v') + eps)",
+      .slots = adam.slots,
+      .params = adam.params};
+  return {std::move(info),
+          [](const RuleInfo& info,
+             const RuleParamValues& values) -> std::unique_ptr<Rule> {
+            const UncorrectedAdam rule{{.lr = values.at("lr"),
+                                        .beta1 = values.at("beta1"),
+                                        .beta2 = values.at("beta2"),
+                                        .eps = values.at("eps"),
+                                        .decay = 0}};
+            return std::make_unique<ElementwiseRule<UncorrectedAdam>>(info,
+                                                                      rule);
+          }};
+}
+
+}  // namespace paramo
