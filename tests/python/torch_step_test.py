@@ -18,18 +18,20 @@ remote = pytest.importorskip("paramo.torch")
 nn = torch.nn
 
 ROWS, BATCH = 500, 256
+SEEDING = threading.Lock()  # workers are threads, and share PyTorch's generator
 
 
 class Recommender(nn.Module):
     def __init__(self, tables, keys=lambda ids: ids):
         super().__init__()
-        torch.manual_seed(0)
         self.keys = keys
-        self.tables = nn.ModuleList(
-            nn.EmbeddingBag(ROWS, 2) if i % 2 else nn.Embedding(ROWS, 2)
-            for i in range(tables)
-        )
-        self.top = nn.Linear(2 * tables, 1)
+        with SEEDING:
+            torch.manual_seed(0)
+            self.tables = nn.ModuleList(
+                nn.EmbeddingBag(ROWS, 2) if i % 2 else nn.Embedding(ROWS, 2)
+                for i in range(tables)
+            )
+            self.top = nn.Linear(2 * tables, 1)
 
     def forward(self, ids):
         outputs = [
@@ -90,10 +92,18 @@ def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
     model, data = Recommender(tables), batches(tables)
     expected = plain_weights(model, data)
     with distributed(model, client, name, sync=sync) as optimizer:
-        for counts in train(model, optimizer, data[:3], client):
+        for ids in data[:3]:
+            start = client.stats
+            loss = model(ids)
+            rows = client.stats["pull_sections"] - start["pull_sections"]
+            loss.backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            counts = {k: client.stats[k] - v for k, v in start.items()}
             assert counts["calls"] == 2
-            assert counts["push_sections"] <= 64
-            assert counts["pull_sections"] <= 64 + 2  # rows, and two tensors
+            assert counts["push_sections"] <= 64 and rows <= 64
+            # Two dense tensors return with the push.
+            assert counts["pull_sections"] - rows <= 2
             assert counts["keys_routed"] == tables * BATCH
         ahead = train(model, optimizer, optimizer.prefetch(data[3:]), client)
         for counts in ahead[1:-1]:
