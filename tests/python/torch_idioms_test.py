@@ -141,6 +141,14 @@ def penalize_and_hook_the_output(loop):
     loop.train()
 
 
+def reinitialize(loop):
+    loop.start()
+    loop.train()
+    torch.manual_seed(1)
+    loop.model[0].reset_parameters()
+    loop.train()
+
+
 def check_against_pytorch(loop, idiom):
     reference = Loop("pytorch")
     idiom(reference)
@@ -152,7 +160,7 @@ def check_against_pytorch(loop, idiom):
     clip_an_earlier_list, freeze_the_weight, freeze_by_name, freeze_by_type,
     freeze_after_forward, assign_gradients, backward_before_wrapping,
     clip_and_zero_in_step_hooks, modify_and_load_the_state,
-    penalize_and_hook_the_output])
+    penalize_and_hook_the_output, reinitialize])
 def test_idiom_matches_pytorch(loop, idiom):
     check_against_pytorch(loop, idiom)
 
@@ -196,12 +204,6 @@ def test_adding_weight_decay_later_warns(loop):
     loop.optimizer.param_groups[0]["weight_decay"] = 0.1
     with warns("only in the rows"):
         loop.train()
-
-
-def test_reinitializing_warns(loop):
-    loop.start()
-    with warns("placeholder"):
-        loop.model[0].reset_parameters()
 
 
 def test_loading_moments_into_the_plain_optimizer_warns(loop):

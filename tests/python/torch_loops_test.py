@@ -36,7 +36,9 @@ class Model(nn.Module):
         self.Words = nn.Embedding(12, 3, padding_idx=rng.choice([None, 0, -1]))
         self.bag = nn.EmbeddingBag(
             12, 3, mode=rng.choice(["sum", "mean", "max"]),
-            padding_idx=rng.choice([None, 1]), include_last_offset=True)
+            padding_idx=rng.choice([None, 1]),
+            # Earlier releases drop the last bag of a matrix with this option.
+            include_last_offset=torch.__version__ >= "2.14")
         self.head = nn.Linear(3, 1)
         self.scale = nn.Parameter(torch.tensor(0.7))
 

@@ -89,9 +89,9 @@ def test_slips_in_the_arguments_are_named(start):
         start(Shop(), tables=["item"])
     with pytest.raises(paramo.InvalidArgument, match="no sync="):
         start(Shop(), workers=2)
-    with torch.device("meta"):
-        model = Shop()
-    with pytest.raises(paramo.InvalidArgument, match="top.weight.*meta"):
+    model = Shop()
+    model.scale = nn.Parameter(torch.ones(1, device="meta"))
+    with pytest.raises(paramo.InvalidArgument, match="no reset_parameters"):
         start(model)
 
 
@@ -127,6 +127,74 @@ def test_rowwise_adagrad_in_the_backward_pass(start, device):
     options = {"init": paramo.Constant(2)}
     with start(model, optimizer, table_options=options) as optimizer:
         torch.testing.assert_close(train(model, optimizer), expected)
+
+
+@pytest.mark.parametrize("drop_in", [False, True])
+def test_a_whole_meta_model_survives_to_empty(client, start, name, drop_in):
+    def initialize(model):
+        model.to_empty(device="cpu")
+        for parameter in model.parameters():
+            if drop_in or parameter.numel() < 100:
+                nn.init.constant_(parameter, 0.5)
+        return model
+
+    with torch.device("meta"):
+        model = Shop(10**9)
+        if drop_in:
+            model.items = remote.Embedding(10**9, 2, cluster=client, name=name)
+    if drop_in:
+        initialize(model)
+    with start(model, table_options={"init": paramo.Constant(0.5)}) as stepper:
+        assert model.top.weight.any() and model.top.weight.isfinite().all()
+        if not drop_in:
+            initialize(model)
+        plain = initialize(Shop())
+        torch.testing.assert_close(
+            train(model, stepper), train(plain, adagrad(plain))
+        )
+
+
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("in_backward", [False, True])
+def test_the_recipe_of_torchrec(start, in_backward):
+    torchrec = pytest.importorskip("torchrec")
+    from torch.distributed.optim import _apply_optimizer_in_backward
+    from torchrec.optim import keyed
+
+    def build(device):
+        config = torchrec.EmbeddingBagConfig(100, 4, "t", feature_names=["f"])
+        bags = torchrec.EmbeddingBagCollection([config], device=device)
+        model = nn.ModuleDict({"bags": bags, "top": nn.Linear(4, 1)})
+        rowwise = torchrec.optim.RowWiseAdagrad
+        parts = [(model["top"], lambda p: optim.Adam(p, 0.1))]
+        if in_backward:
+            _apply_optimizer_in_backward(rowwise, bags.parameters(), {})
+        else:
+            parts.append((bags, rowwise))
+        return model, keyed.CombinedOptimizer(
+            [
+                keyed.KeyedOptimizerWrapper(
+                    dict(x.named_parameters(str(i))), make
+                )
+                for i, (x, make) in enumerate(parts)
+            ]
+        )
+
+    def run(model, optimizer):
+        batch = torchrec.KeyedJaggedTensor(["f"], IDS, lengths=IDS[:2])
+        for _ in range(3):
+            optimizer.zero_grad()
+            model["top"](model["bags"](batch).values()).sum().backward()
+            optimizer.step()
+            optimizer.param_groups[0]["lr"] /= 2
+        return model.state_dict()
+
+    model, optimizer = build(torch.device("meta"))
+    with start(model, optimizer) as optimizer:
+        plain, reference = build(torch.device("cpu"))
+        plain.load_state_dict(model.state_dict())
+        assert 0.09 < next(plain.parameters()).abs().max() <= 0.1
+        torch.testing.assert_close(run(model, optimizer), run(plain, reference))
 
 
 def test_a_converted_table_keeps_its_size(start):
@@ -182,14 +250,102 @@ def test_resuming_with_a_part_missing_lists_what_exists(start, client, name):
         start(Shop(), existing="resume")
 
 
+@pytest.mark.parametrize("sync", [None, paramo.BSP()])
+def test_weights_that_never_trained_give_way(start, sync):
+    aborted = Shop()
+    for parameter in aborted.parameters():
+        nn.init.ones_(parameter)
+    start(aborted, sync=sync).close()
+    model = Shop()
+    with pytest.warns(remote.DifferenceWarning, match="never trained"):
+        optimizer = start(model, sync=sync)
+    with optimizer:
+        torch.testing.assert_close(train(model, optimizer), plain_result(3))
+
+
+def test_a_late_worker_does_not_replace_training(start, address, name):
+    model, late = Shop(), Shop()
+    nn.init.zeros_(late.items.weight)
+    nn.init.zeros_(late.top.weight)
+    with start(model) as optimizer, paramo.connect(address) as second:
+        with pytest.warns(remote.DifferenceWarning, match="never trained"):
+            other = remote.distribute(late, adagrad(late), second, name=name)
+        train(model, optimizer)
+        other.step()
+        torch.testing.assert_close(late(IDS).clone(), plain_result(3))
+
+
+def test_loading_on_one_worker_is_reported(address, name):
+    def work(rank):
+        model = Shop()
+        with (
+            paramo.connect(address) as client,
+            remote.distribute(
+                model,
+                adagrad(model),
+                client,
+                name=name,
+                sync=paramo.BSP(),
+                workers=2,
+            ) as optimizer,
+        ):
+            if rank == 0:
+                model.load_state_dict(Shop().state_dict())
+            train(model, optimizer)
+
+    with (
+        pytest.warns(remote.DifferenceWarning, match="only 1 of 2 workers"),
+        ThreadPoolExecutor() as pool,
+    ):
+        list(pool.map(work, range(2)))
+
+
+def test_a_rejoining_worker_does_not_load_over_its_peer(address, name):
+    done = threading.Event()
+
+    def work(steps, load=False):
+        model = Shop()
+        saved = {key: x * 0 + 9 for key, x in model.state_dict().items()}
+        with (
+            paramo.connect(address) as client,
+            remote.distribute(
+                model,
+                optim.SGD(model.parameters(), 0.01),
+                client,
+                name=name,
+                sync=paramo.BSP(),
+                workers=2,
+                existing="resume",
+            ) as optimizer,
+        ):
+            if load:
+                model.load_state_dict(saved)
+            for _ in steps:
+                optimizer.zero_grad()
+                (model(IDS).sum() * 1e-3).backward()
+                optimizer.step()
+            return max(x.abs().max() for x in model.state_dict().values())
+
+    with ThreadPoolExecutor() as pool:
+        peer = pool.submit(work, iter(done.is_set, True))
+        try:
+            work(range(2))
+            with pytest.warns(remote.DifferenceWarning, match="are ignored"):
+                assert work(range(2), load=True) < 8
+        finally:
+            done.set()
+        assert peer.result() < 8
+
+
 def test_workers_start_from_the_launchers_first_rank(
     address, name, monkeypatch
 ):
     local, joined = threading.local(), threading.Event()
     variables = {"WORLD_SIZE": lambda: "2", "RANK": lambda: str(local.rank)}
     monkeypatch.setattr(
-        remote.peers, "os", type("os", (), {
-            "getenv": lambda key, default=None: variables[key]()})
+        remote.peers,
+        "os",
+        type("os", (), {"getenv": lambda key, default=None: variables[key]()}),
     )
 
     def work(rank):
@@ -297,6 +453,11 @@ def test_a_reader_serves_the_model_and_follows_its_training():
         expected = train(model, optimizer)
         with pytest.raises(paramo.InvalidArgument, match="differs.*top.bias"):
             remote.attach(nn.Linear(2, 2), "shop", reader)
+        plain = Shop()
+        with pytest.raises(paramo.PermissionDenied, match="torch.attach"):
+            remote.distribute(
+                plain, adagrad(plain), reader, name="shop", existing="resume"
+            )
         attached = remote.attach(served, "shop", reader)
         torch.testing.assert_close(served(IDS), expected)
         expected = train(model, optimizer)
@@ -309,6 +470,35 @@ def test_a_reader_serves_the_model_and_follows_its_training():
         with remote.attach(timed, "shop", reader, refresh_every=0.01):
             expected = train(model, optimizer)
             wait_until(lambda: timed(IDS).equal(expected))
+
+
+def test_a_snapshot_is_served_without_the_cluster(
+    start, client, name, tmp_path
+):
+    model = Shop()
+    with start(model) as optimizer:
+        expected = train(model, optimizer)
+        client.snapshot("day", tmp_path)
+        train(model, optimizer)
+    with torch.device("meta"):
+        served = Shop()
+    with pytest.raises(paramo.NotFound, match=f"'day' has .*{name}"):
+        remote.attach(served, "slip", snapshot=("day", tmp_path))
+    remote.attach(served, name, snapshot=("day", tmp_path))
+    with served.items.cluster:
+        torch.testing.assert_close(served(IDS), expected)
+
+
+def test_serving_through_distribute_names_attach(start, address, name):
+    model, served = Shop(), Shop().eval()
+    with start(model) as optimizer, paramo.connect(address) as second:
+        idle = remote.distribute(
+            served, adagrad(served), second, name=name, existing="resume"
+        )
+        served(IDS)
+        train(model, optimizer)
+        with idle, pytest.warns(remote.DifferenceWarning, match="attach"):
+            served(IDS)
 
 
 def test_an_evaluator_cannot_roll_training_back(start, address, name):

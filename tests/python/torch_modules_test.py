@@ -208,7 +208,7 @@ def test_rows_that_cannot_leave_zero_are_reported(cluster, name):
 
 
 def test_whole_table_operations_are_reported(cluster, name):
-    model = remote.Embedding(5, 2, cluster=cluster, name=name)
+    model = remote.Embedding(None, 2, cluster=cluster, name=name)
     with warns("init="):
         nn.init.zeros_(model.weight)
     with warns("only in the rows"):

@@ -195,12 +195,14 @@ class EmbeddingBags(TableModule):
         Without one the module has no parameters, so that checkpoints of plain
         optimizers from 0.1.0 keep loading.
         """
-        for index in range(len(self._rows)):
+        for index, rows in enumerate(self._rows.values()):
             self._parameters.pop(f"rows{index}", None)
+            # torch.distributed.checkpoint looks up each key as an attribute.
+            vars(self)[f"rows{index}"] = rows.gradient.handle
         for optimizer in registry(self.cluster).open_optimizers()[:1]:
             for index, rows in enumerate(self._rows.values()):
-                self.register_parameter(f"rows{index}", rows.gradient.handle)
-                optimizer._adopt(rows)
+                setattr(self, f"rows{index}", rows.gradient.handle)
+                optimizer._tables.adopt(rows)
 
     def _note_omission(self) -> None:
         if not (self._parameters or self._omitted):

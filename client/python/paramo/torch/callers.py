@@ -1,25 +1,23 @@
-"""Identifies the code that lists or uses a table's parameter.
+"""Identifies a table module's caller, where released programs need it.
 
-PyTorch has no hook for either. Only known library code is exempt from a
-warning, so an unknown caller causes an extra warning and never a missed one.
+PyTorch has no hook for these cases:
+- `EmbeddingBags` of release 0.1.0 has no parameters, and warns if that matters.
+- DDP must not reduce or broadcast the weight of a table inside it.
+- `torch.distributed.checkpoint` needs other keys than a released `state_dict`.
 """
 
 import inspect
-import itertools
 from collections.abc import Iterator
 from types import FrameType
 
 import torch
-from torch import nn
+from torch import distributed, nn
 
+_CHECKPOINT = "torch.distributed.checkpoint."
 _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 _CLIPPING = "torch.nn.utils.clip_grad."
-_LIBRARIES = (*_REDUCERS, _CLIPPING, "paramo.torch.", "torch._", "torch.amp.",
-              "torch.fx.", "torch.nn.modules.module.", "torch.nn.parameter.",
-              "torch.optim.")
-_DISPATCHERS = ("torch._tensor.", "torch.overrides.",
-                "torch.distributed.distributed_c10d.",
-                "torch.distributed.c10d_logger.")
+_LIBRARIES = (*_REDUCERS, "paramo.torch.", "torch._", "torch.amp.", "torch.fx.",
+              "torch.nn.modules.module.", "torch.nn.parameter.", "torch.optim.")
 _LISTINGS = ("parameters", "named_parameters")
 
 
@@ -32,28 +30,26 @@ def program_lists_parameters() -> bool:
     frame = _consumer()
     return frame is not None and (
         frame.f_code is nn.Module.requires_grad_.__code__
-        or _module(frame) == _CLIPPING or not _is_library(frame))
+        or _module(frame) in (_CLIPPING, "torch.optim.swa_utils.")
+        or not _module(frame).startswith(_LIBRARIES))
 
 
 def reducer_lists_parameters() -> bool:
     """Whether DDP or a similar wrapper is running `parameters()`."""
     frame = _consumer()
-    return frame is not None and _module(frame).startswith(_REDUCERS)
+    return (frame is not None and _module(frame).startswith(_REDUCERS)
+            and not _module(frame).startswith(_CHECKPOINT))
 
 
-def program_uses_tensor() -> bool:
-    """Whether the running `__torch_function__` has an unknown caller."""
-    for frame in _stack():
-        if not (frame.f_code.co_name == "__torch_function__"
-                or _module(frame).startswith(_DISPATCHERS)):
-            return not _is_library(frame)
-    return False
+def ddp_broadcasts_parameters() -> bool:
+    """Whether DDP is listing the parameters that it copies from rank 0."""
+    return (distributed.is_available() and distributed.is_initialized()
+            and (frame := _consumer()) is not None
+            and _module(frame) == "torch.distributed.utils.")
 
 
-def program_uses_attribute() -> bool:
-    """Whether the running property has an unknown caller."""
-    return any(not _is_library(frame)
-               for frame in itertools.islice(_stack(), 1, 2))
+def in_distributed_checkpoint() -> bool:
+    return any(_module(frame).startswith(_CHECKPOINT) for frame in _stack())
 
 
 def _consumer() -> FrameType | None:
@@ -69,7 +65,7 @@ def _consumer() -> FrameType | None:
 
 def _stack() -> Iterator[FrameType]:
     """Yields the frames outside this module, innermost first."""
-    if getattr(torch.compiler, "is_dynamo_compiling", bool)():  # 2.3 or later
+    if torch.compiler.is_dynamo_compiling():
         return
     frame = inspect.currentframe()
     while frame is not None:
@@ -80,9 +76,3 @@ def _stack() -> Iterator[FrameType]:
 
 def _module(frame: FrameType) -> str:
     return f"{frame.f_globals.get('__name__')}."
-
-
-def _is_library(frame: FrameType) -> bool:
-    module = _module(frame)
-    # swa_utils averages the parameters' values.
-    return module.startswith(_LIBRARIES) and module != "torch.optim.swa_utils."

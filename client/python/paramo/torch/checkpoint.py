@@ -9,9 +9,10 @@ import torch
 from torch import Tensor
 
 from paramo.rules import Constant, Zeros
+from paramo.snapshot import SnapshotStore
 from paramo.torch import peers, translate
 from paramo.torch.messages import invalid, warn
-from paramo.torch.rows import Rows
+from paramo.torch.rows import Rows, step_count_name
 
 ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
 _INLINE_BYTES_MAX = 1 << 30
@@ -25,15 +26,22 @@ def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
     return None
 
 
-def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
+def save_rows(rows: Rows, snapshots: str | None,
+              may_omit: bool = True) -> dict[str, Tensor]:
     """Uses PyTorch's format where possible."""
     if snapshots is not None and rows.source().name == rows.name:
         name = f"torch-{uuid.uuid4().hex}"
         rows.source()._await_steps(None)
-        rows.cluster.snapshot(name, snapshots, tables=rows.name)
+        tables = [rows.name]
+        if rows.source().rule == "uncorrected_adam":
+            tables.append(rows.step_count.open().name)
+        rows.cluster.snapshot(name, snapshots, tables=tables)
         reference = json.dumps([name, str(snapshots), rows.name]).encode()
         return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8)}
     stored = rows.stored(_INLINE_BYTES_MAX)
+    if stored is None and not may_omit:
+        raise invalid(f"{rows.name} exceeds 1 GiB", "pass snapshots=URL to the "
+                      'module, or table_options={"snapshots": URL}')
     if stored is None:
         warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
              "snapshots=URL to the module to save a snapshot reference")
@@ -45,13 +53,30 @@ def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
             "seed": torch.tensor(rows.seed % 2**63)}
 
 
+def save_rows_in_one_entry(rows: Rows, snapshots: str | None) -> Any:
+    """Returns PyTorch's weight, or else the entries as a tuple of pairs.
+
+    `torch.distributed.checkpoint` loads only the keys and tensor sizes that the
+    model already has, but it replaces a tuple as a whole.
+    """
+    entries = save_rows(rows, snapshots, may_omit=False)
+    return entries.get("weight", tuple(entries.items()))
+
+
+def _restore(rows: Rows, snapshot: str, url: str, table: str) -> None:
+    names = {table: rows.name}
+    if step_count_name(table) in SnapshotStore(url).describe(snapshot).tables:
+        names[step_count_name(table)] = rows.step_count.name
+    rows.cluster.restore(snapshot, url, tables=names, rename=names,
+                         overwrite=True, jobs=False)
+
+
 def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
     rows.check_writable()
     if "snapshot" in entries:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
-        peers.once(rows.cluster, lambda: rows.cluster.restore(
-            name, url, tables=table, rename={table: rows.name}, overwrite=True,
-            jobs=False))
+        peers.once(rows.cluster, lambda: _restore(rows, name, url, table))
+        rows.step_count.forget()
         restored = rows.cluster.table(rows.name)
         rows.options["seed"] = restored._core.info["seed"]
         rows.staged, rows._initial, rows.existing = None, restored, "resume"
@@ -77,6 +102,11 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
 
 def save_moments(rows: Rows) -> dict[str, Tensor]:
     """Returns PyTorch's format where it is exact, or slots and steps by key."""
+    state = _stored_moments(rows)
+    return rows.step_count.saved(state) if rows.has_sparse_adam else state
+
+
+def _stored_moments(rows: Rows) -> dict[str, Tensor]:
     table = rows.source()
     batches, size = [], 0
     for batch in table.scan(state=True) if table.slots else ():
@@ -97,10 +127,25 @@ def save_moments(rows: Rows) -> dict[str, Tensor]:
     return state
 
 
+def save_moments_in_fixed_keys(rows: Rows) -> dict[str, Any]:
+    """Always has PyTorch's keys; see `save_rows_in_one_entry`."""
+    table = rows.source()
+    names = list(translate.to_torch(table.rule, table.read([0]).state,
+                                    torch.Size([1, rows.dim])))
+    state: dict[str, Any] = save_moments(rows)
+    if not names or state.keys() == set(names):
+        return state
+    return dict.fromkeys(names, ()) | {names[0]: tuple(state.items())}
+
+
 def load_moments(rows: Rows, state: dict[str, Any]) -> None:
-    """Accepts the result of `save_moments` or PyTorch's own state."""
+    """Accepts the result of a `save_moments` or PyTorch's own state."""
+    if any(isinstance(value, tuple) for value in state.values()):
+        state = dict(pair for pairs in state.values() for pair in pairs)
     rows.checks.moments_loaded()
     table = rows.source()
+    if rows.has_sparse_adam:
+        state = rows.step_count.load(state)
     if not table.slots or "omitted" in state:
         return
     for keys, values, old in table.scan(state=True):

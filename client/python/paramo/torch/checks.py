@@ -23,7 +23,7 @@ class RowChecks:
                    group: translate.Group) -> None:
         """Checks a step of a table that has the optimizer's rule.
 
-        `state` is the placeholder's entry in the optimizer's state. No step
+        `state` is the weight's entry in the optimizer's state. No step
         changes it, so a change is an attempt to reset or load the moments.
         """
         writes = sum(getattr(x, "_version", 0) for x in state.values())

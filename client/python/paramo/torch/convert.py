@@ -3,11 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-import torch
-from torch import Tensor, nn, optim
+from torch import nn, optim
 
 from paramo.cluster import Cluster
-from paramo.torch import peers, selection, translate
+from paramo.torch import combined, meta, peers, selection, translate
 from paramo.torch.embedding import Embedding, EmbeddingBag
 from paramo.torch.messages import invalid
 from paramo.torch.optimizer import DistributedOptimizer
@@ -26,7 +25,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
     sparse, or if the optimizer leaves unused rows alone. One on the meta device
     always does, without being allocated. Other embeddings, and those with tied
-    weights, hooks or options that tables lack, stay dense parameters.
+    weights, hooks or options that tables lack, stay dense parameters. Dense
+    modules on the meta device are allocated, and call `reset_parameters`.
 
     Args:
         tables: the embeddings to convert instead, under any optimizer: modules,
@@ -40,13 +40,15 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     """
     cluster = cluster or default_cluster()
     name = name or registry(cluster).unused_name("dense")
+    optimizer = combined.unwrap(optimizer)
     for group in optimizer.param_groups:
         translate.rule_of(optimizer, group)
     reasons = selection.choose(model, optimizer, tables)
     weights = {x.weight for x, reason in reasons.items() if reason is None}
-    refuse_meta({path: p for path, p in model.named_parameters()
-                 if p not in weights})
     peers.refuse_ddp_around(weights)
+    for parameter in meta.materialize(model, weights):
+        optimizer.state.pop(parameter, None)
+    functions = meta.initializers(model)
     plain = selection.plain_names(model)
     held = {p for group in optimizer.param_groups for p in group["params"]}
     for path, module in selection.embeddings(model):
@@ -56,14 +58,16 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         if own is None and module.weight not in held:
             raise invalid(f"the optimizer does not hold {plain[path]!r}",
                           "give it model.parameters(), frozen ones included")
+        extra = dict(table_options or {})
         if module.weight.is_meta:
             (own or optimizer).state.pop(module.weight, None)
+            if module in functions and "init" not in extra:
+                extra["init"] = meta.as_initializer(functions[module], path)
         # Releases up to 0.2.0 kept the names of wrappers.
         stored = table_name(f"{name}.rows.{path}")
         if path == plain[path] or find_table(cluster, stored) is None:
             stored = f"{name}.rows.{plain[path]}"
-        rows = to_table(module, defer, cluster=cluster, name=stored,
-                        **(table_options or {}))
+        rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
         if own is not None:
             rows.follow(own)
         if tables is not None:
@@ -77,14 +81,6 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     return wrapped
 
 
-def refuse_meta(parameters: Mapping[str, Tensor]) -> None:
-    if names := [name for name, p in parameters.items() if p.is_meta]:
-        raise invalid(
-            f"{', '.join(names)}: on the meta device, but not a table",
-            "create only embeddings there, or call to_empty and "
-            "reset_parameters on the other modules first")
-
-
 def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     """Changes the objects themselves, so that references stay valid."""
     is_bag = isinstance(module, nn.EmbeddingBag)
@@ -92,18 +88,11 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
         options.update(mode=module.mode,
                        include_last_offset=module.include_last_offset)
     weight = module.weight
-    if weight.is_meta:
-        # Unlike swap_tensors, this allows the weak references of optimizers.
-        torch._C._swap_tensor_impl(weight, nn.Parameter(
-            torch.empty(0, dtype=weight.dtype, device="cpu"),
-            weight.requires_grad))
-        shape = module.num_embeddings, module.embedding_dim
-    else:
-        options["_weight"], shape = weight, weight.shape
     table = (EmbeddingBag if is_bag else Embedding)(
-        *shape, padding_idx=module.padding_idx, device=weight.device,
-        dtype=weight.dtype, **options)
+        len(weight), weight.shape[1], padding_idx=module.padding_idx,
+        _weight=weight, device=weight.device, dtype=weight.dtype, **options)
     rows = table._rows[""]
+    rows.is_uploaded = not weight.is_meta
     rows.take_over(weight)
     rows.is_bounded = True
     module.__class__ = type(table)

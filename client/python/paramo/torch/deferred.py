@@ -7,6 +7,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.utils._pytree import tree_map_only
 
 _aten: Any = torch.ops.aten
 # These read no values, so their results can wait too.
@@ -37,6 +38,10 @@ class Deferred(Tensor):
         wait = args[0]._wait if func in _RESHAPES else None
         if wait is None:
             _wait_for((*args, *kwargs.values()) if kwargs else args)
+        if len(types) > 1:  # another subclass must see the operator too
+            args, kwargs = tree_map_only(Deferred, Deferred._plain,
+                                         (args, kwargs or {}))
+            return func(*args, **kwargs)
         with torch._C._DisableTorchDispatch():
             result = func(*args, **(kwargs or {}))
         return result if wait is None else Deferred.over(result, wait)

@@ -9,11 +9,10 @@ from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.rules import Initializer, Normal, Rule
-from paramo.torch import plain_step
+from paramo.torch import averaging, plain_step
 from paramo.torch.lookup import Bags, Gradients, Output, check_keys
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import TableModule
-from paramo.torch.placeholder import unchecked, warn_of_value
 from paramo.torch.reads import reads
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows, digest
@@ -53,12 +52,13 @@ class _SingleTable(TableModule):
             **options, "init": init or Normal(1),
             "seed": digest(f"{seed} {name}")}, num_embeddings)
         rows.existing = existing
-        if _weight is not None:
-            rows.staged = (torch.arange(len(_weight)),
+        if _weight is not None and not _weight.is_meta:
+            rows.staged = (torch.arange(len(_weight), device="cpu"),
                            _weight.detach().cpu().float())
         elif padding_idx is not None:
-            rows.staged = (torch.tensor([padding_idx]),
-                           torch.zeros(1, embedding_dim, dtype=torch.float32))
+            rows.staged = (torch.tensor([padding_idx], device="cpu"),
+                           torch.zeros(1, embedding_dim, dtype=torch.float32,
+                                       device="cpu"))
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)
@@ -72,8 +72,40 @@ class _SingleTable(TableModule):
         module = cls(len(embeddings), embeddings.shape[-1], *args, **kwargs)
         return module.requires_grad_(not freeze)
 
+    def topk(self, queries: Tensor, k: int,
+             metric: str = "dot") -> tuple[Tensor, Tensor]:
+        """Ranks the stored rows on the servers, as `Table.topk` does.
+
+        Args:
+            queries: [q, dim] or [dim].
+            metric: "dot" or "cosine".
+
+        Returns:
+            Scores and keys in the order of `torch.topk`, each [q, k] or [k].
+
+        Raises:
+            InvalidArgument: no optimizer has created the table yet.
+        """
+        rows = self._rows[""]
+        self._settle()
+        table = rows.source()
+        if table.name != rows.name or rows.staged is not None:
+            raise invalid(f"the rows of {rows.name} are not on the servers yet",
+                          "call distribute or attach, or take a step, first")
+        keys, scores = table.topk(queries.detach().cpu().float().numpy(), k,
+                                  metric=metric)
+        return (torch.from_numpy(scores).to(queries.device),
+                torch.from_numpy(keys.view("int64")).to(queries.device))
+
     def reset_parameters(self) -> None:
-        warn_of_value()
+        """Does nothing while all rows have their initial values."""
+        rows = self._rows[""]
+        if rows.table is None:
+            is_initial = rows.staged is None or len(rows.staged[0]) <= 1
+        else:
+            is_initial = rows.stored(4 * rows.dim) is not None
+        if not is_initial:
+            super().reset_parameters()  # type: ignore[misc]
 
     def __getstate__(self) -> Any:
         raise invalid("a table cannot be pickled", "save the state_dict")
@@ -92,15 +124,16 @@ class _SingleTable(TableModule):
         handle = rows.gradient.handle
         if self._parameters.get("weight") is not handle:
             raise _replaced()  # by functional_call, for example
-        with unchecked():
-            dtype = handle.dtype
+        if not (self.training and torch.is_grad_enabled()) and (
+                check := getattr(rows.owner(), "_before_prediction", None)):
+            check(rows)
         shared = reads(self.cluster)
         lookup = shared.look_up(rows, ids)
         lookup.check_range()
         if not (lookup.arrived or self._defers):
             self.cluster._pull([lookup.part()], None)
             lookup.receive()
-        output = Output(lookup, bags, dtype)
+        output = Output(lookup, bags, handle.dtype)
         if lookup.arrived:
             return output.tensor(_accumulate)
         output.wait = shared.pull
@@ -117,7 +150,7 @@ def _replaced() -> Exception:
 def _accumulate(grads: Gradients) -> None:
     for lookup, grad in grads:
         lookup.add_gradient(grad)
-        plain_step.average_after_backward(lookup.rows)
+        averaging.after_backward(lookup.rows)
 
 
 class Embedding(_SingleTable, nn.Embedding):

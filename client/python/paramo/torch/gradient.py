@@ -1,22 +1,14 @@
 """Accumulates row gradients where PyTorch's utilities can see them."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, cast
+from typing import Any
 
 import torch
 from torch import Tensor
 
-from paramo.torch.placeholder import Placeholder, unchecked
+from paramo.torch.weight import TableRows, TableWeight, summed
 
 Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
-
-
-def summed(parts: Sequence[Sparse]) -> Sparse:
-    keys, inverse = torch.cat([keys.cpu() for keys, _ in parts]).unique(
-        return_inverse=True)
-    rows = torch.cat([rows.to(parts[0][1].device) for _, rows in parts])
-    total = rows.new_zeros(len(keys), rows.shape[1])
-    return keys, total.index_add_(0, inverse.to(rows.device), rows)
 
 
 class Fingerprint:
@@ -50,64 +42,43 @@ def _sample(grad: Tensor) -> tuple[int, bytes]:
 
 
 class RowGradient:
-    """A table's gradient, stored as the `grad` of a placeholder parameter.
+    """A table's gradient, stored as the `grad` of its weight.
 
-    The `grad` has a row per used key, so that clipping, unscaling, freezing
-    and `zero_grad` work unchanged.
+    Clipping, unscaling, freezing and `zero_grad` therefore work unchanged.
     """
 
-    def __init__(self, count: int | None, dim: int,
-                 has_peers: Callable[[], Any]) -> None:
-        self.handle = Placeholder(torch.zeros(1, 1, dtype=torch.float32))
-        self.handle.table_shape = torch.empty((count, dim) if count else (1, 1),
-                                              device="meta")
-        self._fingerprint = Fingerprint(has_peers)
-        self._sent: Tensor | None = None
-
-    def take_over(self, weight: Tensor) -> None:
-        """Makes `weight` the placeholder, so that references stay valid."""
-        grad, weight.grad = weight.grad, None
-        weight.data = self.handle.data
-        vars(weight).update(vars(self.handle))
-        weight.__class__ = Placeholder
-        self.handle = cast(Placeholder, weight)
-        if grad is not None:
-            grad = (grad if grad.is_sparse else grad.to_sparse(1)).coalesce()
-            self.set((grad.indices()[0], grad.values()))
+    def __init__(self, source: TableRows) -> None:
+        self.handle: TableWeight = TableWeight.of(
+            source, torch.float32, torch.device("cpu")).requires_grad_()
 
     def trains(self) -> bool:
-        with unchecked():
-            return self.handle.requires_grad
+        return self.handle.requires_grad
 
     def get(self) -> Sparse | None:
-        with unchecked():
-            grad: Any = self.handle.grad
-        if grad is self._sent or not hasattr(grad, "row_keys"):
+        held = self.handle.gradient()
+        if held is None or held.is_sent:
             return None
-        return grad.row_keys, grad
+        keys, rows = held.nonzero()
+        return (keys, rows) if len(keys) else None
 
     def mark_sent(self) -> None:
         """Keeps `grad` readable, but excludes it from later steps."""
-        self._sent = held[1] if (held := self.get()) else self._sent
+        if self.handle.held is not None:
+            self.handle.held.is_sent = True
 
     def set(self, value: Sparse | None) -> None:
-        with unchecked():
-            if value is not None and value[0].numel():
-                self.handle.set_grad(*value)
-                self._fingerprint.record(self.handle.grad)
-            else:
-                self.handle.grad = None
+        self.handle.clear_gradient()
+        if value is not None:
+            self.handle.add_gradient(*value)
 
     def add(self, keys: Tensor, rows: Tensor) -> None:
-        held = self.get()
-        # zero_grad(set_to_none=False) leaves zeros, whose keys are dropped.
-        self.set(summed([held, (keys, rows)]) if held and held[1].any()
-                 else (keys, rows))
+        self.handle.add_gradient(keys, rows)
 
     def modified(self) -> bool:
         """Whether the gradient was changed after the backward pass."""
-        held = self.get()
-        return held is not None and self._fingerprint.differs(held[1])
+        held = self.handle.held
+        return (held is not None and not held.is_sent and held.changed
+                and bool(held.values.any()))
 
     def set_mean(self, values: Sequence[Sparse | None],
                  weights: Sequence[int]) -> None:

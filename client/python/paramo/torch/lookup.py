@@ -15,16 +15,13 @@ from torch import Tensor
 from torch.autograd.function import once_differentiable
 
 from paramo import _core
+from paramo.torch import averaging
 from paramo.torch.deferred import Deferred
 from paramo.torch.messages import invalid
 from paramo.torch.rows import PlannedKeys, Rows
 from paramo.torch.translate import array
 
 _MODES = {None: 0, "sum": 1, "mean": 2, "max": 3}  # Bags::Mode
-
-# The input that makes a lookup part of the graph. It gets no gradient.
-with torch.inference_mode(False):
-    _ANCHOR = torch.empty(0, device="cpu", requires_grad=True)
 
 Gradients = list[tuple["Lookup", Tensor]]
 
@@ -73,7 +70,10 @@ class Lookup:
     def check_range(self) -> None:
         """Raises IndexError where the module that was converted would."""
         count = self.rows.count
-        if self.rows.is_bounded and count and self._highest >= count:
+        if not count or self._highest < count:
+            return
+        self.rows.has_outside_keys = not self.rows.is_bounded
+        if self.rows.is_bounded:
             key = self._highest - (self._highest >> 63 << 64)
             raise IndexError(
                 f"index {key} is out of range for {self.rows.name}, which has "
@@ -166,7 +166,8 @@ class Output:
             return self.tensor_of(track([self.lookup], receive)[0])
         if not (torch.is_grad_enabled() and self.lookup.rows.gradient.trains()):
             return self._take()
-        result: Tensor = _PoolAndTrack.apply(_ANCHOR, self, receive)
+        result: Tensor = _PoolAndTrack.apply(self.lookup.rows.gradient.handle,
+                                             self, receive)
         return result
 
     def tensor_of(self, values: Tensor) -> Tensor:
@@ -244,43 +245,56 @@ class _PoolAndTrack(torch.autograd.Function):
     """`_Track` and `_Pool` of one lookup in one node, which is cheaper."""
 
     @staticmethod
-    def forward(ctx: Any, _anchor: Tensor, output: Output,
+    def forward(ctx: Any, _weight: Tensor, output: Output,
                 receive: Callable[[Gradients], None]) -> Tensor:
         ctx.output, ctx.receive = output, receive
         return output._take()
 
     @staticmethod
-    def backward(ctx: Any, grad: Tensor) -> tuple[None, ...]:
-        lookup = ctx.output.lookup
-        if lookup.rows.gradient.trains():
-            ctx.receive([(lookup, ctx.output.sum_gradients(grad))])
-        return None, None, None
+    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
+        sums = [(ctx.output.lookup, ctx.output.sum_gradients(grad))]
+        return *_deliver(sums, ctx.receive), None, None
 
 
 class _Track(torch.autograd.Function):
     """Puts pulled rows into the graph and reports their gradients."""
 
     @staticmethod
-    def forward(ctx: Any, _anchor: Tensor | None, lookups: Sequence[Lookup],
-                trains: Sequence[bool], receive: Callable[[Gradients], None]
+    def forward(ctx: Any, lookups: Sequence[Lookup],
+                receive: Callable[[Gradients], None], *_weights: Tensor
                 ) -> tuple[Tensor, ...]:
-        ctx.lookups, ctx.trains, ctx.receive = lookups, trains, receive
+        ctx.lookups, ctx.receive = lookups, receive
         ctx.set_materialize_grads(False)
         return tuple(lookup.values for lookup in lookups)
 
     @staticmethod
     @once_differentiable
-    def backward(ctx: Any, *grads: Tensor | None) -> tuple[None, ...]:
-        ctx.receive([(ctx.lookups[i], grad) for i, grad in enumerate(grads)
-                     if grad is not None and ctx.trains[i]
-                     and ctx.lookups[i].rows.gradient.trains()])
-        return None, None, None, None
+    def backward(ctx: Any, *grads: Tensor | None) -> tuple[Tensor | None, ...]:
+        return None, None, *_deliver([
+            (lookup, grads[i] if ctx.needs_input_grad[i + 2] else None)
+            for i, lookup in enumerate(ctx.lookups)], ctx.receive)
+
+
+def _deliver(grads: Sequence[tuple[Lookup, Tensor | None]],
+             receive: Callable[[Gradients], None]) -> list[Tensor | None]:
+    """Passes each gradient to `receive`, or returns it for autograd."""
+    direct: Gradients = []
+    results: list[Tensor | None] = [None] * len(grads)
+    for index, (lookup, grad) in enumerate(grads):
+        weight = lookup.rows.gradient.handle
+        if grad is not None and weight.requires_grad:
+            results[index] = weight.for_autograd(lookup.keys, grad)
+            if results[index] is None:
+                direct.append((lookup, grad))
+            else:
+                averaging.after_backward(lookup.rows)
+    receive(direct)
+    return results
 
 
 def track(lookups: Sequence[Lookup],
           receive: Callable[[Gradients], None]) -> Sequence[Tensor]:
     """Returns the lookups' rows. A backward pass calls `receive` once."""
-    trains = [lookup.rows.gradient.trains() for lookup in lookups]
-    anchor = _ANCHOR if any(trains) else None
-    values: Sequence[Tensor] = _Track.apply(anchor, lookups, trains, receive)
+    values: Sequence[Tensor] = _Track.apply(
+        lookups, receive, *(x.rows.gradient.handle for x in lookups))
     return values

@@ -6,6 +6,7 @@ import copy
 from collections.abc import Iterator
 from typing import Any
 
+import torch
 from torch import nn
 
 from paramo.cluster import Cluster
@@ -13,6 +14,7 @@ from paramo.torch import callers, checkpoint
 from paramo.torch.messages import invalid, warn
 from paramo.torch.reads import reads
 from paramo.torch.rows import Rows
+from paramo.torch.weight import TableWeight
 
 
 class TableModule(nn.Module):
@@ -31,16 +33,36 @@ class TableModule(nn.Module):
                          remove_duplicate: bool = True
                          ) -> Iterator[tuple[str, nn.Parameter]]:
         # DDP collects what it reduces with recurse=False, and must not wait
-        # for gradients of the placeholders.
+        # for gradients of the tables.
         if recurse or not callers.reducer_lists_parameters():
             yield from super().named_parameters(prefix, recurse,
                                                 remove_duplicate)
+
+    def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        if not callers.ddp_broadcasts_parameters():
+            yield from super().named_modules(*args, **kwargs)
+
+    def _apply(self, fn: Any, recurse: bool = True) -> Any:
+        """Lets `to` and `to_empty` change only a weight's dtype and device."""
+        for rows in self._rows.values():
+            weight = rows.gradient.handle
+            like = fn(torch.empty(0, dtype=weight.dtype, device=weight.device))
+            weight.move(like.dtype, weight.device if like.is_meta
+                        else like.device)
+        listed = self._parameters
+        self._parameters = {name: p for name, p in listed.items()
+                            if not isinstance(p, TableWeight)}
+        try:
+            return super()._apply(fn, recurse)  # type: ignore[no-untyped-call]
+        finally:
+            listed.update(self._parameters)
+            self._parameters = listed
 
     def __deepcopy__(self, memo: dict[int, Any]) -> TableModule:
         self._settle()
         other = memo[id(self)] = type(self).__new__(type(self))
         memo[id(self.cluster)] = self.cluster
-        copy.deepcopy(self._rows, memo)  # maps the placeholders first
+        copy.deepcopy(self._rows, memo)  # maps the weights first
         other.__dict__.update(copy.deepcopy(self.__dict__, memo))
         return other
 
@@ -55,8 +77,13 @@ class TableModule(nn.Module):
                  "connection is closed")
             return
         self._settle()
-        for name, rows in self._rows.items():
+        packs = callers.in_distributed_checkpoint()
+        for index, (name, rows) in enumerate(self._rows.items()):
             rows.checks.check_saved()
+            if packs:
+                destination[prefix + _parameter_name(name, index)] = (
+                    checkpoint.save_rows_in_one_entry(rows, self._snapshots))
+                continue
             entries = checkpoint.save_rows(rows, self._snapshots)
             rows.checks.watch(entries.get("weight", entries.get("values")))
             for key, value in entries.items():
@@ -68,9 +95,12 @@ class TableModule(nn.Module):
         self._settle()
         left = {key[len(prefix):]: value for key, value in state_dict.items()
                 if key.startswith(prefix)}
-        for name, rows in self._rows.items():
-            entries = {key: left.pop(name + key) for key in checkpoint.ENTRIES
-                       if name + key in left}
+        for index, (name, rows) in enumerate(self._rows.items()):
+            packed = _parameter_name(name, index)
+            entries = dict(left.pop(packed)) if isinstance(
+                left.get(packed), tuple) else {
+                    key: left.pop(name + key) for key in checkpoint.ENTRIES
+                    if name + key in left}
             if entries and (rows.was_resumed and not self.training
                             and rows.table is not None):
                 raise invalid(
@@ -87,3 +117,7 @@ class TableModule(nn.Module):
             else:
                 missing.append(f"{prefix}{name}weight")
         unexpected.extend(prefix + key for key in left)
+
+
+def _parameter_name(prefix: str, index: int) -> str:
+    return f"rows{index}" if prefix else "weight"

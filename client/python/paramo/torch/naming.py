@@ -40,6 +40,9 @@ class Naming:
         if not self._assigned.keys() & self.paths.values():
             self._assigned = {}
 
+    def is_recorded(self) -> bool:
+        return self._stored is not None
+
     def check_complete(self, trained: Iterable[Tensor]) -> None:
         """Raises InvalidArgument if a recorded model lacks one of these."""
         if self._stored is None:

@@ -70,6 +70,9 @@ class RemoteParameter:
         """Compares the parameter with these pulled values from now on."""
         self._pulled = buffer
 
+    def differs_from_base(self, buffer: Tensor) -> bool:
+        return not buffer.equal(self._pulled)
+
     def modified(self) -> bool:
         if self._pulled.is_cpu:  # Tensor.equal is not vectorized
             return bool((self._local().numpy() != self._pulled.numpy()).any())

@@ -13,10 +13,12 @@ from torch.utils._pytree import tree_map_only
 
 from paramo.cluster import Cluster
 from paramo.job import Job
+from paramo.table import Table
 from paramo.torch.messages import invalid
 from paramo.torch.registry import live_modules
 
 _ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
+MARK_KEY = (1 << 62) + 1  # the first of the keys that belong to no message
 
 
 def shared_job(cluster: Cluster) -> Job | None:
@@ -90,14 +92,9 @@ def once(cluster: Cluster, action: Callable[[], object]) -> None:
         action()
 
 
-def before_assign(cluster: Cluster) -> None:
-    """Ends an empty step, which the following assign waits for.
-
-    Otherwise a slow peer could pull the assigned weights and modify them
-    again. Unlike a barrier, this also works if only one worker assigns.
-    """
-    if job := shared_job(cluster):
-        job._skip_to(job.step + 1)
+def exchange_table(cluster: Cluster, job: Job) -> Table:
+    """Returns the table through which a job's workers pass messages."""
+    return cluster.table(f"{job.name}.exchange", _ROW_BYTES // 2, seed=1)
 
 
 def gather(cluster: Cluster, value: Any) -> list[Any]:
@@ -115,7 +112,7 @@ def gather(cluster: Cluster, value: Any) -> list[Any]:
 
 def _gather_in_job(cluster: Cluster, job: Job, value: Any) -> list[Any]:
     # A key is rank << 32 | index. A message starts with its length and step.
-    table = cluster.table(f"{job.name}.exchange", _ROW_BYTES // 2, seed=1)
+    table = exchange_table(cluster, job)
     stream = io.BytesIO()
     torch.save(value, stream)
     data = np.array([stream.tell(), job.step], "<u8").tobytes()

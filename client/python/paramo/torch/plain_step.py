@@ -4,7 +4,6 @@ import functools
 import weakref
 from typing import Any
 
-from torch.autograd import Variable
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
 from paramo.cluster import Cluster
@@ -18,7 +17,6 @@ from paramo.torch.translate import Group
 # Gradients that are hidden from an optimizer while it steps.
 _hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Sparse | None]] = (
     weakref.WeakKeyDictionary())
-_unaveraged: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 
 @functools.cache
@@ -33,26 +31,6 @@ def _surround_step(optimizer: Any, *_: Any) -> None:
     optimizer._optimizer_step_pre_hooks.move_to_end(__name__)
     optimizer._optimizer_step_post_hooks[__name__] = _after_step
     optimizer._optimizer_step_post_hooks.move_to_end(__name__, last=False)
-
-
-def average_after_backward(rows: Rows) -> None:
-    """Averages as DDP does, so that all ranks clip and skip steps alike."""
-    if (peers.uses_ddp(rows.cluster)
-            and not isinstance(rows.owner(), DistributedOptimizer)):
-        _unaveraged.add(rows.cluster)
-        Variable._execution_engine.queue_callback(
-            lambda: _average(rows.cluster))
-
-
-def _average(cluster: Cluster) -> None:
-    if cluster not in _unaveraged:
-        return
-    _unaveraged.remove(cluster)
-    tables = {rows.name: rows.gradient for rows in all_rows()
-              if rows.cluster is cluster}
-    ranks = peers.gather(cluster, {name: x.get() for name, x in tables.items()})
-    for name, gradient in tables.items():
-        gradient.set_mean([rank.get(name) for rank in ranks], [1] * len(ranks))
 
 
 def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:

@@ -15,18 +15,27 @@ from torch import Tensor
 
 from paramo import _core
 from paramo.cluster import Cluster
-from paramo.errors import NotFound
+from paramo.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    SchemaMismatch,
+)
 from paramo.row_state import with_lr_scale
-from paramo.rules import Rule
+from paramo.rules import Initializer, Rule, UncorrectedAdam
 from paramo.table import Table
-from paramo.torch import peers, translate, weights
+from paramo.torch import assigns, peers, translate
 from paramo.torch.checks import RowChecks
 from paramo.torch.gradient import RowGradient, Sparse
 from paramo.torch.messages import invalid, warn, warn_resumed
+from paramo.torch.sparse_adam import StepCount
 from paramo.torch.translate import Group, array, key_array
+from paramo.torch.virtual import Virtual
+from paramo.torch.weight import TableRows
 
-# All live tables, by the id of their placeholder parameter.
-by_handle: weakref.WeakValueDictionary[int, Rows] = weights.tables
+# All live tables, by the id of their weight.
+by_handle: weakref.WeakValueDictionary[int, Rows] = (
+    weakref.WeakValueDictionary())
 
 
 def all_rows() -> list[Rows]:
@@ -45,6 +54,10 @@ def table_name(name: str) -> str:
         return name
     stem = re.sub(r"[^a-z0-9._-]", "_", name.lower()).lstrip("._-")
     return f"{stem[:80] or 't'}-{digest(name):x}"
+
+
+def step_count_name(table: str) -> str:
+    return table_name(f"{table}.steps")
 
 
 def find_table(cluster: Cluster, name: str) -> Table | None:
@@ -89,16 +102,19 @@ class Rows:
         self.is_copy = False
         self.count = count  # num_embeddings
         self.is_bounded = False  # keys must be below `count`
+        self.has_outside_keys = False  # a lookup had one beyond `count`
+        self.is_uploaded = False  # all its rows came from a local weight
         self.is_read_only = False
         self.was_resumed = False  # and has not been trained here since
         # Has the rule and the rate, although another optimizer sends the steps.
         self._followed: torch.optim.Optimizer | None = None
-        self.gradient = RowGradient(count, dim,
-                                    lambda: peers.shared_job(cluster))
+        self.gradient = RowGradient(TableRows(self))
         self.planned: PlannedKeys | None = None  # of the last backward pass
         self._initial: Table | None = None
+        self._given_init = options.get("init")
         self._first_lr = 0.0
         self.checks = RowChecks(self.name)
+        self.step_count = StepCount(cluster, step_count_name(self.name))
         by_handle[id(self.gradient.handle)] = self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
@@ -114,9 +130,9 @@ class Rows:
         return other
 
     def take_over(self, weight: Tensor) -> None:
-        """Makes a converted module's weight the placeholder."""
+        """Makes a converted module's weight the weight of this table."""
         by_handle[id(weight)] = by_handle.pop(id(self.gradient.handle))
-        self.gradient.take_over(weight)
+        self.gradient.handle = self.gradient.handle.replace(weight)
 
     def follow(self, optimizer: torch.optim.Optimizer) -> None:
         """Takes the place of an optimizer that steps in the backward pass."""
@@ -135,6 +151,12 @@ class Rows:
     def seed(self) -> int:
         return int(self.source()._core.info["seed"])
 
+    @property
+    def has_sparse_adam(self) -> bool:
+        """Whether `step_count` determines the bias correction."""
+        return isinstance(self.rule, UncorrectedAdam) and (
+            not self.has_own_rule or self._followed is not None)
+
     def source(self) -> Table:
         """Returns the table that lookups read."""
         if self.table is not None:
@@ -146,14 +168,16 @@ class Rows:
             found = find_table(self.cluster, self.name)
             if found is not None and self._resumes(found):
                 self._initial, self.staged = found, None
-        if self._initial is None:
-            spec = {key: self.options[key]
-                    for key in ("init", "seed", "storage")
-                    if key in self.options}
-            self._initial = self.cluster.table(
-                self._helper_name("initial", digest(repr((self.dim, spec)))),
-                self.dim, **spec)
+        self._initial = self._initial or self._blank()
         return self._initial
+
+    def _blank(self) -> Table:
+        """Returns an empty table with this one's initial rows."""
+        spec = {key: self.options[key] for key in ("init", "seed", "storage")
+                if key in self.options}
+        return self.cluster.table(
+            self._helper_name("initial", digest(repr((self.dim, spec)))),
+            self.dim, **spec)
 
     def _helper_name(self, kind: str, number: int) -> str:
         """Extends the table's name, to stay within a certificate's prefix."""
@@ -164,11 +188,25 @@ class Rows:
         options = copy.copy(self.options)
         if found := find_table(self.cluster, self.name):
             options.setdefault("schedule", found.schedule)
+            if self.has_sparse_adam and found.rule == "adam":
+                self.rule = translate.with_row_steps(self.rule)
             if not self.has_own_rule:
                 self.rule = translate.with_lr(self.rule,
                                               found.rule_params["lr"])
-        self.table = self.cluster.table(self.name, self.dim, rule=self.rule,
-                                        **options)
+        try:
+            self.table = self.cluster.table(self.name, self.dim, rule=self.rule,
+                                            **options)
+        except SchemaMismatch:
+            if options.get("init") is self._given_init:
+                raise
+            # Release 0.2.0 ignored the call that `set_init` stands for.
+            self.options["init"] = self._given_init
+            return self.open()
+        except (FailedPrecondition, InvalidArgument) as error:
+            if not (self.has_sparse_adam and UncorrectedAdam.name in str(error)):
+                raise
+            self.rule = translate.with_row_steps(self.rule)  # an older cluster
+            return self.open()
         return self.table
 
     def create(self, moments: dict[str, Any] | None = None) -> Table:
@@ -177,6 +215,8 @@ class Rows:
             self.cluster.drop(self.name)
         table = self.open()
         resumes = self._resumes(table)
+        if self.has_sparse_adam and not resumes:
+            self.step_count.load(moments or {})
         if resumes and self.staged is not None and self.is_bounded:
             self._add_missing(table, *self.staged)
         elif not resumes and self.staged is not None:
@@ -197,7 +237,7 @@ class Rows:
         self.check_writable()
         if not self._first_lr:
             # A warm-up by hand has changed the group's rate before any step.
-            default = optimizer.defaults.get("lr")
+            default = translate.member(optimizer, group).defaults.get("lr")
             is_rule = self.rule and self.rule.params().get("lr") == default
             self._first_lr = float(
                 (default if is_rule else group.get("lr")) or 0)
@@ -207,9 +247,10 @@ class Rows:
             self.rule = translate.rule_of(optimizer, group)
         moments = (None if self.has_own_rule or self.staged is None
                    else optimizer.state.get(self.gradient.handle))
-        if moments and any(getattr(moment, "shape", ()) == (1, 1)
+        if moments and any(isinstance(moment, Virtual)
+                           or getattr(moment, "shape", ()) == (1, 1)
                            for moment in moments.values()):
-            moments = None  # allocated for the placeholder
+            moments = None  # made for the table's weight, and never used
         if (peers.is_rejoining(self.cluster)
                 and find_table(self.cluster, self.name)):
             if self.existing == "reset":  # the peers are training these rows
@@ -258,11 +299,49 @@ class Rows:
             self.staged, self._initial = (keys, values), None
             self.existing = "reset"
             return
-        peers.before_assign(self.cluster)
+        if not assigns.prepare(self.cluster):
+            return
+        self.staged = None
         self.table.assign(key_array(keys), array(values))
         for batch in self.table.scan():
             found = torch.from_numpy(batch.keys.view("int64"))
             self.table.delete(key_array(found[~torch.isin(found, keys)]))
+
+    def pull_for_write(self, keys: Tensor) -> Tensor:
+        """As `pull`, but does not decide yet whether the table resumes."""
+        if self.table or self._initial:
+            return self.pull(keys)
+        return self.overlay(keys, torch.from_numpy(
+            self._blank().pull(key_array(keys), codec="f32")))
+
+    def write(self, keys: Tensor, values: Tensor) -> None:
+        """Sets some rows; before the first step, the rows to start from."""
+        self.check_writable()
+        if self.table is not None and self.staged is None:
+            table = self.table
+            assigns.run(self.cluster,
+                        lambda: table.assign(key_array(keys), array(values)))
+        elif not self._ignores_initial_rows():
+            if self.staged is not None:
+                kept = ~torch.isin(self.staged[0], keys)
+                keys = torch.cat([self.staged[0][kept], keys])
+                values = torch.cat([self.staged[1][kept], values])
+            keys, order = keys.sort()
+            self.staged = keys, values[order]
+
+    def set_init(self, init: Initializer) -> bool:
+        """Replaces the initializer; returns False once the table exists."""
+        if self.table is None and not self._ignores_initial_rows():
+            self.options["init"], self.staged, self._initial = init, None, None
+        return self.table is None
+
+    def _ignores_initial_rows(self) -> bool:
+        resumes = (self.table is None and self._initial is not None
+                   and self._initial.name == self.name)
+        if resumes:
+            warn(f"{self.name} resumes from the cluster's rows, so this write "
+                 "before the first step is ignored; use load_state_dict")
+        return resumes
 
     def push_parts(self, optimizer: torch.optim.Optimizer,
                    group: Group) -> list[Any]:
@@ -289,7 +368,12 @@ class Rows:
                 self.rule, translate.rule_of(optimizer, group), group)
             grad = translate.effective_gradient(
                 grad, lambda: self.pull(keys), self.rule, group)
-        return [self.part_for(self.source(), keys, grad, self.planned, scale)]
+        counted = []
+        if self.has_sparse_adam:
+            correction, *counted = self.step_count.advance(self.source())
+            scale *= correction
+        return [self.part_for(self.source(), keys, grad, self.planned, scale),
+                *counted]
 
     def part_for(self, table: Table, keys: Tensor, grad: Tensor,
                  planned: PlannedKeys | None, lr_scale: float = 1.0) -> Any:

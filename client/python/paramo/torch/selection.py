@@ -71,8 +71,8 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
 
 
 def count_uses(model: nn.Module) -> Counter[Tensor]:
-    return Counter(parameter for module in model.modules()
-                   for parameter in module.parameters(recurse=False))
+    return Counter([parameter for module in model.modules()
+                    for parameter in module.parameters(recurse=False)])
 
 
 def named(model: nn.Module, tables: Tables) -> list[nn.Module]:
@@ -151,9 +151,10 @@ def _default_reason(module: Any, optimizer: optim.Optimizer,
                     group: translate.Group | None) -> str | None:
     if own := translate.optimizer_in_backward(module.weight):
         optimizer, group = own, own.param_groups[0]
-    elif group is None:
+    if group is None:
         return "the optimizer does not hold it"
     rule = translate.rule_of(optimizer, group)
     if own or module.sparse or not translate.updates_unused_rows(rule, group):
         return None
-    return f"{type(optimizer).__name__} also changes unused rows"
+    return (f"{type(translate.member(optimizer, group)).__name__} also changes "
+            "unused rows")

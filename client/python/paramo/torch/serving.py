@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import threading
 import warnings
+from collections.abc import Iterable
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from paramo.cluster import Cluster
+from paramo.cluster import Cluster, connect
 from paramo.dense import Dense
 from paramo.errors import NotFound, ParamoError
-from paramo.torch import convert, selection
+from paramo.local import LocalCluster
+from paramo.snapshot import Location, SnapshotStore
+from paramo.torch import convert, meta, selection
 from paramo.torch.layout import Layout
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import default_cluster
@@ -71,18 +74,21 @@ class Attached:
 
 def attach(model: nn.Module, name: str = "dense",
            cluster: Cluster | None = None, *,
-           refresh_every: float | None = None) -> Attached:
+           refresh_every: float | None = None,
+           snapshot: tuple[str, Location] | None = None) -> Attached:
     """Makes `model` predict with the weights that `distribute` trains.
 
     It needs only the reader role. The model's tables read the current rows at
     every lookup, and its dense parameters are those of the last `refresh`. The
-    model is put in evaluation mode and frozen. Its embeddings may be on the
-    meta device.
+    model is put in evaluation mode and frozen. It may be on the meta device.
 
     Args:
         name: as given to `distribute`.
         cluster: by default, a connection to $PARAMO_ADDRESS.
         refresh_every: seconds between refreshes by a background thread.
+        snapshot: the name and the URL of a snapshot to read instead of a
+            cluster. A private local server then holds the model's tables,
+            under $TMPDIR, until the model is deleted.
 
     Raises:
         NotFound: the cluster has no such model, or lacks a part of it.
@@ -90,6 +96,12 @@ def attach(model: nn.Module, name: str = "dense",
     """
     if refresh_every is not None and not refresh_every > 0:
         raise invalid(f"refresh_every is {refresh_every!r}", "pass seconds")
+    if snapshot is not None:
+        if cluster is not None or not (isinstance(snapshot, (tuple, list))
+                                       and len(snapshot) == 2):
+            raise invalid("snapshot= needs a name and a URL, and no cluster",
+                          'pass snapshot=("NAME", "s3://bucket/path")')
+        cluster = _restore_locally(name, *snapshot)
     cluster = cluster or default_cluster()
     layout = _find_layout(cluster, name)
     plain = selection.plain_names(model)
@@ -109,13 +121,14 @@ def attach(model: nn.Module, name: str = "dense",
         _check_shape(path, (modules[path].embedding_dim,), (table.dim,))
     for path, tensor in tensors.items():
         _check_shape(path, named[path].shape or (1,), tensor.info["shape"])
-    convert.refuse_meta({path: named[path] for path in layout.tensors})
     local = [path for path, stored in layout.tensors.items() if not stored]
     local += [path for path, _ in model.named_buffers()
               if path.endswith("running_mean")]
     if local:
         warn(f"the cluster does not hold {', '.join(local)}; load frozen "
              "parameters and running statistics from a checkpoint")
+    meta.materialize(model, {modules[path].weight for path in tables},
+                     initialize=False)
     attached = Attached(Dense(cluster, name, tensors),
                         {path: named[path] for path in tensors}, refresh_every)
     for path, table in tables.items():
@@ -125,13 +138,33 @@ def attach(model: nn.Module, name: str = "dense",
     return attached
 
 
+def _restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
+    stored = SnapshotStore(url).describe(snapshot).tables
+    if Layout.table_for(name) not in stored:
+        raise _no_model(name, f"snapshot {snapshot!r}", stored)
+    cluster = connect(LocalCluster())
+    try:
+        cluster.restore(snapshot, url, jobs=False,
+                        tables=Layout.table_for(name))
+        layout = _find_layout(cluster, name)
+        cluster.restore(snapshot, url, jobs=False, tables=[
+            *layout.tables.values(), *filter(None, layout.tensors.values())])
+    except BaseException:
+        cluster.close()
+        raise
+    return cluster
+
+
 def _find_layout(cluster: Cluster, name: str) -> Layout:
     if layout := Layout.read(cluster, name):
         return layout
-    names = [table["name"].removesuffix(".layout") for table in cluster.tables()
-             if table["name"].endswith(".layout")]
-    raise NotFound(
-        f"there is no model {name!r}; the cluster has "
+    raise _no_model(name, "the cluster", [x["name"] for x in cluster.tables()])
+
+
+def _no_model(name: str, place: str, tables: Iterable[str]) -> NotFound:
+    names = [x.removesuffix(".layout") for x in tables if x.endswith(".layout")]
+    return NotFound(
+        f"there is no model {name!r}; {place} has "
         + (", ".join(map(repr, names)) or "none"), action="attach a model",
         hint="start its trainer first; one that release 0.2.0 trained needs "
         "one start of the trainer with a later release")

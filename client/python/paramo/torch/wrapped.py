@@ -18,13 +18,13 @@ def link(wrapper: Any) -> None:
 
     def hide_tables(*_: Any) -> None:
         if outer := ref():
-            outer.param_groups[0]["params"] = outer._given(
+            outer.param_groups[0]["params"] = outer._tables.given(
                 outer.param_groups[0])
 
     def show_tables(*_: Any) -> None:
         if outer := ref():
             outer.param_groups = inner.param_groups  # a load replaces them
-            outer._list_adopted()
+            outer._tables.list_adopted()
 
     inner.register_state_dict_pre_hook(lambda _: warn(
         "the moments are on the servers; call state_dict on the "

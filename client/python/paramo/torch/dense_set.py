@@ -1,0 +1,192 @@
+"""The dense parameters of a `DistributedOptimizer`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.dense import Dense
+from paramo.torch import assigns, translate
+from paramo.torch.layout import Layout
+from paramo.torch.messages import invalid
+from paramo.torch.naming import Naming
+from paramo.torch.parameter import RemoteParameter
+from paramo.torch.steps import Steps
+from paramo.torch.translate import Group
+
+
+class DenseSet:
+    """Opens each parameter's tensor, and uploads what the program changes.
+
+    Attributes:
+        remotes: of the parameters that are or were trainable.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        name: str,
+        optimizer: torch.optim.Optimizer,
+        model: nn.Module | None,
+        options: dict[str, Any],
+    ) -> None:
+        self._cluster, self._name = cluster, name
+        self._optimizer, self._options = optimizer, options
+        self.naming = Naming(cluster, name, model)
+        self.remotes: dict[Tensor, RemoteParameter] = {}
+
+    def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
+        """Yields the parameters with their names in the cluster."""
+        return self.naming.list(self._optimizer.param_groups)
+
+    def parameters(self) -> list[Tensor]:
+        return [parameter for _, parameter, _ in self.listed()]
+
+    def compressed(self) -> dict[int, RemoteParameter]:
+        return {
+            index: self.remotes[parameter]
+            for index, parameter in enumerate(self.parameters())
+            if parameter in self.remotes and "compress" in self._options
+        }
+
+    def stored_names(self) -> list[str]:
+        """Lists the tensors that the cluster has under the optimizer's name."""
+        pattern = re.compile(re.escape(self._name) + r"\.\d+\.\d+")
+        return [
+            table["name"]
+            for table in self._cluster.tables()
+            if pattern.fullmatch(table["name"])
+        ]
+
+    def was_trained(self) -> bool:
+        """Whether a stored tensor has changed since its creation."""
+        for name in self.stored_names():
+            tensor = {"": self._cluster._core.open_tensor(name)}
+            if (
+                Dense(self._cluster, name, tensor).read()[1][""]["count"].max()
+                > 1
+            ):
+                return True
+        return False
+
+    def drop(self) -> None:
+        layout = Layout.table_for(self._name)
+        present = {table["name"] for table in self._cluster.tables()}
+        for name in [*present & {layout}, *self.stored_names()]:
+            self._cluster.drop(name)
+
+    def open(self) -> list[RemoteParameter]:
+        """Opens and returns the parameters that have become trainable."""
+        new = [
+            (name, p, group)
+            for name, p, group in self.listed()
+            if p not in self.remotes
+            and p.numel()
+            and (p.requires_grad or p.grad is not None)
+        ]
+        rates = {
+            table["name"]: table["rule_params"].get("lr")
+            for table in (self._cluster.tables() if new else ())
+        }
+        for name, parameter, group in new:
+            if isinstance(
+                translate.member(self._optimizer, group), torch.optim.SparseAdam
+            ):
+                raise invalid(
+                    "SparseAdam holds a local parameter",
+                    "use Adam, or paramo.torch.distribute",
+                )
+            if any(name == other.name for other in self.remotes.values()):
+                raise invalid(
+                    "a parameter took the position of another one",
+                    "add parameters with add_param_group",
+                )
+            rule = translate.rule_of(self._optimizer, group)
+            if rule.name == "rowwise_adagrad":
+                raise invalid(
+                    "RowWiseAdagrad holds a dense parameter",
+                    "give it only embeddings that are tables",
+                )
+            if rates.get(name):
+                rule = translate.with_lr(rule, rates[name])
+            self.remotes[parameter] = RemoteParameter(
+                self._cluster, name, parameter, rule, self._options
+            )
+        return [self.remotes[parameter] for _, parameter, _ in new]
+
+    def record_names(self) -> None:
+        self.naming.record({p: x.name for p, x in self.remotes.items()})
+
+    def pull(
+        self, remotes: Iterable[RemoteParameter] | None = None
+    ) -> list[tuple[RemoteParameter, Tensor]]:
+        """Returns the cluster's values; the parameters are unchanged."""
+        pulled = [
+            (remote, remote.buffer())
+            for remote in (
+                self.remotes.values() if remotes is None else remotes
+            )
+        ]
+        if pulled:
+            self._cluster._pull([x.pull_part(out) for x, out in pulled], None)
+        return pulled
+
+    def refresh(self) -> None:
+        for remote, values in self.pull():
+            remote.accept_pull(values)
+
+    def moved(self) -> bool:
+        """Whether the smallest tensor has changed since the last step."""
+        smallest = sorted(self.remotes, key=Tensor.numel)[:1]
+        return any(
+            remote.differs_from_base(values)
+            for remote, values in self.pull(
+                map(self.remotes.__getitem__, smallest)
+            )
+        )
+
+    def upload_changes(self, steps: Steps) -> bool:
+        """Uploads modified weights and the wrapped optimizer's state.
+
+        Returns False if it discarded them instead; see `assigns.prepare`.
+        """
+        if new := self.open():
+            self.record_names()
+        for remote, values in self.pull(new):
+            remote.take_as_base(values)
+        changed = []
+        for parameter, remote in self.remotes.items():
+            state = self._optimizer.state.pop(parameter, None)
+            if not state or not any(
+                torch.is_tensor(value) and value.any()
+                for value in state.values()
+            ):
+                state = None
+            if state or remote.modified():
+                changed.append((remote, state))
+        if changed:
+            steps.drain()
+            if not assigns.prepare(self._cluster):
+                self.refresh()
+                return False
+        for remote, state in changed:
+            remote.assign(state)
+        return True
+
+    def push_parts(self) -> list[Any]:
+        parts = []
+        for group in self._optimizer.param_groups:
+            rule = translate.rule_of(self._optimizer, group)
+            for parameter in group["params"]:
+                if remote := self.remotes.get(parameter):
+                    parts += remote.push_parts(rule, group)
+        return parts
+
+    def close(self) -> None:
+        for remote in self.remotes.values():
+            remote.close()

@@ -1,0 +1,111 @@
+"""Prepares a model that was built on the meta device."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Collection
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo import rules
+from paramo.torch.messages import invalid
+
+
+def materialize(
+    model: nn.Module, tables: Collection[Tensor], initialize: bool = True
+) -> list[Tensor]:
+    """Allocates the meta parameters that are not tables, and returns them.
+
+    Each keeps its identity, so optimizers stay valid. As in TorchRec and FSDP,
+    the module's `reset_parameters` gives the values.
+
+    Raises:
+        InvalidArgument: a module has no such method. The model is unchanged.
+    """
+    found = []
+    for path, module in model.named_modules():
+        own = [
+            x
+            for x in (
+                *module.parameters(recurse=False),
+                *module.buffers(recurse=False),
+            )
+            if x.is_meta and x not in tables
+        ]
+        reset = getattr(
+            module,
+            "reset_parameters",
+            getattr(module, "_reset_parameters", None),
+        )
+        needs_values = any(
+            initialize or not isinstance(x, nn.Parameter) for x in own
+        )
+        if needs_values and reset is None:
+            raise invalid(
+                f"{path or 'the model'} is on the meta device, is not a table, "
+                "and has no reset_parameters method",
+                "create it on a real device; only embeddings need to be meta",
+            )
+        found.append((own, reset if needs_values else None))
+    for own, _ in found:
+        for tensor in own:
+            if tensor.is_meta:  # unless it is tied to an earlier one
+                torch._C._swap_tensor_impl(
+                    tensor,
+                    torch.zeros_like(
+                        tensor, device="cpu", requires_grad=tensor.requires_grad
+                    ),
+                )
+    # A parent such as MultiheadAttention overrides its children's values.
+    for _, reset in reversed(found):
+        if reset is not None:
+            reset()
+    return [tensor for own, _ in found for tensor in own]
+
+
+def initializers(model: nn.Module) -> dict[nn.Module, Any]:
+    """Returns the `init_fn` of each table in TorchRec's collections."""
+    found: dict[nn.Module, Any] = {}
+    for module in model.modules():
+        for configs, tables in (
+            ("embedding_bag_configs", "embedding_bags"),
+            ("embedding_configs", "embeddings"),
+        ):
+            if type(module).__module__.startswith("torchrec.") and all(
+                hasattr(module, name) for name in (configs, tables)
+            ):
+                found |= {
+                    getattr(module, tables)[config.name]: config.init_fn
+                    for config in getattr(module, configs)()
+                }
+    return found
+
+
+def as_initializer(function: Any, path: str) -> rules.Initializer:
+    """Translates a `functools.partial` of a function of `nn.init`.
+
+    Raises:
+        InvalidArgument: the servers have no such initializer.
+    """
+    partial = (
+        function
+        if isinstance(function, functools.partial)
+        else functools.partial(function)
+    )
+    given = partial.keywords
+    if partial.func is nn.init.zeros_:
+        return rules.Zeros()
+    if partial.func is nn.init.constant_:
+        return rules.Constant(given["val"])
+    if partial.func is nn.init.normal_ and not given.get("mean"):
+        return rules.Normal(given.get("std", 1.0))
+    if partial.func is nn.init.uniform_ and given.get("a", 0) == -given.get(
+        "b", 1
+    ):
+        return rules.Uniform(given["b"])
+    raise invalid(
+        f"the servers cannot initialize {path} with {function}",
+        'pass table_options={"init": paramo.Uniform(bound)}',
+    )

@@ -1,0 +1,151 @@
+"""Saves and loads the state of a `DistributedOptimizer`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+import torch
+
+from paramo.cluster import Cluster
+from paramo.torch import assigns, callers, checkpoint, peers, translate
+from paramo.torch.dense_set import DenseSet
+from paramo.torch.messages import RESET_MOMENTS, invalid, warn
+from paramo.torch.rows import by_handle
+from paramo.torch.table_set import TableSet
+
+
+class AbsentState(defaultdict[Any, Any]):
+    """`optimizer.state`: it is empty, and reports each use.
+
+    It is true, because `torch.distributed.checkpoint` would otherwise take a
+    step to create the moments.
+    """
+
+    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
+        super().__init__(dict)
+        self._optimizer = optimizer
+
+    def _report(self) -> None:
+        if any(
+            translate.rule_of(self._optimizer, group).name != "sgd"
+            for group in self._optimizer.param_groups
+        ):
+            warn(
+                "optimizer.state is empty, because the servers have the "
+                f"moments. Read them with state_dict(); {RESET_MOMENTS}"
+            )
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __reduce__(self) -> Any:
+        return defaultdict, (dict,)
+
+    def __getattribute__(self, name: str) -> Any:
+        if not name.startswith("_"):
+            self._report()
+        return super().__getattribute__(name)
+
+    def __missing__(self, key: Any) -> dict[str, Any]:
+        self._report()
+        return {}
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        self._report()
+
+    def __iter__(self) -> Any:
+        self._report()
+        return iter(())
+
+
+def save(
+    cluster: Cluster,
+    optimizer: torch.optim.Optimizer,
+    dense: DenseSet,
+    tables: TableSet,
+) -> dict[str, Any]:
+    """Returns PyTorch's format, with further keys where that has no place."""
+    # torch.distributed.checkpoint drops those keys.
+    plain = callers.in_distributed_checkpoint()
+    saved: dict[str, Any] = {"state": {}, "param_groups": []}
+    first = 0
+    for group in optimizer.param_groups:
+        listed = group["params"] if plain else tables.given(group)
+        for index, parameter in enumerate(listed, first):
+            if rows := by_handle.get(id(parameter)):
+                state = (
+                    checkpoint.save_moments_in_fixed_keys(rows)
+                    if plain
+                    else checkpoint.save_moments(rows)
+                )
+            elif remote := dense.remotes.get(parameter):
+                state = remote.moments()
+            else:
+                state = optimizer.state.get(parameter, {})
+            if state or plain:
+                saved["state"][index] = state
+        saved["param_groups"].append(
+            {**group, "params": list(range(first, first + len(listed)))}
+        )
+        first += len(listed)
+    if others := [
+        rows for rows in tables.adopted if rows.unscaled or not plain
+    ]:
+        saved["tables"] = {
+            rows.name: checkpoint.save_moments(rows) for rows in others
+        }
+    if compressed := dense.compressed():
+        saved["residuals"] = {
+            "rank": peers.rank(cluster),
+            "values": {
+                index: remote.residual() for index, remote in compressed.items()
+            },
+        }
+    if plain and (others or compressed):
+        warn(
+            "get_state_dict omits the residuals of compress= and the moments "
+            "of EmbeddingBags with scaler=; save optimizer.state_dict()"
+        )
+    return saved
+
+
+def load(
+    cluster: Cluster,
+    optimizer: torch.optim.Optimizer,
+    dense: DenseSet,
+    tables: TableSet,
+    state_dict: dict[str, Any],
+) -> None:
+    """Accepts both forms of `save`, and the wrapped optimizer's own."""
+    groups, saved = optimizer.param_groups, state_dict["param_groups"]
+    sizes = [len(group["params"]) for group in saved]
+    listed = [group["params"] for group in groups]
+    if sizes != list(map(len, listed)):
+        listed = list(map(tables.given, groups))
+    if sizes != list(map(len, listed)):
+        raise invalid(
+            "the saved parameter groups have other sizes",
+            "build the optimizer as it was when it was saved",
+        )
+    for group, options in zip(groups, saved, strict=True):
+        group.update(options, params=group["params"])
+    if not assigns.prepare(cluster):
+        return
+    for options, parameters in zip(saved, listed, strict=True):
+        for key, parameter in zip(options["params"], parameters, strict=True):
+            state = state_dict["state"].get(key, {})
+            if rows := by_handle.get(id(parameter)):
+                checkpoint.load_moments(rows, state)
+            elif remote := dense.remotes.get(parameter):
+                remote.assign(state)
+            else:
+                optimizer.state[parameter] = state
+    for rows in tables.adopted:
+        if rows.name in state_dict.get("tables", ()):
+            checkpoint.load_moments(rows, state_dict["tables"][rows.name])
+    # If all workers load one checkpoint, its residuals must count once.
+    residuals = state_dict.get("residuals", {"rank": None, "values": {}})
+    own = peers.rank(cluster) in (None, residuals["rank"] or 0)
+    for index, remote in dense.compressed().items():
+        remote.set_residual(residuals["values"].get(index) if own else None)

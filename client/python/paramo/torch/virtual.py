@@ -1,0 +1,256 @@
+"""A tensor that has a table's shape but no memory of that size.
+
+Every PyTorch operator reaches `__torch_dispatch__`. A view stays virtual. Any
+other operator runs on a copy of the rows that it covers, and the rows that it
+changes are written back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
+
+from paramo.torch.messages import invalid
+
+BYTES_MAX = 1 << 30  # of the rows that one operator may cover
+
+aten: Any = torch.ops.aten
+BASE: Any = torch._C.TensorBase  # has the attributes that subclasses override
+
+
+class Source:
+    """Holds the elements of a matrix and of all its views."""
+
+    shape: tuple[int, int]
+    # False if some keys have no position in `shape`.
+    is_exact: bool
+
+    def shortcut(self, func: Any, args: Any, kwargs: Any) -> Any:
+        """Runs an operator without a copy of its range, if that is possible."""
+        return NotImplemented
+
+    def read(self, keys: Tensor, for_write: bool = False) -> Tensor:
+        """Returns a copy of these rows, [n, dim]."""
+        raise NotImplementedError
+
+    def write(self, keys: Tensor, rows: Tensor) -> None:
+        raise NotImplementedError
+
+    def stand_in(self) -> Tensor:
+        """Warns, and returns the matrix that release 0.2.0 had in its place."""
+        raise NotImplementedError
+
+    def too_large(self, count: int) -> Exception:
+        raise NotImplementedError
+
+    def fits(self, count: int | None = None) -> bool:
+        """Whether this many rows, or all, may be copied."""
+        rows, dim = self.shape
+        return 4 * (rows if count is None else count) * dim <= BYTES_MAX
+
+
+class Virtual(Tensor):
+    """The matrix of a `Source`, or a view of it."""
+
+    __torch_function__: Any = torch._C._disabled_torch_function_impl
+    source: Source
+
+    @classmethod
+    def of(
+        cls,
+        source: Source,
+        dtype: torch.dtype,
+        device: torch.device,
+        view: Tensor | None = None,
+    ) -> Any:
+        """Returns the whole matrix, or the part with the strides of `view`."""
+        made: Any = Tensor._make_wrapper_subclass(
+            cls,
+            source.shape if view is None else view.shape,
+            None if view is None else view.stride(),
+            None if view is None else view.storage_offset(),
+            dtype=dtype,
+            device=device,
+        )
+        made.source = source
+        return made
+
+    @classmethod
+    def __torch_dispatch__(  # type: ignore[override]
+        cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        kwargs = kwargs or {}
+        # Under inference_mode, operators such as reshape arrive undecomposed.
+        result = (
+            func.decompose(*args, **kwargs)
+            if func.namespace == "aten"
+            else NotImplemented
+        )
+        if result is not NotImplemented:
+            return result
+        if func.is_view:
+            return args[0]._view(func, args[1:], kwargs)
+        if torch.Tag.inplace_view in func.tags:
+            raise invalid(
+                f"{func} would change the shape of a table",
+                "use the operator that returns a view",
+            )
+        for tensor in virtuals((args, kwargs)):
+            result = tensor.source.shortcut(func, args, kwargs)
+            if result is not NotImplemented:
+                return result
+        return _run_on_copies(func, args, kwargs)
+
+    def is_matrix(self) -> bool:
+        """Whether this is the source's matrix, and not another view."""
+        return self.shape == self.source.shape and self.is_contiguous()
+
+    def is_whole(self) -> bool:
+        """Whether it has each element of the matrix once, in any order."""
+        rows, dim = self.source.shape
+        return self.numel() == rows * dim and (
+            self.is_contiguous() or 0 not in self.stride()
+        )
+
+    @property
+    def data(self) -> Tensor:
+        data: Tensor = BASE.data.__get__(self)
+        return data
+
+    @data.setter
+    def data(self, value: Tensor) -> None:
+        if value.shape != self.shape and self.source.is_exact:
+            raise invalid(
+                f"a table of shape {list(self.shape)} cannot take "
+                f"the shape {list(value.shape)}",
+                "build the model with the new size, and resume",
+            )
+        if value is not self:
+            self.data.copy_(value.detach())
+
+    def _view(self, func: Any, args: Any, kwargs: Any) -> Any:
+        if func is aten.unbind.int and not self.source.fits():
+            raise self.source.too_large(self.source.shape[0])
+
+        def wrap(view: Tensor) -> Any:
+            if view.dtype != self.dtype:
+                raise invalid(
+                    f"a table cannot be viewed as {view.dtype}",
+                    "clone it first",
+                )
+            with torch.inference_mode(self.is_inference()):
+                return Virtual.of(self.source, self.dtype, self.device, view)
+
+        whole = torch.empty(self.source.shape, dtype=self.dtype, device="meta")
+        return tree_map_only(
+            Tensor, wrap, func(self._within(whole, 0), *args, **kwargs)
+        )
+
+    def _within(self, rows: Tensor, first: int) -> Tensor:
+        """Returns this view of `rows`, which start at the row `first`."""
+        offset = int(self.storage_offset()) - first * self.source.shape[1]
+        return rows.as_strided(self.shape, self.stride(), max(offset, 0))
+
+    def _range(self) -> tuple[int, int]:
+        """Returns the first row that it covers, and the one after the last."""
+        start, dim = int(self.storage_offset()), self.source.shape[1]
+        span = sum(
+            (size - 1) * stride
+            for size, stride in zip(self.shape, self.stride(), strict=True)
+        )
+        return start // dim, (
+            (start + span) // dim + 1 if self.numel() else start // dim
+        )
+
+    # The remaining methods would reach the memory without an operator.
+
+    def numpy(self, *, force: bool = False) -> Any:
+        array = self.clone_rows(keep_grad=not force).numpy(force=force)
+        array.flags.writeable = False  # a write would not reach the table
+        return array
+
+    def tolist(self) -> Any:
+        return self.clone_rows().tolist()
+
+    def __dlpack__(self, *args: Any, **kwargs: Any) -> Any:
+        return self.clone_rows().__dlpack__(*args, **kwargs)
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        plain: Any = self._saved()
+        return plain.__reduce_ex__(protocol)
+
+    def __deepcopy__(self, memo: Any) -> Any:
+        return self.detach().clone().requires_grad_(self.requires_grad)
+
+    def __repr__(self, **_: Any) -> str:  # type: ignore[override]
+        first, end = self._range()
+        if self.source.is_exact and self.source.fits(end - first):
+            return repr(self.clone_rows())
+        return f"tensor(..., size={tuple(self.shape)})"
+
+    def clone_rows(self, keep_grad: bool = False) -> Tensor:
+        """Returns the values in an ordinary tensor."""
+        copy: Tensor = _run_on_copies(aten.clone.default, (self.detach(),), {})
+        return copy.requires_grad_(keep_grad and self.requires_grad)
+
+    def _saved(self) -> Tensor:
+        constant = getattr(self.source, "constant", lambda: None)()
+        if constant is not None and self.is_matrix():
+            saved: Tensor = constant.expand(self.shape)
+            return saved
+        return self.clone_rows(keep_grad=True)
+
+
+def virtuals(values: Any) -> Iterator[Virtual]:
+    return (x for x in tree_leaves(values) if isinstance(x, Virtual))
+
+
+def written(func: Any, args: Any, kwargs: Any) -> list[Any]:
+    """Returns the arguments that an operator changes."""
+    return [
+        args[index] if index < len(args) else kwargs.get(argument.name)
+        for index, argument in enumerate(func._schema.arguments)
+        if argument.alias_info and argument.alias_info.is_write
+    ]
+
+
+def _run_on_copies(func: Any, args: Any, kwargs: Any) -> Any:
+    groups: dict[Source, list[Virtual]] = {}
+    for tensor in virtuals((args, kwargs)):
+        groups.setdefault(tensor.source, []).append(tensor)
+    changes = {x.source for x in virtuals(written(func, args, kwargs))}
+    copies: dict[int, Tensor] = {}
+    pending = []
+    for source, tensors in groups.items():
+        # A collective changes its arguments after it has returned.
+        if func.namespace == "c10d" or not source.is_exact:
+            rows = source.stand_in()
+            copies |= {
+                id(x): x._within(rows, 0)
+                if rows.shape == source.shape
+                else rows
+                for x in tensors
+            }
+            continue
+        first = min(x._range()[0] for x in tensors)
+        end = max(x._range()[1] for x in tensors)
+        if not source.fits(end - first):
+            raise source.too_large(end - first)
+        keys = torch.arange(first, end, device="cpu")
+        rows = source.read(keys, source in changes)
+        copies |= {id(x): x._within(rows, first) for x in tensors}
+        if source in changes:
+            pending.append((source, keys, rows.clone(), rows))
+    real_args, real_kwargs = tree_map_only(
+        Virtual, lambda x: copies[id(x)], (args, kwargs)
+    )
+    result = func(*real_args, **real_kwargs)
+    for source, keys, before, rows in pending:
+        changed = (rows != before).any(1)
+        source.write(keys[changed.cpu()], rows[changed])
+    originals = {id(copies[id(x)]): x for x in virtuals((args, kwargs))}
+    return tree_map_only(Tensor, lambda x: originals.get(id(x), x), result)
