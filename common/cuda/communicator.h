@@ -41,7 +41,8 @@ struct NcclCall {
 //
 // Errors:  RESOURCE_EXHAUSTED, INTERNAL, and ABORTED for a lost peer. After
 //          Connect or Run has failed, the object may only be destroyed.
-// Threads: one at a time. Calls make this GPU the thread's current one.
+// Threads: one at a time, and each may exit after its call. Calls make this GPU
+//          the thread's current one.
 class Communicator {
  public:
   using Id = std::array<uint8_t, 128>;

@@ -40,7 +40,12 @@ absl::StatusOr<void*> FindModuleSymbol(const std::string& module,
     }
     handle = dlopen(beside.c_str(), RTLD_NOW);
   }
-  void* address = handle == nullptr ? nullptr : dlsym(handle, symbol);
+  if (handle == nullptr) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "cannot load ", file, ": ", dlerror(),
+        "; add the directories of NVIDIA's libraries to LD_LIBRARY_PATH"));
+  }
+  void* address = dlsym(handle, symbol);
   if (address != nullptr) return address;
   return absl::FailedPreconditionError(
       absl::StrCat("cannot load ", file, ": ", dlerror()));

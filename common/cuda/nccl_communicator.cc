@@ -1,12 +1,20 @@
 // The module paramo_nccl. It follows "Fault Tolerance" in the NCCL user guide:
 // the communicator is nonblocking, and the thread that polls it also aborts it.
+//
+// Each communicator makes its NCCL calls on a thread of its own. Before NCCL
+// 2.27, a nonblocking call leaves the communicator pointing at thread-local
+// state of its caller, which a later call uses and only that thread releases.
 #include <nccl.h>
 
+#include <atomic>
 #include <bit>
+#include <chrono>
+#include <future>
 #include <thread>
 
 #include "absl/functional/function_ref.h"
 #include "common/cuda/communicator.h"
+#include "common/cuda/dedicated_thread.h"
 #include "common/cuda/runtime.h"
 
 #define PARAMO_NCCL_RETURN(call) \
@@ -14,6 +22,8 @@
 
 namespace paramo {
 namespace {
+
+constexpr std::chrono::milliseconds kPollPeriod{1};
 
 // Indexed by NcclCall::Type and NcclCall::Op.
 constexpr ncclDataType_t kTypes[] = {ncclFloat32, ncclFloat64, ncclInt32,
@@ -39,7 +49,11 @@ class NcclCommunicator final : public Communicator {
 
   // ncclCommDestroy could wait for a dead peer.
   ~NcclCommunicator() override {
-    Abort();
+    const auto abort = [this] {
+      Abort();
+      return absl::OkStatus();
+    };
+    thread_.Start(abort).wait();
     if (stream_ != nullptr) cudaStreamDestroy(stream_);
   }
 
@@ -98,18 +112,30 @@ class NcclCommunicator final : public Communicator {
     return work();
   }
 
+  // `poll` stays on the calling thread, where Python handles its signals.
   absl::Status Communicate(const Poll& poll,
                            absl::FunctionRef<absl::Status()> start) {
     return OnGpu([&] {
-      absl::Status status = start();
-      if (status.ok()) status = Wait(poll);
-      if (!status.ok()) Abort();
-      return status;
+      std::atomic<bool> cancelled = false;  // sequentially consistent
+      std::future<absl::Status> done = thread_.Start([&] {
+        absl::Status status = OnGpu(start);
+        if (status.ok()) status = Wait(cancelled);
+        if (!status.ok()) Abort();
+        return status;
+      });
+      absl::Status reason;
+      while (reason.ok() &&
+             done.wait_for(kPollPeriod) != std::future_status::ready) {
+        reason = poll();
+      }
+      cancelled = true;
+      reason.Update(done.get());
+      return reason;
     });
   }
 
   // An operation is on the stream only once the state has left ncclInProgress.
-  absl::Status Wait(const Poll& poll) {
+  absl::Status Wait(const std::atomic<bool>& cancelled) {
     for (;;) {
       ncclResult_t state = ncclSuccess;
       PARAMO_NCCL_RETURN(ncclCommGetAsyncError(comm_, &state));
@@ -120,7 +146,7 @@ class NcclCommunicator final : public Communicator {
           return CudaStatus(error, "cudaStreamQuery");
         }
       }
-      PARAMO_RETURN_IF_ERROR(poll());
+      if (cancelled) return absl::CancelledError();
       std::this_thread::yield();
     }
   }
@@ -170,6 +196,7 @@ class NcclCommunicator final : public Communicator {
   cudaStream_t stream_ = nullptr;
   ncclComm_t comm_ = nullptr;
   DeviceBlock scratch_;
+  DedicatedThread thread_{"nccl"};
 };
 
 }  // namespace

@@ -2,6 +2,7 @@
 #include <nccl.h>
 
 #include <algorithm>
+#include <atomic>
 #include <cstring>
 #include <deque>
 #include <map>
@@ -9,6 +10,7 @@
 #include <utility>
 #include <vector>
 
+#include "common/base/check.h"
 #include "tests/device/emulator.h"
 
 namespace paramo::emulator {
@@ -20,6 +22,13 @@ struct World {
   std::map<std::pair<int, int>, std::deque<Bytes>> messages;  // by (from, to)
 };
 
+// Unlike a std::thread::id, the number is not reused after the thread exits.
+uint64_t ThreadNumber() {
+  static std::atomic<uint64_t> threads = 0;
+  thread_local const uint64_t number = ++threads;
+  return number;
+}
+
 }  // namespace paramo::emulator
 
 struct ncclComm {
@@ -30,12 +39,19 @@ struct ncclComm {
   int polls = 0;
   // Queued work refers to this weakly, and does nothing after an abort.
   std::shared_ptr<bool> alive = std::make_shared<bool>();
+  uint64_t thread = paramo::emulator::ThreadNumber();
 };
 
 namespace paramo::emulator {
 namespace {
 
 std::deque<World> worlds;
+
+// Before NCCL 2.27, a nonblocking communicator points at thread-local state of
+// its previous caller. A call from another thread leaks or uses freed memory.
+void CheckThread(ncclComm_t comm) {
+  PARAMO_CHECK(comm->thread == ThreadNumber());
+}
 
 template <typename Visitor>
 auto WithType(ncclDataType_t type, Visitor visit) {
@@ -59,6 +75,7 @@ using Consume = std::function<void(const Bytes& received)>;
 ncclResult_t Exchange(ncclComm_t comm, cudaStream_t stream, const void* input,
                       size_t bytes, Ranks to, Ranks from, Consume consume) {
   const auto lock = Lock();
+  CheckThread(comm);
   if (InjectFailure()) return ncclSystemError;
   if (comm->pending || !OnCurrentGpu(input, bytes)) return ncclInvalidArgument;
   auto work = [=, alive = std::weak_ptr(comm->alive),
@@ -139,6 +156,7 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* out, int size, ncclUniqueId id,
 
 ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
   const auto lock = Lock();
+  CheckThread(comm);
   *state = ncclSuccess;
   if (!comm->pending) return ncclSuccess;
   if (comm->world.joined < comm->size || ++comm->polls < 2) {
@@ -152,6 +170,7 @@ ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
 
 ncclResult_t ncclCommAbort(ncclComm_t comm) {
   const auto lock = Lock();
+  CheckThread(comm);
   delete comm;
   return ncclSuccess;
 }

@@ -96,6 +96,20 @@ def test_operations_give_the_results_of_numpy(cuda, on_ranks):
     on_ranks(body)
 
 
+def test_threads_may_exit_between_calls(cuda, on_ranks):
+    def in_new_thread(function, *args):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(function, *args).result()
+
+    def body(group, _):
+        array = GpuArray(cuda, [1])
+        nccl = in_new_thread(paramo.Nccl, group, group.rank)
+        in_new_thread(nccl.all_reduce, array)
+        assert nccl.all_reduce(array).get() == [group.size**2]
+
+    on_ranks(body)
+
+
 def test_bad_calls_name_their_cause_and_leave_the_group_usable(cuda, on_ranks):
     def body(group, nccl):
         def refused(pattern):
