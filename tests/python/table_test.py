@@ -7,6 +7,7 @@ import tracemalloc
 
 import numpy as np
 import pytest
+from snapshot_support import cli
 
 import paramo
 
@@ -96,7 +97,24 @@ def test_a_table_has_the_memory_budget_it_was_made_with(cluster, name):
     table.push([7], np.ones((1, 2), np.float32))
     cluster.table(name, dim=2, memory_budget=1 << 40)
     with pytest.raises(paramo.SchemaMismatch, match="memory_budget"):
-        cluster.table(name, dim=2)
+        cluster.table(name, dim=2, memory_budget=1 << 30)
+    cluster.table(name, dim=2)  # asks for no budget, as a job file does
+
+
+@pytest.mark.parametrize("budget", [0, 1 << 30])
+def test_operational_changes_do_not_lock_a_program_out(cluster, name, budget):
+    cluster.table(name, dim=2, memory_budget=budget)
+    cli(cluster, "table", "alter", name, "--memory-budget=512MiB",
+        "--non-finite=skip")
+    table = cluster.table(name, dim=2, memory_budget=budget)
+    assert table.push([1], [[np.nan, 0]]).rows_skipped == 1
+    [described] = cli(cluster, "table", "describe", name)
+    assert described["memory_budget"] == "512MiB"
+    for change in ("--non-finite=clip:1", "--param=lr=0.5"):  # other results
+        cli(cluster, "table", "alter", name, "--non-finite=reject")
+        cli(cluster, "table", "alter", name, change)
+        with pytest.raises(paramo.SchemaMismatch, match="table alter"):
+            cluster.table(name, dim=2, memory_budget=budget)
 
 
 def test_a_memory_budget_is_a_number_of_bytes(cluster, name):

@@ -1,5 +1,7 @@
 #include "server/coordinator/tables/catalogue.h"
 
+#include <algorithm>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
@@ -16,6 +18,31 @@ namespace {
 
 std::string KeyOf(absl::string_view table) {
   return absl::StrCat("tables/", table);
+}
+
+// An operator changes these settings while programs keep asking for the ones
+// that they created the table with. Neither the budget nor the choice between
+// REJECT and SKIP_ROW changes the result of a finite gradient. A program that
+// asks for no budget, as a job file does, accepts any.
+void KeepOperationalSettings(const v1::Table& there, v1::TableSpec& wanted) {
+  const bool altered = there.version() > 1;
+  if (altered || wanted.memory_budget() == 0) {
+    wanted.set_memory_budget(there.spec().memory_budget());
+  }
+  const v1::NonFinite& non_finite = there.spec().non_finite();
+  if (altered && non_finite.policy() != v1::NonFinite::CLIP &&
+      wanted.non_finite().policy() != v1::NonFinite::CLIP) {
+    *wanted.mutable_non_finite() = non_finite;
+  }
+}
+
+absl::Status ValidateImported(const v1::ImportedExport& imported) {
+  if (std::max(imported.table().size(), imported.snapshot().size()) <=
+      kTableNameBytesMax) {
+    return absl::OkStatus();
+  }
+  return absl::InvalidArgumentError(absl::StrCat(
+      "a name in `imported` has more than ", kTableNameBytesMax, " bytes"));
 }
 
 }  // namespace
@@ -73,10 +100,15 @@ absl::StatusOr<bool> Catalogue::Create(const v1::TableSpec& spec,
   if (it != tables_.end()) {
     const v1::TableSpec& there = it->second->spec();
     if (wanted.seed() == 0) wanted.set_seed(there.seed());
+    KeepOperationalSettings(*it->second, wanted);
     std::string difference = DescribeDifference(there, wanted);
     if (!difference.empty()) {
       return absl::AlreadyExistsError(absl::StrCat(
           "table ", wanted.name(), " exists and differs: ", difference,
+          it->second->version() > 1
+              ? "; if `paramo table alter` changed it, ask for the new values "
+                "or alter it back"
+              : "",
           "; open it as it is, choose another name, or drop it first"));
     }
     *table = *it->second;
@@ -117,7 +149,7 @@ absl::Status Catalogue::Alter(const v1::AlterTableRequest& request,
   if (!request.has_rule() && !request.has_non_finite() &&
       !request.has_clipping() && !request.has_schedule() &&
       !request.has_staleness_scaling() && !request.has_delay_compensation() &&
-      !request.has_memory_budget()) {
+      !request.has_memory_budget() && !request.has_imported()) {
     return absl::InvalidArgumentError(
         "nothing to alter: set rule, non_finite, clipping, schedule, "
         "staleness_scaling, delay_compensation or memory_budget");
@@ -152,11 +184,18 @@ absl::Status Catalogue::Alter(const v1::AlterTableRequest& request,
     spec.set_memory_budget(request.memory_budget());
   }
   PARAMO_RETURN_IF_ERROR(ValidateGradientOptions(spec));
-  if (!DescribeDifference(found->spec(), spec).empty()) {
+  PARAMO_RETURN_IF_ERROR(ValidateImported(request.imported()));
+  bool changed = !DescribeDifference(found->spec(), spec).empty();
+  if (changed) {
     *found->mutable_spec() = std::move(spec);
     found->set_version(found->version() + 1);
-    Store(*found);
   }
+  if (request.has_imported() && request.imported().SerializeAsString() !=
+                                    found->imported().SerializeAsString()) {
+    *found->mutable_imported() = request.imported();
+    changed = true;
+  }
+  if (changed) Store(*found);
   *table = *found;
   return absl::OkStatus();
 }

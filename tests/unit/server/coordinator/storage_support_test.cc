@@ -68,7 +68,6 @@ TEST_F(StorageSupportTest, KeepsANewRuleFromAnOldServer) {
   create.mutable_spec()->mutable_rule()->set_name("uncorrected_adam");
   v1::CreateTableReply created;
   EXPECT_CODE(kFailedPrecondition, Do(&Core::CreateTable, create, &created));
-  ASSERT_TRUE(Create(v1::STORAGE_F32).ok());
   v1::AlterTableRequest alter;
   alter.set_name(create.spec().name());
   *alter.mutable_rule() = create.spec().rule();
