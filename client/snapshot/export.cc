@@ -126,11 +126,13 @@ absl::StatusOr<Index> IndexChanges(SnapshotReader& reader,
 absl::StatusOr<ExportedRows> WriteSparse(SnapshotReader& reader,
                                          const v1::ManifestTable& table,
                                          const Index& index,
+                                         const ExportOrigin& origin,
                                          const ExportOptions& options) {
   const size_t dim = table.spec().dim();
   const std::vector<uint64_t> keys = RowKeys(index);
   TensorLayout layout = {{{"keys", keys}}, "values", {keys.size(), dim}};
   layout.storage = StorageFormatName(table.spec().storage());
+  layout.metadata = origin.ToMetadata();
   std::vector<uint64_t> deleted;
   if (!options.since.empty()) {
     for (const auto& [key, version] : index) {
@@ -186,11 +188,13 @@ absl::StatusOr<ExportedRows> WriteDense(SnapshotReader& reader,
 
 absl::StatusOr<v1::ManifestTable> LoadTable(BlobStore& store,
                                             const std::string& snapshot,
-                                            const std::string& name) {
+                                            const std::string& name,
+                                            uint64_t& snapshot_id) {
   PARAMO_ASSIGN_OR_RETURN(const v1::Manifest manifest,
                           SnapshotRepository(store).Load(snapshot));
   PARAMO_RETURN_IF_ERROR(Summarize(manifest).status());
   PARAMO_ASSIGN_OR_RETURN(const auto* table, FindTable(manifest, name));
+  snapshot_id = manifest.id();
   return *table;
 }
 
@@ -199,19 +203,23 @@ absl::StatusOr<ExportedRows> Export(const std::string& name,
                                     const ExportOptions& options) {
   PARAMO_RETURN_IF_ERROR(CheckTensorFileName(options.file));
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
-  PARAMO_ASSIGN_OR_RETURN(auto table, LoadTable(*store, name, options.table));
+  ExportOrigin origin = {
+      .table = options.table, .snapshot = name, .since = options.since};
+  PARAMO_ASSIGN_OR_RETURN(
+      auto table, LoadTable(*store, name, options.table, origin.snapshot_id));
   SnapshotReader reader(*store, options.progress);
   const bool dense = table.spec().has_tensor();
   Index index;
   if (dense || options.since.empty()) {
     PARAMO_ASSIGN_OR_RETURN(index, BuildIndex(reader, table));
   } else {
-    PARAMO_ASSIGN_OR_RETURN(const auto base,
-                            LoadTable(*store, options.since, options.table));
+    PARAMO_ASSIGN_OR_RETURN(
+        const auto base,
+        LoadTable(*store, options.since, options.table, origin.since_id));
     PARAMO_ASSIGN_OR_RETURN(index, IndexChanges(reader, base, table));
   }
   return dense ? WriteDense(reader, table, index, options.file)
-               : WriteSparse(reader, table, index, options);
+               : WriteSparse(reader, table, index, origin, options);
 }
 
 }  // namespace

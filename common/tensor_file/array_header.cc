@@ -136,9 +136,9 @@ absl::StatusOr<SafetensorsContents> ParseSafetensorsHeader(
   SafetensorsContents contents;
   for (const auto& item : json.items()) {
     if (item.key() == "__metadata__") {
-      const auto storage = item.value().find(std::string(kStorageMetadataKey));
-      if (storage != item.value().end() && storage->is_string()) {
-        contents.storage = storage->get<std::string>();
+      for (const auto& entry : item.value().items()) {
+        if (!entry.value().is_string()) continue;
+        contents.metadata[entry.key()] = entry.value().get<std::string>();
       }
       continue;
     }

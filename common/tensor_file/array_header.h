@@ -7,6 +7,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "common/tensor_file/metadata.h"
 
 namespace paramo {
 
@@ -39,13 +40,9 @@ struct ArrayHeader {
 // Errors: DATA_LOSS.
 absl::StatusOr<ArrayHeader> ParseNpyHeader(absl::string_view dictionary);
 
-// The entry of a safetensors file's metadata that names the storage of the
-// exported table.
-inline constexpr absl::string_view kStorageMetadataKey = "paramo.storage";
-
 struct SafetensorsContents {
   std::vector<ArrayHeader> arrays;
-  std::string storage;  // empty if the metadata does not name one
+  TensorMetadata metadata;
 };
 
 // Parses the JSON header of a safetensors file. Errors: DATA_LOSS.

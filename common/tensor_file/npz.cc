@@ -90,7 +90,8 @@ std::string CentralHeader(const std::string& name, uint32_t crc, uint64_t bytes,
   return out;
 }
 
-std::string EndOfArchive(uint64_t entries, uint64_t start, uint64_t bytes) {
+std::string EndOfArchive(uint64_t entries, uint64_t start, uint64_t bytes,
+                         absl::string_view comment) {
   std::string out("PK\x06\x06");  // ZIP64 end of central directory
   Put<uint64_t>(out, 44);
   Put<uint16_t>(out, kVersion);
@@ -112,8 +113,8 @@ std::string EndOfArchive(uint64_t entries, uint64_t start, uint64_t bytes) {
   Put<uint16_t>(out, 0xffff);
   Put<uint32_t>(out, kInZip64);
   Put<uint32_t>(out, kInZip64);
-  Put<uint16_t>(out, 0);
-  return out;
+  Put<uint16_t>(out, static_cast<uint16_t>(comment.size()));
+  return absl::StrCat(out, comment);
 }
 
 uint32_t Crc32(uint32_t crc, const void* data, size_t bytes) {
@@ -208,7 +209,8 @@ absl::Status NpzWriter::EndEntry() {
   return absl::OkStatus();
 }
 
-absl::Status NpzWriter::Finish() {
+absl::Status NpzWriter::Finish(absl::string_view comment) {
+  PARAMO_CHECK(comment.size() <= UINT16_MAX);
   PARAMO_RETURN_IF_ERROR(EndEntry());
   const uint64_t start = position_;
   for (const Entry& entry : entries_) {
@@ -216,7 +218,7 @@ absl::Status NpzWriter::Finish() {
         Write(CentralHeader(entry.name, entry.crc, entry.bytes, entry.offset)));
   }
   PARAMO_RETURN_IF_ERROR(
-      Write(EndOfArchive(entries_.size(), start, position_ - start)));
+      Write(EndOfArchive(entries_.size(), start, position_ - start, comment)));
   if (std::fclose(std::exchange(file_, nullptr)) != 0 ||
       std::rename((path_ + ".part").c_str(), path_.c_str()) != 0) {
     return ErrnoStatus(errno, absl::StrCat("cannot write ", path_));

@@ -34,7 +34,8 @@ class NpzWriter {
   absl::Status Append(absl::Span<const uint16_t> halves);
   absl::Status Append(absl::Span<const uint64_t> values);
   // Errors: those of the file system; INTERNAL when an array is incomplete.
-  absl::Status Finish();
+  // `comment` is that of the archive, at most 65,535 bytes.
+  absl::Status Finish(absl::string_view comment = "");
 
  private:
   struct Entry {

@@ -167,7 +167,7 @@ absl::Status TensorFile::OpenSafetensors(uint64_t file_bytes) {
   PARAMO_ASSIGN_OR_RETURN(SafetensorsContents contents,
                           ParseSafetensorsHeader(json));
   arrays_ = std::move(contents.arrays);
-  storage_ = std::move(contents.storage);
+  metadata_ = std::move(contents.metadata);
   for (const ArrayHeader& array : arrays_) {
     if (array.offset + array.bytes() > file_bytes) {
       return SizeMismatch(array, file_bytes);
@@ -180,6 +180,11 @@ absl::Status TensorFile::OpenArchive() {
   archive_.reset(zip_open(path_.c_str(), ZIP_RDONLY, nullptr));
   if (archive_ == nullptr) {
     return absl::DataLossError("the zip archive is truncated or damaged");
+  }
+  int length = 0;
+  if (const char* comment =
+          zip_get_archive_comment(archive_.get(), &length, ZIP_FL_ENC_RAW)) {
+    metadata_ = MetadataFromJson({comment, static_cast<size_t>(length)});
   }
   for (int64_t i = 0; i < zip_get_num_entries(archive_.get(), 0); ++i) {
     zip_stat_t member;
@@ -205,6 +210,11 @@ absl::Status TensorFile::OpenArchive() {
                             ReadNpyHeader(source, name, member.size));
   }
   return absl::OkStatus();
+}
+
+std::string TensorFile::storage() const {
+  const auto entry = metadata_.find(kStorageMetadataKey);
+  return entry == metadata_.end() ? "" : entry->second;
 }
 
 const ArrayHeader* TensorFile::Find(absl::string_view name) const {

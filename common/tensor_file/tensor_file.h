@@ -24,7 +24,8 @@ class TensorFile {
   const std::vector<ArrayHeader>& arrays() const { return arrays_; }
   // The storage of the table that the file was exported from, or "" if the
   // file does not name one.
-  const std::string& storage() const { return storage_; }
+  std::string storage() const;
+  const TensorMetadata& metadata() const { return metadata_; }
   // Returns null if there is no such array.
   const ArrayHeader* Find(absl::string_view name) const;
 
@@ -41,7 +42,7 @@ class TensorFile {
   std::string path_;
   std::unique_ptr<zip, void (*)(zip*)> archive_;  // .npz only
   std::vector<ArrayHeader> arrays_;
-  std::string storage_;
+  TensorMetadata metadata_;
 };
 
 }  // namespace paramo

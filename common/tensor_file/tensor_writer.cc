@@ -11,7 +11,6 @@
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "common/codec/codec.h"
-#include "common/tensor_file/array_header.h"
 #include "common/tensor_file/npz.h"
 
 namespace paramo {
@@ -51,7 +50,8 @@ absl::Status WriteNpz(const std::string& path, const TensorLayout& layout,
   const auto append = [&](auto values) { return npz->Append(values); };
   PARAMO_RETURN_IF_ERROR(f16 ? ProduceHalves(layout.storage, produce, append)
                              : produce(append));
-  return npz->Finish();
+  return npz->Finish(layout.metadata.empty() ? ""
+                                             : MetadataToJson(layout.metadata));
 }
 
 std::string SafetensorsHeader(const TensorLayout& layout) {
@@ -69,13 +69,16 @@ std::string SafetensorsHeader(const TensorLayout& layout) {
   for (const auto& [name, keys] : layout.key_arrays) {
     add(name, "U64", sizeof(uint64_t), {keys.size()});
   }
+  TensorMetadata metadata = layout.metadata;
   if (Has16BitStorage(layout)) {
     add(layout.name, absl::AsciiStrToUpper(layout.storage), sizeof(uint16_t),
         layout.shape);
-    absl::StrAppendFormat(&json, R"(,"__metadata__":{"%s":"%s"})",
-                          kStorageMetadataKey, layout.storage);
+    metadata[kStorageMetadataKey] = layout.storage;
   } else {
     add(layout.name, "F32", sizeof(float), layout.shape);
+  }
+  if (!metadata.empty()) {
+    json += R"(,"__metadata__":)" + MetadataToJson(metadata);
   }
   json += "}";
   // Readers that map the file need aligned data.

@@ -8,6 +8,7 @@
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "absl/types/span.h"
+#include "common/tensor_file/metadata.h"
 
 namespace paramo {
 
@@ -23,6 +24,7 @@ struct TensorLayout {
   // The table's storage. "f16" and "bf16" select the element type of the float
   // array, except that NumPy has no bf16. The type is float32 otherwise.
   std::string storage = "f32";
+  TensorMetadata metadata = {};
 };
 
 using FloatSink = absl::FunctionRef<absl::Status(absl::Span<const float>)>;

@@ -12,6 +12,13 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
                  absl::IsInvalidArgument(file.status()));
     return 0;
   }
+  const auto origin = paramo::ReadExportOrigin(file->metadata());
+  PARAMO_CHECK(origin.ok() || absl::IsDataLoss(origin.status()));
+  if (origin.ok() && origin->has_value()) {
+    const paramo::TensorMetadata written = (*origin)->ToMetadata();
+    PARAMO_CHECK(paramo::MetadataFromJson(paramo::MetadataToJson(written)) ==
+                 written);
+  }
   for (const paramo::ArrayHeader& array : file->arrays()) {
     if (!array.is_float() && !array.is_integer()) continue;
     std::vector<float> values(std::min<uint64_t>(array.elements, 1 << 16));

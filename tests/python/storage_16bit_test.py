@@ -226,7 +226,7 @@ def test_export_and_import_are_exact(
         assert_array_equal(imported.pull(KEYS), values)
     header = safetensors_header(tmp_path / "t.safetensors")
     assert header["values"]["dtype"] == storage.upper()
-    assert header["__metadata__"] == {"paramo.storage": storage}
+    assert header["__metadata__"]["paramo.storage"] == storage
     with np.load("t.npz") as arrays:
         assert arrays["values"].dtype == {"f16": "<f2", "bf16": "<f4"}[storage]
         assert_array_equal(arrays["values"], values[arrays["keys"]])

@@ -61,6 +61,8 @@ NUMBERED = {
     "compressed": npz(np.savez_compressed, embedding=VALUES),
     "with words and settings": npz(vectors=VALUES, words=["a", "b", "c"],
                                    config={"dim": 4}, lr=0.1, epoch=3),
+    "with a bias and a mask": npz(values=VALUES, bias=[0.5, 1, 2],
+                                  scale=np.ones(3), mask=KEYS > 5),
     "Fortran order": npz(w=np.asfortranarray(VALUES)),
     "zipped by hand": zipped_on_a_mac,
     "npy version 2": npy(VALUES, (2, 0)),
@@ -90,6 +92,12 @@ def test_import_overwrites_only_its_keys(cluster, table, saved, writer, flags):
     expected = rows(table) | dict(zip(KEYS, VALUES.tolist(), strict=True))
     cli(cluster, "table", "import", table.name, saved(writer), *flags)
     assert rows(table) == expected
+
+
+def test_row_numbers_override_unusable_ids(cluster, name, saved):
+    path = saved(npz(ids=KEYS.astype(object), w=VALUES))
+    cli(cluster, "table", "import", name, path, "--row-numbers")
+    assert rows(cluster.table(name)) == dict(enumerate(VALUES.tolist()))
 
 
 def test_every_finite_float16_converts_exactly(cluster, name, saved):
@@ -133,6 +141,15 @@ def test_dense_round_trip(cluster, name, saved, tmp_path, suffix, shape):
     (npz(a=VALUES, b=VALUES), "`b` (<f4 [3, 4])"),
     (npz(q=VALUES.astype("i1"), scale=VALUES[:, 0]), "--array NAME"),
     (npz(ids=KEYS, w=VALUES), "--keys NAME"),
+    (npz(ids=KEYS.astype(object), w=VALUES), "one integer per row"),
+    (npz(sku=KEYS.astype(str), w=VALUES), "one integer per row"),
+    (npz(user=KEYS.astype(bytes)[:, None], w=VALUES), "one integer per row"),
+    (npz(item=[7, np.nan, 9], values=VALUES), "one integer per row"),
+    (npz(item_id=[0.5, 1, 2], values=VALUES), "one integer per row"),
+    (npz(item_ids=np.c_[KEYS, KEYS], values=VALUES), "one integer per row"),
+    (npz(uuid=np.zeros(3, "V16"), w=VALUES), "one integer per row"),
+    (npz(IDs=KEYS[:2], w=VALUES), "one integer per row"),
+    (npz(ids={70: 0, 3: 1, 100: 2}, w=VALUES), "one integer per row"),
     (npz(keys=[1, 2], values=VALUES), "one key per row"),
     (npz(keys=[1, 2, 1], values=VALUES), "key 1 occurs more than once"),
     (npz(keys=np.int16([1, -2, 3]), values=VALUES), "negative key -2 in row 1"),

@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "absl/strings/str_cat.h"
+#include "client/cli/commands/import_ids.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
 
@@ -73,12 +74,16 @@ absl::StatusOr<const ArrayHeader*> ChooseKeys(
   if (selection.row_numbers || values.shape.empty()) return nullptr;
   if (const ArrayHeader* keys = file.Find("keys")) return keys;
   for (const ArrayHeader& array : file.arrays()) {
-    if (&array != &values && array.is_integer() && !array.shape.empty() &&
-        array.elements == values.shape[0]) {
-      return absl::InvalidArgumentError(absl::StrCat(
-          array.ToString(),
-          " may hold the keys; give --keys NAME to use it, or --row-numbers"));
-    }
+    if (&array == &values) continue;
+    PARAMO_ASSIGN_OR_RETURN(const bool ids,
+                            MayHoldIds(file, array, values.shape[0]));
+    if (!ids) continue;
+    const bool usable = array.is_integer() && array.elements == values.shape[0];
+    return absl::InvalidArgumentError(absl::StrCat(
+        array.ToString(), " may hold the keys",
+        usable ? "; give --keys NAME to use it, or --row-numbers"
+               : ", but keys must be one integer per row; save them as "
+                 "keys=ids.astype(numpy.uint64), or give --row-numbers"));
   }
   return nullptr;
 }
@@ -158,9 +163,11 @@ absl::StatusOr<ImportSource> ReadImportSource(
     PARAMO_ASSIGN_OR_RETURN(source.keys, ReadKeys(file, *keys));
     PARAMO_RETURN_IF_ERROR(CheckDistinct(*source.keys));
     // Only the layout of `paramo snapshot export --since` deletes rows.
-    const ArrayHeader* deleted = file.Find("deleted");
-    if (deleted && keys->name == "keys" && values->name == "values") {
-      PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadKeys(file, *deleted));
+    if (keys->name == "keys" && values->name == "values") {
+      if (const ArrayHeader* deleted = file.Find("deleted")) {
+        PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadKeys(file, *deleted));
+      }
+      PARAMO_ASSIGN_OR_RETURN(source.origin, ReadExportOrigin(file.metadata()));
     }
   }
   PARAMO_ASSIGN_OR_RETURN(source.magnitude_max,

@@ -20,7 +20,8 @@ struct ImportSource {
   ArrayHeader values;
   std::optional<std::vector<uint64_t>> keys;  // absent: row i has key i
   std::vector<uint64_t> deleted;
-  float magnitude_max = 0;  // of the values
+  std::optional<ExportOrigin> origin;  // of an export that is imported whole
+  float magnitude_max = 0;             // of the values
 };
 
 // Reads all selected data once, so that a bad file is rejected before any row

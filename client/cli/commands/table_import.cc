@@ -4,6 +4,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/commands.h"
+#include "client/cli/commands/import_history.h"
 #include "client/cli/commands/import_source.h"
 #include "client/cli/commands/table_rows.h"
 #include "client/cli/commands/table_spec.h"
@@ -108,14 +109,19 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
                                 const std::string& name,
                                 const std::string& path,
                                 const ImportSelection& selection,
-                                const std::string& storage) {
+                                const std::string& storage, bool any_base) {
   PARAMO_ASSIGN_OR_RETURN(const TensorFile file, TensorFile::Open(path));
   PARAMO_ASSIGN_OR_RETURN(const ImportSource source,
                           ReadImportSource(file, selection));
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
   Imported imported;
   Result<Table> table = cluster->OpenTable(name);
-  if (table.status().code() == Code::kNotFound) {
+  const bool missing = table.status().code() == Code::kNotFound;
+  ImportHistory history(flags, name, source.origin);
+  if (!any_base && (table.ok() || missing)) {
+    PARAMO_RETURN_IF_ERROR(history.CheckBase(missing ? nullptr : &*table));
+  }
+  if (missing) {
     const std::string of_file = file.storage().empty() ? "f32" : file.storage();
     PARAMO_RETURN_IF_ERROR(
         CreateFor(*cluster, name, storage.empty() ? of_file : storage, source));
@@ -130,7 +136,9 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
                      "; omit --storage, or import into a new table"));
   }
   PARAMO_RETURN_IF_ERROR(CheckFits(spec, source));
-  const absl::Status status = AssignRows(*table, file, source, imported);
+  PARAMO_RETURN_IF_ERROR(history.RecordStart());
+  absl::Status status = AssignRows(*table, file, source, imported);
+  if (status.ok()) status = history.RecordEnd();
   if (status.ok()) return imported;
   return Annotate(status, absl::StrCat("stopped after ", imported.rows,
                                        " rows; it is safe to repeat"));
@@ -144,6 +152,7 @@ int RunTableImport(const Args& args) {
   std::string path;
   std::string storage;
   ImportSelection selection;
+  bool any_base = false;
   Config config("paramo table import", "overwrites rows with those of a file");
   config.Positional("table", name, "created with the rule sgd if missing");
   config.Positional("file", path, "a safetensors, .npz or .npy file");
@@ -158,6 +167,8 @@ int RunTableImport(const Args& args) {
   config.Choice("storage", storage, StorageNames(), "of a new table")
       .Default("as exported, or f32")
       .FlagOnly();
+  config.Switch("any-base", any_base, "apply a delta whatever the table holds")
+      .FlagOnly();
   flags.AddTo(config);
   config.Check([&] {
     return selection.row_numbers && !selection.keys.empty()
@@ -169,7 +180,7 @@ int RunTableImport(const Args& args) {
   config.Example(
       "paramo table import words model.safetensors --array wte.weight");
   if (auto status = config.ParseMain(args)) return *status;
-  const auto done = Import(flags, name, path, selection, storage);
+  const auto done = Import(flags, name, path, selection, storage, any_base);
   if (!done.ok()) return Fail(Annotate(done.status(), "importing " + path));
   std::string text =
       absl::StrCat("imported ", Thousands(done->rows), " rows into ", name);
