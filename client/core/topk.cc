@@ -80,7 +80,7 @@ class TopKSearch {
   Status FetchPage(const v1::TopKRequest& request, v1::TopKReply& reply) const;
   Status Merge(const v1::TopKReply& reply) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   Status Failure(const absl::Status& status) const {
-    return client::FromAbsl(status, "topk of table", table_.name());
+    return client::FromAbsl(status, "topk", table_.name());
   }
 
   client::Core& core_;
@@ -201,7 +201,7 @@ Result<TopKRows> Table::TopK(std::span<const float> queries, size_t k,
                              const TopKOptions& options) const {
   const absl::Status valid =
       CheckQueries({queries.data(), queries.size()}, dim(), k);
-  if (!valid.ok()) return client::FromAbsl(valid, "topk of table", name());
+  if (!valid.ok()) return client::FromAbsl(valid, "topk", name());
   client::Core& core = *handle_->core;
   TopKSearch search(core, *this, queries, k, options);
   if (queries.empty()) return search.Finish();
