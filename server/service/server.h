@@ -12,6 +12,7 @@
 #include "absl/time/time.h"
 #include "common/base/limits.h"
 #include "common/tls/credentials_ptr.h"
+#include "server/service/control/restart.h"
 
 namespace paramo {
 
@@ -69,8 +70,9 @@ class Server {
 
   // Precedes Stop in a planned shutdown. Keeps serving until other replicas
   // have taken over, for at most `timeout`, or a fifth of it without a
-  // coordinator.
-  void HandOver(absl::Duration timeout);
+  // coordinator. `await` is polled for the absent servers that are worth
+  // waiting for where no other replica can take over.
+  void HandOver(absl::Duration timeout, const std::function<Await()>& await);
 
   // Refuses new work, answers what waits, stores every row, marks the data
   // directory clean.

@@ -1,4 +1,5 @@
 // paramo-server: holds shards of parameters, serves pulls and pushes.
+#include <csignal>
 #include <cstdio>
 #include <memory>
 #include <string>
@@ -29,6 +30,8 @@ struct Options {
   std::string log_level = "info";
   std::string shm = "on";
   absl::Duration handover_timeout = absl::Seconds(5);
+  // By default, stopping a cluster one server at a time does not wait.
+  Await await = Await::kReturning;
   bool insecure_listen = false;
   int parent_fd = -1;
 };
@@ -80,10 +83,16 @@ void DeclarePlacement(Config& config, Options& options) {
             "unique name; an empty server replaces a lost one of the same name")
       .Unit("NAME")
       .Rare();
-  config
-      .Duration("handover-timeout", options.handover_timeout, {},
-                "at SIGTERM, serve for up to this long while others take over")
-      .Rare();
+  const Setting& handover =
+      config
+          .Duration(
+              "handover-timeout", options.handover_timeout, {},
+              "at SIGTERM, serve for up to this long while others take over")
+          .Rare();
+  config.Check([&options, &handover] {
+    if (handover.given) options.await = Await::kAnybody;
+    return absl::OkStatus();
+  });
 }
 
 void Declare(Config& config, Options& options) {
@@ -187,6 +196,12 @@ bool AwaitFirstState(Server& server, absl::Duration timeout,
   return true;
 }
 
+// StopSignal blocks the signal and never consumes it.
+bool IsInterrupted() {
+  sigset_t pending;
+  return sigpending(&pending) == 0 && sigismember(&pending, SIGINT) == 1;
+}
+
 int Main(int argc, char** argv) {
   Options options;
   Config config("paramo-server",
@@ -242,7 +257,11 @@ int Main(int argc, char** argv) {
   absl::Status why = stop.Wait();
   if (!why.ok()) LogError("%s", ToString(why));
   LogInfo("stopping");
-  if (why.ok()) (*server)->HandOver(options.handover_timeout);
+  if (why.ok()) {
+    (*server)->HandOver(options.handover_timeout, [&options] {
+      return IsInterrupted() ? Await::kNobody : options.await;
+    });
+  }
   absl::Status stopped = (*server)->Stop();
   if (!stopped.ok()) LogError("%s", ToString(stopped));
   return why.ok() && stopped.ok() ? kExitOk : kExitFailure;

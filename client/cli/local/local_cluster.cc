@@ -192,7 +192,7 @@ void LocalCluster::StopServers() {
   std::vector<Process*> servers;
   for (size_t i = 1; i < members_.size(); ++i) {
     servers.push_back(members_[i].process.get());
-    servers.back()->Signal(SIGTERM);
+    servers.back()->Signal(SIGINT);  // SIGTERM would wait for a dead peer
   }
   const absl::Time start = absl::Now();
   bool said = false;

@@ -196,13 +196,22 @@ bool ReplicaSets::safe_mode() const {
   return down * 2 > all;
 }
 
-// Servers are never forgotten, so in time most of them may be gone for good.
+// Replaced servers stay listed, so in time most of them may be gone for good.
 // While one is down no shard begins to name it, so it stays retired.
 void ReplicaSets::NoteRetired() {
   for (auto& [id, server] : servers_) {
     if (server.incarnation || !server.drained || server.retired) continue;
     server.retired = counts_.Held(id) == 0;
   }
+}
+
+bool ReplicaSets::TryForget(uint32_t server) {
+  const Server& entry = servers_.at(server);
+  if (entry.incarnation || !entry.drained || counts_.Held(server) > 0) {
+    return false;
+  }
+  servers_.erase(server);
+  return true;
 }
 
 bool ReplicaSets::Offline(ShardId shard) const {
@@ -433,11 +442,14 @@ void ReplicaSets::EnsureReplicas(ShardId shard, absl::Duration now) {
   const bool unsettled = std::any_of(
       set.in_sync.begin(), set.in_sync.end(),
       [&](const ServerLife& life) { return OutOfReach(life.server); });
-  // A shard waits for restarting servers only while it can accept pushes.
-  const size_t min_insync = options_.replicas > 2 ? 2 : 1;
+  // A shard waits for restarting servers only if it can still accept pushes
+  // once its stopping members have gone too.
+  size_t may_lack = options_.replicas - (options_.replicas > 2 ? 2 : 1);
+  for (const ServerLife& life : set.in_sync) {
+    if (may_lack > 0 && useful(life) && IsStopping(life)) --may_lack;
+  }
   const size_t awaited =
-      std::min(CountAwaited(shard, UsefulServers(shard, set)),
-               options_.replicas - min_insync);
+      std::min(CountAwaited(shard, UsefulServers(shard, set)), may_lack);
   while (!unsettled &&
          members + awaited + set.learners.size() < options_.replicas) {
     const std::optional<ServerLife> next = ChooseLearner(set, shard, now);

@@ -108,7 +108,7 @@ class ReplicaSets {
  public:
   explicit ReplicaSets(const ReplicaSetsOptions& options);
 
-  // ---- After a restart: every stored set, every server ever registered, then
+  // ---- After a restart: every stored set, every listed server, then
   // Resume once. Who is up is told by ServerUp, as usual.
   void Load(ShardId shard, ReplicaSet set);
   void LoadServer(uint32_t server, bool drained) {
@@ -157,6 +157,10 @@ class ReplicaSets {
   // other servers have room for; the next calls of Tick see to that. The server
   // has been up once.
   void SetDrained(uint32_t server, bool drained);
+
+  // Forgets the server if it is drained, down and named by no shard. Returns
+  // whether it did.
+  bool TryForget(uint32_t server);
 
   // Replicas of a shard avoid sharing a zone. Call it before ServerUp.
   void SetZone(uint32_t server, const std::string& zone) {
@@ -276,7 +280,7 @@ class ReplicaSets {
 
   const ReplicaSetsOptions options_;
   std::vector<ReplicaSet> sets_;        // by shard
-  std::map<uint32_t, Server> servers_;  // ever registered
+  std::map<uint32_t, Server> servers_;  // up or down
   std::map<ShardId, Fence> fences_;     // under way
   std::set<std::pair<ShardId, ServerLife>> stopped_;
   std::set<ShardId> changed_;

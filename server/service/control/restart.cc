@@ -24,6 +24,44 @@ bool IsRunning(const v1::Server& server) {
          !server.stopping();
 }
 
+bool IsAwaited(const v1::Server& server, Await await) {
+  return await == Await::kAnybody || !server.stopping() ||
+         (server.status() != v1::SERVER_STATUS_UP &&
+          !server.reserved_shards().empty());
+}
+
+// The other servers, as one that is stopping sees them.
+struct Others {
+  std::set<ReplicaId> staying;
+  std::set<ReplicaId> takers;  // running and not drained
+  size_t absent = 0;           // down or about to be, and not retired
+  size_t down = 0;             // likewise, as the coordinator counts them
+  bool awaited = false;        // one that does not stay may return
+};
+
+Others SurveyOthers(const v1::ClusterState& state, uint32_t self, Await await) {
+  std::set<uint32_t> named;
+  for (const v1::Shard& shard : state.shards()) {
+    for (const v1::Replica& one : shard.in_sync()) named.insert(one.server());
+  }
+  Others others;
+  for (const v1::Server& server : state.servers()) {
+    const ReplicaId id = {server.id(), server.incarnation()};
+    const bool up = server.status() == v1::SERVER_STATUS_UP;
+    if (id.server == self) continue;
+    if (up && !server.out_of_reach() &&
+        (!server.stopping() || id.server > self)) {
+      others.staying.insert(id);
+      if (IsRunning(server) && !server.drained()) others.takers.insert(id);
+    } else if (up || !server.drained() || named.contains(id.server)) {
+      ++others.absent;
+      others.down += up ? 0 : 1;
+      others.awaited |= !server.drained() && IsAwaited(server, await);
+    }
+  }
+  return others;
+}
+
 }  // namespace
 
 size_t CountShardsToHandOver(const v1::ClusterState& state,
@@ -42,6 +80,29 @@ size_t CountShardsToHandOver(const v1::ClusterState& state,
     if ((shard.primary() == self.server && staying > 0) ||
         (staying < shard.min_insync() &&
          CountAmong(shard.learners(), others) > 0)) {
+      ++count;
+    }
+  }
+  return count;
+}
+
+size_t CountShardsToKeepServing(const v1::ClusterState& state,
+                                const ReplicaId& self, Await await) {
+  if (await == Await::kNobody || state.replicas() < 2) return 0;
+  const Others others = SurveyOthers(state, self.server, await);
+  // With most servers down, the coordinator places no replica and drops none,
+  // so the primaries would wait for this server's acknowledgements.
+  const size_t all = others.staying.size() + others.absent + 1;
+  const bool can_place = others.down * 2 <= all;
+  const bool can_drop = (others.absent + 1) * 2 <= all;
+  size_t count = 0;
+  for (const v1::Shard& shard : state.shards()) {
+    if (CountAmong(shard.in_sync(), {self}) == 0) continue;
+    const bool has_taker =
+        CountAmong(shard.in_sync(), others.takers) < others.takers.size();
+    if (CountAmong(shard.in_sync(), others.staying) < shard.min_insync()) {
+      count += others.awaited || (can_place && has_taker) ? 1 : 0;
+    } else if (!can_drop && others.awaited) {
       ++count;
     }
   }

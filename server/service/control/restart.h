@@ -17,6 +17,19 @@ class ClusterState;
 size_t CountShardsToHandOver(const v1::ClusterState& state,
                              const ReplicaId& self);
 
+// The absent servers that a stopping server waits for.
+enum class Await {
+  kNobody,
+  kReturning,  // crashed, out of reach, or within the restart grace
+  kAnybody,    // also those that were stopped, unless they are drained
+};
+
+// Counts the shards that would stop taking pushes without `self`, although
+// another server may yet return or copy them. Of servers that are stopping
+// together, the one with the highest id stays.
+size_t CountShardsToKeepServing(const v1::ClusterState& state,
+                                const ReplicaId& self, Await await);
+
 // OK unless a shard lacks a replica that `self`, or a server in its place, is
 // about to supply. Offline shards do not count: they need an operator.
 // Errors: UNAVAILABLE  with what is awaited

@@ -83,6 +83,13 @@ TEST_F(ZonesTest, TheShardIsCopiedWhenTheGraceEnds) {
   EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(3)});
 }
 
+TEST_F(ZonesTest, TheShardIsCopiedWhenItsLastReplicaBeginsToStop) {
+  ReplicaSets sets = AfterPlannedStop();
+  sets.SetStopping(2, {0}, now_);
+  sets.Tick(now_);
+  EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(3)});
+}
+
 TEST_F(ZonesTest, AReadOnlyShardIsCopiedDuringTheGrace) {
   ReplicaSetsOptions options = Options(1, 3, 5);
   options.restart_grace = absl::Minutes(1);
