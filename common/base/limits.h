@@ -148,7 +148,7 @@ inline constexpr size_t kBarriersPassedMax = 1024;  // of one job, remembered
 
 // ---- Cluster ----------------------------------------------------------------
 
-inline constexpr size_t kServersMax = 1024;        // ever registered
+inline constexpr size_t kServersMax = 1024;        // listed at once
 inline constexpr size_t kStateWatchersMax = 8192;  // of one process
 inline constexpr int kAdminCallsMax = 16;          // answers made at once
 inline constexpr uint32_t kListedKeysMax = uint32_t{1} << 20;  // of one answer

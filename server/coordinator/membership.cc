@@ -1,6 +1,8 @@
 #include "server/coordinator/membership.h"
 
 #include <algorithm>
+#include <bitset>
+#include <iterator>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
@@ -152,6 +154,12 @@ absl::Status Membership::CheckIdentity(
   if (request.server_id() == 0) return absl::OkStatus();
 
   const v1::Server* known = Find(request.server_id());
+  if (known == nullptr && request.cluster_id() != 0 &&
+      servers_.upper_bound(request.server_id()) != servers_.end()) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "server ", request.server_id(), " is no longer in the list of ",
+        "servers, which forgets drained ones when it is full; use an empty data directory"));
+  }
   if (known == nullptr || request.cluster_id() == 0) {
     return absl::FailedPreconditionError(absl::StrCat(
         "server ", request.server_id(), " was never registered here; use an ",
@@ -186,14 +194,7 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   PARAMO_RETURN_IF_ERROR(CheckIdentity(request));
   v1::Server* server = FindRegistered(request);
   if (server == nullptr) {
-    if (servers_.size() >= kServersMax) {
-      return absl::ResourceExhaustedError(
-          absl::StrCat("the cluster has its ", kServersMax, " servers"));
-    }
-    // Servers are never forgotten, so the largest id is the newest.
-    uint32_t id = servers_.empty() ? 1 : servers_.rbegin()->first + 1;
-    server = (servers_[id] = std::make_unique<v1::Server>()).get();
-    server->set_id(id);
+    PARAMO_ASSIGN_OR_RETURN(server, AddServer());
   }
   server->set_address(request.address());
   server->set_metrics_address(request.metrics_address());
@@ -214,12 +215,60 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   Store(*server);
   ServerUp(*server, now, request.continues());
   DrainReplaced(server->name());
+  WarnOfSharedName(*server);
   StoreChangedSets();
 
   reply->set_cluster_id(options_.cluster_id);
   reply->set_cluster_incarnation(options_.cluster_incarnation);
   reply->set_server_id(server->id());
   return absl::OkStatus();
+}
+
+absl::StatusOr<v1::Server*> Membership::AddServer() {
+  ForgetRetired();
+  if (servers_.size() >= kServersMax) {
+    return absl::ResourceExhaustedError(absl::StrCat(
+        "the cluster has its ", kServersMax, " servers; `paramo server drain` ",
+        "frees the place of one that is down and will not return"));
+  }
+  // Ids only grow, because a forgotten server's data directory may turn up.
+  // PeerSigns indexes by the id modulo kSlots, so listed servers differ in it.
+  constexpr size_t kSlots = kServersMax + 1;
+  std::bitset<kSlots> taken;
+  for (const auto& [id, server] : servers_) taken.set(id % kSlots);
+  uint32_t id = servers_.empty() ? 1 : servers_.rbegin()->first + 1;
+  while (taken.test(id % kSlots)) ++id;
+  v1::Server* server = (servers_[id] = std::make_unique<v1::Server>()).get();
+  server->set_id(id);
+  return server;
+}
+
+// Only a full list forgets, oldest first: a retired server's files can still
+// serve a recovery. The newest entry stays, because it records the highest id.
+void Membership::ForgetRetired() {
+  auto next = servers_.begin();
+  while (servers_.size() >= kServersMax && std::next(next) != servers_.end()) {
+    const uint32_t id = (next++)->first;
+    if (!sets_.TryForget(id)) continue;
+    servers_.erase(id);
+    changes_.Delete(absl::StrCat("servers/", id));
+    changes_.MarkStateChanged();
+    LogInfo("retired server %d is removed from the list of servers", id);
+  }
+}
+
+// Not an error: a crashed predecessor is up until its silence is noticed.
+void Membership::WarnOfSharedName(const v1::Server& server) const {
+  if (server.name().empty()) return;
+  ForEachUp([&](const v1::Server& other) {
+    if (other.id() == server.id() || other.name() != server.name()) return;
+    LogWarning(
+        "servers %d at %s and %d at %s are both up with --name %s; unless the "
+        "first has just crashed, rename one, or whichever stops first is "
+        "drained as replaced",
+        other.id(), other.address(), server.id(), server.address(),
+        server.name());
+  });
 }
 
 bool Membership::MarkDown(uint32_t server, uint64_t incarnation,

@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
 #include "absl/time/time.h"
 #include "server/coordinator/changes.h"
@@ -61,7 +62,7 @@ class Membership {
   // Errors: INVALID_ARGUMENT     incarnation 0, bad address or build
   //         FAILED_PRECONDITION  another cluster's data directory
   //         ALREADY_EXISTS       the id is alive under another incarnation
-  //         RESOURCE_EXHAUSTED   kServersMax
+  //         RESOURCE_EXHAUSTED   kServersMax, and none of them has retired
   absl::Status Register(const v1::RegisterServerRequest& request,
                         v1::RegisterServerReply* reply, absl::Duration now);
 
@@ -112,6 +113,9 @@ class Membership {
   absl::Status CheckIdentity(const v1::RegisterServerRequest& request) const;
   // The server that asks, by id or, for a lost first reply, by incarnation.
   v1::Server* FindRegistered(const v1::RegisterServerRequest& request);
+  absl::StatusOr<v1::Server*> AddServer();
+  void ForgetRetired();
+  void WarnOfSharedName(const v1::Server& server) const;
   void MarkStopping(uint32_t id, absl::Duration now);
   void DrainReplaced(const std::string& name);
   void TellIfItWaits(const ReplicaNews& news);

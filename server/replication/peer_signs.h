@@ -61,7 +61,8 @@ class PeerSigns {
   }
 
  private:
-  static constexpr size_t kServers = kServersMax + 1;  // ids begin with 1
+  // The coordinator gives listed servers ids that differ modulo this.
+  static constexpr size_t kServers = kServersMax + 1;
   std::array<std::atomic<bool>, kServers> alive_{};
   std::array<std::atomic<bool>, kServers> stopped_{};
   std::array<std::atomic<int64_t>, kServers> stored_at_{};  // ns; 0: never

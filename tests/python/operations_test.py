@@ -150,6 +150,40 @@ def test_a_server_serves_until_its_primaries_are_handed_over(pods):
     assert pods.column("replicas") == held
 
 
+@pytest.mark.parametrize("zones, end", [("abc", "stop_pod"), ("ab", "kill")])
+def test_a_server_serves_on_while_another_is_away(pods, zones, end):
+    pods.launch(zones, failure_timeout="20s" if end == "stop_pod" else "3s")
+    with load(pods):
+        getattr(pods, end)("pod-0")
+        wait_until(lambda: pods.column("status")[0] == "down", 0.1)
+        pods.processes["pod-1"].terminate()
+        wait_until(lambda: "need this server" in pods.output("pod-1"))
+        with paramo.connect(pods.address, timeout=TIMEOUT) as client:
+            table = client.table("t", dim=1, rule=paramo.SGD(lr=1))
+            table.push(np.arange(100), np.ones((100, 1), np.float32))
+        assert pods.processes["pod-1"].poll() is None
+        pods.start_pod("pod-0")
+        assert pods.processes.pop("pod-1").wait(TIMEOUT) == 0
+        assert "not handed over" not in pods.output("pod-1")
+
+    # SIGINT ends the wait.
+    pods.processes["pod-0"].terminate()
+    wait_until(lambda: "need this server" in pods.output("pod-0"))
+    pods.processes["pod-0"].send_signal(signal.SIGINT)
+    assert pods.processes.pop("pod-0").wait(TIMEOUT) == 0
+
+
+def test_two_servers_with_one_name_are_reported(pods):
+    pods.launch("a")
+    pods._start("twin", [binary("paramo-server"), "--name=pod-0",
+                         f"--coordinator={pods.address}"])
+    pods._wait("twin")
+    assert "are both up with --name pod-0" in pods.output("coordinator")
+    assert pods.probe("twin", "/readyz") == 503
+    assert "several have the --name: pod-0" in subprocess.check_output(
+        [binary("paramo"), "status", f"--address={pods.address}"], text=True)
+
+
 def test_scaling_out_and_in_keeps_replicas_in_separate_zones(pods):
     pods.launch("aa", "--balance-after=10ms")
     with load(pods):

@@ -9,7 +9,6 @@
 #include "client/cli/describe.h"
 #include "client/cli/interrupt.h"
 #include "client/core/control/control.h"
-#include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
 #include "paramo/v1/cluster.pb.h"
@@ -31,7 +30,7 @@ struct ServerArgument {
       if (std::any_of(text.begin(), text.end(), absl::ascii_isalpha)) {
         return absl::OkStatus();
       }
-      auto number = ParseInt(text, {1, kServersMax});
+      auto number = ParseInt(text, {1, UINT32_MAX});
       if (number.ok()) server = static_cast<uint32_t>(*number);
       return number.status();
     });

@@ -109,7 +109,7 @@ int RunShardTransfer(const Args& args) {
   Config config("paramo shard transfer",
                 "lets another in-sync replica of a shard lead it");
   which.AddTo(config);
-  config.Int("to", to, {0, kServersMax}, "the server that has the replica")
+  config.Int("to", to, {0, UINT32_MAX}, "the server that has the replica")
       .FlagOnly()
       .Unit("SERVER");
   flags.AddTo(config);

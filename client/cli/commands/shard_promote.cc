@@ -7,7 +7,6 @@
 #include "client/cli/commands/shard.h"
 #include "client/cli/describe.h"
 #include "client/core/control/control.h"
-#include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
@@ -101,7 +100,7 @@ int RunShardUnsafePromote(const Args& args) {
   Config config("paramo shard unsafe-promote",
                 "lets a lost shard go on with what is left of it");
   which.AddTo(config);
-  config.Int("server", server, {0, kServersMax}, "go on from what this one has")
+  config.Int("server", server, {0, UINT32_MAX}, "go on from what this one has")
       .FlagOnly()
       .Unit("SERVER");
   config.Switch("empty", empty, "begin without any data").FlagOnly();

@@ -78,13 +78,17 @@ absl::Status MergeTables(const States& seen, v1::ClusterState& state) {
   return absl::OkStatus();
 }
 
+// A newer state that has a higher id but lacks a server has forgotten it.
 void MergeServers(const States& seen, v1::ClusterState& state) {
   state.clear_servers();
-  std::set<uint32_t> ids;
+  uint32_t highest = 0;
   for (const v1::ClusterState* one : seen) {
+    const uint32_t decided = highest;
     for (v1::Server server : one->servers()) {
+      if (server.id() <= decided) continue;
+      highest = std::max(highest, server.id());
       server.set_status(v1::SERVER_STATUS_DOWN);
-      if (ids.insert(server.id()).second) *state.add_servers() = server;
+      *state.add_servers() = std::move(server);
     }
   }
 }

@@ -33,7 +33,8 @@ absl::Status ValidateReport(const v1::RegisterServerRequest& request) {
     });
   };
   bool valid = state.cluster_id() == request.cluster_id() &&
-               request.server_id() <= kServersMax && !servers.contains(0) &&
+               !servers.contains(0) &&
+               std::cmp_equal(state.servers_size(), servers.size()) &&
                IsValidShardCount(state.shard_count()) &&
                std::cmp_equal(state.shards_size(), state.shard_count());
   uint32_t id = 0;
@@ -88,6 +89,11 @@ absl::Status Recovery::Admit(const v1::ClusterState& state,
       first_report_at_ = now;
     }
     if (!status_.ok() && request.cluster_id() == cluster_id_) {
+      // Servers that have been forgotten may report too.
+      if (reports_.size() >= 2 * kServersMax &&
+          !reports_.contains(request.server_id())) {
+        return absl::ResourceExhaustedError("too many servers have reported");
+      }
       reports_[request.server_id()] =
           std::make_unique<v1::RegisterServerRequest>(request);
       last_report_at_ = now;

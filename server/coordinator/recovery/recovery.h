@@ -40,6 +40,7 @@ class Recovery {
   // Returns OK when the registration may proceed.
   // Errors: ABORTED           recovery is needed; the server must keep trying
   //         INVALID_ARGUMENT  request.last_state is malformed
+  //         RESOURCE_EXHAUSTED  twice kServersMax servers have reported
   absl::Status Admit(const v1::ClusterState& state,
                      const v1::RegisterServerRequest& request,
                      absl::Duration now);

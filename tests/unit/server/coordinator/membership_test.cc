@@ -1,6 +1,7 @@
 #include "server/coordinator/membership.h"
 
 #include <map>
+#include <set>
 
 #include "common/base/limits.h"
 #include "paramo/v1/cluster.pb.h"
@@ -190,6 +191,42 @@ TEST_F(MembershipTest, RefusesMoreServersThanTheLimit) {
   EXPECT_TRUE(
       membership->Register(New(kServersMax), &reply_, absl::ZeroDuration())
           .ok());
+}
+
+TEST_F(MembershipTest, ReplacedServersMakeRoomAndTheirIdsAreNotReused) {
+  constexpr absl::Duration kNow = absl::ZeroDuration();
+  auto membership = Make(/*expected=*/1);
+  // Server 1 is down and drained but holds the shards; 2 is only down.
+  for (uint64_t incarnation : {1, 2, 3}) {
+    ASSERT_TRUE(membership->Register(New(incarnation), &reply_, kNow).ok());
+  }
+  ASSERT_TRUE(membership->MarkDown(1, 1, kNow));
+  ASSERT_TRUE(membership->SetDrained(1, true).ok());
+  ASSERT_TRUE(membership->MarkDown(2, 2, kNow));
+  for (uint64_t life = 4; life < 2 * kServersMax + 100; ++life) {
+    const uint32_t before = reply_.server_id();
+    v1::RegisterServerRequest request = New(life);
+    request.set_name("pod-0");
+    ASSERT_TRUE(membership->Register(request, &reply_, kNow).ok());
+    ASSERT_GT(reply_.server_id(), before);
+    if (life > 4) {
+      ASSERT_TRUE(membership->MarkDown(before, life - 1, kNow));
+    }
+  }
+
+  const v1::ClusterState state = State(*membership);
+  std::set<size_t> slots;  // as in PeerSigns
+  for (const v1::Server& server : state.servers()) {
+    slots.insert(server.id() % (kServersMax + 1));
+  }
+  EXPECT_EQ(state.servers_size(), kServersMax);
+  EXPECT_EQ(slots.size(), kServersMax);
+  EXPECT_EQ(changes_.writes().at("servers/4"), std::nullopt);
+  EXPECT_TRUE(membership->Register(Again(1, 1), &reply_, kNow).ok());
+  EXPECT_TRUE(membership->Register(Again(2, 2), &reply_, kNow).ok());
+  const absl::Status refused = membership->Register(Again(4, 4), &reply_, kNow);
+  EXPECT_CODE(kFailedPrecondition, refused);
+  EXPECT_NE(refused.message().find("no longer in the list"), std::string::npos);
 }
 
 TEST_F(MembershipTest, MarkDownIsForTheNamedIncarnationOnly) {

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 #include "common/routing/lineage.h"
 #include "gmock/gmock.h"
 #include "paramo/v1/stored.pb.h"
@@ -145,6 +146,32 @@ TEST_F(RecoveryTest, ANewClusterResumesWhenAForeignServerStops) {
   AddServer(22);
   EXPECT_CODE(kFailedPrecondition, Report(seen));
   EXPECT_TRUE(core_->suspension().ok());
+}
+
+TEST_F(RecoveryTest, AForgottenServerIsNotBroughtBack) {
+  v1::ClusterState older = *published_;
+  v1::ClusterState newer = older;
+  older.add_servers()->set_id(2);
+  newer.add_servers()->set_id(2000);
+  newer.set_version(older.version() + 1);
+  const auto rebuilt = RebuildState({}, {&older, &newer});
+  ASSERT_TRUE(rebuilt.ok());
+  ASSERT_EQ(rebuilt->servers_size(), 2);
+  EXPECT_EQ(rebuilt->servers(1).id(), 2000U);
+}
+
+TEST_F(RecoveryTest, TakesReportsFromAnyIdButOnlySoMany) {
+  v1::RegisterServerRequest request;
+  request.set_cluster_id(published_->cluster_id());
+  request.set_address("127.0.0.1:7701");
+  *request.mutable_last_state() = *published_;
+  Recovery recovery;
+  for (uint32_t id = 1; id <= 2 * kServersMax; ++id) {
+    request.set_server_id(5000 + id);
+    ASSERT_TRUE(absl::IsAborted(recovery.Admit({}, request, now_)));
+  }
+  request.set_server_id(1);
+  EXPECT_CODE(kResourceExhausted, recovery.Admit({}, request, now_));
 }
 
 TEST_F(RecoveryTest, RefusesAnotherShardCount) {
