@@ -1,19 +1,24 @@
 #include "common/tls/authority.h"
 
 #include <fcntl.h>
+#include <openssl/err.h>
 #include <sys/file.h>
-#include <sys/stat.h>
+#include <unistd.h>
 
 #include <cerrno>
 #include <filesystem>
 #include <map>
 
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "common/base/descriptor.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/tls/authority_files.h"
+#include "common/tls/issued.h"
 #include "common/tls/material.h"
+#include "common/tls/trust.h"
 #include "common/tls/x509.h"
 
 namespace paramo::tls {
@@ -34,43 +39,11 @@ struct KeyPair {
   }
 };
 
-bool FileExists(const std::string& path) {
-  return ::access(path.c_str(), F_OK) == 0;
-}
-
-// Replaces the file atomically, because running processes reload it.
-absl::Status WritePemFile(const std::filesystem::path& path,
-                          const std::string& pem) {
-  std::error_code error;
-  std::filesystem::create_directories(path.parent_path(), error);
-  const std::string action = "cannot write " + Printable(path.string());
-  if (error) return ErrnoStatus(error.value(), action);
-  std::string temporary = path.string() + ".XXXXXX";
-  const Descriptor file(::mkostemp(temporary.data(), O_CLOEXEC));
-  if (!file.valid()) return ErrnoStatus(errno, action);
-  errno = ENOSPC;  // a short write does not set it
-  if (::write(file.get(), pem.data(), pem.size()) == std::ssize(pem) &&
-      ::fchmod(file.get(), path.extension() == ".key" ? 0600 : 0644) == 0 &&
-      ::fsync(file.get()) == 0 &&
-      ::rename(temporary.c_str(), path.c_str()) == 0) {
-    return absl::OkStatus();
-  }
-  const int cause = errno;
-  ::unlink(temporary.c_str());
-  return ErrnoStatus(cause, action);
-}
-
 // Serializes changes to an authority until the descriptor closes.
 absl::StatusOr<Descriptor> LockDirectory(const std::string& path) {
   Descriptor lock(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (lock.valid() && ::flock(lock.get(), LOCK_EX) == 0) return lock;
   return ErrnoStatus(errno, "cannot open " + Printable(path));
-}
-
-absl::StatusOr<Owned<X509>> ReadCertificate(const std::string& path) {
-  PARAMO_ASSIGN_OR_RETURN(const std::string pem, ReadPemFile(path));
-  PARAMO_ASSIGN_OR_RETURN(auto chain, ParseCertificates(pem, path));
-  return std::move(chain[0]);
 }
 
 absl::StatusOr<KeyPair> ReadAuthority(const std::string& directory) {
@@ -139,6 +112,7 @@ absl::Status CreateAuthorityIfMissing(const std::string& directory) {
                    {{NID_basic_constraints, "critical,CA:TRUE"},
                     {NID_key_usage, "critical,keyCertSign,cRLSign"}},
                    /*issuer=*/nullptr));
+  PARAMO_RETURN_IF_ERROR(StartRecord(directory));
   PARAMO_RETURN_IF_ERROR(WritePemFile(directory + "/ca.key", pair.KeyPem()));
   return WritePemFile(directory + "/ca.crt", pair.CertificatePem());
 }
@@ -154,6 +128,99 @@ absl::Status CheckRenewable(const std::string& directory,
   return absl::AlreadyExistsError(
       absl::StrCat(Printable(directory), " holds a certificate that is not ",
                    identity.ToString(), "; choose another directory"));
+}
+
+bool HasIssued(const KeyPair& issuer, X509* certificate) {
+  const bool issued = X509_verify(certificate, issuer.key.get()) == 1 &&
+                      X509_cmp(certificate, issuer.certificate.get()) != 0;
+  ERR_clear_error();
+  return issued;
+}
+
+// Also records the certificate that is being replaced, which may be older than
+// the record. A read-only authority can still issue.
+absl::Status Record(const std::string& authority, const KeyPair& issuer,
+                    const Identity& identity, X509* certificate,
+                    const std::string& directory) {
+  if (::access(authority.c_str(), W_OK) != 0) {
+    LogWarning("%s is read-only, so `certs revoke` will not know of %s/tls.crt",
+               Printable(authority), Printable(directory));
+    return absl::OkStatus();
+  }
+  const auto old = ReadCertificate(directory + "/tls.crt");
+  if (old.ok() && HasIssued(issuer, old->get())) {
+    PARAMO_RETURN_IF_ERROR(RecordCertificate(authority, identity, old->get()));
+  }
+  return RecordCertificate(authority, identity, certificate);
+}
+
+// Returns an empty list if the file does not exist.
+absl::StatusOr<Owned<X509_CRL>> ReadCrl(const std::string& path,
+                                        const KeyPair& issuer) {
+  if (!FileExists(path)) return Owned<X509_CRL>(X509_CRL_new());
+  PARAMO_ASSIGN_OR_RETURN(const std::string pem, ReadPemFile(path));
+  PARAMO_ASSIGN_OR_RETURN(auto lists, ParseCrls(pem, path));
+  if (lists.size() > 1 ||
+      X509_CRL_verify(lists[0].get(), issuer.key.get()) != 1) {
+    return absl::InvalidArgumentError(
+        Printable(path) + " must hold one list, signed by this authority");
+  }
+  return std::move(lists[0]);
+}
+
+bool IsListed(X509_CRL* crl, X509* certificate) {
+  X509_REVOKED* entry = nullptr;
+  return X509_CRL_get0_by_serial(crl, &entry,
+                                 X509_get0_serialNumber(certificate)) == 1;
+}
+
+absl::Status AppendToCrl(const std::string& path, const KeyPair& issuer,
+                         X509_CRL* crl,
+                         const std::vector<Owned<X509>>& certificates) {
+  const X509* root = issuer.certificate.get();
+  const Owned<ASN1_TIME> now(X509_gmtime_adj(nullptr, 0));
+  bool ok = true;
+  for (const auto& one : certificates) {
+    X509_REVOKED* entry = X509_REVOKED_new();
+    ok &= X509_CRL_add0_revoked(crl, entry) &&
+          X509_REVOKED_set_serialNumber(entry,
+                                        X509_get_serialNumber(one.get())) &&
+          X509_REVOKED_set_revocationDate(entry, now.get());
+  }
+  if (ok && X509_CRL_set_version(crl, X509_CRL_VERSION_2) &&
+      X509_CRL_set_issuer_name(crl, X509_get_subject_name(root)) &&
+      X509_CRL_set1_lastUpdate(crl, now.get()) &&
+      X509_CRL_set1_nextUpdate(crl, X509_get0_notAfter(root)) &&
+      X509_CRL_sign(crl, issuer.key.get(), nullptr) > 0) {
+    return WritePemFile(path, ToPem(PEM_write_bio_X509_CRL, crl));
+  }
+  return absl::InternalError("cannot sign: " + TakeOpenSslError());
+}
+
+// Sorts the other certificates of the identity of `named` into `adding` and
+// `result.valid`. Expired ones are revoked too, because an open connection
+// outlives its certificate.
+absl::Status FindOthers(const std::string& authority, X509* named,
+                        X509_CRL* crl, RevokeScope scope,
+                        std::vector<Owned<X509>>& adding, Revocation& result) {
+  const absl::StatusOr<Identity> identity = IdentityOf(named);
+  if (!identity.ok()) return absl::OkStatus();  // an intermediate authority
+  result.identity = identity->ToString();
+  PARAMO_ASSIGN_OR_RETURN(const auto paths, ListRecorded(authority, *identity));
+  for (const std::string& path : paths) {
+    auto other = ReadCertificate(path);
+    if (!other.ok()) {
+      result.valid.push_back(path);
+    } else if (X509_cmp(other->get(), named) == 0 ||
+               IsListed(crl, other->get())) {
+      continue;
+    } else if (scope == RevokeScope::kIdentity) {
+      adding.push_back(*std::move(other));
+    } else if (ExpiryOf(other->get()) > absl::Now()) {
+      result.valid.push_back(path);
+    }
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -174,18 +241,16 @@ absl::Status IssueCertificate(const std::string& authority,
   PARAMO_ASSIGN_OR_RETURN(
       const KeyPair pair,
       GeneratePair(identity.ToString(), days, extensions, &issuer));
-  PemFiles files = {"", pair.CertificatePem(), pair.KeyPem(), {}};
-  PARAMO_ASSIGN_OR_RETURN(files.roots, ReadPemFile(authority + "/ca.crt"));
-  if (const std::string crl = authority + "/ca.crl"; FileExists(crl)) {
-    PARAMO_ASSIGN_OR_RETURN(files.crls["ca.crl"], ReadPemFile(crl));
-  }
+  PARAMO_ASSIGN_OR_RETURN(PemFiles files,
+                          MergeTrust(authority, directory, OtherRoots::kKeep));
+  files.chain = pair.CertificatePem();
+  files.key = pair.KeyPem();
   PARAMO_RETURN_IF_ERROR(Annotate(Material::Parse(files).status(),
                                   "authority " + Printable(authority)));
+  PARAMO_RETURN_IF_ERROR(
+      Record(authority, issuer, identity, pair.certificate.get(), directory));
+  PARAMO_RETURN_IF_ERROR(WriteTrust(files, directory));
   const std::filesystem::path out = directory;
-  for (const auto& [name, pem] : files.crls) {
-    PARAMO_RETURN_IF_ERROR(WritePemFile(out / name, pem));
-  }
-  PARAMO_RETURN_IF_ERROR(WritePemFile(out / "ca.crt", files.roots));
   PARAMO_RETURN_IF_ERROR(WritePemFile(out / "tls.key", files.key));
   return WritePemFile(out / "tls.crt", files.chain);
 }
@@ -200,47 +265,42 @@ absl::Status IssueClusterCertificates(const std::string& root, int days) {
   return absl::OkStatus();
 }
 
-absl::Status RevokeCertificate(const std::string& authority,
-                               const std::string& file) {
+absl::Status TrustAuthority(const std::string& authority,
+                            const std::string& directory, OtherRoots others) {
+  PARAMO_ASSIGN_OR_RETURN(PemFiles files,
+                          MergeTrust(authority, directory, others));
+  PARAMO_ASSIGN_OR_RETURN(files.chain, ReadPemFile(directory + "/tls.crt"));
+  PARAMO_ASSIGN_OR_RETURN(files.key, ReadPemFile(directory + "/tls.key"));
+  PARAMO_RETURN_IF_ERROR(Annotate(
+      Material::Parse(files).status(),
+      absl::StrCat(Printable(directory), " would be unusable; first renew it ",
+                   "with `paramo certs issue`")));
+  return WriteTrust(files, directory);
+}
+
+absl::StatusOr<Revocation> RevokeCertificate(const std::string& authority,
+                                             const std::string& file,
+                                             RevokeScope scope) {
   PARAMO_ASSIGN_OR_RETURN(const KeyPair issuer, ReadAuthority(authority));
-  PARAMO_ASSIGN_OR_RETURN(const auto revoked, ReadCertificate(file));
-  if (X509_verify(revoked.get(), issuer.key.get()) != 1 ||
-      X509_cmp(revoked.get(), issuer.certificate.get()) == 0) {
+  PARAMO_ASSIGN_OR_RETURN(auto named, ReadCertificate(file));
+  if (!HasIssued(issuer, named.get())) {
     return absl::InvalidArgumentError(absl::StrCat(
         Printable(file), " was not issued by ", Printable(authority)));
   }
   PARAMO_ASSIGN_OR_RETURN(const Descriptor lock, LockDirectory(authority));
   const std::string path = authority + "/ca.crl";
-  Owned<X509_CRL> crl(X509_CRL_new());
-  if (FileExists(path)) {
-    PARAMO_ASSIGN_OR_RETURN(const std::string pem, ReadPemFile(path));
-    PARAMO_ASSIGN_OR_RETURN(auto lists, ParseCrls(pem, path));
-    if (lists.size() > 1 ||
-        X509_CRL_verify(lists[0].get(), issuer.key.get()) != 1) {
-      return absl::InvalidArgumentError(
-          Printable(path) + " must hold one list, signed by this authority");
-    }
-    crl = std::move(lists[0]);
+  PARAMO_ASSIGN_OR_RETURN(const auto crl, ReadCrl(path, issuer));
+  Revocation result;
+  result.record_complete = IsRecordComplete(authority);
+  std::vector<Owned<X509>> adding;
+  PARAMO_RETURN_IF_ERROR(
+      FindOthers(authority, named.get(), crl.get(), scope, adding, result));
+  if (!IsListed(crl.get(), named.get())) adding.push_back(std::move(named));
+  result.added = adding.size();
+  if (!adding.empty()) {
+    PARAMO_RETURN_IF_ERROR(AppendToCrl(path, issuer, crl.get(), adding));
   }
-  X509_REVOKED* entry = nullptr;
-  if (X509_CRL_get0_by_cert(crl.get(), &entry, revoked.get()) == 1) {
-    return absl::OkStatus();
-  }
-  entry = X509_REVOKED_new();
-  const X509* root = issuer.certificate.get();
-  const Owned<ASN1_TIME> now(X509_gmtime_adj(nullptr, 0));
-  if (X509_CRL_add0_revoked(crl.get(), entry) &&
-      X509_REVOKED_set_serialNumber(entry,
-                                    X509_get_serialNumber(revoked.get())) &&
-      X509_REVOKED_set_revocationDate(entry, now.get()) &&
-      X509_CRL_set_version(crl.get(), X509_CRL_VERSION_2) &&
-      X509_CRL_set_issuer_name(crl.get(), X509_get_subject_name(root)) &&
-      X509_CRL_set1_lastUpdate(crl.get(), now.get()) &&
-      X509_CRL_set1_nextUpdate(crl.get(), X509_get0_notAfter(root)) &&
-      X509_CRL_sign(crl.get(), issuer.key.get(), nullptr) > 0) {
-    return WritePemFile(path, ToPem(PEM_write_bio_X509_CRL, crl.get()));
-  }
-  return absl::InternalError("cannot sign: " + TakeOpenSslError());
+  return result;
 }
 
 }  // namespace paramo::tls

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import grpc
 import numpy as np
@@ -193,12 +194,11 @@ def test_the_authority_rotates_without_a_failed_push(tmp_path):
         new = tmp_path / "new"
         cli("certs", "init", new, "--days=30")
         shutil.copytree(secure.certs / "trainer", tmp_path / "old")
-        both = "".join((d / "ca/ca.crt").read_text()
-                       for d in (secure.certs, new))
-        for directory in (*new.iterdir(), *secure.certs.iterdir(),
-                          tmp_path / "old"):
-            if directory.name != "ca":
-                (directory / "ca.crt").write_text(both)
+        roles = ("node", "admin", "trainer")
+        directories = [secure.certs / role for role in roles]
+        for directory in (*directories, tmp_path / "old"):
+            cli("certs", "trust", directory, "--ca", new / "ca")
+        cli("certs", "trust", new / "admin", "--ca", secure.ca)
         with secure.connect("trainer") as trainer:
             table = trainer.table("t", dim=1, rule=paramo.SGD(lr=1))
             pushes = []
@@ -212,10 +212,14 @@ def test_the_authority_rotates_without_a_failed_push(tmp_path):
                     return probe(one)[0] == "OK"
 
             push_until(lambda process: accepts(process, new / "admin"))
-            shutil.copytree(new, secure.certs, dirs_exist_ok=True)
-            pem = (new / "node/tls.crt").read_text()
+            for role in roles:
+                cli("certs", "issue", secure.certs / role, "--ca", new / "ca",
+                    f"--role={role}", "--days=30")
+            pem = (secure.node / "tls.crt").read_text()
             push_until(lambda process: pem in s_client(secure, process=process))
-            shutil.copy(new / "ca/ca.crt", secure.node)
+            assert all(accepts(one, tmp_path / "old") for one in PROCESSES)
+            for directory in directories:
+                cli("certs", "trust", directory, "--ca", new / "ca", "--only")
             push_until(lambda process: not accepts(process, tmp_path / "old"))
             trainer.table("after", dim=1).push([1], ONE)
             assert table.pull([1]) == -len(pushes)
@@ -248,3 +252,69 @@ def test_issued_certificates_pass_strict_verification(secure, tmp_path):
         assert cause in cli(*issue, *flags, check=False)
     assert "was not issued by" in cli("certs", "revoke", tmp_path, "--ca",
                                       secure.root / "other/ca", check=False)
+
+
+def certs(*words):
+    return json.loads(cli("certs", *words, "--output=json"))
+
+
+def test_a_rotation_keeps_the_old_authoritys_revocations(tmp_path):
+    old, new = tmp_path / "old", tmp_path / "new"
+    for root in (old, new):
+        certs("init", root)
+        certs("revoke", root / "reader", "--ca", root / "ca")
+    node = old / "node"
+    certs("trust", node, "--ca", old / "ca")
+    before = pem_files(node)
+    assert "first renew it" in cli("certs", "trust", node, "--ca", new / "ca",
+                                   "--only", check=False)
+    assert pem_files(node) == before
+
+    for _ in range(2):
+        [issued] = certs("issue", node, "--ca", new / "ca", "--role=node")
+        assert issued["roots"] == 2
+    assert sorted(path.read_text() for path in node.glob("*.crl")) == sorted(
+        (root / "ca/ca.crl").read_text() for root in (old, new))
+    assert certs("trust", node, "--ca", new / "ca", "--only")[0]["roots"] == 1
+
+    (node / "ca.crt").write_text("damaged")
+    assert certs("issue", node, "--ca", new / "ca", "--role=node")
+
+
+def test_revocation_covers_or_names_an_identitys_certificates(tmp_path):
+    certs("init", tmp_path)
+    ca, eve = tmp_path / "ca", tmp_path / "eve"
+
+    def issue(directory, name="eve"):
+        certs("issue", directory, "--ca", ca, "--role=reader", f"--name={name}")
+        return directory
+
+    def is_revoked(directory):
+        shutil.copy(ca / "ca.crl", directory)
+        return "revoked" in subprocess.run(
+            [binary("paramo"), "certs", "describe", directory], text=True,
+            capture_output=True, check=False).stderr
+
+    # The first certificate was signed without being recorded.
+    first = shutil.copytree(sign(eve, ca, "reader:eve"), tmp_path / "first")
+    issue(eve)
+    laptop, other = issue(tmp_path / "laptop"), issue(tmp_path / "b", "eve2")
+    everyone = [eve, first, laptop, other]
+
+    done = certs("revoke", eve, "--ca", ca)
+    assert {Path(path).read_text() for path in done["still_valid"]} == {
+        (directory / "tls.crt").read_text() for directory in (first, laptop)}
+    assert "remain valid; --all" in cli("certs", "revoke", eve, "--ca", ca)
+    assert list(map(is_revoked, everyone)) == [True, False, False, False]
+
+    done = certs("revoke", eve, "--ca", ca, "--all")
+    assert (done["added"], done["still_valid"]) == (2, [])
+    assert done["record_complete"]
+    assert list(map(is_revoked, everyone)) == [True, True, True, False]
+
+    (ca / "issued/reader:eve2@01.crt").write_text("damaged")
+    assert "record is damaged" in cli("certs", "revoke", other, "--ca", ca,
+                                      "--all", check=False)
+    assert is_revoked(other)
+    shutil.rmtree(ca / "issued")
+    assert "older than its record" in cli("certs", "revoke", eve, "--ca", ca)

@@ -2,10 +2,14 @@
 #include <filesystem>
 
 #include "absl/strings/match.h"
+#include "absl/strings/str_join.h"
+#include "absl/strings/str_split.h"
 #include "client/cli/commands.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/tls/authority.h"
 #include "common/tls/credentials.h"
+#include "common/tls/material.h"
 
 namespace paramo::cli {
 namespace {
@@ -15,6 +19,43 @@ void RequireText(Config& config, const char* name, const std::string& value) {
     if (!value.empty()) return absl::OkStatus();
     return absl::InvalidArgumentError(absl::StrCat(name, " is required"));
   });
+}
+
+size_t CountRoots(const tls::Material& material) {
+  const std::vector<absl::string_view> parts =
+      absl::StrSplit(material.roots, "-----BEGIN");
+  return parts.size() - 1;
+}
+
+Cell JsonList(std::vector<std::string> texts) {
+  for (std::string& text : texts) text = JsonString(text);
+  Cell cell("");
+  cell.json = absl::StrCat("[", absl::StrJoin(texts, ","), "]");
+  return cell;
+}
+
+std::string RevocationText(const tls::Revocation& done, tls::RevokeScope scope,
+                           const std::string& crl) {
+  std::string text = absl::StrCat(
+      "revoked ", done.added,
+      done.added == 1 ? " certificate" : " certificates", "; now copy ", crl,
+      " into every TLS directory with `paramo certs trust`");
+  if (!done.valid.empty()) {
+    absl::StrAppend(&text, "\nThese certificates of ", done.identity,
+                    scope == tls::RevokeScope::kIdentity
+                        ? " cannot be read and remain valid:"
+                        : " remain valid; --all revokes them too:");
+    for (const std::string& path : done.valid) {
+      absl::StrAppend(&text, "\n  ", Printable(path));
+    }
+  }
+  if (!done.record_complete) {
+    absl::StrAppend(&text,
+                    "\nThis CA is older than its record of certificates. Any "
+                    "that are not recorded remain valid until they expire or "
+                    "the CA is replaced.");
+  }
+  return text;
 }
 
 // The arguments that the subcommands share.
@@ -28,7 +69,7 @@ struct CertsCommand {
   }
 
   void AddAuthority() {
-    config.Text("ca", authority, "directory with ca.crt and ca.key (required)")
+    config.Text("ca", authority, "the CA's directory (required)")
         .Unit("DIR")
         .FlagOnly();
     RequireText(config, "--ca", authority);
@@ -40,7 +81,8 @@ struct CertsCommand {
   }
 
   int Show(const std::vector<std::string>& directories) const {
-    Records records({"directory", "identity", "expires", "ca_expires"});
+    Records records(
+        {"directory", "identity", "expires", "ca_expires", "roots"});
     const auto utc = [](absl::Time time) {
       return absl::FormatTime("%Y-%m-%dT%H:%M:%SZ", time, absl::UTCTimeZone());
     };
@@ -49,7 +91,8 @@ struct CertsCommand {
       if (!credentials.ok()) return Fail(credentials.status());
       const auto material = (*credentials)->Current();
       records.Add({directory, material->identity.ToString(),
-                   utc(material->expiry), utc(material->ca_expiry)});
+                   utc(material->expiry), utc(material->ca_expiry),
+                   CountRoots(*material)});
     }
     return ShowRecords(format, records);
   }
@@ -112,22 +155,47 @@ int RunCertsIssue(const Args& args) {
   return issued.ok() ? command.Show({command.path}) : Fail(issued);
 }
 
+int RunCertsTrust(const Args& args) {
+  CertsCommand command("trust", "add a CA's root and revocation list",
+                       "the TLS directory to change");
+  bool only = false;
+  command.AddAuthority();
+  command.config.Switch("only", only, "remove all other roots").FlagOnly();
+  command.config.Example("paramo certs trust certs/node --ca new/ca");
+  if (auto status = command.config.ParseMain(args)) return *status;
+  const absl::Status trusted = tls::TrustAuthority(
+      command.authority, command.path,
+      only ? tls::OtherRoots::kRemove : tls::OtherRoots::kKeep);
+  return trusted.ok() ? command.Show({command.path}) : Fail(trusted);
+}
+
 int RunCertsRevoke(const Args& args) {
   CertsCommand command("revoke", "add a certificate to the CA's ca.crl",
                        "a TLS directory, or a certificate file");
   command.AddAuthority();
-  command.config.Example("paramo certs revoke certs/ads --ca certs/ca");
+  bool all = false;
+  command.config
+      .Switch("all", all, "also the other certificates of its identity")
+      .FlagOnly();
+  command.config.Example("paramo certs revoke certs/ads --ca certs/ca --all");
   if (auto status = command.config.ParseMain(args)) return *status;
   std::string file = command.path;
   if (std::error_code ignored; std::filesystem::is_directory(file, ignored)) {
     file += "/tls.crt";
   }
-  const absl::Status revoked = tls::RevokeCertificate(command.authority, file);
-  if (!revoked.ok()) return Fail(revoked);
+  const auto scope =
+      all ? tls::RevokeScope::kIdentity : tls::RevokeScope::kCertificate;
+  const auto done = tls::RevokeCertificate(command.authority, file, scope);
+  if (!done.ok()) return Fail(done.status());
   const std::string crl = command.authority + "/ca.crl";
-  return ShowDone(command.format,
-                  "revoked; now copy " + crl + " into every TLS directory",
-                  {{"revoked", file}, {"crl", crl}});
+  const int shown = ShowDone(command.format, RevocationText(*done, scope, crl),
+                             {{"revoked", file},
+                              {"crl", crl},
+                              {"added", done->added},
+                              {"still_valid", JsonList(done->valid)},
+                              {"record_complete", done->record_complete}});
+  if (!all || done->valid.empty()) return shown;
+  return Fail(absl::DataLossError("the CA's record is damaged"));
 }
 
 int RunCertsDescribe(const Args& args) {
