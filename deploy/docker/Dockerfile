@@ -26,7 +26,7 @@ RUN --mount=type=cache,target=/root/.cache/ccache \
     cmake --build build/dist -j "$JOBS" && \
     cmake --install build/dist --prefix /programs --component runtime && \
     cmake --install build/dist --prefix /programs --component cuda && \
-    deploy/docker/make-rootfs /rootfs $(find /programs -type f)
+    deploy/docker/make-rootfs /rootfs /programs/bin/*
 
 FROM scratch AS prebuilt
 COPY build/rootfs /rootfs
@@ -42,13 +42,13 @@ ENV PATH=/usr/bin
 USER 65532:65532
 WORKDIR /tmp
 
-# The container runtime adds the driver; some clusters mount it in
-# /usr/local/nvidia.
+# The container runtime adds the driver. The image has no ld.so.cache, so the
+# path names the places that the loader does not search by itself.
 FROM runtime AS cuda
 RUN test -f /usr/bin/libparamo_cuda.so || \
     { echo "the cuda target needs a BASE with the CUDA toolkit" >&2; exit 1; }
 ENV NVIDIA_DRIVER_CAPABILITIES=compute,utility \
-    LD_LIBRARY_PATH=/usr/local/nvidia/lib64 \
+    LD_LIBRARY_PATH=/usr/local/nvidia/lib64:/usr/lib64 \
     PARAMO_DEVICE=cuda
 CMD ["paramo-worker", "--help"]
 
