@@ -80,7 +80,8 @@ class ControlPlane:
         flags = [f"--kubeconfig={self._kubeconfig}", "--leader-elect=false",
                  "--secure-port=0"]
         self._start("kube-controller-manager", *flags,
-                    f"--controllers={CONTROLLERS}")
+                    f"--controllers={CONTROLLERS}",
+                    "--pvclaimbinder-sync-period=1s")
         self._start("kube-scheduler", *flags)
 
     def request(self, method, path, body=None):

@@ -56,6 +56,7 @@ class Pod:
         metadata = manifest["metadata"]
         self.name, self.namespace = metadata["name"], metadata["namespace"]
         self.labels, self._uid = metadata["labels"], metadata["uid"]
+        self._is_hook = "helm.sh/hook" in metadata.get("annotations", {})
         self._path = f"namespaces/{self.namespace}/pods/{self.name}"
         self._folder = nodes.network.folder / f"{self.name}-{ip}"
         self._folder.mkdir()
@@ -107,6 +108,8 @@ class Pod:
             assert not self._started or self.probe("liveness"), self.name
             self._report("Running", self._started and not self._pending
                          and self.probe("readiness"))
+        elif code and self._is_hook:
+            self._report("Failed")
         else:
             assert (code, self.spec["restartPolicy"]) == (0, "Never"), self.name
             if self._pending:

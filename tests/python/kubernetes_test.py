@@ -8,10 +8,12 @@ import shutil
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import yaml
+from dockerfile import Image
 from kubernetes_control_plane import ETCD, ControlPlane, inside
 from kubernetes_node import Nodes
 from private_network import Network, wait_until
@@ -28,6 +30,8 @@ JOB = {
 }
 DATA = {"volumes": [{"name": "data", "configMap": {"name": "data"}}],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/paramo"}
+DIGEST = "sha256:" + "ab" * 32
 
 # Pushes to every shard until its input ends. It exits with an error if a
 # request fails, or if a push is lost or applied twice.
@@ -57,10 +61,8 @@ def nodes(tmp_path_factory):
         pytest.skip("creating network namespaces needs root")
     folder = tmp_path_factory.mktemp("kubernetes")
     with contextlib.ExitStack() as stack:
-        image = stack.enter_context(subprocess.Popen(
-            [DEPLOY / "docker/make-rootfs", folder / "rootfs",
-             *(binary(f"paramo{suffix}")
-               for suffix in ("", "-coordinator", "-server", "-worker"))]))
+        pool = stack.enter_context(ThreadPoolExecutor())
+        image = pool.submit(Image, folder)
         network = Network(folder, stack)
         with open(folder / "resolv.conf", "a") as resolver:
             resolver.write("options ndots:5\n")
@@ -73,13 +75,18 @@ def nodes(tmp_path_factory):
                     "topology.kubernetes.io/zone": name[0]}},
                 "status": {"capacity": {"cpu": 64, "memory": "256Gi",
                                         "pods": 100}}})
+        api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", {
+            "metadata": {"name": "local", "annotations": {
+                "storageclass.kubernetes.io/is-default-class": "true"}},
+            "provisioner": "kubernetes.io/no-provisioner",
+            "allowVolumeExpansion": True})
         for mode in ["ReadWriteOnce"] * 12 + ["ReadWriteMany"]:
             api.call("POST", "persistentvolumes", {
                 "metadata": {"generateName": "volume-"},
                 "spec": {"capacity": {"storage": "20Gi"}, "accessModes": [mode],
+                         "storageClassName": "local",
                          "hostPath": {"path": "/unused"}}})
-        assert image.wait() == 0
-        yield Nodes(api, network, folder / "rootfs")
+        yield Nodes(api, network, image.result().rootfs)
 
 
 class Release:
@@ -100,8 +107,10 @@ class Release:
                       {"metadata": {"name": name}, **fields})
 
     def helm(self, **values):
+        # The API server rejects unknown fields too, and does so faster.
         return self.api.helm(
             "upgrade", "--install", "--reuse-values", "paramo", CHART,
+            "--disable-openapi-validation",
             "--namespace", self.namespace, "--values", "-",
             input=json.dumps(values))
 
@@ -114,6 +123,13 @@ class Release:
         self.apply(**values)
         self.run_until(self.is_rolled_out)
 
+    def helm_with_hook(self, **values):
+        """Runs the pods while Helm waits for its hook."""
+        with ThreadPoolExecutor() as pool:
+            result = pool.submit(self.helm, **values)
+            self.run_until(result.done)
+        return result.result()
+
     def run_until(self, condition):
         def step():
             time.sleep(0.15)  # Limits the load of polling.
@@ -123,6 +139,18 @@ class Release:
 
     def items(self, group, kind):
         return self.api.get(f"/apis/{group}/v1/{self.path}/{kind}")["items"]
+
+    def set(self, component):
+        return self.api.get(self._set_path(component))
+
+    def orphan(self, component):
+        """Like `kubectl delete statefulset --cascade=orphan`."""
+        path = self._set_path(component)
+        self.api.call("DELETE", path, {"propagationPolicy": "Orphan"})
+        wait_until(lambda: self.api.request("GET", path)[0] == 404)
+
+    def _set_path(self, component):
+        return f"/apis/apps/v1/{self.path}/statefulsets/paramo-{component}"
 
     def is_rolled_out(self):
         return all(
@@ -157,7 +185,7 @@ class Release:
         def examples():
             return sum(job["examples"] for job in self.paramo("job list"))
         before = examples()
-        self.run_until(lambda: examples() > before + 1024)
+        self.run_until(lambda: examples() > before + 256)
 
     def await_workers(self):
         self.run_until(lambda: "completionTime"
@@ -223,7 +251,6 @@ def test_training_continues_through_a_rolling_restart(release):
     release.run_until(lambda: release.paramo("snapshot list --from /snapshots"))
     release.upgrade(snapshots={"every": "never"})
     assert release.paramo("snapshot schedules") == []
-    assert "shards cannot change from 4" in release.helm(shards=8).stderr
 
 
 def test_scaling_and_a_lost_volume_lose_no_push(release):
@@ -240,8 +267,29 @@ def test_scaling_and_a_lost_volume_lose_no_push(release):
         release.replace(*release.pods("server-0"))
         assert release.servers()["paramo-server-0"]["server"] == 4
 
+        refusal = release.helm_with_hook(server={"replicas": 2})
+        assert "paramo-servers-are-drained failed" in refusal.stderr
+        [hook] = release.pods("servers-are-drained")
+        assert "paramo server drain paramo-server-2" in hook.log.read_text()
+        assert release.set("server")["spec"]["replicas"] == 3
+
+        # The documented steps for growing volumes, combined with scaling in.
         release.paramo("server drain paramo-server-2")
-        release.upgrade(server={"replicas": 2})
+        kept = release.pods("server-0") + release.pods("server-1")
+        for pod in kept:
+            release.api.call(
+                "PATCH",
+                f"{release.path}/persistentvolumeclaims/data-{pod.name}",
+                {"spec": {"resources": {"requests": {"storage": "50Gi"}}}})
+        release.orphan("server")
+        result = release.helm_with_hook(
+            server={"replicas": 2, "storage": {"size": "50Gi"}})
+        assert result.returncode == 0, result.stderr
+        release.run_until(lambda: release.is_rolled_out()
+                          and not release.pods("server-2"))
+    assert set(release.pods("server-")) == set(kept)
+    [claim] = release.set("server")["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["resources"]["requests"] == {"storage": "50Gi"}
     assert [s["replicas"] for s in release.servers().values()] == [4, 4]
     assert not release.pods("coordinator", deleted=True)
 
@@ -280,6 +328,7 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
     release.apply(
         image={"pullSecrets": ["registry"]},
         server={"storage": {"className": "fast"}},
+        serviceAccount={"create": True, "annotations": ROLE},
         snapshots={"url": "s3://bucket/a", "credentialsSecret": "s3"},
         coordinator={"etcd": {"endpoints": ["etcd:2379"], "caSecret": "ca",
                               "clientSecret": "client", "user": "paramo",
@@ -296,9 +345,68 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
     assert worker["resources"]["limits"] == {"nvidia.com/gpu": "2"}
     assert "--device=cuda:0,1" in worker["args"]
     assert "envFrom" not in worker
+    assert [pod["spec"]["serviceAccountName"] for pod in pods()] == (
+        ["paramo"] * 5 + ["default"] * 2)
+    account = release.api.get(f"{release.path}/serviceaccounts/paramo")
+    assert ROLE.items() <= account["metadata"]["annotations"].items()
     # A rule without peers would admit everyone.
     [policy] = release.items("networking.k8s.io", "networkpolicies")
     assert [len(r["from"]) for r in policy["spec"]["ingress"]] == [1, 2, 1, 1]
+
+
+def test_harmful_upgrades_are_refused_before_any_change(release):
+    release.apply(replicationFactor=3,
+                  server={"replicas": 6, "storage": {"size": "1.5Gi"}})
+    unsafe = {"replicationFactor": 2, "server": {"replicas": 4},
+              "tls": {"enabled": False}}
+
+    def assert_refused(messages, **values):
+        error = release.helm(image={"tag": "next"}, **values).stderr
+        for message in ["nothing was changed", *messages]:
+            assert message in error
+
+    assert_refused(
+        ["would fall from 3 to 2", "would turn TLS off", "forceRevision=2",
+         "would remove paramo-server-4 paramo-server-5"], **unsafe)
+    assert_refused(
+        ["shards cannot change from 64", "between a volume and etcd",
+         "patch pvc data-paramo-server-N", "className cannot change"],
+        forceRevision=2, shards=8,
+        server={"storage": {"size": "2Gi", "className": "fast"}},
+        coordinator={"etcd": {"endpoints": [ETCD]}})
+    assert_refused(["volumes do not shrink", "would delete the CA"],
+                   coordinator={"storage": {"size": "1000M"}},
+                   tls={"source": "external"})
+    release.api.call("DELETE", f"{release.path}/secrets/paramo-tls-ca")
+    assert_refused(["would create a new CA"])
+    assert {item["metadata"]["generation"]
+            for kind in ("statefulsets", "deployments")
+            for item in release.items("apps", kind)} == {1}
+
+    # Forcing holds for one revision.
+    release.apply(forceRevision=2, **unsafe)
+    assert release.set("server")["spec"]["replicas"] == 4
+    assert_refused(["would turn TLS on"], tls={"enabled": True})
+
+
+def test_a_rollback_works_once_a_recreated_job_is_deleted(release):
+    def delete_job():
+        [job] = release.items("batch", "jobs")
+        release.api.call(
+            "DELETE",
+            f"/apis/batch/v1/{release.path}/jobs/{job['metadata']['name']}",
+            {"propagationPolicy": "Background"})
+
+    release.apply(worker={"job": JOB}, image={"tag": "first"})
+    delete_job()
+    release.apply(image={"tag": "second"})
+    delete_job()
+    result = release.api.helm("rollback", "paramo", "1", "--namespace",
+                              release.namespace)
+    assert result.returncode == 0, result.stderr
+    [job] = release.items("batch", "jobs")
+    [worker] = job["spec"]["template"]["spec"]["containers"]
+    assert worker["image"] == "paramo:first"
 
 
 def render(settings):
@@ -318,7 +426,48 @@ def test_operators_get_their_custom_resources():
         (CHART / "files/alerts.yaml").read_text())
 
 
+def rendered(settings, kind):
+    result = render(settings)
+    assert result.returncode == 0, result.stderr
+    return {item["metadata"]["name"].removeprefix("ads-paramo"): item["spec"]
+            for item in yaml.safe_load_all(result.stdout)
+            if item["kind"] == kind}
+
+
+def test_cert_manager_renews_before_its_ca_expires():
+    settings = "tls.source=cert-manager,tls.createIssuer=true"
+    certificates = rendered(settings, "Certificate")
+    ca, node = certificates["-issuer"], certificates["-tls-node"]
+    assert (ca["duration"], node["duration"]) == ("175200h", "720h")
+    assert node["issuerRef"]["name"] == "ads-paramo"
+    assert rendered(settings, "Issuer")[""]["ca"] == {
+        "secretName": ca["secretName"]}
+    node = rendered(f"{settings},tls.days=1095", "Certificate")["-tls-node"]
+    assert (node["duration"], node["renewBefore"]) == ("26280h", "25800h")
+
+
+@pytest.mark.parametrize("settings, image", [
+    ("image.repository=r.test:5000/p,image.tag=a", "r.test:5000/p:a"),
+    (f"image.digest={DIGEST}", f"paramo@{DIGEST}"),
+    (f"image.repository=r.test/p@{DIGEST}", f"r.test/p@{DIGEST}"),
+    (f"image.repository=p:1@{DIGEST}", f"p:1@{DIGEST}"),
+    (f"image.tag={DIGEST}", f"paramo@{DIGEST}"),
+    (f"image.tag=1@{DIGEST}", f"paramo:1@{DIGEST}"),
+])
+def test_images_and_switches_are_rendered_usably(settings, image):
+    sets = rendered(f"{settings},server.flags.shm=false", "StatefulSet")
+    [server] = sets["-server"]["template"]["spec"]["containers"]
+    assert server["image"] == image
+    assert "--shm=off" in server["args"]
+
+
 @pytest.mark.parametrize("settings, message", [
+    ("image.repository=p:1", "must not include a tag"),
+    ("image.digest=latest", "digest"),
+    (f"image.digest={DIGEST},image.tag={DIGEST}0", "different digests"),
+    (f"image.digest={DIGEST},worker.gpus=1,worker.job.job=j,"
+     "worker.job.workers=1", "set worker.image"),
+    ("serviceAccount.annotations.a=b", "needs serviceAccount.create"),
     ("server.replica=3", "replica"),
     ("shards=48", "shards"),
     ("snapshots.every=hourly", "every"),

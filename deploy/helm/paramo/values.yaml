@@ -8,6 +8,7 @@
 image:
   repository: paramo
   tag: ""  # Defaults to the chart's appVersion.
+  digest: ""  # sha256:...; it takes precedence over the tag.
   pullPolicy: IfNotPresent
   pullSecrets: []  # Names of Secrets.
 
@@ -17,7 +18,7 @@ replicationFactor: 2  # Copies of each shard.
 server:
   replicas: 3  # Drain the highest ordinals before you lower this.
   storage:
-    size: 20Gi
+    size: 20Gi  # To raise it later, see "Grow the volumes" in the docs.
     className: ""  # Empty selects the default StorageClass.
   # A server sizes its buffers and row cache from the memory limit.
   resources:
@@ -29,7 +30,8 @@ server:
   terminationGracePeriodSeconds: 600  # Covers the handover and the last flush.
   flags:
     # An upgrade restarts the coordinator at the same time as the first server,
-    # which waits a fifth of this time for it.
+    # which waits a fifth of this time for it. A server that holds the last
+    # copy of a shard waits all of it for its peer.
     handover-timeout: 5m
     register-timeout: 24h
 
@@ -69,8 +71,10 @@ tls:
   enabled: true
   # Who creates the Secrets NAME-tls-ROLE: `helm`, `cert-manager` or `external`.
   source: helm
-  days: 1095  # Validity of the certificates.
-  issuerRef: {}  # For cert-manager, such as {name: paramo-ca, kind: Issuer}.
+  # days: 1095  # Validity of the certificates; 30 by default with cert-manager.
+  # For cert-manager, set one of these.
+  createIssuer: false  # Creates an Issuer with a CA that lasts 20 years.
+  issuerRef: {}  # Your own, such as {name: paramo-ca, kind: Issuer}.
 
 # Setting either `url` or `claim` enables the schedule.
 snapshots:
@@ -79,6 +83,12 @@ snapshots:
   claim: ""  # A ReadWriteMany PersistentVolumeClaim, mounted at /snapshots.
   every: 1h  # A duration, `adaptive` or `never`.
   keep: 24
+
+# A ServiceAccount NAME for the pods that use the snapshot store: servers,
+# coordinators and admin. A component's serviceAccountName takes precedence.
+serviceAccount:
+  create: false
+  annotations: {}  # Such as eks.amazonaws.com/role-arn.
 
 dashboard:
   # A Secret with the key `password`. Without it, the dashboard is reachable
@@ -96,6 +106,10 @@ networkPolicy:
 monitoring:
   enabled: false
   labels: {}
+
+# Lets the upgrade to this revision, and no later one, make a change that the
+# chart refuses as unsafe. The refusal gives the number.
+forceRevision: 0
 
 podSecurityContext:
   runAsNonRoot: true

@@ -29,6 +29,32 @@ labels:
 {{- end }}
 {{- end }}
 
+{{/* Takes the root. A digest in any of the three values pins the image. */}}
+{{- define "paramo.image" -}}
+{{- $repository := .Values.image.repository }}
+{{- $tag := .Values.image.tag | default "" }}
+{{- $digests := list .Values.image.digest }}
+{{- if contains "@" $repository }}
+  {{- $digests = append $digests (splitList "@" $repository | last) }}
+  {{- $repository = splitList "@" $repository | first }}
+{{- end }}
+{{- if contains ":" $tag }}
+  {{- $digests = append $digests (splitList "@" $tag | last) }}
+  {{- $tag = regexReplaceAll "@?[^@]*$" $tag "" }}
+{{- end }}
+{{- $digests = compact $digests | uniq }}
+{{- if gt (len $digests) 1 }}
+  {{- fail "image.repository, image.tag and image.digest give different digests" }}
+{{- end }}
+{{- if contains ":" (base $repository) }}
+  {{- if or $tag (not $digests) }}
+    {{- fail "image.repository must not include a tag; put it in image.tag" }}
+  {{- end }}
+{{- end }}
+{{- if not $digests }}{{ $tag = $tag | default .Chart.AppVersion }}{{ end }}
+{{- $repository }}{{ with $tag }}:{{ . }}{{ end }}{{ range $digests }}@{{ . }}{{ end }}
+{{- end }}
+
 {{- define "paramo.snapshotStore" -}}
 {{ if .Values.snapshots.claim }}/snapshots{{ else }}{{ .Values.snapshots.url }}{{ end }}
 {{- end }}

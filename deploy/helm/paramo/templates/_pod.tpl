@@ -27,6 +27,9 @@ imagePullSecrets:
 {{- with pick $values "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" "serviceAccountName" }}
 {{ toYaml . }}
 {{- end }}
+{{- if and (dig "serviceAccount" "create" false $.Values.AsMap) (ne $component "worker") (not $values.serviceAccountName) }}
+serviceAccountName: {{ include "paramo.name" $ }}
+{{- end }}
 {{- if or $values.nodeAffinity $values.antiAffinity }}
 affinity:
   {{- with $values.nodeAffinity }}
@@ -71,9 +74,12 @@ volumes:
 {{- $ := first . }}
 {{- $component := last . }}
 {{- $values := get $.Values $component }}
-{{- $image := printf "%s:%s" $.Values.image.repository ($.Values.image.tag | default $.Chart.AppVersion) }}
+{{- $image := include "paramo.image" $ }}
 {{- $resources := deepCopy ($values.resources | default dict) }}
 {{- with $values.gpus }}
+  {{- if and (contains "@" $image) (not $values.image) }}
+    {{- fail "the CUDA image has another digest than the main image; set worker.image" }}
+  {{- end }}
   {{- $image = print $image "-cuda" }}
   {{- $resources = merge $resources (dict "limits" (dict "nvidia.com/gpu" .)) }}
 {{- end -}}
@@ -130,6 +136,8 @@ volumeMounts:
 {{- define "paramo.args" -}}
 args:
   {{- range $flag, $value := mergeOverwrite (first .) (last . | default dict) }}
+  {{- /* YAML reads an unquoted `on` or `off` as a boolean. */}}
+  {{- if and (eq $flag "shm") (kindIs "bool" $value) }}{{ $value = ternary "on" "off" $value }}{{ end }}
   {{- /* toJson prints large numbers without an exponent. */}}
   - {{ printf "--%s=%s" $flag (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
   {{- end }}

@@ -96,4 +96,5 @@ metadata: {{- include "paramo.metadata" (list . "") | nindent 2 }}
 data:
   address: {{ include "paramo.address" . }}
   servers: {{ quote .Values.server.replicas }}
-  shards: {{ quote .Values.shards }}
+  shards: {{ dig "shards" .Values.shards (.Values.coordinator.flags | default dict) | quote }}
+  replicationFactor: {{ dig "replicas" .Values.replicationFactor (.Values.coordinator.flags | default dict) | quote }}

@@ -1,4 +1,5 @@
-{{- /* Rules that span several values. values.schema.json has the others. */}}
+{{- /* Rules that span several values. values.schema.json has the others, and
+upgrade.yaml those about changes. */}}
 {{- $name := include "paramo.name" . }}
 {{- /* A StatefulSet's name has at most 52 characters; "-coordinator" takes 12. */}}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
@@ -20,15 +21,13 @@
 {{- if and .snapshots.url .snapshots.claim }}
   {{- fail "set only one of snapshots.url and snapshots.claim" }}
 {{- end }}
-{{- if and .tls.enabled (eq .tls.source "cert-manager") (not .tls.issuerRef.name) }}
-  {{- fail "tls.source cert-manager needs tls.issuerRef.name" }}
+{{- if and .tls.enabled (eq .tls.source "cert-manager") (eq (empty .tls.issuerRef.name) (empty .tls.createIssuer)) }}
+  {{- fail "tls.source cert-manager needs tls.issuerRef.name or tls.createIssuer, but not both" }}
 {{- end }}
 {{- if and .monitoring.enabled .networkPolicy.enabled (not .networkPolicy.metrics) }}
   {{- fail "the NetworkPolicy would block Prometheus; list it in networkPolicy.metrics" }}
 {{- end }}
+{{- if and (dig "serviceAccount" "annotations" dict .AsMap) (not .serviceAccount.create) }}
+  {{- fail "serviceAccount.annotations needs serviceAccount.create" }}
 {{- end }}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-  {{- if and .data.shards (ne .data.shards (toString $.Values.shards)) }}
-    {{- fail (printf "shards cannot change from %s; restore a snapshot into a new release" .data.shards) }}
-  {{- end }}
 {{- end }}

@@ -1,0 +1,9 @@
+{{- if dig "serviceAccount" "create" false .Values.AsMap -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "paramo.metadata" (list . "") | nindent 2 }}
+  {{- with .Values.serviceAccount.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+automountServiceAccountToken: false
+{{- end }}
