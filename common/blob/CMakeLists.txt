@@ -1,5 +1,7 @@
 paramo_library(common/blob COLD
-  SOURCES blob_store.cc directory_store.cc s3_client.cc s3_settings.cc s3_store.cc
-    store_locations.cc
+  SOURCES aws_credentials.cc blob_store.cc credential_cache.cc directory_store.cc
+    http_client.cc s3_client.cc s3_settings.cc s3_signature.cc s3_store.cc
+    interruptible_store.cc store_locations.cc
   DEPS paramo::common_base
-  PRIVATE_DEPS paramo::common_config CURL::libcurl OpenSSL::Crypto pugixml::pugixml)
+  PRIVATE_DEPS paramo::common_clock paramo::common_config CURL::libcurl OpenSSL::Crypto
+    nlohmann_json::nlohmann_json pugixml::pugixml)

@@ -1,103 +1,43 @@
 #include "common/blob/s3_client.h"
 
-#include <curl/curl.h>
-#include <openssl/sha.h>
+#include <openssl/evp.h>
+#include <openssl/md5.h>
 
 #include <algorithm>
 #include <pugixml.hpp>
+#include <utility>
 
-#include "absl/strings/ascii.h"
 #include "absl/strings/escaping.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "absl/strings/str_format.h"
-#include "absl/strings/str_split.h"
 #include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/blob/s3_signature.h"
 
 namespace paramo {
 namespace {
 
-constexpr long kConnectTimeoutSeconds = 5;
-constexpr long kStallTimeoutSeconds = 20;
 constexpr absl::Duration kBackoffFirst = absl::Milliseconds(200);
 constexpr absl::Duration kBackoffMax = absl::Seconds(10);
-constexpr size_t kResponseBytesMax = size_t{512} << 20;
 
-std::string PercentEncode(absl::string_view text, absl::string_view keep) {
-  std::string encoded;
-  for (char c : text) {
-    if (absl::ascii_isalnum(c) || absl::StrContains(keep, c)) {
-      encoded.push_back(c);
-    } else {
-      absl::StrAppendFormat(&encoded, "%%%02X", static_cast<uint8_t>(c));
-    }
+// A bucket with Object Lock refuses uploads without this header. It is left out
+// where OpenSSL has no MD5, as in FIPS mode.
+void AddContentMd5(HttpCall& call) {
+  std::string digest(MD5_DIGEST_LENGTH, '\0');
+  if (EVP_Digest(call.body.data(), call.body.size(),
+                 reinterpret_cast<uint8_t*>(digest.data()), nullptr, EVP_md5(),
+                 nullptr) == 1) {
+    call.headers["content-md5"] = absl::Base64Escape(digest);
   }
-  return encoded;
 }
 
-std::string Sha256Hex(absl::string_view bytes) {
-  std::string digest(SHA256_DIGEST_LENGTH, '\0');
-  ::SHA256(reinterpret_cast<const uint8_t*>(bytes.data()), bytes.size(),
-           reinterpret_cast<uint8_t*>(digest.data()));
-  return absl::BytesToHexString(digest);
-}
-
-size_t OnBody(char* data, size_t /*one*/, size_t bytes, void* response) {
-  std::string& body = static_cast<S3Response*>(response)->body;
-  if (body.size() + bytes > kResponseBytesMax) return 0;
-  body.append(data, bytes);
-  return bytes;
-}
-
-size_t OnHeader(char* data, size_t /*one*/, size_t bytes, void* response) {
-  const std::pair<absl::string_view, absl::string_view> header =
-      absl::StrSplit(absl::string_view(data, bytes), absl::MaxSplits(':', 1));
-  static_cast<S3Response*>(response)->headers.insert_or_assign(
-      absl::AsciiStrToLower(header.first),
-      std::string(absl::StripAsciiWhitespace(header.second)));
-  return bytes;
-}
-
-auto MakeHeaders(const S3Settings& settings, const S3Request& request) {
-  std::vector<std::string> lines = request.headers;
-  lines.emplace_back("content-type: application/octet-stream");
-  lines.push_back("x-amz-content-sha256: " + Sha256Hex(request.body));
-  if (!settings.session_token.empty()) {
-    lines.push_back("x-amz-security-token: " + settings.session_token);
-  }
-  curl_slist* list = nullptr;
-  for (const std::string& line : lines) {
-    list = curl_slist_append(list, line.c_str());
-  }
-  return std::unique_ptr<curl_slist, void (*)(curl_slist*)>(
-      list, curl_slist_free_all);
-}
-
-void Configure(CURL* curl, const S3Settings& settings,
-               const S3Request& request) {
-  curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
-  curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT, kConnectTimeoutSeconds);
-  curl_easy_setopt(curl, CURLOPT_LOW_SPEED_LIMIT, 1L);
-  curl_easy_setopt(curl, CURLOPT_LOW_SPEED_TIME, kStallTimeoutSeconds);
-  curl_easy_setopt(curl, CURLOPT_BUFFERSIZE, 256L << 10);
-  curl_easy_setopt(curl, CURLOPT_AWS_SIGV4,
-                   absl::StrCat("aws:amz:", settings.region, ":s3").c_str());
-  curl_easy_setopt(curl, CURLOPT_USERNAME, settings.access_key.c_str());
-  curl_easy_setopt(curl, CURLOPT_PASSWORD, settings.secret_key.c_str());
-  if (!settings.ca_bundle.empty()) {
-    curl_easy_setopt(curl, CURLOPT_CAINFO, settings.ca_bundle.c_str());
-  }
-  curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, request.method.c_str());
-  if (request.method == "HEAD") curl_easy_setopt(curl, CURLOPT_NOBODY, 1L);
-  if (request.method == "PUT" || request.method == "POST") {
-    curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE_LARGE,
-                     static_cast<curl_off_t>(request.body.size()));
-    curl_easy_setopt(curl, CURLOPT_POSTFIELDS,
-                     request.body.empty() ? "" : request.body.data());
-  }
+// Services differ in the code for an expired token, and the response to HEAD
+// has no body that could hold one, so only the status is examined.
+bool MayRejectCredentials(const S3Response& response) {
+  return response.http_code == 400 || response.http_code == 401 ||
+         response.http_code == 403;
 }
 
 absl::StatusCode CodeOf(int64_t http_code, absl::string_view s3_code) {
@@ -173,17 +113,22 @@ std::string S3RequestUrl(const S3Settings& settings, const std::string& bucket,
     url = absl::StrCat("https://", bucket, ".", amazon);
   }
   absl::StrAppend(&url, "/", PercentEncode(request.object, "-._~/"));
-  // libcurl 7 signs the query as written, so it must be in canonical form.
+  // The query is signed as written, so it must be in canonical form.
   const char* separator = "?";
   for (const auto& [name, value] : request.query) {
     absl::StrAppend(&url, std::exchange(separator, "&"), name, "=",
-                    PercentEncode(value, "-._~"));
+                    PercentEncode(value));
   }
   return url;
 }
 
 S3Client::S3Client(S3Settings settings, std::string bucket)
-    : settings_(std::move(settings)), bucket_(std::move(bucket)) {}
+    : settings_(std::move(settings)),
+      bucket_(std::move(bucket)),
+      http_(settings_.ca_bundle),
+      credentials_([this] {
+        return FetchAwsCredentials(settings_.credentials, http_);
+      }) {}
 
 absl::StatusOr<S3Response> S3Client::Send(const S3Request& request) {
   BitGen jitter(MakeRandomId());
@@ -206,50 +151,31 @@ absl::StatusOr<S3Response> S3Client::Send(const S3Request& request) {
 }
 
 absl::StatusOr<S3Response> S3Client::SendOnce(const S3Request& request) {
-  Handle handle = TakeHandle();
-  CURL* curl = handle.get();
-  if (curl == nullptr) return absl::InternalError("cannot initialize libcurl");
-  S3Response response;
-  char error[CURL_ERROR_SIZE] = "";
-  const auto headers = MakeHeaders(settings_, request);
-  Configure(curl, settings_, request);
-  curl_easy_setopt(curl, CURLOPT_URL,
-                   S3RequestUrl(settings_, bucket_, request).c_str());
-  curl_easy_setopt(curl, CURLOPT_HTTPHEADER, headers.get());
-  curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
-  curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, OnBody);
-  curl_easy_setopt(curl, CURLOPT_WRITEDATA, &response);
-  curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, OnHeader);
-  curl_easy_setopt(curl, CURLOPT_HEADERDATA, &response);
-  const CURLcode result = curl_easy_perform(curl);
-  long http_code = 0;
-  curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &http_code);
-  response.http_code = http_code;
-  curl_easy_reset(curl);
-  {
-    MutexLock lock(mu_);
-    idle_.push_back(std::move(handle));
-  }
-
-  if (result == CURLE_PEER_FAILED_VERIFICATION ||
-      result == CURLE_SSL_CACERT_BADFILE) {
-    return absl::FailedPreconditionError(absl::StrCat(
-        error, "; set AWS_CA_BUNDLE to the certificate of the endpoint's CA"));
-  }
-  // A server that rejects an upload may close the connection while we send.
-  if (result != CURLE_OK && http_code < 400) {
-    return absl::UnavailableError(*error ? error : curl_easy_strerror(result));
+  PARAMO_ASSIGN_OR_RETURN(const AwsCredentials used,
+                          credentials_.Get(absl::Now()));
+  PARAMO_ASSIGN_OR_RETURN(S3Response response, SendSigned(request, used));
+  if (MayRejectCredentials(response)) {
+    credentials_.Reject(used);
+    PARAMO_ASSIGN_OR_RETURN(const AwsCredentials fresh,
+                            credentials_.Get(absl::Now()));
+    if (fresh != used) {
+      PARAMO_ASSIGN_OR_RETURN(response, SendSigned(request, fresh));
+    }
   }
   PARAMO_RETURN_IF_ERROR(S3ResponseStatus(request, response));
   return response;
 }
 
-S3Client::Handle S3Client::TakeHandle() {
-  MutexLock lock(mu_);
-  if (idle_.empty()) return {curl_easy_init(), curl_easy_cleanup};
-  Handle handle = std::move(idle_.back());
-  idle_.pop_back();
-  return handle;
+absl::StatusOr<S3Response> S3Client::SendSigned(
+    const S3Request& request, const AwsCredentials& credentials) {
+  HttpCall call = {.method = request.method,
+                   .url = S3RequestUrl(settings_, bucket_, request),
+                   .headers = request.headers,
+                   .body = request.body};
+  call.headers["content-type"] = "application/octet-stream";
+  if (request.method == "PUT") AddContentMd5(call);
+  SignS3Call(credentials, settings_.region, absl::Now(), call);
+  return http_.Perform(call);
 }
 
 }  // namespace paramo

@@ -1,14 +1,12 @@
 // Signed HTTP requests to one S3 bucket, with retries.
 #pragma once
 
-#include <cstdint>
 #include <map>
-#include <memory>
 #include <string>
-#include <vector>
 
 #include "absl/status/statusor.h"
-#include "common/base/mutex.h"
+#include "common/blob/credential_cache.h"
+#include "common/blob/http_client.h"
 #include "common/blob/s3_settings.h"
 
 namespace paramo {
@@ -17,15 +15,11 @@ struct S3Request {
   std::string method;
   std::string object{};  // empty for a request about the bucket
   std::map<std::string, std::string> query{};  // SigV4 requires sorted names
-  std::vector<std::string> headers{};
+  HttpHeaders headers{};
   absl::string_view body{};
 };
 
-struct S3Response {
-  int64_t http_code = 0;
-  std::map<std::string, std::string> headers;  // names in lower case
-  std::string body;
-};
+using S3Response = HttpReply;
 
 // Maps a response to the codes of BlobStore; UNAVAILABLE means "retry".
 absl::Status S3ResponseStatus(const S3Request& request,
@@ -42,18 +36,18 @@ class S3Client {
 
   // Retries network errors and server errors with exponential backoff.
   absl::StatusOr<S3Response> Send(const S3Request& request);
-  // Makes one attempt.
+  // Makes one attempt, and a second if S3 rejects temporary credentials and
+  // their source has others.
   absl::StatusOr<S3Response> SendOnce(const S3Request& request);
 
  private:
-  using Handle = std::unique_ptr<void, void (*)(void*)>;  // CURL
-
-  Handle TakeHandle();
+  absl::StatusOr<S3Response> SendSigned(const S3Request& request,
+                                        const AwsCredentials& credentials);
 
   const S3Settings settings_;
   const std::string bucket_;
-  Mutex mu_;
-  std::vector<Handle> idle_ ABSL_GUARDED_BY(mu_);
+  HttpClient http_;
+  CredentialCache credentials_;
 };
 
 }  // namespace paramo

@@ -7,15 +7,14 @@
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
+#include "common/blob/aws_credentials.h"
 
 namespace paramo {
 
 struct S3Settings {
   std::string endpoint;  // http(s)://HOST[:PORT]; empty means Amazon S3
   std::string region = "us-east-1";
-  std::string access_key;
-  std::string secret_key;
-  std::string session_token;
+  AwsCredentialSource credentials;
   std::string ca_bundle;  // empty means the system's certificates
   int attempts_max = 7;   // per request; 6 to 13 s of backoff in total
 };
@@ -23,7 +22,8 @@ struct S3Settings {
 // Returns "" for a variable that is not set.
 std::string ProcessVariable(const char* name);
 
-// Precedence: variables, the credentials file, the config file.
+// Precedence: variables, the credentials file, the config file. For
+// credentials: keys, web identity, the container endpoint. Sends no request.
 // Errors: FAILED_PRECONDITION  no credentials
 //         INVALID_ARGUMENT     a malformed setting
 absl::StatusOr<S3Settings> LoadS3Settings(

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <pugixml.hpp>
+#include <utility>
 
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
@@ -16,7 +17,7 @@ namespace {
 // S3 requires at least 5 MiB per part and allows 10,000 parts.
 constexpr size_t kPartBytes = 8 << 20;
 constexpr char kWriterHeader[] = "x-amz-meta-writer";
-constexpr char kIfAbsent[] = "if-none-match: *";
+constexpr std::pair kIfAbsent = {"if-none-match", "*"};
 
 absl::Status UnexpectedResponse(absl::string_view operation) {
   return absl::FailedPreconditionError(
@@ -65,14 +66,10 @@ class S3Writer final : public BlobWriter {
   }
 
  private:
-  std::string IdHeader() const {
-    return absl::StrCat(kWriterHeader, ": ", id_);
-  }
-
   absl::Status PutWhole() {
     const S3Request request = {.method = "PUT",
                                .object = object_,
-                               .headers = {kIfAbsent, IdHeader()},
+                               .headers = {kIfAbsent, {kWriterHeader, id_}},
                                .body = part_};
     return client_.Send(request).status();
   }
@@ -81,7 +78,7 @@ class S3Writer final : public BlobWriter {
     const S3Request request = {.method = "POST",
                                .object = object_,
                                .query = {{"uploads", ""}},
-                               .headers = {IdHeader()}};
+                               .headers = {{kWriterHeader, id_}}};
     PARAMO_ASSIGN_OR_RETURN(const S3Response response, client_.Send(request));
     pugi::xml_document document;
     document.load_string(response.body.c_str());
@@ -156,9 +153,9 @@ class S3Store final : public BlobStore {
                     absl::Span<char> out) override {
     if (out.empty()) return Size(key).status();
     const std::string range =
-        absl::StrCat("range: bytes=", offset, "-", offset + out.size() - 1);
+        absl::StrCat("bytes=", offset, "-", offset + out.size() - 1);
     PARAMO_ASSIGN_OR_RETURN(const S3Response response,
-                            Send("GET", key, {range}));
+                            Send("GET", key, {{"range", range}}));
     const std::string& body = response.body;
     if (body.size() > out.size()) return UnexpectedResponse("GetObject");
     if (body.size() < out.size()) {
@@ -169,7 +166,7 @@ class S3Store final : public BlobStore {
     return absl::OkStatus();
   }
 
-  absl::StatusOr<std::vector<BlobInfo>> List(
+  absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) override {
     PARAMO_RETURN_IF_ERROR(CheckBlobKey(folder));
     S3Request request = {
@@ -217,7 +214,7 @@ class S3Store final : public BlobStore {
 
  private:
   absl::StatusOr<S3Response> Send(const char* method, const std::string& key,
-                                  std::vector<std::string> headers = {}) {
+                                  HttpHeaders headers = {}) {
     PARAMO_RETURN_IF_ERROR(CheckBlobKey(key));
     return client_.Send({.method = method,
                          .object = prefix_ + key,
@@ -251,7 +248,7 @@ absl::StatusOr<std::string> ParseS3Listing(absl::string_view xml,
   }
   for (const pugi::xml_node& object : result.children("Contents")) {
     absl::string_view key = object.child_value("Key");
-    if (absl::ConsumePrefix(&key, prefix) && CheckBlobKey(key).ok()) {
+    if (absl::ConsumePrefix(&key, prefix)) {
       blobs.push_back(
           {std::string(key), object.child("Size").text().as_ullong()});
     }

@@ -6,6 +6,7 @@ import hmac
 import http.client
 import http.server
 import os
+import re
 import socket
 import subprocess
 import time
@@ -46,7 +47,8 @@ class Minio:
             response = connection.getresponse()
             return response.status, response.getheaders(), response.read()
 
-    def request(self, method, path, query="", body=b"", service="s3"):
+    def request(self, method, path, query="", body=b"", service="s3",
+                extra_headers=()):
         """Sends a request with Signature Version 4 and returns the body."""
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         scope = f"{now[:8]}/us-east-1/{service}/aws4_request"
@@ -54,6 +56,7 @@ class Minio:
         headers = {"content-type": "application/x-www-form-urlencoded",
                    "host": self.address, "x-amz-content-sha256": digest,
                    "x-amz-date": now}
+        headers = dict(sorted([*headers.items(), *extra_headers]))
         signed = ";".join(headers)
         canonical = "\n".join([method, path, query,
                                *map(":".join, headers.items()), "", signed,
@@ -71,6 +74,12 @@ class Minio:
             raise OSError(answer)
         return answer.decode()
 
+    def assume_role(self):
+        """Returns the fields of new temporary credentials."""
+        return dict(re.findall(r"<(\w+)>([^<]+)</", self.request(
+            "POST", "/", body=b"Action=AssumeRole&Version=2011-06-15",
+            service="sts")))
+
     def _is_ready(self):
         assert self.process.poll() is None, "MinIO exited"
         with contextlib.suppress(OSError):
@@ -79,7 +88,9 @@ class Minio:
 
 class Proxy(http.server.ThreadingHTTPServer):
     """Forwards to MinIO. `fault(method, target)` returns None, an HTTP status
-    to answer with, or "lose" to forward the request and drop the response."""
+    to answer with, or "lose" to forward the request and drop the response.
+
+    It refuses uploads without Content-MD5, as S3 does under Object Lock."""
 
     def __init__(self, minio):
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -98,6 +109,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     def forward(self):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
         fault = self.server.fault(self.command, self.path)
+        if self.command == "PUT" and "content-md5" not in self.headers:
+            fault = 400
         if isinstance(fault, int):
             status, headers = fault, []
             answer = b"<Error><Code>Injected</Code></Error>"

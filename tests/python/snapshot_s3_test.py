@@ -3,17 +3,20 @@
 import collections
 import contextlib
 import os
-import re
 import shutil
 import signal
 import ssl
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import paramo
 import pytest
+from aws_issuer import ROLE, Issuer
 from s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
-from snapshot_support import cli, command, contents, table_names, train
+from snapshot_support import (
+    cli, command, contents, table_names, train, wait_until)
+from storage_cluster import StorageCluster
 
 if not shutil.which("minio"):
     pytest.skip("minio is not on PATH", allow_module_level=True)
@@ -22,7 +25,7 @@ if not shutil.which("minio"):
 @contextlib.contextmanager
 def serving(server):
     with server:
-        threading.Thread(target=server.serve_forever).start()
+        threading.Thread(target=server.serve_forever, args=[0.02]).start()
         try:
             yield server
         finally:
@@ -106,12 +109,18 @@ def test_errors_and_lost_responses_are_retried(cluster, large, store, proxy,
     assert any("partNumber=2" in target for _, target in attempts)
 
 
-def test_listing_reads_all_pages(cluster, table, minio):
+def test_listing_reads_all_pages(cluster, table, minio, proxy, monkeypatch):
+    # MinIO's continuation token is a key in base64, where these tildes give
+    # the `+` that some versions of libcurl sign wrongly.
+    url = "s3://paged/~~~"
     minio.request("PUT", "/paged")
     for i in range(1001):
-        minio.request("PUT", f"/paged/manifests/a{i}")
-    cluster.snapshot("z", "s3://paged", tables=table.name)
-    assert [s.name for s in paramo.SnapshotStore("s3://paged").list()] == ["z"]
+        minio.request("PUT", f"/paged/~~~/manifests/a{i}")
+    cluster.snapshot("z", url, tables=table.name)
+    targets = []
+    monkeypatch.setattr(proxy, "fault", lambda _, path: targets.append(path))
+    assert [s.name for s in paramo.SnapshotStore(url).list()] == ["z"]
+    assert any("continuation-token=" in t and "%2B" in t for t in targets)
 
 
 def test_name_taken_during_the_commit_is_not_overwritten(cluster, table, minio,
@@ -186,6 +195,83 @@ def test_ctrl_c_cancels_a_snapshot(cluster, table, store, proxy, monkeypatch):
     assert cluster.snapshot("a", store, tables=table.name).rows == 100
 
 
+@contextlib.contextmanager
+def hanging(proxy, monkeypatch, *parts):
+    """Holds the requests whose target contains one of `parts`. Yields the set
+    of parts that have matched."""
+    release, held = threading.Event(), set()
+
+    def fault(_, target):
+        if matched := {part for part in parts if part in target}:
+            held.update(matched)
+            release.wait()
+
+    monkeypatch.setattr(proxy, "fault", fault)
+    try:
+        yield held
+    finally:
+        release.set()
+
+
+def test_a_hung_store_blocks_no_other_store(cluster, name, proxy, tmp_path,
+                                            monkeypatch):
+    # More tables than writer threads, so some are still being captured.
+    tables = [cluster.table(f"{name}.{i}", dim=2) for i in range(6)]
+    names = [table.name for table in tables]
+    urls = [f"s3://models/{name}/{part}" for part in ("rows", "listing")]
+    states = []
+
+    def change():
+        states.append([contents(table) for table in tables])
+        for table in tables:
+            train(table, range(100), seed=len(states))
+
+    change()
+    with ThreadPoolExecutor() as pool, hanging(
+            proxy, monkeypatch, "/rows/chunks/", "listing") as held:
+        stuck = [pool.submit(cluster.snapshot, "a", url, tables=names)
+                 for url in urls]
+        wait_until(lambda: len(held) == 2)
+        change()
+        cluster.snapshot("a", tmp_path, tables=names)
+        change()
+        assert not any(future.done() for future in stuck)
+    assert [future.result().attempts for future in stuck] == [1, 1]
+    for url, state in (urls[0], states[1]), (tmp_path, states[2]):
+        cluster.restore("a", url, prefix="copy.", overwrite=True)
+        assert [contents(cluster.table(f"copy.{n}")) for n in names] == state
+
+
+def test_a_hung_store_delays_no_shutdown(name, proxy, tmp_path, monkeypatch):
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "100")  # over half an hour
+    with (hanging(proxy, monkeypatch, "/rows/chunks/", "listing") as held,
+          StorageCluster(tmp_path) as servers):
+        servers.start()
+        with paramo.connect(servers.address) as cluster:
+            train(cluster.table("t", dim=2), range(100))
+            for part in "rows", "listing":
+                cluster.set_snapshot_schedule(part, f"s3://models/{name}/{part}")
+        wait_until(lambda: len(held) == 2)
+        servers.stop()
+
+
+def test_copy_between_a_directory_and_s3(cluster, large, store, minio,
+                                         tmp_path):
+    cluster.snapshot("a", tmp_path / "first", tables=large.name)
+    written = paramo.SnapshotStore(tmp_path / "first").copy("a", store)
+    assert store.copy("a", tmp_path / "last") == written > 20e6
+    paramo.SnapshotStore(tmp_path / "last").verify("a")
+    store.pin("a")
+    with pytest.raises(paramo.FailedPrecondition, match="pinned"):
+        store.delete("a")
+
+    url = f"s3://models/{large.name}/stray"
+    cluster.snapshot("a", url, tables=cluster.table("empty", dim=1).name)
+    minio.request("PUT", f"/models/{large.name}/stray/manifests/.b", body=b"x")
+    with pytest.raises(paramo.FailedPrecondition, match="may be a manifest"):
+        paramo.SnapshotStore(url).delete("a")
+
+
 def test_exceeded_quota_is_a_full_store(cluster, large, minio):
     minio.request("PUT", "/small")
     minio.request("PUT", "/minio/admin/v3/set-bucket-quota", "bucket=small",
@@ -211,9 +297,7 @@ def test_configuration_errors_name_the_cause(cluster, table, store,
 
 def test_temporary_credentials_from_a_profile(store, minio, tmp_path,
                                               monkeypatch):
-    issued = dict(re.findall(r"<(\w+)>([^<]+)</", minio.request(
-        "POST", "/", body=b"Action=AssumeRole&Version=2011-06-15",
-        service="sts")))
+    issued = minio.assume_role()
     (tmp_path / ".aws").mkdir()
     (tmp_path / ".aws/credentials").write_text(
         f"[ml]\naws_access_key_id = {issued['AccessKeyId']}\n"
@@ -222,6 +306,87 @@ def test_temporary_credentials_from_a_profile(store, minio, tmp_path,
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("AWS_PROFILE", "ml")
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    assert store.list() == []
+
+
+@pytest.fixture(params=["web identity", "container"])
+def issuer(request, minio, tmp_path, monkeypatch):
+    """Replaces the keys by a service that hands out MinIO's temporary ones."""
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    with serving(Issuer(minio.assume_role)) as issuer:
+        token = tmp_path / "token"
+        token.write_text(issuer.token + "\n")
+        monkeypatch.setenv("AWS_ENDPOINT_URL_STS", issuer.url)
+        if request.param == "container":
+            monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", issuer.url)
+            monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+                               str(token))
+        else:
+            monkeypatch.setenv("AWS_ROLE_ARN", ROLE)
+            monkeypatch.setenv("AWS_WEB_IDENTITY_TOKEN_FILE", str(token))
+        yield issuer
+
+
+def test_cluster_needs_no_keys_with_an_issuer(issuer, store):
+    with paramo.connect(paramo.LocalCluster(servers=1)) as cluster:
+        table = cluster.table("t", dim=2)
+        train(table, range(100))
+        cluster.snapshot("a", store)
+        cluster.restore("a", store, prefix="copy.")
+        assert contents(cluster.table("copy.t")) == contents(table)
+    issuer.tokens.clear()
+    assert store.verify("a").rows == 100
+    assert len(issuer.tokens) == 1  # for all requests of the operation
+
+
+@pytest.mark.parametrize("flaw", ["Expiration", "SessionToken"])
+def test_expired_or_rejected_credentials_are_replaced_in_mid_operation(
+        cluster, table, store, minio, issuer, tmp_path, flaw):
+    def issue_and_rotate_the_token():
+        issuer.issue = minio.assume_role
+        issuer.token = "second"
+        (tmp_path / "token").write_text(issuer.token)
+        return {**minio.assume_role(), flaw: "2001-01-01T00:00:00Z"}
+
+    train(table, range(10))
+    cluster.snapshot("a", store, tables=table.name)
+    issuer.issue = issue_and_rotate_the_token
+    assert store.verify("a").rows == 10
+    assert issuer.tokens[1:] == ["second"]
+
+
+def test_issuer_errors_are_retried_or_name_the_cause(issuer, store, tmp_path):
+    issuer.statuses = [503]
+    assert store.list() == []
+    # Neither this nor a missing token file may pass for a missing snapshot.
+    issuer.statuses = [404]
+    with pytest.raises(paramo.FailedPrecondition, match="HTTP 404"):
+        store.describe("a")
+    (tmp_path / "token").write_text("stale-secret")
+    with pytest.raises(paramo.PermissionDenied,
+                       match="InvalidIdentityToken") as refusal:
+        store.list()
+    assert "stale-secret" not in str(refusal.value)
+    (tmp_path / "token").write_text("two\nlines")
+    with pytest.raises(paramo.FailedPrecondition, match="one line"):
+        store.list()
+    (tmp_path / "token").unlink()
+    with pytest.raises(paramo.FailedPrecondition, match="cannot open .*token"):
+        store.describe("a")
+
+
+def test_bucket_with_object_lock_takes_snapshots(cluster, large, minio):
+    minio.request("PUT", "/locked",
+                  extra_headers=[("x-amz-bucket-object-lock-enabled", "true")])
+    minio.request("PUT", "/locked", "object-lock=", (
+        b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled"
+        b"</ObjectLockEnabled><Rule><DefaultRetention><Mode>GOVERNANCE</Mode>"
+        b"<Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"))
+    store = paramo.SnapshotStore("s3://locked")
+    cluster.snapshot("a", store, tables=large.name)
+    assert store.verify("a").rows == 5000
+    store.delete("a")
     assert store.list() == []
 
 

@@ -68,17 +68,16 @@ TEST(S3Settings, VariablesOverrideFiles) {
                                                   {"AWS_PROFILE", "ml"}};
   const auto variable = [&](const char* name) { return variables[name]; };
   S3Settings settings = LoadS3Settings(variable).value();
-  EXPECT_EQ(settings.access_key, "id");
-  EXPECT_EQ(settings.secret_key, "a=b#c");
-  EXPECT_EQ(settings.session_token, "token");
+  EXPECT_EQ(std::get<AwsCredentials>(settings.credentials),
+            (AwsCredentials{"id", "a=b#c", "token"}));
   EXPECT_EQ(settings.region, "eu-west-1");
   EXPECT_EQ(settings.endpoint, "http://127.0.0.1:1");
 
   variables["AWS_ACCESS_KEY_ID"] = "id2\n";
   variables["AWS_SECRET_ACCESS_KEY"] = "secret";
   settings = LoadS3Settings(variable).value();
-  EXPECT_EQ(settings.access_key, "id2");
-  EXPECT_EQ(settings.session_token, "");
+  EXPECT_EQ(std::get<AwsCredentials>(settings.credentials),
+            (AwsCredentials{"id2", "secret", ""}));
 
   variables["AWS_ENDPOINT_URL"] = "127.0.0.1:1";
   EXPECT_TRUE(absl::IsInvalidArgument(LoadS3Settings(variable).status()));
