@@ -4,7 +4,8 @@ paramo_library(server/coordinator COLD
   SOURCES
     changes.cc coordinator.cc core.cc core_requests.cc loop.cc membership.cc
     request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
-    dashboard/access.cc dashboard/dashboard.cc dashboard/server_poller.cc
+    dashboard/access.cc dashboard/dashboard.cc dashboard/health_json.cc
+    dashboard/server_poller.cc
     federation_host.cc
     groups/groups.cc groups/roster.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
@@ -19,10 +20,11 @@ paramo_library(server/coordinator COLD
     recovery/rebuild.cc recovery/recovery.cc state_version.cc
     snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
+    snapshots/attempt_queue.cc snapshots/scrubber.cc snapshots/upkeep.cc
     snapshots/history.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/storage_support.cc tables/table_spec.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
-       paramo::common_snapshot paramo::common_transport paramo::common_wire
+       paramo::common_health paramo::common_snapshot paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::proto_etcd paramo::proto_grpc
                paramo::common_config paramo_dashboard_files OpenSSL::Crypto paramo::server_federated RocksDB::rocksdb-shared)
 

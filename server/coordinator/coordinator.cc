@@ -202,6 +202,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
     LogWarning("%s", advertised.status().message());
   }
   address = advertised.value_or(bound).ToString();
+  snapshots.SetAddress(address);
   return bound.ToString();
 }
 
@@ -343,7 +344,8 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
         parts.dashboard,
         Dashboard::Start({parts.options.dashboard_listen,
                           parts.options.dashboard_password_file,
-                          parts.options.tls, *parts.monitor, parts.watch}));
+                          parts.options.tls, *parts.monitor, parts.watch,
+                          parts.metrics}));
   }
   auto store = OpenStore(parts.options, parts.clock);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(store.status()));

@@ -29,6 +29,8 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge("paramo_flush_failures", "Rounds of write-behind that failed", [&] {
     return static_cast<double>(storage.write_behind().Stats().failures);
   });
+  gauge("paramo_flush_failing", "1 if the last round of write-behind failed",
+        [&] { return !storage.write_behind().Stats().last_error.ok(); });
   gauge("paramo_flushed_rows", "Rows stored since the start", [&] {
     return static_cast<double>(storage.write_behind().Stats().rows);
   });

@@ -115,23 +115,24 @@ def test_failures_are_shown_for_a_tls_cluster(page):
         page.expect("health", "Healthy")
         os.kill(local.processes[1]["pid"], signal.SIGKILL)
         page.expect("events", "Failover from server 1: ")
-        page.expect("health", "8 shards under-replicated, 1 server down")
+        page.expect("health", "Degraded")
+        page.expect("problems", "8 of 8 shards have fewer than 2 replicas")
+        page.expect("problems", f"down: {local.processes[1]['address']}")
         os.kill(local.processes[2]["pid"], signal.SIGKILL)
-        page.expect("health", "8 shards offline")
-        assert page.count("#servers .primary") == 0
+        page.expect("problems", "0 of 8 serving, 8 offline")
+        page.expect("health", "Critical")
+        wait_until(lambda: page.count("#servers .primary") == 0)
     page.expect("health", "Disconnected")
 
 
-@pytest.mark.parametrize(("metrics", "cell", "health"), [
-    ({"storage_pressure": 0}, "ok 1 GiB free", "Healthy"),
-    ({"storage_pressure": 0.4}, "pacing pushes pressure 40%",
-     "1 server pacing"),
-    ({"storage_pressure": 1}, "refusing pushes", "1 server refusing pushes"),
-    ({"storage_pressure": 1, "disk_full": 1}, "disk full",
-     "1 server with a full disk"),
-    ({}, "1 MiB\t–", "Healthy"),  # a server of release 0.2.0
+@pytest.mark.parametrize(("metrics", "cell"), [
+    ({"storage_pressure": 0}, "ok 1 GiB free"),
+    ({"storage_pressure": 0.4}, "pacing pushes pressure 40%"),
+    ({"storage_pressure": 1}, "refusing pushes"),
+    ({"storage_pressure": 1, "disk_full": 1}, "disk full"),
+    ({}, "1 MiB\t–"),  # a server of release 0.2.0
 ])
-def test_storage_state_is_shown_per_server(page, local, metrics, cell, health):
+def test_storage_state_is_shown_per_server(page, local, metrics, cell):
     """Replaces the servers' figures, since no load holds a fixed pressure."""
     metrics = {"disk_free_bytes": 2**30, "resident_memory_bytes": 2**20,
                **metrics}
@@ -143,7 +144,6 @@ def test_storage_state_is_shown_per_server(page, local, metrics, cell, health):
           : original(url, options);
         """, {f"paramo_{name}": value for name, value in metrics.items()})
     page.expect("servers", cell)
-    page.expect("health", health)
     assert page.browser.get_log("browser") == []
 
 
@@ -158,7 +158,8 @@ def test_password_protects_every_path(page, tmp_path, monkeypatch):
     monkeypatch.setenv("PARAMO_DASHBOARD_PASSWORD_FILE", str(file))
     with paramo.LocalCluster() as local:
         url = local.dashboard_url
-        for path in ("", "main.js", "api/overview", "api/servers"):
+        for path in ("", "main.js", "api/overview", "api/servers",
+                     "api/health"):
             assert request(url + path)[0] == 401
             assert status(PASSWORD, path) == 200
         for wrong in ("", PASSWORD[:-1], PASSWORD + "x", PASSWORD.upper()):

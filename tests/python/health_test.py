@@ -3,12 +3,15 @@
 import contextlib
 import json
 import os
+import signal
 import socket
 import subprocess
 
 import pytest
+from dashboard_support import request
 from private_network import wait_until
 
+import paramo
 from paramo.local import binary
 
 grpc = pytest.importorskip("grpc", reason="grpcio is not installed")
@@ -96,6 +99,53 @@ def test_doctor_fails_unless_every_shard_is_served(start, addresses):
     wait_until(lambda: doctor(address) == (0, "4 of 4 serving"))
     server.kill()
     wait_until(lambda: doctor(address) == (1, "0 of 4 serving, 4 offline"))
+
+
+def reports(local):
+    """Returns the problems by check, of doctor, status and the dashboard."""
+    def cli(command):
+        return json.loads(subprocess.run(
+            [binary("paramo"), command, "--address", local.address,
+             "--tls-dir", local.tls_dir, "--output", "json"],
+            capture_output=True).stdout)
+
+    rows = cli("doctor")
+    rows = rows[[row["check"] for row in rows].index("cluster"):]
+    page = json.loads(request(local.dashboard_url + "api/health")[1])
+    return [{row["check"]: row["found"] for row in problems
+             if row["verdict"] != "ok"}
+            for problems in (rows, cli("status")["problems"], page["problems"])]
+
+
+def test_doctor_status_and_dashboard_report_the_same_problems(tmp_path):
+    def expect(**texts):
+        wait_until(lambda: all(
+            found.keys() == texts.keys()
+            and all(text in found[check] for check, text in texts.items())
+            for found in reports(local)))
+
+    with (paramo.LocalCluster(servers=2, tls=True) as local,
+          paramo.connect(local) as cluster):
+        expect()
+        cluster.table("t", dim=1)
+        (tmp_path / "file").touch()
+        cluster.set_snapshot_schedule("nightly", tmp_path / "file", every=60)
+        subprocess.run([binary("paramo"), "certs", "init", "--days", "1",
+                        os.path.dirname(local.tls_dir)], check=True)
+        dead, alive = local.processes[1:]
+        os.kill(dead["pid"], signal.SIGKILL)
+        expect(schedules="nightly", servers=f"down: {dead['address']}",
+               certificates=f"tls.crt of {alive['address']} (1.0 days)",
+               replicas="fewer than 2 replicas")
+
+
+def test_doctor_fails_without_a_coordinator(start, addresses):
+    coordinator = start("coordinator")
+    start("server")
+    both = ",".join(addresses.values())
+    wait_until(lambda: doctor(both) == (0, "4 of 4 serving"))
+    coordinator.kill()
+    wait_until(lambda: doctor(both) == (1, "4 of 4 serving"))
 
 
 @pytest.mark.parametrize("role, advertise", [

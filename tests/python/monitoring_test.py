@@ -63,14 +63,16 @@ def test_every_alert_fires_and_has_a_runbook_entry():
     assert re.findall(r"## (\w+)", runbook) == alerts
 
 
-def test_processes_export_the_metrics_that_alerts_use():
+def test_processes_export_the_metrics_that_alerts_and_checks_use():
     exported = set()
     with paramo.LocalCluster(tls=True) as local:
         for process in local.processes:
             page = request(f"http://{process['metrics']}/metrics")[1]
             promtool("check", "metrics", page=page)
             exported.update(re.findall(r"# TYPE (\w+)", page))
-    assert set(re.findall(r"paramo_\w+", RULES)) <= exported
+    checks = "".join(file.read_text()
+                     for file in SOURCE.glob("common/health/*.cc"))
+    assert set(re.findall(r"paramo_\w+", RULES + checks)) <= exported
 
 
 def test_local_servers_take_the_memory_limit_variable(monkeypatch):

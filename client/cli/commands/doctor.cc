@@ -8,25 +8,21 @@
 
 #include <cstdlib>
 #include <fstream>
-#include <future>
-#include <map>
 #include <thread>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
-#include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
+#include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/doctor.h"
 #include "client/cli/demo/demo_job.h"
-#include "client/cli/describe.h"
 #include "client/cli/local/process.h"
 #include "client/cli/output.h"
 #include "client/core/control/control.h"
 #include "common/base/cpu.h"
 #include "common/base/status.h"
 #include "common/tls/flags.h"
-#include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::cli {
@@ -129,92 +125,6 @@ Finding WallClock() {
           "no harm to training; run chrony so that logs of machines line up"};
 }
 
-Finding Shards(const v1::ClusterState& state) {
-  int offline = 0;
-  int without_primary = 0;
-  int read_only = 0;
-  for (const v1::Shard& shard : state.shards()) {
-    if (IsOffline(state, shard)) {
-      ++offline;
-    } else if (shard.fencing() || shard.primary() == 0) {
-      ++without_primary;
-    } else if (shard.in_sync_size() < static_cast<int>(shard.min_insync())) {
-      ++read_only;
-    }
-  }
-  const int total = static_cast<int>(state.shard_count());
-  const int serving =
-      state.shards_size() - offline - without_primary - read_only;
-  std::string found = absl::StrCat(serving, " of ", total, " serving");
-  if (serving == total) return {"shards", Verdict::kGood, found, ""};
-  if (offline > 0) absl::StrAppend(&found, ", ", offline, " offline");
-  if (without_primary > 0) {
-    absl::StrAppend(&found, ", ", without_primary, " without a primary");
-  }
-  if (read_only > 0) absl::StrAppend(&found, ", ", read_only, " read-only");
-  return {"shards", Verdict::kBad, found,
-          "start the missing servers; see `paramo shard list` and `paramo "
-          "shard describe`"};
-}
-
-// Calls every server that is up, because a heartbeat does not show that clients
-// can reach the address that the server advertises.
-Finding Servers(const v1::ClusterState& state, absl::Duration timeout,
-                const tls::CredentialsPtr& tls) {
-  std::vector<std::string> down;
-  std::map<std::string, std::future<bool>> probes;
-  for (const v1::Server& server : state.servers()) {
-    if (server.status() == v1::SERVER_STATUS_UP) {
-      probes[server.address()] = std::async(std::launch::async, [&] {
-        return client::Control({server.address()}, tls).State(timeout).ok();
-      });
-    } else if (!server.drained()) {
-      down.push_back(server.address());
-    }
-  }
-  std::vector<std::string> unreachable;
-  for (auto& [address, responds] : probes) {
-    if (!responds.get()) unreachable.push_back(address);
-  }
-  if (!unreachable.empty()) {
-    return {"servers", Verdict::kBad,
-            "up but unreachable: " + absl::StrJoin(unreachable, ", "),
-            "check their --listen and --advertise, and any firewall"};
-  }
-  if (!down.empty()) {
-    return {"servers", Verdict::kCare, "down: " + absl::StrJoin(down, ", "),
-            "restart them, or retire them with `paramo server drain`"};
-  }
-  return {"servers", Verdict::kGood, absl::StrCat(probes.size(), " up"), ""};
-}
-
-// A server that does not respond, or does not let this user ask, is left out.
-std::vector<Finding> FullDisks(const v1::ClusterState& state,
-                               absl::Duration timeout,
-                               const tls::CredentialsPtr& tls) {
-  std::map<std::string, std::future<bool>> probes;
-  for (const v1::Server& server : state.servers()) {
-    if (server.status() != v1::SERVER_STATUS_UP || server.drained()) continue;
-    probes[server.address()] = std::async(std::launch::async, [&] {
-      const auto stats = client::Control({server.address()}, tls)
-                             .Stats(server.address(), timeout);
-      if (!stats.ok()) return false;
-      for (const v1::Metric& metric : (*stats)->metrics()) {
-        if (metric.name() == "paramo_disk_full") return metric.value() > 0;
-      }
-      return false;
-    });
-  }
-  std::vector<std::string> full;
-  for (auto& [address, is_full] : probes) {
-    if (is_full.get()) full.push_back(address);
-  }
-  if (full.empty()) return {};
-  return {{"server disks", Verdict::kBad,
-           "full, so pushes are refused: " + absl::StrJoin(full, ", "),
-           "drop a table, delete other files or enlarge the disk"}};
-}
-
 std::vector<Finding> AskCluster(const ClusterFlags& flags) {
   if (flags.address.empty()) {
     return {{"cluster", Verdict::kGood, "none named (PARAMO_ADDRESS)", ""}};
@@ -225,26 +135,11 @@ std::vector<Finding> AskCluster(const ClusterFlags& flags) {
     return {{"cluster", Verdict::kBad, "no answer from " + flags.Addresses(),
              std::string(state.status().message())}};
   }
-  std::vector<Finding> findings = {
-      {"cluster", Verdict::kGood, flags.Addresses() + " answers", ""},
-      Servers(**state, flags.timeout, flags.tls),
-      Shards(**state)};
-  for (Finding& finding : FullDisks(**state, flags.timeout, flags.tls)) {
-    findings.push_back(std::move(finding));
-  }
+  std::vector<Finding> findings =
+      FetchHealth(control, **state, flags.timeout).findings;
+  findings.insert(findings.begin(), {"cluster", Verdict::kGood,
+                                     flags.Addresses() + " answers", ""});
   return findings;
-}
-
-const char* Name(Verdict verdict) {
-  switch (verdict) {
-    case Verdict::kGood:
-      return "ok";
-    case Verdict::kCare:
-      return "care";
-    case Verdict::kBad:
-      return "BAD";
-  }
-  return "?";
 }
 
 }  // namespace
@@ -285,8 +180,6 @@ int RunDoctor(const Args& args) {
   if (auto status = config.ParseMain(args)) return *status;
   const auto security = ReadEtcdSecurity(etcd_security);
   if (!security.ok()) return Fail(security.status());
-  bool bad = false;
-  Records records({"check", "verdict", "found", "advice"});
   std::vector<Finding> findings = {Processor(), Memory(),   Disk(),
                                    OpenFiles(), Ports(),    Binaries(),
                                    DataSet(),   WallClock()};
@@ -296,12 +189,9 @@ int RunDoctor(const Args& args) {
   for (Finding& finding : AskEtcd(etcd, *security, flags.timeout)) {
     findings.push_back(std::move(finding));
   }
-  for (const Finding& finding : findings) {
-    bad |= finding.verdict == Verdict::kBad;
-    records.Add(
-        {finding.what, Name(finding.verdict), finding.found, finding.advice});
-  }
+  const Records records = FindingRecords(findings);
   Print(flags.json() ? records.Json() + "\n" : records.Table());
+  const bool bad = health::WorstVerdict(findings) == Verdict::kBad;
   return bad ? kExitFailure : kExitOk;
 }
 

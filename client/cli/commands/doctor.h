@@ -6,17 +6,12 @@
 
 #include "absl/time/time.h"
 #include "common/etcd/security.h"
+#include "common/health/checks.h"
 
 namespace paramo::cli {
 
-enum class Verdict { kGood, kCare, kBad };
-
-struct Finding {
-  std::string what;
-  Verdict verdict;
-  std::string found;
-  std::string advice;  // empty when good
-};
+using health::Finding;
+using health::Verdict;
 
 // One line per member of an etcd cluster: version, who leads, size, alarms;
 // where there is a user, its password is tried. Empty when `endpoints` is;

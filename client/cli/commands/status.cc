@@ -1,5 +1,6 @@
 // `paramo status`, `paramo job ...`: what a cluster is doing.
 #include "absl/strings/str_cat.h"
+#include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/demo/staleness.h"
 #include "client/cli/describe.h"
@@ -22,20 +23,16 @@ std::string Section(const std::string& title, const Records& records) {
   return absl::StrCat("\n", records.Table());
 }
 
-// Which of the addresses are coordinators, and which one leads. Servers have
-// no such metric and are left out.
-Records CoordinatorRecords(client::Control& control) {
+// Which of the addresses are coordinators, and which one leads.
+Records CoordinatorRecords(const std::vector<health::Process>& processes) {
   Records records({"coordinator", "state"});
-  for (const std::string& address : control.addresses()) {
-    const auto stats = control.Stats(address, kStatsTime);
-    if (!stats.ok()) {
-      records.Add({address, "no answer"});
-      continue;
-    }
-    for (const v1::Metric& metric : (*stats)->metrics()) {
-      if (metric.name() != "paramo_coordinator_leading") continue;
-      records.Add({address, metric.value() == 1 ? "leads" : "stands by"});
-    }
+  for (const health::Process& process : processes) {
+    if (process.role != health::Process::kCoordinator) continue;
+    const bool leads =
+        health::MetricOf(process, "paramo_coordinator_leading") == 1;
+    records.Add({process.address, !process.status.ok() ? "no answer"
+                                  : leads              ? "leads"
+                                                       : "stands by"});
   }
   return records;
 }
@@ -60,7 +57,11 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   // Any server has the rest, when the coordinator is away or is not named.
   const auto jobs = control.ListJobs(flags.timeout);
   const int old_jobs = jobs.ok() ? DropOldJobs(**jobs) : 0;
-  const Records coordinators = CoordinatorRecords(control);
+  const ClusterHealth checked = FetchHealth(control, *state, kStatsTime);
+  const Records coordinators = CoordinatorRecords(checked.processes);
+  const Records problems = FindingRecords(health::Problems(checked.findings));
+  const char* verdict =
+      health::VerdictName(health::WorstVerdict(checked.findings));
   const std::string id =
       absl::StrCat(absl::Hex(state->cluster_id(), absl::kZeroPad16));
   uint32_t unplaced = 0, offline = 0;
@@ -72,7 +73,9 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
     return absl::StrCat(
         "{\"cluster\": ", JsonString(id), ", \"version\": ", state->version(),
         ", \"shards\": ", state->shard_count(), ", \"unplaced\": ", unplaced,
-        ", \"offline\": ", offline, ", \"coordinators\": ", coordinators.Json(),
+        ", \"offline\": ", offline, ", \"health\": ", JsonString(verdict),
+        ", \"problems\": ", problems.Json(),
+        ", \"coordinators\": ", coordinators.Json(),
         ", \"servers\": ", ServerRecords(*state).Json(),
         ", \"tables\": ", TableRecords(*state).Json(),
         ", \"jobs\": ", jobs.ok() ? JobRecords(**jobs).Json() : "null", "}\n");
@@ -80,7 +83,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   return absl::StrCat(
       "cluster ", id, "  shards ", state->shard_count(),
       unplaced == 0 ? "" : absl::StrCat(" (", unplaced, " without a server)"),
-      "  state version ", state->version(), "\n",
+      "  state version ", state->version(), "  health ", verdict, "\n",
       offline == 0
           ? ""
           : absl::StrCat(offline,
@@ -91,6 +94,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
             "a primary that starts again may have to wait, until half are "
             "up\n"
           : "",
+      problems.empty() ? "" : Section("problems", problems),
       coordinators.empty() ? "" : Section("coordinators", coordinators),
       Section("servers", ServerRecords(*state)),
       Section("tables", TableRecords(*state)),

@@ -8,6 +8,7 @@
 #include "paramo/v1/monitor.pb.h"
 #include "server/coordinator/dashboard/access.h"
 #include "server/coordinator/dashboard/files.h"
+#include "server/coordinator/dashboard/health_json.h"
 
 namespace paramo {
 namespace {
@@ -62,7 +63,17 @@ HttpResponse Dashboard::Route(const HttpRequest& request) {
   }
   if (request.path == "/api/servers") {
     const auto state = options_.watch.state();
-    return JsonResponse(state ? servers_.Fetch(*state) : v1::ServerFigures());
+    return JsonResponse(state ? servers_.FetchFigures(*state)
+                              : v1::ServerFigures());
+  }
+  if (request.path == "/api/health") {
+    const v1::Overview overview = options_.monitor.ComputeOverview("");
+    if (!overview.has_state()) return {503, overview.unavailable() + "\n"};
+    return {
+        200,
+        ComputeHealthJson(overview, servers_.FetchProcesses(overview.state()),
+                          options_.metrics),
+        "application/json"};
   }
   const std::string path = request.path == "/" ? "/index.html" : request.path;
   for (const DashboardFile& file : DashboardFiles()) {

@@ -20,6 +20,7 @@ class Dashboard {
     tls::CredentialsPtr tls;    // for requests to servers
     const Monitor& monitor;
     const StateWatch& watch;
+    const MetricsRegistry& metrics;
   };
 
   // Errors: those of CheckDashboardAccess and HttpServer::Start.

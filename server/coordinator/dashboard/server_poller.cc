@@ -16,6 +16,8 @@ namespace {
 
 constexpr absl::Duration kFiguresTimeout = absl::Seconds(2);
 constexpr absl::Duration kFiguresFresh = absl::Milliseconds(900);
+// Older figures are not worth showing while a poll runs.
+constexpr absl::Duration kFiguresUsable = absl::Seconds(5);
 
 struct StatsCall {
   uint32_t server = 0;
@@ -40,25 +42,45 @@ void AddFigures(const StatsCall& call, v1::ServerFigures::Entry& entry) {
 
 }  // namespace
 
-ServerPoller::ServerPoller(tls::CredentialsPtr tls)
-    : tls_(std::move(tls)), latest_(std::make_unique<v1::ServerFigures>()) {}
+struct ServerPoller::Sample {
+  v1::ServerFigures figures;
+  std::vector<health::Process> processes;
+};
+
+ServerPoller::ServerPoller(tls::CredentialsPtr tls) : tls_(std::move(tls)) {}
 ServerPoller::~ServerPoller() = default;
 
-v1::ServerFigures ServerPoller::Fetch(const v1::ClusterState& state) {
+v1::ServerFigures ServerPoller::FetchFigures(const v1::ClusterState& state) {
+  return Fetch(state)->figures;
+}
+
+std::vector<health::Process> ServerPoller::FetchProcesses(
+    const v1::ClusterState& state) {
+  return Fetch(state)->processes;
+}
+
+std::shared_ptr<const ServerPoller::Sample> ServerPoller::Fetch(
+    const v1::ClusterState& state) {
   const SteadyClock clock;
   {
     MutexLock lock(mu_);
-    if (clock.Now() < next_poll_) return *latest_;
+    while (next_poll_ == absl::InfiniteDuration() &&
+           clock.Now() > polled_at_ + kFiguresUsable) {
+      polled_.Wait(mu_);
+    }
+    if (clock.Now() < next_poll_) return latest_;
     next_poll_ = absl::InfiniteDuration();
   }
-  v1::ServerFigures figures = Poll(state);
+  auto sample = std::make_shared<const Sample>(Poll(state));
   MutexLock lock(mu_);
-  next_poll_ = clock.Now() + kFiguresFresh;
-  *latest_ = figures;
-  return figures;
+  polled_at_ = clock.Now();
+  next_poll_ = polled_at_ + kFiguresFresh;
+  latest_ = sample;
+  polled_.NotifyAll();
+  return sample;
 }
 
-v1::ServerFigures ServerPoller::Poll(const v1::ClusterState& state) {
+ServerPoller::Sample ServerPoller::Poll(const v1::ClusterState& state) {
   const absl::Time now = absl::Now();
   auto previous = std::exchange(channels_, {});
   grpc::CompletionQueue queue;
@@ -86,7 +108,15 @@ v1::ServerFigures ServerPoller::Poll(const v1::ClusterState& state) {
     // A new channel resolves the name again and uses the current certificate.
     if (!call.status.ok()) channels_.erase(call.address);
   }
-  return figures;
+  std::vector<health::Process> processes;
+  for (const StatsCall& call : calls) {
+    processes.push_back(health::ProcessFromStats(health::Process::kServer,
+                                                 call.address, call.reply));
+    processes.back().status = {
+        static_cast<absl::StatusCode>(call.status.error_code()),
+        call.status.error_message()};
+  }
+  return {std::move(figures), std::move(processes)};
 }
 
 }  // namespace paramo

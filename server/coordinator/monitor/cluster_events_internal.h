@@ -1,17 +1,13 @@
-// Derives shard health and a log of failures from the published cluster states.
+// Derives a log of failures from the published cluster states.
 #pragma once
 
 #include <deque>
 #include <map>
 #include <string>
-#include <vector>
 
 #include "paramo/v1/monitor.pb.h"
 
 namespace paramo {
-
-// By shard id.
-std::vector<v1::ShardHealth> ComputeShardHealth(const v1::ClusterState& state);
 
 // Keeps the latest 200 events. Times are Unix seconds. Threads: one.
 class ClusterEvents {

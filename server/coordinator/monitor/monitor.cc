@@ -10,6 +10,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/build.h"
+#include "common/health/shard_health.h"
 #include "server/coordinator/monitor/cluster_events_internal.h"
 #include "server/coordinator/monitor/job_history_internal.h"
 

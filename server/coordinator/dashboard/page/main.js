@@ -1,7 +1,8 @@
 // Polls the coordinator. The messages are defined in monitor.proto.
+import {showHealth} from './health.js';
 import {jobSummary, showJob} from './job.js';
 import {showEvents, showSnapshots, showTables, snapshotSummary} from './lists.js';
-import {serverSummary, showHealth, showServers, showTraffic} from './servers.js';
+import {serverSummary, showServers, showTraffic} from './servers.js';
 import {badge, byId, element, show, span} from './view.js';
 
 const PERIOD_MS = 1000;
@@ -19,6 +20,7 @@ async function fetchJson(path) {
 // The last figures stay visible, for example after a demo has ended.
 function showOutage(title, reason) {
   main.classList.add('stale');
+  byId('problems').hidden = true;
   show('health', badge('warn', title), reason);
 }
 
@@ -35,12 +37,15 @@ async function refreshOverview() {
   show('summary', ...[serverSummary, snapshotSummary, jobSummary]
     .flatMap(summary => summary(overview))
     .map(([label, value]) => span('text', span('muted', label), element('b', '', value))));
-  [showHealth, showJob, showServers, showEvents, showTables, showSnapshots]
+  [showJob, showServers, showEvents, showTables, showSnapshots]
     .forEach(section => section(overview));
 }
 
-// refreshOverview reports a lost connection.
-const refreshTraffic = () => fetchJson('api/servers').then(showTraffic, () => {});
+// refreshOverview reports a lost connection, and a coordinator that does not serve.
+async function refreshServers() {
+  await fetchJson('api/servers').then(showTraffic, () => {});
+  await fetchJson('api/health').then(showHealth, () => {});
+}
 
 async function poll(refresh) {
   try {
@@ -53,4 +58,4 @@ async function poll(refresh) {
 byId('job').addEventListener('change', event => location.hash = event.target.value);
 addEventListener('hashchange', refreshOverview);
 poll(refreshOverview);
-poll(refreshTraffic);
+poll(refreshServers);

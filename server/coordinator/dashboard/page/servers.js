@@ -1,14 +1,14 @@
-// Cluster health, the servers with their shard map, and their traffic.
+// The servers with their shard map, and their traffic.
 import {plot} from './plot.js';
 import {badge, box, bytes, count, element, plural, show, span, sum, table,
   words} from './view.js';
 
 const TRAFFIC_POINTS_MAX = 600;
 const SHARD_STATES = {
-  'offline': {level: 'bad', style: 'lost', text: 'offline'},
-  'no primary': {level: 'bad', style: 'lost', text: 'without a primary'},
-  'read only': {level: 'bad', style: 'lost', text: 'read-only'},
-  'under replicated': {level: 'warn', style: 'degraded', text: 'under-replicated'},
+  'offline': {style: 'lost', text: 'offline'},
+  'no primary': {style: 'lost', text: 'without a primary'},
+  'read only': {style: 'lost', text: 'read-only'},
+  'under replicated': {style: 'degraded', text: 'under-replicated'},
   'ok': {style: 'ok', text: 'healthy'},
 };
 
@@ -31,33 +31,12 @@ function storageState(server) {
   return metrics.paramo_storage_pressure > 0 || paced.has(server.id) ? 'pacing' : 'ok';
 }
 
-export function showHealth(overview) {
-  const states = shardStates(overview);
-  const storage = (level, state, text) => ({level, noun: 'server', text,
-    n: sum(overview.state.servers, server => storageState(server) === state)});
-  const problems = [
-    storage('bad', 'full', 'with a full disk'),
-    ...Object.values(SHARD_STATES).map(state =>
-      ({...state, noun: 'shard', n: sum(states, other => other === state)})),
-    {level: 'warn', noun: 'server', text: 'down',
-      n: sum(inService(overview.state), server => !isUp(server))},
-    storage('warn', 'refusing', 'refusing pushes until storage catches up'),
-    storage('warn', 'pacing', 'pacing pushes to the speed of storage'),
-    {level: 'warn', noun: 'snapshot schedule', text: 'failing',
-      n: sum(overview.schedules, schedule => schedule.lastError !== '')},
-  ].filter(({level, n}) => level && n);
-  const level = problems[0]?.level ?? 'good';
-  show('health',
-    badge(level, {good: 'Healthy', warn: 'Degraded', bad: 'Unavailable'}[level]),
-    problems.map(({n, noun, text}) => `${plural(n, noun)} ${text}`).join(', '));
-}
-
 export function serverSummary(overview) {
   const servers = inService(overview.state);
   const states = shardStates(overview);
   return [
     ['Servers up', `${sum(servers, isUp)} / ${servers.length}`],
-    ['Healthy shards', `${sum(states, state => !state.level)} / ${states.length}`],
+    ['Healthy shards', `${sum(states, state => state === SHARD_STATES.ok)} / ${states.length}`],
     ['Rows', figures.size ? count(sum([...figures.values()], one => one.rows)) : '–'],
   ];
 }

@@ -2,6 +2,7 @@
 #include <gtest/gtest.h>
 
 #include "absl/strings/str_cat.h"
+#include "common/health/shard_health.h"
 #include "server/coordinator/monitor/cluster_events_internal.h"
 #include "server/coordinator/monitor/job_history_internal.h"
 

@@ -1,0 +1,377 @@
+#include "common/health/checks.h"
+
+#include <algorithm>
+#include <cmath>
+#include <functional>
+#include <map>
+#include <utility>
+
+#include "absl/functional/function_ref.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
+#include "common/base/log.h"
+#include "common/health/shard_health.h"
+#include "paramo/v1/monitor.pb.h"
+
+namespace paramo::health {
+namespace {
+
+using Result = std::optional<Finding>;
+using Names = std::vector<std::string>;
+
+constexpr double kHourSeconds = 3600;
+constexpr double kDaySeconds = 24 * kHourSeconds;
+constexpr double kSnapshotAgeSecondsMax = 26 * kHourSeconds;
+constexpr double kCertificateSecondsMin = 14 * kDaySeconds;
+constexpr double kMemoryShareMax = 0.9;
+constexpr double kStoragePressureMax = 0.5;
+constexpr size_t kNamesShownMax = 8;
+
+Finding Good(std::string found) {
+  return {"", Verdict::kGood, std::move(found), ""};
+}
+
+std::string JoinNames(const Names& names) {
+  const size_t shown = std::min(names.size(), kNamesShownMax);
+  return absl::StrCat(absl::StrJoin(names.begin(), names.begin() + shown, ", "),
+                      shown < names.size()
+                          ? absl::StrCat(" and ", names.size() - shown, " more")
+                          : "");
+}
+
+// Adds a problem to `finding` unless `names` is empty. Callers add the most
+// urgent problem first, because its advice is kept.
+void AddProblem(Finding& finding, Verdict verdict, absl::string_view label,
+                const Names& names, const char* advice) {
+  if (names.empty()) return;
+  const std::string text = absl::StrCat(label, ": ", JoinNames(names));
+  if (finding.verdict == Verdict::kGood) {
+    finding = {"", verdict, text, advice};
+  } else {
+    absl::StrAppend(&finding.found, "; ", text);
+  }
+}
+
+// NaN if no process reports it.
+double HighestMetric(const Observation& seen, const std::string& name) {
+  double highest = NAN;
+  for (const Process& process : seen.processes) {
+    highest = std::fmax(highest, MetricOf(process, name));
+  }
+  return highest;
+}
+
+Names AddressesWhere(const Observation& seen,
+                     absl::FunctionRef<bool(const Process&)> condition) {
+  Names addresses;
+  for (const Process& process : seen.processes) {
+    if (condition(process)) addresses.push_back(process.address);
+  }
+  return addresses;
+}
+
+bool IsDrained(const Observation& seen, const Process& process) {
+  return std::ranges::any_of(seen.state.servers(), [&](const v1::Server& one) {
+    return one.drained() && one.status() == v1::SERVER_STATUS_UP &&
+           one.address() == process.address;
+  });
+}
+
+Result Coordinators(const Observation& seen) {
+  const auto where = [&](auto condition) {
+    return AddressesWhere(seen, [&](const Process& one) {
+      return one.role == Process::kCoordinator && condition(one);
+    });
+  };
+  const Names all = where([](const Process&) { return true; });
+  if (all.empty()) {
+    return Finding{"", Verdict::kCare,
+                   "no coordinator was named, so snapshots are not checked",
+                   "add the coordinators to --address"};
+  }
+  const Names serving = where(IsServingCoordinator);
+  Finding finding = Good(JoinNames(serving) + " leads");
+  AddProblem(finding, Verdict::kBad, "no leader among",
+             serving.empty() ? all : Names(),
+             "start a coordinator and read its log; check etcd if it uses one");
+  AddProblem(finding, Verdict::kCare, "no answer from",
+             where([](const Process& one) { return !one.status.ok(); }),
+             "restart it, or remove it from the addresses");
+  return finding;
+}
+
+Names SharedNames(const v1::ClusterState& state) {
+  std::map<std::string, int> holders;
+  Names shared;
+  for (const v1::Server& one : state.servers()) {
+    if (one.status() == v1::SERVER_STATUS_UP && !one.name().empty() &&
+        ++holders[one.name()] == 2) {
+      shared.push_back(Printable(one.name()));
+    }
+  }
+  return shared;
+}
+
+Result Servers(const Observation& seen) {
+  Names unreachable =
+      AddressesWhere(seen, [](const Process& one) { return one.unreachable; });
+  Names down;
+  int up = 0;
+  for (const v1::Server& server : seen.state.servers()) {
+    if (server.status() != v1::SERVER_STATUS_UP) {
+      if (!server.drained()) down.push_back(server.address());
+      continue;
+    }
+    ++up;
+    if (server.out_of_reach() &&
+        std::ranges::count(unreachable, server.address()) == 0) {
+      unreachable.push_back(server.address());
+    }
+  }
+  const Names silent = AddressesWhere(seen, [&](const Process& one) {
+    return one.role == Process::kServer && !one.status.ok() &&
+           std::ranges::count(unreachable, one.address) == 0;
+  });
+  Finding finding = Good(absl::StrCat(up, " up"));
+  AddProblem(finding, Verdict::kBad, "up but unreachable", unreachable,
+             "check their --listen and --advertise, and any firewall");
+  AddProblem(finding, Verdict::kCare, "several have the --name",
+             SharedNames(seen.state),
+             "rename all but one; whichever stops is drained as replaced");
+  AddProblem(finding, Verdict::kCare, "down", down,
+             "restart them, or retire them with `paramo server drain`");
+  AddProblem(finding, Verdict::kCare, "sent no metrics", silent,
+             "their disks, memory and certificates were not checked; if this "
+             "persists, read their logs");
+  return finding;
+}
+
+Result Shards(const Observation& seen) {
+  const std::vector<v1::ShardHealth> all = ComputeShardHealth(seen.state);
+  int64_t serving = std::ssize(all);
+  std::string others;
+  for (const auto& [health, text] :
+       {std::pair{v1::SHARD_HEALTH_OFFLINE, " offline"},
+        std::pair{v1::SHARD_HEALTH_NO_PRIMARY, " without a primary"},
+        std::pair{v1::SHARD_HEALTH_READ_ONLY, " read-only"}}) {
+    const int64_t count = std::ranges::count(all, health);
+    if (count > 0) absl::StrAppend(&others, ", ", count, text);
+    serving -= count;
+  }
+  const std::string found = absl::StrCat(
+      serving, " of ", seen.state.shard_count(), " serving", others);
+  if (serving == seen.state.shard_count()) return Good(found);
+  return Finding{"", Verdict::kBad, found,
+                 "start the missing servers; see `paramo shard list` and "
+                 "`paramo shard describe`"};
+}
+
+Result Replicas(const Observation& seen) {
+  const std::vector<v1::ShardHealth> all = ComputeShardHealth(seen.state);
+  const int64_t lacking =
+      std::ranges::count(all, v1::SHARD_HEALTH_UNDER_REPLICATED) +
+      std::ranges::count(all, v1::SHARD_HEALTH_READ_ONLY);
+  const uint32_t wanted = seen.state.replicas();
+  if (lacking > 0) {
+    return Finding{
+        "", Verdict::kCare,
+        absl::StrCat(lacking, " of ", all.size(), " shards have fewer than ",
+                     wanted, " replicas"),
+        "start or add a server, unless `paramo shard list` shows "
+        "replicas catching up"};
+  }
+  if (wanted == 0 || std::ranges::count(all, v1::SHARD_HEALTH_OK) == 0) {
+    return std::nullopt;
+  }
+  return Good(absl::StrCat(wanted, " of each serving shard"));
+}
+
+// A flag of the servers' storage. Draining a server takes it out of the way.
+Result StorageFault(const Observation& seen, const std::string& metric,
+                    const char* good, const char* bad, const char* advice) {
+  if (std::isnan(HighestMetric(seen, metric))) return std::nullopt;
+  const auto faulty = [&](bool drained) {
+    return AddressesWhere(seen, [&](const Process& one) {
+      return MetricOf(one, metric) > 0 && IsDrained(seen, one) == drained;
+    });
+  };
+  Finding finding = Good(good);
+  AddProblem(finding, Verdict::kBad, bad, faulty(/*drained=*/false), advice);
+  AddProblem(finding, Verdict::kCare, absl::StrCat("drained and ", bad),
+             faulty(/*drained=*/true), advice);
+  return finding;
+}
+
+Result Disks(const Observation& seen) {
+  return StorageFault(seen, "paramo_disk_full", "none is full",
+                      "full, so pushes are refused",
+                      "drop a table, delete other files or enlarge the disk");
+}
+
+Result Flushes(const Observation& seen) {
+  return StorageFault(seen, "paramo_flush_failing", "none is failing",
+                      "failing to write rows to disk",
+                      "read the error in its log; free or add space");
+}
+
+// Warns of the processes in which `share` exceeds `limit`.
+Result HighShare(const Observation& seen,
+                 absl::FunctionRef<double(const Process&)> share, double limit,
+                 absl::string_view noun, const char* advice) {
+  double highest = NAN;
+  for (const Process& one : seen.processes) {
+    highest = std::fmax(highest, share(one));
+  }
+  if (std::isnan(highest)) return std::nullopt;
+  Finding finding = Good(
+      absl::StrFormat("at most %.0f%% %s", std::ceil(100 * highest), noun));
+  AddProblem(finding, Verdict::kCare,
+             absl::StrFormat("over %.0f%% %s", 100 * limit, noun),
+             AddressesWhere(
+                 seen, [&](const Process& one) { return share(one) > limit; }),
+             advice);
+  return finding;
+}
+
+Result Pressure(const Observation& seen) {
+  return HighShare(
+      seen,
+      [](const Process& one) {
+        return MetricOf(one, "paramo_storage_pressure");
+      },
+      kStoragePressureMax, "storage pressure",
+      "pushes are slowed down; if this lasts, add servers or use faster disks");
+}
+
+Result ServerMemory(const Observation& seen) {
+  return HighShare(
+      seen,
+      [](const Process& one) {
+        const double limit = MetricOf(one, "paramo_memory_limit_bytes");
+        return limit > 0 ? MetricOf(one, "paramo_resident_memory_bytes") / limit
+                         : NAN;
+      },
+      kMemoryShareMax, "of the memory limit",
+      "add servers or raise --memory-limit");
+}
+
+Result SnapshotAge(const Observation& seen) {
+  const double age =
+      HighestMetric(seen, "paramo_coordinator_snapshot_age_seconds");
+  if (std::isnan(age)) return std::nullopt;
+  const std::string found = absl::StrFormat(
+      "the newest snapshot is %.1f hours old", age / kHourSeconds);
+  if (age <= kSnapshotAgeSecondsMax) return Good(found);
+  return Finding{"", Verdict::kCare, found,
+                 "take one, and check or create a schedule"};
+}
+
+Result Schedules(const Observation& seen) {
+  Names failing;
+  for (const v1::ScheduleStatus* status : seen.schedules) {
+    if (status->last_error().empty()) continue;
+    failing.push_back(absl::StrCat(status->schedule().name(), " (",
+                                   Printable(status->last_error()), ")"));
+  }
+  const double counted =
+      HighestMetric(seen, "paramo_coordinator_snapshot_schedules_failing");
+  if (failing.empty() && counted > 0) failing.push_back(absl::StrCat(counted));
+  if (seen.schedules.empty() && failing.empty()) return std::nullopt;
+  Finding finding = Good("none is failing");
+  AddProblem(
+      finding, Verdict::kCare, "snapshot schedules failing", failing,
+      "see `paramo snapshot schedules`; for an error of the store, check "
+      "its free space and the credentials, on the servers too");
+  return finding;
+}
+
+Result Certificates(const Observation& seen) {
+  const auto now = static_cast<double>(absl::ToUnixSeconds(seen.now));
+  double least_seconds = NAN;
+  Names expired;
+  Names expiring;
+  for (const Process& process : seen.processes) {
+    for (const char* file : {"ca.crt", "tls.crt"}) {
+      const double seconds = MetricOf(process, ExpiryMetric(file)) - now;
+      least_seconds = std::fmin(least_seconds, seconds);
+      const std::string name = absl::StrCat(file, " of ", process.address);
+      if (seconds <= 0) {
+        expired.push_back(name);
+      } else if (seconds < kCertificateSecondsMin) {
+        expiring.push_back(
+            absl::StrFormat("%s (%.1f days)", name, seconds / kDaySeconds));
+      }
+    }
+  }
+  if (std::isnan(least_seconds)) return std::nullopt;
+  Finding finding = Good(absl::StrFormat(
+      "valid for at least %.0f days", std::floor(least_seconds / kDaySeconds)));
+  constexpr char kAdvice[] =
+      "replace them as docs/security.md describes; no restart is needed";
+  AddProblem(finding, Verdict::kBad, "expired certificates", expired, kAdvice);
+  AddProblem(finding, Verdict::kCare, "certificates about to expire", expiring,
+             kAdvice);
+  AddProblem(finding, Verdict::kCare, "unusable new TLS files",
+             AddressesWhere(seen,
+                            [](const Process& one) {
+                              return MetricOf(one,
+                                              "paramo_tls_reload_failing") > 0;
+                            }),
+             "the process could not restart; its log names the fault");
+  return finding;
+}
+
+}  // namespace
+
+const char* VerdictName(Verdict verdict) {
+  if (verdict == Verdict::kGood) return "ok";
+  return verdict == Verdict::kCare ? "care" : "BAD";
+}
+
+std::vector<Check> AllChecks() {
+  return {
+      {"coordinators", {"ParamoNoLeader", "ParamoProcessDown"}, Coordinators},
+      {"servers", {"ParamoProcessDown", "ParamoServerOutOfReach"}, Servers},
+      {"shards", {"ParamoShardsOffline", "ParamoShardsReadOnly"}, Shards},
+      {"replicas", {"ParamoShardsUnderReplicated"}, Replicas},
+      {"server disks", {"ParamoDiskFull"}, Disks},
+      {"server flushes", {"ParamoFlushFailing"}, Flushes},
+      {"server pacing", {"ParamoStoragePressureHigh"}, Pressure},
+      {"server memory", {"ParamoMemoryHigh"}, ServerMemory},
+      {"snapshots", {"ParamoSnapshotTooOld"}, SnapshotAge},
+      {"schedules", {"ParamoSnapshotScheduleFailing"}, Schedules},
+      {"certificates",
+       {"ParamoCertificateExpiring", "ParamoCertificateReloadFailing"},
+       Certificates},
+  };
+}
+
+std::vector<Finding> RunChecks(const Observation& observation) {
+  std::vector<Finding> findings;
+  for (const Check& check : AllChecks()) {
+    if (Result finding = check.run(observation)) {
+      finding->what = check.name;
+      findings.push_back(*std::move(finding));
+    }
+  }
+  return findings;
+}
+
+std::vector<Finding> Problems(std::vector<Finding> findings) {
+  std::erase_if(findings, [](const Finding& finding) {
+    return finding.verdict == Verdict::kGood;
+  });
+  std::ranges::stable_sort(findings, std::greater(), &Finding::verdict);
+  return findings;
+}
+
+Verdict WorstVerdict(absl::Span<const Finding> findings) {
+  Verdict worst = Verdict::kGood;
+  for (const Finding& finding : findings) {
+    worst = std::max(worst, finding.verdict);
+  }
+  return worst;
+}
+
+}  // namespace paramo::health

@@ -1,0 +1,54 @@
+// What the health checks know about a cluster at one moment. The command line
+// and the dashboard each collect it in their own way.
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "absl/status/status.h"
+#include "absl/time/time.h"
+
+namespace paramo {
+namespace v1 {
+class ClusterState;
+class ScheduleStatus;
+class StatsReply;
+}  // namespace v1
+
+namespace health {
+
+struct Process {
+  enum Role { kServer, kCoordinator, kClient };
+
+  Role role = kServer;
+  std::string address;
+  absl::Status status{};     // of the request for its metrics
+  bool unreachable = false;  // a server that responds to no request at all
+  // By name and labels, as in `paramo_refused_total{reason="checksum"}`.
+  std::map<std::string, double> metrics{};
+};
+
+Process ProcessFromStats(Process::Role role, const std::string& address,
+                         const v1::StatsReply& stats);
+
+// NaN, which fails every comparison, if the process does not report it.
+double MetricOf(const Process& process, const std::string& name);
+
+// False for a standby, and for a leader whose store is lost or stale.
+bool IsServingCoordinator(const Process& process);
+
+// The key in Process::metrics of the time at which a TLS file expires.
+std::string ExpiryMetric(const std::string& file);
+
+struct Observation {
+  const v1::ClusterState& state;
+  absl::Time now;
+  // The servers that are up, and the coordinators that the observer knows.
+  std::vector<Process> processes{};
+  // Empty if the observer may not list them.
+  std::vector<const v1::ScheduleStatus*> schedules{};
+};
+
+}  // namespace health
+}  // namespace paramo

@@ -1,0 +1,18 @@
+// Whether each shard serves, as far as the cluster state shows it.
+#pragma once
+
+#include <vector>
+
+namespace paramo {
+namespace v1 {
+class ClusterState;
+class Server;
+enum ShardHealth : int;
+}  // namespace v1
+
+bool IsUpAndReachable(const v1::Server& server);
+
+// By shard id.
+std::vector<v1::ShardHealth> ComputeShardHealth(const v1::ClusterState& state);
+
+}  // namespace paramo

@@ -1,0 +1,253 @@
+#include "common/health/checks.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include <cmath>
+#include <fstream>
+#include <map>
+#include <set>
+
+#include "absl/strings/ascii.h"
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
+#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/snapshot.pb.h"
+
+namespace paramo::health {
+namespace {
+
+using ::testing::ElementsAre;
+using ::testing::EndsWith;
+using ::testing::IsEmpty;
+
+constexpr double kDay = 86400;
+constexpr char kAge[] = "paramo_coordinator_snapshot_age_seconds";
+constexpr char kFailing[] = "paramo_coordinator_snapshot_schedules_failing";
+
+// A healthy cluster at Unix time 0, with every figure at its alert's threshold:
+// the coordinator c, and one shard on the servers s1 (its primary), s2 and s3.
+struct Cluster {
+  Cluster() {
+    state.set_replicas(3);
+    state.set_shard_count(1);
+    v1::Shard& shard = *state.add_shards();
+    shard.set_primary(1);
+    shard.set_min_insync(2);
+    seen.processes.push_back(
+        {.role = Process::kCoordinator,
+         .address = "c",
+         .metrics = {{"paramo_coordinator_state_version", 1},
+                     {kAge, 26 * 3600},
+                     {kFailing, 0}}});
+    for (const uint32_t id : {1, 2, 3}) {
+      v1::Server& server = *state.add_servers();
+      server.set_id(id);
+      server.set_address(absl::StrCat("s", id));
+      server.set_status(v1::SERVER_STATUS_UP);
+      shard.add_in_sync()->set_server(id);
+      seen.processes.push_back(
+          {.address = server.address(),
+           .metrics = {{"paramo_disk_full", 0},
+                       {"paramo_flush_failing", 0},
+                       {"paramo_storage_pressure", 0.5},
+                       {"paramo_memory_limit_bytes", 1000},
+                       {"paramo_resident_memory_bytes", 900},
+                       {"paramo_tls_reload_failing", 0},
+                       {ExpiryMetric("ca.crt"), 14 * kDay},
+                       {ExpiryMetric("tls.crt"), 14 * kDay}}});
+    }
+    schedule.mutable_schedule()->set_name("nightly");
+    seen.schedules = {&schedule};
+  }
+
+  // Process 0 is the coordinator, and the others are servers by id.
+  void Set(int process, const std::string& metric, double value) {
+    seen.processes[process].metrics.at(metric) = value;
+  }
+  v1::Server& server(int id) { return *state.mutable_servers(id - 1); }
+  void Stop(const std::vector<int>& ids) {
+    for (const int id : ids) server(id).set_status(v1::SERVER_STATUS_DOWN);
+  }
+  std::vector<std::string> Report() const {
+    std::vector<std::string> lines;
+    for (const Finding& one : Problems(RunChecks(seen))) {
+      lines.push_back(absl::StrCat(VerdictName(one.verdict), " ", one.found));
+    }
+    return lines;
+  }
+
+  v1::ClusterState state;
+  v1::ScheduleStatus schedule;
+  Observation seen{state, absl::UnixEpoch()};
+};
+
+struct Fault {
+  void (*cause)(Cluster&);
+  std::string found;
+};
+
+std::map<std::string, Fault> FaultsByAlert() {
+  return {
+      {"ParamoProcessDown", {[](Cluster& c) { c.Stop({3}); }, "down: s3"}},
+      {"ParamoNoLeader",
+       {[](Cluster& c) { c.Set(0, "paramo_coordinator_state_version", 0); },
+        "no leader among: c"}},
+      {"ParamoShardsOffline",
+       {[](Cluster& c) {
+          c.Stop({1, 2, 3});
+        },
+        "0 of 1 serving, 1 offline"}},
+      {"ParamoShardsReadOnly",
+       {[](Cluster& c) {
+          c.Stop({2, 3});
+        },
+        "0 of 1 serving, 1 read-only"}},
+      {"ParamoShardsUnderReplicated",
+       {[](Cluster& c) { c.state.set_replicas(4); },
+        "1 of 1 shards have fewer than 4 replicas"}},
+      {"ParamoServerOutOfReach",
+       {[](Cluster& c) { c.server(2).set_out_of_reach(true); },
+        "up but unreachable: s2"}},
+      {"ParamoSnapshotTooOld",
+       {[](Cluster& c) { c.Set(0, kAge, 26 * 3600 + 1); },
+        "the newest snapshot is 26.0 hours old"}},
+      {"ParamoSnapshotScheduleFailing",
+       {[](Cluster& c) { c.schedule.set_last_error("full"); },
+        "snapshot schedules failing: nightly (full)"}},
+      {"ParamoMemoryHigh",
+       {[](Cluster& c) { c.Set(1, "paramo_resident_memory_bytes", 901); },
+        "over 90% of the memory limit: s1"}},
+      {"ParamoFlushFailing",
+       {[](Cluster& c) { c.Set(2, "paramo_flush_failing", 1); },
+        "failing to write rows to disk: s2"}},
+      {"ParamoDiskFull",
+       {[](Cluster& c) { c.Set(3, "paramo_disk_full", 1); },
+        "full, so pushes are refused: s3"}},
+      {"ParamoStoragePressureHigh",
+       {[](Cluster& c) { c.Set(1, "paramo_storage_pressure", 0.51); },
+        "over 50% storage pressure: s1"}},
+      {"ParamoCertificateExpiring",
+       {[](Cluster& c) { c.Set(2, ExpiryMetric("ca.crt"), 14 * kDay - 1); },
+        "certificates about to expire: ca.crt of s2 (14.0 days)"}},
+      {"ParamoCertificateReloadFailing",
+       {[](Cluster& c) { c.Set(1, "paramo_tls_reload_failing", 1); },
+        "unusable new TLS files: s1"}},
+  };
+}
+
+// Returns the least verdict that each alert of the rule file deserves.
+std::map<std::string, Verdict> ReadAlerts() {
+  std::ifstream file(PARAMO_SOURCE_DIR "/deploy/helm/paramo/files/alerts.yaml");
+  std::map<std::string, Verdict> alerts;
+  std::string alert;
+  for (std::string line; std::getline(file, line);) {
+    absl::string_view text = absl::StripAsciiWhitespace(line);
+    if (absl::ConsumePrefix(&text, "- alert: ")) {
+      alert = std::string(text);
+      alerts[alert] = Verdict::kCare;
+    } else if (absl::StrContains(text, "severity: critical")) {
+      alerts[alert] = Verdict::kBad;
+    }
+  }
+  return alerts;
+}
+
+TEST(HealthChecks, EveryAlertHasACheckThatFindsItsCondition) {
+  const std::map<std::string, Verdict> alerts = ReadAlerts();
+  const std::map<std::string, Fault> faults = FaultsByAlert();
+  std::map<std::string, std::set<std::string>> checks_by_alert;
+  for (const Check& check : AllChecks()) {
+    for (const std::string& alert : check.alerts) {
+      EXPECT_TRUE(alerts.contains(alert)) << alert << " is not an alert";
+      checks_by_alert[alert].insert(check.name);
+    }
+  }
+  for (const auto& [alert, least] : alerts) {
+    SCOPED_TRACE(alert);
+    ASSERT_TRUE(checks_by_alert.contains(alert))
+        << "add a check to common/health/checks.cc";
+    ASSERT_TRUE(faults.contains(alert)) << "add a fault to this test";
+    Cluster cluster;
+    faults.at(alert).cause(cluster);
+    std::vector<std::string> found;
+    for (const Finding& finding : RunChecks(cluster.seen)) {
+      if (checks_by_alert[alert].contains(finding.what) &&
+          finding.verdict >= least && !finding.advice.empty()) {
+        found.push_back(finding.found);
+      }
+    }
+    EXPECT_THAT(found, ElementsAre(faults.at(alert).found));
+  }
+}
+
+TEST(HealthChecks, FiguresAtTheThresholdsAreGood) {
+  const Cluster cluster;
+  EXPECT_EQ(RunChecks(cluster.seen).size(), AllChecks().size());
+  EXPECT_THAT(cluster.Report(), IsEmpty());
+}
+
+TEST(HealthChecks, WhatIsNotReportedGetsNoVerdict) {
+  Cluster cluster;
+  cluster.Set(0, kAge, NAN);  // no snapshot yet
+  cluster.seen.schedules.clear();
+  for (const int id : {1, 2, 3}) cluster.seen.processes[id].metrics.clear();
+  std::vector<std::string> checks;
+  for (const Finding& one : RunChecks(cluster.seen)) checks.push_back(one.what);
+  EXPECT_THAT(checks,
+              ElementsAre("coordinators", "servers", "shards", "replicas"));
+  EXPECT_THAT(cluster.Report(), IsEmpty());
+}
+
+TEST(HealthChecks, ProcessesThatCouldNotBeAskedAreProblems) {
+  Cluster cluster;
+  cluster.seen.processes[1].status = absl::DeadlineExceededError("");
+  cluster.seen.processes[2].status = absl::UnavailableError("");
+  cluster.seen.processes[2].unreachable = true;
+  cluster.seen.processes.push_back(
+      {Process::kCoordinator, "standby", absl::UnavailableError("")});
+  EXPECT_THAT(cluster.Report(),
+              ElementsAre("BAD up but unreachable: s2; sent no metrics: s1",
+                          "care no answer from: standby"));
+  cluster.seen.processes.clear();
+  EXPECT_THAT(cluster.Report(), ElementsAre(EndsWith("are not checked")));
+}
+
+TEST(HealthChecks, SchedulesThatCannotBeListedAreCounted) {
+  Cluster cluster;
+  cluster.seen.schedules.clear();
+  cluster.Set(0, kFailing, 2);
+  EXPECT_THAT(cluster.Report(),
+              ElementsAre("care snapshot schedules failing: 2"));
+}
+
+TEST(HealthChecks, AnExpiredCertificateIsBad) {
+  Cluster cluster;
+  cluster.Set(3, ExpiryMetric("tls.crt"), -1);
+  EXPECT_THAT(cluster.Report(),
+              ElementsAre("BAD expired certificates: tls.crt of s3"));
+}
+
+TEST(HealthChecks, TheFullDiskOfADrainedServerIsNotBad) {
+  Cluster cluster;
+  cluster.Set(3, "paramo_disk_full", 1);
+  cluster.server(3).set_drained(true);
+  EXPECT_EQ(WorstVerdict(RunChecks(cluster.seen)), Verdict::kCare);
+}
+
+TEST(HealthChecks, ANameOfTwoRunningServersIsAProblem) {
+  Cluster cluster;
+  cluster.server(1).set_name("a");
+  cluster.server(3).set_name("a");
+  EXPECT_THAT(cluster.Report(), ElementsAre("care several have the --name: a"));
+}
+
+TEST(HealthChecks, LongListsAreCut) {
+  Cluster cluster;
+  for (int i = 0; i < 10; ++i) cluster.state.add_servers()->set_address("x");
+  EXPECT_THAT(cluster.Report(), ElementsAre(EndsWith("x, x and 2 more")));
+}
+
+}  // namespace
+}  // namespace paramo::health
