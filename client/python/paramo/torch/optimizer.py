@@ -124,6 +124,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         else:
             vars(self)["state"] = value
 
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def step(self, closure: Any = None, examples: int = 1, *,
              loss: Tensor | float | None = None) -> Any:
         """Applies the gradients, which are a mean over `examples` examples.
@@ -179,6 +180,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         return PrefetchedLoader(loader, lambda: Prefetcher(
             self._cluster, self._steps, loader, staleness, keys).run())
 
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def zero_grad(self, set_to_none: bool = True) -> None:
         self._steps.catch_up()
         self._tables.zero_grad(set_to_none)

@@ -4,6 +4,7 @@ import functools
 import weakref
 from typing import Any
 
+import torch
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
 from paramo.cluster import Cluster
@@ -33,6 +34,7 @@ def _surround_step(optimizer: Any, *_: Any) -> None:
     optimizer._optimizer_step_post_hooks.move_to_end(__name__, last=False)
 
 
+@torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
 def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
     if isinstance(optimizer, DistributedOptimizer):
         return None
@@ -91,6 +93,7 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
             cluster._push(request, None)
 
 
+@torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
 def _after_step(optimizer: Optimizer, *_: Any) -> None:
     for rows, gradient in _hidden.pop(optimizer, {}).items():
         rows.gradient.set(gradient)

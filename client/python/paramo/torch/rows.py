@@ -203,7 +203,8 @@ class Rows:
             self.options["init"] = self._given_init
             return self.open()
         except (FailedPrecondition, InvalidArgument) as error:
-            if not (self.has_sparse_adam and UncorrectedAdam.name in str(error)):
+            is_unknown = UncorrectedAdam.name in str(error)
+            if not (self.has_sparse_adam and is_unknown):
                 raise
             self.rule = translate.with_row_steps(self.rule)  # an older cluster
             return self.open()
@@ -368,7 +369,7 @@ class Rows:
                 self.rule, translate.rule_of(optimizer, group), group)
             grad = translate.effective_gradient(
                 grad, lambda: self.pull(keys), self.rule, group)
-        counted = []
+        counted: list[Any] = []
         if self.has_sparse_adam:
             correction, *counted = self.step_count.advance(self.source())
             scale *= correction
