@@ -24,8 +24,10 @@ void BestRows::Prune() {
   std::ranges::sort(rows_, [](const ScoredRow& a, const ScoredRow& b) {
     return a.key != b.key ? a.key < b.key : a.score > b.score;
   });
-  rows_.erase(std::ranges::unique(rows_, {}, &ScoredRow::key).begin(),
-              rows_.end());
+  const auto same_key = [](const ScoredRow& a, const ScoredRow& b) {
+    return a.key == b.key;
+  };
+  rows_.erase(std::unique(rows_.begin(), rows_.end(), same_key), rows_.end());
   std::ranges::sort(rows_, [](const ScoredRow& a, const ScoredRow& b) {
     return a.score != b.score ? a.score > b.score : a.key < b.key;
   });
