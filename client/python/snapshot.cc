@@ -57,12 +57,14 @@ py::dict InfoFields(const SnapshotInfo& info) {
         py::make_tuple(spec.dim, py::tuple(py::cast(spec.shape)),
                        spec.rule.name, rows, bytes, spec.storage);
   }
-  return py::dict(arg("name") = info.name, arg("error") = info.error,
-                  arg("created") = info.created_unix_ms / 1e3,
-                  arg("parent") = info.parent, arg("schedule") = info.schedule,
-                  arg("rows") = info.rows, arg("bytes") = info.bytes,
-                  arg("new_bytes") = info.new_bytes, arg("tables") = tables,
-                  arg("jobs") = info.jobs, arg("warnings") = info.warnings);
+  return py::dict(
+      arg("name") = info.name, arg("error") = info.error,
+      arg("created") = info.created_unix_ms / 1e3, arg("parent") = info.parent,
+      arg("schedule") = info.schedule, arg("rows") = info.rows,
+      arg("bytes") = info.bytes, arg("new_bytes") = info.new_bytes,
+      arg("tables") = tables, arg("jobs") = info.jobs,
+      arg("warnings") = info.warnings, arg("cluster") = info.cluster,
+      arg("coordinator") = info.coordinator, arg("pinned") = info.pinned);
 }
 
 py::dict CreateNamed(ClusterHandle& handle, Text name, Text url,
@@ -81,13 +83,36 @@ py::dict CreateNamed(ClusterHandle& handle, Text name, Text url,
 py::dict RestoreNamed(ClusterHandle& handle, Text name, Text url,
                       const Names& tables,
                       const std::map<std::string, std::string>& rename,
-                      Text prefix, bool overwrite, bool jobs,
+                      Text prefix, bool overwrite, bool jobs, int newer_jobs,
                       const py::object& progress) {
   const auto use = handle.Open();
   return InfoFields(RunWithProgress(progress, [&](const auto& fn) {
     return RestoreSnapshot(**use, name, url,
-                           {tables, rename, prefix, overwrite, jobs, fn});
+                           {tables, rename, prefix, overwrite, jobs, fn,
+                            static_cast<NewerJobs>(newer_jobs)});
   }));
+}
+
+py::tuple PlanNamed(ClusterHandle& handle, Text name, Text url,
+                    const Names& tables,
+                    const std::map<std::string, std::string>& rename,
+                    Text prefix, bool overwrite, bool jobs, int newer_jobs) {
+  const RestoreOptions options = {tables,
+                                  rename,
+                                  prefix,
+                                  overwrite,
+                                  jobs,
+                                  {},
+                                  static_cast<NewerJobs>(newer_jobs)};
+  const RestorePlan plan =
+      ValueOrRaise(AwaitCoordinator(handle, [=](Cluster& cluster) {
+        return PlanRestore(cluster, name, url, options);
+      }));
+  py::list steps;
+  for (const RestorePlan::Step& step : plan.steps) {
+    steps.append(py::make_tuple(step.kind, step.name, step.action));
+  }
+  return py::make_tuple(steps, plan.warnings, plan.refusal.message());
 }
 
 py::list ListStored(Text url) {
@@ -113,6 +138,19 @@ uint64_t DeleteStored(Text name, Text url) {
   return ValueOrRaise(AwaitBlocking([=] { return DeleteSnapshot(name, url); }));
 }
 
+void PinStored(Text name, Text url, bool pinned) {
+  RaiseUnlessOk(AwaitBlocking([=] {
+    return pinned ? PinSnapshot(name, url) : UnpinSnapshot(name, url);
+  }));
+}
+
+uint64_t CopyStored(Text name, Text url, Text to, Text new_name,
+                    const py::object& progress) {
+  return RunWithProgress(progress, [&](const auto& fn) {
+    return CopySnapshot(name, url, {to, new_name, fn});
+  });
+}
+
 py::tuple ExportStored(Text name, Text url, Text table, Text file, Text since,
                        const py::object& progress) {
   const ExportedRows done = RunWithProgress(progress, [&](const auto& fn) {
@@ -122,10 +160,11 @@ py::tuple ExportStored(Text name, Text url, Text table, Text file, Text since,
 }
 
 void SetSchedule(ClusterHandle& handle, Text name, Text url,
-                 const Names& tables, double every, double mtbf,
-                 uint32_t keep) {
+                 const Names& tables, double every, double mtbf, uint32_t keep,
+                 double rewrite_after) {
   RaiseUnlessOk(AwaitCoordinator(handle, [=](Cluster& cluster) {
-    return SetSnapshotSchedule(cluster, {name, url, tables, every, mtbf, keep});
+    return SetSnapshotSchedule(
+        cluster, {name, url, tables, every, mtbf, keep, rewrite_after});
   }));
 }
 
@@ -143,7 +182,10 @@ py::list ListSchedules(ClusterHandle& handle) {
                  arg("mtbf_seconds") = status.mtbf_seconds,
                  arg("next") = status.next_unix_ms / 1e3,
                  arg("last_snapshot") = status.last_snapshot,
-                 arg("last_error") = status.last_error));
+                 arg("last_error") = status.last_error,
+                 arg("last_warnings") = status.last_warnings,
+                 arg("last_rewrite") = status.last_rewrite,
+                 arg("rewrite_after") = schedule.rewrite_after_seconds));
   }
   return schedules;
 }
@@ -159,6 +201,9 @@ void DeleteSchedule(ClusterHandle& handle, Text name) {
 void BindSnapshot(py::module_& module) {
   module.def("create_snapshot", &CreateNamed);
   module.def("restore_snapshot", &RestoreNamed);
+  module.def("plan_restore", &PlanNamed);
+  module.def("pin_snapshot", &PinStored);
+  module.def("copy_snapshot", &CopyStored);
   module.def("list_snapshots", &ListStored);
   module.def("describe_snapshot", &DescribeStored);
   module.def("verify_snapshot", &VerifyStored);

@@ -76,6 +76,7 @@ absl::Status SetSchedule(client::Core& core, const SnapshotSchedule& schedule) {
   request.set_interval_seconds(schedule.interval_seconds);
   request.set_mtbf_seconds(schedule.mtbf_seconds);
   request.set_keep(schedule.keep);
+  request.set_rewrite_after_seconds(schedule.rewrite_after_seconds);
   return core.control().SetSchedule(request, core.Deadline({}));
 }
 
@@ -86,13 +87,17 @@ SnapshotScheduleStatus StatusOf(const v1::ScheduleStatus& status) {
                        .tables = {in.tables().begin(), in.tables().end()},
                        .interval_seconds = in.interval_seconds(),
                        .mtbf_seconds = in.mtbf_seconds(),
-                       .keep = in.keep()},
+                       .keep = in.keep(),
+                       .rewrite_after_seconds = in.rewrite_after_seconds()},
           .next_unix_ms = status.next_unix_ms(),
           .interval_seconds = status.interval_seconds(),
           .cost_seconds = status.cost_seconds(),
           .mtbf_seconds = status.mtbf_seconds(),
           .last_snapshot = status.last_snapshot(),
-          .last_error = status.last_error()};
+          .last_error = status.last_error(),
+          .last_warnings = {status.last_warnings().begin(),
+                            status.last_warnings().end()},
+          .last_rewrite = status.last_rewrite()};
 }
 
 }  // namespace

@@ -1,4 +1,4 @@
-// List, describe, verify and delete, which need only the store.
+// List, describe, verify, pin and delete, which need only the store.
 #include <algorithm>
 
 #include "absl/time/clock.h"
@@ -15,6 +15,7 @@ absl::StatusOr<std::vector<SnapshotInfo>> List(const std::string& url) {
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   const SnapshotRepository repository(*store);
   PARAMO_ASSIGN_OR_RETURN(const auto names, repository.Names());
+  PARAMO_ASSIGN_OR_RETURN(const auto pinned, repository.PinnedNames());
   std::vector<SnapshotInfo> infos;
   for (const std::string& name : names) {
     const auto manifest = repository.Load(name);
@@ -24,6 +25,7 @@ absl::StatusOr<std::vector<SnapshotInfo>> List(const std::string& url) {
         manifest.ok() ? client::Summarize(*manifest) : manifest.status();
     infos.push_back(info.value_or(SnapshotInfo()));
     infos.back().name = name;
+    infos.back().pinned = pinned.contains(name);
     infos.back().error = std::string(info.status().message());
   }
   std::stable_sort(infos.begin(), infos.end(),
@@ -33,12 +35,21 @@ absl::StatusOr<std::vector<SnapshotInfo>> List(const std::string& url) {
   return infos;
 }
 
+absl::StatusOr<SnapshotInfo> SummarizeStored(BlobStore& store,
+                                             const v1::Manifest& manifest) {
+  PARAMO_ASSIGN_OR_RETURN(SnapshotInfo info, client::Summarize(manifest));
+  PARAMO_ASSIGN_OR_RETURN(const auto pinned,
+                          SnapshotRepository(store).PinnedNames());
+  info.pinned = pinned.contains(info.name);
+  return info;
+}
+
 absl::StatusOr<SnapshotInfo> Describe(const std::string& name,
                                       const std::string& url) {
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   PARAMO_ASSIGN_OR_RETURN(const v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
-  return client::Summarize(manifest);
+  return SummarizeStored(*store, manifest);
 }
 
 absl::StatusOr<SnapshotInfo> Verify(const std::string& name,
@@ -49,13 +60,19 @@ absl::StatusOr<SnapshotInfo> Verify(const std::string& name,
                           SnapshotRepository(*store).Load(name));
   PARAMO_RETURN_IF_ERROR(
       client::SnapshotReader(*store, progress).Verify(manifest));
-  return client::Summarize(manifest);
+  return SummarizeStored(*store, manifest);
 }
 
 absl::StatusOr<uint64_t> Delete(const std::string& name,
                                 const std::string& url) {
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   return SnapshotRepository(*store).Delete(name, absl::Now());
+}
+
+absl::Status SetPinned(const std::string& name, const std::string& url,
+                       bool pinned) {
+  PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
+  return SnapshotRepository(*store).SetPinned(name, pinned);
 }
 
 }  // namespace
@@ -80,6 +97,15 @@ Result<SnapshotInfo> VerifySnapshot(const std::string& name,
 Result<uint64_t> DeleteSnapshot(const std::string& name,
                                 const std::string& url) {
   return client::SnapshotResult("delete", Delete(name, url));
+}
+
+Status PinSnapshot(const std::string& name, const std::string& url) {
+  return client::SnapshotStatus("pin", SetPinned(name, url, /*pinned=*/true));
+}
+
+Status UnpinSnapshot(const std::string& name, const std::string& url) {
+  return client::SnapshotStatus("unpin",
+                                SetPinned(name, url, /*pinned=*/false));
 }
 
 }  // namespace sdk

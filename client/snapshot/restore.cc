@@ -1,10 +1,8 @@
-// Restore: check for conflicts, verify, load staging tables, publish.
-#include <algorithm>
-
+// Restore: plan, verify, load staging tables, publish.
 #include "absl/strings/str_cat.h"
-#include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
 #include "client/core/core.h"
+#include "client/snapshot/restore_plan.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/row_loader.h"
 #include "client/snapshot/snapshot_reader.h"
@@ -18,72 +16,21 @@ namespace {
 
 constexpr absl::Duration kViewPollInterval = absl::Milliseconds(2);
 
-// Returns the part of `stored` to restore, with the tables' new names.
-absl::StatusOr<v1::Manifest> Select(const v1::Manifest& stored,
-                                    const RestoreOptions& options) {
-  for (const std::string& name : options.tables) {
-    PARAMO_RETURN_IF_ERROR(FindTable(stored, name).status());
-  }
-  for (const auto& names : options.rename) {
-    PARAMO_RETURN_IF_ERROR(FindTable(stored, names.first).status());
-  }
-  v1::Manifest selected = stored;
-  selected.clear_tables();
-  int under_own_name = 0;
-  for (v1::ManifestTable table : stored.tables()) {
-    const std::string name = table.spec().name();
-    const auto renamed = options.rename.find(name);
-    if (renamed != options.rename.end()) {
-      table.mutable_spec()->set_name(renamed->second);
-    } else if (options.tables.empty() ||
-               std::count(options.tables.begin(), options.tables.end(), name)) {
-      table.mutable_spec()->set_name(options.prefix + name);
-    } else {
-      continue;
-    }
-    under_own_name += table.spec().name() == name;
-    *selected.add_tables() = std::move(table);
-  }
-  if (!options.jobs || under_own_name < stored.tables_size()) {
-    selected.clear_jobs();
-  }
-  return selected;
-}
-
-std::string ShapeText(const TableSpec& spec) {
-  if (spec.shape.empty()) return absl::StrCat("dim ", spec.dim);
-  return absl::StrCat("shape [", absl::StrJoin(spec.shape, ", "), "]");
-}
-
-// Another shape under the same name suggests the wrong snapshot or cluster.
-absl::Status CheckShapes(Cluster& cluster, const SnapshotInfo& info) {
-  const auto tables = cluster.ListTables();
-  PARAMO_RETURN_IF_ERROR(ToAbsl(tables.status()));
-  std::map<std::string, std::string> live;
-  for (const TableInfo& table : *tables) {
-    live[table.spec.name] = ShapeText(table.spec);
-  }
-  for (const SnapshotInfo::TableEntry& table : info.tables) {
-    const auto found = live.find(table.spec.name);
-    if (found == live.end() || found->second == ShapeText(table.spec)) continue;
-    return absl::FailedPreconditionError(absl::StrCat(
-        "table ", found->first, " has ", found->second, " in the cluster but ",
-        ShapeText(table.spec),
-        " in the snapshot; drop it or restore under another name"));
-  }
-  return absl::OkStatus();
-}
-
 // Owns the staging tables of one restore and drops them unless it publishes.
 class Staging {
  public:
-  Staging(Cluster& cluster, const v1::Manifest& manifest, bool overwrite)
-      : cluster_(cluster), core_(cluster.core()), manifest_(manifest) {
+  Staging(Cluster& cluster, const v1::Manifest& manifest,
+          const RestoreSelection& selection, const RestoreOptions& options)
+      : cluster_(cluster),
+        core_(cluster.core()),
+        manifest_(manifest),
+        selection_(selection),
+        options_(options) {
     for (const v1::ManifestTable& table : manifest.tables()) {
       request_.add_tables()->set_name(table.spec().name());
     }
     *request_.mutable_jobs() = manifest.jobs();
-    request_.set_overwrite(overwrite);
+    request_.set_overwrite(options.overwrite);
   }
 
   ~Staging() {
@@ -92,10 +39,28 @@ class Staging {
     }
   }
 
-  absl::Status CheckConflicts() const {
-    v1::PublishRestoreRequest dry_run = request_;
-    dry_run.set_dry_run(true);
-    return core_.control().PublishRestore(dry_run, timeout()).status();
+  // Compares the snapshot with the cluster as it is now. Publish follows the
+  // last plan.
+  absl::StatusOr<RestorePlan> Plan() {
+    auto tables = cluster_.ListTables();
+    PARAMO_RETURN_IF_ERROR(ToAbsl(tables.status()));
+    std::erase_if(*tables, [](const TableInfo& table) {
+      return IsStagingTableName(table.spec.name);
+    });
+    PARAMO_ASSIGN_OR_RETURN(const auto jobs,
+                            core_.control().ListJobs(timeout()));
+    RestorePlan plan = ComputeRestorePlan(selection_, options_, *tables, *jobs);
+    request_.clear_remove_jobs();
+    for (const RestorePlan::Step& step : plan.steps) {
+      if (step.action == "remove") request_.add_remove_jobs(step.name);
+    }
+    if (!plan.refusal.ok()) return plan;
+    const absl::Status accepted = AskCoordinator();
+    if (absl::IsUnavailable(accepted) || absl::IsDeadlineExceeded(accepted)) {
+      return accepted;
+    }
+    plan.refusal = SnapshotStatus("restore", accepted);
+    return plan;
   }
 
   absl::Status Load(SnapshotReader& reader) {
@@ -131,11 +96,25 @@ class Staging {
  private:
   absl::Duration timeout() const { return core_.Deadline({}); }
 
+  absl::Status AskCoordinator() {
+    v1::PublishRestoreRequest dry_run = request_;
+    dry_run.set_dry_run(true);
+    PARAMO_ASSIGN_OR_RETURN(const auto reply,
+                            core_.control().PublishRestore(dry_run, timeout()));
+    prefix_ = reply->staging_prefix();
+    if (request_.remove_jobs().empty() || reply->removes_jobs()) {
+      return absl::OkStatus();
+    }
+    return absl::FailedPreconditionError(absl::StrCat(
+        "this coordinator cannot remove jobs in a restore; upgrade it, or run "
+        "`paramo job delete ",
+        request_.remove_jobs(0), "` first"));
+  }
+
   absl::Status LoadTable(int index, SnapshotReader& reader) {
     const v1::ManifestTable& stored = manifest_.tables(index);
     v1::TableSpec spec = stored.spec();
-    spec.set_name(absl::StrCat("restoring.", absl::Hex(id_, absl::kZeroPad16),
-                               ".", index));
+    spec.set_name(StagingTableName(prefix_, id_, index));
     names_.push_back(spec.name());
     PARAMO_RETURN_IF_ERROR(
         core_.control().CreateTable(spec, timeout()).status());
@@ -162,7 +141,10 @@ class Staging {
   Cluster& cluster_;
   Core& core_;
   const v1::Manifest& manifest_;
+  const RestoreSelection& selection_;
+  const RestoreOptions& options_;
   const uint64_t id_ = MakeRandomId();
+  std::string prefix_;  // of the staging tables
   v1::PublishRestoreRequest request_;
   std::vector<std::string> names_;
 };
@@ -171,18 +153,49 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
                                      const std::string& url,
                                      const RestoreOptions& options) {
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
-  PARAMO_ASSIGN_OR_RETURN(const v1::Manifest stored,
+  PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
-  PARAMO_ASSIGN_OR_RETURN(const v1::Manifest manifest, Select(stored, options));
+  PARAMO_ASSIGN_OR_RETURN(const RestoreSelection selection,
+                          SelectForRestore(options, manifest));
+  Staging staging(cluster, manifest, selection, options);
+  PARAMO_ASSIGN_OR_RETURN(RestorePlan plan, staging.Plan());
+  PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
   PARAMO_ASSIGN_OR_RETURN(SnapshotInfo info, Summarize(manifest));
-  Staging staging(cluster, manifest, options.overwrite);
-  PARAMO_RETURN_IF_ERROR(staging.CheckConflicts());
-  PARAMO_RETURN_IF_ERROR(CheckShapes(cluster, info));
   SnapshotReader reader(*store, options.progress);
   PARAMO_RETURN_IF_ERROR(reader.Verify(manifest));
   PARAMO_RETURN_IF_ERROR(staging.Load(reader));
+  // Loading can take hours, in which jobs may have started.
+  PARAMO_ASSIGN_OR_RETURN(plan, staging.Plan());
+  PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
   PARAMO_RETURN_IF_ERROR(staging.Publish());
+  info.warnings.insert(info.warnings.end(), plan.warnings.begin(),
+                       plan.warnings.end());
+  for (const RestorePlan::Step& step : plan.steps) {
+    if (step.action != "remove") continue;
+    info.warnings.push_back(absl::StrCat("removed job ", step.name));
+  }
   return info;
+}
+
+absl::StatusOr<RestorePlan> DryRun(Cluster& cluster, const std::string& name,
+                                   const std::string& url,
+                                   const RestoreOptions& options) {
+  PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
+  PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
+                          SnapshotRepository(*store).Load(name));
+  PARAMO_ASSIGN_OR_RETURN(const RestoreSelection selection,
+                          SelectForRestore(options, manifest));
+  PARAMO_ASSIGN_OR_RETURN(
+      RestorePlan plan, Staging(cluster, manifest, selection, options).Plan());
+  plan.warnings.insert(plan.warnings.begin(), manifest.warnings().begin(),
+                       manifest.warnings().end());
+  const uint64_t own_id = cluster.core().view().map()->cluster_id();
+  if (manifest.cluster_id() != own_id) {
+    plan.warnings.push_back(absl::StrCat(
+        "the snapshot was taken by cluster ", selection.stored.cluster,
+        ", and this is cluster ", ClusterText(own_id)));
+  }
+  return plan;
 }
 
 }  // namespace
@@ -196,6 +209,13 @@ Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
                                      const RestoreOptions& options) {
   return client::SnapshotResult("restore",
                                 client::Restore(cluster, name, url, options));
+}
+
+Result<RestorePlan> PlanRestore(Cluster& cluster, const std::string& name,
+                                const std::string& url,
+                                const RestoreOptions& options) {
+  return client::SnapshotResult("restore",
+                                client::DryRun(cluster, name, url, options));
 }
 
 }  // namespace sdk

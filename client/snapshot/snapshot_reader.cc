@@ -23,12 +23,18 @@ absl::StatusOr<TableSpec> SpecOf(const v1::ManifestTable& stored) {
 
 }  // namespace
 
+std::string ClusterText(uint64_t cluster_id) {
+  return absl::StrCat(absl::Hex(cluster_id, absl::kZeroPad16));
+}
+
 absl::StatusOr<SnapshotInfo> Summarize(const v1::Manifest& manifest) {
   SnapshotInfo info;
   info.name = manifest.name();
   info.created_unix_ms = manifest.created_unix_ms();
   info.parent = manifest.parent();
   info.schedule = manifest.schedule();
+  info.cluster = ClusterText(manifest.cluster_id());
+  info.coordinator = manifest.coordinator();
   info.warnings.assign(manifest.warnings().begin(), manifest.warnings().end());
   for (const v1::ManifestJob& job : manifest.jobs()) {
     info.jobs[job.name()] = job.clock();

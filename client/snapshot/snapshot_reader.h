@@ -27,6 +27,9 @@ struct RecordHeader {
 };
 static_assert(sizeof(RecordHeader) == RowRecordBytes(0, 0));
 
+// As `paramo status` shows it.
+std::string ClusterText(uint64_t cluster_id);
+
 // Errors: DATA_LOSS if a table's specification is invalid.
 absl::StatusOr<SnapshotInfo> Summarize(const v1::Manifest& manifest);
 

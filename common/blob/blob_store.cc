@@ -50,6 +50,14 @@ absl::StatusOr<std::string> NormalizeS3(absl::string_view rest) {
 
 }  // namespace
 
+absl::StatusOr<std::vector<BlobInfo>> BlobStore::List(
+    const std::string& folder) {
+  PARAMO_ASSIGN_OR_RETURN(std::vector<BlobInfo> blobs, ListAll(folder));
+  std::erase_if(
+      blobs, [](const BlobInfo& blob) { return !CheckBlobKey(blob.key).ok(); });
+  return blobs;
+}
+
 absl::Status BlobStore::Put(const std::string& key, absl::string_view bytes) {
   PARAMO_ASSIGN_OR_RETURN(auto writer, Create(key));
   PARAMO_RETURN_IF_ERROR(writer->Append(bytes));

@@ -50,8 +50,8 @@ class BlobStore {
   // Fills `out`. Errors: OUT_OF_RANGE if the blob ends first.
   virtual absl::Status Read(const std::string& key, uint64_t offset,
                             absl::Span<char> out) = 0;
-  // Returns the committed blobs at any depth below `folder`, sorted by key.
-  virtual absl::StatusOr<std::vector<BlobInfo>> List(
+  // As List, but also returns the files whose names are not valid keys.
+  virtual absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) = 0;
   // Deleting a missing blob succeeds.
   virtual absl::Status Delete(const std::string& key) = 0;
@@ -61,6 +61,8 @@ class BlobStore {
   // The normalized URL.
   virtual const std::string& url() const = 0;
 
+  // Returns the committed blobs at any depth below `folder`, sorted by key.
+  absl::StatusOr<std::vector<BlobInfo>> List(const std::string& folder);
   // Creates and commits a small blob.
   absl::Status Put(const std::string& key, absl::string_view bytes);
   // Reads a whole blob. Errors: DATA_LOSS if it exceeds `bytes_max`.

@@ -153,7 +153,7 @@ class DirectoryStore final : public BlobStore {
     return absl::OkStatus();
   }
 
-  absl::StatusOr<std::vector<BlobInfo>> List(
+  absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) override {
     PARAMO_RETURN_IF_ERROR(CheckBlobKey(folder));
     PARAMO_RETURN_IF_ERROR(OpenFolder("").status());
@@ -251,14 +251,17 @@ class DirectoryStore final : public BlobStore {
     PARAMO_ASSIGN_OR_RETURN(const Descriptor opened, OpenFolder(folder));
     PARAMO_ASSIGN_OR_RETURN(const auto names, Entries(opened, path));
     for (const std::string& name : names) {
-      if (!CheckBlobKey(name).ok()) continue;
+      if (name == "." || name == ".." ||
+          absl::StartsWith(name, kUncommittedPrefix)) {
+        continue;
+      }
       struct stat info {};
       if (::fstatat(opened.get(), name.c_str(), &info, AT_SYMLINK_NOFOLLOW)) {
         if (errno == ENOENT) continue;
         return Failure("list", path);
       }
       std::string key = absl::StrCat(folder, "/", name);
-      if (S_ISDIR(info.st_mode)) {
+      if (S_ISDIR(info.st_mode) && CheckBlobKey(name).ok()) {
         subfolders.push_back(std::move(key));
       } else {
         blobs.push_back({std::move(key), static_cast<uint64_t>(info.st_size)});

@@ -1,4 +1,5 @@
 paramo_library(common/snapshot COLD
-  SOURCES chunk.cc manifest.cc repository.cc
+  SOURCES chunk.cc garbage_collector.cc lineage.cc manifest.cc repository.cc
+    store_layout.cc
   DEPS paramo::common_base paramo::common_blob
   PRIVATE_DEPS paramo::common_hash paramo::proto)

@@ -132,4 +132,19 @@ absl::Status ReadChunk(
   return absl::OkStatus();
 }
 
+absl::Status CopyChunk(
+    BlobStore& from, BlobStore& to, const Chunk& chunk,
+    absl::FunctionRef<absl::Status(absl::string_view records)> visit) {
+  PARAMO_ASSIGN_OR_RETURN(const auto blob, to.Create(chunk.key()));
+  uint32_t checksum = InitialChecksum(chunk);
+  PARAMO_RETURN_IF_ERROR(ReadChunk(from, chunk, [&](absl::string_view records) {
+    checksum = Crc32c(records.data(), records.size(), checksum);
+    PARAMO_RETURN_IF_ERROR(blob->Append(records));
+    PARAMO_RETURN_IF_ERROR(blob->Append(
+        {reinterpret_cast<const char*>(&checksum), kChecksumBytes}));
+    return visit(records);
+  }));
+  return blob->Commit();
+}
+
 }  // namespace paramo

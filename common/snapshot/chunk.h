@@ -68,4 +68,11 @@ absl::Status ReadChunk(
     BlobStore& store, const Chunk& chunk,
     absl::FunctionRef<absl::Status(absl::string_view records)> visit);
 
+// Copies a chunk and verifies it on the way. `visit` is called as in ReadChunk.
+// A damaged chunk never appears in `to`.
+// Errors: those of ReadChunk; ALREADY_EXISTS if `to` has the file.
+absl::Status CopyChunk(
+    BlobStore& from, BlobStore& to, const Chunk& chunk,
+    absl::FunctionRef<absl::Status(absl::string_view records)> visit);
+
 }  // namespace paramo

@@ -6,7 +6,9 @@
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
+#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_split.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -17,6 +19,7 @@ namespace paramo {
 namespace {
 
 constexpr absl::string_view kMagic = "PRMOSNAP";
+constexpr absl::string_view kStagingWord = "restoring.";
 constexpr uint32_t kFormat = 1;
 constexpr size_t kPreludeBytes = kMagic.size() + sizeof kFormat;
 // A manifest lists fewer than 2^25 chunks, so sums of sizes cannot overflow.
@@ -105,6 +108,24 @@ absl::Status CheckSnapshotName(absl::string_view name) {
       "invalid snapshot name `", Printable(name, 64),
       "`; use 1 to 128 characters from a-z, 0-9, `.`, `_` and `-`, starting "
       "with a letter or a digit and without `..`"));
+}
+
+std::string StagingTableName(absl::string_view prefix, uint64_t restore_id,
+                             int index) {
+  return absl::StrCat(prefix, kStagingWord,
+                      absl::Hex(restore_id, absl::kZeroPad16), ".", index);
+}
+
+bool IsStagingTableName(absl::string_view name) {
+  const size_t at = name.rfind(kStagingWord);
+  if (at == absl::string_view::npos) return false;
+  const std::pair<absl::string_view, absl::string_view> parts =
+      absl::StrSplit(name.substr(at + kStagingWord.size()), '.');
+  uint64_t id = 0;
+  int index = 0;
+  return absl::SimpleHexAtoi(parts.first, &id) &&
+         absl::SimpleAtoi(parts.second, &index) &&
+         name == StagingTableName(name.substr(0, at), id, index);
 }
 
 std::string EncodeManifest(const v1::Manifest& manifest) {

@@ -21,6 +21,12 @@ inline constexpr uint64_t kManifestBytesMax = uint64_t{256} << 20;
 // and has no "..".
 absl::Status CheckSnapshotName(absl::string_view name);
 
+// A restore loads its table number `index` under this name. `prefix` is that of
+// the client's certificate.
+std::string StagingTableName(absl::string_view prefix, uint64_t restore_id,
+                             int index);
+bool IsStagingTableName(absl::string_view name);
+
 std::string EncodeManifest(const v1::Manifest& manifest);
 
 // Errors: DATA_LOSS            damaged or inconsistent

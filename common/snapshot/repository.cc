@@ -2,39 +2,20 @@
 #include "common/snapshot/repository.h"
 
 #include <algorithm>
-#include <map>
-#include <set>
+#include <utility>
 
-#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
-#include "absl/strings/str_split.h"
 #include "absl/strings/strip.h"
+#include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/snapshot/garbage_collector.h"
+#include "common/snapshot/store_layout.h"
 #include "paramo/v1/manifest.pb.h"
 
 namespace paramo {
 namespace {
 
-constexpr absl::Duration kAbandonedAfter = absl::Hours(24);
-constexpr uint64_t kPendingBytesMax = 1 << 20;
-
-using PendingMap = std::map<uint64_t, v1::PendingSnapshot>;
-
-std::string ManifestKey(const std::string& name) {
-  return absl::StrCat("manifests/", name, ".manifest");
-}
-
-std::string PendingKey(uint64_t id) {
-  return absl::StrCat("pending/", absl::Hex(id, absl::kZeroPad16));
-}
-
-// Returns the hexadecimal number in component `index` of `key`, or 0.
-uint64_t IdIn(const std::string& key, size_t index) {
-  const std::vector<absl::string_view> parts = absl::StrSplit(key, '/');
-  uint64_t id = 0;
-  return index < parts.size() && absl::SimpleHexAtoi(parts[index], &id) ? id
-                                                                        : 0;
-}
+std::string PinKey(const std::string& name) { return "pins/" + name; }
 
 absl::Status NameTaken(const BlobStore& store, const std::string& name) {
   return absl::AlreadyExistsError(
@@ -47,6 +28,18 @@ absl::Status NoSuchSnapshot(BlobStore& store, const std::string& name) {
   PARAMO_RETURN_IF_ERROR(store.List("manifests").status());
   return absl::NotFoundError(
       absl::StrCat("there is no snapshot ", name, " in ", store.url()));
+}
+
+absl::Status CheckListed(BlobStore& store, const std::string& name) {
+  PARAMO_RETURN_IF_ERROR(CheckSnapshotName(name));
+  PARAMO_ASSIGN_OR_RETURN(const auto names, SnapshotRepository(store).Names());
+  return std::binary_search(names.begin(), names.end(), name)
+             ? absl::OkStatus()
+             : NoSuchSnapshot(store, name);
+}
+
+bool IsUnreachable(const absl::Status& status) {
+  return absl::IsUnavailable(status) || absl::IsCancelled(status);
 }
 
 absl::Status CheckChunkSizes(BlobStore& store, const v1::Manifest& manifest) {
@@ -62,132 +55,92 @@ absl::Status CheckChunkSizes(BlobStore& store, const v1::Manifest& manifest) {
   return absl::OkStatus();
 }
 
-absl::StatusOr<PendingMap> LoadPending(BlobStore& store) {
-  PARAMO_ASSIGN_OR_RETURN(const auto blobs, store.List("pending"));
-  PendingMap pending;
-  for (const BlobInfo& blob : blobs) {
-    const uint64_t id = IdIn(blob.key, 1);
-    if (blob.key != PendingKey(id)) continue;
-    const auto bytes = store.Get(blob.key, kPendingBytesMax);
-    if (absl::IsNotFound(bytes.status())) continue;
-    PARAMO_RETURN_IF_ERROR(bytes.status());
-    // Without a start time, a damaged marker counts as abandoned.
-    if (!pending[id].ParseFromString(*bytes)) pending[id].Clear();
-  }
+// Protects the folder `id` and the chunks of `shared`.
+v1::PendingSnapshot MakeMarker(uint64_t id, const v1::Manifest& shared,
+                               absl::Time now) {
+  std::set<uint64_t> ids = {id};
+  for (const Chunk& chunk : AllChunks(shared)) ids.insert(chunk.snapshot_id);
+  v1::PendingSnapshot marker;
+  marker.set_started_unix_ms(absl::ToUnixMillis(now));
+  marker.mutable_snapshot_ids()->Add(ids.begin(), ids.end());
+  return marker;
+}
+
+absl::Status CheckPending(BlobStore& store, uint64_t marker_id,
+                          const std::string& name) {
+  absl::Status status = store.Size(PendingKey(marker_id)).status();
+  if (!absl::IsNotFound(status)) return status;
+  return absl::AbortedError(
+      absl::StrCat("snapshot ", name, " was aborted by another process"));
+}
+
+// Errors: DATA_LOSS for a missing chunk; otherwise as Commit.
+absl::Status WriteManifest(BlobStore& store, const v1::Manifest& manifest,
+                           uint64_t marker_id) {
+  const std::string& name = manifest.name();
+  PARAMO_RETURN_IF_ERROR(CheckPending(store, marker_id, name));
+  PARAMO_RETURN_IF_ERROR(CheckChunkSizes(store, manifest));
+  const std::string key = ManifestKey(name);
+  const absl::Status written = store.Put(key, EncodeManifest(manifest));
+  if (absl::IsAlreadyExists(written)) return NameTaken(store, name);
+  PARAMO_RETURN_IF_ERROR(written);
+  // A process that removed the marker meanwhile may be deleting the chunks.
+  absl::Status pending = CheckPending(store, marker_id, name);
+  if (absl::IsAborted(pending)) PARAMO_RETURN_IF_ERROR(store.Delete(key));
+  // A marker that stays expires like an abandoned one.
+  if (pending.ok()) store.Delete(PendingKey(marker_id)).IgnoreError();
   return pending;
 }
 
-// Returns the cluster's readable manifests, newest first.
-absl::StatusOr<std::vector<v1::Manifest>> ManifestsOf(BlobStore& store,
-                                                      uint64_t cluster_id) {
+// Aborts the lineage's earlier attempts. Returns its newest snapshot.
+absl::StatusOr<std::optional<v1::Manifest>> TakeOver(
+    BlobStore& store, const SnapshotRepository::BeginOptions& options) {
   const SnapshotRepository repository(store);
-  PARAMO_ASSIGN_OR_RETURN(const auto names, repository.Names());
-  std::vector<v1::Manifest> manifests;
-  for (const std::string& name : names) {
-    auto manifest = repository.Load(name);
-    if (absl::IsUnavailable(manifest.status())) return manifest.status();
-    if (manifest.ok() && manifest->cluster_id() == cluster_id) {
-      manifests.push_back(*std::move(manifest));
+  const Lineage& lineage = options.lineage;
+  PARAMO_ASSIGN_OR_RETURN(auto unfinished, LoadPending(store));
+  absl::Status unreadable;
+  PARAMO_ASSIGN_OR_RETURN(auto manifests,
+                          repository.LoadAll(lineage.cluster_id, unreadable));
+  // A paused writer would withdraw its manifest if its marker disappeared.
+  for (const v1::Manifest& done : manifests) unfinished.erase(done.id());
+  for (const auto& [id, pending] : unfinished) {
+    // A failed cleanup must not prevent a new snapshot.
+    if (lineage.Contains(pending) && !options.running.contains(id)) {
+      repository.Abort(id, options.now).IgnoreError();
     }
   }
-  std::sort(manifests.begin(), manifests.end(),
-            [](const v1::Manifest& a, const v1::Manifest& b) {
-              return a.created_unix_ms() > b.created_unix_ms();
-            });
-  return manifests;
+  for (v1::Manifest& manifest : manifests) {
+    if (lineage.Contains(manifest)) return std::move(manifest);
+  }
+  return std::nullopt;
 }
 
-// Deletes the chunks that neither a manifest nor a pending snapshot needs.
-class GarbageCollector {
- public:
-  GarbageCollector(BlobStore& store, absl::Time now)
-      : store_(store), now_(now) {}
-
-  // Returns the bytes freed.
-  absl::StatusOr<uint64_t> Run() {
-    PARAMO_ASSIGN_OR_RETURN(const auto candidates, store_.List("chunks"));
-    // A reference moves from a parent's manifest to a pending marker and on to
-    // the child's manifest, so the three are read in that order.
-    PARAMO_RETURN_IF_ERROR(MarkCommitted());
-    PARAMO_RETURN_IF_ERROR(MarkPending());
-    PARAMO_RETURN_IF_ERROR(MarkCommitted());
-    uint64_t freed = 0;
-    for (const BlobInfo& blob : candidates) {
-      const Chunk chunk = {.snapshot_id = IdIn(blob.key, 1),
-                           .id = IdIn(blob.key, 2)};
-      if (chunk.key() != blob.key || needed_.contains(blob.key) ||
-          pinned_.contains(chunk.snapshot_id)) {
-        continue;
-      }
-      PARAMO_RETURN_IF_ERROR(store_.Delete(blob.key));
-      freed += blob.bytes;
-      swept_.insert(chunk.snapshot_id);
-    }
-    for (uint64_t id : swept_) {
-      // Optional, because it needs additional permissions on S3.
-      store_.DiscardUncommitted(ChunkFolder(id)).IgnoreError();
-    }
-    return freed;
-  }
-
- private:
-  absl::Status MarkCommitted() {
-    const SnapshotRepository repository(store_);
-    PARAMO_ASSIGN_OR_RETURN(const auto names, repository.Names());
-    for (const std::string& name : names) {
-      const auto manifest = repository.Load(name);
-      if (absl::IsNotFound(manifest.status())) continue;
-      PARAMO_RETURN_IF_ERROR(Annotate(
-          manifest.status(), absl::StrCat("no space is freed until snapshot ",
-                                          name, " is readable or deleted")));
-      for (const Chunk& chunk : AllChunks(*manifest)) {
-        needed_.insert(chunk.key());
-      }
-    }
-    return absl::OkStatus();
-  }
-
-  absl::Status MarkPending() {
-    PARAMO_ASSIGN_OR_RETURN(const PendingMap all, LoadPending(store_));
-    for (const auto& [id, pending] : all) {
-      if (now_ - absl::FromUnixMillis(pending.started_unix_ms()) >
-          kAbandonedAfter) {
-        PARAMO_RETURN_IF_ERROR(store_.Delete(PendingKey(id)));
-        swept_.insert(id);
-      } else {
-        pinned_.insert(pending.snapshot_ids().begin(),
-                       pending.snapshot_ids().end());
-      }
-    }
-    return absl::OkStatus();
-  }
-
-  BlobStore& store_;
-  const absl::Time now_;
-  std::set<std::string> needed_;  // chunk keys
-  std::set<uint64_t> pinned_;     // snapshot ids
-  std::set<uint64_t> swept_;      // snapshot ids
-};
-
-absl::Status WritePending(BlobStore& store,
-                          const SnapshotRepository::BeginOptions& options,
-                          const std::optional<v1::Manifest>& parent) {
-  std::set<uint64_t> ids = {options.id};
-  if (parent) {
-    for (const Chunk& chunk : AllChunks(*parent)) ids.insert(chunk.snapshot_id);
-  }
-  v1::PendingSnapshot pending;
-  pending.set_cluster_id(options.cluster_id);
-  pending.set_started_unix_ms(absl::ToUnixMillis(options.now));
-  for (uint64_t id : ids) pending.add_snapshot_ids(id);
-  return store.Put(PendingKey(options.id), pending.SerializeAsString());
+absl::Status CheckUnpinned(BlobStore& store, const std::string& name) {
+  const absl::Status pin = store.Size(PinKey(name)).status();
+  if (!pin.ok()) return absl::IsNotFound(pin) ? absl::OkStatus() : pin;
+  return absl::FailedPreconditionError(
+      absl::StrCat("snapshot ", name, " is pinned; run `paramo snapshot unpin ",
+                   name, " --from ", store.url(), "` first"));
 }
 
-absl::Status CheckPending(BlobStore& store, const v1::Manifest& manifest) {
-  absl::Status status = store.Size(PendingKey(manifest.id())).status();
-  if (!absl::IsNotFound(status)) return status;
-  return absl::AbortedError(absl::StrCat("snapshot ", manifest.name(),
-                                         " was aborted by another process"));
+// SetPinned writes the pin and then looks for the manifest. This removes the
+// manifest and then looks for the pin, so one of the two notices the other.
+absl::Status RemoveManifest(BlobStore& store, const std::string& name,
+                            GarbageCollector& collector) {
+  PARAMO_RETURN_IF_ERROR(CheckUnpinned(store, name));
+  const std::string key = ManifestKey(name);
+  const auto bytes = store.Get(key, kManifestBytesMax);
+  if (IsUnreachable(bytes.status())) return bytes.status();
+  PARAMO_RETURN_IF_ERROR(store.Delete(key));
+  if (!bytes.ok()) return absl::OkStatus();
+  if (absl::Status pin = CheckUnpinned(store, name); !pin.ok()) {
+    PARAMO_RETURN_IF_ERROR(store.Put(key, *bytes));
+    return pin;
+  }
+  if (const auto manifest = DecodeManifest(*bytes); manifest.ok()) {
+    collector.Release(*manifest);
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -196,11 +149,7 @@ absl::StatusOr<std::vector<std::string>> SnapshotRepository::Names() const {
   PARAMO_ASSIGN_OR_RETURN(const auto blobs, store_.List("manifests"));
   std::vector<std::string> names;
   for (const BlobInfo& blob : blobs) {
-    absl::string_view name = absl::StripPrefix(blob.key, "manifests/");
-    if (absl::ConsumeSuffix(&name, ".manifest") &&
-        CheckSnapshotName(name).ok()) {
-      names.emplace_back(name);
-    }
+    if (auto name = SnapshotNameOf(blob.key)) names.push_back(*std::move(name));
   }
   std::sort(names.begin(), names.end());
   return names;
@@ -223,6 +172,27 @@ absl::StatusOr<v1::Manifest> SnapshotRepository::Load(
   return manifest;
 }
 
+absl::StatusOr<std::vector<v1::Manifest>> SnapshotRepository::LoadAll(
+    uint64_t cluster_id, absl::Status& unreadable) const {
+  PARAMO_ASSIGN_OR_RETURN(const auto names, Names());
+  std::vector<v1::Manifest> manifests;
+  for (const std::string& name : names) {
+    auto manifest = Load(name);
+    if (IsUnreachable(manifest.status())) return manifest.status();
+    if (!absl::IsNotFound(manifest.status())) {
+      unreadable.Update(manifest.status());
+    }
+    if (manifest.ok() && manifest->cluster_id() == cluster_id) {
+      manifests.push_back(*std::move(manifest));
+    }
+  }
+  std::sort(manifests.begin(), manifests.end(),
+            [](const v1::Manifest& a, const v1::Manifest& b) {
+              return a.created_unix_ms() > b.created_unix_ms();
+            });
+  return manifests;
+}
+
 absl::StatusOr<std::optional<v1::Manifest>> SnapshotRepository::Begin(
     const BeginOptions& options) const {
   PARAMO_RETURN_IF_ERROR(CheckSnapshotName(options.name));
@@ -233,22 +203,16 @@ absl::StatusOr<std::optional<v1::Manifest>> SnapshotRepository::Begin(
     if (std::binary_search(names->begin(), names->end(), options.name)) {
       return NameTaken(store_, options.name);
     }
-    PARAMO_ASSIGN_OR_RETURN(PendingMap unfinished, LoadPending(store_));
-    PARAMO_ASSIGN_OR_RETURN(auto manifests,
-                            ManifestsOf(store_, options.cluster_id));
-    // A paused writer would withdraw its manifest if its marker disappeared.
-    for (const v1::Manifest& done : manifests) unfinished.erase(done.id());
-    for (const auto& [id, pending] : unfinished) {
-      // A failed cleanup must not prevent a new snapshot.
-      if (pending.cluster_id() == options.cluster_id) {
-        Abort(id, options.now).IgnoreError();
-      }
-    }
-    if (options.incremental && !manifests.empty()) {
-      parent = std::move(manifests.front());
-    }
+    PARAMO_ASSIGN_OR_RETURN(parent, TakeOver(store_, options));
+    if (!options.incremental) parent.reset();
   }
-  PARAMO_RETURN_IF_ERROR(WritePending(store_, options, parent));
+  v1::PendingSnapshot marker =
+      MakeMarker(options.id, parent.value_or(v1::Manifest()), options.now);
+  marker.set_cluster_id(options.lineage.cluster_id);
+  marker.set_writer_id(options.lineage.writer_id);
+  marker.set_sequence(options.lineage.sequence());
+  PARAMO_RETURN_IF_ERROR(
+      store_.Put(PendingKey(options.id), marker.SerializeAsString()));
   if (parent) {
     // The marker protects only a parent that existed when it was written.
     const auto current = Load(parent->name());
@@ -262,63 +226,107 @@ absl::StatusOr<std::optional<v1::Manifest>> SnapshotRepository::Begin(
 
 absl::Status SnapshotRepository::Commit(const v1::Manifest& manifest) const {
   PARAMO_RETURN_IF_ERROR(CheckSnapshotName(manifest.name()));
-  const std::string bytes = EncodeManifest(manifest);
-  PARAMO_RETURN_IF_ERROR(DecodeManifest(bytes).status());
-  PARAMO_RETURN_IF_ERROR(CheckPending(store_, manifest));
-  const absl::Status present = CheckChunkSizes(store_, manifest);
-  if (absl::IsDataLoss(present)) {
-    return absl::FailedPreconditionError(absl::StrCat(
-        present.message(),
-        "; the coordinator and all servers must see the same store, so use a "
-        "shared file system or S3"));
-  }
-  PARAMO_RETURN_IF_ERROR(present);
-  const std::string key = ManifestKey(manifest.name());
-  const absl::Status written = store_.Put(key, bytes);
-  if (absl::IsAlreadyExists(written)) return NameTaken(store_, manifest.name());
-  PARAMO_RETURN_IF_ERROR(written);
-  // A process that removed the marker meanwhile may be deleting the chunks.
-  absl::Status pending = CheckPending(store_, manifest);
-  if (absl::IsAborted(pending)) PARAMO_RETURN_IF_ERROR(store_.Delete(key));
-  // A marker that stays expires like an abandoned one.
-  if (pending.ok()) store_.Delete(PendingKey(manifest.id())).IgnoreError();
-  return pending;
+  PARAMO_RETURN_IF_ERROR(DecodeManifest(EncodeManifest(manifest)).status());
+  absl::Status status = WriteManifest(store_, manifest, manifest.id());
+  if (!absl::IsDataLoss(status)) return status;
+  return absl::FailedPreconditionError(absl::StrCat(
+      status.message(),
+      "; the coordinator and all servers must see the same store, so use a "
+      "shared file system or S3"));
 }
 
 absl::Status SnapshotRepository::Abort(uint64_t id, absl::Time now) const {
   PARAMO_RETURN_IF_ERROR(store_.Delete(PendingKey(id)));
   store_.DiscardUncommitted(ChunkFolder(id)).IgnoreError();
-  return GarbageCollector(store_, now).Run().status();
+  GarbageCollector collector(store_, now);
+  collector.Release(id);
+  return collector.Run().status();
+}
+
+absl::Status SnapshotRepository::AddCopy(
+    v1::Manifest manifest, absl::Time now,
+    absl::FunctionRef<absl::Status()> copy_chunks) const {
+  manifest.clear_schedule();
+  const auto existing = Load(manifest.name());
+  if (existing.ok() ? existing->id() != manifest.id()
+                    : absl::IsDataLoss(existing.status())) {
+    return NameTaken(store_, manifest.name());
+  }
+  if (!absl::IsNotFound(existing.status())) {
+    PARAMO_RETURN_IF_ERROR(existing.status());
+  }
+  const uint64_t id = MakeRandomId();
+  PARAMO_RETURN_IF_ERROR(store_.Put(
+      PendingKey(id), MakeMarker(id, manifest, now).SerializeAsString()));
+  absl::Status status = copy_chunks();
+  if (status.ok() && !existing.ok()) {
+    status = WriteManifest(store_, manifest, id);
+    if (absl::IsDataLoss(status)) {
+      status = absl::AbortedError(absl::StrCat(
+          status.message(), "; another process deleted it, so copy again"));
+    }
+  }
+  // The chunks of a failed copy stay for the grace period, so it can resume.
+  store_.Delete(PendingKey(id)).IgnoreError();
+  return status;
+}
+
+absl::Status SnapshotRepository::SetPinned(const std::string& name,
+                                           bool pinned) const {
+  PARAMO_RETURN_IF_ERROR(CheckSnapshotName(name));
+  if (pinned) {
+    PARAMO_RETURN_IF_ERROR(CheckListed(store_, name));
+    const absl::Status written = store_.Put(PinKey(name), "");
+    if (!absl::IsAlreadyExists(written)) PARAMO_RETURN_IF_ERROR(written);
+  }
+  absl::Status listed = CheckListed(store_, name);
+  if (!pinned || absl::IsNotFound(listed)) {
+    PARAMO_RETURN_IF_ERROR(store_.Delete(PinKey(name)));
+  }
+  return listed;
+}
+
+absl::StatusOr<std::set<std::string>> SnapshotRepository::PinnedNames() const {
+  PARAMO_ASSIGN_OR_RETURN(const auto blobs, store_.List("pins"));
+  std::set<std::string> names;
+  for (const BlobInfo& blob : blobs) {
+    names.emplace(absl::StripPrefix(blob.key, PinKey("")));
+  }
+  return names;
 }
 
 absl::StatusOr<uint64_t> SnapshotRepository::Delete(const std::string& name,
                                                     absl::Time now) const {
-  PARAMO_RETURN_IF_ERROR(CheckSnapshotName(name));
-  PARAMO_ASSIGN_OR_RETURN(const auto names, Names());
-  if (!std::binary_search(names.begin(), names.end(), name)) {
-    return NoSuchSnapshot(store_, name);
+  PARAMO_RETURN_IF_ERROR(CheckListed(store_, name));
+  // An unreadable manifest can always be deleted, since that is the remedy.
+  if (Load(name).ok()) {
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(GarbageCollector::CheckManifests(store_),
+                 absl::StrCat("snapshot ", name, " was not deleted")));
   }
-  PARAMO_RETURN_IF_ERROR(store_.Delete(ManifestKey(name)));
-  auto freed = GarbageCollector(store_, now).Run();
+  GarbageCollector collector(store_, now);
+  PARAMO_RETURN_IF_ERROR(RemoveManifest(store_, name, collector));
+  auto freed = collector.Run();
   PARAMO_RETURN_IF_ERROR(Annotate(
       freed.status(),
       absl::StrCat("snapshot ", name, " was deleted, but its chunks remain")));
   return freed;
 }
 
-absl::Status SnapshotRepository::Retain(uint64_t cluster_id,
-                                        const std::string& schedule,
-                                        size_t keep, absl::Time now) const {
-  if (keep == 0 || schedule.empty()) return absl::OkStatus();
-  PARAMO_ASSIGN_OR_RETURN(const auto manifests,
-                          ManifestsOf(store_, cluster_id));
-  size_t seen = 0;
-  for (const v1::Manifest& manifest : manifests) {
-    if (manifest.schedule() == schedule && ++seen > keep) {
-      PARAMO_RETURN_IF_ERROR(store_.Delete(ManifestKey(manifest.name())));
-    }
+absl::Status SnapshotRepository::Expire(const std::vector<std::string>& names,
+                                        absl::Time now) const {
+  PARAMO_RETURN_IF_ERROR(GarbageCollector::CheckManifests(store_));
+  GarbageCollector collector(store_, now);
+  absl::Status status;
+  for (const std::string& name : names) {
+    const absl::Status removed = RemoveManifest(store_, name, collector);
+    if (IsUnreachable(removed)) return removed;
+    if (removed.ok()) continue;
+    PARAMO_ASSIGN_OR_RETURN(const auto pinned, PinnedNames());
+    if (!pinned.contains(name)) status.Update(removed);
   }
-  return GarbageCollector(store_, now).Run().status();
+  status.Update(collector.Run().status());
+  return status;
 }
 
 }  // namespace paramo

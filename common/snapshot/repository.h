@@ -1,20 +1,22 @@
-// The snapshots in one blob store: commit, listing, deletion and retention.
+// The snapshots in one blob store: commit, listing, copying, pins and deletion.
 #pragma once
 
 #include <cstdint>
-#include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
+#include "absl/functional/function_ref.h"
 #include "absl/time/time.h"
 #include "common/blob/blob_store.h"
+#include "common/snapshot/lineage.h"
 #include "common/snapshot/manifest.h"
 
 namespace paramo {
 
 // Holds no state besides the store, so several processes may use one store at
-// the same time. A cluster writes one snapshot at a time:
+// the same time. A cluster writes a snapshot in these steps:
 //
 //   Begin -> servers write chunks -> Commit or Abort
 //
@@ -30,18 +32,23 @@ class SnapshotRepository {
   absl::StatusOr<std::vector<std::string>> Names() const;
   // Errors: NOT_FOUND; those of CheckSnapshotName and DecodeManifest.
   absl::StatusOr<v1::Manifest> Load(const std::string& name) const;
+  // Returns the readable manifests with this cluster id, newest first. Sets
+  // `unreadable` to the error of a manifest that it skips.
+  absl::StatusOr<std::vector<v1::Manifest>> LoadAll(
+      uint64_t cluster_id, absl::Status& unreadable) const;
 
   struct BeginOptions {
     std::string name;
     uint64_t id = 0;  // random; use a new one for each attempt
-    uint64_t cluster_id = 0;
+    Lineage lineage;  // ends with this attempt
     bool incremental = true;
     absl::Time now;
+    std::set<uint64_t> running = {};  // ids of attempts that are in progress
   };
-  // Marks the snapshot as pending and aborts earlier pending snapshots of the
-  // cluster. If `incremental`, returns the cluster's newest snapshot as the
-  // parent, provided its chunks are present. They then stay until Commit or
-  // Abort, even if the parent is deleted.
+  // Marks the snapshot as pending and aborts the lineage's other pending
+  // snapshots, except running ones. If `incremental`, returns the lineage's
+  // newest snapshot as the parent, provided its chunks are present. They then
+  // stay until Commit or Abort, even if the parent is deleted.
   // Errors: INVALID_ARGUMENT, ALREADY_EXISTS for the name.
   absl::StatusOr<std::optional<v1::Manifest>> Begin(
       const BeginOptions& options) const;
@@ -54,14 +61,26 @@ class SnapshotRepository {
   // unknown outcome: a committed snapshot is kept.
   absl::Status Abort(uint64_t id, absl::Time now) const;
 
+  // Commits a snapshot of another store, exempt from retention. `copy_chunks`
+  // runs while its chunks are protected. If this store has the same snapshot
+  // already, only `copy_chunks` has an effect.
+  // Errors: those of `copy_chunks`; ALREADY_EXISTS; ABORTED, worth repeating.
+  absl::Status AddCopy(v1::Manifest manifest, absl::Time now,
+                       absl::FunctionRef<absl::Status()> copy_chunks) const;
+
+  // A pinned snapshot cannot be deleted. Errors: NOT_FOUND.
+  absl::Status SetPinned(const std::string& name, bool pinned) const;
+  absl::StatusOr<std::set<std::string>> PinnedNames() const;
+
   // Deletes the manifest, even a damaged one, and all chunks that no other
-  // snapshot needs. Returns the bytes freed. Errors: NOT_FOUND.
+  // snapshot needs. Returns the bytes freed.
+  // Errors: NOT_FOUND; FAILED_PRECONDITION if it is pinned; those of
+  //         GarbageCollector::CheckManifests, which keep a readable snapshot.
   absl::StatusOr<uint64_t> Delete(const std::string& name,
                                   absl::Time now) const;
-  // Deletes all but the newest `keep` snapshots that `schedule` created in the
-  // cluster. If `keep` is 0, all are kept.
-  absl::Status Retain(uint64_t cluster_id, const std::string& schedule,
-                      size_t keep, absl::Time now) const;
+  // The same for any number of snapshots. It skips pinned and missing ones.
+  absl::Status Expire(const std::vector<std::string>& names,
+                      absl::Time now) const;
 
  private:
   BlobStore& store_;

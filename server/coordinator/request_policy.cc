@@ -1,8 +1,55 @@
 #include "server/coordinator/request_policy.h"
 
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/status.h"
+#include "paramo/v1/snapshot.pb.h"
 
 namespace paramo {
+
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::CreateSnapshotRequest& request) {
+  if (request.tables().empty() && caller.authenticated() &&
+      (caller.role != tls::kAdmin || !caller.prefix.empty())) {
+    return absl::PermissionDeniedError(absl::StrCat(
+        caller.ToString(), " may not save all tables; name the ones to save"));
+  }
+  for (const std::string& table : request.tables()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(table));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::PublishRestoreRequest& request) {
+  for (const auto& table : request.tables()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(table.name()));
+  }
+  for (const v1::ManifestJob& job : request.jobs()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(job.name()));
+  }
+  for (const std::string& job : request.remove_jobs()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(job));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status CheckStagingScope(const tls::Identity& caller,
+                               const v1::PublishRestoreRequest& request,
+                               const v1::ClusterState& state) {
+  if (request.dry_run() || !caller.authenticated()) return absl::OkStatus();
+  for (const auto& rename : request.tables()) {
+    const auto staging =
+        std::ranges::find(state.tables(), rename.staging_id(), &v1::Table::id);
+    if (staging == state.tables().end()) {
+      return absl::NotFoundError(
+          absl::StrCat("the staging table of ", Printable(rename.name()),
+                       " was dropped during the restore"));
+    }
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(staging->spec().name()));
+  }
+  return absl::OkStatus();
+}
 
 void BindNextSession(const tls::Identity& caller, IdCounter& sessions) {
   if (!caller.authenticated()) return;

@@ -16,8 +16,11 @@
 
 namespace paramo {
 namespace v1 {
+class ClusterState;
+class CreateSnapshotRequest;
+class PublishRestoreRequest;
 class RegisterServerRequest;
-}
+}  // namespace v1
 
 // A request refers to a session, or else names a table, job or group.
 // Errors: PERMISSION_DENIED
@@ -42,6 +45,16 @@ inline absl::Status CheckRequestScope(const tls::Identity&,
                                       const v1::RegisterServerRequest&) {
   return absl::OkStatus();
 }
+
+// Only an admin without a prefix may save all tables without naming them.
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::CreateSnapshotRequest& request);
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::PublishRestoreRequest& request);
+// Publishing renames the staging tables, so they must be the caller's too.
+absl::Status CheckStagingScope(const tls::Identity& caller,
+                               const v1::PublishRestoreRequest& request,
+                               const v1::ClusterState& state);
 
 // Removes the tables or jobs that are outside the caller's prefix.
 template <typename List>

@@ -259,8 +259,8 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                           const v1::CreateSnapshotRequest* request,
                           v1::SnapshotProgress* reply) override {
     return Run("CreateSnapshot", context, request,
-               [this, request, reply](Core&, absl::Duration, Core::Done done) {
-                 done(driver_.Submit(*request, reply));
+               [=, this](Core&, absl::Duration, Core::Done done) {
+                 done(driver_.Submit(CallerOf(*context), *request, reply));
                });
   }
   Reactor* SetSchedule(Context* context, const v1::SnapshotSchedule* request,
@@ -275,8 +275,21 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
   }
   PARAMO_FORWARD(DeleteSchedule, DeleteScheduleRequest, DeleteScheduleReply)
   PARAMO_FORWARD(ListSchedules, ListSchedulesRequest, ListSchedulesReply)
-  PARAMO_FORWARD(PublishRestore, PublishRestoreRequest, PublishRestoreReply)
 #undef PARAMO_FORWARD
+  Reactor* PublishRestore(Context* context,
+                          const v1::PublishRestoreRequest* request,
+                          v1::PublishRestoreReply* reply) override {
+    return Run("PublishRestore", context, request,
+               [=](Core& core, absl::Duration now, Core::Done done) {
+                 const tls::Identity caller = CallerOf(*context);
+                 const absl::Status allowed =
+                     CheckStagingScope(caller, *request, *core.published());
+                 if (!allowed.ok()) return done(allowed);
+                 reply->set_removes_jobs(true);
+                 reply->set_staging_prefix(caller.prefix);
+                 core.PublishRestore(*request, reply, now, std::move(done));
+               });
+  }
 
  private:
   SnapshotDriver& driver_;

@@ -35,8 +35,9 @@ absl::Status DurableState::Load() {
   PARAMO_RETURN_IF_ERROR(FindNewestCheckpoint());
   const bool same_table = record.table() == table_.id();
   if (same_table && checkpoint.sequence() < record.sequence()) {
-    return absl::DataLossError(
-        "its checkpoint is lost; restore a snapshot or delete the federation");
+    return absl::DataLossError(absl::StrCat(
+        "its checkpoint is lost; restore a snapshot with `--table ",
+        StateTableName(name_), " --no-jobs`, or delete the federation"));
   }
   const uint64_t found = checkpoint.status().version();
   const bool committed = same_table && found == version();

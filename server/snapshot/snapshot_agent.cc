@@ -1,8 +1,10 @@
 #include "server/snapshot/snapshot_agent.h"
 
+#include <algorithm>
 #include <set>
 #include <utility>
 
+#include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -17,6 +19,9 @@ constexpr absl::Duration kHoldLease = absl::Seconds(1);
 constexpr absl::Duration kWriteLease = absl::Seconds(15);
 
 constexpr absl::Duration kPollWait = absl::Milliseconds(50);
+
+// A snapshot whose parent is older than this many others is written in full.
+constexpr size_t kSnapshotIdsMax = 1 << 16;
 
 absl::Status UnknownAttempt() {
   return absl::AbortedError("the snapshot attempt has expired on the server");
@@ -56,8 +61,8 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
   if (plan.attempt() == 0 || writers_.contains(plan.attempt())) {
     return absl::InvalidArgumentError("the attempt id is 0 or was used before");
   }
-  if (attempt_ != plan.attempt()) EndAttempt();
-  attempt_ = plan.attempt();
+  if (held_attempt_ != plan.attempt()) EndHold();
+  held_attempt_ = plan.attempt();
   PARAMO_RETURN_IF_ERROR(
       ForEachShard(plan, [&](Shard&, ShardCut& cut) { cut.Hold(limits); }));
   // A second pass gives the admitted records time to commit.
@@ -67,22 +72,31 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
     cut.Report(plan, reply);
   }));
   if (versions.size() == 1) reply.set_state_version(*versions.begin());
-  ExpireAfter(kHoldLease);
+  for (const TableId table : TablesWithUnknownParent(plan)) {
+    if (!absl::c_linear_search(reply.untracked_tables(), table)) {
+      reply.add_untracked_tables(table);
+    }
+  }
+  hold_expiry_ = options_.clock->Now() + kHoldLease;
+  changed_.NotifyAll();
   return absl::OkStatus();
 }
 
 absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
                                 v1::CutReply& reply) {
+  PARAMO_RETURN_IF_ERROR(CheckStoreLocation(options_.locations, request.url()));
   SnapshotWriter::Options work;
-  PARAMO_ASSIGN_OR_RETURN(work.store,
-                          OpenAllowedStore(options_.locations, request.url()));
+  work.open_store = [allowed = options_.locations, url = request.url()] {
+    return OpenAllowedStore(allowed, url);
+  };
   work.snapshot_id = request.snapshot_id();
   work.counters = options_.counters;
 
   MutexLock lock(mu_);
-  if (attempt_ == 0 || attempt_ != request.plan().attempt() ||
-      writers_.contains(attempt_)) {
-    return UnknownAttempt();
+  const uint64_t attempt = request.plan().attempt();
+  if (attempt == 0 || attempt != held_attempt_) return UnknownAttempt();
+  if (!TablesWithUnknownParent(request.plan()).empty()) {
+    return absl::AbortedError("the server does not know the parent snapshot");
   }
   PARAMO_ASSIGN_OR_RETURN(work.spool, Spool::Open(options_.data_dir));
   absl::Status status;
@@ -91,11 +105,19 @@ absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
         work.shards[shard.id()] = {&shard, shard.replica().config().term};
         status.Update(cut.Cut(request, work.spool, work.tables, reply));
       }));
-  ReleaseShards();
+  EndHold();
+  for (const auto& [other, writing] : writers_) {
+    // Its coordinator has failed or given up.
+    if (writing.url == request.url()) writing.writer->Cancel();
+  }
+  snapshot_ids_.push_back(request.snapshot_id());
+  if (snapshot_ids_.size() > kSnapshotIdsMax) snapshot_ids_.pop_front();
   // Also after a failure: the writer finishes the captures that have started.
-  writers_[attempt_] = std::make_shared<SnapshotWriter>(std::move(work));
-  ExpireAfter(kWriteLease);
-  if (!status.ok()) EndAttempt();
+  const auto writer = std::make_shared<SnapshotWriter>(std::move(work));
+  writers_[attempt] = {writer, request.url(),
+                       options_.clock->Now() + kWriteLease};
+  changed_.NotifyAll();
+  if (!status.ok()) writer->Cancel();
   return status;
 }
 
@@ -107,8 +129,8 @@ absl::Status SnapshotAgent::Poll(const v1::AttemptId& request,
     MutexLock lock(mu_);
     const auto found = writers_.find(request.attempt());
     if (found == writers_.end()) return UnknownAttempt();
-    writer = found->second;
-    if (attempt_ == request.attempt()) ExpireAfter(kWriteLease);
+    writer = found->second.writer;
+    found->second.expiry = options_.clock->Now() + kWriteLease;
   }
   return writer->Poll(kPollWait, reply);
 }
@@ -117,7 +139,9 @@ absl::Status SnapshotAgent::Cancel(const v1::AttemptId& request,
                                    v1::AttemptId& reply) {
   {
     MutexLock lock(mu_);
-    if (attempt_ == request.attempt()) EndAttempt();
+    if (held_attempt_ == request.attempt()) EndHold();
+    const auto found = writers_.find(request.attempt());
+    if (found != writers_.end()) found->second.writer->Cancel();
   }
   // The coordinator deletes the chunks next, so give the writer time to stop.
   v1::PollReply unused;
@@ -141,36 +165,48 @@ absl::Status SnapshotAgent::ForEachShard(const v1::CapturePlan& plan,
   return absl::OkStatus();
 }
 
-void SnapshotAgent::ExpireAfter(absl::Duration time) {
-  expiry_ = options_.clock->Now() + time;
-  changed_.NotifyAll();
+std::vector<TableId> SnapshotAgent::TablesWithUnknownParent(
+    const v1::CapturePlan& plan) const {
+  std::vector<TableId> tables;
+  if (absl::c_linear_search(snapshot_ids_, plan.parent_id())) return tables;
+  for (const auto& [table, incremental] : plan.tables()) {
+    if (incremental) tables.push_back(table);
+  }
+  return tables;
 }
 
-void SnapshotAgent::ReleaseShards() {
+void SnapshotAgent::EndHold() {
+  if (std::exchange(held_attempt_, 0) == 0) return;
   for (auto& entry : cuts_) {
     RunOn(*entry.first, [&] { entry.second.Release(); });
   }
 }
 
-void SnapshotAgent::EndAttempt() {
-  if (std::exchange(attempt_, 0) == 0) return;
-  ReleaseShards();
-  for (const auto& [attempt, writer] : writers_) writer->Cancel();
-  std::erase_if(writers_,
-                [](const auto& entry) { return entry.second->finished(); });
+absl::Duration SnapshotAgent::Expire() {
+  const absl::Duration now = options_.clock->Now();
+  if (hold_expiry_ <= now) EndHold();
+  absl::Duration next =
+      held_attempt_ == 0 ? absl::InfiniteDuration() : hold_expiry_;
+  std::erase_if(writers_, [now](const auto& entry) {
+    return entry.second.expiry <= now && entry.second.writer->finished();
+  });
+  for (auto& [attempt, writing] : writers_) {
+    if (writing.expiry <= now) {
+      writing.writer->Cancel();
+      writing.expiry = now + kWriteLease;
+    }
+    next = std::min(next, writing.expiry);
+  }
+  return next - now;
 }
 
 void SnapshotAgent::Watch() {
   MutexLock lock(mu_);
   while (!stopping_) {
-    const absl::Duration left = expiry_ - options_.clock->Now();
-    if (left > absl::ZeroDuration()) {
-      changed_.WaitFor(mu_, left);
-    } else {
-      EndAttempt();
-      changed_.Wait(mu_);
-    }
+    changed_.WaitFor(mu_, std::min(Expire(), absl::Hours(1)));
   }
+  // All at once, so that their waits for hung stores overlap.
+  for (const auto& [attempt, writing] : writers_) writing.writer->Cancel();
 }
 
 }  // namespace paramo

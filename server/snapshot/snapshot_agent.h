@@ -1,6 +1,7 @@
 // Service SnapshotAgent of snapshot.proto: the server's side of a snapshot.
 #pragma once
 
+#include <deque>
 #include <functional>
 #include <map>
 #include <memory>
@@ -22,8 +23,9 @@ class AttemptId;
 class HoldRequest;
 }  // namespace v1
 
-// Takes part in one attempt at a time. A watchdog thread ends the attempt if
-// the coordinator falls silent, so a hold never outlasts a dead coordinator.
+// Holds the shards for one attempt at a time, and writes one attempt per store.
+// A watchdog thread ends an attempt if the coordinator falls silent, so a hold
+// never outlasts a dead coordinator.
 //
 // Life: destroyed after the gRPC server stops and before the shards and the row
 // store. Threads: each call has its own. They wait for strands while holding
@@ -46,6 +48,12 @@ class SnapshotAgent {
  private:
   using ShardStep = absl::FunctionRef<void(Shard&, ShardCut&)>;
 
+  struct Writing {
+    std::shared_ptr<SnapshotWriter> writer;  // shared with Poll calls
+    std::string url;
+    absl::Duration expiry;
+  };
+
   absl::Status Hold(const v1::HoldRequest& request, v1::HoldReply& reply);
   absl::Status Cut(const v1::CutRequest& request, v1::CutReply& reply);
   absl::Status Poll(const v1::AttemptId& request, v1::PollReply& reply);
@@ -54,9 +62,13 @@ class SnapshotAgent {
   // Runs `step` on the strand of each planned shard in turn.
   absl::Status ForEachShard(const v1::CapturePlan& plan, ShardStep step)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void ExpireAfter(absl::Duration time) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void ReleaseShards() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void EndAttempt() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  // The tables for which the plan wants changes since a snapshot that this
+  // process took no part in. Its lsns may be those of a copy of the cluster.
+  std::vector<TableId> TablesWithUnknownParent(
+      const v1::CapturePlan& plan) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void EndHold() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  // Ends what has expired. Returns the time until the next expiry.
+  absl::Duration Expire() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Watch();
 
   const Options options_;
@@ -65,13 +77,12 @@ class SnapshotAgent {
   Mutex mu_;
   CondVar changed_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-  uint64_t attempt_ ABSL_GUARDED_BY(mu_) = 0;  // 0 = none
-  absl::Duration expiry_ ABSL_GUARDED_BY(mu_);
+  uint64_t held_attempt_ ABSL_GUARDED_BY(mu_) = 0;  // 0 = none
+  absl::Duration hold_expiry_ ABSL_GUARDED_BY(mu_);
   std::map<Shard*, ShardCut> cuts_ ABSL_GUARDED_BY(mu_);
-  // By attempt; shared with Poll calls. A cancelled writer stays until it has
-  // finished, because it may be blocked in the blob store.
-  std::map<uint64_t, std::shared_ptr<SnapshotWriter>> writers_
-      ABSL_GUARDED_BY(mu_);
+  // By attempt. An entry stays until its writer has finished and expired.
+  std::map<uint64_t, Writing> writers_ ABSL_GUARDED_BY(mu_);
+  std::deque<uint64_t> snapshot_ids_ ABSL_GUARDED_BY(mu_);  // of its cuts
 
   std::thread watchdog_;
 };

@@ -17,16 +17,21 @@
 namespace paramo {
 namespace {
 
+// How long a cancelled writer waits for the store to discard unfinished chunks.
+constexpr absl::Duration kCleanupGrace = absl::Seconds(1);
+
 // Four threads copy several GB/s, more than most stores accept.
 int WriterThreads() { return std::clamp(AvailableCpus() / 2, 1, 4); }
 
 // Limits the writers to a quarter of the CPUs while the server has requests.
 class Pacer {
  public:
-  explicit Pacer(const ShardCounters& counters) : counters_(counters) {}
+  Pacer(const ShardCounters& counters, const StoreInterrupter& store)
+      : counters_(counters), store_(store) {}
 
   // How long the calling thread should pause now.
   absl::Duration NextPause() {
+    cpu_time_ -= store_.TakeCpuTime();  // spent on behalf of the writers
     const absl::Duration used = ThreadCpuTime() - cpu_time_;
     if (used < absl::Milliseconds(1)) return absl::ZeroDuration();
     cpu_time_ += used;
@@ -45,6 +50,7 @@ class Pacer {
   }
 
   const ShardCounters& counters_;
+  const StoreInterrupter& store_;
   const double pause_ratio_ =
       std::max(4.0 * WriterThreads() / AvailableCpus() - 1, 0.0);
   absl::Duration cpu_time_ = ThreadCpuTime();
@@ -63,6 +69,7 @@ SnapshotWriter::~SnapshotWriter() {
 
 void SnapshotWriter::Cancel() {
   Fail(absl::AbortedError("the server has stopped writing the snapshot"));
+  interrupter_.Interrupt(kCleanupGrace);
 }
 
 bool SnapshotWriter::finished() const {
@@ -91,10 +98,14 @@ absl::Status SnapshotWriter::Poll(absl::Duration timeout,
 void SnapshotWriter::Run() {
   absl::c_sort(options_.tables,
                [](const auto& a, const auto& b) { return a.table < b.table; });
-  InParallel(WriterThreads(), [this](size_t) {
-    Fail(WriteTables());
-    return absl::OkStatus();
-  });
+  if (const auto store = interrupter_.Open(options_.open_store); store.ok()) {
+    InParallel(WriterThreads(), [&](size_t) {
+      Fail(WriteTables(**store));
+      return absl::OkStatus();
+    });
+  } else {
+    Fail(store.status());
+  }
   // After a failure, some captures are still copying on write.
   for (const CapturedTable& table : std::exchange(options_.tables, {})) {
     RunOn(*options_.shards.at(table.shard).shard, [&] {
@@ -108,13 +119,12 @@ void SnapshotWriter::Run() {
 }
 
 // A thread writes all the shards that it takes of one table to the same chunks.
-absl::Status SnapshotWriter::WriteTables() {
-  Pacer pacer(*options_.counters);
+absl::Status SnapshotWriter::WriteTables(BlobStore& store) {
+  Pacer pacer(*options_.counters, interrupter_);
   for (const CapturedTable* next = TakeNext(); next != nullptr;) {
     const TableId id = next->table;
-    ChunkWriter rows(*options_.store, options_.snapshot_id, next->record_bytes);
-    ChunkWriter deletions(*options_.store, options_.snapshot_id,
-                          kDeletionRecordBytes);
+    ChunkWriter rows(store, options_.snapshot_id, next->record_bytes);
+    ChunkWriter deletions(store, options_.snapshot_id, kDeletionRecordBytes);
     const auto append = [&](ChunkWriter& out, absl::string_view records) {
       PARAMO_RETURN_IF_ERROR(Pause(pacer.NextPause()));
       bytes_written_ += records.size();

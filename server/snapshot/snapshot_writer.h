@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "common/base/mutex.h"
+#include "common/blob/interruptible_store.h"
 #include "common/snapshot/chunk.h"
 #include "server/shard/shard.h"
 #include "server/snapshot/capture_reader.h"
@@ -26,7 +27,7 @@ class SnapshotWriter {
     Epoch term = 0;  // at the cut
   };
   struct Options {
-    std::unique_ptr<BlobStore> store;
+    StoreInterrupter::OpenStore open_store;
     uint64_t snapshot_id = 0;
     std::map<ShardId, Source> shards;
     std::vector<CapturedTable> tables;
@@ -37,7 +38,8 @@ class SnapshotWriter {
   explicit SnapshotWriter(Options options);
   ~SnapshotWriter();
 
-  // Asks the threads to stop, without waiting for them.
+  // Asks the threads to stop, without waiting for them. They stop within about
+  // a second even if the store hangs.
   void Cancel();
   bool finished() const;
   // Waits up to `timeout` for the end, then reports the progress.
@@ -52,7 +54,7 @@ class SnapshotWriter {
   };
 
   void Run();
-  absl::Status WriteTables();
+  absl::Status WriteTables(BlobStore& store);
   const CapturedTable* TakeNext();
   absl::Status ReadRows(const CapturedTable& table, EmitRecords emit);
   absl::Status RunStep(const CapturedTable& table, CaptureStep step);
@@ -60,6 +62,7 @@ class SnapshotWriter {
   void Fail(const absl::Status& status);
 
   Options options_;  // constant while the writing threads run
+  const StoreInterrupter interrupter_;
 
   // Independent counters; they order nothing.
   std::atomic<size_t> next_{0};  // in options_.tables

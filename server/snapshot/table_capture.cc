@@ -66,6 +66,7 @@ void TableCapture::CopyRows(TableScan& scan, std::string& records) {
 }
 
 absl::StatusOr<TableCapture::PreImages> TableCapture::Finish() {
+  finished_ = true;
   spool_ = nullptr;
   PreImages saved = std::exchange(saved_, {});
   PARAMO_RETURN_IF_ERROR(error_);

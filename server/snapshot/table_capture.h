@@ -57,6 +57,7 @@ class TableCapture {
   };
   // Stops copying on write. Errors: those of Spool::Append.
   absl::StatusOr<PreImages> Finish();
+  bool finished() const { return finished_; }
 
  private:
   bool IsPassed(Key key) const { return passed_ && key <= *passed_; }
@@ -71,6 +72,7 @@ class TableCapture {
   PreImages saved_;
   std::optional<Key> passed_;  // by the scan
   bool just_saved_ = false;    // by the last BeforeChange
+  bool finished_ = false;
 };
 
 }  // namespace paramo

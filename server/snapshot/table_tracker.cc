@@ -29,16 +29,17 @@ std::vector<Key> TableTracker::DeletedKeys(LsnRange range) const {
 
 std::weak_ptr<TableCapture> TableTracker::Capture(
     LsnRange range, std::shared_ptr<Spool> spool) {
-  capture_ = std::make_shared<TableCapture>(table_, range, std::move(spool));
-  return capture_;
+  std::erase_if(captures_, [](const auto& old) { return old->finished(); });
+  return captures_.emplace_back(
+      std::make_shared<TableCapture>(table_, range, std::move(spool)));
 }
 
 void TableTracker::BeforeChange(absl::string_view record) {
-  if (capture_ != nullptr) capture_->BeforeChange(record);
+  for (const auto& capture : captures_) capture->BeforeChange(record);
 }
 
 void TableTracker::ChangeSkipped() {
-  if (capture_ != nullptr) capture_->ChangeSkipped();
+  for (const auto& capture : captures_) capture->ChangeSkipped();
 }
 
 void TableTracker::BeforeDelete(absl::string_view record, Lsn lsn) {

@@ -11,8 +11,8 @@
 namespace paramo {
 
 // Remembers recent deletions for incremental snapshots and feeds the current
-// capture. The table owns its tracker, which owns the capture, so weak pointers
-// to them expire when the table is dropped or replaced.
+// captures. The table owns its tracker, which owns them, so weak pointers to
+// them expire when the table is dropped or replaced.
 //
 // Threads: the shard's strand.
 class TableTracker final : public RowObserver {
@@ -25,7 +25,8 @@ class TableTracker final : public RowObserver {
   // Sorted and distinct. A key may have been created again.
   std::vector<Key> DeletedKeys(LsnRange range) const;
 
-  // Replaces the current capture. `range.cut` is the last applied record.
+  // Adds a capture and drops the finished ones. `range.cut` is the last applied
+  // record.
   std::weak_ptr<TableCapture> Capture(LsnRange range,
                                       std::shared_ptr<Spool> spool);
 
@@ -42,7 +43,8 @@ class TableTracker final : public RowObserver {
   const TableShard& table_;
   Lsn tracked_since_;
   std::deque<Deletion> deletions_;  // in order of lsn
-  std::shared_ptr<TableCapture> capture_;
+  // More than one only while a snapshot waits for its store.
+  std::vector<std::shared_ptr<TableCapture>> captures_;
 };
 
 }  // namespace paramo

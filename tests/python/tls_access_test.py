@@ -102,6 +102,7 @@ def test_no_rpc_reaches_a_name_outside_the_prefix(secure, identity):
     table = {"table": table_id(secure, "feed.rows")}
     rows = [{**table, "keys": bytes(8)}]
     on_server = {"Admin/Checksum": table, "Admin/ListKeys": table,
+                 "Search/TopK": table,
                  "Data/Pull": {"pull": rows}, "Data/PushPull": {"pull": rows},
                  "Data/Push": {"push": [{**rows[0], "values": bytes(4)}]}}
     for process, calls in ("coordinator", requests), ("server-1", on_server):
@@ -151,6 +152,14 @@ def test_a_denied_push_changes_nothing_and_the_session_continues(
         own.push(keys, ones)
         assert (reader.table("ads.rows").pull(keys) == before - 1).all()
         assert not reader.table("feed.rows").pull(keys).any()
+
+
+def test_a_reader_ranks_rows(secure):
+    with (secure.connect("trainer") as trainer,
+          secure.connect("reader") as reader):
+        trainer.table("ranked", dim=1).assign([4, 5], [[1], [2]])
+        assert reader.table("ranked").topk([1], 1).keys.tolist() == [5]
+        trainer.drop("ranked")
 
 
 def test_a_reader_cannot_push_on_its_stream(secure):
@@ -212,6 +221,40 @@ def test_snapshots_stay_inside_the_allowed_locations(secure):
     with secure.channel("node", "server-1") as node, denied("is outside"):
         call(node, "SnapshotAgent/Cut", url=f"{root}/outside")
     assert not [*(root / "outside").iterdir(), *root.glob("backups-2")]
+
+
+@pytest.mark.parametrize("identity", ["trainer", ADS])
+def test_a_trainer_saves_and_restores_its_own_tables(secure, identity):
+    store = secure.root / "backups" / identity.replace(":", "-")
+    with secure.channel("admin") as admin:
+        call(admin, "Coordinator/CreateJob", spec={"name": "feed.saved", **JOB})
+    with secure.connect(identity) as trainer:
+        trainer.table("ads.saved", dim=1).assign([1], [[7]])
+        trainer.snapshot("a", store, tables="ads.saved")
+        trainer.table("ads.saved").assign([1], [[8]])
+        trainer.restore("a", store, overwrite=True, jobs=False)
+        assert trainer.table("ads.saved").pull([1]).item() == 7
+        with pytest.raises(paramo.PermissionDenied, match="all tables"):
+            trainer.snapshot("b", store)
+        with pytest.raises(paramo.PermissionDenied, match="reserved"):
+            trainer.snapshot("b", store, tables="federated.x")
+    saved_jobs = paramo.SnapshotStore(store).describe("a").jobs
+    assert ("feed.saved" in saved_jobs) == (identity != ADS)
+    with secure.channel("admin") as admin:
+        call(admin, "Coordinator/DeleteJob", name="feed.saved")
+
+
+def test_snapshot_calls_stay_inside_the_prefix(secure):
+    foreign = {"name": "ads.mine", "staging_id": table_id(secure, "feed.rows")}
+    with secure.channel(ADS) as ads:
+        with denied("not `feed.rows`"):
+            call(ads, "Snapshots/CreateSnapshot", request_id=1, name="a",
+                 url=f"{secure.root}/backups", tables=["feed.rows"])
+        for fields in ({"tables": [{"name": "feed.rows"}]},
+                       {"tables": [foreign]}, {"jobs": [{"name": "feed.rows"}]},
+                       {"remove_jobs": ["feed.rows"]}):
+            with denied("not `feed.rows`"):
+                call(ads, "Snapshots/PublishRestore", overwrite=True, **fields)
 
 
 def test_a_name_cannot_add_a_log_line(secure):

@@ -43,17 +43,33 @@ int ShowCreated(const ClusterFlags& flags, const std::string& name,
        {"warnings", ListCell(created->warnings)}});
 }
 
+int ShowPlan(const ClusterFlags& flags, const Result<RestorePlan>& plan) {
+  if (!plan.ok()) return Fail(plan.status());
+  Records steps({"kind", "name", "action"});
+  for (const auto& [kind, name, action] : plan->steps) {
+    steps.Add({kind, name, action});
+  }
+  PrintWarnings(plan->warnings);
+  ShowDone(flags, steps.Table() + "dry run: nothing was changed",
+           {{"steps", RecordsCell(steps)},
+            {"warnings", ListCell(plan->warnings)},
+            {"refusal", plan->refusal.message()}});
+  return plan->refusal.ok() ? kExitOk : Fail(plan->refusal);
+}
+
 int ShowSchedules(const ClusterFlags& flags, Cluster& cluster) {
   const auto all = ListSnapshotSchedules(cluster);
   if (!all.ok()) return Fail(all.status());
   Records records({"name", "url", "tables", "adaptive", "interval_seconds",
-                   "keep", "next", "last_snapshot", "last_error"});
+                   "keep", "next", "last_snapshot", "last_error",
+                   "last_warnings", "last_rewrite"});
   for (const SnapshotScheduleStatus& status : *all) {
     const SnapshotSchedule& schedule = status.schedule;
     records.Add({schedule.name, schedule.url, ListCell(schedule.tables),
                  schedule.interval_seconds == 0, status.interval_seconds,
                  schedule.keep, TimeCell(status.next_unix_ms),
-                 status.last_snapshot, status.last_error});
+                 status.last_snapshot, status.last_error,
+                 ListCell(status.last_warnings), status.last_rewrite});
   }
   return ShowRecords(flags, records);
 }
@@ -91,6 +107,8 @@ int RunSnapshotRestore(const Args& args) {
   std::string url;
   std::vector<std::string> renames;
   bool no_jobs = false;
+  bool dry_run = false;
+  std::string newer_jobs = "refuse";
   RestoreOptions options;
   Config config("paramo snapshot restore", "loads a snapshot into a cluster");
   config.Positional("name", name, "the snapshot");
@@ -106,12 +124,25 @@ int RunSnapshotRestore(const Args& args) {
               "replace existing tables and jobs")
       .FlagOnly();
   config.Switch("no-jobs", no_jobs, "restore only the tables").FlagOnly();
+  config
+      .Choice("newer-jobs", newer_jobs, {"refuse", "remove", "keep"},
+              "for unfinished jobs that the snapshot lacks")
+      .FlagOnly();
+  config.Switch("dry-run", dry_run, "list the changes without making them")
+      .FlagOnly();
   flags.AddTo(config);
   config.Check([&] { return ReadRenames(renames, options); });
   config.Example("paramo snapshot restore monday --from /mnt/backups");
   config.Example("paramo snapshot restore v2 --from s3://models --prefix old.");
   if (auto status = config.ParseMain(args)) return *status;
   options.jobs = !no_jobs;
+  if (newer_jobs == "remove") options.newer_jobs = NewerJobs::kRemove;
+  if (newer_jobs == "keep") options.newer_jobs = NewerJobs::kKeep;
+  if (dry_run) {
+    return WithCluster(flags, [&](Cluster& cluster) {
+      return ShowPlan(flags, PlanRestore(cluster, name, url, options));
+    });
+  }
   return WithProgress([&](const ProgressCallback& progress) {
     options.progress = progress;
     return WithCluster(flags, [&](Cluster& cluster) {
@@ -126,6 +157,7 @@ int RunSnapshotSchedule(const Args& args) {
   SnapshotSchedule schedule;
   absl::Duration every;
   absl::Duration mtbf;
+  absl::Duration rewrite_after;
   Config config("paramo snapshot schedule", "takes snapshots periodically");
   config.Positional("name", schedule.name, "the prefix of its snapshots");
   AddStoreFlag(config, "to", schedule.url);
@@ -141,12 +173,18 @@ int RunSnapshotSchedule(const Args& args) {
   config.Int("keep", schedule.keep, {1}, "the number of snapshots to retain")
       .Default("all")
       .FlagOnly();
+  config
+      .Duration("rewrite-after", rewrite_after, {absl::Seconds(1)},
+                "write a table in full when its last full copy is this old")
+      .Default("168h")
+      .FlagOnly();
   flags.AddTo(config);
   config.Example(
       "paramo snapshot schedule hourly --to /mnt/backups --every 1h --keep 24");
   if (auto status = config.ParseMain(args)) return *status;
   schedule.interval_seconds = absl::ToDoubleSeconds(every);
   schedule.mtbf_seconds = absl::ToDoubleSeconds(mtbf);
+  schedule.rewrite_after_seconds = absl::ToDoubleSeconds(rewrite_after);
   return WithCluster(flags, [&](Cluster& cluster) {
     const Status status = SetSnapshotSchedule(cluster, schedule);
     if (!status.ok()) return Fail(status);

@@ -30,11 +30,13 @@ int RunSnapshotList(const Args& args) {
   const auto infos = ListSnapshots(url);
   if (!infos.ok()) return Fail(infos.status());
   Records records({"name", "created", "tables", "jobs", "rows", "bytes",
-                   "new_bytes", "parent", "error"});
+                   "new_bytes", "parent", "cluster", "coordinator", "pinned",
+                   "error"});
   for (const SnapshotInfo& info : *infos) {
     records.Add({info.name, TimeCell(info.created_unix_ms), info.tables.size(),
                  info.jobs.size(), info.rows, BytesCell(info.bytes),
-                 BytesCell(info.new_bytes), info.parent, info.error});
+                 BytesCell(info.new_bytes), info.parent, info.cluster,
+                 info.coordinator, info.pinned, info.error});
   }
   return ShowRecords(format, records);
 }
@@ -78,6 +80,53 @@ int RunSnapshotDelete(const Args& args) {
       flags.format,
       absl::StrCat("deleted ", flags.name, " and freed ", HumanBytes(*freed)),
       {{"name", flags.name}, {"freed_bytes", *freed}});
+}
+
+int RunSnapshotCopy(const Args& args) {
+  Config config("paramo snapshot copy",
+                "copies a snapshot to another store, or repairs a copy");
+  StoredSnapshotFlags flags(config);
+  CopySnapshotOptions options;
+  AddStoreFlag(config, "to", options.to);
+  config.Text("as", options.new_name, "the name of the copy")
+      .Unit("NAME")
+      .FlagOnly();
+  config.Example(
+      "paramo snapshot copy monday --from /mnt/backups --to s3://archive/ads");
+  if (auto status = config.ParseMain(args)) return *status;
+  if (options.new_name.empty()) options.new_name = flags.name;
+  return WithProgress([&](const ProgressCallback& progress) {
+    options.progress = progress;
+    const auto written = CopySnapshot(flags.name, flags.url, options);
+    if (!written.ok()) return Fail(written.status());
+    return ShowDone(flags.format,
+                    absl::StrCat("copied ", flags.name, ": ",
+                                 HumanBytes(*written), " written"),
+                    {{"name", options.new_name}, {"bytes_written", *written}});
+  });
+}
+
+int RunSnapshotPin(const Args& args) {
+  Config config("paramo snapshot pin",
+                "protects a snapshot from retention and deletion");
+  StoredSnapshotFlags flags(config);
+  config.Example("paramo snapshot pin monday --from /mnt/backups");
+  if (auto status = config.ParseMain(args)) return *status;
+  const Status status = PinSnapshot(flags.name, flags.url);
+  if (!status.ok()) return Fail(status);
+  return ShowDone(flags.format, "pinned " + flags.name,
+                  {{"name", flags.name}, {"pinned", true}});
+}
+
+int RunSnapshotUnpin(const Args& args) {
+  Config config("paramo snapshot unpin", "lets a snapshot be deleted again");
+  StoredSnapshotFlags flags(config);
+  config.Example("paramo snapshot unpin monday --from /mnt/backups");
+  if (auto status = config.ParseMain(args)) return *status;
+  const Status status = UnpinSnapshot(flags.name, flags.url);
+  if (!status.ok()) return Fail(status);
+  return ShowDone(flags.format, "unpinned " + flags.name,
+                  {{"name", flags.name}, {"pinned", false}});
 }
 
 int RunSnapshotExport(const Args& args) {

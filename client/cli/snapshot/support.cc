@@ -33,12 +33,6 @@ void PrintProgress(const SnapshotProgress& progress) {
   std::fprintf(stderr, "%s\n", line.c_str());
 }
 
-Cell RecordsCell(const Records& records) {
-  Cell cell(records.empty() ? "" : "\n" + records.Table());
-  cell.json = records.Json();
-  return cell;
-}
-
 }  // namespace
 
 void AddStoreFlag(Config& config, const char* name, std::string& url) {
@@ -99,6 +93,12 @@ Cell TimeCell(int64_t unix_ms) {
                           absl::UTCTimeZone());
 }
 
+Cell RecordsCell(const Records& records) {
+  Cell cell(records.empty() ? "" : "\n" + records.Table());
+  cell.json = records.Json();
+  return cell;
+}
+
 Cell ListCell(const std::vector<std::string>& items) {
   Cell cell(absl::StrJoin(items, ","));
   const auto quote = [](std::string* out, const std::string& item) {
@@ -119,17 +119,24 @@ int ShowSnapshot(const ClusterFlags& flags, const char* verb,
   Records jobs({"job", "clock"});
   for (const auto& [name, clock] : info->jobs) jobs.Add({name, clock});
   PrintWarnings(info->warnings);
-  std::string text =
-      absl::StrFormat("%s %s, taken %s: %s rows, %s\n%s%s", verb, info->name,
-                      TimeCell(info->created_unix_ms).text,
-                      Thousands(info->rows), HumanBytes(info->bytes),
-                      RecordsCell(tables).text, RecordsCell(jobs).text);
+  std::string text = absl::StrFormat(
+      "%s %s, taken %s: %s rows, %s\ncluster %s%s%s\n%s%s", verb, info->name,
+      TimeCell(info->created_unix_ms).text, Thousands(info->rows),
+      HumanBytes(info->bytes), info->cluster,
+      info->coordinator.empty()
+          ? ""
+          : ", coordinator " + Printable(info->coordinator),
+      info->pinned ? ", pinned" : "", RecordsCell(tables).text,
+      RecordsCell(jobs).text);
   text.pop_back();  // ShowDone ends the line
   return ShowDone(flags, text,
                   {{"name", info->name},
                    {"created", TimeCell(info->created_unix_ms)},
                    {"parent", info->parent},
                    {"schedule", info->schedule},
+                   {"cluster", info->cluster},
+                   {"coordinator", info->coordinator},
+                   {"pinned", info->pinned},
                    {"rows", info->rows},
                    {"bytes", info->bytes},
                    {"new_bytes", info->new_bytes},

@@ -28,6 +28,7 @@ int WithProgress(const std::function<int(const ProgressCallback&)>& command);
 
 Cell BytesCell(uint64_t bytes);
 Cell TimeCell(int64_t unix_ms);  // RFC 3339, UTC
+Cell RecordsCell(const Records& records);
 Cell ListCell(const std::vector<std::string>& items);
 
 // Prints a snapshot with its tables and jobs, after "`verb` NAME".

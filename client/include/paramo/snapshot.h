@@ -27,7 +27,8 @@ inline namespace sdk {
 
 struct SnapshotProgress {
   // "queued", "cutting", "writing" and "committing" count rows.
-  // "verifying", "loading", "indexing" and "exporting" count bytes read.
+  // "verifying", "loading", "indexing", "exporting" and "copying" count bytes
+  // read.
   std::string phase;
   uint64_t done = 0;
   uint64_t total = 0;
@@ -55,6 +56,11 @@ struct SnapshotInfo {
   std::vector<TableEntry> tables;
   std::map<std::string, uint64_t> jobs;  // name -> the clock it resumes at
   std::vector<std::string> warnings;
+  std::string cluster;  // the id of the cluster that took it, in hexadecimal
+  // HOST/ADDRESS of its coordinator, which tells apart copies of a cluster.
+  // Empty for snapshots of release 0.2.0.
+  std::string coordinator;
+  bool pinned = false;  // not set by RestoreSnapshot
 };
 
 struct CreateSnapshotOptions {
@@ -74,10 +80,21 @@ struct CreatedSnapshot {
 
 // Takes a snapshot while pushes continue. The coordinator and the servers write
 // to the store; this process does not access it.
-// Errors: ALREADY_EXISTS; RESOURCE_EXHAUSTED if the store is full.
+// Errors: ALREADY_EXISTS; RESOURCE_EXHAUSTED if the store is full;
+//         PERMISSION_DENIED if a trainer's certificate names no tables.
 Result<CreatedSnapshot> CreateSnapshot(
     Cluster& cluster, const std::string& name, const std::string& url,
     const CreateSnapshotOptions& options = {});
+
+// What a restore does with the cluster's unfinished jobs that the snapshot
+// lacks. Their data positions count examples that the restored rows never saw.
+enum class NewerJobs {
+  // Fails if the restore replaces a table and includes the snapshot's jobs.
+  // Otherwise the same as kKeep.
+  kRefuse,
+  kRemove,  // they start from the beginning when they are next run
+  kKeep,    // with a warning
+};
 
 struct RestoreOptions {
   // Names in the snapshot. Empty means all.
@@ -88,14 +105,35 @@ struct RestoreOptions {
   // Jobs are restored only along with all tables under their original names.
   bool jobs = true;
   ProgressCallback progress = {};
+  NewerJobs newer_jobs = NewerJobs::kRefuse;
 };
+
+struct RestorePlan {
+  struct Step {
+    std::string kind;  // "table" or "job"
+    std::string name;  // in the cluster
+    // "create", "replace", "remove", or "stale" for what keeps its present
+    // state although the restore takes other tables back in time.
+    std::string action;
+  };
+  std::vector<Step> steps;
+  std::vector<std::string> warnings;
+  Status refusal;  // why RestoreSnapshot would fail now; OK if it would not
+};
+
+// Says what RestoreSnapshot would do, and changes nothing. Reads only the
+// manifest, so it does not detect damaged rows.
+Result<RestorePlan> PlanRestore(Cluster& cluster, const std::string& name,
+                                const std::string& url,
+                                const RestoreOptions& options = {});
 
 // Verifies the snapshot, loads it into staging tables through this process and
 // then publishes all tables and jobs at once. Returns what was restored, under
 // the new names. Handles of replaced tables fail with NOT_FOUND; reopen them.
 // Errors: ALREADY_EXISTS       a name is taken and `overwrite` is not set
-//         FAILED_PRECONDITION  a table to replace has another dim or shape, or
-//                              a job to replace has live workers
+//         FAILED_PRECONDITION  a table to replace has another dim or shape, a
+//                              job to replace or remove has live workers, or
+//                              see NewerJobs
 Result<SnapshotInfo> RestoreSnapshot(Cluster& cluster, const std::string& name,
                                      const std::string& url,
                                      const RestoreOptions& options = {});
@@ -109,8 +147,27 @@ Result<SnapshotInfo> VerifySnapshot(const std::string& name,
                                     const std::string& url,
                                     const ProgressCallback& progress = {});
 // Keeps the files that other snapshots need. Returns the bytes freed.
+// Errors: FAILED_PRECONDITION if it is pinned. It is also kept while another
+//         file among the store's manifests is unreadable; the error names it.
 Result<uint64_t> DeleteSnapshot(const std::string& name,
                                 const std::string& url);
+// A pinned snapshot is exempt from retention and cannot be deleted.
+Status PinSnapshot(const std::string& name, const std::string& url);
+Status UnpinSnapshot(const std::string& name, const std::string& url);
+
+struct CopySnapshotOptions {
+  std::string to;             // the URL of the destination store
+  std::string new_name = {};  // empty keeps the name
+  ProgressCallback progress = {};
+};
+
+// Copies a snapshot through this process and verifies it on the way. Files that
+// the destination has are verified, and replaced only if damaged, so repeating
+// the call resumes or repairs a copy. No schedule deletes the copy. Returns the
+// bytes written.
+// Errors: ALREADY_EXISTS if a different snapshot has the name.
+Result<uint64_t> CopySnapshot(const std::string& name, const std::string& url,
+                              const CopySnapshotOptions& options);
 
 struct ExportOptions {
   std::string table;
@@ -144,6 +201,9 @@ struct SnapshotSchedule {
   // Adaptive only: the initial mean time between failures. 0 means one day.
   double mtbf_seconds = 0;
   uint32_t keep = 0;  // snapshots to retain; 0 means all
+  // A table is written in full when its last full copy is older than this.
+  // 0 means seven days.
+  double rewrite_after_seconds = 0;
 };
 
 struct SnapshotScheduleStatus {
@@ -154,6 +214,9 @@ struct SnapshotScheduleStatus {
   double mtbf_seconds = 0;      // current estimate
   std::string last_snapshot;
   std::string last_error;  // empty if the last run succeeded
+  std::vector<std::string> last_warnings;
+  // The last snapshot that replaced a damaged or old full copy, and why.
+  std::string last_rewrite;
 };
 
 // Creates or replaces a schedule. Its first snapshot starts immediately.

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
 
 from paramo import _core as core
 from paramo.errors import InvalidArgument
@@ -28,8 +28,8 @@ from paramo.errors import InvalidArgument
 @dataclass(frozen=True)
 class SnapshotProgress:
     """`done` and `total` count rows in the phases "queued", "cutting",
-    "writing" and "committing", and bytes in "verifying", "loading", "indexing"
-    and "exporting"."""
+    "writing" and "committing", and bytes in "verifying", "loading", "indexing",
+    "exporting" and "copying"."""
 
     phase: str
     done: int
@@ -71,6 +71,24 @@ class SnapshotInfo:
     jobs: dict[str, int]  # the clock at which each job resumes
     warnings: list[str]
     error: str  # in a listing: why the manifest is unreadable, or ""
+    cluster: str = ""  # the id of the cluster that took it
+    coordinator: str = ""  # HOST/ADDRESS; tells apart copies of a cluster
+    pinned: bool = False
+
+
+class RestoreStep(NamedTuple):
+    kind: str  # "table" or "job"
+    name: str  # in the cluster
+    # "create", "replace", "remove", or "stale" for what keeps its present state
+    # although the restore takes other tables back in time.
+    action: str
+
+
+@dataclass(frozen=True)
+class RestorePlan:
+    steps: list[RestoreStep]
+    warnings: list[str]
+    refusal: str  # why the restore would fail now, or ""
 
 
 @dataclass(frozen=True)
@@ -86,6 +104,9 @@ class SnapshotSchedule:
     next: float  # seconds since 1970
     last_snapshot: str
     last_error: str  # "" if the last run succeeded
+    last_warnings: list[str] = field(default_factory=list)
+    last_rewrite: str = ""  # the last replacement of a damaged or old full copy
+    rewrite_after: float = 0  # seconds; 0 means seven days
 
 
 class ExportedRows(NamedTuple):
@@ -96,6 +117,7 @@ class ExportedRows(NamedTuple):
 Location = str | os.PathLike[str]
 Progress = Callable[[SnapshotProgress], object] | None
 Tables = str | Iterable[str] | None
+NewerJobs = Literal["refuse", "remove", "keep"]
 
 
 class SnapshotStore:
@@ -121,8 +143,30 @@ class SnapshotStore:
 
     def delete(self, name: str) -> int:
         """Deletes a snapshot, except for the files that other snapshots need.
-        Returns the bytes freed."""
+        Returns the bytes freed. Raises FailedPrecondition if it is pinned."""
         return core.delete_snapshot(name, self.url)
+
+    def pin(self, name: str) -> None:
+        """Protects a snapshot from retention and from `delete`."""
+        core.pin_snapshot(name, self.url, True)
+
+    def unpin(self, name: str) -> None:
+        """Undoes `pin`."""
+        core.pin_snapshot(name, self.url, False)
+
+    def copy(self, name: str, to: Location | SnapshotStore, *,
+             new_name: str | None = None, progress: Progress = None) -> int:
+        """Copies a snapshot to another store. Returns the bytes written.
+
+        Every file is verified. Files that `to` has are replaced only if they
+        are damaged, so repeating the call resumes or repairs a copy. No
+        schedule deletes the copy.
+
+        Raises:
+            AlreadyExists: a different snapshot has the name.
+        """
+        return core.copy_snapshot(name, self.url, _text(to), new_name or "",
+                                  _adapt(progress))
 
     def export(self, name: str, table: str, file: Location, *,
                since: str | None = None,
@@ -168,6 +212,7 @@ class SnapshotMethods:
     def restore(self, name: str, url: Location | SnapshotStore, *,
                 tables: Tables = None, rename: Mapping[str, str] | None = None,
                 prefix: str = "", overwrite: bool = False, jobs: bool = True,
+                newer_jobs: NewerJobs = "refuse",
                 progress: Progress = None) -> SnapshotInfo:
         """Verifies a snapshot, loads it and publishes its tables at once.
 
@@ -181,21 +226,41 @@ class SnapshotMethods:
             overwrite: replace existing tables and jobs.
             jobs: also restore the jobs, provided that all tables are restored
                 under their original names.
+            newer_jobs: for unfinished jobs that the snapshot lacks. "remove"
+                lets them start over. "keep" leaves their data positions and
+                adds a warning to the result. "refuse" is like "keep" unless
+                the restore replaces a table and includes the snapshot's jobs.
 
         Raises:
             AlreadyExists: a name is taken and `overwrite` is false.
-            FailedPrecondition: a table to replace has another dim or shape, or
-                a job to replace has live workers.
+            FailedPrecondition: a table to replace has another dim or shape, a
+                job to replace or remove has live workers, or see `newer_jobs`.
         """
         self._before_write()
         return _info(core.restore_snapshot(
             self._core, name, _text(url), _names(tables), dict(rename or {}),
-            prefix, overwrite, jobs, _adapt(progress)))
+            prefix, overwrite, jobs, _choice(newer_jobs), _adapt(progress)))
+
+    def plan_restore(self, name: str, url: Location | SnapshotStore, *,
+                     tables: Tables = None,
+                     rename: Mapping[str, str] | None = None, prefix: str = "",
+                     overwrite: bool = False, jobs: bool = True,
+                     newer_jobs: NewerJobs = "refuse") -> RestorePlan:
+        """Says what `restore` would do, and changes nothing.
+
+        It reads only the manifest, so it does not detect damaged rows.
+        """
+        steps, warnings, refusal = core.plan_restore(
+            self._core, name, _text(url), _names(tables), dict(rename or {}),
+            prefix, overwrite, jobs, _choice(newer_jobs))
+        return RestorePlan([RestoreStep(*step) for step in steps], warnings,
+                           refusal)
 
     def set_snapshot_schedule(self, name: str, url: Location | SnapshotStore, *,
                               every: float | None = None,
                               mtbf: float | None = None, keep: int = 0,
-                              tables: Tables = None) -> None:
+                              tables: Tables = None,
+                              rewrite_after: float | None = None) -> None:
         """Creates or replaces a schedule. Its first snapshot starts at once.
 
         Args:
@@ -206,12 +271,14 @@ class SnapshotMethods:
                 failures in seconds; one day by default.
             keep: the number of snapshots to retain; 0 means all.
             tables: the names of the tables to save; all by default.
+            rewrite_after: a table is written in full when its last full copy
+                is this many seconds old; seven days by default.
         """
         if not 0 <= keep < 2**32:
             raise InvalidArgument(f"keep is {keep}", action="snapshot schedule",
                                   hint="give a count, or 0 to keep all")
         core.set_schedule(self._core, name, _text(url), _names(tables),
-                          every or 0, mtbf or 0, keep)
+                          every or 0, mtbf or 0, keep, rewrite_after or 0)
 
     def snapshot_schedules(self) -> list[SnapshotSchedule]:
         """Returns the schedules with their last results."""
@@ -237,6 +304,15 @@ def _names(tables: Tables) -> list[str]:
         raise InvalidArgument("`tables` is empty", action="snapshot or restore",
                               hint="pass None to select all tables")
     return names
+
+
+def _choice(newer_jobs: NewerJobs) -> int:
+    choices = ("refuse", "remove", "keep")  # the order of the C++ enum
+    if newer_jobs not in choices:
+        raise InvalidArgument(f"newer_jobs is {newer_jobs!r}",
+                              action="snapshot restore",
+                              hint='use "refuse", "remove" or "keep"')
+    return choices.index(newer_jobs)
 
 
 def _adapt(progress: Progress) -> Callable[..., object]:

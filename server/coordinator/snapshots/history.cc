@@ -14,20 +14,57 @@ absl::Status SnapshotHistory::Load(const std::string& value) {
 
 void SnapshotHistory::Add(const v1::StoredSnapshots::Entry& entry) {
   constexpr int kRecentMax = 10;
-  v1::StoredSnapshots history = Read();
+  v1::StoredSnapshots history = Parse();
   *history.add_recent() = entry;
   if (history.recent_size() > kRecentMax) {
     history.mutable_recent()->DeleteSubrange(0, 1);
   }
   if (entry.error().empty()) history.set_newest_committed(entry.started());
-  stored_ = history.SerializeAsString();
-  changes_.Put(kKey, stored_);
+  Store(history);
 }
 
 v1::StoredSnapshots SnapshotHistory::Read() const {
+  v1::StoredSnapshots history = Parse();
+  history.clear_lineage();
+  return history;
+}
+
+Lineage SnapshotHistory::BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,
+                                      absl::Time now) {
+  // 14 KB. Retention no longer deletes the snapshots of a forgotten writer.
+  constexpr int kWritersMax = 1000;
+  v1::StoredSnapshots history = Parse();
+  v1::StoredLineage& stored = *history.mutable_lineage();
+  auto& writers = *stored.mutable_writers();
+  if (writers.empty()) stored.set_since_unix_ms(absl::ToUnixMillis(now));
+  if (writer_id_ == 0 || writers.empty()) {
+    writer_id_ = snapshot_id;
+    writers.Add()->set_id(writer_id_);
+    if (writers.size() > kWritersMax) writers.DeleteSubrange(0, 1);
+  }
+  v1::StoredLineage::Writer& current = *writers.rbegin();
+  current.set_last_sequence(current.last_sequence() + 1);
+  Store(history);
+
+  Lineage lineage = {.cluster_id = cluster_id,
+                     .writer_id = writer_id_,
+                     .last_sequence = {},
+                     .since = absl::FromUnixMillis(stored.since_unix_ms())};
+  for (const v1::StoredLineage::Writer& writer : writers) {
+    lineage.last_sequence[writer.id()] = writer.last_sequence();
+  }
+  return lineage;
+}
+
+v1::StoredSnapshots SnapshotHistory::Parse() const {
   v1::StoredSnapshots history;
   history.ParseFromString(stored_);
   return history;
+}
+
+void SnapshotHistory::Store(const v1::StoredSnapshots& history) {
+  stored_ = history.SerializeAsString();
+  changes_.Put(kKey, stored_);
 }
 
 }  // namespace paramo

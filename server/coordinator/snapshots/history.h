@@ -1,10 +1,13 @@
-// The outcomes of the latest snapshots. They are stored, so that the snapshot
-// age survives a restart of the coordinator.
+// The cluster's lineage of snapshots and the outcomes of the latest ones. Both
+// are stored, so they survive a restart of the coordinator.
 #pragma once
 
+#include <cstdint>
 #include <string>
 
 #include "absl/status/status.h"
+#include "absl/time/time.h"
+#include "common/snapshot/lineage.h"
 #include "server/coordinator/changes.h"
 
 namespace paramo {
@@ -21,11 +24,21 @@ class SnapshotHistory {
 
   absl::Status Load(const std::string& value);  // DATA_LOSS
   void Add(const v1::StoredSnapshots_Entry& entry);
-  v1::StoredSnapshots Read() const;
+  v1::StoredSnapshots Read() const;  // without the lineage
+
+  // Records a new attempt. Returns the lineage that ends with it.
+  Lineage BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,
+                       absl::Time now);
 
  private:
+  v1::StoredSnapshots Parse() const;
+  void Store(const v1::StoredSnapshots& history);
+
   Changes& changes_;
   std::string stored_;
+  // The id of this term's first attempt. It is never loaded, so a copy of the
+  // coordinator's store gets another one.
+  uint64_t writer_id_ = 0;
 };
 
 }  // namespace paramo

@@ -6,15 +6,28 @@
 #include <string>
 #include <utility>
 
-#include "absl/strings/match.h"
+#include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "common/snapshot/manifest.h"
 #include "paramo/v1/snapshot.pb.h"
 
 namespace paramo {
 namespace {
 
-constexpr absl::string_view kStagingPrefix = "restoring.";
 constexpr int kLayersMax = 32;
+
+// For example "table a" or "tables a, b, c, d, e and 3 more".
+std::string NameTables(const std::vector<std::string>& names) {
+  constexpr size_t kShownMax = 5;
+  const size_t shown = std::min(names.size(), kShownMax);
+  return absl::StrCat(
+      names.size() == 1 ? "table " : "tables ",
+      absl::StrJoin(absl::MakeConstSpan(names).first(shown), ", "),
+      shown < names.size()
+          ? absl::StrCat(" and ", names.size() - shown, " more")
+          : "");
+}
 
 uint64_t RowsOf(const v1::ManifestLayer& layer) {
   uint64_t rows = 0;
@@ -40,26 +53,40 @@ bool HasSameHistories(const v1::Manifest& parent,
 
 }  // namespace
 
-absl::Status AddTables(const v1::CreateSnapshotRequest& request,
-                       const v1::ClusterState& state, v1::Manifest& manifest) {
+absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
+                                      const v1::ClusterState& state,
+                                      v1::Manifest& manifest) {
   std::set<std::string> missing(request.tables().begin(),
                                 request.tables().end());
+  std::vector<std::string> staging;
   for (const v1::Table& table : state.tables()) {
     const std::string& name = table.spec().name();
-    const bool wanted = request.tables().empty()
-                            ? !absl::StartsWith(name, kStagingPrefix)
-                            : missing.erase(name) > 0;
-    if (!wanted) continue;
-    v1::ManifestTable& added = *manifest.add_tables();
-    added.set_id(table.id());
-    *added.mutable_spec() = table.spec();
+    if (request.tables().empty() && IsStagingTableName(name)) {
+      staging.push_back(name);
+    } else if (request.tables().empty() || missing.erase(name) > 0) {
+      v1::ManifestTable& added = *manifest.add_tables();
+      added.set_id(table.id());
+      *added.mutable_spec() = table.spec();
+    }
   }
-  if (!missing.empty()) {
+  if (!missing.empty() &&
+      (manifest.schedule().empty() || manifest.tables().empty())) {
     return absl::NotFoundError(absl::StrCat(
         "no table is named ", *missing.begin(), "; see `paramo table list`"));
   }
-  if (!manifest.tables().empty()) return absl::OkStatus();
-  return absl::FailedPreconditionError("the cluster has no tables to snapshot");
+  if (manifest.tables().empty()) {
+    return absl::FailedPreconditionError(
+        "the cluster has no tables to snapshot");
+  }
+  if (!staging.empty()) {
+    manifest.add_warnings(absl::StrCat("left out ", NameTables(staging),
+                                       " of an unfinished restore"));
+  }
+  if (missing.empty()) return "";
+  manifest.add_warnings(
+      absl::StrCat("left out ", NameTables({missing.begin(), missing.end()}),
+                   ", which the schedule names but the cluster no longer has"));
+  return *manifest.warnings().rbegin();
 }
 
 v1::CapturePlan InheritLayers(const v1::Manifest& parent,
@@ -80,7 +107,32 @@ v1::CapturePlan InheritLayers(const v1::Manifest& parent,
     (*plan.mutable_tables())[table.id()] = !table.layers().empty();
   }
   manifest.set_parent(parent.name());
+  plan.set_parent_id(parent.id());
   return plan;
+}
+
+std::string DropUnfitLayers(const Scrubber::Damage& damage, absl::Time oldest,
+                            v1::CapturePlan& plan, v1::Manifest& manifest) {
+  const auto is_damaged = [&](const Chunk& chunk) {
+    return damage.contains(chunk.key());
+  };
+  std::map<std::string, std::vector<std::string>> by_reason;
+  for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+    if (table.layers().empty()) continue;
+    const bool damaged =
+        !damage.empty() && absl::c_any_of(AllChunks(table), is_damaged);
+    if (!damaged &&
+        absl::FromUnixMillis(table.layers(0).created_unix_ms()) >= oldest) {
+      continue;
+    }
+    by_reason[damaged ? "a damaged" : "an old"].push_back(table.spec().name());
+    table.clear_layers();
+    (*plan.mutable_tables())[table.id()] = false;
+  }
+  return absl::StrJoin(by_reason, "; ", [](std::string* out, const auto& why) {
+    absl::StrAppend(out, "wrote ", NameTables(why.second),
+                    " in full to replace ", why.first, " copy");
+  });
 }
 
 void DropUntrackedLayers(const std::vector<v1::HoldReply>& reports,
@@ -119,6 +171,7 @@ void AddLayers(const std::vector<v1::PollReply>& results,
   for (v1::ManifestTable& table : *manifest.mutable_tables()) {
     v1::ManifestLayer& layer = layers[table.id()];
     layer.set_snapshot_id(manifest.id());
+    layer.set_created_unix_ms(manifest.created_unix_ms());
     // Every row of a dense tensor changes, which makes older layers obsolete.
     if (RowsOf(layer) == table.rows() && layer.deletions().empty()) {
       table.clear_layers();

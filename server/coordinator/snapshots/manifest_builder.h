@@ -2,9 +2,12 @@
 // manifest, a table that already has layers is being written incrementally.
 #pragma once
 
+#include <string>
 #include <vector>
 
-#include "absl/status/status.h"
+#include "absl/status/statusor.h"
+#include "absl/time/time.h"
+#include "server/coordinator/snapshots/scrubber.h"
 
 namespace paramo {
 namespace v1 {
@@ -17,16 +20,24 @@ class Manifest;
 class PollReply;
 }  // namespace v1
 
-// Adds the requested tables, or all except those that a restore is loading.
+// Adds the requested tables, or all except those that a restore is loading. A
+// scheduled snapshot continues without tables that were dropped. Whatever is
+// left out gets a warning. Returns the warning about dropped tables, or "".
 // Errors: NOT_FOUND; FAILED_PRECONDITION  the cluster has no tables
-absl::Status AddTables(const v1::CreateSnapshotRequest& request,
-                       const v1::ClusterState& state, v1::Manifest& manifest);
+absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
+                                      const v1::ClusterState& state,
+                                      v1::Manifest& manifest);
 
 // Copies the layers of `parent`, which may be empty, for the tables whose chain
 // is short enough to extend. Returns what the servers are to capture.
 v1::CapturePlan InheritLayers(const v1::Manifest& parent,
                               const v1::ClusterState& state,
                               v1::Manifest& manifest);
+
+// Switches to a full copy of the tables that have a damaged chunk, or whose
+// last full copy was taken before `oldest`. Returns a description, or "".
+std::string DropUnfitLayers(const Scrubber::Damage& damage, absl::Time oldest,
+                            v1::CapturePlan& plan, v1::Manifest& manifest);
 
 // Switches to a full copy of the tables whose deletions a server does not know.
 void DropUntrackedLayers(const std::vector<v1::HoldReply>& reports,

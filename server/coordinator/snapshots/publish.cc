@@ -19,7 +19,7 @@ using Renames = std::map<std::string, std::string>;  // from, to
 absl::Status NameTaken(absl::string_view kind, const std::string& name) {
   return absl::AlreadyExistsError(
       absl::StrCat(kind, " ", name,
-                   " already exists; restore with overwrite to replace it"));
+                   " already exists, and the restore may not overwrite it"));
 }
 
 absl::Status NamedTwice(absl::string_view kind, const std::string& name) {
@@ -60,6 +60,14 @@ absl::StatusOr<Renames> PlanRenames(const v1::PublishRestoreRequest& request,
   return renames;
 }
 
+absl::Status CheckNoWorkers(const Job& job) {
+  if (!job.HasLiveMembers()) return absl::OkStatus();
+  const std::string& name = job.spec().name();
+  return absl::FailedPreconditionError(
+      absl::StrCat("job ", name, " has live workers; run `paramo job stop ",
+                   name, "` and wait for them to leave"));
+}
+
 // `repeated`: a job of the same name may be one that this request created.
 absl::Status CheckJobs(const v1::PublishRestoreRequest& request,
                        const Jobs& jobs, bool repeated) {
@@ -71,15 +79,18 @@ absl::Status CheckJobs(const v1::PublishRestoreRequest& request,
     const absl::StatusOr<Job*> job = jobs.Find(name);
     if (!job.ok() || repeated) continue;
     if (!request.overwrite() && !(*job)->over()) return NameTaken("job", name);
-    if ((*job)->HasLiveMembers()) {
-      return absl::FailedPreconditionError(
-          absl::StrCat("job ", name, " has live workers; run `paramo job stop ",
-                       name, "` and wait for them to leave"));
-    }
+    PARAMO_RETURN_IF_ERROR(CheckNoWorkers(**job));
+  }
+  for (const std::string& name : request.remove_jobs()) {
+    if (names.contains(name)) return NamedTwice("job", name);
+    const absl::StatusOr<Job*> job = jobs.Find(name);
+    if (absl::IsInvalidArgument(job.status())) return job.status();
+    if (job.ok() && !repeated) PARAMO_RETURN_IF_ERROR(CheckNoWorkers(**job));
   }
   for (const auto& [id, job] : jobs) {
     if (!job->over() || job->HasLiveMembers()) names.insert(job->spec().name());
   }
+  for (const std::string& name : request.remove_jobs()) names.erase(name);
   if (names.size() <= kJobsMax) return absl::OkStatus();
   return absl::ResourceExhaustedError(absl::StrCat(
       "the restore would exceed the limit of ", kJobsMax, " jobs"));
@@ -94,6 +105,10 @@ absl::Status PublishRestore(const v1::PublishRestoreRequest& request,
       !request.dry_run() && renames.empty() && !request.tables().empty();
   PARAMO_RETURN_IF_ERROR(CheckJobs(request, jobs, repeated));
   if (request.dry_run()) return absl::OkStatus();
+  for (const std::string& name : request.remove_jobs()) {
+    // It is gone already, or workers have started it anew since the first try.
+    jobs.Delete(name).IgnoreError();
+  }
   for (const auto& [from, to] : renames) tables.Rename(from, to);
   for (const v1::ManifestJob& saved : request.jobs()) {
     // Only in a repeated request: workers have joined the restored job.

@@ -26,6 +26,8 @@ constexpr absl::Duration kIntervalMin = absl::Seconds(1);
 constexpr absl::Duration kIntervalMax = absl::Hours(365 * 24);
 constexpr absl::Duration kRetryDelayMax = absl::Minutes(1);
 constexpr double kMtbfDefaultSeconds = 24 * 3600;
+constexpr absl::Duration kRewriteAfterDefault = absl::Hours(7 * 24);
+constexpr size_t kWarningsMax = 16;
 constexpr double kNewCostWeight = 0.25;
 // Servers that fail together interrupt training once.
 constexpr absl::Duration kSameFailure = absl::Seconds(10);
@@ -54,6 +56,8 @@ absl::Status ValidateSchedule(const v1::SnapshotSchedule& schedule) {
   }
   PARAMO_RETURN_IF_ERROR(
       ValidateSeconds("the interval", schedule.interval_seconds()));
+  PARAMO_RETURN_IF_ERROR(ValidateSeconds("the age for rewriting a table",
+                                         schedule.rewrite_after_seconds()));
   return ValidateSeconds("the MTBF", schedule.mtbf_seconds());
 }
 
@@ -81,6 +85,12 @@ absl::Duration DalyInterval(absl::Duration cost, absl::Duration mtbf) {
   if (cost >= 2 * mtbf) return mtbf;
   const double root = std::sqrt(absl::FDivDuration(cost, 2 * mtbf));
   return 2 * mtbf * root * (1 + root / 3 + root * root / 9) - cost;
+}
+
+absl::Duration RewriteAfter(const v1::SnapshotSchedule& schedule) {
+  return schedule.rewrite_after_seconds() > 0
+             ? absl::Seconds(schedule.rewrite_after_seconds())
+             : kRewriteAfterDefault;
 }
 
 absl::Status ValidateStoreUrl(const std::string& url) {
@@ -145,15 +155,23 @@ void Schedules::FillList(v1::ListSchedulesReply* reply) const {
   }
 }
 
-const v1::ScheduleStatus* Schedules::FindDue(absl::Time now) const {
-  const v1::ScheduleStatus* due = nullptr;
-  int64_t earliest = absl::ToUnixMillis(now);
-  for (const auto& [name, status] : schedules_) {
-    if (status->next_unix_ms() > earliest) continue;
-    due = status.get();
-    earliest = status->next_unix_ms();
+const v1::ScheduleStatus* Schedules::FindDue(const std::string& name,
+                                             absl::Time now) const {
+  const auto found = schedules_.find(name);
+  if (found == schedules_.end() ||
+      found->second->next_unix_ms() > absl::ToUnixMillis(now)) {
+    return nullptr;
   }
-  return due;
+  return found->second.get();
+}
+
+void Schedules::Run::AddError(const absl::Status& error) {
+  if (status.ok()) {
+    status = error;
+  } else if (!error.ok()) {
+    status = {status.code(),
+              absl::StrCat(status.message(), "; ", error.message())};
+  }
 }
 
 void Schedules::Finish(const v1::ScheduleStatus& due, const Run& run,
@@ -166,6 +184,14 @@ void Schedules::Finish(const v1::ScheduleStatus& due, const Run& run,
   v1::ScheduleStatus& status = *found->second;
   const bool committed = !run.snapshot.empty();
   status.set_last_error(Printable(run.status.message(), kErrorBytesMax));
+  status.clear_last_warnings();
+  for (size_t i = 0; i < std::min(run.warnings.size(), kWarningsMax); ++i) {
+    status.add_last_warnings(Printable(run.warnings[i], kErrorBytesMax));
+  }
+  if (!run.rewrite.empty()) {
+    status.set_last_rewrite(Printable(
+        absl::StrCat(run.snapshot, ": ", run.rewrite), kErrorBytesMax));
+  }
   if (committed) {
     status.set_last_snapshot(run.snapshot);
     status.set_cost_seconds(
@@ -174,7 +200,8 @@ void Schedules::Finish(const v1::ScheduleStatus& due, const Run& run,
   }
   UpdateInterval(status, now);
   absl::Duration delay = absl::Seconds(status.interval_seconds());
-  if (delay == absl::ZeroDuration() || (!committed && delay > kRetryDelayMax)) {
+  const bool usable = committed && !run.damaged;
+  if (delay == absl::ZeroDuration() || (!usable && delay > kRetryDelayMax)) {
     delay = kRetryDelayMax;
   }
   status.set_next_unix_ms(absl::ToUnixMillis(now + delay));

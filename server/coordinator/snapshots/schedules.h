@@ -4,6 +4,7 @@
 #include <map>
 #include <memory>
 #include <string>
+#include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
@@ -20,6 +21,9 @@ class SnapshotSchedule;
 // cost of one and the mean time between failures. Daly's (2006) higher-order
 // form of Young's sqrt(2 cost mtbf).
 absl::Duration DalyInterval(absl::Duration cost, absl::Duration mtbf);
+
+// How old a table's last full copy may become.
+absl::Duration RewriteAfter(const v1::SnapshotSchedule& schedule);
 
 // Errors: INVALID_ARGUMENT  malformed, too long, or a relative path
 absl::Status ValidateStoreUrl(const std::string& url);
@@ -42,13 +46,19 @@ class Schedules {
   absl::Status Delete(const std::string& name);  // NOT_FOUND
   void FillList(v1::ListSchedulesReply* reply) const;
 
-  // The schedule that has been due the longest, or null.
-  const v1::ScheduleStatus* FindDue(absl::Time now) const;
+  // Returns the schedule if it exists and is due, or null.
+  const v1::ScheduleStatus* FindDue(const std::string& name,
+                                    absl::Time now) const;
 
   struct Run {
     std::string snapshot;  // empty unless it was committed
     absl::Duration cost;
-    absl::Status status;  // of the snapshot and of retention
+    absl::Status status;  // of the snapshot, verification and retention
+    std::vector<std::string> warnings = {};
+    std::string rewrite = {};  // which damaged or old copies it replaced
+    bool damaged = false;      // the new snapshot failed verification
+
+    void AddError(const absl::Status& error);
   };
   // Plans the next run, unless `due` was deleted or replaced meanwhile.
   void Finish(const v1::ScheduleStatus& due, const Run& run, absl::Time now);

@@ -1,8 +1,14 @@
 #include "server/coordinator/snapshots/snapshot_driver.h"
 
-#include <future>
-#include <string>
+#include <unistd.h>
 
+#include <future>
+#include <set>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/limits.h"
@@ -11,14 +17,18 @@
 #include "common/base/status.h"
 #include "paramo/v1/monitor.pb.h"
 #include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/upkeep.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
 namespace {
 
-constexpr size_t kQueuedMax = 16;
+constexpr size_t kQueuedMax = 16;  // requests per store
+constexpr size_t kBusyStoresMax = 32;
 constexpr size_t kFinishedMax = 64;  // results that clients can still poll
 constexpr absl::Duration kScheduleCheckPeriod = absl::Milliseconds(200);
+// At shutdown, the time for removing the files of unfinished snapshots.
+constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
 
 absl::Status ValidateRequest(const v1::CreateSnapshotRequest& request) {
   if (request.request_id() == 0) {
@@ -44,10 +54,36 @@ v1::CreateSnapshotRequest RequestOf(const v1::SnapshotSchedule& schedule) {
   return request;
 }
 
-absl::Status Retain(const v1::SnapshotSchedule& schedule, uint64_t cluster_id) {
-  PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(schedule.url()));
-  return SnapshotRepository(*store).Retain(cluster_id, schedule.name(),
-                                           schedule.keep(), absl::Now());
+std::string LaneKey(const std::string& url) {
+  return NormalizeStoreUrl(url).value_or(url);
+}
+
+// Runs `step` on the coordinator's loop and waits. Sets `deposed` if this
+// coordinator does not lead.
+absl::Status WithCore(const Leadership& leadership, bool& deposed,
+                      CoreStep step) {
+  const absl::StatusOr<std::shared_ptr<Term>> term = leadership.Current();
+  deposed |= !term.ok();
+  PARAMO_RETURN_IF_ERROR(term.status());
+  // Shared with the loop, which may still be in set_value when this returns.
+  auto result = std::make_shared<std::promise<absl::Status>>();
+  std::future<absl::Status> done = result->get_future();
+  const absl::Status posted =
+      (*term)->loop->Post([result, step](Core& core, absl::Duration) {
+        result->set_value(core.suspension().ok() ? step(core)
+                                                 : core.suspension());
+      });
+  return posted.ok() ? done.get() : absl::AbortedError(posted.message());
+}
+
+// Does nothing if this coordinator does not lead.
+void TryWithCore(const Leadership& leadership,
+                 absl::FunctionRef<void(Core&)> step) {
+  bool deposed = false;
+  WithCore(leadership, deposed, [step](Core& core) {
+    step(core);
+    return absl::OkStatus();
+  }).IgnoreError();
 }
 
 Counter& SnapshotCounter(MetricsRegistry& metrics, const char* result) {
@@ -58,14 +94,28 @@ Counter& SnapshotCounter(MetricsRegistry& metrics, const char* result) {
 
 }  // namespace
 
+// A request, or one run of a schedule.
 struct SnapshotDriver::Task {
-  explicit Task(const v1::CreateSnapshotRequest& request)
-      : request(request), cancelled(request.cancel()) {}
-
-  const v1::CreateSnapshotRequest request;
+  std::string schedule = {};
+  // For a schedule, the lane's thread sets it when the run starts.
+  v1::CreateSnapshotRequest request = {};
+  tls::Identity caller = {};
+  bool deposed = false;  // it found no term; used by the lane's thread
   // Guarded by mu_.
-  bool cancelled;
-  v1::SnapshotProgress progress;
+  bool cancelled = false;
+  v1::SnapshotProgress progress = {};
+};
+
+struct SnapshotDriver::Lane {
+  std::string url;
+  Scrubber scrubber;  // used by `thread`
+  // Guarded by mu_. The thread runs the first task, and ends with the last.
+  std::list<Task> tasks;
+  std::thread thread;
+
+  ~Lane() {
+    if (thread.joinable()) thread.join();
+  }
 };
 
 SnapshotDriver::SnapshotDriver(const Leadership& leadership, const Clock& clock,
@@ -78,132 +128,246 @@ SnapshotDriver::SnapshotDriver(const Leadership& leadership, const Clock& clock,
       locations_(std::move(locations)),
       committed_(SnapshotCounter(metrics, "committed")),
       failed_(SnapshotCounter(metrics, "failed")),
-      thread_([this] { Run(); }) {}
+      watcher_([this] { Watch(); }) {}
 
 SnapshotDriver::~SnapshotDriver() {
+  std::map<std::string, std::unique_ptr<Lane>> lanes;
   {
     MutexLock lock(mu_);
     stopping_ = true;
+    lanes.swap(lanes_);
     changed_.NotifyAll();
   }
-  thread_.join();
+  interrupter_.Interrupt(kShutdownGrace);
+  watcher_.join();
 }
 
-absl::Status SnapshotDriver::Submit(const v1::CreateSnapshotRequest& request,
+void SnapshotDriver::SetAddress(const std::string& address) {
+  char host[256] = "";
+  ::gethostname(host, sizeof host - 1);
+  MutexLock lock(mu_);
+  description_ = absl::StrCat(Printable(host), "/", address);
+}
+
+absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
+                                    const v1::CreateSnapshotRequest& request,
                                     v1::SnapshotProgress* progress) {
   PARAMO_RETURN_IF_ERROR(ValidateRequest(request));
   PARAMO_RETURN_IF_ERROR(CheckStoreLocation(locations_, request.url()));
+  const std::string url = LaneKey(request.url());
   MutexLock lock(mu_);
-  for (std::list<Task>* tasks : {&queue_, &finished_}) {
-    for (Task& task : *tasks) {
-      if (task.request.request_id() != request.request_id()) continue;
-      if (task.request.name() != request.name()) {
-        return absl::InvalidArgumentError("request_id was used for snapshot " +
-                                          task.request.name());
-      }
-      task.cancelled |= request.cancel();
-      if (request.cancel()) changed_.NotifyAll();
-      *progress = task.progress;
-      return absl::OkStatus();
+  if (Task* task = FindRequest(request.request_id())) {
+    if (task->request.name() != request.name()) {
+      return absl::InvalidArgumentError("request_id was used for snapshot " +
+                                        task->request.name());
     }
+    task->cancelled |= request.cancel();
+    if (request.cancel()) changed_.NotifyAll();
+    *progress = task->progress;
+    return absl::OkStatus();
   }
-  if (queue_.size() >= kQueuedMax) {
+  size_t queued = 0;
+  size_t other_stores = 0;
+  for (const auto& [key, lane] : lanes_) {
+    const size_t requests = absl::c_count_if(
+        lane->tasks, [](const Task& task) { return task.schedule.empty(); });
+    if (key == url) queued = requests;
+    if (key != url && requests > 0) ++other_stores;
+  }
+  if (queued >= kQueuedMax || other_stores >= kBusyStoresMax) {
     return absl::ResourceExhaustedError(
-        absl::StrCat(kQueuedMax, " snapshots are queued; try again later"));
+        queued >= kQueuedMax
+            ? absl::StrCat(kQueuedMax, " snapshots are queued for ", url,
+                           "; try again later")
+            : absl::StrCat("snapshots are queued for ", kBusyStoresMax,
+                           " other stores; try again later"));
   }
-  queue_.emplace_back(request);
-  changed_.NotifyAll();
+  Enqueue(
+      url,
+      {.request = request, .caller = caller, .cancelled = request.cancel()});
   return absl::OkStatus();
 }
 
-// Requests and schedules take turns, so neither starves the other.
-void SnapshotDriver::Run() {
+SnapshotDriver::Task* SnapshotDriver::FindRequest(uint64_t request_id) {
+  std::vector<std::list<Task>*> lists = {&finished_};
+  for (const auto& [url, lane] : lanes_) lists.push_back(&lane->tasks);
+  for (std::list<Task>* tasks : lists) {
+    for (Task& task : *tasks) {
+      if (task.schedule.empty() && task.request.request_id() == request_id) {
+        return &task;
+      }
+    }
+  }
+  return nullptr;
+}
+
+void SnapshotDriver::Enqueue(const std::string& url, Task task) {
+  std::unique_ptr<Lane>& entry = lanes_[url];
+  if (entry == nullptr) entry = std::make_unique<Lane>();
+  Lane& lane = *entry;
+  lane.tasks.push_back(std::move(task));
+  if (lane.tasks.size() > 1) return;
+  // The previous thread has released the mutex for the last time.
+  if (lane.thread.joinable()) lane.thread.join();
+  lane.url = url;
+  lane.thread = std::thread([this, &lane] { Drain(lane); });
+}
+
+void SnapshotDriver::Watch() {
   while (true) {
-    RunNextRequest();
-    RunDueSchedule();
+    v1::ListSchedulesReply schedules;
+    TryWithCore(leadership_,
+                [&](Core& core) { core.schedules().FillList(&schedules); });
     MutexLock lock(mu_);
-    if (queue_.empty() && !stopping_)
-      changed_.WaitFor(mu_, kScheduleCheckPeriod);
     if (stopping_) return;
+    QueueDueSchedules(schedules);
+    changed_.WaitFor(mu_, kScheduleCheckPeriod);
   }
 }
 
-void SnapshotDriver::RunNextRequest() {
-  Task* task = nullptr;
-  {
+// Also drops the idle lanes that no schedule uses.
+void SnapshotDriver::QueueDueSchedules(
+    const v1::ListSchedulesReply& schedules) {
+  std::set<std::string> scheduled;
+  for (const v1::ScheduleStatus& status : schedules.schedules()) {
+    const std::string& name = status.schedule().name();
+    const std::string url = LaneKey(status.schedule().url());
+    scheduled.insert(url);
+    const auto lane = lanes_.find(url);
+    const auto is_its_run = [&](const Task& t) { return t.schedule == name; };
+    if (status.next_unix_ms() <= absl::ToUnixMillis(absl::Now()) &&
+        (lane == lanes_.end() ||
+         absl::c_none_of(lane->second->tasks, is_its_run))) {
+      Enqueue(url, {.schedule = name});
+    }
+  }
+  std::erase_if(lanes_, [&](const auto& entry) {
+    return entry.second->tasks.empty() && !scheduled.contains(entry.first);
+  });
+}
+
+void SnapshotDriver::Drain(Lane& lane) {
+  while (true) {
+    Task* task = nullptr;
+    {
+      MutexLock lock(mu_);
+      if (stopping_) return;
+      task = &lane.tasks.front();
+    }
+    absl::Status status;
+    if (task->schedule.empty()) {
+      status = Take(lane, *task, absl::InfiniteDuration()).status();
+    } else {
+      RunSchedule(lane, *task);
+    }
     MutexLock lock(mu_);
-    if (queue_.empty()) return;
-    task = &queue_.front();
+    task->progress.set_phase(status.ok() ? v1::SnapshotProgress::DONE
+                                         : v1::SnapshotProgress::FAILED);
+    task->progress.set_error_code(status.raw_code());
+    task->progress.set_error(Printable(status.message(), kErrorBytesMax));
+    // If deposed, the client's next poll restarts the request at the leader.
+    if (task->schedule.empty() && !task->deposed) {
+      finished_.push_back(std::move(*task));
+      if (finished_.size() > kFinishedMax) finished_.pop_front();
+    }
+    lane.tasks.pop_front();
+    if (lane.tasks.empty()) return;
   }
-  const absl::Status status = Take(*task, /*schedule=*/"");
-  MutexLock lock(mu_);
-  // The client's next poll restarts the request, wherever the leader is.
-  if (deposed_) return queue_.pop_front();
-  task->progress.set_phase(status.ok() ? v1::SnapshotProgress::DONE
-                                       : v1::SnapshotProgress::FAILED);
-  task->progress.set_error_code(status.raw_code());
-  task->progress.set_error(Printable(status.message(), kErrorBytesMax));
-  finished_.splice(finished_.end(), queue_, queue_.begin());
-  if (finished_.size() > kFinishedMax) finished_.pop_front();
 }
 
-void SnapshotDriver::RunDueSchedule() {
+void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
+  // It may have run, changed or been deleted since it was queued.
   v1::ScheduleStatus due;
-  uint64_t cluster_id = 0;
-  WithCore([&](Core& core) {
-    if (const auto* found = core.schedules().FindDue(absl::Now())) due = *found;
-    cluster_id = core.cluster_id();
-    return absl::OkStatus();
-  }).IgnoreError();
-  if (!due.has_schedule()) return;
+  TryWithCore(leadership_, [&](Core& core) {
+    const auto* found = core.schedules().FindDue(task.schedule, absl::Now());
+    if (found != nullptr) due = *found;
+  });
+  if (!due.has_schedule() || LaneKey(due.schedule().url()) != lane.url) return;
 
-  Task task(RequestOf(due.schedule()));
+  task.request = RequestOf(due.schedule());
   const absl::Duration started = clock_.Now();
-  Schedules::Run run;
-  run.status = Take(task, due.schedule().name());
-  run.cost = clock_.Now() - started;
-  if (run.status.ok()) {
+  const auto taken = Take(lane, task, RewriteAfter(due.schedule()));
+  Schedules::Run run = {"", clock_.Now() - started, taken.status()};
+  if (taken.ok()) {
     run.snapshot = task.request.name();
-    run.status = Annotate(Retain(due.schedule(), cluster_id), "retention");
+    run.warnings = taken->warnings;
+    run.rewrite = taken->rewrite;
+    if (!taken->dropped_tables.empty()) {
+      run.AddError(absl::NotFoundError(taken->dropped_tables));
+    }
+    const auto is_awaited = [&] {
+      MutexLock lock(mu_);
+      return lane.tasks.size() > 1 || stopping_;
+    };
+    const auto store = Open(lane.url);
+    run.AddError(store.status());
+    if (store.ok()) {
+      RunUpkeep(
+          {due, taken->lineage, **store, lane.scrubber, clock_, is_awaited},
+          run);
+    }
+    if (!run.status.ok()) {
+      LogError("snapshot schedule %s: %s", task.schedule, ToString(run.status));
+    }
   }
   // If this fails, the schedule is still due at the next leader.
-  WithCore([&](Core& core) {
+  TryWithCore(leadership_, [&](Core& core) {
     core.schedules().Finish(due, run, absl::Now());
-    return absl::OkStatus();
-  }).IgnoreError();
+  });
 }
 
-absl::Status SnapshotDriver::Take(Task& task, const std::string& schedule) {
-  deposed_ = false;
+absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(
+    const std::string& url) const {
+  auto store = interrupter_.Open(
+      [allowed = locations_, url] { return OpenAllowedStore(allowed, url); });
+  PARAMO_RETURN_IF_ERROR(Annotate(store.status(), "coordinator"));
+  return store;
+}
+
+absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
+    Lane& lane, Task& task, absl::Duration rewrite_after) {
   const absl::Time started = absl::Now();
-  leveler_.ExcuseDelay();
-  const auto store = OpenAllowedStore(locations_, task.request.url());
-  absl::Status status = Annotate(store.status(), "coordinator");
-  if (status.ok()) {
-    status = TakeSnapshot(
-        {.request = task.request,
-         .schedule = schedule,
-         .repository = SnapshotRepository(**store),
-         .clock = clock_,
-         .leveler = leveler_,
-         .tls = tls_,
-         .with_core = std::bind_front(&SnapshotDriver::WithCore, this),
-         .report =
-             std::bind_front(&SnapshotDriver::Report, this, std::ref(task))});
+  std::string description;
+  {
+    MutexLock lock(mu_);
+    description = description_;
   }
-  (status.ok() ? committed_ : failed_).Add();
-  Record(task, started, status);
-  if (status.ok()) {
-    LogInfo("committed snapshot %s to %s", task.request.name(),
-            (*store)->url());
-  } else {
-    LogError("snapshot %s failed: %s", task.request.name(), ToString(status));
+  const auto store = Open(lane.url);
+  absl::StatusOr<TakenSnapshot> taken =
+      !store.ok()
+          ? store.status()
+          : TakeSnapshot(
+                {.request = task.request,
+                 .schedule = task.schedule,
+                 .caller = task.caller,
+                 .coordinator = description,
+                 .repository = SnapshotRepository(**store),
+                 .damage = lane.scrubber.damage(),
+                 .rewrite_after = rewrite_after,
+                 .clock = clock_,
+                 .attempts = attempts_,
+                 .leveler = leveler_,
+                 .tls = tls_,
+                 .with_core = std::bind_front(WithCore, std::cref(leadership_),
+                                              std::ref(task.deposed)),
+                 .report = std::bind_front(&SnapshotDriver::Report, this,
+                                           std::ref(task))});
+  Record(task, started, taken.status());
+  if (taken.ok() && !taken->rewrite.empty()) {
+    LogInfo("snapshot %s %s", task.request.name(), taken->rewrite);
   }
-  return status;
+  return taken;
 }
 
 void SnapshotDriver::Record(const Task& task, absl::Time started,
                             const absl::Status& status) {
+  (status.ok() ? committed_ : failed_).Add();
+  if (status.ok()) {
+    LogInfo("committed snapshot %s to %s", task.request.name(),
+            LaneKey(task.request.url()));
+  } else {
+    LogError("snapshot %s failed: %s", task.request.name(), ToString(status));
+  }
   v1::StoredSnapshots::Entry entry;
   entry.set_name(task.request.name());
   entry.set_url(task.request.url());
@@ -215,16 +379,16 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
     entry.set_rows(task.progress.rows_total());
     entry.set_bytes_written(task.progress.bytes_written());
   }
-  WithCore([&](Core& core) {
-    core.snapshot_history().Add(entry);
-    return absl::OkStatus();
-  }).IgnoreError();
+  TryWithCore(leadership_,
+              [&](Core& core) { core.snapshot_history().Add(entry); });
 }
 
 absl::Status SnapshotDriver::Report(Task& task,
                                     const v1::SnapshotProgress& progress,
                                     absl::Duration wait) {
-  PARAMO_RETURN_IF_ERROR(CurrentTerm().status());
+  const absl::Status leading = leadership_.Current().status();
+  task.deposed |= !leading.ok();
+  PARAMO_RETURN_IF_ERROR(leading);
   const absl::Duration end = clock_.Now() + wait;
   MutexLock lock(mu_);
   task.progress = progress;
@@ -234,24 +398,6 @@ absl::Status SnapshotDriver::Report(Task& task,
     changed_.WaitFor(mu_, left);
   }
   return absl::CancelledError("the snapshot was cancelled");
-}
-
-absl::Status SnapshotDriver::WithCore(CoreStep step) {
-  PARAMO_ASSIGN_OR_RETURN(const auto term, CurrentTerm());
-  // Shared with the loop, which may still be in set_value when this returns.
-  auto result = std::make_shared<std::promise<absl::Status>>();
-  std::future<absl::Status> done = result->get_future();
-  const absl::Status posted = term->loop->Post([result, step](Core& core,
-                                                              absl::Duration) {
-    result->set_value(core.suspension().ok() ? step(core) : core.suspension());
-  });
-  return posted.ok() ? done.get() : absl::AbortedError(posted.message());
-}
-
-absl::StatusOr<std::shared_ptr<Term>> SnapshotDriver::CurrentTerm() {
-  absl::StatusOr<std::shared_ptr<Term>> term = leadership_.Current();
-  deposed_ |= !term.ok();
-  return term;
 }
 
 }  // namespace paramo

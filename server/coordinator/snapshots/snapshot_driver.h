@@ -1,10 +1,14 @@
-// The coordinator's thread that takes requested and scheduled snapshots.
+// The coordinator's threads that take requested and scheduled snapshots.
 #pragma once
 
 #include <list>
+#include <map>
+#include <memory>
+#include <string>
 #include <thread>
 
 #include "common/base/mutex.h"
+#include "common/blob/interruptible_store.h"
 #include "common/blob/store_locations.h"
 #include "common/metrics/metrics.h"
 #include "server/coordinator/leader/leadership.h"
@@ -12,9 +16,10 @@
 
 namespace paramo {
 
-// Takes one snapshot at a time. It lives as long as the process and works only
-// while the coordinator leads, so a blocked store never delays a failover.
-// Requests are not stored; a client repeats its request at the next leader.
+// Each store has a queue and, while that is not empty, a thread, so a store
+// that hangs delays only its own snapshots. The driver lives as long as the
+// process and works only while the coordinator leads. Requests are not stored;
+// a client repeats its request at the next leader.
 //
 // Threads: any.
 class SnapshotDriver {
@@ -22,26 +27,37 @@ class SnapshotDriver {
   SnapshotDriver(const Leadership& leadership, const Clock& clock,
                  MetricsRegistry& metrics, tls::CredentialsPtr tls,
                  StoreLocations locations);
+  // Waits at most 2 s for the stores.
   ~SnapshotDriver();
 
+  // The coordinator's address, for the manifests.
+  void SetAddress(const std::string& address);
+
   // Snapshots.CreateSnapshot of snapshot.proto. Does not block.
-  absl::Status Submit(const v1::CreateSnapshotRequest& request,
+  absl::Status Submit(const tls::Identity& caller,
+                      const v1::CreateSnapshotRequest& request,
                       v1::SnapshotProgress* progress);
 
   const StoreLocations& locations() const { return locations_; }
 
  private:
   struct Task;
+  struct Lane;
 
-  void Run();
-  void RunNextRequest();
-  void RunDueSchedule();
-  absl::Status Take(Task& task, const std::string& schedule);
+  Task* FindRequest(uint64_t request_id) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Enqueue(const std::string& url, Task task)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Watch();
+  void QueueDueSchedules(const v1::ListSchedulesReply& schedules)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Drain(Lane& lane);
+  void RunSchedule(Lane& lane, Task& task);
+  absl::StatusOr<std::unique_ptr<BlobStore>> Open(const std::string& url) const;
+  absl::StatusOr<TakenSnapshot> Take(Lane& lane, Task& task,
+                                     absl::Duration rewrite_after);
   void Record(const Task& task, absl::Time started, const absl::Status& status);
   absl::Status Report(Task& task, const v1::SnapshotProgress& progress,
                       absl::Duration wait);
-  absl::Status WithCore(CoreStep step);
-  absl::StatusOr<std::shared_ptr<Term>> CurrentTerm();
 
   const Leadership& leadership_;
   const Clock& clock_;
@@ -50,17 +66,19 @@ class SnapshotDriver {
   Counter& committed_;
   Counter& failed_;
 
-  // Used by thread_ only.
-  Leveler leveler_;
-  bool deposed_ = false;  // the current snapshot found no term
+  const StoreInterrupter interrupter_;
+  AttemptQueue attempts_;
+  Leveler leveler_;  // see SnapshotContext
 
   Mutex mu_;
   CondVar changed_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-  std::list<Task> queue_ ABSL_GUARDED_BY(mu_);     // the first is running
+  std::string description_ ABSL_GUARDED_BY(mu_);  // of this coordinator
+  // By normalized URL.
+  std::map<std::string, std::unique_ptr<Lane>> lanes_ ABSL_GUARDED_BY(mu_);
   std::list<Task> finished_ ABSL_GUARDED_BY(mu_);  // oldest first
 
-  std::thread thread_;
+  std::thread watcher_;  // of the schedules
 };
 
 }  // namespace paramo

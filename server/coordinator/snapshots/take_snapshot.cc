@@ -33,6 +33,9 @@ constexpr absl::Duration kRestMin = absl::Milliseconds(50);
 // Shorter than the longest pause of a group, which is 10 s.
 constexpr absl::Duration kGroupsTimeout = absl::Seconds(8);
 constexpr absl::Duration kGroupsPoll = absl::Milliseconds(5);
+constexpr absl::Duration kTurnPoll = absl::Milliseconds(10);
+// Writers without progress for this long let other stores' snapshots start.
+constexpr absl::Duration kYieldAfter = absl::Seconds(2);
 
 absl::Status StateChanged() {
   return absl::AbortedError("the cluster state changed during the cut");
@@ -62,26 +65,17 @@ class Attempt {
   Attempt(const SnapshotContext& context, v1::SnapshotProgress& progress)
       : context_(context), progress_(progress) {}
 
-  absl::Status Run() {
-    PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::CUTTING));
-    PARAMO_RETURN_IF_ERROR(StartManifest());
-    PARAMO_ASSIGN_OR_RETURN(
-        auto parent,
-        context_.repository.Begin({.name = manifest_.name(),
-                                   .id = id_,
-                                   .cluster_id = manifest_.cluster_id(),
-                                   .incremental = !context_.request.full(),
-                                   .now = absl::Now()}));
-    if (parent) parent_ = *std::move(parent);
-    absl::Status status = PauseGroups();
-    if (status.ok()) status = HoldConsistentState();
-    if (status.ok()) status = Cut();
-    ResumeGroups();
+  absl::StatusOr<TakenSnapshot> Run() {
+    PARAMO_RETURN_IF_ERROR(Begin());
+    absl::Status status = AwaitTurn();
+    if (status.ok()) status = CutWhilePaused();
     if (status.ok()) status = AwaitWriters();
     agents_ = nullptr;
+    entry_.Yield();
     if (status.ok()) status = Commit();
+    if (status.ok()) return taken_;
     // If this fails too, the next snapshot removes the files.
-    if (!status.ok()) context_.repository.Abort(id_, absl::Now()).IgnoreError();
+    context_.repository.Abort(id_, absl::Now()).IgnoreError();
     return status;
   }
 
@@ -92,6 +86,42 @@ class Attempt {
                       absl::Duration wait = absl::ZeroDuration()) {
     progress_.set_phase(phase);
     return context_.report(progress_, wait);
+  }
+
+  absl::Status Begin() {
+    PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::CUTTING));
+    PARAMO_RETURN_IF_ERROR(context_.with_core([this](Core& core) {
+      taken_.lineage = core.snapshot_history().BeginAttempt(core.cluster_id(),
+                                                            id_, absl::Now());
+      return absl::OkStatus();
+    }));
+    PARAMO_RETURN_IF_ERROR(StartManifest());
+    PARAMO_ASSIGN_OR_RETURN(
+        auto parent,
+        context_.repository.Begin({.name = manifest_.name(),
+                                   .id = id_,
+                                   .lineage = taken_.lineage,
+                                   .incremental = !context_.request.full(),
+                                   .now = absl::Now(),
+                                   .running = context_.attempts.running()}));
+    if (parent) parent_ = *std::move(parent);
+    return absl::OkStatus();
+  }
+
+  absl::Status AwaitTurn() {
+    while (!entry_.TryTakeTurn()) {
+      PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::CUTTING, kTurnPoll));
+    }
+    context_.leveler.ExcuseDelay();
+    return absl::OkStatus();
+  }
+
+  absl::Status CutWhilePaused() {
+    absl::Status status = PauseGroups();
+    if (status.ok()) status = HoldConsistentState();
+    if (status.ok()) status = Cut();
+    ResumeGroups();
+    return status;
   }
 
   absl::Status StartManifest() {
@@ -107,7 +137,12 @@ class Attempt {
     manifest_.set_cluster_id(state_->cluster_id());
     manifest_.set_shard_count(state_->shard_count());
     manifest_.set_build(kBuild);
-    return AddTables(context_.request, *state_, manifest_);
+    manifest_.set_writer_id(taken_.lineage.writer_id);
+    manifest_.set_sequence(taken_.lineage.sequence());
+    manifest_.set_coordinator(context_.coordinator);
+    PARAMO_ASSIGN_OR_RETURN(taken_.dropped_tables,
+                            AddTables(context_.request, *state_, manifest_));
+    return absl::OkStatus();
   }
 
   // Waits for workers that hold parameters to write them to their tables.
@@ -159,6 +194,9 @@ class Attempt {
   absl::Status TryHold(absl::Duration waited) {
     PARAMO_RETURN_IF_ERROR(StartManifest());
     plan_ = InheritLayers(parent_, *state_, manifest_);
+    taken_.rewrite =
+        DropUnfitLayers(context_.damage, absl::Now() - context_.rewrite_after,
+                        plan_, manifest_);
     auto agents = Agents::Connect(*state_, context_.tls);
     if (!agents.ok()) context_.leveler.ExcuseDelay();
     PARAMO_ASSIGN_OR_RETURN(agents_, std::move(agents));
@@ -212,13 +250,15 @@ class Attempt {
     if (!core.IsAt(state_->version())) return StateChanged();
     Groups::Pauses pauses = core.groups().ListPauses();
     for (const auto& [name, step] : pauses) {
-      if (step.has_value()) continue;
+      if (step.has_value() || !context_.caller.CheckName(name).ok()) continue;
       manifest_.add_warnings(absl::StrCat(
           "the workers of ", name,
           " did not pause in time; the snapshot has their last checkpoint"));
     }
     for (const auto& [id, job] : core.jobs()) {
-      if (job->over()) continue;
+      if (job->over() || !context_.caller.CheckName(job->spec().name()).ok()) {
+        continue;
+      }
       // Servers do not see the steps of a job that only uses all-reduce.
       const WorkerClock clock = std::max<WorkerClock>(
           level.clocks.contains(id) ? level.clocks.at(id) : 0,
@@ -250,6 +290,7 @@ class Attempt {
   }
 
   absl::Status AwaitWriters() {
+    absl::Duration advanced = Now();
     while (true) {
       PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::WRITING));
       PARAMO_ASSIGN_OR_RETURN(const auto results, agents_->Poll());
@@ -261,6 +302,10 @@ class Attempt {
         bytes += result.bytes_written();
         done &= result.done();
       }
+      if (rows != progress_.rows_done() || bytes != progress_.bytes_written()) {
+        advanced = Now();
+      }
+      if (Now() - advanced > kYieldAfter) entry_.Yield();
       progress_.set_rows_done(rows);
       progress_.set_bytes_written(bytes);
       if (!done) continue;
@@ -272,13 +317,17 @@ class Attempt {
   absl::Status Commit() {
     PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::COMMITTING));
     manifest_.set_seconds(absl::ToDoubleSeconds(Now() - started_));
+    taken_.warnings.assign(manifest_.warnings().begin(),
+                           manifest_.warnings().end());
     return context_.repository.Commit(manifest_);
   }
 
   const SnapshotContext& context_;
   v1::SnapshotProgress& progress_;
   const uint64_t id_ = MakeRandomId();
+  AttemptQueue::Entry entry_{context_.attempts, id_};
   const absl::Duration started_ = Now();
+  TakenSnapshot taken_;
   v1::Manifest parent_;  // empty if there is none
   absl::Duration hold_limit_ = kHoldFirst;
   CutLevel last_level_;  // of the last hold that timed out
@@ -306,15 +355,17 @@ bool WasCommitted(const SnapshotContext& context,
 
 }  // namespace
 
-absl::Status TakeSnapshot(const SnapshotContext& context) {
+absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context) {
   absl::Status status;
   for (uint32_t attempt = 1; attempt <= kAttemptsMax; ++attempt) {
     v1::SnapshotProgress progress;
     progress.set_attempt(attempt);
     progress.set_error(Printable(status.message(), kErrorBytesMax));
-    status = Attempt(context, progress).Run();
+    absl::StatusOr<TakenSnapshot> taken = Attempt(context, progress).Run();
+    if (taken.ok()) return taken;
+    status = taken.status();
     if (absl::IsAlreadyExists(status) && WasCommitted(context, progress)) {
-      return absl::OkStatus();
+      return TakenSnapshot();
     }
     if (!absl::IsAborted(status)) return status;
     LogWarning("snapshot %s, attempt %d: %s", context.request.name(), attempt,

@@ -4,13 +4,17 @@
 
 #include <functional>
 #include <string>
+#include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "common/clock/clock.h"
 #include "common/snapshot/repository.h"
 #include "common/tls/credentials_ptr.h"
+#include "common/tls/identity.h"
 #include "server/coordinator/core.h"
+#include "server/coordinator/snapshots/attempt_queue.h"
 #include "server/coordinator/snapshots/leveler.h"
+#include "server/coordinator/snapshots/scrubber.h"
 
 namespace paramo {
 namespace v1 {
@@ -22,10 +26,16 @@ using CoreStep = absl::FunctionRef<absl::Status(Core&)>;
 
 struct SnapshotContext {
   const v1::CreateSnapshotRequest& request;
-  std::string schedule;  // empty if a user asked for the snapshot
+  std::string schedule;         // empty if a user asked for the snapshot
+  const tls::Identity& caller;  // only the jobs that it may use are saved
+  std::string coordinator;      // Manifest.coordinator
   const SnapshotRepository& repository;
+  // The snapshot shares no damaged chunk and no older full copy.
+  const Scrubber::Damage& damage;
+  absl::Duration rewrite_after;
   const Clock& clock;
-  Leveler& leveler;
+  AttemptQueue& attempts;
+  Leveler& leveler;  // used only by the attempt that has the turn
   tls::CredentialsPtr tls;
   // Runs a step on the coordinator's loop and waits. Fails when not leading.
   std::function<absl::Status(CoreStep)> with_core;
@@ -34,10 +44,18 @@ struct SnapshotContext {
       report;
 };
 
+struct TakenSnapshot {
+  Lineage lineage;                    // ends with the snapshot
+  std::vector<std::string> warnings;  // those of the manifest
+  std::string dropped_tables;         // as returned by AddTables
+  std::string rewrite;                // as returned by DropUnfitLayers
+};
+
 // Blocks. Starts over when a server fails or a shard moves, and removes the
-// files of failed attempts. Succeeds if the request was committed before.
+// files of failed attempts. Returns an empty result if the request was
+// committed before.
 // Errors: UNAVAILABLE  no cut within a minute, or too many failed attempts
 //         those of AddTables, Agents, SnapshotRepository and the callbacks
-absl::Status TakeSnapshot(const SnapshotContext& context);
+absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context);
 
 }  // namespace paramo

@@ -2,11 +2,14 @@
 
 #include <fstream>
 #include <functional>
+#include <future>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/blob/directory_store.h"
+#include "common/blob/interruptible_store.h"
+#include "common/snapshot/garbage_collector.h"
 #include "gmock/gmock.h"
 #include "paramo/v1/manifest.pb.h"
 #include "tests/unit/common/blob/scratch_directory.h"
@@ -37,9 +40,9 @@ class HookedStore final : public BlobStore {
                     absl::Span<char> out) override {
     return Next().Read(key, offset, out);
   }
-  absl::StatusOr<std::vector<BlobInfo>> List(
+  absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) override {
-    return Next().List(folder);
+    return Next().ListAll(folder);
   }
   absl::Status Delete(const std::string& key) override {
     return Next().Delete(key);
@@ -59,18 +62,31 @@ class HookedStore final : public BlobStore {
   const std::function<void()> before_;
 };
 
+// Attempt `id` of a cluster. A `writer` other than 1 is a copy of the cluster,
+// made after attempt 1.
+Lineage LineageAt(uint64_t id, uint64_t cluster, uint64_t writer) {
+  Lineage lineage = {cluster, writer, {{1, 1}}, kNow};
+  lineage.last_sequence[writer] = id;
+  return lineage;
+}
+
 // Begins snapshot `id` and adds a layer of one row to its parent's layers.
 absl::StatusOr<v1::Manifest> Prepare(BlobStore& store, uint64_t id,
-                                     uint64_t cluster = kCluster) {
+                                     uint64_t cluster = kCluster,
+                                     uint64_t writer_id = 1) {
   const std::string name = absl::StrCat("s", id);
   PARAMO_ASSIGN_OR_RETURN(
       const auto parent,
-      SnapshotRepository(store).Begin({name, id, cluster, true, kNow}));
+      SnapshotRepository(store).Begin(
+          {name, id, LineageAt(id, cluster, writer_id), true, kNow}));
   v1::Manifest manifest = parent.value_or(v1::Manifest());
   manifest.set_name(name);
   manifest.set_id(id);
   manifest.set_cluster_id(cluster);
   manifest.set_created_unix_ms(id);
+  manifest.set_writer_id(writer_id);
+  manifest.set_sequence(id);
+  manifest.set_parent(parent ? parent->name() : "");
   auto& table = parent ? *manifest.mutable_tables(0) : *manifest.add_tables();
   table.mutable_spec()->set_name("t");
   table.mutable_spec()->set_dim(1);
@@ -83,10 +99,9 @@ absl::StatusOr<v1::Manifest> Prepare(BlobStore& store, uint64_t id,
   return manifest;
 }
 
-absl::Status Take(BlobStore& store, uint64_t id, const char* schedule = "",
-                  uint64_t cluster = kCluster) {
-  PARAMO_ASSIGN_OR_RETURN(auto manifest, Prepare(store, id, cluster));
-  manifest.set_schedule(schedule);
+absl::Status Take(BlobStore& store, uint64_t id, uint64_t writer_id = 1) {
+  PARAMO_ASSIGN_OR_RETURN(const auto manifest,
+                          Prepare(store, id, kCluster, writer_id));
   return SnapshotRepository(store).Commit(manifest);
 }
 
@@ -181,20 +196,125 @@ TEST_F(RepositoryTest, UnfinishedSnapshotsAreCleanedUp) {
   EXPECT_THAT(CompleteSnapshots(), ElementsAre("s3"));
 }
 
-TEST_F(RepositoryTest, RetentionDeletesOnlyTheSchedulesOwnSnapshots) {
-  ASSERT_TRUE(Take(*store_, 1, "hourly", kCluster + 1).ok());
-  ASSERT_TRUE(Take(*store_, 2).ok());
-  for (uint64_t id : {3, 4, 5}) ASSERT_TRUE(Take(*store_, id, "hourly").ok());
-  ASSERT_TRUE(repository_.Retain(kCluster, "hourly", 1, kNow).ok());
-  EXPECT_THAT(CompleteSnapshots(), ElementsAre("s1", "s2", "s5"));
+TEST_F(RepositoryTest, ACopyOfTheClusterSharesOnlyEarlierSnapshots) {
+  ASSERT_TRUE(Take(*store_, 1).ok());
+  const v1::Manifest pending = Prepare(*store_, 2).value();
+  ASSERT_TRUE(Take(*store_, 3, /*writer_id=*/2).ok());
+  ASSERT_EQ(repository_.Commit(pending), absl::OkStatus());
+  ASSERT_TRUE(Take(*store_, 4).ok());
+  ASSERT_TRUE(Take(*store_, 5, /*writer_id=*/2).ok());
+  EXPECT_EQ(repository_.Load("s3")->parent(), "s1");
+  EXPECT_EQ(repository_.Load("s4")->parent(), "s2");
+  EXPECT_EQ(repository_.Load("s5")->parent(), "s3");
 }
 
-TEST_F(RepositoryTest, UnreadableManifestStopsGarbageCollection) {
+TEST(LineageTest, ContainsOnlyOlderSnapshotsOfRelease020) {
+  v1::Manifest manifest;
+  manifest.set_cluster_id(kCluster);
+  manifest.set_created_unix_ms(absl::ToUnixMillis(kNow) - 1);
+  EXPECT_TRUE(LineageAt(1, kCluster, 1).Contains(manifest));
+  EXPECT_FALSE(LineageAt(1, kCluster + 1, 1).Contains(manifest));
+  manifest.set_created_unix_ms(absl::ToUnixMillis(kNow) + 1);
+  EXPECT_FALSE(LineageAt(1, kCluster, 1).Contains(manifest));
+}
+
+TEST_F(RepositoryTest, ARunningAttemptIsNotAborted) {
+  const v1::Manifest running = Prepare(*store_, 1).value();
+  ASSERT_TRUE(
+      repository_.Begin({"s2", 2, LineageAt(2, kCluster, 1), true, kNow, {1}})
+          .ok());
+  EXPECT_EQ(repository_.Commit(running), absl::OkStatus());
+}
+
+TEST_F(RepositoryTest, NothingIsDeletedWhileAFileMayBeAManifest) {
   ASSERT_TRUE(Take(*store_, 1).ok());
-  ASSERT_TRUE(store_->Put("manifests/bad.manifest", "x").ok());
-  EXPECT_THAT(ToString(repository_.Delete("s1", kNow).status()),
-              HasSubstr("until snapshot bad is readable"));
-  EXPECT_EQ(ChunkCount(), 1u);
+  for (const char* name : {"bad.manifest", "s1.manifest.bak", "S1.manifest",
+                           "s1 (2).manifest", ".s2.manifest.Xk3"}) {
+    const std::string path = store_->UrlOf("manifests/") + name;
+    std::ofstream(path) << "x";
+    EXPECT_THAT(ToString(repository_.Delete("s1", kNow).status()),
+                HasSubstr(path));
+    EXPECT_THAT(ToString(repository_.Expire({"s1"}, kNow)), HasSubstr(path));
+    std::filesystem::remove(path);
+    EXPECT_THAT(CompleteSnapshots(), ElementsAre("s1"));
+  }
+}
+
+TEST_F(RepositoryTest, UnreferencedChunksGetAGracePeriod) {
+  const auto collect_after = [&](absl::Duration time) {
+    EXPECT_EQ(repository_.Expire({}, kNow + time), absl::OkStatus());
+    return ChunkCount();
+  };
+  ASSERT_TRUE(store_->Put(Chunk{9, 1}.key(), "x").ok());
+  EXPECT_EQ(collect_after(absl::ZeroDuration()), 1u);
+  EXPECT_EQ(collect_after(kUnreferencedGrace), 1u);
+  // Another file in the folder shows that a copy is still in progress.
+  ASSERT_TRUE(store_->Put(Chunk{9, 2}.key(), "x").ok());
+  EXPECT_EQ(collect_after(2 * kUnreferencedGrace), 2u);
+  EXPECT_EQ(collect_after(3 * kUnreferencedGrace + absl::Seconds(1)), 0u);
+  EXPECT_TRUE(store_->List("unreferenced")->empty());
+}
+
+TEST_F(RepositoryTest, APinThatSucceedsAlwaysKeepsTheSnapshot) {
+  bool pinned = false;
+  const Action pin = [&](BlobStore& store) {
+    pinned = SnapshotRepository(store).SetPinned("s1", true).ok();
+  };
+  const Action expire = [](BlobStore& store) {
+    EXPECT_EQ(SnapshotRepository(store).Expire({"s1"}, kNow), absl::OkStatus());
+  };
+  const auto checked = [&](const Action& outer) {
+    return [&](BlobStore& store) {
+      outer(store);
+      EXPECT_EQ(repository_.Load("s1").ok(), pinned);
+    };
+  };
+  Interleave(checked(pin), expire);
+  Interleave(checked(expire), pin);
+}
+
+TEST_F(RepositoryTest, DeletingASnapshotNeverBreaksACopyInProgress) {
+  const ScratchDirectory other;
+  const auto source = MakeDirectoryStore(other.path);
+  Interleave(
+      [&](BlobStore& store) {
+        v1::Manifest copied = repository_.Load("s1").value();
+        const Chunk chunk = AllChunks(copied).at(0);
+        const auto ignore = [](absl::string_view) { return absl::OkStatus(); };
+        ASSERT_TRUE(CopyChunk(*store_, *source, chunk, ignore).ok());
+        copied.set_name("copy");
+        EXPECT_EQ(SnapshotRepository(store).AddCopy(
+                      copied, kNow,
+                      [&] {
+                        return store.Size(chunk.key()).ok()
+                                   ? absl::OkStatus()
+                                   : CopyChunk(*source, store, chunk, ignore);
+                      }),
+                  absl::OkStatus());
+      },
+      [](BlobStore& store) {
+        EXPECT_TRUE(SnapshotRepository(store).Delete("s1", kNow).ok());
+      });
+}
+
+TEST_F(RepositoryTest, AnInterruptEndsTheWaitForAHungStore) {
+  // Shared with the abandoned operation, which outlives the test.
+  const std::shared_ptr<BlobStore> inner = MakeDirectoryStore(scratch_.path);
+  std::promise<void> release;
+  const StoreInterrupter interrupter;
+  const auto store = interrupter.Open(
+      [inner, interrupter, released = release.get_future().share()] {
+        return std::make_unique<HookedStore>(
+            *inner, [inner, interrupter, released] {
+              interrupter.Interrupt(absl::ZeroDuration());
+              released.wait();
+            });
+      });
+  ASSERT_TRUE(store.ok());
+  EXPECT_TRUE(absl::IsCancelled((*store)->Size("a").status()));
+  EXPECT_TRUE(absl::IsCancelled((*store)->Put("a", "x")));
+  release.set_value();
+  EXPECT_TRUE(absl::IsNotFound(store_->Size("a").status()));
 }
 
 TEST_F(RepositoryTest, MissingChunksAreNeitherCommittedNorShared) {

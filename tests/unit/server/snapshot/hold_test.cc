@@ -63,6 +63,7 @@ class HoldTest : public testing::Test {
     *request.mutable_plan() = hold_.plan();
     request.set_state_version(9);
     request.set_url(dir_.path());
+    request.set_snapshot_id(hold_.plan().attempt());
     return Call("Cut", request).status();
   }
 
@@ -175,6 +176,22 @@ TEST_F(HoldTest, ATableIsUntrackedBeforeItsFirstCut) {
   const v1::HoldReply report = Hold();
   EXPECT_THAT(report.untracked_tables(), ElementsAre(kTable));
   EXPECT_TRUE(absl::IsAborted(Cut()));
+}
+
+TEST_F(HoldTest, ChangesAreKnownOnlySinceASnapshotOfThisProcess) {
+  Hold();
+  ASSERT_EQ(Cut(), absl::OkStatus());
+  v1::CapturePlan& plan = *hold_.mutable_plan();
+  plan.set_attempt(2);
+  (*plan.mutable_tables())[kTable] = true;
+  RunOn(h_.shard(),
+        [&] { (*plan.mutable_shards())[2] = h_.shard().replica().applied(); });
+  plan.set_parent_id(99);  // at the same lsn, but of a copy of the cluster
+  const v1::HoldReply foreign = Hold();
+  EXPECT_THAT(foreign.untracked_tables(), ElementsAre(kTable));
+  EXPECT_TRUE(absl::IsAborted(Cut()));
+  plan.set_parent_id(1);
+  EXPECT_EQ(Hold().untracked_tables_size(), 0);
 }
 
 TEST_F(HoldTest, AMalformedPlanHoldsNothing) {

@@ -92,7 +92,7 @@ class SchedulesTest : public testing::Test {
   // Ends a run now, and returns the seconds until the next one.
   double Finish(const Schedules::Run& run) {
     schedules_.Finish(status_, run, now_);
-    status_ = *schedules_.FindDue(absl::InfiniteFuture());
+    status_ = *schedules_.FindDue("auto", absl::InfiniteFuture());
     return absl::ToDoubleSeconds(absl::FromUnixMillis(status_.next_unix_ms()) -
                                  now_);
   }
@@ -118,13 +118,13 @@ TEST_F(SchedulesTest, AdaptsToTheMeasuredCostAndFailures) {
 TEST_F(SchedulesTest, RetriesAFailedSnapshotEarly) {
   schedule_.set_interval_seconds(3600);
   ASSERT_TRUE(Set().ok());
-  EXPECT_NE(schedules_.FindDue(now_), nullptr);
+  EXPECT_NE(schedules_.FindDue("auto", now_), nullptr);
   EXPECT_EQ(Finish({"", Seconds(1), absl::UnavailableError("down")}), 60);
   EXPECT_EQ(status_.last_error(), "down");
   EXPECT_EQ(Finish({"a", Seconds(1), {}}), 3600);
   EXPECT_EQ(status_.last_error(), "");
   ASSERT_TRUE(Set().ok());  // identical, so it is not due again
-  EXPECT_EQ(schedules_.FindDue(now_ + Seconds(3599)), nullptr);
+  EXPECT_EQ(schedules_.FindDue("auto", now_ + Seconds(3599)), nullptr);
 }
 
 TEST_F(SchedulesTest, RejectsInvalidAndTooManySchedules) {

@@ -109,6 +109,25 @@ TEST_F(PublishTest, ARejectedRequestChangesNothing) {
   ExpectRejected(absl::StatusCode::kInvalidArgument);
 }
 
+TEST_F(PublishTest, RemovesAJobUnlessItHasWorkers) {
+  Stage("a");
+  StageJob();
+  request_.add_remove_jobs("train");
+  request_.set_overwrite(true);
+  ExpectRejected(absl::StatusCode::kInvalidArgument);
+  request_.clear_jobs();
+  ASSERT_TRUE(Publish().ok());
+  ASSERT_TRUE(Open().ok());
+  EXPECT_FALSE(core_->jobs().Find("train").ok());
+
+  StageJob();
+  request_.clear_jobs();
+  Join();
+  EXPECT_TRUE(Publish().ok());  // a retry leaves the new run alone
+  Stage("b");
+  ExpectRejected(absl::StatusCode::kFailedPrecondition);
+}
+
 TEST_F(PublishTest, ARetryCompletesAStepThatCrashedBetweenTransactions) {
   // The final names sort on both sides of the staging names.
   for (int i = 0; i < 140; ++i) Stage(absl::StrCat(i % 2 ? "a" : "z", i));

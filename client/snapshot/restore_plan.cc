@@ -1,0 +1,201 @@
+#include "client/snapshot/restore_plan.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "client/snapshot/results.h"
+#include "client/snapshot/snapshot_reader.h"
+#include "common/base/status.h"
+#include "paramo/v1/control.pb.h"
+#include "paramo/v1/manifest.pb.h"
+
+namespace paramo::client {
+namespace {
+
+using NameList = std::vector<std::string>;
+
+std::string ShapeText(const TableSpec& spec) {
+  if (spec.shape.empty()) return absl::StrCat("dim ", spec.dim);
+  return absl::StrCat("shape [", absl::StrJoin(spec.shape, ", "), "]");
+}
+
+bool IsUnfinished(const v1::JobReport& job) {
+  return job.state().phase() == v1::JOB_PHASE_WAITING ||
+         job.state().phase() == v1::JOB_PHASE_RUNNING;
+}
+
+class Planner {
+ public:
+  Planner(const RestoreSelection& selection, const RestoreOptions& options)
+      : selection_(selection), options_(options) {}
+
+  RestorePlan Run(const std::vector<TableInfo>& tables,
+                  const v1::ListJobsReply& jobs) {
+    std::map<std::string, const TableSpec*> live;
+    for (const TableInfo& table : tables) live[table.spec.name] = &table.spec;
+    for (const auto& [name, original] : selection_.original) {
+      const auto found = live.find(name);
+      PlanTable(name, original, found == live.end() ? nullptr : found->second);
+    }
+    for (const auto& [name, spec] : live) PlanOtherTable(name);
+    PlanJobs(jobs);
+    plan_.refusal = SnapshotStatus("restore", refusal_);
+    return plan_;
+  }
+
+ private:
+  void PlanTable(const std::string& name, const std::string& original,
+                 const TableSpec* live) {
+    plan_.steps.push_back({"table", name, live ? "replace" : "create"});
+    replaces_ |= live != nullptr;
+    rolls_back_ |= live != nullptr || name == original;
+    if (live == nullptr) return;
+    if (!options_.overwrite) {
+      // The hint must not widen the restore to tables that it does not name.
+      refusal_.Update(absl::AlreadyExistsError(absl::StrCat(
+          "table ", name,
+          " already exists; restore under another name, or replace only this "
+          "table with `--table ",
+          original, " --overwrite --no-jobs`")));
+    }
+    for (const SnapshotInfo::TableEntry& saved : selection_.stored.tables) {
+      // Another shape suggests the wrong snapshot or cluster.
+      if (saved.spec.name == original &&
+          ShapeText(saved.spec) != ShapeText(*live)) {
+        refusal_.Update(absl::FailedPreconditionError(absl::StrCat(
+            "table ", name, " has ", ShapeText(*live), " in the cluster but ",
+            ShapeText(saved.spec),
+            " in the snapshot; drop it or restore under another name")));
+      }
+    }
+  }
+
+  void PlanOtherTable(const std::string& name) {
+    if (!replaces_ || selection_.original.contains(name)) return;
+    plan_.steps.push_back({"table", name, "stale"});
+    stale_tables_.push_back(name);
+  }
+
+  void PlanJobs(const v1::ListJobsReply& jobs) {
+    std::map<std::string, const v1::JobReport*> live;
+    for (const v1::JobReport& job : jobs.jobs()) {
+      live[job.spec().name()] = &job;
+    }
+    if (selection_.with_jobs) {
+      for (const auto& [name, clock] : selection_.stored.jobs) {
+        const auto node = live.extract(name);
+        PlanSavedJob(name, node ? node.mapped() : nullptr);
+      }
+    }
+    for (const auto& [name, job] : live) {
+      if (IsUnfinished(*job)) PlanOtherJob(*job);
+    }
+    if (!refused_jobs_.empty()) {
+      refusal_.Update(absl::FailedPreconditionError(absl::StrCat(
+          "the snapshot does not contain the unfinished job ",
+          absl::StrJoin(refused_jobs_, ", job "),
+          ", whose data position would skip examples that the restored tables "
+          "have not seen; add `--newer-jobs remove` to start over, or "
+          "`--newer-jobs keep` if the restored tables are not affected")));
+    }
+  }
+
+  void PlanSavedJob(const std::string& name, const v1::JobReport* live) {
+    plan_.steps.push_back({"job", name, live ? "replace" : "create"});
+    if (live != nullptr && IsUnfinished(*live) && !options_.overwrite) {
+      refusal_.Update(absl::AlreadyExistsError(absl::StrCat(
+          "job ", name,
+          " already exists; restore with --no-jobs, or remove it with `paramo "
+          "job delete ",
+          name, "`")));
+    }
+    if (stale_tables_.empty()) return;
+    plan_.warnings.push_back(absl::StrCat(
+        "job ", name, " returns to its saved position, but table ",
+        stale_tables_.front(),
+        stale_tables_.size() > 1
+            ? absl::StrCat(" and ", stale_tables_.size() - 1, " more are")
+            : " is",
+        " not restored"));
+  }
+
+  // An unfinished job that the restore does not load.
+  void PlanOtherJob(const v1::JobReport& job) {
+    const std::string& name = job.spec().name();
+    if (!selection_.stored.jobs.contains(name) &&
+        options_.newer_jobs == NewerJobs::kRemove) {
+      plan_.steps.push_back({"job", name, "remove"});
+      return;
+    }
+    if (!rolls_back_) return;
+    plan_.steps.push_back({"job", name, "stale"});
+    if (job.spec().examples() == 0) return;  // it has no data position
+    if (replaces_ && selection_.with_jobs &&
+        options_.newer_jobs == NewerJobs::kRefuse) {
+      refused_jobs_.push_back(name);
+    } else {
+      plan_.warnings.push_back(absl::StrCat(
+          "job ", name,
+          " keeps its data position; if it trains the restored tables, it "
+          "skips examples that they have not seen"));
+    }
+  }
+
+  const RestoreSelection& selection_;
+  const RestoreOptions& options_;
+  RestorePlan plan_;
+  absl::Status refusal_;     // the first one
+  bool replaces_ = false;    // an existing table
+  bool rolls_back_ = false;  // a table that the cluster's jobs may have trained
+  NameList stale_tables_;
+  NameList refused_jobs_;
+};
+
+}  // namespace
+
+absl::StatusOr<RestoreSelection> SelectForRestore(const RestoreOptions& options,
+                                                  v1::Manifest& manifest) {
+  for (const std::string& name : options.tables) {
+    PARAMO_RETURN_IF_ERROR(FindTable(manifest, name).status());
+  }
+  for (const auto& names : options.rename) {
+    PARAMO_RETURN_IF_ERROR(FindTable(manifest, names.first).status());
+  }
+  RestoreSelection selection;
+  selection.with_jobs = options.jobs;
+  google::protobuf::RepeatedPtrField<v1::ManifestTable> stored;
+  stored.Swap(manifest.mutable_tables());
+  NameList new_names;
+  for (v1::ManifestTable& table : stored) {
+    const std::string name = table.spec().name();
+    const auto renamed = options.rename.find(name);
+    const bool chosen = renamed != options.rename.end() ||
+                        options.tables.empty() ||
+                        std::ranges::count(options.tables, name) > 0;
+    const std::string new_name = renamed != options.rename.end()
+                                     ? renamed->second
+                                     : options.prefix + name;
+    selection.with_jobs &= chosen && new_name == name;
+    if (!chosen) continue;
+    selection.original[new_name] = name;
+    new_names.push_back(new_name);
+    *manifest.add_tables() = std::move(table);
+  }
+  PARAMO_ASSIGN_OR_RETURN(selection.stored, Summarize(manifest));
+  for (int i = 0; i < manifest.tables_size(); ++i) {
+    manifest.mutable_tables(i)->mutable_spec()->set_name(new_names[i]);
+  }
+  if (!selection.with_jobs) manifest.clear_jobs();
+  return selection;
+}
+
+RestorePlan ComputeRestorePlan(const RestoreSelection& selection,
+                               const RestoreOptions& options,
+                               const std::vector<TableInfo>& tables,
+                               const v1::ListJobsReply& jobs) {
+  return Planner(selection, options).Run(tables, jobs);
+}
+
+}  // namespace paramo::client

@@ -1,0 +1,156 @@
+#include "server/coordinator/snapshots/upkeep.h"
+
+#include <algorithm>
+#include <set>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "common/base/status.h"
+#include "common/snapshot/repository.h"
+#include "paramo/v1/snapshot.pb.h"
+
+namespace paramo {
+namespace {
+
+constexpr absl::Duration kVerifyTimeMin = absl::Seconds(10);
+constexpr absl::Duration kVerifyPeriodMax = absl::Hours(24);
+constexpr uint32_t kRunsPerVerifyMax = 12;
+
+// Damage is found within half the time that retention spans.
+absl::Duration VerifyPeriod(const v1::ScheduleStatus& status) {
+  const uint32_t keep = status.schedule().keep();
+  const uint32_t runs = keep == 0 ? kRunsPerVerifyMax
+                                  : std::clamp(keep / 2, 1U, kRunsPerVerifyMax);
+  return std::min(runs * absl::Seconds(status.interval_seconds()),
+                  kVerifyPeriodMax);
+}
+
+class Upkeep {
+ public:
+  Upkeep(const UpkeepContext& context, Schedules::Run& run)
+      : context_(context), repository_(context.store), run_(run) {}
+
+  absl::Status Run() {
+    PARAMO_RETURN_IF_ERROR(Annotate(Load(), "verification"));
+    PARAMO_RETURN_IF_ERROR(Annotate(Verify(), "verification"));
+    // A file is also missing if a user has deleted its snapshot meanwhile.
+    if (!context_.scrubber.damage().empty()) PARAMO_RETURN_IF_ERROR(Load());
+    if (foreign_ > 0) {
+      run_.warnings.push_back(absl::StrCat(
+          foreign_,
+          " snapshot(s) of this schedule were written by a copy of this "
+          "cluster or before its recovery, and are neither verified nor "
+          "deleted; give each copy its own store"));
+    }
+    PARAMO_ASSIGN_OR_RETURN(const auto pinned, repository_.PinnedNames());
+    const std::vector<std::string> expired = Classify(pinned);
+    if (context_.schedule.schedule().keep() == 0) return unreadable_;
+    return Annotate(repository_.Expire(expired, absl::Now()), "retention");
+  }
+
+ private:
+  absl::Status Load() {
+    PARAMO_ASSIGN_OR_RETURN(
+        auto all,
+        repository_.LoadAll(context_.lineage.cluster_id, unreadable_));
+    own_.clear();
+    foreign_ = 0;
+    std::set<std::string> keys;
+    for (v1::Manifest& manifest : all) {
+      for (const Chunk& chunk : AllChunks(manifest)) keys.insert(chunk.key());
+      if (manifest.schedule() != context_.schedule.schedule().name()) continue;
+      if (context_.lineage.Contains(manifest)) {
+        own_.push_back(std::move(manifest));
+      } else {
+        ++foreign_;
+      }
+    }
+    context_.scrubber.KeepOnly(keys);
+    return absl::OkStatus();
+  }
+
+  absl::Status Verify() {
+    std::vector<Chunk> chunks;
+    std::set<std::pair<uint64_t, uint64_t>> seen;
+    for (const v1::Manifest& manifest : own_) {
+      for (const Chunk& chunk : AllChunks(manifest)) {
+        if (seen.emplace(chunk.snapshot_id, chunk.id).second) {
+          chunks.push_back(chunk);
+        }
+      }
+    }
+    const absl::Duration began = context_.clock.Now();
+    const absl::Duration limit = std::max(
+        2 * run_.cost, absl::Seconds(context_.schedule.interval_seconds()) / 4);
+    const auto has_time = [&] {
+      const absl::Duration used = context_.clock.Now() - began;
+      return used < kVerifyTimeMin || (used < limit && !context_.is_awaited());
+    };
+    PARAMO_ASSIGN_OR_RETURN(
+        const uint64_t remaining_bytes,
+        context_.scrubber.Verify(
+            context_.store, chunks,
+            {began, VerifyPeriod(context_.schedule), has_time}));
+    if (remaining_bytes > 0) {
+      run_.warnings.push_back(
+          absl::StrCat("verification ran out of time; the next run continues "
+                       "with the remaining ",
+                       remaining_bytes, " bytes"));
+    }
+    return absl::OkStatus();
+  }
+
+  // The error of the snapshot's first damaged chunk, or null.
+  const std::string* FindDamage(const v1::Manifest& manifest) const {
+    const Scrubber::Damage& damage = context_.scrubber.damage();
+    for (const Chunk& chunk : AllChunks(manifest)) {
+      const auto found = damage.find(chunk.key());
+      if (found != damage.end()) return &found->second;
+    }
+    return nullptr;
+  }
+
+  // Returns the snapshots to delete, and reports damage to the others.
+  std::vector<std::string> Classify(const std::set<std::string>& pinned) {
+    const uint32_t keep = context_.schedule.schedule().keep();
+    std::vector<std::string> expired;
+    size_t intact = 0;
+    size_t damaged = 0;
+    std::string newest_damage;
+    for (const v1::Manifest& manifest : own_) {
+      const std::string& name = manifest.name();
+      if (keep > 0 && intact >= keep && !pinned.contains(name)) {
+        expired.push_back(name);
+      } else if (const std::string* error = FindDamage(manifest)) {
+        if (++damaged == 1) newest_damage = absl::StrCat(name, ": ", *error);
+        run_.damaged |= name == run_.snapshot;
+      } else if (!pinned.contains(name)) {
+        ++intact;
+      }
+    }
+    if (damaged > 0) {
+      run_.AddError(absl::DataLossError(absl::StrCat(
+          damaged, " retained snapshot(s) are damaged; the newest is ",
+          newest_damage)));
+    }
+    return expired;
+  }
+
+  const UpkeepContext& context_;
+  const SnapshotRepository repository_;
+  Schedules::Run& run_;
+  std::vector<v1::Manifest> own_;  // newest first
+  size_t foreign_ = 0;
+  absl::Status unreadable_;
+};
+
+}  // namespace
+
+void RunUpkeep(const UpkeepContext& context, Schedules::Run& run) {
+  run.AddError(Upkeep(context, run).Run());
+}
+
+}  // namespace paramo

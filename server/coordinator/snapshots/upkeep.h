@@ -1,0 +1,28 @@
+// What a schedule does after each snapshot: verification, then retention.
+#pragma once
+
+#include <functional>
+
+#include "common/clock/clock.h"
+#include "common/snapshot/lineage.h"
+#include "server/coordinator/snapshots/schedules.h"
+#include "server/coordinator/snapshots/scrubber.h"
+
+namespace paramo {
+
+struct UpkeepContext {
+  const v1::ScheduleStatus& schedule;
+  const Lineage& lineage;
+  BlobStore& store;
+  Scrubber& scrubber;
+  const Clock& clock;
+  // Whether another snapshot waits for this store.
+  std::function<bool()> is_awaited;
+};
+
+// Verifies the snapshots that the schedule made in this lineage, and deletes
+// those that are older than the newest `keep` intact and unpinned ones. Adds
+// its findings to `run`, whose snapshot is committed. Blocks.
+void RunUpkeep(const UpkeepContext& context, Schedules::Run& run);
+
+}  // namespace paramo

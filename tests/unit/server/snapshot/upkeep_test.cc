@@ -1,0 +1,143 @@
+// Verification and retention of a schedule's snapshots, in a real directory.
+#include "server/coordinator/snapshots/upkeep.h"
+
+#include <gmock/gmock.h>
+
+#include <fstream>
+
+#include "absl/time/clock.h"
+#include "common/blob/directory_store.h"
+#include "common/snapshot/repository.h"
+#include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/history.h"
+#include "tests/unit/common/blob/scratch_directory.h"
+
+namespace paramo {
+namespace {
+
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+
+class UpkeepTest : public testing::Test {
+ protected:
+  UpkeepTest() {
+    schedule_.mutable_schedule()->set_name("hourly");
+    schedule_.mutable_schedule()->set_keep(2);
+    schedule_.set_interval_seconds(3600);
+  }
+
+  // Commits a snapshot with one chunk of its own, and returns that chunk.
+  Chunk Take(const std::string& name, SnapshotHistory& history,
+             const std::string& schedule = "hourly") {
+    const uint64_t id = ++last_id_;
+    const Lineage lineage = history.BeginAttempt(7, id, absl::Now());
+    if (&history == &history_) lineage_ = lineage;
+    EXPECT_TRUE(
+        repository_.Begin({name, id, lineage, false, absl::Now()}).ok());
+    ChunkWriter writer(*store_, id, RowRecordBytes(1, 0));
+    EXPECT_TRUE(writer.Append(std::string(RowRecordBytes(1, 0), 'x')).ok());
+    const Chunk chunk = writer.Finish().value().at(0);
+    v1::Manifest manifest;
+    manifest.set_name(name);
+    manifest.set_id(id);
+    manifest.set_cluster_id(7);
+    manifest.set_created_unix_ms(id);
+    manifest.set_schedule(schedule);
+    manifest.set_writer_id(lineage.writer_id);
+    manifest.set_sequence(lineage.sequence());
+    v1::ManifestTable& table = *manifest.add_tables();
+    table.mutable_spec()->set_name("t");
+    table.mutable_spec()->set_dim(1);
+    table.add_layers()->set_snapshot_id(id);
+    ToProto(chunk, table.mutable_layers(0)->add_rows());
+    EXPECT_EQ(repository_.Commit(manifest), absl::OkStatus());
+    return chunk;
+  }
+
+  Schedules::Run RunAfter(const std::string& snapshot) {
+    clock_.Advance(absl::Hours(1));
+    Schedules::Run run = {snapshot, absl::Seconds(1), {}};
+    RunUpkeep(
+        {schedule_, lineage_, *store_, scrubber_, clock_, [] { return false; }},
+        run);
+    return run;
+  }
+
+  void Overwrite(const Chunk& chunk, char byte) {
+    std::fstream(store_->UrlOf(chunk.key())) << byte;
+  }
+
+  std::vector<std::string> Names() { return repository_.Names().value(); }
+
+  const ScratchDirectory scratch_;
+  const std::unique_ptr<BlobStore> store_ = MakeDirectoryStore(scratch_.path);
+  const SnapshotRepository repository_{*store_};
+  Changes changes_;
+  SnapshotHistory history_{changes_};
+  Lineage lineage_;
+  v1::ScheduleStatus schedule_;
+  Scrubber scrubber_;
+  FakeClock clock_;
+  uint64_t last_id_ = 0;
+};
+
+TEST_F(UpkeepTest, DeletesOnlyTheSchedulesOwnUnpinnedSnapshots) {
+  SnapshotHistory other(changes_);
+  Take("a-other", other);
+  Take("b-manual", history_, "");
+  for (const char* name : {"c-pinned", "d", "e", "f-pinned", "g"}) {
+    Take(name, history_);
+  }
+  ASSERT_TRUE(repository_.SetPinned("c-pinned", true).ok());
+  ASSERT_TRUE(repository_.SetPinned("f-pinned", true).ok());
+  const Schedules::Run run = RunAfter("g");
+  EXPECT_EQ(run.status, absl::OkStatus());
+  EXPECT_THAT(run.warnings, ElementsAre(HasSubstr("a copy of this cluster")));
+  EXPECT_THAT(Names(), ElementsAre("a-other", "b-manual", "c-pinned", "e",
+                                   "f-pinned", "g"));
+}
+
+TEST_F(UpkeepTest, DamagedSnapshotsDoNotDisplaceIntactOnes) {
+  Take("a", history_);
+  Take("b", history_);
+  const Chunk chunk = Take("c", history_);
+  Overwrite(chunk, '!');
+  const Schedules::Run run = RunAfter("c");
+  EXPECT_TRUE(run.damaged);
+  EXPECT_THAT(run.status.ToString(), HasSubstr(chunk.key()));
+  EXPECT_THAT(Names(), ElementsAre("a", "b", "c"));
+
+  Overwrite(chunk, 'x');
+  EXPECT_EQ(RunAfter("c").status, absl::OkStatus());
+  EXPECT_THAT(Names(), ElementsAre("b", "c"));
+}
+
+TEST_F(UpkeepTest, ReportsLaterDamageWithoutRetention) {
+  schedule_.mutable_schedule()->set_keep(0);
+  const Chunk chunk = Take("a", history_);
+  EXPECT_EQ(RunAfter("a").status, absl::OkStatus());
+  Overwrite(chunk, '!');
+  EXPECT_EQ(RunAfter("a").status, absl::OkStatus());  // not yet due
+  clock_.Advance(absl::Hours(10));
+  ASSERT_TRUE(store_->Put("manifests/b.manifest", "x").ok());
+  EXPECT_THAT(RunAfter("a").status.ToString(),
+              testing::AllOf(HasSubstr(chunk.key()), HasSubstr("b.manifest")));
+}
+
+TEST_F(UpkeepTest, ShortPassesTakeTurns) {
+  const std::vector<Chunk> chunks = {Take("a", history_), Take("b", history_),
+                                     Take("c", history_)};
+  Overwrite(chunks[2], '!');
+  for (int pass = 1; pass <= 3; ++pass) {
+    EXPECT_TRUE(scrubber_.damage().empty());
+    int reads = 0;
+    const auto remaining_bytes = scrubber_.Verify(
+        *store_, chunks,
+        {absl::Hours(pass), absl::Hours(1), [&] { return ++reads == 1; }});
+    EXPECT_EQ(remaining_bytes.value(), 2 * chunks[0].file_bytes());
+  }
+  EXPECT_TRUE(scrubber_.damage().contains(chunks[2].key()));
+}
+
+}  // namespace
+}  // namespace paramo
