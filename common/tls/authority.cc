@@ -209,14 +209,13 @@ absl::Status FindOthers(const std::string& authority, X509* named,
   PARAMO_ASSIGN_OR_RETURN(const auto paths, ListRecorded(authority, *identity));
   for (const std::string& path : paths) {
     auto other = ReadCertificate(path);
-    if (!other.ok()) {
-      result.valid.push_back(path);
-    } else if (X509_cmp(other->get(), named) == 0 ||
-               IsListed(crl, other->get())) {
+    if (other.ok() &&
+        (X509_cmp(other->get(), named) == 0 || IsListed(crl, other->get()))) {
       continue;
-    } else if (scope == RevokeScope::kIdentity) {
+    }
+    if (other.ok() && scope == RevokeScope::kIdentity) {
       adding.push_back(*std::move(other));
-    } else if (ExpiryOf(other->get()) > absl::Now()) {
+    } else if (!other.ok() || ExpiryOf(other->get()) > absl::Now()) {
       result.valid.push_back(path);
     }
   }
