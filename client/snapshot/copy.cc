@@ -29,7 +29,7 @@ class ChunkCopier {
 
  private:
   absl::Status CopyOne(const Chunk& chunk) {
-    const absl::Status present = to_.Size(chunk.key()).status();
+    absl::Status present = to_.Size(chunk.key()).status();
     if (present.ok()) {
       absl::Status intact = Verify(to_, chunk);
       if (!absl::IsDataLoss(intact)) return intact;

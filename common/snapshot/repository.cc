@@ -319,7 +319,7 @@ absl::Status SnapshotRepository::Expire(const std::vector<std::string>& names,
   GarbageCollector collector(store_, now);
   absl::Status status;
   for (const std::string& name : names) {
-    const absl::Status removed = RemoveManifest(store_, name, collector);
+    absl::Status removed = RemoveManifest(store_, name, collector);
     if (IsUnreachable(removed)) return removed;
     if (removed.ok()) continue;
     PARAMO_ASSIGN_OR_RETURN(const auto pinned, PinnedNames());
