@@ -263,6 +263,90 @@ def test_weights_that_never_trained_give_way(start, sync):
         torch.testing.assert_close(train(model, optimizer), plain_result(3))
 
 
+def served(client, name):
+    model = Shop()
+    remote.attach(model, name, client)
+    return model(IDS).clone()
+
+
+def test_a_load_reaches_the_cluster_whole_or_not_at_all(start, client, name):
+    model = Shop()
+    with start(model) as optimizer:
+        expected = train(model, optimizer)
+        best = model.state_dict()
+        best = {key: x.clone() for key, x in best.items()}
+        train(model, optimizer)
+        model.load_state_dict(best)
+        torch.testing.assert_close(served(client, name), expected)
+    model.load_state_dict(Shop().state_dict())
+    torch.testing.assert_close(model(IDS).clone(), Shop()(IDS))
+    torch.testing.assert_close(served(client, name), expected)
+
+
+@pytest.mark.parametrize(
+    "first, size, options, message",
+    [
+        ([], 5, {"tables": "items"}, "as a dense parameter"),
+        ("items", 5, {"tables": []}, "as a table"),
+        ("items", 4, {}, "has 4 rows"),
+        ("items", 5, {"existing": "reset", "codec": "f61"}, "f61"),
+        ("items", 5, {"existing": "reset", "seed": 1}, "table_options"),
+        ("items", 5, {"existing": "reset", "sync": "bsp"}, "BSP"),
+        (
+            "items",
+            5,
+            {"existing": "reset", "table_options": {"storage": "fp16"}},
+            "fp16",
+        ),
+    ],
+)
+def test_a_slip_on_the_second_day_loses_nothing(
+    start, client, name, first, size, options, message
+):
+    model = Shop()
+    with start(model, tables=first) as optimizer:
+        expected = train(model, optimizer)
+    with pytest.raises(paramo.InvalidArgument, match=message):
+        start(Shop(size), **options)
+    with pytest.raises(paramo.InvalidArgument, match="has shape"):
+        remote.attach(Shop(6), name, client)
+    torch.testing.assert_close(served(client, name), expected)
+
+
+def test_old_moments_with_resumed_weights_are_reported(start):
+    model = Shop()
+    with start(model) as optimizer:
+        moments = optimizer.state_dict()
+        train(model, optimizer)
+    model = Shop()
+    with start(model, existing="resume") as optimizer:
+        optimizer.load_state_dict(moments)
+        with pytest.warns(remote.DifferenceWarning, match="moments of a check"):
+            train(model, optimizer)
+
+
+@pytest.mark.filterwarnings("ignore:.*deprecated")
+def test_moments_of_the_backward_pass_load_under_another_name(client, name):
+    from torch.distributed.optim import _apply_optimizer_in_backward
+
+    def run(name, saved=None):
+        model = Shop()
+        _apply_optimizer_in_backward(optim.Adagrad, [model.items.weight], {})
+        optimizer = optim.SGD(model.top.parameters(), 0.1)
+        with remote.distribute(model, optimizer, client, name=name) as stepper:
+            assert repr(stepper).count("  table ") == 1
+            if saved:
+                model.load_state_dict(saved[0])
+                stepper.load_state_dict(saved[1])
+            else:
+                train(model, stepper)
+                saved = copy.deepcopy(model.state_dict()), stepper.state_dict()
+            return model, saved, train(model, stepper)
+
+    first = run(name)
+    torch.testing.assert_close(run(f"{name}-b", first[1])[2], first[2])
+
+
 def test_a_late_worker_does_not_replace_training(start, address, name):
     model, late = Shop(), Shop()
     nn.init.zeros_(late.items.weight)

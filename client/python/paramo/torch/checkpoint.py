@@ -77,6 +77,7 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
         peers.once(rows.cluster, lambda: _restore(rows, name, url, table))
         rows.step_count.forget()
+        rows.was_loaded = True
         restored = rows.cluster.table(rows.name)
         rows.options["seed"] = restored._core.info["seed"]
         rows.staged, rows._initial, rows.existing = None, restored, "resume"
@@ -96,7 +97,8 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
     if ("seed" in entries and int(entries["seed"]) != rows.seed % 2**63
             and not isinstance(init, (Zeros, Constant))):
         warn(f"{rows.name} has another seed than the saved table, so untrained "
-             "keys differ; give both the same name and a nonzero seed=")
+             "keys differ; give both the same name, and the same nonzero seed= "
+             "if they are EmbeddingBags")
     rows.replace(keys, values)
 
 

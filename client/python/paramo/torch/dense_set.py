@@ -75,6 +75,10 @@ class DenseSet:
         return False
 
     def drop(self) -> None:
+        if self._options:  # invalid ones must raise before anything is lost
+            probe = {"probe": torch.zeros(1, device="cpu")}
+            self._cluster.dense(self._name, probe, **self._options)
+            self._cluster.drop(f"{self._name}.probe")
         layout = Layout.table_for(self._name)
         present = {table["name"] for table in self._cluster.tables()}
         for name in [*present & {layout}, *self.stored_names()]:

@@ -22,10 +22,12 @@ class Layout:
     """Attributes:
         tensors: by parameter name; None for one that has not been trained.
         tables: by module name.
+        sizes: the rows of each converted table, by module name.
     """
 
     tensors: dict[str, str | None] = field(default_factory=dict)
     tables: dict[str, str] = field(default_factory=dict)
+    sizes: dict[str, int] = field(default_factory=dict)
 
     @staticmethod
     def table_for(name: str) -> str:
@@ -44,7 +46,8 @@ class Layout:
             fields = json.loads(text.partition(b"\0")[0])
         except ValueError:  # empty, or another process is writing it
             return None
-        return Layout(fields["tensors"], fields["tables"])
+        return Layout(fields["tensors"], fields["tables"],
+                      fields.get("sizes", {}))
 
     def write(self, cluster: Cluster, name: str) -> None:
         text = json.dumps(asdict(self)).encode()

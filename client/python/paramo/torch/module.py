@@ -102,6 +102,7 @@ class TableModule(nn.Module):
                     key: left.pop(name + key) for key in checkpoint.ENTRIES
                     if name + key in left}
             if entries and (rows.was_resumed and not self.training
+                            and not rows.is_closed
                             and rows.table is not None):
                 raise invalid(
                     f"loading would overwrite the trained rows of {rows.name}",

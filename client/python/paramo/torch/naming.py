@@ -24,9 +24,12 @@ class Naming:
         names = selection.parameter_names(model) if model is not None else {}
         self.paths = {p: path for p, path in names.items()
                       if id(p) not in by_handle}
-        self.tables = {path.rpartition(".")[0]: by_handle[id(p)].name
-                       for p, path in names.items()
-                       if id(p) in by_handle and path.endswith("weight")}
+        rows = {path.rpartition(".")[0]: by_handle[id(p)]
+                for p, path in names.items()
+                if id(p) in by_handle and path.endswith("weight")}
+        self.tables = {path: x.name for path, x in rows.items()}
+        self._sizes = {path: x.count for path, x in rows.items()
+                       if x.is_bounded and x.count}
         self._stored: Layout | None = None
         self._assigned: dict[str, str] = {}  # tensor by parameter name
 
@@ -42,6 +45,28 @@ class Naming:
 
     def is_recorded(self) -> bool:
         return self._stored is not None
+
+    def check_tables(self) -> None:
+        """Raises InvalidArgument if resuming would omit trained rows."""
+        stored = self._stored or Layout()
+        dense = set(self.paths.values())
+        for path in (*self.tables, *stored.tables):
+            weight = f"{path}.weight".lstrip(".")
+            is_table = path in self.tables
+            if stored.tensors.get(weight) if is_table else weight in dense:
+                raise invalid(
+                    f"the cluster's {self._name!r} has {weight} as a "
+                    + ("dense parameter, and this run makes it a table"
+                       if is_table else "table, and this run keeps it dense"),
+                    "to keep its training, save model.state_dict() under the "
+                    "earlier tables=, load it before distribute, and pass "
+                    'existing="reset" once')
+        for path, size in self._sizes.items():
+            if size < stored.sizes.get(path, 0):
+                raise invalid(
+                    f"{path or 'the model'} has {size} rows, but the cluster's "
+                    f"{self._name!r} has {stored.sizes[path]}",
+                    'give it at least that size, or pass existing="reset"')
 
     def check_complete(self, trained: Iterable[Tensor]) -> None:
         """Raises InvalidArgument if a recorded model lacks one of these."""
@@ -83,7 +108,7 @@ class Naming:
         self._assigned |= {self.paths[p]: name for p, name in opened.items()
                            if p in self.paths}
         layout = Layout({**dict.fromkeys(self.paths.values()),
-                         **self._assigned}, self.tables)
+                         **self._assigned}, self.tables, self._sizes)
         if (self.paths or self.tables) and layout != self._stored:
             layout.write(self._cluster, self._name)
             self._stored = layout

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import weakref
 from collections.abc import Iterable
 from typing import Any, TypeVar
@@ -32,6 +33,8 @@ from paramo.torch.table_set import TableSet
 from paramo.torch.virtual import Virtual
 
 T = TypeVar("T")
+
+_DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()
 
 
 class DistributedOptimizer(torch.optim.Optimizer):
@@ -68,6 +71,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  compress: str | None = None, model: nn.Module | None = None,
                  **options: Any) -> None:
         check_existing(existing)
+        if unknown := options.keys() - _DENSE_OPTIONS:
+            raise invalid(f"{min(unknown)}= is not an option of the optimizer",
+                          "pass options of tables in table_options={...}")
+        if not isinstance(sync, Sync | None):
+            raise invalid(f"sync is {sync!r}", "pass sync=paramo.BSP()")
         if compress not in (None, "none"):
             _core.PushCompressor(str(compress), 0)  # raises before joining
             options["compress"] = compress
@@ -87,6 +95,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._dense = DenseSet(self._cluster, self.name, optimizer, model,
                                options)
         self._tables = TableSet(self._cluster, self, optimizer, existing)
+        self._tables.converted = set(self._dense.naming.tables.values())
         self._startup = Startup(self._cluster, self.name, self._dense,
                                 self._tables)
         self._checks = StepChecks(self._cluster, self.name, optimizer,
@@ -100,6 +109,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 raise invalid(f"workers is {workers}, but there is no sync=",
                               "add sync=paramo.BSP(), or omit workers=")
             self._start()
+            if model is not None:
+                wrapped.follow_loads(self, model)
         except BaseException as error:
             if isinstance(error, PermissionDenied):
                 error.hint += ("; to predict without training, call "
@@ -233,7 +244,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             InvalidArgument: the groups have other sizes.
         """
         self._steps.drain()
-        self._startup.before_step()
+        self._startup.settle()
+        self._startup.has_loaded_moments = True
         self._tables.bind()
         optimizer_state.load(self._cluster, self.optimizer, self._dense,
                              self._tables, state_dict)
@@ -268,6 +280,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         try:
             if error[0] is None and not self._cluster.closed:
                 self._cluster._before_write()
+                self._after_load()
         except BaseException as failed:
             error = (type(failed), failed, None)
             raise
@@ -322,6 +335,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
         elif not all(isinstance(x, Virtual) for x in tensors):
             warn("a worker that rejoins a job keeps its own buffers and frozen "
                  "parameters; load them from a checkpoint or use a fixed seed")
+
+    def _after_load(self) -> None:
+        """Uploads the dense parameters that belong to newly loaded rows."""
+        loaded = [rows for rows in self._tables.groups() if rows.was_loaded]
+        for rows in loaded:
+            rows.was_loaded = False
+        if loaded:
+            self._startup.settle()
+            self._dense.upload_changes(self._steps)
 
     def _before_prediction(self, rows: Rows) -> None:
         if not self._steps.count:

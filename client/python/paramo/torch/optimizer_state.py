@@ -141,9 +141,15 @@ def load(
                 remote.assign(state)
             else:
                 optimizer.state[parameter] = state
-    for rows in tables.adopted:
-        if rows.name in state_dict.get("tables", ()):
-            checkpoint.load_moments(rows, state_dict["tables"][rows.name])
+    others = state_dict.get("tables", {})
+    names = [rows.name for rows in tables.adopted]
+    if len(names) == len(others) and others.keys().isdisjoint(names):
+        names = list(others)  # the run was saved under another name
+    for rows, name in zip(tables.adopted, names, strict=True):
+        if name in others:
+            checkpoint.load_moments(rows, others[name])
+    if unused := others.keys() - names:
+        warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
     # If all workers load one checkpoint, its residuals must count once.
     residuals = state_dict.get("residuals", {"rank": None, "values": {}})
     own = peers.rank(cluster) in (None, residuals["rank"] or 0)

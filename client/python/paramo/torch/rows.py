@@ -105,6 +105,8 @@ class Rows:
         self.has_outside_keys = False  # a lookup had one beyond `count`
         self.is_uploaded = False  # all its rows came from a local weight
         self.is_read_only = False
+        self.is_closed = False  # converted, and its optimizer is closed
+        self.was_loaded = False  # since its last step
         self.was_resumed = False  # and has not been trained here since
         # Has the rule and the rate, although another optimizer sends the steps.
         self._followed: torch.optim.Optimizer | None = None
@@ -210,9 +212,18 @@ class Rows:
             return self.open()
         return self.table
 
+    def check_options(self) -> None:
+        """Raises what creating the table would, before a reset drops it."""
+        if (self.options.keys() - {"init", "seed"} or not isinstance(
+                self.options.get("init"), Initializer | None)):
+            name = self._helper_name("probe", uuid.uuid4().int >> 64)
+            self.cluster.table(name, self.dim, **self.options)
+            self.cluster.drop(name)
+
     def create(self, moments: dict[str, Any] | None = None) -> Table:
         """Opens the table and, unless it resumes, uploads the staged rows."""
         if self.existing == "reset" and find_table(self.cluster, self.name):
+            self.check_options()
             self.cluster.drop(self.name)
         table = self.open()
         resumes = self._resumes(table)
@@ -236,6 +247,7 @@ class Rows:
     def bind(self, optimizer: torch.optim.Optimizer, group: Group) -> None:
         """Creates the table for an optimizer. All workers call this."""
         self.check_writable()
+        self.is_closed = False
         if not self._first_lr:
             # A warm-up by hand has changed the group's rate before any step.
             default = translate.member(optimizer, group).defaults.get("lr")
@@ -296,13 +308,17 @@ class Rows:
         """Makes these the only stored rows."""
         keys, order = keys.cpu().sort()
         values = values.detach().cpu().float()[order]
+        if self.is_closed:  # the cluster's dense layers would not follow
+            self.staged, self._initial = (keys, values), self._blank()
+            self.table = self.existing = None
+            return
         if self.table is None:
             self.staged, self._initial = (keys, values), None
             self.existing = "reset"
             return
         if not assigns.prepare(self.cluster):
             return
-        self.staged = None
+        self.staged, self.was_loaded = None, True
         self.table.assign(key_array(keys), array(values))
         for batch in self.table.scan():
             found = torch.from_numpy(batch.keys.view("int64"))
@@ -351,7 +367,7 @@ class Rows:
         if held is None:
             return []
         keys, grad = held
-        self.was_resumed = False
+        self.was_resumed = self.was_loaded = False
         if self._followed is not None:
             optimizer, group = self._followed, self._followed.param_groups[0]
         if self.rule is None or (self.has_own_rule and not self._followed):

@@ -118,7 +118,8 @@ def attach(model: nn.Module, name: str = "dense",
     tensors = {path: cluster._core.open_tensor(stored)
                for path, stored in layout.tensors.items() if stored}
     for path, table in tables.items():
-        _check_shape(path, (modules[path].embedding_dim,), (table.dim,))
+        shape = modules[path].weight.shape
+        _check_shape(path, shape, (layout.sizes.get(path, shape[0]), table.dim))
     for path, tensor in tensors.items():
         _check_shape(path, named[path].shape or (1,), tensor.info["shape"])
     local = [path for path, stored in layout.tensors.items() if not stored]

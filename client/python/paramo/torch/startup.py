@@ -25,7 +25,9 @@ class Startup:
     ) -> None:
         self._cluster, self._name = cluster, name
         self._dense, self._tables = dense, tables
-        self._holds_own = False
+        self._holds_own = self._resumed = False
+        self._replaced_at: int | None = None  # see `_writes`
+        self.has_loaded_moments = False
 
     def open(self, job: Job | None) -> bool:
         """Opens the dense tensors; returns whether they were trained.
@@ -50,8 +52,9 @@ class Startup:
             elif not peers.shared_job(cluster):
                 self._holds_own = os.getenv("RANK", "0") == "0"
         if tables.existing == "reset":
-            peers.once(cluster, dense.drop)
+            peers.once(cluster, self._reset)
             dense.naming.load()
+        dense.naming.check_tables()
         if tables.existing == "resume":
             dense.naming.check_complete(
                 p for p in dense.parameters() if p.requires_grad
@@ -63,13 +66,18 @@ class Startup:
         resumed = any(x.was_updated() for x in dense.remotes.values())
         if resumed and tables.existing is None:
             warn_resumed(self._name)
+        self._resumed = resumed
         return resumed
 
     def load(self) -> None:
         """Binds the tables, and gives the model the weights to start from."""
         if not self._holds_own:
-            self._dense.refresh()
+            replaced = False
+            for remote, values in self._dense.pull():
+                replaced |= self._resumed and remote.differs_from_base(values)
+                remote.accept_pull(values)
             self._tables.bind()
+            self._replaced_at = self._writes() if replaced else None
             return
         own = {
             rows: rows.staged
@@ -96,6 +104,25 @@ class Startup:
         return self._holds_own
 
     def before_step(self) -> None:
+        self.settle()
+        writes, self._replaced_at = self._replaced_at, None
+        if (
+            writes is not None
+            and self.has_loaded_moments
+            and (writes == self._writes())
+        ):
+            warn(
+                f"{self._name!r} resumed the cluster's weights, but has loaded "
+                'the moments of a checkpoint. Pass existing="reset" to start '
+                "from the checkpoint's weights too"
+            )
+
+    def _writes(self) -> int:
+        """Grows when the program loads dense parameters."""
+        return sum(parameter._version for parameter in self._dense.remotes)
+
+    def settle(self) -> None:
+        """Uploads or discards the weights that `holds_own` refers to."""
         if not self._holds_own:
             return
         self._holds_own = False
@@ -106,6 +133,12 @@ class Startup:
                 rows.replace(*staged)
         if not wins:
             self._dense.refresh()
+
+    def _reset(self) -> None:
+        """Drops nothing if the new weights could not be created."""
+        for rows in self._tables.groups():
+            rows.check_options()
+        self._dense.drop()
 
     def _create(self) -> None:
         self._dense.open()

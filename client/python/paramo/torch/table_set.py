@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Collection
 from typing import Any
 
 import torch
@@ -18,6 +19,7 @@ class TableSet:
     """Attributes:
     adopted: tables with their own rule that the program gave to no
         optimizer.
+    converted: the names of the tables in its model.
     existing: the default for tables that have none.
     """
 
@@ -31,6 +33,7 @@ class TableSet:
         self._cluster, self._optimizer = cluster, optimizer
         self._owner = weakref.ref(owner)
         self.existing = existing
+        self.converted: Collection[str] = ()
         self.adopted: list[Rows] = []
 
     def groups(self) -> dict[Rows, Group]:
@@ -72,6 +75,7 @@ class TableSet:
                 and rows.has_own_rule
                 and not rows.pushes_in_backward
                 and not rows.is_copy
+                and (not rows.is_bounded or rows.name in self.converted)
             ):
                 self.adopt(rows)
 
@@ -114,6 +118,7 @@ class TableSet:
         unsent = any(rows.gradient.get() for rows in self.adopted)
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
+            rows.is_closed = rows.is_bounded and rows.owner() is self._owner()
             self.release(rows)
         return unsent
 

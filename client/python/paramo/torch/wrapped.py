@@ -3,8 +3,10 @@
 import weakref
 from typing import Any
 
+from torch import nn
 from torch.optim import Optimizer
 
+from paramo.torch import selection
 from paramo.torch.messages import warn
 
 
@@ -36,6 +38,21 @@ def link(wrapper: Any) -> None:
     inner.register_step_pre_hook(_warn_of_local_step)
     wrapper._optimizer_step_pre_hooks = inner._optimizer_step_pre_hooks
     wrapper._optimizer_step_post_hooks = inner._optimizer_step_post_hooks
+
+
+def follow_loads(wrapper: Any, model: nn.Module) -> None:
+    """Makes the cluster's dense layers follow its tables at each load."""
+    ref = weakref.ref(wrapper)
+
+    def after_load(*_: Any) -> None:
+        if outer := ref():
+            outer._after_load()
+
+    if wrapper._tables.converted:  # a model without tables stays picklable
+        for path, name in selection.plain_names(model).items():
+            if not name:
+                model.get_submodule(path).register_load_state_dict_post_hook(
+                    after_load)
 
 
 def _warn_of_local_step(optimizer: Optimizer, *_: Any) -> None:
