@@ -35,7 +35,7 @@ int RunTableCreate(const Args& args) {
   config
       .Choice("rule", table.rule,
               {"sgd", "momentum", "nesterov", "adagrad", "rowwise_adagrad",
-               "rmsprop", "adam", "adamw", "uncorrected_adam", "ftrl"},
+               "rmsprop", "adam", "adamw", "ftrl"},
               "how gradients change rows")
       .FlagOnly();
   config.Texts("param", table.params, "of the rule; repeat for more")
