@@ -40,19 +40,27 @@ def link(wrapper: Any) -> None:
     wrapper._optimizer_step_post_hooks = inner._optimizer_step_post_hooks
 
 
+class _AfterLoad:
+    """A module's hook, which does nothing in a copy of the module."""
+
+    def __init__(self, wrapper: Any = None) -> None:
+        self._wrapper = wrapper and weakref.ref(wrapper)
+
+    def __call__(self, *_: Any) -> None:
+        if wrapper := self._wrapper and self._wrapper():
+            wrapper._after_load()
+
+    def __reduce__(self) -> Any:
+        return _AfterLoad, ()
+
+
 def follow_loads(wrapper: Any, model: nn.Module) -> None:
     """Makes the cluster's dense layers follow its tables at each load."""
-    ref = weakref.ref(wrapper)
-
-    def after_load(*_: Any) -> None:
-        if outer := ref():
-            outer._after_load()
-
-    if wrapper._tables.converted:  # a model without tables stays picklable
+    if wrapper._tables.converted:
         for path, name in selection.plain_names(model).items():
             if not name:
                 model.get_submodule(path).register_load_state_dict_post_hook(
-                    after_load)
+                    _AfterLoad(wrapper))
 
 
 def _warn_of_local_step(optimizer: Optimizer, *_: Any) -> None:
