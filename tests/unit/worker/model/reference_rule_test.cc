@@ -19,6 +19,9 @@
 namespace paramo {
 namespace {
 
+// Job files do not offer it, because its client supplies the bias correction.
+constexpr char kRuleOfTheSdk[] = "uncorrected_adam";
+
 constexpr size_t kDim = 37;
 constexpr int kSteps = 200;
 
@@ -140,8 +143,13 @@ TEST(ReferenceRule, EveryRuleMatchesTheGoldenVectorsBitForBit) {
     line >> kind;
     if (kind == "case") {
       golden = std::make_unique<GoldenCase>(line);
-      rule = std::make_unique<ReferenceRule>(golden->rule, golden->parameters,
-                                             /*rows=*/1, golden->dim);
+      rule = golden->rule == kRuleOfTheSdk
+                 ? nullptr
+                 : std::make_unique<ReferenceRule>(golden->rule,
+                                                   golden->parameters,
+                                                   /*rows=*/1, golden->dim);
+    } else if (rule == nullptr) {
+      continue;
     } else if (kind == "w") {
       values = ReadFloats(line);
     } else if (kind == "g") {
@@ -190,7 +198,9 @@ TEST(ReferenceRule, AShortRowIsOneWithZerosBehindIt) {
 
 // What a job file accepts, the servers accept.
 TEST(ReferenceRule, SchemasAreThoseOfTheServers) {
-  const std::vector<RuleInfo> served = ListRules();
+  std::vector<RuleInfo> served = ListRules();
+  std::erase_if(
+      served, [](const RuleInfo& rule) { return rule.name == kRuleOfTheSdk; });
   EXPECT_EQ(RuleSchemas().size(), served.size());
   for (const RuleSchema& schema : RuleSchemas()) {
     auto info = std::find_if(
