@@ -72,6 +72,22 @@ def test_deltas_apply_only_in_order(cluster, name, history, export):
     assert 11 in rows(table)
 
 
+def test_a_full_export_over_other_rows_is_no_base(cluster, name, history,
+                                                  export):
+    def imported(*versions):
+        result = run(cluster, "table", "import", name, export(*versions))
+        return result.returncode, result.stderr
+
+    assert imported("v0") == imported("v0") == (0, "")
+    code, warning = imported("v1")
+    assert code == 0 and "keeps 1 row(s) that snapshot v1 does not" in warning
+    code, error = imported("v2", "v1")
+    assert code == 1 and "had other rows when snapshot v1 was" in error
+    cluster.table(name).delete([10])
+    assert imported("v1") == imported("v2", "v1") == (0, "")
+    assert rows(cluster.table(name)) == history[1][2]
+
+
 def test_an_interrupted_import_must_be_repeated(cluster, name, export):
     tls_support = pytest.importorskip("tls_support")
     cli(cluster, "table", "import", name, export("v0"))

@@ -63,6 +63,11 @@ NUMBERED = {
                                    config={"dim": 4}, lr=0.1, epoch=3),
     "with a bias and a mask": npz(values=VALUES, bias=[0.5, 1, 2],
                                   scale=np.ones(3), mask=KEYS > 5),
+    "with special ids": npz(w=VALUES, pad_id=0, run_id="a1", shape=[3, 4]),
+    "with model buffers": npz(values=VALUES, **{
+        "embeddings.position_ids": np.arange(512)[None],
+        "attention.key.weight": np.eye(8, dtype="i1"),
+        "time_mix_key": np.linspace(0, 1, 16)}),
     "Fortran order": npz(w=np.asfortranarray(VALUES)),
     "zipped by hand": zipped_on_a_mac,
     "npy version 2": npy(VALUES, (2, 0)),
@@ -98,6 +103,26 @@ def test_row_numbers_override_unusable_ids(cluster, name, saved):
     path = saved(npz(ids=KEYS.astype(object), w=VALUES))
     cli(cluster, "table", "import", name, path, "--row-numbers")
     assert rows(cluster.table(name)) == dict(enumerate(VALUES.tolist()))
+
+
+@pytest.mark.parametrize("deleted", [
+    [0, 1, 0], [0, 1, 2], [0, 1, 0, 0], 0, [False, True, False],
+    np.uint64([0, 1, 0]), np.uint64([2, 0, 1]), np.uint64([0, 1, 3])])
+def test_a_column_named_deleted_deletes_nothing(cluster, table, saved, deleted):
+    train(table, [0, 1, 2])
+    before = rows(table)
+    path = saved(npz(keys=np.uint64(KEYS), values=VALUES, deleted=deleted))
+    assert "not clearly a list of keys" in cli_error(
+        cluster, "table", "import", table.name, path)
+    assert rows(table) == before
+
+
+@pytest.mark.parametrize("deleted", [np.uint64([0, 1, 2]), [1, 0], []])
+def test_a_delta_without_metadata_deletes(cluster, table, saved, deleted):
+    train(table, [0, 1, 2])
+    path = saved(npz(keys=np.uint64(KEYS), values=VALUES, deleted=deleted))
+    cli(cluster, "table", "import", table.name, path)
+    assert set(rows(table)) == {0, 1, 2, *KEYS} - set(deleted)
 
 
 def test_every_finite_float16_converts_exactly(cluster, name, saved):
@@ -150,6 +175,12 @@ def test_dense_round_trip(cluster, name, saved, tmp_path, suffix, shape):
     (npz(uuid=np.zeros(3, "V16"), w=VALUES), "one integer per row"),
     (npz(IDs=KEYS[:2], w=VALUES), "one integer per row"),
     (npz(ids={70: 0, 3: 1, 100: 2}, w=VALUES), "one integer per row"),
+    (npz(item_ids=KEYS[:2], w=VALUES), "one integer per row"),
+    (npz(itemIds=np.arange(99.), values=VALUES), "one integer per row"),
+    (npz(sku=KEYS, w=np.ones((4, 4))), "one integer per row"),
+    (npz(id_to_row={70: 0}, w=VALUES), "one integer per row"),
+    (npz(item2idx={70: 0}, w=VALUES), "one integer per row"),
+    (npz(id_map='{"70": 0}', w=VALUES), "one integer per row"),
     (npz(keys=[1, 2], values=VALUES), "one key per row"),
     (npz(keys=[1, 2, 1], values=VALUES), "key 1 occurs more than once"),
     (npz(keys=np.int16([1, -2, 3]), values=VALUES), "negative key -2 in row 1"),

@@ -1,5 +1,6 @@
 #include "client/cli/commands/import_history.h"
 
+#include <algorithm>
 #include <cstdio>
 #include <utility>
 
@@ -39,7 +40,12 @@ absl::Status ImportHistory::CheckBase(const Table* table) {
   PARAMO_ASSIGN_OR_RETURN(const auto described,
                           control_.DescribeTable(table_, timeout_));
   const v1::ImportedExport& held = described->imported();
-  if (held.snapshot_id() == 0) return CheckUnknownBase(*table);
+  if (held.snapshot_id() == 0) {
+    if (held.snapshot().empty()) return CheckUnknownBase(*table);
+    return Refusal(absl::StrCat("had other rows when snapshot ",
+                                held.snapshot(), " was imported"),
+                   "import a full export into a new table");
+  }
   if (Accepts(held, *origin_)) return absl::OkStatus();
   if (!held.complete()) {
     return Refusal(
@@ -75,6 +81,26 @@ absl::Status ImportHistory::CheckUnknownBase(const Table& table) const {
   return absl::OkStatus();
 }
 
+absl::Status ImportHistory::NoteOtherRows(const Table& table,
+                                          const std::vector<uint64_t>& keys) {
+  if (!origin_ || origin_->since_id != 0) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const std::vector<uint64_t> present,
+                          ListKeys(control_, table.info().id, timeout_));
+  const size_t others =
+      present.size() - std::ranges::count_if(keys, [&](uint64_t key) {
+        return std::ranges::binary_search(present, key);
+      });
+  has_other_rows_ = others > 0;
+  if (has_other_rows_) {
+    absl::FPrintF(stderr,
+                  "warning: table %s keeps %d row(s) that snapshot %s does not "
+                  "have, so later deltas will be refused; for an exact copy, "
+                  "import into a new table\n",
+                  table_, others, origin_->snapshot);
+  }
+  return absl::OkStatus();
+}
+
 absl::Status ImportHistory::Refusal(const std::string& state,
                                     const std::string& fix) const {
   return absl::FailedPreconditionError(absl::StrCat(
@@ -90,7 +116,7 @@ absl::Status ImportHistory::Record(bool complete) {
   if (origin_) {
     imported.set_table(origin_->table);
     imported.set_snapshot(origin_->snapshot);
-    imported.set_snapshot_id(origin_->snapshot_id);
+    imported.set_snapshot_id(has_other_rows_ ? 0 : origin_->snapshot_id);
     imported.set_since_id(origin_->since_id);
     imported.set_complete(complete);
   } else if (complete) {

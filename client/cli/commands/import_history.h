@@ -2,8 +2,10 @@
 // `table import` applies a delta only to its base.
 #pragma once
 
+#include <cstdint>
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "absl/status/status.h"
 #include "client/cli/commands.h"
@@ -14,7 +16,8 @@
 namespace paramo::cli {
 
 // The record is Table.imported of cluster.proto. A coordinator before release
-// 0.3.0 keeps none, so all of its tables are of unknown origin.
+// 0.3.0 keeps none, so all of its tables are of unknown origin. A record with a
+// snapshot's name but no id means that the table holds other rows as well.
 class ImportHistory {
  public:
   // `origin` is that of the file being imported, if it names one.
@@ -25,6 +28,11 @@ class ImportHistory {
   // that is unknown. `table` is null if it does not exist.
   // Errors: FAILED_PRECONDITION  naming both snapshots and the next step
   absl::Status CheckBase(const Table* table);
+
+  // Warns if the file is a full export and `table` has rows besides its `keys`.
+  // The table then becomes the base of no delta.
+  absl::Status NoteOtherRows(const Table& table,
+                             const std::vector<uint64_t>& keys);
 
   // Call these before the first row changes, and after the last.
   absl::Status RecordStart() { return Record(/*complete=*/false); }
@@ -39,6 +47,7 @@ class ImportHistory {
   const absl::Duration timeout_;
   const std::string table_;
   const std::optional<ExportOrigin> origin_;
+  bool has_other_rows_ = false;
 };
 
 }  // namespace paramo::cli

@@ -12,10 +12,10 @@ namespace paramo::cli {
 // Whether `array` may hold the ids of `rows` rows, in a usable form or not:
 //   - any array named id, ids, key or keys;
 //   - an entry per row, if the name ends in one of those words;
-//   - one integer per row;
-//   - one string or object per row, unless its name is that of a vocabulary,
-//     whose position is the id;
-//   - one float per row, if the numbers are whole and not all equal.
+//   - a pickled object named like a mapping, such as id_to_row;
+//   - integers, strings, objects, or floats that are whole and not all equal,
+//     if they are named like ids or there is about one per row. The strings of
+//     a vocabulary do not count, because their position is the id.
 // Errors: those of reading the array
 absl::StatusOr<bool> MayHoldIds(const TensorFile& file,
                                 const ArrayHeader& array, uint64_t rows);

@@ -80,7 +80,7 @@ absl::StatusOr<const ArrayHeader*> ChooseKeys(
     if (!ids) continue;
     const bool usable = array.is_integer() && array.elements == values.shape[0];
     return absl::InvalidArgumentError(absl::StrCat(
-        array.ToString(), " may hold the keys",
+        array.ToString(), " may hold the keys of ", values.ToString(),
         usable ? "; give --keys NAME to use it, or --row-numbers"
                : ", but keys must be one integer per row; save them as "
                  "keys=ids.astype(numpy.uint64), or give --row-numbers"));
@@ -120,6 +120,40 @@ absl::Status CheckDistinct(std::vector<uint64_t> keys) {
   if (repeated == keys.end()) return absl::OkStatus();
   return absl::InvalidArgumentError(
       absl::StrCat("key ", *repeated, " occurs more than once"));
+}
+
+bool IsUint64(const ArrayHeader& array) {
+  return array.kind == ArrayHeader::Kind::kUnsigned && array.element_bytes == 8;
+}
+
+// Returns the keys that a delta removes. A delta of release 0.2.0 or of another
+// program names no base, so it must be told from a column that flags rows.
+absl::StatusOr<std::vector<uint64_t>> ReadDeleted(const TensorFile& file,
+                                                  const ArrayHeader& keys,
+                                                  const ImportSource& source) {
+  const ArrayHeader* array = file.Find("deleted");
+  if (array == nullptr || array->elements == 0) return std::vector<uint64_t>();
+  if (source.origin && source.origin->since_id != 0) {
+    return ReadKeys(file, *array);
+  }
+  const absl::Status refusal = absl::InvalidArgumentError(absl::StrCat(
+      array->ToString(),
+      " is not clearly a list of keys to delete. If it flags rows, save the "
+      "file without it and without those rows; for a delta, save only "
+      "`values`, `keys` and an ascending `deleted`, the last two as uint64"));
+  if (!array->is_integer() || array->shape.size() != 1) return refusal;
+  PARAMO_ASSIGN_OR_RETURN(auto deleted, ReadKeys(file, *array));
+  if (!CheckDistinct(deleted).ok()) return refusal;
+  if (deleted.size() != keys.elements) return deleted;
+  const auto is_deleted = [&](uint64_t key) {
+    return std::ranges::binary_search(deleted, key);
+  };
+  const bool as_exported = file.arrays().size() == 3 && IsUint64(keys) &&
+                           IsUint64(*array) &&
+                           std::ranges::is_sorted(deleted) &&
+                           std::ranges::none_of(*source.keys, is_deleted);
+  if (!as_exported) return refusal;
+  return deleted;
 }
 
 // Fails for a value that is not finite.
@@ -164,10 +198,8 @@ absl::StatusOr<ImportSource> ReadImportSource(
     PARAMO_RETURN_IF_ERROR(CheckDistinct(*source.keys));
     // Only the layout of `paramo snapshot export --since` deletes rows.
     if (keys->name == "keys" && values->name == "values") {
-      if (const ArrayHeader* deleted = file.Find("deleted")) {
-        PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadKeys(file, *deleted));
-      }
       PARAMO_ASSIGN_OR_RETURN(source.origin, ReadExportOrigin(file.metadata()));
+      PARAMO_ASSIGN_OR_RETURN(source.deleted, ReadDeleted(file, *keys, source));
     }
   }
   PARAMO_ASSIGN_OR_RETURN(source.magnitude_max,

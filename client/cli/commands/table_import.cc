@@ -136,6 +136,9 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
                      "; omit --storage, or import into a new table"));
   }
   PARAMO_RETURN_IF_ERROR(CheckFits(spec, source));
+  if (!missing && source.keys) {
+    PARAMO_RETURN_IF_ERROR(history.NoteOtherRows(*table, *source.keys));
+  }
   PARAMO_RETURN_IF_ERROR(history.RecordStart());
   absl::Status status = AssignRows(*table, file, source, imported);
   if (status.ok()) status = history.RecordEnd();
