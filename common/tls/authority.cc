@@ -5,6 +5,7 @@
 #include <sys/file.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <filesystem>
 #include <map>
@@ -25,6 +26,7 @@ namespace paramo::tls {
 namespace {
 
 constexpr int kClockSkewSeconds = 3600;
+constexpr Role kClusterRoles[] = {kNode, kAdmin, kTrainer, kReader};
 
 struct KeyPair {
   Owned<X509> certificate;
@@ -119,15 +121,65 @@ absl::Status CreateAuthorityIfMissing(const std::string& directory) {
 
 absl::Status CheckRenewable(const std::string& directory,
                             const Identity& identity) {
-  bool taken = FileExists(directory + "/ca.key");
-  if (const auto old = ReadCertificate(directory + "/tls.crt"); old.ok()) {
-    const auto owner = IdentityOf(old->get());
-    taken |= !owner.ok() || owner->ToString() != identity.ToString();
+  if (FileExists(directory + "/ca.key")) {
+    return absl::AlreadyExistsError(Printable(directory) +
+                                    " holds a CA; choose another directory");
   }
-  if (!taken) return absl::OkStatus();
-  return absl::AlreadyExistsError(
-      absl::StrCat(Printable(directory), " holds a certificate that is not ",
-                   identity.ToString(), "; choose another directory"));
+  const auto old = ReadCertificate(directory + "/tls.crt");
+  if (!old.ok()) return absl::OkStatus();
+  const auto owner = IdentityOf(old->get());
+  const std::string name = owner.ok() ? owner->ToString() : "another program";
+  if (name == identity.ToString()) return absl::OkStatus();
+  return absl::AlreadyExistsError(absl::StrCat(
+      Printable(directory), " holds the certificate of ", name, ", not of ",
+      identity.ToString(), "; choose another directory",
+      owner.ok() ? ", or renew it with `paramo certs issue` and only --role " +
+                       RoleNames(owner->role)
+                 : ""));
+}
+
+// Issuing adds the authority's root to the directory, which must not undo the
+// replacement of that authority.
+absl::Status CheckNotReplaced(const std::string& authority,
+                              const KeyPair& issuer,
+                              const std::string& directory) {
+  const auto pem = ReadPemFile(directory + "/ca.crt");
+  if (!pem.ok()) return absl::OkStatus();
+  const auto roots = ParseCertificates(*pem, "ca.crt");
+  const auto is_successor = [&](const Owned<X509>& root) {
+    return EVP_PKEY_eq(X509_get0_pubkey(root.get()), issuer.key.get()) != 1 &&
+           ASN1_TIME_compare(X509_get0_notBefore(issuer.certificate.get()),
+                             X509_get0_notBefore(root.get())) < 0;
+  };
+  const bool replaced = roots.ok() && std::ranges::all_of(*roots, is_successor);
+  ERR_clear_error();
+  if (!replaced) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      Printable(directory), " trusts only a CA that is newer than ",
+      Printable(authority),
+      "; give that CA with --ca. To return to the older CA, first add it to "
+      "every TLS directory with `paramo certs trust`"));
+}
+
+// Renewing from another authority would cut the directory off from its peers.
+absl::Status CheckSameAuthority(const std::string& authority,
+                                const std::string& directory) {
+  const auto old = ReadCertificate(directory + "/tls.crt");
+  if (!old.ok()) return absl::OkStatus();
+  if (FileExists(authority + "/ca.crt")) {
+    PARAMO_ASSIGN_OR_RETURN(const auto root,
+                            ReadCertificate(authority + "/ca.crt"));
+    const bool same =
+        X509_verify(old->get(), X509_get0_pubkey(root.get())) == 1;
+    ERR_clear_error();
+    if (same) return absl::OkStatus();
+  }
+  return absl::FailedPreconditionError(absl::StrCat(
+      Printable(directory), " has a certificate that is not from ",
+      Printable(authority), ", so nothing was renewed. If the CA was replaced ",
+      "or moved, put the current one at ", Printable(authority),
+      ", or renew each directory with `paramo certs issue DIR --ca CA`. To "
+      "start over, give an empty directory"));
 }
 
 bool HasIssued(const KeyPair& issuer, X509* certificate) {
@@ -229,6 +281,7 @@ absl::Status IssueCertificate(const std::string& authority,
                               const std::string& directory) {
   PARAMO_ASSIGN_OR_RETURN(const KeyPair issuer, ReadAuthority(authority));
   PARAMO_RETURN_IF_ERROR(CheckRenewable(directory, identity));
+  PARAMO_RETURN_IF_ERROR(CheckNotReplaced(authority, issuer, directory));
   std::map<int, std::string> extensions = {
       {NID_basic_constraints, "critical,CA:FALSE"},
       {NID_key_usage, "critical,digitalSignature"},
@@ -254,10 +307,20 @@ absl::Status IssueCertificate(const std::string& authority,
   return WritePemFile(out / "tls.crt", files.chain);
 }
 
+absl::StatusOr<Identity> ReadIdentity(const std::string& directory) {
+  PARAMO_ASSIGN_OR_RETURN(const auto certificate,
+                          ReadCertificate(directory + "/tls.crt"));
+  return IdentityOf(certificate.get());
+}
+
 absl::Status IssueClusterCertificates(const std::string& root, int days) {
   const std::string authority = root + "/ca";
+  for (const Role role : kClusterRoles) {
+    PARAMO_RETURN_IF_ERROR(CheckSameAuthority(
+        authority, absl::StrCat(root, "/", RoleNames(role))));
+  }
   PARAMO_RETURN_IF_ERROR(CreateAuthorityIfMissing(authority));
-  for (const Role role : {kNode, kAdmin, kTrainer, kReader}) {
+  for (const Role role : kClusterRoles) {
     PARAMO_RETURN_IF_ERROR(IssueCertificate(
         authority, {role}, days, absl::StrCat(root, "/", RoleNames(role))));
   }

@@ -19,13 +19,19 @@ inline constexpr int kAuthorityDays = 3650;
 
 // Writes a TLS directory. An existing one is renewed, and keeps trusting its
 // other roots.
-// Errors: ALREADY_EXISTS  `directory` belongs to another identity or is a CA
+// Errors: ALREADY_EXISTS       `directory` has another identity or is a CA
+//         FAILED_PRECONDITION  it trusts only authorities newer than this one
 absl::Status IssueCertificate(const std::string& authority,
                               const Identity& identity, int days,
                               const std::string& directory);
 
+// The identity of a TLS directory's certificate, whether or not that is valid.
+absl::StatusOr<Identity> ReadIdentity(const std::string& directory);
+
 // Creates the authority `root`/ca unless it exists, and issues `root`/node,
 // admin, trainer and reader.
+// Errors: FAILED_PRECONDITION  one of them is from another authority; nothing
+//                              is changed
 absl::Status IssueClusterCertificates(const std::string& root,
                                       int days = kCertificateDays);
 

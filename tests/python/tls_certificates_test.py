@@ -281,6 +281,47 @@ def test_a_rotation_keeps_the_old_authoritys_revocations(tmp_path):
     assert certs("issue", node, "--ca", new / "ca", "--role=node")
 
 
+def test_renewal_does_not_return_to_a_replaced_authority(tmp_path):
+    root, new = tmp_path / "certs", tmp_path / "new"
+    certs("init", new)
+    # A CA from yesterday, because validity periods count whole seconds.
+    root.mkdir()
+    sign(root / "ca", new / "ca", "old", self_signed=True, is_ca=True)
+    certs("init", root)
+    ads = root / "ads"
+    certs("issue", ads, "--ca", root / "ca", "--role=trainer", "--name=ctr",
+          "--prefix=ads.")
+    roles = {root / role: role
+             for role in ("reader", "trainer", "admin", "node")}
+    for directory, role in (roles | {ads: "trainer"}).items():
+        certs("trust", directory, "--ca", new / "ca")
+        [issued] = certs("issue", directory, "--ca", new / "ca", "--role", role)
+        certs("trust", directory, "--ca", new / "ca", "--only")
+        before = pem_files(root / "node")
+        assert "put the current one at" in cli("certs", "init", root,
+                                               check=False)
+        assert pem_files(root / "node") == before
+    assert issued["identity"] == "trainer:ctr:ads."
+    issue = ["certs", "issue", ads, "--role=trainer", "--ca"]
+    assert "certificate of trainer:ctr:ads., not of trainer:ctr;" in cli(
+        *issue, new / "ca", "--name=ctr", check=False)
+    assert "a CA that is newer" in cli(*issue, root / "ca", check=False)
+
+    (root / "ca").rename(tmp_path / "old-ca")
+    assert "put the current one at" in cli("certs", "init", root, check=False)
+    assert not (root / "ca").exists()
+    (new / "ca").rename(root / "ca")
+    assert [one["roots"] for one in certs("init", root)] == [1] * 4
+
+
+def test_a_revoked_directory_takes_the_revocation_list(tmp_path):
+    certs("init", tmp_path)
+    reader, ca = tmp_path / "reader", tmp_path / "ca"
+    certs("revoke", reader, "--ca", ca)
+    assert certs("trust", reader, "--ca", ca)[0]["identity"] == "reader"
+    assert "revoked" in cli("certs", "describe", reader, check=False)
+
+
 def test_revocation_covers_or_names_an_identitys_certificates(tmp_path):
     certs("init", tmp_path)
     ca, eve = tmp_path / "ca", tmp_path / "eve"

@@ -52,6 +52,8 @@ def sign(out, ca, name, *, days=(-1, 1), usages=(CLIENT, SERVER),
         .not_valid_before(now + datetime.timedelta(days[0]))
         .not_valid_after(now + datetime.timedelta(days[1]))
         .add_extension(x509.BasicConstraints(is_ca, None), True)
+        .add_extension(
+            x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
         .add_extension(x509.ExtendedKeyUsage(usages), False)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(dns)]), False)
         .sign(key if self_signed else signer, hashes.SHA256()))

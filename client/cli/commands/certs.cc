@@ -1,5 +1,7 @@
 // `paramo certs`: a certificate authority for --tls-dir.
+#include <cstdio>
 #include <filesystem>
+#include <memory>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_join.h"
@@ -58,6 +60,25 @@ std::string RevocationText(const tls::Revocation& done, tls::RevokeScope scope,
   return text;
 }
 
+using MaterialOrError = absl::StatusOr<std::shared_ptr<const tls::Material>>;
+
+MaterialOrError ReadUsable(const std::string& directory) {
+  PARAMO_ASSIGN_OR_RETURN(const auto credentials,
+                          tls::Credentials::Open(directory));
+  return credentials->Current();
+}
+
+// A revocation list is meant for every directory, also for those that it lists.
+MaterialOrError ReadEvenIfRevoked(const std::string& directory) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, tls::PemFiles::Read(directory));
+  PARAMO_ASSIGN_OR_RETURN(auto material, tls::Material::Parse(files));
+  if (const auto own = material->CheckPeer(material->chain); !own.ok()) {
+    std::fprintf(stderr, "warning: %s: %s\n", Printable(directory).c_str(),
+                 std::string(own.status().message()).c_str());
+  }
+  return material;
+}
+
 // The arguments that the subcommands share.
 struct CertsCommand {
   CertsCommand(const char* name, const char* summary, const char* path_help)
@@ -80,16 +101,17 @@ struct CertsCommand {
         .FlagOnly();
   }
 
-  int Show(const std::vector<std::string>& directories) const {
+  int Show(const std::vector<std::string>& directories,
+           MaterialOrError (*read)(const std::string&) = ReadUsable) const {
     Records records(
         {"directory", "identity", "expires", "ca_expires", "roots"});
     const auto utc = [](absl::Time time) {
       return absl::FormatTime("%Y-%m-%dT%H:%M:%SZ", time, absl::UTCTimeZone());
     };
     for (const std::string& directory : directories) {
-      const auto credentials = tls::Credentials::Open(directory);
-      if (!credentials.ok()) return Fail(credentials.status());
-      const auto material = (*credentials)->Current();
+      const MaterialOrError result = read(directory);
+      if (!result.ok()) return Fail(result.status());
+      const auto& material = *result;
       records.Add({directory, material->identity.ToString(),
                    utc(material->expiry), utc(material->ca_expiry),
                    CountRoots(*material)});
@@ -130,7 +152,9 @@ int RunCertsIssue(const Args& args) {
   config.Text("role", role, "node, admin, trainer, reader or site (required)")
       .FlagOnly();
   RequireText(config, "--role", role);
-  config.Text("name", name, "the holder, as shown in the audit log").FlagOnly();
+  const Setting& named =
+      config.Text("name", name, "the holder, as shown in the audit log")
+          .FlagOnly();
   const Setting& scoped =
       config.Text("prefix", prefix, "allow only table and job names with it")
           .FlagOnly();
@@ -150,6 +174,11 @@ int RunCertsIssue(const Args& args) {
   config.Example(
       "paramo certs issue certs/ads --ca certs/ca --role reader --prefix ads.");
   if (auto status = config.ParseMain(args)) return *status;
+  // A renewal keeps the name and the prefix.
+  if (const auto old = tls::ReadIdentity(command.path);
+      old.ok() && old->role == identity.role && !named.given && !scoped.given) {
+    identity = *old;
+  }
   const absl::Status issued = tls::IssueCertificate(command.authority, identity,
                                                     command.days, command.path);
   return issued.ok() ? command.Show({command.path}) : Fail(issued);
@@ -166,7 +195,8 @@ int RunCertsTrust(const Args& args) {
   const absl::Status trusted = tls::TrustAuthority(
       command.authority, command.path,
       only ? tls::OtherRoots::kRemove : tls::OtherRoots::kKeep);
-  return trusted.ok() ? command.Show({command.path}) : Fail(trusted);
+  return trusted.ok() ? command.Show({command.path}, ReadEvenIfRevoked)
+                      : Fail(trusted);
 }
 
 int RunCertsRevoke(const Args& args) {
