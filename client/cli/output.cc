@@ -1,6 +1,7 @@
 #include "client/cli/output.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "absl/strings/str_format.h"
@@ -8,11 +9,19 @@
 #include "common/base/log.h"
 
 namespace paramo::cli {
+namespace {
+
+// Four significant digits, or more where that avoids an exponent.
+std::string RoundedText(double value) {
+  const bool large = std::abs(value) >= 1e3 && std::abs(value) < 1e15;
+  return large ? absl::StrFormat("%.0f", value)
+               : absl::StrFormat("%.4g", value);
+}
+
+}  // namespace
 
 Cell::Cell(double value)
-    : text(absl::StrFormat("%.4g", value)),
-      json(JsonNumber(value)),
-      right(true) {}
+    : text(RoundedText(value)), json(JsonNumber(value)), right(true) {}
 
 Records::Records(std::vector<std::string> columns)
     : columns_(std::move(columns)) {}

@@ -129,8 +129,11 @@ class InterruptibleWriter final : public BlobWriter {
 class InterruptibleStore final : public BlobStore {
  public:
   InterruptibleStore(std::shared_ptr<OperationRunner> runner,
-                     std::unique_ptr<BlobStore> store)
-      : runner_(std::move(runner)), store_(std::move(store)) {}
+                     std::unique_ptr<BlobStore> store,
+                     std::function<void()> on_return)
+      : runner_(std::move(runner)),
+        store_(std::move(store)),
+        on_return_(std::move(on_return)) {}
 
   const std::string& url() const override { return store_->url(); }
 
@@ -139,22 +142,21 @@ class InterruptibleStore final : public BlobStore {
     auto blob = std::make_shared<OpenBlob>();
     blob->store = store_;
     auto writer = std::make_unique<InterruptibleWriter>(*runner_, blob);
-    PARAMO_RETURN_IF_ERROR(
-        runner_->Run([blob = std::move(blob), key]() -> absl::Status {
-          PARAMO_ASSIGN_OR_RETURN(blob->writer, blob->store->Create(key));
-          return absl::OkStatus();
-        }));
+    PARAMO_RETURN_IF_ERROR(Run([blob = std::move(blob), key]() -> absl::Status {
+      PARAMO_ASSIGN_OR_RETURN(blob->writer, blob->store->Create(key));
+      return absl::OkStatus();
+    }));
     return writer;
   }
 
   absl::StatusOr<uint64_t> Size(const std::string& key) override {
-    return runner_->Run([store = store_, key] { return store->Size(key); });
+    return Run([store = store_, key] { return store->Size(key); });
   }
 
   absl::Status Read(const std::string& key, uint64_t offset,
                     absl::Span<char> out) override {
     const auto bytes = std::make_shared<std::string>(out.size(), '\0');
-    PARAMO_RETURN_IF_ERROR(runner_->Run([store = store_, key, offset, bytes] {
+    PARAMO_RETURN_IF_ERROR(Run([store = store_, key, offset, bytes] {
       return store->Read(key, offset, absl::MakeSpan(*bytes));
     }));
     bytes->copy(out.data(), out.size());
@@ -163,22 +165,29 @@ class InterruptibleStore final : public BlobStore {
 
   absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) override {
-    return runner_->Run(
-        [store = store_, folder] { return store->ListAll(folder); });
+    return Run([store = store_, folder] { return store->ListAll(folder); });
   }
 
   absl::Status Delete(const std::string& key) override {
-    return runner_->Run([store = store_, key] { return store->Delete(key); });
+    return Run([store = store_, key] { return store->Delete(key); });
   }
 
   absl::Status DiscardUncommitted(const std::string& folder) override {
-    return runner_->Run(
+    return Run(
         [store = store_, folder] { return store->DiscardUncommitted(folder); });
   }
 
  private:
+  template <typename Operation>
+  std::invoke_result_t<Operation> Run(Operation operation) {
+    auto result = runner_->Run(std::move(operation));
+    on_return_();
+    return result;
+  }
+
   const std::shared_ptr<OperationRunner> runner_;
   const std::shared_ptr<BlobStore> store_;  // shared with operations
+  const std::function<void()> on_return_;
 };
 
 }  // namespace
@@ -187,9 +196,10 @@ StoreInterrupter::StoreInterrupter()
     : runner_(std::make_shared<OperationRunner>()) {}
 
 absl::StatusOr<std::unique_ptr<BlobStore>> StoreInterrupter::Open(
-    const OpenStore& open) const {
+    const OpenStore& open, std::function<void()> on_return) const {
   PARAMO_ASSIGN_OR_RETURN(auto store, runner_->Run(open));
-  return std::make_unique<InterruptibleStore>(runner_, std::move(store));
+  return std::make_unique<InterruptibleStore>(runner_, std::move(store),
+                                              std::move(on_return));
 }
 
 void StoreInterrupter::Interrupt(absl::Duration grace) const {

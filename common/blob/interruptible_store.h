@@ -24,8 +24,10 @@ class StoreInterrupter {
   StoreInterrupter();
 
   // Wraps the store that `open` returns. `open` can be abandoned too, so it
-  // must own everything that it uses.
-  absl::StatusOr<std::unique_ptr<BlobStore>> Open(const OpenStore& open) const;
+  // must own everything that it uses. `on_return` is called on the calling
+  // thread after each method of the store that accesses it.
+  absl::StatusOr<std::unique_ptr<BlobStore>> Open(
+      const OpenStore& open, std::function<void()> on_return = [] {}) const;
 
   // After `grace`, all current and later operations fail with CANCELLED. The
   // grace period leaves time to clean up in a store that responds.

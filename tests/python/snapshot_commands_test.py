@@ -190,6 +190,11 @@ def test_schedule_commands(cluster, table, store):
     [shown] = cli(cluster, "snapshot", "schedules")
     assert (shown["interval_seconds"], shown["keep"]) == (3600, 3)
     assert shown["tables"] == [table.name]
+    again = cli(cluster, "snapshot", "schedule", "hourly", "--to", store.url,
+                "--every", "24h", "--table", table.name)
+    assert again["changed"] == ["--every from 1h to 24h",
+                                "--keep from 3 to all"]
+    assert " 86400 " in run(cluster, "snapshot", "schedules").stdout
     cli(cluster, "snapshot", "unschedule", "hourly")
     with pytest.raises(paramo.NotFound):
         cluster.delete_snapshot_schedule("hourly")

@@ -1,7 +1,12 @@
 // The `paramo snapshot` commands that act on a cluster.
+#include <map>
+
+#include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
 #include "absl/strings/str_split.h"
 #include "client/cli/snapshot/support.h"
+#include "common/base/log.h"
 
 namespace paramo::cli {
 namespace {
@@ -72,6 +77,49 @@ int ShowSchedules(const ClusterFlags& flags, Cluster& cluster) {
                  ListCell(status.last_warnings), status.last_rewrite});
   }
   return ShowRecords(flags, records);
+}
+
+using FlagValues = std::map<std::string, std::string>;
+
+// Empty if the schedule does not exist or the caller may not list it.
+FlagValues FetchScheduleFlags(Cluster& cluster, const std::string& name) {
+  const auto time = [](double seconds, const char* unset) -> std::string {
+    return seconds == 0 ? unset : absl::FormatDuration(absl::Seconds(seconds));
+  };
+  const auto all = ListSnapshotSchedules(cluster);
+  if (!all.ok()) return {};
+  for (const SnapshotScheduleStatus& status : *all) {
+    const SnapshotSchedule& one = status.schedule;
+    if (one.name != name) continue;
+    return {{"--to", one.url},
+            {"--table",
+             one.tables.empty() ? "all" : absl::StrJoin(one.tables, ",")},
+            {"--every", time(one.interval_seconds, "adaptive")},
+            {"--mtbf", time(one.mtbf_seconds, "24h")},
+            {"--keep", one.keep == 0 ? "all" : absl::StrCat(one.keep)},
+            {"--rewrite-after", time(one.rewrite_after_seconds, "168h")}};
+  }
+  return {};
+}
+
+// Omitted flags return to their defaults, so this shows what was replaced.
+int SetSchedule(const ClusterFlags& flags, Cluster& cluster,
+                const SnapshotSchedule& schedule) {
+  const FlagValues before = FetchScheduleFlags(cluster, schedule.name);
+  const Status status = SetSnapshotSchedule(cluster, schedule);
+  if (!status.ok()) return Fail(status);
+  std::string text = "scheduled " + schedule.name +
+                     "; `paramo snapshot schedules` shows its last result";
+  std::vector<std::string> changed;
+  for (const auto& [flag, value] : FetchScheduleFlags(cluster, schedule.name)) {
+    const auto old = before.find(flag);
+    if (old == before.end() || old->second == value) continue;
+    changed.push_back(absl::StrCat(flag, " from ", old->second, " to ", value));
+    absl::StrAppend(&text, "\nchanged ", Printable(changed.back(), 1000));
+  }
+  return ShowDone(
+      flags, text,
+      {{"schedule", schedule.name}, {"changed", ListCell(changed)}});
 }
 
 }  // namespace
@@ -186,12 +234,7 @@ int RunSnapshotSchedule(const Args& args) {
   schedule.mtbf_seconds = absl::ToDoubleSeconds(mtbf);
   schedule.rewrite_after_seconds = absl::ToDoubleSeconds(rewrite_after);
   return WithCluster(flags, [&](Cluster& cluster) {
-    const Status status = SetSnapshotSchedule(cluster, schedule);
-    if (!status.ok()) return Fail(status);
-    return ShowDone(flags,
-                    "scheduled " + schedule.name +
-                        "; `paramo snapshot schedules` shows its last result",
-                    {{"schedule", schedule.name}});
+    return SetSchedule(flags, cluster, schedule);
   });
 }
 

@@ -17,18 +17,6 @@ namespace {
 
 constexpr int kLayersMax = 32;
 
-// For example "table a" or "tables a, b, c, d, e and 3 more".
-std::string NameTables(const std::vector<std::string>& names) {
-  constexpr size_t kShownMax = 5;
-  const size_t shown = std::min(names.size(), kShownMax);
-  return absl::StrCat(
-      names.size() == 1 ? "table " : "tables ",
-      absl::StrJoin(absl::MakeConstSpan(names).first(shown), ", "),
-      shown < names.size()
-          ? absl::StrCat(" and ", names.size() - shown, " more")
-          : "");
-}
-
 uint64_t RowsOf(const v1::ManifestLayer& layer) {
   uint64_t rows = 0;
   for (const v1::ManifestChunk& chunk : layer.rows()) rows += chunk.records();
@@ -52,6 +40,17 @@ bool HasSameHistories(const v1::Manifest& parent,
 }
 
 }  // namespace
+
+std::string NameTables(const std::vector<std::string>& names) {
+  constexpr size_t kShownMax = 5;
+  const size_t shown = std::min(names.size(), kShownMax);
+  return absl::StrCat(
+      names.size() == 1 ? "table " : "tables ",
+      absl::StrJoin(absl::MakeConstSpan(names).first(shown), ", "),
+      shown < names.size()
+          ? absl::StrCat(" and ", names.size() - shown, " more")
+          : "");
+}
 
 absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
                                       const v1::ClusterState& state,

@@ -20,6 +20,9 @@ class Manifest;
 class PollReply;
 }  // namespace v1
 
+// For example "table a" or "tables a, b, c, d, e and 3 more".
+std::string NameTables(const std::vector<std::string>& names);
+
 // Adds the requested tables, or all except those that a restore is loading. A
 // scheduled snapshot continues without tables that were dropped. Whatever is
 // left out gets a warning. Returns the warning about dropped tables, or "".

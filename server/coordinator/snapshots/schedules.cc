@@ -28,6 +28,12 @@ constexpr absl::Duration kRetryDelayMax = absl::Minutes(1);
 constexpr double kMtbfDefaultSeconds = 24 * 3600;
 constexpr absl::Duration kRewriteAfterDefault = absl::Hours(7 * 24);
 constexpr size_t kWarningsMax = 16;
+constexpr absl::Duration kEventLife = absl::Hours(7 * 24);
+constexpr char kEventTimeFormat[] = "%Y-%m-%dT%H:%M:%SZ";
+// Longer than the 20 s after which a silent S3 request is repeated.
+constexpr absl::Duration kDelayGrace = absl::Seconds(30);
+// The snapshot itself, and twice as long for verification.
+constexpr int kCostsPerRun = 3;
 constexpr double kNewCostWeight = 0.25;
 // Servers that fail together interrupt training once.
 constexpr absl::Duration kSameFailure = absl::Seconds(10);
@@ -79,6 +85,32 @@ void UpdateInterval(v1::ScheduleStatus& status, absl::Time now) {
       absl::ToDoubleSeconds(std::max(best, kIntervalMin)));
 }
 
+// The run's warnings, then the recent events, newest first. The time at the
+// start of a stored warning marks it as an event.
+void UpdateWarnings(v1::ScheduleStatus& status, const Schedules::Run& run,
+                    absl::Time now) {
+  std::vector<std::string> warnings;
+  for (const std::string& warning : run.warnings) {
+    warnings.push_back(Printable(warning, kErrorBytesMax));
+  }
+  const std::string stamp =
+      absl::FormatTime(kEventTimeFormat, now, absl::UTCTimeZone());
+  for (const std::string& event : run.events) {
+    warnings.push_back(
+        Printable(absl::StrCat(stamp, " ", event), kErrorBytesMax));
+  }
+  for (const std::string& old : status.last_warnings()) {
+    absl::Time time;
+    if (absl::ParseTime(kEventTimeFormat, old.substr(0, stamp.size()), &time,
+                        nullptr) &&
+        now - time < kEventLife) {
+      warnings.push_back(old);
+    }
+  }
+  warnings.resize(std::min(warnings.size(), kWarningsMax));
+  status.mutable_last_warnings()->Assign(warnings.begin(), warnings.end());
+}
+
 }  // namespace
 
 absl::Duration DalyInterval(absl::Duration cost, absl::Duration mtbf) {
@@ -91,6 +123,27 @@ absl::Duration RewriteAfter(const v1::SnapshotSchedule& schedule) {
   return schedule.rewrite_after_seconds() > 0
              ? absl::Seconds(schedule.rewrite_after_seconds())
              : kRewriteAfterDefault;
+}
+
+std::string DescribeDelay(const v1::ScheduleStatus& status,
+                          const PendingRun& run) {
+  const auto text = [](absl::Duration time) {
+    return absl::FormatDuration(absl::Trunc(time, absl::Seconds(1)));
+  };
+  const absl::Duration idle = std::min(run.idle, run.age);
+  if (idle > kDelayGrace) {
+    return absl::StrCat("the current run has made no progress for ", text(idle),
+                        "; check that the store responds");
+  }
+  // The duration of the first snapshot is unknown.
+  const absl::Duration cost = absl::Seconds(status.cost_seconds());
+  if (cost == absl::ZeroDuration() ||
+      run.age <= kDelayGrace + absl::Seconds(status.interval_seconds()) +
+                     kCostsPerRun * cost) {
+    return "";
+  }
+  return absl::StrCat("the current run is overdue: it has not finished after ",
+                      text(run.age));
 }
 
 absl::Status ValidateStoreUrl(const std::string& url) {
@@ -151,7 +204,14 @@ absl::Status Schedules::Delete(const std::string& name) {
 
 void Schedules::FillList(v1::ListSchedulesReply* reply) const {
   for (const auto& [name, status] : schedules_) {
-    *reply->add_schedules() = *status;
+    v1::ScheduleStatus& shown = *reply->add_schedules();
+    shown = *status;
+    const auto delay = delays_.find(name);
+    if (delay == delays_.end()) continue;
+    shown.set_last_error(status->last_error().empty()
+                             ? delay->second
+                             : absl::StrCat(delay->second, "; the run before: ",
+                                            status->last_error()));
   }
 }
 
@@ -184,10 +244,8 @@ void Schedules::Finish(const v1::ScheduleStatus& due, const Run& run,
   v1::ScheduleStatus& status = *found->second;
   const bool committed = !run.snapshot.empty();
   status.set_last_error(Printable(run.status.message(), kErrorBytesMax));
-  status.clear_last_warnings();
-  for (size_t i = 0; i < std::min(run.warnings.size(), kWarningsMax); ++i) {
-    status.add_last_warnings(Printable(run.warnings[i], kErrorBytesMax));
-  }
+  UpdateWarnings(status, run, now);
+  delays_.erase(status.schedule().name());
   if (!run.rewrite.empty()) {
     status.set_last_rewrite(Printable(
         absl::StrCat(run.snapshot, ": ", run.rewrite), kErrorBytesMax));

@@ -25,6 +25,15 @@ absl::Duration DalyInterval(absl::Duration cost, absl::Duration mtbf);
 // How old a table's last full copy may become.
 absl::Duration RewriteAfter(const v1::SnapshotSchedule& schedule);
 
+// A run that is due and has not finished.
+struct PendingRun {
+  absl::Duration age;   // since it was queued
+  absl::Duration idle;  // since the last progress of any work on its store
+};
+// Says why the run is late, or returns "" if it is not.
+std::string DescribeDelay(const v1::ScheduleStatus& status,
+                          const PendingRun& run);
+
 // Errors: INVALID_ARGUMENT  malformed, too long, or a relative path
 absl::Status ValidateStoreUrl(const std::string& url);
 
@@ -46,6 +55,10 @@ class Schedules {
   absl::Status Delete(const std::string& name);  // NOT_FOUND
   void FillList(v1::ListSchedulesReply* reply) const;
 
+  // By schedule name. FillList adds them to `last_error`; they are not stored.
+  using Delays = std::map<std::string, std::string>;
+  void SetDelays(const Delays& delays) { delays_ = delays; }
+
   // Returns the schedule if it exists and is due, or null.
   const v1::ScheduleStatus* FindDue(const std::string& name,
                                     absl::Time now) const;
@@ -57,6 +70,9 @@ class Schedules {
     std::vector<std::string> warnings = {};
     std::string rewrite = {};  // which damaged or old copies it replaced
     bool damaged = false;      // the new snapshot failed verification
+    // Losses that only this run can see. They stay among the warnings for a
+    // week, after the time of the run.
+    std::vector<std::string> events = {};
 
     void AddError(const absl::Status& error);
   };
@@ -71,6 +87,7 @@ class Schedules {
 
   Changes& changes_;
   std::map<std::string, std::unique_ptr<v1::ScheduleStatus>> schedules_;
+  Delays delays_;
   absl::Duration last_failure_ = -absl::InfiniteDuration();
 };
 

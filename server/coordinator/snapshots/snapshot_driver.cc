@@ -100,6 +100,7 @@ struct SnapshotDriver::Task {
   // For a schedule, the lane's thread sets it when the run starts.
   v1::CreateSnapshotRequest request = {};
   tls::Identity caller = {};
+  absl::Duration queued_at = {};
   bool deposed = false;  // it found no term; used by the lane's thread
   // Guarded by mu_.
   bool cancelled = false;
@@ -112,6 +113,7 @@ struct SnapshotDriver::Lane {
   // Guarded by mu_. The thread runs the first task, and ends with the last.
   std::list<Task> tasks;
   std::thread thread;
+  absl::Duration advanced_at;  // the last progress of a task
 
   ~Lane() {
     if (thread.joinable()) thread.join();
@@ -205,6 +207,7 @@ void SnapshotDriver::Enqueue(const std::string& url, Task task) {
   std::unique_ptr<Lane>& entry = lanes_[url];
   if (entry == nullptr) entry = std::make_unique<Lane>();
   Lane& lane = *entry;
+  task.queued_at = clock_.Now();
   lane.tasks.push_back(std::move(task));
   if (lane.tasks.size() > 1) return;
   // The previous thread has released the mutex for the last time.
@@ -214,13 +217,17 @@ void SnapshotDriver::Enqueue(const std::string& url, Task task) {
 }
 
 void SnapshotDriver::Watch() {
+  Schedules::Delays delays;
   while (true) {
     v1::ListSchedulesReply schedules;
-    TryWithCore(leadership_,
-                [&](Core& core) { core.schedules().FillList(&schedules); });
+    TryWithCore(leadership_, [&](Core& core) {
+      core.schedules().SetDelays(delays);
+      core.schedules().FillList(&schedules);
+    });
     MutexLock lock(mu_);
     if (stopping_) return;
     QueueDueSchedules(schedules);
+    delays = FindDelays(schedules);
     changed_.WaitFor(mu_, kScheduleCheckPeriod);
   }
 }
@@ -246,6 +253,25 @@ void SnapshotDriver::QueueDueSchedules(
   });
 }
 
+Schedules::Delays SnapshotDriver::FindDelays(
+    const v1::ListSchedulesReply& schedules) const {
+  Schedules::Delays delays;
+  const absl::Duration now = clock_.Now();
+  for (const v1::ScheduleStatus& status : schedules.schedules()) {
+    const auto found = lanes_.find(LaneKey(status.schedule().url()));
+    if (found == lanes_.end()) continue;
+    const Lane& lane = *found->second;
+    for (const Task& task : lane.tasks) {
+      if (task.schedule != status.schedule().name()) continue;
+      const std::string delay = DescribeDelay(
+          status,
+          {.age = now - task.queued_at, .idle = now - lane.advanced_at});
+      if (!delay.empty()) delays[task.schedule] = delay;
+    }
+  }
+  return delays;
+}
+
 void SnapshotDriver::Drain(Lane& lane) {
   while (true) {
     Task* task = nullptr;
@@ -253,6 +279,7 @@ void SnapshotDriver::Drain(Lane& lane) {
       MutexLock lock(mu_);
       if (stopping_) return;
       task = &lane.tasks.front();
+      lane.advanced_at = clock_.Now();
     }
     absl::Status status;
     if (task->schedule.empty()) {
@@ -299,12 +326,15 @@ void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
       MutexLock lock(mu_);
       return lane.tasks.size() > 1 || stopping_;
     };
-    const auto store = Open(lane.url);
+    const auto store = Open(lane);
     run.AddError(store.status());
     if (store.ok()) {
       RunUpkeep(
           {due, taken->lineage, **store, lane.scrubber, clock_, is_awaited},
           run);
+    }
+    for (const std::string& event : run.events) {
+      LogWarning("snapshot schedule %s: %s", task.schedule, event);
     }
     if (!run.status.ok()) {
       LogError("snapshot schedule %s: %s", task.schedule, ToString(run.status));
@@ -316,10 +346,14 @@ void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
   });
 }
 
-absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(
-    const std::string& url) const {
-  auto store = interrupter_.Open(
-      [allowed = locations_, url] { return OpenAllowedStore(allowed, url); });
+absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(Lane& lane) {
+  const auto open = [allowed = locations_, url = lane.url] {
+    return OpenAllowedStore(allowed, url);
+  };
+  auto store = interrupter_.Open(open, [this, &lane] {
+    MutexLock lock(mu_);
+    lane.advanced_at = clock_.Now();
+  });
   PARAMO_RETURN_IF_ERROR(Annotate(store.status(), "coordinator"));
   return store;
 }
@@ -332,7 +366,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
     MutexLock lock(mu_);
     description = description_;
   }
-  const auto store = Open(lane.url);
+  const auto store = Open(lane);
   absl::StatusOr<TakenSnapshot> taken =
       !store.ok()
           ? store.status()
@@ -351,7 +385,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
                  .with_core = std::bind_front(WithCore, std::cref(leadership_),
                                               std::ref(task.deposed)),
                  .report = std::bind_front(&SnapshotDriver::Report, this,
-                                           std::ref(task))});
+                                           std::ref(lane), std::ref(task))});
   Record(task, started, taken.status());
   if (taken.ok() && !taken->rewrite.empty()) {
     LogInfo("snapshot %s %s", task.request.name(), taken->rewrite);
@@ -383,7 +417,7 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
               [&](Core& core) { core.snapshot_history().Add(entry); });
 }
 
-absl::Status SnapshotDriver::Report(Task& task,
+absl::Status SnapshotDriver::Report(Lane& lane, Task& task,
                                     const v1::SnapshotProgress& progress,
                                     absl::Duration wait) {
   const absl::Status leading = leadership_.Current().status();
@@ -391,6 +425,12 @@ absl::Status SnapshotDriver::Report(Task& task,
   PARAMO_RETURN_IF_ERROR(leading);
   const absl::Duration end = clock_.Now() + wait;
   MutexLock lock(mu_);
+  // Cutting has its own time limit, or waits for another store's progress.
+  if (progress.phase() != v1::SnapshotProgress::WRITING ||
+      progress.rows_done() != task.progress.rows_done() ||
+      progress.bytes_written() != task.progress.bytes_written()) {
+    lane.advanced_at = clock_.Now();
+  }
   task.progress = progress;
   while (!task.cancelled && !stopping_) {
     const absl::Duration left = end - clock_.Now();

@@ -12,6 +12,7 @@
 #include "common/blob/store_locations.h"
 #include "common/metrics/metrics.h"
 #include "server/coordinator/leader/leadership.h"
+#include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/snapshots/take_snapshot.h"
 
 namespace paramo {
@@ -50,13 +51,16 @@ class SnapshotDriver {
   void Watch();
   void QueueDueSchedules(const v1::ListSchedulesReply& schedules)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  Schedules::Delays FindDelays(const v1::ListSchedulesReply& schedules) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Drain(Lane& lane);
   void RunSchedule(Lane& lane, Task& task);
-  absl::StatusOr<std::unique_ptr<BlobStore>> Open(const std::string& url) const;
+  absl::StatusOr<std::unique_ptr<BlobStore>> Open(Lane& lane);
   absl::StatusOr<TakenSnapshot> Take(Lane& lane, Task& task,
                                      absl::Duration rewrite_after);
   void Record(const Task& task, absl::Time started, const absl::Status& status);
-  absl::Status Report(Task& task, const v1::SnapshotProgress& progress,
+  absl::Status Report(Lane& lane, Task& task,
+                      const v1::SnapshotProgress& progress,
                       absl::Duration wait);
 
   const Leadership& leadership_;

@@ -11,6 +11,7 @@
 #include "common/base/status.h"
 #include "common/snapshot/repository.h"
 #include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/manifest_builder.h"
 
 namespace paramo {
 namespace {
@@ -28,6 +29,17 @@ absl::Duration VerifyPeriod(const v1::ScheduleStatus& status) {
                   kVerifyPeriodMax);
 }
 
+// Adds the tables of `manifest` to `known`, and returns those that were new.
+std::vector<std::string> AddTableNames(const v1::Manifest& manifest,
+                                       std::set<std::string>& known) {
+  std::vector<std::string> added;
+  for (const v1::ManifestTable& table : manifest.tables()) {
+    const std::string& name = table.spec().name();
+    if (known.insert(name).second) added.push_back(name);
+  }
+  return added;
+}
+
 class Upkeep {
  public:
   Upkeep(const UpkeepContext& context, Schedules::Run& run)
@@ -35,6 +47,8 @@ class Upkeep {
 
   absl::Status Run() {
     PARAMO_RETURN_IF_ERROR(Annotate(Load(), "verification"));
+    PARAMO_RETURN_IF_ERROR(Annotate(ReportVanished(), "verification"));
+    ReportDroppedTables();
     PARAMO_RETURN_IF_ERROR(Annotate(Verify(), "verification"));
     // A file is also missing if a user has deleted its snapshot meanwhile.
     if (!context_.scrubber.damage().empty()) PARAMO_RETURN_IF_ERROR(Load());
@@ -48,7 +62,9 @@ class Upkeep {
     PARAMO_ASSIGN_OR_RETURN(const auto pinned, repository_.PinnedNames());
     const std::vector<std::string> expired = Classify(pinned);
     if (context_.schedule.schedule().keep() == 0) return unreadable_;
-    return Annotate(repository_.Expire(expired, absl::Now()), "retention");
+    absl::Status status = repository_.Expire(expired, absl::Now());
+    if (!expired.empty()) status.Update(ReportExpiredTables());
+    return Annotate(status, "retention");
   }
 
  private:
@@ -69,6 +85,73 @@ class Upkeep {
       }
     }
     context_.scrubber.KeepOnly(keys);
+    return absl::OkStatus();
+  }
+
+  // The newest of the schedule's snapshots besides this run's, or null.
+  const v1::Manifest* FindPrevious() const {
+    for (const v1::Manifest& manifest : own_) {
+      if (manifest.name() != run_.snapshot) return &manifest;
+    }
+    return nullptr;
+  }
+
+  // Deleting an older snapshot by hand is routine, so only the last counts.
+  absl::Status ReportVanished() {
+    const std::string& last = context_.schedule.last_snapshot();
+    const v1::Manifest* previous = FindPrevious();
+    // Names sort by time. A run whose result was lost may have expired `last`.
+    if (last.empty() || (previous != nullptr && previous->name() >= last)) {
+      return absl::OkStatus();
+    }
+    PARAMO_ASSIGN_OR_RETURN(const auto names, repository_.Names());
+    if (std::ranges::binary_search(names, last)) return absl::OkStatus();
+    std::string event = absl::StrCat("the previous snapshot, ", last,
+                                     ", is no longer in the store");
+    if (previous == nullptr) {
+      event +=
+          ", nor is any earlier one; check whether the store was deleted, "
+          "moved or unmounted";
+      run_.AddError(absl::NotFoundError(event));
+    }
+    run_.events.push_back(event);
+    return absl::OkStatus();
+  }
+
+  // A schedule that names its tables reports a missing one in every run.
+  void ReportDroppedTables() {
+    const v1::Manifest* previous = FindPrevious();
+    const auto current =
+        std::ranges::find(own_, run_.snapshot, &v1::Manifest::name);
+    if (!context_.schedule.schedule().tables().empty() || previous == nullptr ||
+        current == own_.end()) {
+      return;
+    }
+    std::set<std::string> saved;
+    AddTableNames(*current, saved);
+    const std::vector<std::string> dropped = AddTableNames(*previous, saved);
+    if (dropped.empty()) return;
+    run_.events.push_back(absl::StrCat(
+        "left out ", NameTables(dropped), ", which the cluster no longer has; ",
+        "pin ", previous->name(), " to keep the last copy"));
+  }
+
+  // Retention may have failed partway, so this asks the store what is left.
+  absl::Status ReportExpiredTables() {
+    PARAMO_ASSIGN_OR_RETURN(const auto names, repository_.Names());
+    std::set<std::string> held;
+    for (const v1::Manifest& manifest : own_) {
+      if (std::ranges::binary_search(names, manifest.name())) {
+        AddTableNames(manifest, held);
+      }
+    }
+    for (const v1::Manifest& manifest : own_) {
+      const std::vector<std::string> lost = AddTableNames(manifest, held);
+      if (lost.empty()) continue;
+      run_.events.push_back(absl::StrCat(
+          "retention deleted ", manifest.name(),
+          ", the last snapshot of this schedule with ", NameTables(lost)));
+    }
     return absl::OkStatus();
   }
 

@@ -12,6 +12,7 @@ namespace {
 
 using ::absl::Seconds;
 using ::testing::ElementsAre;
+using ::testing::HasSubstr;
 using ::testing::Pair;
 
 v1::HoldReply SessionAt(uint32_t sections, uint32_t colour) {
@@ -125,6 +126,52 @@ TEST_F(SchedulesTest, RetriesAFailedSnapshotEarly) {
   EXPECT_EQ(status_.last_error(), "");
   ASSERT_TRUE(Set().ok());  // identical, so it is not due again
   EXPECT_EQ(schedules_.FindDue("auto", now_ + Seconds(3599)), nullptr);
+}
+
+TEST_F(SchedulesTest, KeepsEventsForAWeekAndWarningsForOneRun) {
+  ASSERT_TRUE(Set().ok());
+  Finish({.snapshot = "a",
+          .cost = Seconds(1),
+          .status = {},
+          .warnings = {"slow"},
+          .events = {"lost"}});
+  const std::string event = "1970-01-12T13:46:40Z lost";
+  EXPECT_THAT(status_.last_warnings(), ElementsAre("slow", event));
+  now_ += absl::Hours(167);
+  Finish({"b", Seconds(1), {}});
+  EXPECT_THAT(status_.last_warnings(), ElementsAre(event));
+  now_ += absl::Hours(1);
+  Finish({"c", Seconds(1), {}});
+  EXPECT_THAT(status_.last_warnings(), ElementsAre());
+}
+
+TEST_F(SchedulesTest, ARunIsLateIfItStallsOrOutlastsTheInterval) {
+  schedule_.set_interval_seconds(100);
+  ASSERT_TRUE(Set().ok());
+  const auto delay = [&](int age, int idle) {
+    return DescribeDelay(status_, {.age = Seconds(age), .idle = Seconds(idle)});
+  };
+  EXPECT_EQ(delay(9000, 30), "");  // the first snapshot may take any time
+  EXPECT_EQ(delay(1, 9000), "");   // the store had no work before
+  EXPECT_THAT(delay(31, 31), HasSubstr("no progress for 31s"));
+  Finish({"a", Seconds(10), {}});
+  EXPECT_EQ(delay(160, 0), "");  // 30 + 100 + 3 x 10
+  EXPECT_THAT(delay(161, 0), HasSubstr("overdue"));
+}
+
+TEST_F(SchedulesTest, ListsADelayAsAnErrorUntilTheRunEnds) {
+  ASSERT_TRUE(Set().ok());
+  const auto listed = [&] {
+    v1::ListSchedulesReply reply;
+    schedules_.FillList(&reply);
+    return reply.schedules(0).last_error();
+  };
+  schedules_.SetDelays({{"auto", "late"}});
+  EXPECT_EQ(listed(), "late");
+  Finish({"", Seconds(1), absl::UnavailableError("down")});
+  EXPECT_EQ(listed(), "down");
+  schedules_.SetDelays({{"auto", "late"}});
+  EXPECT_EQ(listed(), "late; the run before: down");
 }
 
 TEST_F(SchedulesTest, RejectsInvalidAndTooManySchedules) {

@@ -17,6 +17,7 @@ namespace {
 
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
+using ::testing::IsEmpty;
 
 class UpkeepTest : public testing::Test {
  protected:
@@ -46,7 +47,7 @@ class UpkeepTest : public testing::Test {
     manifest.set_writer_id(lineage.writer_id);
     manifest.set_sequence(lineage.sequence());
     v1::ManifestTable& table = *manifest.add_tables();
-    table.mutable_spec()->set_name("t");
+    table.mutable_spec()->set_name(table_);
     table.mutable_spec()->set_dim(1);
     table.add_layers()->set_snapshot_id(id);
     ToProto(chunk, table.mutable_layers(0)->add_rows());
@@ -79,6 +80,7 @@ class UpkeepTest : public testing::Test {
   Scrubber scrubber_;
   FakeClock clock_;
   uint64_t last_id_ = 0;
+  std::string table_ = "t";
 };
 
 TEST_F(UpkeepTest, DeletesOnlyTheSchedulesOwnUnpinnedSnapshots) {
@@ -122,6 +124,43 @@ TEST_F(UpkeepTest, ReportsLaterDamageWithoutRetention) {
   ASSERT_TRUE(store_->Put("manifests/b.manifest", "x").ok());
   EXPECT_THAT(RunAfter("a").status.ToString(),
               testing::AllOf(HasSubstr(chunk.key()), HasSubstr("b.manifest")));
+}
+
+TEST_F(UpkeepTest, ReportsADroppedTableAndTheEndOfItsLastSnapshot) {
+  Take("a", history_);
+  table_ = "u";
+  Take("b", history_);
+  EXPECT_THAT(RunAfter("b").events,
+              ElementsAre("left out table t, which the cluster no longer has; "
+                          "pin a to keep the last copy"));
+  ASSERT_TRUE(repository_.SetPinned("a", true).ok());
+  for (const char* name : {"c", "d"}) {
+    Take(name, history_);
+    EXPECT_THAT(RunAfter(name).events, IsEmpty());
+  }
+  ASSERT_TRUE(repository_.SetPinned("a", false).ok());
+  const Schedules::Run run = RunAfter("d");
+  EXPECT_EQ(run.status, absl::OkStatus());
+  EXPECT_THAT(run.events,
+              ElementsAre("retention deleted a, the last snapshot of this "
+                          "schedule with table t"));
+}
+
+TEST_F(UpkeepTest, ReportsThatThePreviousSnapshotVanished) {
+  schedule_.set_last_snapshot("b");
+  Take("c", history_);
+  Schedules::Run run = RunAfter("c");
+  EXPECT_THAT(run.status.ToString(), HasSubstr("nor is any earlier one"));
+  EXPECT_THAT(run.events, ElementsAre(run.status.message()));
+
+  schedule_.set_last_snapshot("d");
+  Take("e", history_);
+  run = RunAfter("e");
+  EXPECT_EQ(run.status, absl::OkStatus());
+  EXPECT_THAT(run.events, ElementsAre(HasSubstr("d, is no longer")));
+
+  Take("f", history_);  // the result of run e was not stored
+  EXPECT_THAT(RunAfter("f").events, IsEmpty());
 }
 
 TEST_F(UpkeepTest, ShortPassesTakeTurns) {
