@@ -180,6 +180,11 @@ def test_copy_shares_resumes_and_repairs(cluster, table, store, tmp_path):
     with pytest.raises(paramo.DataLoss, match=damaged.name):
         store.copy("b", tmp_path / "third")
     assert paramo.SnapshotStore(tmp_path / "third").list() == []
+    for words in (["verify", "b"], ["restore", "b", "--prefix", "damaged."],
+                  ["export", "b", table.name, tmp_path / "b.npz"],
+                  ["copy", "b", "--to", tmp_path / "third"]):
+        assert "repair this one with `paramo snapshot copy`" in cli_error(
+            cluster, "snapshot", *words, "--from", store.url)
     assert archive.copy("b", store) == damaged.stat().st_size
     store.verify("a")
     for name in "ab":

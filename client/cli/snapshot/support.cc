@@ -46,7 +46,13 @@ void AddStoreFlag(Config& config, const char* name, std::string& url) {
   });
 }
 
-int Fail(const Status& status) { return Fail(client::ToAbsl(status)); }
+int Fail(const Status& status) {
+  // The other messages include their next step.
+  if (status.code() != Code::kDataLoss || status.hint().empty()) {
+    return Fail(client::ToAbsl(status));
+  }
+  return Fail(absl::DataLossError(status.message() + "; " + status.hint()));
+}
 
 void PrintWarnings(const std::vector<std::string>& warnings) {
   for (const std::string& warning : warnings) {
