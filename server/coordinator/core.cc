@@ -233,6 +233,12 @@ void Core::NoteShards() {
 
 // ---- A lost or stale store --------------------------------------------------
 
+void Core::NoteAccepted() {
+  for (const auto& [server, version] : liveness_.ListApplied()) {
+    versions_.NoteAccepted(server, version);
+  }
+}
+
 void Core::Suspend() {
   LogError("%s", suspension().message());
   options_.withdraw(std::string(suspension().message()));
@@ -271,7 +277,8 @@ absl::Status Core::Restore(const v1::ClusterState& state, absl::Duration now) {
   }
   LogWarning("recovered cluster %016x with %d tables from its servers",
              state.cluster_id(), state.tables_size());
-  return absl::OkStatus();
+  // The step's later registrations must be compared with the rebuilt state.
+  return Commit(now);
 }
 
 // ---- Ending a step ----------------------------------------------------------
@@ -281,7 +288,10 @@ absl::Status Core::Commit(absl::Duration now) {
   // Reserved ids are published too, so that servers notice when they are lost.
   const bool publish = suspension().ok() && (changes_.state_changed() ||
                                              !changes_.reservations().empty());
-  if (publish) versions_.Advance();
+  if (publish) {
+    NoteAccepted();
+    versions_.Advance();
+  }
   if (store_failed_.ok()) {
     store_failed_ = changes_.empty() ? store_.CheckFence()
                                      : store_.Commit(changes_).status();
@@ -442,6 +452,7 @@ void Core::ServerGone(uint32_t server, uint64_t incarnation,
 
 void Core::MarkDown(uint32_t server, uint64_t incarnation,
                     absl::string_view why, absl::Duration now) {
+  NoteAccepted();
   liveness_.Forget(server, incarnation);
   if (!membership_->MarkDown(server, incarnation, now)) return;
   LogWarning("server %d is down: %s", server, why);

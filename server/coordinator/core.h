@@ -30,6 +30,7 @@
 #include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
+#include "server/coordinator/recovery/duplicates.h"
 #include "server/coordinator/recovery/recovery.h"
 #include "server/coordinator/snapshots/history.h"
 #include "server/coordinator/snapshots/schedules.h"
@@ -189,6 +190,10 @@ class Core {
   Schedules& schedules() { return schedules_; }
   SnapshotHistory& snapshot_history() { return snapshot_history_; }
 
+  // For the monitor.
+  const Duplicates& duplicates() const { return duplicates_; }
+  const Membership& membership() const { return *membership_; }
+
   // Not OK while the store is known to be lost or stale. The only requests
   // allowed then are RegisterServer and RecoverCluster.
   const absl::Status& suspension() const { return recovery_.status(); }
@@ -249,6 +254,8 @@ class Core {
   // Notes in the store that every shard has its entry, once that is so.
   void NoteShards();
   void ChooseReplicas(const std::map<std::string, std::string>& entries);
+  // Passes what the heartbeats have reported as applied to versions_.
+  void NoteAccepted();
   void Suspend();
   // Replaces the store's content with `state` and loads it.
   absl::Status Restore(const v1::ClusterState& state, absl::Duration now);
@@ -277,6 +284,7 @@ class Core {
   SnapshotHistory snapshot_history_{changes_};
   Groups groups_{MakeRandomId()};
   StateVersion versions_{changes_};
+  Duplicates duplicates_{liveness_, versions_, changes_};
   Recovery recovery_;
   std::shared_ptr<const v1::ClusterState> published_;  // shared with watchers
   bool has_registration_ = false;  // a server has registered in this run

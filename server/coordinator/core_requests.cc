@@ -21,7 +21,10 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
                           v1::RegisterServerReply* reply, absl::Duration now,
                           Done done) {
   const bool was_current = suspension().ok();
-  absl::Status status = recovery_.Admit(*published_, request, now);
+  NoteAccepted();
+  absl::Status status = duplicates_.Check(
+      *published_, membership_->Find(request.server_id()), request, now);
+  if (status.ok()) status = recovery_.Admit(*published_, request, now);
   if (was_current && !suspension().ok()) Suspend();
   if (status.ok() && Lacks16BitStorage(request.build())) {
     // The published state lacks a table that was created in this step.
@@ -32,6 +35,7 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
   if (status.ok()) status = membership_->Register(request, reply, now);
   if (status.ok()) {
     has_registration_ = true;
+    duplicates_.OnRegistered(reply->server_id());
     liveness_.Track(reply->server_id(), request.incarnation(), now, kBeatGrace);
     reply->set_heartbeat_ms(static_cast<uint32_t>(
         absl::ToInt64Milliseconds(liveness_.times().heartbeat)));

@@ -425,7 +425,10 @@ void Membership::TellIfItWaits(const ReplicaNews& news) {
   if (!sets_.safe_mode() || news.shard >= sets_.sets().size()) return;
   const ReplicaSet& set = sets_.sets()[news.shard];
   if (set.fencing || set.primary != news.from.server) return;
-  if (!waiting_.insert(news.shard).second) return;
+  if (news.epoch != set.epoch ||
+      !waiting_.insert_or_assign(news.shard, set.epoch).second) {
+    return;
+  }
   LogWarning(
       "shard %d is not served: its primary, server %d, started again, and "
       "nobody is made primary until half of the servers are up",
@@ -510,6 +513,12 @@ bool Membership::AllPrimariesUp() const {
         const v1::Server* server = Find(set.primary);
         return server != nullptr && server->status() == v1::SERVER_STATUS_UP;
       });
+}
+
+size_t Membership::CountWaiting() const {
+  return std::ranges::count_if(waiting_, [this](const auto& waiting) {
+    return sets_.sets()[waiting.first].epoch == waiting.second;
+  });
 }
 
 void Membership::FillState(v1::ClusterState* state) const {

@@ -107,6 +107,9 @@ class Membership {
   void ForEachUp(const std::function<void(const v1::Server&)>& visit) const;
   // Whether every shard that is placed has its server up.
   bool AllPrimariesUp() const;
+  // Shards whose restarted primary may not serve until half of the servers are
+  // up. The published state does not show them.
+  size_t CountWaiting() const;
   void FillState(v1::ClusterState* state) const;
 
  private:
@@ -130,7 +133,8 @@ class Membership {
   std::map<uint32_t, std::unique_ptr<v1::Server>> servers_;
   ReplicaSets sets_;
   bool alarmed_ = false;       // safe mode was told
-  std::set<ShardId> waiting_;  // until it ends, which was told
+  // Shards that wait for its end, which was told, with their epoch then.
+  std::map<ShardId, uint64_t> waiting_;
 };
 
 }  // namespace paramo

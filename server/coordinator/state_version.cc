@@ -1,7 +1,9 @@
 #include "server/coordinator/state_version.h"
 
+#include <algorithm>
 #include <string>
 
+#include "common/base/limits.h"
 #include "common/base/random.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/stored.pb.h"
@@ -45,6 +47,22 @@ void StateVersion::BeginRun() {
 void StateVersion::Advance() {
   stored_->set_version(stored_->version() + 1);
   changes_.Put(kKey, stored_->SerializeAsString());
+}
+
+void StateVersion::NoteAccepted(uint32_t server, uint64_t version) {
+  if (version <= AcceptedBy(server) || version > stored_->version()) return;
+  auto& accepted = *stored_->mutable_accepted();
+  accepted[server] = version;
+  if (accepted.size() <= kServersMax) return;
+  // The list of servers has forgotten one, usually the one heard least lately.
+  accepted.erase(std::min_element(
+      accepted.begin(), accepted.end(),
+      [](const auto& a, const auto& b) { return a.second < b.second; }));
+}
+
+uint64_t StateVersion::AcceptedBy(uint32_t server) const {
+  const auto found = stored_->accepted().find(server);
+  return found == stored_->accepted().end() ? 0 : found->second;
 }
 
 uint64_t StateVersion::first_of_run() const {

@@ -36,6 +36,11 @@ class StateVersion {
   // Takes the next version and adds it to the step's changes.
   void Advance();
 
+  // Records that `server` has accepted `version`. The next Advance stores it.
+  void NoteAccepted(uint32_t server, uint64_t version);
+  // The newest version that was noted for `server`, or 0.
+  uint64_t AcceptedBy(uint32_t server) const;
+
   uint64_t first_of_run() const;
   void FillState(v1::ClusterState* state) const;
 

@@ -1,6 +1,7 @@
 #include "server/coordinator/monitor/monitor.h"
 
 #include <algorithm>
+#include <atomic>
 #include <cmath>
 #include <future>
 #include <set>
@@ -36,12 +37,17 @@ class SamplingMonitor final : public Monitor {
   };
 
   void AddShardGauges();
+  void AddSampledGauges();
   void AddSnapshotGauges();
   void Run();
-  v1::Overview FetchSample() const;
+  v1::Overview FetchSample();
   void TrackJobs() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Options options_;
+
+  // Set by FetchSample. Relaxed: each is a number on its own.
+  std::atomic<size_t> duplicates_{0};
+  std::atomic<size_t> waiting_shards_{0};
 
   mutable Mutex mu_;
   CondVar wake_;
@@ -56,6 +62,7 @@ class SamplingMonitor final : public Monitor {
 
 SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
   AddShardGauges();
+  AddSampledGauges();
   AddSnapshotGauges();
   thread_ = std::thread([this] { Run(); });
 }
@@ -89,6 +96,23 @@ void SamplingMonitor::AddShardGauges() {
   add("paramo_coordinator_shards_under_replicated",
       "Served shards with fewer in-sync replicas than configured.",
       {v1::SHARD_HEALTH_UNDER_REPLICATED, v1::SHARD_HEALTH_READ_ONLY});
+}
+
+void SamplingMonitor::AddSampledGauges() {
+  const auto add = [this](const char* name, const char* help,
+                          const std::atomic<size_t>* count) {
+    gauges_.push_back(options_.metrics.AddGaugeFunction(
+        name, help, {}, [this, count]() -> double {
+          if (options_.watch.state() == nullptr) return 0;
+          return static_cast<double>(count->load(std::memory_order_relaxed));
+        }));
+  };
+  add("paramo_coordinator_duplicate_servers",
+      "Copied data directories that were refused in the last 10 minutes.",
+      &duplicates_);
+  add("paramo_coordinator_shards_waiting",
+      "Shards that are not served until half of the servers are up.",
+      &waiting_shards_);
 }
 
 void SamplingMonitor::AddSnapshotGauges() {
@@ -129,13 +153,17 @@ void SamplingMonitor::Run() {
 }
 
 // Empty while this coordinator does not lead.
-v1::Overview SamplingMonitor::FetchSample() const {
+v1::Overview SamplingMonitor::FetchSample() {
   const auto term = options_.leadership.Current();
   if (!term.ok()) return {};
   // Shared with the loop, which may still be in set_value when this returns.
   auto result = std::make_shared<std::promise<v1::Overview>>();
   std::future<v1::Overview> done = result->get_future();
   const auto read = [this, result](Core& core, absl::Duration now) {
+    duplicates_.store(core.duplicates().CountRecent(now),
+                      std::memory_order_relaxed);
+    waiting_shards_.store(core.membership().CountWaiting(),
+                          std::memory_order_relaxed);
     v1::ListJobsReply jobs;
     if (options_.dashboard) core.jobs().FillList(now, &jobs);
     v1::ListSchedulesReply schedules;

@@ -17,7 +17,10 @@ void Liveness::Track(uint32_t server, uint64_t incarnation, absl::Duration now,
   MutexLock lock(mu_);
   if (!servers_.contains(server)) applied_.insert(0);
   Server& entry = servers_[server];
-  if (entry.incarnation != incarnation) SetApplied(entry, 0);
+  if (entry.incarnation != incarnation) {
+    SetApplied(entry, 0);
+    entry.last_heartbeat.reset();
+  }
   entry.incarnation = incarnation;
   entry.last_heard = now;
   entry.grace = grace;
@@ -66,6 +69,7 @@ absl::StatusOr<bool> Liveness::Hear(
     highest = std::max(highest, round);
   }
   entry->last_heard = std::max(entry->last_heard, now);
+  entry->last_heartbeat = now;
   entry->grace = absl::ZeroDuration();
   if (data_progress > entry->data_progress) {
     entry->data_progress = data_progress;
@@ -112,6 +116,25 @@ uint64_t Liveness::OpenRound(uint32_t job) const {
 size_t Liveness::Count() const {
   MutexLock lock(mu_);
   return servers_.size();
+}
+
+std::optional<absl::Duration> Liveness::LastHeartbeat(
+    uint32_t server, uint64_t incarnation) const {
+  MutexLock lock(mu_);
+  const auto found = servers_.find(server);
+  if (found == servers_.end() || found->second.incarnation != incarnation) {
+    return std::nullopt;
+  }
+  return found->second.last_heartbeat;
+}
+
+std::map<uint32_t, uint64_t> Liveness::ListApplied() const {
+  std::map<uint32_t, uint64_t> applied;
+  MutexLock lock(mu_);
+  for (const auto& [id, server] : servers_) {
+    applied.emplace_hint(applied.end(), id, server.applied_version);
+  }
+  return applied;
 }
 
 std::vector<Liveness::Silent> Liveness::FindSilent(absl::Duration now) const {

@@ -7,6 +7,7 @@
 #include <cstdint>
 #include <deque>
 #include <map>
+#include <optional>
 #include <set>
 #include <string>
 #include <vector>
@@ -62,6 +63,12 @@ class Liveness {
 
   size_t Count() const;
 
+  // Empty unless the server is up under that incarnation and has sent one.
+  std::optional<absl::Duration> LastHeartbeat(uint32_t server,
+                                              uint64_t incarnation) const;
+  // By server, the version that it has reported as applied.
+  std::map<uint32_t, uint64_t> ListApplied() const;
+
   // Servers unheard for longer than kSuspicionTime; for kOverdueTime more while
   // another one is about to be.
   std::vector<Silent> FindSilent(absl::Duration now) const;
@@ -79,7 +86,8 @@ class Liveness {
   struct Server {
     uint64_t incarnation = 0;
     uint64_t applied_version = 0;
-    absl::Duration last_heard;
+    absl::Duration last_heard;  // in a heartbeat, or by Track
+    std::optional<absl::Duration> last_heartbeat;
     absl::Duration grace;  // until the first heartbeat
     // The probes since the newest one that was answered, when they were sent.
     std::deque<absl::Duration> asked;

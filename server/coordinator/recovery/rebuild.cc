@@ -47,8 +47,9 @@ absl::Status CheckSameTable(const v1::Table& a, const v1::Table& b) {
   }
   return absl::FailedPreconditionError(absl::StrCat(
       "tables ", a.spec().name(), " and ", b.spec().name(), " both have id ",
-      a.id(), "; stop the servers that were running when ", b.spec().name(),
-      " was created, restart the coordinator and recover again"));
+      a.id(), ", so the servers come from two branches of this cluster and ",
+      "recovering one deletes tables of the other; see \"Two branches\" in "
+      "docs/recovery.md"));
 }
 
 absl::Status MergeTables(const States& seen, v1::ClusterState& state) {

@@ -8,6 +8,7 @@
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
 #include "common/base/limits.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/lineage.h"
 #include "common/routing/routing.h"
@@ -21,6 +22,11 @@ namespace {
 
 // A running server reports within this time: gRPC reconnects within 2 s.
 constexpr absl::Duration kReportTime = absl::Seconds(3);
+
+constexpr char kCopyAdvice[] =
+    "If a server runs on a copied data directory, as in a staging cluster, "
+    "stop all servers of the copy and restart the coordinator without "
+    "recovering";
 
 // Rejects a state from which no loadable store could be built.
 absl::Status ValidateReport(const v1::RegisterServerRequest& request) {
@@ -66,10 +72,12 @@ absl::Status Diagnose(const v1::ClusterState& state,
   }
   const absl::Status successor = CheckSuccessor(state, request.last_state());
   if (successor.ok()) return absl::OkStatus();
-  return absl::FailedPreconditionError(
-      absl::StrCat("the coordinator's state is older than the one server ",
-                   request.server_id(), " has seen (", successor.message(),
-                   "); no rows were deleted; run `paramo cluster recover`"));
+  return absl::FailedPreconditionError(absl::StrCat(
+      "the coordinator's state is older than the one server ",
+      request.server_id(), " at ", request.address(), " has seen (",
+      successor.message(), "); no rows were deleted. ", kCopyAdvice,
+      ". Only if the coordinator's store was restored or edited, "
+      "run `paramo cluster recover`"));
 }
 
 }  // namespace
@@ -94,12 +102,55 @@ absl::Status Recovery::Admit(const v1::ClusterState& state,
           !reports_.contains(request.server_id())) {
         return absl::ResourceExhaustedError("too many servers have reported");
       }
+      NoteRival(request);
       reports_[request.server_id()] =
           std::make_unique<v1::RegisterServerRequest>(request);
       last_report_at_ = now;
     }
   }
   return status_.ok() ? status_ : absl::AbortedError(status_.message());
+}
+
+// A server that restarts neither returns to an earlier state nor, as a rule,
+// alternates between two addresses.
+void Recovery::NoteRival(const v1::RegisterServerRequest& request) {
+  const auto found = reports_.find(request.server_id());
+  if (has_rivals_ || found == reports_.end()) return;
+  const v1::RegisterServerRequest& before = *found->second;
+  if (before.address() == request.address()) return;
+  const std::string displaced =
+      std::exchange(displaced_[request.server_id()], before.address());
+  if (displaced != request.address() &&
+      DescendsFrom(request.last_state(), StampOf(before.last_state()))) {
+    return;
+  }
+  has_rivals_ = true;
+  status_ = absl::FailedPreconditionError(absl::StrCat(
+      "the processes at ", before.address(), " and ", request.address(),
+      " both claim to be server ", request.server_id(),
+      ", so one runs on a copied data directory; no rows were deleted; stop "
+      "all servers of the copy and restart the coordinator"));
+  LogError("%s", status_.message());
+}
+
+std::string Recovery::DescribeClaimants(const v1::ClusterState& state) const {
+  constexpr size_t kShownMax = 2;  // the message must fit into a response
+  std::vector<std::string> claimants;
+  for (const auto& [id, report] : reports_) {
+    if (report->cluster_id() != state.cluster_id() ||
+        CheckSuccessor(state, report->last_state()).ok()) {
+      continue;
+    }
+    if (claimants.size() == kShownMax) {
+      claimants.emplace_back("and others");
+      break;
+    }
+    claimants.push_back(absl::StrCat(id, " at ", report->address()));
+  }
+  if (claimants.empty()) return "";
+  return absl::StrCat("a newer state is claimed by server ",
+                      absl::StrJoin(claimants, ", "), ". ", kCopyAdvice,
+                      ". Otherwise: ");
 }
 
 void Recovery::Tick(const v1::ClusterState& state, absl::Duration now) {
@@ -112,17 +163,23 @@ void Recovery::Tick(const v1::ClusterState& state, absl::Duration now) {
 absl::StatusOr<v1::ClusterState> Recovery::Plan(
     const v1::ClusterState& state, const v1::RecoverClusterRequest& request,
     absl::Duration now, v1::RecoverClusterReply* reply) const {
+  if (has_rivals_) return status_;
   std::vector<const v1::ClusterState*> seen;
   seen.reserve(reports_.size());
   for (const auto& [id, report] : reports_) {
     seen.push_back(&report->last_state());
   }
-  PARAMO_ASSIGN_OR_RETURN(v1::ClusterState rebuilt,
-                          RebuildState(state, std::move(seen)));
+  absl::StatusOr<v1::ClusterState> rebuilt =
+      RebuildState(state, std::move(seen));
+  if (!rebuilt.ok()) {
+    return absl::Status(
+        rebuilt.status().code(),
+        absl::StrCat(DescribeClaimants(state), rebuilt.status().message()));
+  }
   // A later shard configuration takes effect only through an in-sync replica
   // of this one. If all of these have reported, there was none.
   std::set<uint32_t> missing;
-  for (const v1::Shard& shard : rebuilt.shards()) {
+  for (const v1::Shard& shard : rebuilt->shards()) {
     for (const v1::Replica& replica : shard.in_sync()) {
       if (!reports_.contains(replica.server())) {
         missing.insert(replica.server());
@@ -139,7 +196,8 @@ absl::StatusOr<v1::ClusterState> Recovery::Plan(
   }
   if (!missing.empty() && !(request.allow_missing_servers() && waited)) {
     return absl::UnavailableError(
-        absl::StrCat("no report from server ", absl::StrJoin(missing, ", "),
+        absl::StrCat(DescribeClaimants(state), "no report from server ",
+                     absl::StrJoin(missing, ", "),
                      ", which may have newer tables or rows; start it, or pass "
                      "--allow-missing-servers if it is permanently lost"));
   }
@@ -154,6 +212,8 @@ std::vector<v1::RegisterServerRequest> Recovery::Finish() {
   deferred.reserve(reports_.size());
   for (auto& [id, report] : reports_) deferred.push_back(std::move(*report));
   reports_.clear();
+  displaced_.clear();
+  has_rivals_ = false;
   return deferred;
 }
 

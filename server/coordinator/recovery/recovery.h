@@ -12,6 +12,7 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <string>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -50,7 +51,9 @@ class Recovery {
   void Tick(const v1::ClusterState& state, absl::Duration now);
 
   // Returns the state to store, and fills `reply`. Requires !status().ok().
-  // Errors: UNAVAILABLE  servers have yet to report; those of RebuildState
+  // Errors: UNAVAILABLE          servers have yet to report
+  //         FAILED_PRECONDITION  two processes have reported as one server;
+  //                              those of RebuildState
   absl::StatusOr<v1::ClusterState> Plan(
       const v1::ClusterState& state, const v1::RecoverClusterRequest& request,
       absl::Duration now, v1::RecoverClusterReply* reply) const;
@@ -59,11 +62,18 @@ class Recovery {
   std::vector<v1::RegisterServerRequest> Finish();
 
  private:
+  // Rules out recovery if `request` shows that two processes share its id.
+  void NoteRival(const v1::RegisterServerRequest& request);
+  // Returns the start of an error message that names who contradicts `state`.
+  std::string DescribeClaimants(const v1::ClusterState& state) const;
+
   absl::Status status_;
   uint64_t cluster_id_ = 0;  // of the servers in reports_
   absl::Duration first_report_at_;
   absl::Duration last_report_at_;
   std::map<uint32_t, std::unique_ptr<v1::RegisterServerRequest>> reports_;
+  std::map<uint32_t, std::string> displaced_;  // each id's previous address
+  bool has_rivals_ = false;
 };
 
 }  // namespace paramo

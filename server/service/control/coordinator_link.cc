@@ -294,6 +294,7 @@ void CoordinatorLink::Beat() {
   int failures = 0;
   int behind = 0;  // beats in a row that told of a state not seen yet
   uint64_t seen_before = 0;
+  absl::Status refusal;  // of the last registration; logged once
   while (WaitUnlessStopping(BeatInterval())) {
     const size_t coordinator = ThisCoordinator();
     const absl::StatusOr<uint64_t> newest =
@@ -320,11 +321,14 @@ void CoordinatorLink::Beat() {
       }
       rpc_->EndWatchUnlessOf(coordinator);
     } else if (status.ok() || absl::IsNotFound(status)) {
-      LogWarning("the coordinator does not know this server; registering");
+      if (refusal.ok()) {
+        LogWarning("the coordinator does not know this server; registering");
+      }
       auto registered = Register(absl::Seconds(5));
-      if (!registered.ok()) {
+      if (!registered.ok() && registered.status() != refusal) {
         LogError("%s", ToString(registered.status()));
       }
+      refusal = registered.status();
     } else {
       if (!lost_.exchange(true, std::memory_order_relaxed)) {
         LogWarning("heartbeat: %s", ToString(status));

@@ -229,6 +229,32 @@ TEST_F(MembershipTest, ReplacedServersMakeRoomAndTheirIdsAreNotReused) {
   EXPECT_NE(refused.message().find("no longer in the list"), std::string::npos);
 }
 
+TEST_F(MembershipTest, CountsARestartedPrimaryThatWaitsForHalfOfTheServers) {
+  const absl::Duration now = absl::ZeroDuration();
+  MembershipOptions options;
+  options.cluster_id = kCluster;
+  options.shard_count = 1;
+  options.servers_expected = options.replicas = 2;
+  Membership membership(options, changes_);
+  for (uint32_t id = 1; id <= 5; ++id) {
+    ASSERT_TRUE(membership.Register(New(id), &reply_, now).ok());
+  }
+  for (uint32_t id : {3, 4, 5}) membership.MarkDown(id, id, now);
+  const v1::Shard shard = State(membership).shards(0);
+  v1::HeartbeatRequest beat;
+  beat.set_server_id(shard.primary());
+  beat.set_incarnation(shard.primary());
+  v1::ReplicaReport& report = *beat.add_replicas();
+  report.set_kind(v1::ReplicaReport::TAKE_AGAIN);
+  report.set_epoch(shard.epoch());
+  membership.OnReports(beat, now);
+  EXPECT_EQ(membership.CountWaiting(), 1U);
+
+  ASSERT_TRUE(membership.Register(Again(3, 3), &reply_, now).ok());
+  membership.Tick(now);
+  EXPECT_EQ(membership.CountWaiting(), 0U);
+}
+
 TEST_F(MembershipTest, MarkDownIsForTheNamedIncarnationOnly) {
   auto membership = Make(/*expected=*/1);
   ASSERT_TRUE(

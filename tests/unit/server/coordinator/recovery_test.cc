@@ -148,6 +148,17 @@ TEST_F(RecoveryTest, ANewClusterResumesWhenAForeignServerStops) {
   EXPECT_TRUE(core_->suspension().ok());
 }
 
+TEST_F(RecoveryTest, AReportInTheStepOfTheRecoveryIsAccepted) {
+  const v1::ClusterState seen = *published_;
+  RestoreBackup({});
+  EXPECT_CODE(kAborted, Report(seen));
+  v1::RecoverClusterReply reply;
+  Call recovery;
+  core_->RecoverCluster({}, &reply, now_, recovery.Done());
+  EXPECT_CODE(kOk, Report(seen));
+  EXPECT_EQ(recovery.status, absl::OkStatus());
+}
+
 TEST_F(RecoveryTest, AForgottenServerIsNotBroughtBack) {
   v1::ClusterState older = *published_;
   v1::ClusterState newer = older;
