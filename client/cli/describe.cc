@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <iterator>
 #include <map>
-#include <set>
 #include <utility>
 #include <vector>
 
@@ -150,22 +149,6 @@ std::string LostShardsText(const v1::ClusterState& state) {
       "wait for ever: ",
       absl::StrJoin(lost, ", "), ".\n`paramo shard describe ", lost[0],
       "` says the way out; `paramo cluster recover` handles all of them.\n");
-}
-
-bool MostAreDown(const v1::ClusterState& state) {
-  std::set<uint32_t> named;
-  for (const v1::Shard& shard : state.shards()) {
-    for (const v1::Replica& one : shard.in_sync()) named.insert(one.server());
-    for (const v1::Replica& one : shard.learners()) named.insert(one.server());
-  }
-  size_t down = 0, all = 0;
-  for (const v1::Server& server : state.servers()) {
-    const bool is_down = server.status() == v1::SERVER_STATUS_DOWN;
-    if (is_down && server.drained() && !named.contains(server.id())) continue;
-    ++all;
-    down += is_down;
-  }
-  return down * 2 > all;
 }
 
 static std::string ServerState(const v1::Server& server) {

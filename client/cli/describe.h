@@ -30,9 +30,6 @@ bool IsOffline(const v1::ClusterState& state, const v1::Shard& shard);
 std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard);
 // Which shards wait for nobody who could come back; empty when none does.
 std::string LostShardsText(const v1::ClusterState& state);
-// More than half of the servers, so the coordinator moves nothing. As it does,
-// this leaves out who was drained, is down, and is named by no shard.
-bool MostAreDown(const v1::ClusterState& state);
 
 Records ServerRecords(const v1::ClusterState& state);
 Records TableRecords(const v1::ClusterState& state);

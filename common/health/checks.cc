@@ -136,6 +136,12 @@ Result Servers(const Observation& seen) {
   Finding finding = Good(absl::StrCat(up, " up"));
   AddProblem(finding, Verdict::kBad, "up but unreachable", unreachable,
              "check their --listen and --advertise, and any firewall");
+  const double duplicates =
+      HighestMetric(seen, "paramo_coordinator_duplicate_servers");
+  AddProblem(finding, Verdict::kCare, "duplicates refused",
+             duplicates > 0 ? Names{absl::StrCat(duplicates)} : Names(),
+             "a server was started on a copied data directory; find its "
+             "address in the coordinator's log and correct its --coordinator");
   AddProblem(finding, Verdict::kCare, "several have the --name",
              SharedNames(seen.state),
              "rename all but one; whichever stops is drained as replaced");
@@ -158,6 +164,12 @@ Result Shards(const Observation& seen) {
     const int64_t count = std::ranges::count(all, health);
     if (count > 0) absl::StrAppend(&others, ", ", count, text);
     serving -= count;
+  }
+  const double waiting =
+      HighestMetric(seen, "paramo_coordinator_shards_waiting");
+  if (waiting > 0 && others.empty() && MostAreDown(seen.state)) {
+    absl::StrAppend(&others, ", ", waiting, " waiting for more servers");
+    serving -= static_cast<int64_t>(waiting);
   }
   const std::string found = absl::StrCat(
       serving, " of ", seen.state.shard_count(), " serving", others);

@@ -12,11 +12,28 @@ bool IsUpAndReachable(const v1::Server& server) {
   return server.status() == v1::SERVER_STATUS_UP && !server.out_of_reach();
 }
 
+bool MostAreDown(const v1::ClusterState& state) {
+  std::set<uint32_t> named;
+  for (const v1::Shard& shard : state.shards()) {
+    for (const v1::Replica& one : shard.in_sync()) named.insert(one.server());
+    for (const v1::Replica& one : shard.learners()) named.insert(one.server());
+  }
+  size_t down = 0, all = 0;
+  for (const v1::Server& server : state.servers()) {
+    const bool is_down = server.status() == v1::SERVER_STATUS_DOWN;
+    if (is_down && server.drained() && !named.contains(server.id())) continue;
+    ++all;
+    down += is_down;
+  }
+  return down * 2 > all;
+}
+
 std::vector<v1::ShardHealth> ComputeShardHealth(const v1::ClusterState& state) {
   std::set<std::pair<uint32_t, uint64_t>> up;
   for (const v1::Server& server : state.servers()) {
     if (IsUpAndReachable(server)) up.emplace(server.id(), server.incarnation());
   }
+  const bool drops_nobody = MostAreDown(state);
   const auto health_of = [&](const v1::Shard& shard) {
     uint32_t replicas = 0;
     bool has_primary = false;
@@ -29,7 +46,11 @@ std::vector<v1::ShardHealth> ComputeShardHealth(const v1::ClusterState& state) {
       return v1::SHARD_HEALTH_OFFLINE;
     }
     if (!has_primary || shard.fencing()) return v1::SHARD_HEALTH_NO_PRIMARY;
-    if (replicas < shard.min_insync()) return v1::SHARD_HEALTH_READ_ONLY;
+    // A push waits for every in-sync replica until the dead ones are dropped.
+    if (replicas < shard.min_insync() ||
+        (drops_nobody && std::cmp_less(replicas, shard.in_sync_size()))) {
+      return v1::SHARD_HEALTH_READ_ONLY;
+    }
     return replicas < state.replicas() ? v1::SHARD_HEALTH_UNDER_REPLICATED
                                        : v1::SHARD_HEALTH_OK;
   };

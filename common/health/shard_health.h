@@ -12,6 +12,10 @@ enum ShardHealth : int;
 
 bool IsUpAndReachable(const v1::Server& server);
 
+// Whether more than half of the unretired servers are down, in which case the
+// coordinator neither drops replicas nor replaces primaries.
+bool MostAreDown(const v1::ClusterState& state);
+
 // By shard id.
 std::vector<v1::ShardHealth> ComputeShardHealth(const v1::ClusterState& state);
 

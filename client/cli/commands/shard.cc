@@ -10,7 +10,9 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
+#include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/monitor.pb.h"
 
 namespace paramo::cli {
 namespace {
@@ -25,11 +27,13 @@ std::string ReplicasText(const Replicas& replicas) {
                        });
 }
 
-std::string ShardState(const v1::ClusterState& state, const v1::Shard& shard) {
+std::string ShardState(const v1::ClusterState& state, const v1::Shard& shard,
+                       v1::ShardHealth health) {
   if (IsOffline(state, shard)) return "offline";
   if (shard.fencing()) return "fencing";
   if (shard.primary() == 0) return "not placed";
-  if (shard.in_sync_size() < static_cast<int>(shard.min_insync())) {
+  if (health == v1::SHARD_HEALTH_READ_ONLY ||
+      shard.in_sync_size() < static_cast<int>(shard.min_insync())) {
     return "pulls only";
   }
   return "serving";
@@ -38,11 +42,12 @@ std::string ShardState(const v1::ClusterState& state, const v1::Shard& shard) {
 Records ShardRecords(const v1::ClusterState& state, int only) {
   Records records({"shard", "state", "primary", "in_sync", "learners", "epoch",
                    "term", "history"});
+  const std::vector<v1::ShardHealth> health = ComputeShardHealth(state);
   for (const v1::Shard& shard : state.shards()) {
     if (only >= 0 && static_cast<int>(shard.id()) != only) continue;
-    records.Add({shard.id(), ShardState(state, shard), shard.primary(),
-                 ReplicasText(shard.in_sync()), ReplicasText(shard.learners()),
-                 shard.epoch(), shard.term(),
+    records.Add({shard.id(), ShardState(state, shard, health.at(shard.id())),
+                 shard.primary(), ReplicasText(shard.in_sync()),
+                 ReplicasText(shard.learners()), shard.epoch(), shard.term(),
                  absl::StrCat(absl::Hex(shard.history(), absl::kZeroPad16))});
   }
   return records;

@@ -7,6 +7,7 @@
 #include "client/core/control/control.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/health/shard_health.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"

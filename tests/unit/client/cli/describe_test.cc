@@ -68,21 +68,6 @@ TEST(StepVerdictTest, SaysNothingBeforeTheFirstStep) {
   EXPECT_EQ(StepVerdict(job), "");
 }
 
-TEST(MostAreDownTest, DoesNotCountTheRetired) {
-  v1::ClusterState state;
-  for (uint32_t id = 1; id <= 5; ++id) {
-    v1::Server& server = *state.add_servers();
-    server.set_id(id);
-    server.set_status(id <= 2 ? v1::SERVER_STATUS_UP : v1::SERVER_STATUS_DOWN);
-    server.set_drained(id >= 4);
-  }
-  EXPECT_FALSE(MostAreDown(state));  // one of three
-  state.add_shards()->add_in_sync()->set_server(4);
-  EXPECT_FALSE(MostAreDown(state));  // two of four
-  state.add_shards()->add_learners()->set_server(5);
-  EXPECT_TRUE(MostAreDown(state));
-}
-
 TEST(TableRecordsTest, NameTheCodecOrTheNumberOfOneThatIsUnknown) {
   v1::ClusterState state;
   state.add_tables()->mutable_spec()->set_codec(2);

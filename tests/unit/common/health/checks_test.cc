@@ -12,6 +12,7 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
+#include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 
@@ -241,6 +242,52 @@ TEST(HealthChecks, ANameOfTwoRunningServersIsAProblem) {
   cluster.server(1).set_name("a");
   cluster.server(3).set_name("a");
   EXPECT_THAT(cluster.Report(), ElementsAre("care several have the --name: a"));
+}
+
+TEST(HealthChecks, ADeadReplicaThatCannotBeDroppedIsBad) {
+  Cluster cluster;
+  cluster.state.set_replicas(2);
+  v1::Shard& shard = *cluster.state.mutable_shards(0);
+  shard.set_min_insync(1);
+  shard.mutable_in_sync()->RemoveLast();
+  cluster.Stop({2});
+  EXPECT_EQ(WorstVerdict(RunChecks(cluster.seen)), Verdict::kCare);
+  cluster.Stop({3});
+  EXPECT_EQ(cluster.Report().front(), "BAD 0 of 1 serving, 1 read-only");
+  shard.mutable_in_sync()->RemoveLast();  // dropped in time
+  EXPECT_EQ(WorstVerdict(RunChecks(cluster.seen)), Verdict::kCare);
+}
+
+TEST(HealthChecks, APrimaryThatWaitsForMoreServersIsBad) {
+  Cluster cluster;
+  cluster.seen.processes[0].metrics["paramo_coordinator_shards_waiting"] = 1;
+  EXPECT_THAT(cluster.Report(), IsEmpty());  // the metric lags behind
+  for (int i = 0; i < 4; ++i) {
+    cluster.state.add_servers()->set_status(v1::SERVER_STATUS_DOWN);
+  }
+  EXPECT_EQ(cluster.Report().front(),
+            "BAD 0 of 1 serving, 1 waiting for more servers");
+}
+
+TEST(HealthChecks, ARefusedDuplicateIsAProblem) {
+  Cluster cluster;
+  cluster.seen.processes[0].metrics["paramo_coordinator_duplicate_servers"] = 2;
+  EXPECT_THAT(cluster.Report(), ElementsAre("care duplicates refused: 2"));
+}
+
+TEST(MostAreDownTest, DoesNotCountTheRetired) {
+  v1::ClusterState state;
+  for (uint32_t id = 1; id <= 5; ++id) {
+    v1::Server& server = *state.add_servers();
+    server.set_id(id);
+    server.set_status(id <= 2 ? v1::SERVER_STATUS_UP : v1::SERVER_STATUS_DOWN);
+    server.set_drained(id >= 4);
+  }
+  EXPECT_FALSE(MostAreDown(state));  // one of three
+  state.add_shards()->add_in_sync()->set_server(4);
+  EXPECT_FALSE(MostAreDown(state));  // two of four
+  state.add_shards()->add_learners()->set_server(5);
+  EXPECT_TRUE(MostAreDown(state));
 }
 
 TEST(HealthChecks, LongListsAreCut) {
