@@ -44,7 +44,8 @@ class Model(nn.Module):
 
     def forward(self, ids):
         weights = ids.flatten() * self.scale / 9
-        bags = self.bag(ids.flatten(), torch.arange(len(ids) + 1) * 3,
+        offsets = torch.arange(len(ids) + self.bag.include_last_offset) * 3
+        bags = self.bag(ids.flatten(), offsets,
                         weights if self.bag.mode == "sum" else None)
         hidden = self.Words(ids).sum(1) * self.Words(ids[:, 0]) + self.bag(ids)
         output = self.scale * self.head((hidden + bags).tanh())
