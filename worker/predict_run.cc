@@ -46,7 +46,7 @@ absl::Status PrintPredictions(const WorkerOptions& options, FeatureModel& model,
                : ErrnoStatus(errno, "writing the predictions");
   };
   const auto add = [&](const Example& example,
-                       const LineReader&) -> absl::Status {
+                       const Position&) -> absl::Status {
     if (batch.size == kScanExamples) PARAMO_RETURN_IF_ERROR(flush());
     scaler.AppendScaled(example.features, batch.sparse);
     ++batch.size;

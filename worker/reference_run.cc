@@ -1,4 +1,4 @@
-// paramo-worker --reference: the command around worker/step/reference.h.
+// paramo-worker --reference: the command around worker/reference/reference.h.
 #include <cstdio>
 
 #include "absl/cleanup/cleanup.h"
@@ -7,7 +7,7 @@
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/config/json.h"
-#include "worker/step/reference.h"
+#include "worker/reference/reference.h"
 #include "worker/step/weights_file.h"
 #include "worker/step/workload.h"
 #include "worker/worker.h"

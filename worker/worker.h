@@ -11,7 +11,7 @@
 #include "common/tls/credentials_ptr.h"
 #include "paramo/group.h"
 #include "worker/compute/device_group.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 #include "worker/step/trainer.h"
 
 namespace paramo {
@@ -67,7 +67,7 @@ absl::Status RunMemberships(
 absl::StatusOr<Trainer::Ending> LeaveJob(
     Job& job, absl::StatusOr<Trainer::Ending> ending);
 
-// Trains the same model in this process alone (worker/step/reference.h) and
+// Trains the same model in this process alone (worker/reference/reference.h) and
 // prints a line per epoch.
 absl::Status RunReference(const WorkerOptions& options);
 

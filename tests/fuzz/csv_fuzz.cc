@@ -8,7 +8,7 @@
 namespace paramo {
 namespace {
 
-absl::Status Check(const Example& example, const LineReader&) {
+absl::Status Check(const Example& example, const Position&) {
   const auto& features = example.features;
   PARAMO_CHECK(!example.label.empty());
   PARAMO_CHECK(features.size() == 1 || features.size() == 2);

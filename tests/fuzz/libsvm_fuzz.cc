@@ -9,7 +9,7 @@
 namespace paramo {
 namespace {
 
-absl::Status Check(const Example& example, const LineReader&) {
+absl::Status Check(const Example& example, const Position&) {
   PARAMO_CHECK(!example.label.empty());
   const auto& features = example.features;
   for (size_t i = 0; i < features.size(); ++i) {

@@ -7,6 +7,7 @@
 
 #include "absl/status/statusor.h"
 #include "worker/data/example.h"
+#include "worker/data/line_reader.h"
 
 namespace paramo {
 

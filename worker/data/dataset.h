@@ -59,7 +59,9 @@ struct Batch {
   std::vector<uint32_t> indices;  // [size], in the data set
   std::vector<float> features;    // [size, features]
   std::vector<int32_t> labels;    // [size]
-  SparseFeatures sparse;          // for binary classifiers
+  SparseFeatures sparse;          // for logistic and deepfm
+  std::vector<float> targets;     // [size] for regression, otherwise empty
+  std::vector<float> weights;     // [size], or empty if all are 1
 };
 
 inline constexpr size_t kScanExamples = 1024;

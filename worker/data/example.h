@@ -1,8 +1,9 @@
-// What the readers of text formats share: their options and their output.
+// What the readers of examples share: their options and their output.
 #pragma once
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -10,8 +11,6 @@
 #include "absl/strings/string_view.h"
 
 namespace paramo {
-
-class LineReader;
 
 enum class Scaling { kNone, kLog, kStandard };
 
@@ -28,9 +27,26 @@ struct ExampleFormat {
   Scaling scaling = Scaling::kNone;
   bool needs_label = true;  // false for prediction
 
-  bool csv() const { return !numeric.empty() || !categorical.empty(); }
+  bool parquet = false;
+  char quote = '"';  // 0: no quoting
+  char escape = 0;   // 0: a doubled quote is the only escape
+  // Columns that hold several categories: a Parquet list, or text split at
+  // `separator`. They are the last fields.
+  std::vector<std::string> multi_valued;
+  std::string separator = "|";
+  std::string weight;       // the column of example weights, if any
+  std::string id;           // the column to print beside each score, if any
+  bool regression = false;  // the label is a number to predict
+  std::optional<double> threshold;  // labels from this value on are positive
+
+  // Whether the files have named columns.
+  bool csv() const {
+    return !numeric.empty() || !categorical.empty() || !multi_valued.empty();
+  }
   size_t numeric_fields() const { return csv() ? numeric.size() : 1; }
-  size_t fields() const { return numeric_fields() + categorical.size(); }
+  size_t fields() const {
+    return numeric_fields() + categorical.size() + multi_valued.size();
+  }
 };
 
 struct Feature {
@@ -42,11 +58,24 @@ struct Feature {
 struct Example {
   absl::string_view label;  // as written
   std::vector<Feature> features;
+  float weight = 1;      // finite and not negative
+  absl::string_view id;  // as written; empty without ExampleFormat::id
 };
 
-// Receives each example, and the reader that locates it for error messages.
+// The place of an example in its file.
+class Position {
+ public:
+  virtual ~Position() = default;
+
+  virtual const std::string& path() const = 0;
+  virtual size_t line() const = 0;  // or row of a Parquet file, from 1
+  // Returns INVALID_ARGUMENT "file:line: problem".
+  virtual absl::Status Error(absl::string_view problem) const = 0;
+};
+
+// Receives each example, and its position for error messages.
 // Both are valid during the call only. An error stops the reader.
 using ExampleSink =
-    std::function<absl::Status(const Example&, const LineReader&)>;
+    std::function<absl::Status(const Example&, const Position&)>;
 
 }  // namespace paramo

@@ -12,7 +12,7 @@
 namespace paramo {
 
 absl::StatusOr<uint8_t> LabelSet::Add(absl::string_view text,
-                                      const LineReader& reader) {
+                                      const Position& reader) {
   for (size_t id = 0; id < texts_.size(); ++id) {
     if (texts_[id] == text) return id;
   }

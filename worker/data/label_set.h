@@ -19,7 +19,7 @@ class LabelSet {
   // Returns the label's id, 0 to 2. Spellings of one label share an id.
   // Errors: INVALID_ARGUMENT for a third label, or for a text label without
   //         data.positive.
-  absl::StatusOr<uint8_t> Add(absl::string_view text, const LineReader& reader);
+  absl::StatusOr<uint8_t> Add(absl::string_view text, const Position& reader);
 
   // Returns the id of the positive label. Requires at least one label.
   // Errors: INVALID_ARGUMENT if data.positive does not occur.

@@ -58,7 +58,7 @@ absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
   uint64_t count = 0;
   bool in_test_file = false;
   const ExampleSink add = [&](const Example& example,
-                              const LineReader& reader) -> absl::Status {
+                              const Position& reader) -> absl::Status {
     PARAMO_ASSIGN_OR_RETURN(const uint8_t id,
                             labels.Add(example.label, reader));
     const std::vector<Feature>& features = example.features;

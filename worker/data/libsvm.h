@@ -3,6 +3,7 @@
 
 #include "absl/status/status.h"
 #include "worker/data/example.h"
+#include "worker/data/line_reader.h"
 
 namespace paramo {
 

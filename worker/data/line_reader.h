@@ -10,13 +10,14 @@
 #include "absl/strings/string_view.h"
 #include "common/base/limits.h"
 #include "common/clock/clock.h"
+#include "worker/data/example.h"
 #include "worker/data/input_file.h"
 
 namespace paramo {
 
 // Logs a line with the rate every two seconds, and one at the end of a file
 // that took longer. Threads: one.
-class LineReader {
+class LineReader final : public Position {
  public:
   // Errors: NOT_FOUND, PERMISSION_DENIED, ... as the system says.
   static absl::StatusOr<LineReader> Open(const std::string& path,
@@ -29,13 +30,15 @@ class LineReader {
   //                             `bytes_max` in all
   absl::StatusOr<bool> Next(absl::string_view& line);
 
-  size_t line() const { return line_; }  // of the last one read, from 1
-  const std::string& path() const { return file_->path(); }
+  size_t line() const override {
+    return line_;
+  }  // of the last one read, from 1
+  const std::string& path() const override { return file_->path(); }
 
   // INVALID_ARGUMENT "file:line:column: problem" about the line read last.
   // `column` counts bytes from 1.
   absl::Status Error(size_t column, absl::string_view problem) const;
-  absl::Status Error(absl::string_view problem) const;  // without a column
+  absl::Status Error(absl::string_view problem) const override;  // no column
 
  private:
   LineReader(std::unique_ptr<InputFile> file, uint64_t bytes_max);

@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "worker/job/job_file.h"
 #include "worker/model/model.h"
-#include "worker/step/job_file.h"
 
 namespace paramo {
 

@@ -5,7 +5,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "worker/step/job_federated.h"
+#include "worker/job/job_federated.h"
 
 namespace paramo {
 

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 

@@ -7,8 +7,8 @@
 #include "common/base/check.h"
 #include "paramo/tensor.h"
 #include "server/rule/row_header.h"
-#include "worker/step/reference_table.h"
-#include "worker/step/schedule_factor.h"
+#include "worker/job/schedule_factor.h"
+#include "worker/reference/reference_table.h"
 
 namespace paramo {
 

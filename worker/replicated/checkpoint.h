@@ -6,8 +6,8 @@
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
+#include "worker/job/job_file.h"
 #include "worker/replicated/local_replica.h"
-#include "worker/step/job_file.h"
 #include "worker/step/membership.h"
 
 namespace paramo {

@@ -10,7 +10,7 @@
 
 #include "common/base/mutex.h"
 #include "paramo/compression.h"
-#include "worker/step/job_compress.h"
+#include "worker/job/job_compress.h"
 
 namespace paramo {
 

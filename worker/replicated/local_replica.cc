@@ -9,9 +9,9 @@
 #include "common/base/check.h"
 #include "common/base/status.h"
 #include "server/rule/row_header.h"
+#include "worker/job/schedule_factor.h"
+#include "worker/reference/reference_table.h"
 #include "worker/step/client_status.h"
-#include "worker/step/reference_table.h"
-#include "worker/step/schedule_factor.h"
 
 namespace paramo {
 namespace {

@@ -7,8 +7,8 @@
 
 #include "absl/status/status.h"
 #include "paramo/cluster.h"
+#include "worker/job/job_file.h"
 #include "worker/model/sparse_model.h"
-#include "worker/step/job_file.h"
 
 namespace paramo {
 

@@ -8,7 +8,7 @@
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 #include "worker/step/membership.h"
 
 namespace paramo {

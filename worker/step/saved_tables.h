@@ -5,8 +5,8 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "worker/job/job_file.h"
 #include "worker/model/sparse_model.h"
-#include "worker/step/job_file.h"
 
 namespace paramo {
 

@@ -1,4 +1,4 @@
-#include "worker/step/pipeline_plan.h"
+#include "worker/job/pipeline_plan.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

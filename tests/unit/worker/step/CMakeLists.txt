@@ -3,5 +3,5 @@ paramo_test(worker_step
           reference_test.cc sparse_reference_test.cc step_meter_test.cc
           trainer_end_test.cc trainer_test.cc workload_test.cc
   ALONE reference_test.cc
-  DEPS paramo::worker_step
+  DEPS paramo::worker_reference
   LABELS unit)

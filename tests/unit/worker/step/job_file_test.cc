@@ -1,4 +1,4 @@
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

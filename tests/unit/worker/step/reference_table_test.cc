@@ -1,4 +1,4 @@
-#include "worker/step/reference_table.h"
+#include "worker/reference/reference_table.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -9,7 +9,7 @@
 #include <sstream>
 #include <string>
 
-#include "worker/step/schedule_factor.h"
+#include "worker/job/schedule_factor.h"
 
 namespace paramo {
 namespace {

@@ -1,4 +1,4 @@
-#include "worker/step/reference.h"
+#include "worker/reference/reference.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -9,7 +9,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
-#include "worker/step/reference.h"
+#include "worker/reference/reference.h"
 #include "worker/step/weights_file.h"
 #include "worker/step/workload.h"
 

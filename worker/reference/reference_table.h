@@ -8,7 +8,7 @@
 
 #include "absl/types/span.h"
 #include "worker/model/reference_rule.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 

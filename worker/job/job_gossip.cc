@@ -1,9 +1,9 @@
-#include "worker/step/job_gossip.h"
+#include "worker/job/job_gossip.h"
 
 #include "absl/strings/str_cat.h"
 #include "common/config/yaml.h"
 #include "paramo/gossip.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 

@@ -1,10 +1,10 @@
-#include "worker/step/job_federated.h"
+#include "worker/job/job_federated.h"
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/config/yaml.h"
 #include "common/federated/settings.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 namespace {

@@ -1,11 +1,11 @@
-#include "worker/step/reference_table.h"
+#include "worker/reference/reference_table.h"
 
 #include <algorithm>
 #include <cmath>
 #include <utility>
 
 #include "common/base/check.h"
-#include "worker/step/schedule_factor.h"
+#include "worker/job/schedule_factor.h"
 
 namespace paramo {
 

@@ -1,4 +1,4 @@
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 #include <algorithm>
 #include <utility>
@@ -9,10 +9,10 @@
 #include "common/base/status.h"
 #include "common/config/file.h"
 #include "common/config/yaml.h"
-#include "worker/step/job_data.h"
-#include "worker/step/job_optimizer.h"
-#include "worker/step/job_strategy.h"
-#include "worker/step/schedule_factor.h"
+#include "worker/job/job_data.h"
+#include "worker/job/job_optimizer.h"
+#include "worker/job/job_strategy.h"
+#include "worker/job/schedule_factor.h"
 
 namespace paramo {
 namespace {

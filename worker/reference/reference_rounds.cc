@@ -1,4 +1,4 @@
-#include "worker/step/reference_rounds.h"
+#include "worker/reference/reference_rounds.h"
 
 #include <cmath>
 

@@ -1,4 +1,4 @@
-#include "worker/step/schedule_factor.h"
+#include "worker/job/schedule_factor.h"
 
 #include <algorithm>
 #include <cmath>

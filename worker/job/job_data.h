@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/config/yaml.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 

@@ -1,8 +1,8 @@
-#include "worker/step/job_compress.h"
+#include "worker/job/job_compress.h"
 
 #include "common/config/yaml.h"
 #include "paramo/compression.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 namespace {

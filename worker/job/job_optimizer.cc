@@ -1,4 +1,4 @@
-#include "worker/step/job_optimizer.h"
+#include "worker/job/job_optimizer.h"
 
 #include <string>
 #include <vector>

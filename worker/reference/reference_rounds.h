@@ -9,8 +9,8 @@
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
-#include "worker/step/job_file.h"
-#include "worker/step/reference.h"
+#include "worker/job/job_file.h"
+#include "worker/reference/reference.h"
 
 namespace paramo {
 

@@ -1,4 +1,4 @@
-#include "worker/step/job_strategy.h"
+#include "worker/job/job_strategy.h"
 
 #include <algorithm>
 #include <string>

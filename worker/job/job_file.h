@@ -14,10 +14,10 @@
 #include "worker/data/batch_plan.h"
 #include "worker/data/example.h"
 #include "worker/model/feature_model.h"
-#include "worker/step/job_compress.h"
-#include "worker/step/job_federated.h"
-#include "worker/step/job_gossip.h"
-#include "worker/step/job_parallel.h"
+#include "worker/job/job_compress.h"
+#include "worker/job/job_federated.h"
+#include "worker/job/job_gossip.h"
+#include "worker/job/job_parallel.h"
 
 namespace paramo {
 
@@ -69,6 +69,8 @@ struct JobFile {
   std::string test_file;
   ExampleFormat example_format;
   FeatureModelOptions feature_model;
+  double l2 = 0;        // model.l2
+  size_t patience = 0;  // early_stopping.patience, in epochs; 0 is off
   std::string cache_dir = "/var/tmp";  // from --cache-dir
 
   std::string rule;

@@ -2,9 +2,9 @@
 #include "absl/container/flat_hash_map.h"
 #include "common/base/status.h"
 #include "worker/model/initial_weights.h"
-#include "worker/step/reference.h"
-#include "worker/step/reference_rounds.h"
-#include "worker/step/reference_table.h"
+#include "worker/reference/reference.h"
+#include "worker/reference/reference_rounds.h"
+#include "worker/reference/reference_table.h"
 
 namespace paramo {
 namespace {

@@ -11,7 +11,7 @@
 #include "worker/data/dataset.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 

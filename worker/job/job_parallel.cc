@@ -1,4 +1,4 @@
-#include "worker/step/job_parallel.h"
+#include "worker/job/job_parallel.h"
 
 #include <algorithm>
 #include <numeric>
@@ -8,8 +8,8 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/config/yaml.h"
-#include "worker/step/job_file.h"
-#include "worker/step/job_strategy.h"
+#include "worker/job/job_file.h"
+#include "worker/job/job_strategy.h"
 
 namespace paramo {
 namespace {

@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
-#include "worker/step/pipeline_plan.h"
+#include "worker/job/pipeline_plan.h"
 
 namespace paramo {
 

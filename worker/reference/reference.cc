@@ -1,12 +1,12 @@
-#include "worker/step/reference.h"
+#include "worker/reference/reference.h"
 
 #include <numeric>
 
 #include "worker/model/initial_weights.h"
 #include "worker/model/local_steps.h"
 #include "worker/step/evaluate.h"
-#include "worker/step/reference_rounds.h"
-#include "worker/step/reference_table.h"
+#include "worker/reference/reference_rounds.h"
+#include "worker/reference/reference_table.h"
 
 namespace paramo {
 namespace {

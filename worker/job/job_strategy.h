@@ -3,7 +3,7 @@
 
 #include "absl/status/status.h"
 #include "common/config/yaml.h"
-#include "worker/step/job_file.h"
+#include "worker/job/job_file.h"
 
 namespace paramo {
 

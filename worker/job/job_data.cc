@@ -1,4 +1,4 @@
-#include "worker/step/job_data.h"
+#include "worker/job/job_data.h"
 
 #include <algorithm>
 #include <set>
