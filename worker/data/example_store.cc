@@ -8,20 +8,24 @@
 namespace paramo {
 
 ExampleStore::ExampleStore(const std::string& cache_dir,
+                           const ExampleFormat& format,
                            std::shared_ptr<const FeatureScaler> scaler)
-    : scaler_(std::move(scaler)),
+    : regression_(format.regression),
+      weighted_(!format.weight.empty()),
+      scaler_(std::move(scaler)),
       index_(cache_dir, /*memory_bytes_max=*/size_t{4} << 20),
       features_(cache_dir, /*memory_bytes_max=*/size_t{16} << 20) {}
 
-absl::Status ExampleStore::Append(uint8_t label_id,
-                                  absl::Span<const Feature> features) {
+absl::Status ExampleStore::Append(uint8_t label_id, float target,
+                                  const Example& example) {
+  const std::vector<Feature>& features = example.features;
   if (examples() == UINT32_MAX) {
     return absl::ResourceExhaustedError(
         "a data set is limited to 4,294,967,295 examples");
   }
   ++counts_[label_id];
   const Entry entry = {features_.size(), static_cast<uint32_t>(features.size()),
-                       label_id};
+                       label_id, target, example.weight};
   PARAMO_RETURN_IF_ERROR(index_.Append(&entry, sizeof(entry)));
   return features_.Append(features.data(), features.size() * sizeof(Feature));
 }
@@ -40,6 +44,8 @@ absl::Status ExampleStore::Read(absl::Span<const uint32_t> indices,
 
 absl::Status ExampleStore::Fill(Batch& batch) const {
   batch.labels.clear();
+  batch.targets.clear();
+  batch.weights.clear();
   batch.sparse.Clear();
   std::vector<Feature> features;
   for (const uint32_t index : batch.indices) {
@@ -51,6 +57,8 @@ absl::Status ExampleStore::Fill(Batch& batch) const {
         entry.offset, entry.count * sizeof(Feature), features.data()));
     scaler_->AppendScaled(features, batch.sparse);
     batch.labels.push_back(entry.label_id == positive_);
+    if (regression_) batch.targets.push_back(entry.target);
+    if (weighted_) batch.weights.push_back(entry.weight);
   }
   return absl::OkStatus();
 }

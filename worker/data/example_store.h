@@ -17,12 +17,12 @@ namespace paramo {
 class ExampleStore final : public Dataset {
  public:
   // The training store and the held-out store share `scaler`.
-  ExampleStore(const std::string& cache_dir,
+  ExampleStore(const std::string& cache_dir, const ExampleFormat& format,
                std::shared_ptr<const FeatureScaler> scaler);
 
   // `label_id` comes from a LabelSet.
   // Errors: RESOURCE_EXHAUSTED at 2^32 examples; those of the file system.
-  absl::Status Append(uint8_t label_id, absl::Span<const Feature> features);
+  absl::Status Append(uint8_t label_id, float target, const Example& example);
   void set_positive(uint8_t label_id) { positive_ = label_id; }
 
   size_t positives() const { return counts_[positive_]; }
@@ -40,8 +40,12 @@ class ExampleStore final : public Dataset {
     uint64_t offset;  // in features_
     uint32_t count;   // of features
     uint32_t label_id;
+    float target;
+    float weight;
   };
 
+  const bool regression_;
+  const bool weighted_;
   const std::shared_ptr<const FeatureScaler> scaler_;
   SpillBuffer index_;                  // an Entry per example
   SpillBuffer features_;               // unscaled Feature records

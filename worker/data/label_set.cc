@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <limits>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/numbers.h"
@@ -10,6 +11,21 @@
 #include "worker/data/line_reader.h"
 
 namespace paramo {
+
+absl::StatusOr<double> NumericLabel(absl::string_view text,
+                                    const ExampleFormat& format,
+                                    const Position& reader) {
+  std::string digits(text);
+  if (format.decimal_comma) std::ranges::replace(digits, ',', '.');
+  double number = 0;
+  if (absl::SimpleAtod(digits, &number) &&
+      std::abs(number) <= std::numeric_limits<float>::max()) {
+    return number;
+  }
+  return reader.Error(absl::StrCat(
+      "the label is ", Quoted(text), ", but ",
+      format.regression ? "regression" : "data.threshold", " needs a number"));
+}
 
 absl::StatusOr<uint8_t> LabelSet::Add(absl::string_view text,
                                       const Position& reader) {
@@ -71,6 +87,14 @@ absl::StatusOr<uint8_t> LabelSet::PositiveOfPart() const {
                      "; name the positive one in data.positive at every site"));
   }
   return id;
+}
+
+LabelNames LabelSet::Names(uint8_t positive) const {
+  LabelNames names;
+  for (size_t id = texts_.size(); id-- > 0;) {
+    (id == positive ? names.positive : names.negative) = texts_[id];
+  }
+  return names;
 }
 
 LabelSet::Value LabelSet::ValueOf(absl::string_view text) {

@@ -11,6 +11,19 @@
 
 namespace paramo {
 
+// The labels as first written. Empty for regression and with a threshold, and
+// for a class that the data of one federated site lacks.
+struct LabelNames {
+  std::string positive;
+  std::string negative;
+};
+
+// Returns the label of a regression or one to compare with data.threshold.
+// Errors: INVALID_ARGUMENT unless it is a finite number.
+absl::StatusOr<double> NumericLabel(absl::string_view text,
+                                    const ExampleFormat& format,
+                                    const Position& reader);
+
 // Borrows the format. Threads: one.
 class LabelSet {
  public:
@@ -29,6 +42,8 @@ class LabelSet {
   // an id that no label has.
   // Errors: INVALID_ARGUMENT if other parts could choose another label.
   absl::StatusOr<uint8_t> PositiveOfPart() const;
+
+  LabelNames Names(uint8_t positive) const;
 
  private:
   using Value = std::variant<double, std::string>;

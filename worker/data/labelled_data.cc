@@ -52,15 +52,25 @@ absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
   const bool split = paths.test_file.empty();
   if (!split) PARAMO_RETURN_IF_ERROR(CheckTestFiles(paths));
   const auto scaler = std::make_shared<FeatureScaler>(format);
-  LabelledData data = {std::make_unique<ExampleStore>(paths.cache_dir, scaler),
-                       std::make_unique<ExampleStore>(paths.cache_dir, scaler)};
+  LabelledData data = {
+      std::make_unique<ExampleStore>(paths.cache_dir, format, scaler),
+      std::make_unique<ExampleStore>(paths.cache_dir, format, scaler)};
+  data.scaler = scaler;
+  const bool numeric = format.regression || format.threshold.has_value();
   LabelSet labels(format);
   uint64_t count = 0;
   bool in_test_file = false;
   const ExampleSink add = [&](const Example& example,
                               const Position& reader) -> absl::Status {
-    PARAMO_ASSIGN_OR_RETURN(const uint8_t id,
-                            labels.Add(example.label, reader));
+    uint8_t id = 0;
+    double target = 0;
+    if (numeric) {
+      PARAMO_ASSIGN_OR_RETURN(target,
+                              NumericLabel(example.label, format, reader));
+      id = format.threshold.has_value() && target >= *format.threshold;
+    } else {
+      PARAMO_ASSIGN_OR_RETURN(id, labels.Add(example.label, reader));
+    }
     const std::vector<Feature>& features = example.features;
     data.fingerprint =
         Mix64(data.fingerprint + id) ^
@@ -68,7 +78,7 @@ absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
     const bool held_out = split ? IsHeldOut(count) : in_test_file;
     ++count;
     if (!held_out) scaler->Observe(features);
-    return (held_out ? data.held_out : data.train)->Append(id, features);
+    return (held_out ? data.held_out : data.train)->Append(id, static_cast<float>(target), example);
   };
   PARAMO_RETURN_IF_ERROR(ReadExamples(paths.file, format, add));
   if (count == 0 ||
@@ -81,13 +91,16 @@ absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
   if (!split)
     PARAMO_RETURN_IF_ERROR(ReadExamples(paths.test_file, format, add));
 
-  PARAMO_ASSIGN_OR_RETURN(const uint8_t positive, paths.one_site
-                                                      ? labels.PositiveOfPart()
-                                                      : labels.Positive());
+  uint8_t positive = 1;
+  if (!numeric) {
+    PARAMO_ASSIGN_OR_RETURN(
+        positive, paths.one_site ? labels.PositiveOfPart() : labels.Positive());
+  }
+  data.labels = labels.Names(positive);
   data.fingerprint = Mix64(data.fingerprint + positive);
   data.train->set_positive(positive);
   data.held_out->set_positive(positive);
-  if (paths.one_site) return data;
+  if (paths.one_site || format.regression) return data;
   PARAMO_RETURN_IF_ERROR(CheckClasses(*data.train, paths.file, "training"));
   PARAMO_RETURN_IF_ERROR(CheckClasses(
       *data.held_out, split ? paths.file : paths.test_file, "held-out"));

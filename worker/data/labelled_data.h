@@ -8,6 +8,7 @@
 #include "absl/status/statusor.h"
 #include "worker/data/example.h"
 #include "worker/data/example_store.h"
+#include "worker/data/label_set.h"
 
 namespace paramo {
 
@@ -22,6 +23,8 @@ struct LabelledData {
   std::unique_ptr<ExampleStore> train;
   std::unique_ptr<ExampleStore> held_out;
   uint64_t fingerprint = 0;  // of the parsed examples, in order
+  LabelNames labels = {};
+  std::shared_ptr<const FeatureScaler> scaler = {};  // fitted
 };
 
 // Reads each file once.

@@ -54,6 +54,8 @@ absl::Status OpenClassifier(Workload& work) {
   work.train = std::move(data.train);
   work.test = std::move(data.held_out);
   work.examples_fingerprint = data.fingerprint;
+  work.labels = data.labels;
+  work.scaler = data.scaler;
   work.sparse = MakeClassifier(
       work.devices != nullptr
           ? MakeDeviceFeatureModel(job.feature_model, *work.devices)

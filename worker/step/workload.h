@@ -9,6 +9,8 @@
 #include "worker/compute/device_group.h"
 #include "worker/data/dataset.h"
 #include "worker/data/debgraph.h"
+#include "worker/data/feature_scaler.h"
+#include "worker/data/label_set.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
 #include "worker/job/job_file.h"
@@ -34,6 +36,8 @@ struct Workload {
 
   // Sparse models, which borrow `graph`, or `train` and `test`.
   uint64_t examples_fingerprint = 0;  // for classifiers
+  LabelNames labels;
+  std::shared_ptr<const FeatureScaler> scaler;  // fitted on `train`
   std::unique_ptr<const PackageGraph> graph;
   std::unique_ptr<SparseModel> sparse;
 };
