@@ -96,7 +96,7 @@ class YamlMap {
   // A nested map; `read` is not called when the key is absent. Finish() of the
   // nested map is called for you.
   YamlMap& Map(const char* key, const std::function<void(YamlMap&)>& read);
-  // Every item of a list, in order.
+  // Every item of a list, in order. A single value counts as a list of one.
   YamlMap& List(const char* key,
                 const std::function<absl::Status(const YamlNode&)>& read);
   // Every entry of a map with free keys, in file order.
@@ -110,7 +110,12 @@ class YamlMap {
   // Records an error of the caller's own; the first one sticks.
   void Fail(absl::Status status);
 
-  // The node of `key`, or null; counts as asked for.
+  // Records that the value of `key`, present or not, breaks a rule. Reported
+  // only if no key is unknown or missing, which may be the real cause.
+  void Refuse(const char* key, absl::string_view problem);
+
+  // The node of `key`, or null if it is absent or an error has been recorded.
+  // Counts as asked for.
   const YamlNode* Find(const char* key);
 
   absl::Status Finish();
@@ -126,11 +131,15 @@ class YamlMap {
   }
   bool ReadInt(const char* key, int64_t& value, IntRange range);
   bool ReadSize(const char* key, int64_t& value, IntRange range);
+  bool Asked(const std::string& key) const;
+  absl::Status FindMisspeltKey() const;
 
   const YamlNode& node_;
   std::vector<std::string> asked_;
-  absl::Status status_;   // the first error
-  absl::Status missing_;  // the first required key that is not there
+  absl::Status status_;        // the first error
+  absl::Status refused_;       // the first call of Refuse
+  std::string missing_;        // the first required key that is not there
+  bool nested_error_ = false;  // status_ comes from a nested map
 };
 
 }  // namespace paramo

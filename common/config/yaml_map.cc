@@ -1,4 +1,5 @@
 // The readers of yaml.h: they see only the tree, never the YAML library.
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -98,6 +99,11 @@ void YamlMap::Fail(absl::Status status) {
   if (status_.ok()) status_ = std::move(status);
 }
 
+void YamlMap::Refuse(const char* key, absl::string_view problem) {
+  const YamlNode* node = Find(key);
+  refused_.Update((node != nullptr ? *node : node_).Error(problem));
+}
+
 YamlMap& YamlMap::Text(const char* key, std::string& value) {
   if (const YamlNode* node = Find(key)) {
     auto text = YamlText(*node);
@@ -179,14 +185,19 @@ YamlMap& YamlMap::Map(const char* key,
   if (const YamlNode* node = Find(key)) {
     YamlMap nested(*node);
     if (nested.status_.ok()) read(nested);
+    const bool was_ok = status_.ok();
     Fail(nested.Finish());
+    nested_error_ = was_ok && !status_.ok();
   }
   return *this;
 }
 
 YamlMap& YamlMap::List(
     const char* key, const std::function<absl::Status(const YamlNode&)>& read) {
-  if (const YamlNode* node = Find(key)) {
+  const YamlNode* node = Find(key);
+  if (node != nullptr && node->kind == YamlNode::Kind::kScalar) {
+    Fail(read(*node));
+  } else if (node != nullptr) {
     Fail(Expect(*node, YamlNode::Kind::kList));
     for (size_t i = 0; i < node->items.size() && status_.ok(); ++i) {
       Fail(read(node->items[i]));
@@ -209,28 +220,44 @@ YamlMap& YamlMap::Entries(
 }
 
 YamlMap& YamlMap::Required() {
-  if (missing_.ok() && node_.Find(asked_.back()) == nullptr) {
-    missing_ =
-        node_.Error(absl::StrCat("`", asked_.back(), "` is missing; add it"));
+  if (missing_.empty() && node_.Find(asked_.back()) == nullptr) {
+    missing_ = asked_.back();
   }
   return *this;
 }
 
-absl::Status YamlMap::Finish() {
-  if (!status_.ok()) return status_;
+bool YamlMap::Asked(const std::string& key) const {
+  return std::ranges::find(asked_, key) != asked_.end();
+}
+
+absl::Status YamlMap::FindMisspeltKey() const {
   for (size_t i = 0; i < node_.keys.size(); ++i) {
-    const std::string& key = node_.keys[i];
-    if (std::find(asked_.begin(), asked_.end(), key) != asked_.end()) continue;
-    const std::string suggestion = Suggest(key, asked_);
-    std::string known =
-        absl::StrCat("; known here: ", absl::StrJoin(asked_, ", "));
-    Fail(node_.items[i].Error(
-        absl::StrCat("unknown key", suggestion.empty() ? known : suggestion)));
-    break;
+    if (Asked(node_.keys[i])) continue;
+    const std::string suggestion = Suggest(node_.keys[i], asked_);
+    if (suggestion.empty()) continue;
+    return node_.items[i].Error("unknown key" + suggestion);
   }
-  // Last: a key that is missing may be there under a misspelt name.
-  Fail(missing_);
-  return status_;
+  return absl::OkStatus();
+}
+
+absl::Status YamlMap::Finish() {
+  // A misspelt key leaves a default in force, which can make other keys look
+  // unknown or missing, here and in nested maps.
+  if (status_.ok() || nested_error_) PARAMO_RETURN_IF_ERROR(FindMisspeltKey());
+  PARAMO_RETURN_IF_ERROR(status_);
+  const std::string missing =
+      missing_.empty() ? "" : absl::StrCat("`", missing_, "` is missing");
+  for (size_t i = 0; i < node_.keys.size(); ++i) {
+    if (Asked(node_.keys[i])) continue;
+    std::vector<std::string> known;
+    for (const std::string& key : asked_) {
+      if (std::ranges::find(known, key) == known.end()) known.push_back(key);
+    }
+    return node_.items[i].Error(
+        absl::StrCat("unknown key", missing.empty() ? "" : ", and ", missing,
+                     "; known here: ", absl::StrJoin(known, ", ")));
+  }
+  return missing.empty() ? refused_ : node_.Error(missing + "; add it");
 }
 
 }  // namespace paramo

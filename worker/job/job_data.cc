@@ -3,8 +3,11 @@
 #include <algorithm>
 #include <set>
 
+#include "absl/strings/ascii.h"
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 
 namespace paramo {
@@ -26,13 +29,25 @@ void SetCriteoColumns(ExampleFormat& format) {
 
 void ReadNames(YamlMap& data, const char* key, std::set<std::string>& used,
                std::vector<std::string>& names) {
+  const YamlNode* list = data.Find(key);
+  if (list != nullptr && list->kind == YamlNode::Kind::kNothing) return;
   data.List(key, [&](const YamlNode& node) -> absl::Status {
     PARAMO_ASSIGN_OR_RETURN(const std::string name, YamlText(node));
     names.push_back(name);
     return used.insert(name).second
                ? absl::OkStatus()
-               : node.Error(absl::StrCat("column `", name, "` is named twice"));
+               : node.Error(absl::StrCat("column `", Printable(name),
+                                         "` is named twice"));
   });
+}
+
+// Reads a column that has a role other than label or feature.
+void ReadRole(YamlMap& data, const char* key, const std::string& label,
+              std::string& name) {
+  data.Text(key, name);
+  if (data.Find(key) != nullptr && (name.empty() || name == label)) {
+    data.Refuse(key, "expected the name of a column other than the label");
+  }
 }
 
 void ReadColumns(YamlMap& data, ExampleFormat& format) {
@@ -40,45 +55,75 @@ void ReadColumns(YamlMap& data, ExampleFormat& format) {
   std::set<std::string> used = {format.label};
   ReadNames(data, "numeric", used, format.numeric);
   ReadNames(data, "categorical", used, format.categorical);
-  used.clear();
-  ReadNames(data, "columns", used, format.columns);
+  ReadNames(data, "multi_valued", used, format.multi_valued);
   if (!format.csv()) {
-    data.Fail(data.Find("format")->Error(
-        "list the feature columns in data.numeric, data.categorical or both"));
+    data.Refuse("format",
+                "list the feature columns in data.numeric, data.categorical or "
+                "data.multi_valued");
   }
-  if (const YamlNode* node = data.Find("delimiter")) {
-    format.delimiters = node->text == "\\t" ? "\t" : node->text;
-    if (format.delimiters.size() != 1 || node->text == "\"") {
-      data.Fail(node->Error("expected one ASCII character, such as \";\""));
+  ReadRole(data, "weight", format.label, format.weight);
+  ReadRole(data, "id", format.label, format.id);
+  data.Text("separator", format.separator);
+  if (format.separator == "\\t") format.separator = {'\t'};
+  if (format.separator.empty()) {
+    data.Refuse("separator", "is empty; write it in quotes, such as \"|\"");
+  } else if (data.Find("separator") != nullptr && format.multi_valued.empty()) {
+    data.Refuse("separator",
+                "splits the columns in data.multi_valued, and there are none; "
+                "data.delimiter separates columns");
+  }
+}
+
+// Reads a punctuation character, or `none` as 0.
+void ReadMark(YamlMap& data, const char* key, const char* example, char& mark) {
+  std::string text(1, mark);
+  if (data.Text(key, text).Find(key) == nullptr) return;
+  if (text == "none") {
+    mark = 0;
+  } else if (text.size() == 1 && absl::ascii_ispunct(text[0])) {
+    mark = text[0];
+  } else {
+    data.Refuse(key, absl::StrCat("expected `none` or one ASCII punctuation "
+                                  "character, such as ",
+                                  example));
+  }
+}
+
+void ReadTextSyntax(YamlMap& data, ExampleFormat& format) {
+  std::set<std::string> used;
+  ReadNames(data, "columns", used, format.columns);
+  ReadMark(data, "quote", "\"'\"", format.quote);
+  ReadMark(data, "escape", "'\\'", format.escape);
+  // Spark's name for doubled quotes.
+  if (format.escape == format.quote) format.escape = 0;
+  if (data.Text("delimiter", format.delimiters).Find("delimiter") != nullptr) {
+    if (format.delimiters == "\\t") format.delimiters = {'\t'};
+    if (format.delimiters.size() != 1) {
+      data.Refuse("delimiter", "expected one ASCII character, such as \";\"");
     }
+  }
+  std::erase(format.delimiters, format.quote);
+  std::erase(format.delimiters, format.escape);
+  if (format.delimiters.empty()) {
+    data.Refuse("delimiter",
+                "expected one ASCII character that differs from data.quote and "
+                "data.escape");
   }
   std::string decimal = "point";
   data.Choice("decimal", decimal, {"point", "comma"});
   format.decimal_comma = decimal == "comma";
 }
 
-}  // namespace
-
-void ReadExampleFormat(YamlMap& data, JobFile& job) {
-  ExampleFormat& format = job.example_format;
-  std::string scaling = "none";
-  if (job.data_format == "criteo") {
-    SetCriteoColumns(format);
-    scaling = "log";
-  } else if (job.data_format != "libsvm") {
-    ReadColumns(data, format);
+void RefuseTextSyntax(YamlMap& data) {
+  for (const char* key :
+       {"columns", "quote", "escape", "delimiter", "decimal"}) {
+    if (data.Find(key) == nullptr) continue;
+    data.Refuse(key, "applies to csv and tsv, not to parquet; remove it");
   }
-  data.Text("test_file", job.test_file);
-  data.Text("positive", format.positive);
-  data.Choice("scaling", scaling, {"none", "log", "standard"});
-  format.scaling = scaling == "log"        ? Scaling::kLog
-                   : scaling == "standard" ? Scaling::kStandard
-                                           : Scaling::kNone;
 }
 
 void ReadDeepFm(YamlMap& model, JobFile& job) {
   FeatureModelOptions& options = job.feature_model;
-  options.fields = job.example_format.fields();
   options.dim = 8;
   model.Int("dim", options.dim, {1, int64_t{kDimMax}});
   if (model.Find("hidden") == nullptr) options.hidden = {64, 32};
@@ -91,13 +136,104 @@ void ReadDeepFm(YamlMap& model, JobFile& job) {
                : node.Error(absl::StrCat("give at most ", kHiddenLayersMax,
                                          " hidden layers"));
   });
-  const std::vector<size_t> layers = options.Layers();
+  if (const absl::Status sized = SetFieldCount(job); !sized.ok()) {
+    model.Refuse("kind", sized.message());
+  }
+}
+
+}  // namespace
+
+YamlMap& ReadPaths(YamlMap& data, const char* key, std::string& paths) {
+  const YamlNode* list = data.Find(key);
+  if (list != nullptr && list->kind == YamlNode::Kind::kList &&
+      list->items.empty()) {
+    data.Refuse(key, "the list is empty; name at least one file");
+  }
+  return data.List(key, [&](const YamlNode& node) -> absl::Status {
+    PARAMO_ASSIGN_OR_RETURN(const std::string path, YamlText(node));
+    if (&node != list && (path.empty() || absl::StrContains(path, '\n'))) {
+      return node.Error("expected a file, a folder or a glob on one line");
+    }
+    absl::StrAppend(&paths, paths.empty() ? "" : "\n", path);
+    return absl::OkStatus();
+  });
+}
+
+void ReadExampleFormat(YamlMap& data, JobFile& job) {
+  ExampleFormat& format = job.example_format;
+  std::string scaling = "none";
+  format.parquet = job.data_format == "parquet";
+  if (job.data_format == "criteo") {
+    SetCriteoColumns(format);
+    scaling = "log";
+  } else if (format.parquet) {
+    ReadColumns(data, format);
+    RefuseTextSyntax(data);
+  } else if (job.data_format != "libsvm") {
+    ReadColumns(data, format);
+    ReadTextSyntax(data, format);
+  }
+  ReadPaths(data, "test_file", job.test_file);
+  data.Text("positive", format.positive);
+  if (data.Find("threshold") != nullptr) {
+    data.Number("threshold", format.threshold.emplace(), {-1e30, 1e30});
+    if (!format.positive.empty()) {
+      data.Refuse("threshold",
+                  "and data.positive both choose the positive labels; keep "
+                  "one of them");
+    }
+  }
+  data.Choice("scaling", scaling, {"none", "log", "standard"});
+  format.scaling = scaling == "log"        ? Scaling::kLog
+                   : scaling == "standard" ? Scaling::kStandard
+                                           : Scaling::kNone;
+}
+
+void ReadFeatureModel(YamlMap& model, JobFile& job) {
+  ExampleFormat& format = job.example_format;
+  std::string task = "classification";
+  model.Choice("task", task, {"classification", "regression"});
+  format.regression = task == "regression";
+  if (format.regression && (format.threshold || !format.positive.empty())) {
+    model.Refuse(
+        "task",
+        absl::StrCat("regression predicts the label itself; remove ",
+                     format.threshold ? "data.threshold" : "data.positive"));
+  }
+  model.Number("l2", job.l2, {0, 1e6});
+  if (job.model_kind == "deepfm") ReadDeepFm(model, job);
+}
+
+absl::Status SetFieldCount(JobFile& job) {
+  if (job.model_kind != "deepfm") return absl::OkStatus();
+  job.feature_model.fields = job.example_format.fields();
+  const std::vector<size_t> layers = job.feature_model.Layers();
   for (size_t i = 1; i < layers.size(); ++i) {
     if (layers[i - 1] * layers[i] <= kLayerWeightsMax) continue;
-    model.Fail(model.Find("kind")->Error(absl::StrCat(
+    return absl::InvalidArgumentError(absl::StrCat(
         "a layer of ", layers[i - 1], " x ", layers[i], " exceeds ",
-        kLayerWeightsMax, " weights; lower model.dim or model.hidden")));
+        kLayerWeightsMax, " weights; lower model.dim or model.hidden"));
   }
+  return absl::OkStatus();
+}
+
+void ReadEarlyStopping(YamlMap& map, JobFile& job) {
+  map.Map("early_stopping", [&](YamlMap& part) {
+    part.Int("patience", job.patience, {1, kEpochsMax}).Required();
+  });
+}
+
+absl::Status CheckClassifier(const YamlNode& root, const JobFile& job) {
+  const YamlNode* early_stopping = root.Find("early_stopping");
+  if (early_stopping == nullptr) return absl::OkStatus();
+  if (!job.classifier()) {
+    return early_stopping->Error("needs the model logistic or deepfm");
+  }
+  if (job.strategy == Strategy::kFederated) {
+    return early_stopping->Error(
+        "does not apply to strategy federated; set federated.rounds");
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

@@ -44,10 +44,12 @@ void CheckName(YamlMap& map, const char* key, const std::string& name,
 
 void ReadData(YamlMap& data, JobFile& job) {
   data.Choice("format", job.data_format,
-              {"idx", "libsvm", "debgraph", "csv", "tsv", "criteo"})
+              {"idx", "libsvm", "debgraph", "csv", "tsv", "criteo", "parquet"})
       .Required();
   if (job.data_format == "idx") {
     data.Text("dir", job.data_dir).Required();
+  } else if (job.classifier()) {
+    ReadPaths(data, "file", job.data_file).Required();
   } else {
     data.Text("file", job.data_file).Required();
   }
@@ -102,8 +104,8 @@ void ReadModel(YamlMap& model, JobFile& job) {
   }
   if (job.dense()) {
     ReadLayers(model, job);
-  } else if (job.model_kind == "deepfm") {
-    ReadDeepFm(model, job);
+  } else if (job.classifier()) {
+    ReadFeatureModel(model, job);
   } else if (job.model_kind == "link") {
     model.Int("dim", job.dim, {1, int64_t{kDimMax}});
     model.Int("negatives", job.negatives, {1, kNegativesMax});
@@ -117,9 +119,10 @@ void ReadTables(YamlMap& tables, JobFile& job) {
   tables.Choice("storage", job.table_storage, {"f32", "f16", "bf16"});
   if (job.table_storage != "f32" &&
       (job.dense() || job.model_kind == "logistic")) {
-    tables.Fail(tables.Find("storage")->Error(
+    tables.Refuse(
+        "storage",
         absl::StrCat("applies to embeddings, and model ", job.model_kind,
-                     " has none; remove it, or use the model deepfm or link")));
+                     " has none; remove it, or use the model deepfm or link"));
   }
   if (job.dense()) tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
 }
@@ -188,6 +191,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
       .Required();
   map.Map("averaging", [&](YamlMap& part) { ReadAveraging(part, job); });
   map.Map("tables", [&](YamlMap& tables) { ReadTables(tables, job); });
+  ReadEarlyStopping(map, job);
   ReadStrategySettings(map, job);
   ReadCompress(map, job);
   PARAMO_RETURN_IF_ERROR(map.Finish());
@@ -205,6 +209,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
                              " workers evenly; give a multiple of `workers`"));
   }
   PARAMO_RETURN_IF_ERROR(CheckStrategy(root, job));
+  PARAMO_RETURN_IF_ERROR(CheckClassifier(root, job));
   PARAMO_RETURN_IF_ERROR(CheckAveraging(root, job));
   PARAMO_RETURN_IF_ERROR(CheckCompress(root, job));
   if (job.table_prefix.empty()) {
