@@ -22,12 +22,9 @@ class CastAllReduce final : public CompressedAllReduce {
     }
     halves_.resize(2 * gradients.size());
     const Elements halves(halves_.data(), gradients.size(), type_);
-    constexpr size_t kRun = size_t{1} << 30;  // codecs take 32-bit counts
-    for (size_t at = 0; at < halves.count; at += kRun) {
-      codec->encode(&gradients[at], std::min(kRun, halves.count - at),
-                    /*seed=*/0, &halves_[2 * at]);
-    }
+    collective::Narrow(gradients, halves);
     Status status = group.AllReduce(halves, halves, ReduceOp::kSum);
+    constexpr size_t kRun = size_t{1} << 30;  // codecs take 32-bit counts
     for (size_t at = 0; status.ok() && at < halves.count; at += kRun) {
       codec->decode(&halves_[2 * at], std::min(kRun, halves.count - at),
                     &gradients[at]);

@@ -254,7 +254,7 @@ Result<std::unique_ptr<Group>> Group::Join(Cluster& cluster,
                                            GroupOptions options) {
   auto group = collective::Listen(cluster.core().control(), options);
   if (!group.ok()) return collective::ToStatus(group.status(), options.name);
-  PARAMO_RETURN_IF_ERROR((*group)->Reform(0));
+  PARAMO_RETURN_IF_ERROR((*group)->Reform(options.step));
   return *std::move(group);
 }
 

@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/core/compression/error_feedback.h"
 #include "common/base/random.h"
+#include "paramo/group.h"
 
 namespace paramo::collective {
 namespace {
@@ -81,7 +82,8 @@ PowerSgd::PowerSgd(size_t rank, const std::vector<Shape>& shapes)
 }
 
 std::span<float> PowerSgd::StateAt(uint64_t step) {
-  if (staged_step_ && step > *staged_step_) {
+  completed_in_.reset();
+  if (staged_step_ && step != *staged_step_) {
     state_.swap(staged_);
     staged_step_.reset();
   }
@@ -95,6 +97,13 @@ Status PowerSgd::Sum(Collective& group, std::span<float> gradients,
         absl::StrCat("the gradients have ", gradients.size(),
                      " elements; their shapes have ", elements_));
   }
+  std::optional<uint64_t> generation;
+  if (const auto* whole = dynamic_cast<const Group*>(&group)) {
+    generation = whole->generation();
+  }
+  // Nothing has failed since the last call, so this is a new step even if the
+  // caller's count repeats.
+  if (generation && generation == completed_in_) StateAt(*staged_step_ + 1);
   const std::span<const float> state = StateAt(step);
   staged_.assign(state.begin(), state.end());
   staged_step_.reset();
@@ -109,6 +118,7 @@ Status PowerSgd::Sum(Collective& group, std::span<float> gradients,
   status = group.AllReduce(q_, q_, ReduceOp::kSum);
   if (!status.ok()) return status;
   if (!HasOnlyFinite(q_)) staged_step_.reset();
+  if (staged_step_ == step) completed_in_ = generation;
   for (const Matrix& matrix : matrices_)
     Reconstruct(matrix, &gradients[matrix.at]);
   return {};

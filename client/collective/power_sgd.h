@@ -50,6 +50,8 @@ class PowerSgd final : public CompressedAllReduce {
   std::vector<float> state_;
   std::vector<float> staged_;  // the state after staged_step_
   std::optional<uint64_t> staged_step_;
+  // The generation in which that step succeeded. A redo needs another one.
+  std::optional<uint64_t> completed_in_;
 };
 
 }  // namespace paramo::collective

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <limits>
 #include <span>
 #include <type_traits>
 #include <vector>
@@ -38,9 +39,7 @@ void Visit(Elements elements, Visitor visit) {
     case ElementType::kBf16:
       std::vector<float> floats = Widen(elements);
       visit(std::span(floats));
-      HalfCodec(elements.type)
-          ->encode(floats.data(), elements.count, /*seed=*/0,
-                   static_cast<uint8_t*>(elements.data));
+      Narrow(floats, elements);
   }
 }
 
@@ -58,6 +57,24 @@ T Add(T a, T b) {
 const Codec* HalfCodec(ElementType type) {
   if (type == ElementType::kF16) return *FindCodec("f16");
   return type == ElementType::kBf16 ? *FindCodec("bf16") : nullptr;
+}
+
+void Narrow(std::span<const float> floats, Elements halves) {
+  const Codec& codec = *HalfCodec(halves.type);
+  // Half a unit above the largest finite value.
+  const float limit = halves.type == ElementType::kF16 ? 65520 : 0x1.ffp127F;
+  constexpr size_t kRun = 4096;  // 16 KiB, so the second pass hits the L1 cache
+  for (size_t at = 0; at < floats.size(); at += kRun) {
+    const size_t count = std::min(kRun, floats.size() - at);
+    uint16_t* out = static_cast<uint16_t*>(halves.data) + at;
+    codec.encode(&floats[at], count, /*seed=*/0,
+                 reinterpret_cast<uint8_t*>(out));
+    // The bits of infinity follow those of the largest finite value.
+    for (size_t i = 0; i < count; ++i) {
+      const float size = std::abs(floats[at + i]);
+      out[i] += (size >= limit) & (size <= std::numeric_limits<float>::max());
+    }
+  }
 }
 
 void Accumulate(ReduceOp op, Elements total, const void* terms) {

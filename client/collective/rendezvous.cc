@@ -5,6 +5,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "common/hash/hash128.h"
 
 namespace paramo::collective {
 namespace {
@@ -19,6 +20,7 @@ constexpr absl::Duration kPollTimeoutMax = absl::Seconds(4);
 constexpr absl::Duration kPollTimeout = absl::Seconds(1);
 constexpr absl::Duration kLogInterval = absl::Seconds(10);
 constexpr absl::Duration kPauseMax = absl::Seconds(10);
+constexpr size_t kSignatureBytesMax = 256 << 10;  // see rendezvous.proto
 
 Request FirstRequest(const GroupOptions& options, const std::string& address) {
   Request request;
@@ -32,16 +34,22 @@ Request FirstRequest(const GroupOptions& options, const std::string& address) {
   request.mutable_member()->set_id(MakeRandomId());
   request.mutable_member()->set_address(address);
   request.set_order(options.rank.value_or(UINT32_MAX));
+  request.set_step(options.step);
+  if (const std::string& text = options.signature; !text.empty()) {
+    request.set_signature_hash(HashBytes64(text.data(), text.size()) | 1);
+  }
   return request;
 }
 
 client::Answer<v1::PollGroupReply> Poll(client::Control& control,
-                                        const Request& request,
+                                        Request request,
+                                        const std::string& signature,
                                         absl::Duration timeout) {
   Request brief = request;
   brief.mutable_generation()->clear_peers();
   auto response = control.PollGroup(brief, timeout);
   if (!response.ok() || !(*response)->needs_peers()) return response;
+  request.set_signature(signature.substr(0, kSignatureBytesMax));
   return control.PollGroup(request, timeout);
 }
 
@@ -147,7 +155,7 @@ void Rendezvous::Run() {
   while (true) {
     const Request sent = request_;
     mu_.Unlock();
-    const auto response = Poll(control_, sent, timeout);
+    const auto response = Poll(control_, sent, options_.signature, timeout);
     mu_.Lock();
     if (sent.state() == Request::LEAVING) return;
     if (request_.state() == Request::LEAVING) continue;

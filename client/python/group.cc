@@ -7,6 +7,8 @@
 
 #include <atomic>
 #include <cstdio>
+#include <mutex>
+#include <shared_mutex>
 #include <tuple>
 
 #include "client/python/bind.h"
@@ -31,12 +33,20 @@ Elements ElementsOf(const RawArray& array) {
   return {reinterpret_cast<void*>(address), count, ElementType{type}};
 }
 
+bool IsSet(py::handle event) {
+  if (event.is_none()) return false;
+  const py::gil_scoped_acquire held;
+  return PyErr_Occurred() != nullptr || event.attr("is_set")().cast<bool>();
+}
+
 class GroupHandle {
  public:
-  GroupHandle(ClusterHandle& cluster, GroupOptions options) {
-    options.interrupted = [this, &cluster] {
+  // `cancel` is None, or a threading.Event that ends the wait to join.
+  GroupHandle(ClusterHandle& cluster, GroupOptions options, py::handle cancel) {
+    options.interrupted = [this, &cluster, cancel] {
       const bool joining = group_ == nullptr;
-      return closing_ || (joining && cluster.closed()) || SignalRaised();
+      return closing_ || (joining && (cluster.closed() || IsSet(cancel))) ||
+             SignalRaised();
     };
     options.log = [](const std::string& line) {
       std::fprintf(stderr, "paramo: %s\n", line.c_str());
@@ -73,9 +83,19 @@ class GroupHandle {
     });
   }
 
+  // May run beside any other call; Leave waits for it.
+  void AwaitSnapshot(uint64_t step) {
+    Group* const group = group_.get();
+    if (group == nullptr) return;
+    const std::shared_lock pausing(pause_);
+    const py::gil_scoped_release released;
+    group->AwaitSnapshot(step);
+  }
+
   void Leave() {
     std::unique_ptr<Group> group = std::move(group_);
     const py::gil_scoped_release released;
+    const std::unique_lock not_pausing(pause_);
     nccl_ = nullptr;
     group = nullptr;
   }
@@ -83,6 +103,7 @@ class GroupHandle {
  private:
   const pid_t process_ = getpid();
   std::atomic<bool> closing_ = false;
+  std::shared_mutex pause_;  // shared only while group_ is set, under the GIL
   std::unique_ptr<Group> group_;
   std::unique_ptr<Collective> nccl_;  // borrows group_
 };
@@ -119,10 +140,14 @@ std::unique_ptr<GroupHandle> JoinGroup(ClusterHandle& cluster,
   read("listen", options.listen);
   read("advertise", options.advertise);
   read("insecure_listen", options.insecure_listen);
+  read("signature", options.signature);
+  read("step", options.step);
+  read("joins_snapshots", options.joins_snapshots);
   options.lease = std::chrono::milliseconds(given["lease_ms"].cast<int64_t>());
   options.timeout =
       std::chrono::milliseconds(given["timeout_ms"].cast<int64_t>());
-  return std::make_unique<GroupHandle>(cluster, std::move(options));
+  return std::make_unique<GroupHandle>(cluster, std::move(options),
+                                       given["cancel"]);
 }
 
 }  // namespace
@@ -160,6 +185,11 @@ void BindGroup(py::module_& module) {
            })
       .def("bytes_sent",
            [](GroupHandle& self) { return self.group().bytes_sent(); })
+      .def("snapshot_pending",
+           [](GroupHandle& self) {
+             return !self.left() && self.group().snapshot_pending();
+           })
+      .def("await_snapshot", &GroupHandle::AwaitSnapshot)
       .def("abort",
            [](GroupHandle& self) {
              if (!self.left()) self.group().Abort();

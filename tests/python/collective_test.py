@@ -158,7 +158,7 @@ def test_invalid_calls_name_the_cause(run):
             "no such rank": lambda: g.broadcast(np.ones(1), 2),
             "floating-point": lambda: g.all_reduce(np.ones(1, "i4"), "mean"),
             "one output for each rank": lambda: g.reduce_scatter(np.ones(3)),
-            "float16": lambda: g.all_reduce(np.ones(1, "f2")),
+            "complex64": lambda: g.all_reduce(np.ones(1, "c8")),
             "in place": lambda: g.all_reduce([1.0]),
             "read-only": lambda: g.all_reduce(np.broadcast_to(1.0, 2)),
             "op must be": lambda: g.all_reduce(np.ones(1), "avg"),

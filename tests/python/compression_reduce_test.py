@@ -95,3 +95,39 @@ def test_invalid_arguments_are_refused(cluster, name):
             reducer.average([np.ones(SHAPE)], 0)
         with pytest.raises(paramo.InvalidArgument, match="finite values"):
             reducer.load_state([1], 0)
+
+
+def test_f16_overflows_to_infinity(cluster, name):
+    # A rank sends a third of its gradient, and a sum is rounded at each rank.
+    grads = np.tile(np.float32([65000, 66000, -3e5, np.inf]), (1, RANKS, 1))
+    [means], _, _ = average(cluster, name, "f16", grads)
+    assert means[0] == pytest.approx(65000, rel=2e-3)
+    assert means[1:].tolist() == [np.inf, -np.inf, np.inf]
+
+
+@pytest.mark.parametrize("steps", [[0, 1, 2, 0, 1, 2], [0] * 6])
+def test_powersgd_loses_nothing_when_the_step_repeats(cluster, name, steps):
+    grads = normal(6, *SHAPE)
+    means = grads.copy()
+    with cluster.group(name, 1, lease=60) as group:
+        reducer = paramo.CompressedAllReduce(group, "powersgd:1", [SHAPE])
+        for mean, step in zip(means, steps, strict=True):
+            reducer.average([mean.copy()], step)
+            group.reform(step)  # the step is redone, and counts once
+            reducer.average([mean], step)
+    residual = reducer.state(3)[: grads[0].size].reshape(SHAPE)
+    np.testing.assert_allclose(means.sum(0) + residual, grads.sum(0), atol=1e-4)
+
+
+def test_16_bit_gradients_are_averaged_in_place(cluster, name):
+    torch = pytest.importorskip("torch")
+
+    def run(rank):
+        grads = [torch.full([2], rank).bfloat16(), np.full(1, rank, "f2")]
+        with cluster.group(name, 2, lease=60) as group:
+            reducer = paramo.CompressedAllReduce(group, "none", [(2,), (1,)])
+            reducer.average(grads, 0)
+        return [grad.tolist() for grad in grads]
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(run, range(2))) == [[[0.5, 0.5], [0.5]]] * 2

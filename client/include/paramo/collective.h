@@ -11,7 +11,7 @@
 namespace paramo {
 inline namespace sdk {
 
-// kF16 and kBf16 are for host memory only. Their sums saturate.
+// kF16 and kBf16 are for host memory only. Their sums overflow to infinity.
 enum class ElementType : uint8_t { kF32, kF64, kI32, kI64, kU8, kF16, kBf16 };
 
 // Integer sums wrap around. kMean requires a floating-point type.

@@ -81,9 +81,11 @@ class CompressedAllReduce {
   // Replaces `gradients` with their approximate sum, the same on all ranks.
   //
   // Shapes:  gradients: all tensors, concatenated, each row-major.
-  // Effects: the call's change to the state takes effect once a higher `step`
-  //          is passed. After Group::Reform, continue at Group::step(): a step
-  //          counts once, whether it is repeated or only a peer completed it.
+  // Effects: the call's change to the state takes effect with the next call,
+  //          unless that one redoes it: it has the same `step`, and follows an
+  //          error, Group::Reform or StateAt(step). After Reform, continue at
+  //          Group::step(): a step counts once, whether it is redone or only a
+  //          peer completed it. Overflow in f16 gives infinities.
   // Errors:  as Collective::AllReduce; `gradients` is then unchanged
   virtual Status Sum(Collective& group, std::span<float> gradients,
                      uint64_t step) = 0;

@@ -45,6 +45,13 @@ struct GroupOptions {
   std::function<bool()> interrupted = {};
   // Receives a line for every 10 s spent waiting for members.
   std::function<void(const std::string& line)> log = {};
+
+  // Describes this member's model in lines of `name: description`, such as
+  // "bias: float32[10]". A joiner with another one is refused before it
+  // disturbs the group. An empty signature matches any.
+  std::string signature = {};
+  // The version of the state that this member brings, as from a checkpoint.
+  uint64_t step = 0;
 };
 
 // One membership. Ranks are fixed within a generation, which ends when a member
@@ -53,15 +60,16 @@ class Group : public Collective {
  public:
   // Waits until this process is part of a generation. The group does not keep a
   // reference to `cluster`.
-  // Errors: INVALID_ARGUMENT   an option is invalid or differs from the group's
+  // Errors: INVALID_ARGUMENT   an option is invalid, or differs from the
+  //                            group's; the message has the difference
   //         DEADLINE_EXCEEDED  the group lacks members, or is full
   //         UNAVAILABLE        a live peer is unreachable
   static Result<std::unique_ptr<Group>> Join(Cluster& cluster,
                                              GroupOptions options);
 
   // Ends this generation and waits for the next. `step` is the version of this
-  // member's state; a joiner's is 0. Members may be a step apart after a
-  // failure, so broadcast the state from source() and continue at step().
+  // member's state. Members may be a step apart after a failure, so broadcast
+  // the state from source() and continue at step().
   // Errors: as Join; FAILED_PRECONDITION  the leases of all members expired
   virtual Status Reform(uint64_t step) = 0;
 
@@ -73,7 +81,7 @@ class Group : public Collective {
   virtual Result<std::unique_ptr<Collective>> Split(int32_t color) = 0;
 
   virtual uint64_t generation() const = 0;  // starts at 1
-  // The highest step passed to Reform, and a rank that passed it.
+  // The highest step passed to Join or Reform, and a rank that passed it.
   virtual uint64_t step() const = 0;
   virtual uint32_t source() const = 0;
 

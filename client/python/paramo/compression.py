@@ -9,7 +9,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from paramo import _core
-from paramo.group import Group, _invalid, _unsigned, _writable
+from paramo.group import _BF16, Group, _invalid, _unsigned, _writable
+from paramo.model_state import assign, to_numpy
 
 
 class CompressedAllReduce:
@@ -41,27 +42,35 @@ class CompressedAllReduce:
         """Replaces the gradients with their mean, the same on all ranks.
 
         Args:
-            gradients: float32 NumPy arrays or CPU tensors, in `shapes`.
-            step: increases with every step. After `Group.reform`, continue at
-                the step it returns; the residuals then count each step once.
+            gradients: float32, float16 or bfloat16 NumPy arrays or CPU
+                tensors, in `shapes`. With "f16", a mean beyond 65,504 becomes
+                infinite, so that a `GradScaler` sees the overflow.
+            step: identifies the step across `Group.reform`. Continue at the
+                step that it returns; the residuals then count each step once.
 
         Raises:
             InvalidArgument: a gradient has another shape or type. Other errors
                 are those of `Group.all_reduce`, and change no gradient.
         """
+        gradients = list(gradients)
         views = [_writable(gradient) for gradient in gradients]
-        if [(v.shape, v.dtype) for v in views] != [
-            (shape, np.dtype("f4")) for shape in self._shapes
-        ]:
-            raise _invalid(f"expected float32 gradients of {self._shapes}")
-        flat = np.concatenate([view.ravel() for view in views])
+        if [view.shape for view in views] != self._shapes or any(
+            view.dtype not in ("f4", "f2", _BF16) for view in views
+        ):
+            raise _invalid(
+                f"expected float32 or 16-bit gradients of {self._shapes}"
+            )
+        flat = np.concatenate(
+            [to_numpy(gradient).ravel() for gradient in gradients], dtype="f4"
+        )
         flat /= self._group.size
         with self._group._use():
             self._group._core.sum_compressed(
                 self._core, flat, _unsigned(step, "step", bits=64)
             )
-        for view in views:
-            view[...] = flat[: view.size].reshape(view.shape)
+        for gradient, view in zip(gradients, views, strict=True):
+            target = gradient if view.dtype == _BF16 else view
+            assign(target, flat[: view.size].reshape(view.shape))
             flat = flat[view.size :]
 
     def state(self, step: int) -> NDArray[np.float32]:

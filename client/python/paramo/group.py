@@ -6,9 +6,11 @@ import atexit
 import contextlib
 import numbers
 import os
+import sys
 import threading
+import warnings
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar
 
 import numpy as np
@@ -16,12 +18,18 @@ from numpy.typing import NDArray
 
 from paramo import _core
 from paramo.errors import Aborted, FailedPrecondition, InvalidArgument
+from paramo.group_state import GroupState
 
 Array = TypeVar("Array")
 
+_BF16 = np.dtype([("bfloat16", "u2")], align=True)  # NumPy has no such type
 # In the order of ElementType and ReduceOp in paramo/collective.h.
-_TYPES = [np.dtype(code) for code in ("f4", "f8", "i4", "i8", "u1")]
+_TYPES = [*map(np.dtype, ("f4", "f8", "i4", "i8", "u1", "f2")), _BF16]
 _OPS = ("sum", "mean", "min", "max")
+# The ring carries these types as wider ones.
+_WIDENED: dict[np.dtype[Any], str] = {
+    np.dtype(code): "i8" if code == "u4" else "i4"
+    for code in ("?", "i1", "i2", "u2", "u4")}
 
 _open: weakref.WeakSet[Group] = weakref.WeakSet()
 
@@ -32,19 +40,23 @@ class GroupMethods:
     _core: _core.Cluster
 
     def group(self, name: str, size: int, *, rank: int | None = None,
-              state: Iterable[Any] = (), min_size: int = 1,
+              state: Any = (), min_size: int = 1,
               max_size: int | None = None, lease: float = 3.0,
               timeout: float = 300.0, listen: str = "127.0.0.1:0",
-              advertise: str = "", insecure_listen: bool = False) -> Group:
+              advertise: str = "", insecure_listen: bool = False,
+              step: int = 0, kinds: Mapping[str, str] | None = None,
+              signature: str = "", _joins_snapshots: bool = False,
+              _cancel: threading.Event | None = None) -> Group:
         """Joins a group, and waits until it has formed.
 
         Args:
             name: the same for all members, as are the sizes and the lease.
             size: members that the first generation waits for, at most 256.
             rank: members are ranked by this number, then by seniority.
-            state: arrays, such as parameters and optimizer state, that are
-                overwritten with those of the most advanced member now and in
-                every `reform`. Update them in place.
+            state: a list or dict of what is overwritten with that of the most
+                advanced member, now and in every `reform`: arrays and tensors
+                of any type, modules, and objects with a `state_dict`, such as
+                optimizers and schedulers. Update arrays in place.
             min_size: members that later generations wait for.
             max_size: further joiners wait as spares. Default: `size`.
             lease: seconds within which a silent member aborts its peers' calls.
@@ -53,15 +65,19 @@ class GroupMethods:
             advertise: host:port to tell the peers, if it differs.
             insecure_listen: allows a `listen` address other than loopback
                 without TLS.
+            step: how many steps `state` has had, if it is from a checkpoint.
+            kinds: globs of tensors that are not shared, as in
+                {"0.head": "local"}; see `paramo.model_state.ModelState`.
+            signature: lines of `name: value` on which members must agree,
+                besides the names, shapes and types in `state`.
 
         Raises:
             InvalidArgument: an argument is invalid or differs from the group's.
+                The running members are not disturbed.
             DeadlineExceeded: the group lacks members, or is full.
             Unavailable: a live peer is unreachable.
         """
-        if hasattr(state, "shape"):
-            state = [state]
-        arrays = [_writable(array) for array in state]
+        shared = GroupState(state, kinds)
         core = _core.Group(self._core, {
             "name": str(name),
             "size": _unsigned(size, "size"),
@@ -73,16 +89,21 @@ class GroupMethods:
             "listen": str(listen),
             "advertise": str(advertise),
             "insecure_listen": bool(insecure_listen),
+            "step": _unsigned(step, "step", bits=64),
+            # An empty signature would match any.
+            "signature": f"{shared.signature()}{signature}\n",
+            "joins_snapshots": _joins_snapshots,
+            "cancel": _cancel,
         })
-        return Group(core, arrays)
+        return Group(core, shared, step)
 
 
 class Group:
     """One membership in a group; use it as a context manager.
 
     All ranks make the same calls in the same order. Arrays are NumPy arrays or
-    CPU tensors of float32, float64, int32, int64 or uint8. A call that fails
-    leaves its array unchanged, and raises:
+    CPU tensors of a floating-point, integer or bool type other than uint64. A
+    call that fails leaves its array unchanged, and raises:
 
     - InvalidArgument if the ranks' calls differ. The group remains usable.
     - Aborted if a member failed, left or joined. Call `reform`.
@@ -100,43 +121,55 @@ class Group:
     array([1., 1.])
     """
 
-    def __init__(self, core: _core.Group, state: list[NDArray[Any]]) -> None:
+    def __init__(self, core: _core.Group, state: GroupState,
+                 step: int) -> None:
         self._core = core
         self._state = state
         self._lock = threading.Lock()
         self._process = os.getpid()
         self._closed = False
         self.rank = self.size = self.generation = self.step = self.source = 0
+        self._joined = self._just_replaced = False
         _open.add(self)
         try:
             if not self._synchronize():
-                self.reform()
+                self.reform(step)
         except BaseException:
             self.close()
             raise
+        self._joined = True
+        self._just_replaced = self.rank != self.source and not state.empty
 
     def all_reduce(self, array: Array, op: str = "sum") -> Array:
         """Reduces `array` in place, to the same bits on all ranks; returns it.
 
-        `op` is "sum", "mean", "min" or "max".
+        `op` is "sum", "mean", "min" or "max". A sum of bools is their "or".
         """
-        self._update("all_reduce", array, _op(op))
+        self._update("all_reduce", array, _op(op), op)
         return array
 
-    def reduce_scatter(self, array: Any, op: str = "sum") -> NDArray[Any]:
-        """Reduces [size * n, ...] and returns this rank's part, [n, ...]."""
-        values = np.atleast_1d(_readable(array))
+    def reduce_scatter(self, array: Any, op: str = "sum") -> Any:
+        """Reduces [size * n, ...] and returns this rank's part, [n, ...].
+
+        The result is a NumPy array, or a tensor for bfloat16.
+        """
+        view = _view(array)
+        values = np.atleast_1d(_readable(view, op))
         result = np.empty((len(values) // self.size, *values.shape[1:]),
                           values.dtype)
         self._run("reduce_scatter", values, result, _op(op))
-        return result
+        return _restored(result, view.dtype)
 
-    def all_gather(self, array: Any) -> NDArray[Any]:
-        """Returns the arrays of all ranks, stacked to [size, ...]."""
-        values = _readable(array)
+    def all_gather(self, array: Any) -> Any:
+        """Returns the arrays of all ranks, stacked to [size, ...].
+
+        The result is a NumPy array, or a tensor for bfloat16.
+        """
+        view = _view(array)
+        values = _readable(view)
         result = np.empty((self.size, *values.shape), values.dtype)
         self._run("all_gather", values, result)
-        return result
+        return _restored(result, view.dtype)
 
     def broadcast(self, array: Array, root: int = 0) -> Array:
         """Overwrites `array` with that of rank `root`, and returns it."""
@@ -145,7 +178,7 @@ class Group:
 
     def send(self, array: Any, peer: int) -> None:
         """Sends `array`. Blocks until rank `peer` calls `receive`."""
-        values = _readable(array)
+        values = _readable(_view(array))
         self._run("send", values, values, _unsigned(peer, "peer"))
 
     def receive(self, array: Array, peer: int) -> Array:
@@ -170,11 +203,21 @@ class Group:
             FailedPrecondition: the leases of all members have expired. Other
                 errors are those of `Cluster.group`.
         """
+        step = _unsigned(step, "step", bits=64)
+        if self._just_replaced and step > self.step:
+            warnings.warn(
+                f"joining replaced this member's state with that of step "
+                f"{self.step}; to resume from a checkpoint, join with "
+                f"cluster.group(..., step={step})", RuntimeWarning,
+                stacklevel=2)
         while True:
             with self._use():
-                self._core.reform(_unsigned(step, "step", bits=64))
+                self._core.reform(step)
             if self._synchronize():
-                return self.step
+                break
+        if self.step > 0 and self.size > 1 and self.rank == self.source:
+            self._state.warn_of_omitted_optimizer()
+        return self.step
 
     @property
     def bytes_sent(self) -> int:
@@ -205,14 +248,22 @@ class Group:
         with self._use():
             (self.rank, self.size, self.generation, self.step,
              self.source) = self._core.describe()
+        if self.size == 1:
+            return True
         try:
-            copies = [self.broadcast(array.copy(), self.source)
-                      for array in self._state]
+            load = self._state.transfer(
+                lambda array: self.broadcast(array, self.source),
+                self.rank == self.source)
             self.barrier()  # detects members with different numbers of arrays
         except Aborted:
             return False
-        for index, copy in enumerate(copies):
-            self._state[index][...] = copy
+        except InvalidArgument as error:
+            # Where the joiner or the coordinator is too old for signatures,
+            # only now does the joiner fail and leave.
+            if self._joined and "the calls do not match" in error.message:
+                return False
+            raise
+        load()
         return True
 
     @contextlib.contextmanager
@@ -225,11 +276,13 @@ class Group:
             if self._closed:
                 raise FailedPrecondition("the group is closed",
                                          action="collective", hint="join again")
+            self._just_replaced = False
             yield
 
-    def _update(self, name: str, array: Any, argument: int) -> None:
+    def _update(self, name: str, array: Any, argument: int,
+                op: str = "") -> None:
         view = _writable(array)
-        values = _readable(view)
+        values = _readable(view, op)
         self._run(name, values, values, argument)
         if values is not view:
             view[...] = values
@@ -266,19 +319,35 @@ def _op(name: str) -> int:
 
 def _view(array: Any) -> NDArray[Any]:
     try:
-        view = np.asarray(array.detach() if hasattr(array, "detach") else array)
+        if not hasattr(array, "detach"):
+            view = np.asarray(array)
+        elif array.dtype == (torch := sys.modules["torch"]).bfloat16:
+            view = np.asarray(array.detach().view(torch.int16)).view(_BF16)
+        else:
+            view = np.asarray(array.detach())
     except (TypeError, ValueError) as error:
         raise _invalid(f"expected an array in host memory: {error}") from None
-    if view.dtype not in _TYPES:
-        raise _invalid(f"the array's type is {view.dtype}; use one of "
-                       + ", ".join(map(str, _TYPES)))
+    if view.dtype not in _TYPES and view.dtype not in _WIDENED:
+        raise _invalid(f"the array's type is {view.dtype}; use a floating-"
+                       "point, integer or bool type other than uint64")
     return view
 
 
-def _readable(array: Any) -> NDArray[Any]:
-    view = _view(array)
+def _readable(view: NDArray[Any], op: str = "") -> NDArray[Any]:
+    """Returns `view`, or a copy in a form that the ring takes."""
+    if op == "mean" and view.dtype == np.float16:  # the sum could overflow
+        return view.astype("f4", order="C")
+    if view.dtype not in _TYPES:
+        return view.astype(_WIDENED[view.dtype], order="C")
     usable = view.flags.c_contiguous and view.flags.aligned
     return view if usable else view.copy()
+
+
+def _restored(result: NDArray[Any], dtype: np.dtype[Any]) -> Any:
+    if dtype != _BF16:
+        return result.astype(dtype, copy=False)
+    torch = sys.modules["torch"]
+    return torch.from_numpy(result.view(np.int16)).view(torch.bfloat16)
 
 
 def _writable(array: Any) -> NDArray[Any]:

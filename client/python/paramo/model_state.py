@@ -58,6 +58,7 @@ class ModelState:
         local: globs whose kind is "local".
         buffers: the kind of a finite floating-point buffer that is not a
             normalization layer's.
+        frozen: the kind of a floating-point parameter without a gradient.
 
     Attributes:
         entries: all that is not local. Sequences keep their order; dicts and
@@ -71,7 +72,8 @@ class ModelState:
 
     def __init__(self, model: Any, kinds: Mapping[str, str] | None = None, *,
                  local: str | Iterable[str] = (),
-                 buffers: str = "statistic") -> None:
+                 buffers: str = "statistic",
+                 frozen: str = "constant") -> None:
         if isinstance(model, Iterator):
             model = list(model)
         self.model = model
@@ -91,7 +93,7 @@ class ModelState:
             elif id(tensor) not in entries:
                 entry = _describe(name, tensor)
                 entries[id(tensor)] = entry._replace(kind=kind or _default_kind(
-                    entry, tensor, role, buffers))
+                    entry, tensor, role, buffers, frozen))
         self.entries = list(entries.values())
 
     def select(self, *kinds: str, floating: bool | None = None,
@@ -319,10 +321,12 @@ def _describe(name: str, tensor: Any) -> Entry:
                  tensor.dtype.itemsize, "")
 
 
-def _default_kind(entry: Entry, tensor: Any, role: str, buffers: str) -> str:
-    if not isinstance(tensor, np.ndarray):
+def _default_kind(entry: Entry, tensor: Any, role: str, buffers: str,
+                  frozen: str) -> str:
+    if entry.floating and not isinstance(tensor, np.ndarray):
         if isinstance(tensor, _torch().nn.Parameter):
-            return "parameter" if tensor.requires_grad else "constant"
+            return ("parameter" if tensor.requires_grad else
+                    frozen if tensor.isfinite().all() else "constant")
     if entry.name.rpartition(".")[2] in _NORM_BUFFERS:
         return "statistic"
     if not entry.floating:

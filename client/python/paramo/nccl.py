@@ -10,6 +10,8 @@ import numpy as np
 from paramo.group import (_TYPES, Array, Group, _invalid, _milliseconds, _op,
                           _unsigned)
 
+_NCCL_TYPES = _TYPES[:5]  # the 16-bit types are for host memory only
+
 
 class Nccl:
     """The operations of a `Group` on GPU memory, through NCCL.
@@ -18,8 +20,9 @@ class Nccl:
     one NCCL connection at a time, which ends when the group is closed.
 
     Arrays are contiguous and have `__cuda_array_interface__`, as PyTorch
-    tensors and CuPy arrays do. Types and errors are those of `Group`. A call
-    first waits for all work on the GPU, and makes it the thread's current one.
+    tensors and CuPy arrays do. They are float32, float64, int32, int64 or
+    uint8. Errors are those of `Group`. A call first waits for all work on the
+    GPU, and makes it the thread's current one.
 
     Args:
         group: provides ranks and failure detection.
@@ -78,9 +81,9 @@ def _raw(array: Any, written: bool) -> tuple[int, int, int]:
         raise _invalid("expected an array in GPU memory; the group's own "
                        "methods take arrays in host memory")
     dtype, shape = np.dtype(interface["typestr"]), interface["shape"]
-    if dtype not in _TYPES:
+    if dtype not in _NCCL_TYPES:
         raise _invalid(f"the array's type is {dtype}; convert it to one of "
-                       + ", ".join(map(str, _TYPES)))
+                       + ", ".join(map(str, _NCCL_TYPES)))
     for axis, stride in enumerate(interface.get("strides") or ()):
         packed = math.prod(shape[axis + 1:]) * dtype.itemsize
         if shape[axis] > 1 and stride != packed:

@@ -11,6 +11,7 @@ namespace paramo {
 namespace {
 
 constexpr size_t kGroupsMax = 1024;
+constexpr size_t kSignatureBytesMax = 256 << 10;
 constexpr uint32_t kRanksMax = 256;  // a rank holds a socket for each peer
 
 absl::Status Validate(const v1::PollGroupRequest& request) {
@@ -25,6 +26,8 @@ absl::Status Validate(const v1::PollGroupRequest& request) {
       ValidateRange("lease in ms", spec.lease_ms(), 100, 3'600'000));
   PARAMO_RETURN_IF_ERROR(
       ValidateAddress("address", request.member().address()));
+  PARAMO_RETURN_IF_ERROR(ValidateRange(
+      "signature bytes", request.signature().size(), 0, kSignatureBytesMax));
 
   const v1::Generation& generation = request.generation();
   if (generation.peers().empty()) return absl::OkStatus();
@@ -67,20 +70,23 @@ absl::Status Groups::Poll(const v1::PollGroupRequest& request,
   }
   std::unique_ptr<Roster>& roster = rosters_[spec.name()];
   if (roster != nullptr) roster->Expire(now);
-  if (roster == nullptr || roster->empty()) {
+  // After a restart, running members outrank joiners that polled first.
+  if (roster == nullptr || roster->empty() ||
+      (roster->generation().number() == 0 && request.registry() != id_ &&
+       !request.generation().peers().empty())) {
     roster = std::make_unique<Roster>(spec, seeds_.Next());
   }
+  const bool adopt = request.registry() != id_ &&
+                     Supersedes(request.generation(), roster->generation());
+  response.set_needs_peers((adopt && request.generation().peers().empty()) ||
+                           roster->NeedsSignature(request));
+  if (response.needs_peers()) return absl::OkStatus();
   if (Describe(spec) != Describe(roster->spec())) {
     return absl::InvalidArgumentError(
         absl::StrCat("group ", spec.name(), " has ", Describe(roster->spec()),
                      "; this member asked for ", Describe(spec)));
   }
-  if (request.registry() != id_ &&
-      Supersedes(request.generation(), roster->generation())) {
-    response.set_needs_peers(request.generation().peers().empty());
-    if (response.needs_peers()) return absl::OkStatus();
-    roster->Adopt(request.generation(), now);
-  }
+  if (adopt) roster->Adopt(request.generation(), now);
   response.set_registry(id_);
   if (spec.joins_snapshots()) response.set_snapshot(snapshot_);
   return roster->Poll(request, now, response);

@@ -5,6 +5,8 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/signature.h"
+#include "common/base/status.h"
 
 namespace paramo {
 namespace {
@@ -43,6 +45,12 @@ void Roster::Adopt(const v1::Generation& generation, absl::Duration now) {
   }
 }
 
+bool Roster::NeedsSignature(const v1::PollGroupRequest& request) const {
+  return request.signature().empty() && request.signature_hash() != 0 &&
+         request.signature_hash() != signature_hash_ &&
+         request.state() != v1::PollGroupRequest::LEAVING;
+}
+
 absl::Status Roster::Poll(const v1::PollGroupRequest& request,
                           absl::Duration now, v1::PollGroupReply& response) {
   auto member = Find(request.member().id());
@@ -62,11 +70,12 @@ absl::Status Roster::Poll(const v1::PollGroupRequest& request,
     return absl::FailedPreconditionError(absl::StrCat(
         "group ", spec_.name(), " ended after this member lost its lease"));
   }
+  if (member == members_.end() && !waiting) {
+    response.set_problem("this member did not renew its lease in time");
+    return absl::OkStatus();
+  }
+  PARAMO_RETURN_IF_ERROR(MatchSignature(request));
   if (member == members_.end()) {
-    if (!waiting) {
-      response.set_problem("this member did not renew its lease in time");
-      return absl::OkStatus();
-    }
     if (members_.size() >= spec_.max_size() + kSparesMax) {
       return absl::ResourceExhaustedError(absl::StrCat(
           kSparesMax, " members already wait to join group ", spec_.name()));
@@ -77,6 +86,7 @@ absl::Status Roster::Poll(const v1::PollGroupRequest& request,
   member->order = request.order();
   member->step = request.step();
   member->paused_for = request.paused_for();
+  member->has_signature = request.signature_hash() != 0;
   member->waiting |=
       waiting && (!member->ranked() || known.token() == generation_.token());
   Advance();
@@ -102,6 +112,21 @@ std::optional<uint64_t> Roster::PausedAt(uint64_t snapshot) const {
 std::vector<Roster::Member>::iterator Roster::Find(uint64_t id) {
   return std::ranges::find_if(
       members_, [id](const Member& member) { return member.peer.id() == id; });
+}
+
+absl::Status Roster::MatchSignature(const v1::PollGroupRequest& request) {
+  const uint64_t hash = request.signature_hash();
+  if (hash == 0 || hash == signature_hash_) return absl::OkStatus();
+  if (std::ranges::none_of(members_, &Member::has_signature)) {
+    signature_hash_ = hash;
+    signature_ = request.signature();
+    return absl::OkStatus();
+  }
+  const std::string found = DescribeDifference(request.signature(), signature_);
+  return absl::InvalidArgumentError(absl::StrCat(
+      "group ", spec_.name(), " has another model: ",
+      found.empty() ? "its tensors have another order, or later ones differ"
+                    : found));
 }
 
 void Roster::End(const std::string& cause) {

@@ -30,6 +30,9 @@ class Roster {
   // Takes over a generation that an earlier coordinator formed.
   void Adopt(const v1::Generation& generation, absl::Duration now);
 
+  // Whether Poll needs the text of the request's signature, which it lacks.
+  bool NeedsSignature(const v1::PollGroupRequest& request) const;
+
   // Handles a validated request. Errors: see rendezvous.proto.
   absl::Status Poll(const v1::PollGroupRequest& request, absl::Duration now,
                     v1::PollGroupReply& response);
@@ -46,12 +49,14 @@ class Roster {
     uint32_t order = 0;
     uint64_t step = 0;
     uint64_t paused_for = 0;
+    bool has_signature = false;  // which is then signature_
 
     bool ranked() const { return rank.has_value(); }
     std::string Name() const;
   };
 
   std::vector<Member>::iterator Find(uint64_t id);
+  absl::Status MatchSignature(const v1::PollGroupRequest& request);
   void End(const std::string& cause);
   void Advance();
   std::string Obstacle() const;
@@ -59,6 +64,9 @@ class Roster {
 
   const v1::GroupSpec spec_;
   BitGen tokens_;
+  // These bind joiners while a member has_signature.
+  uint64_t signature_hash_ = 0;
+  std::string signature_;
   v1::Generation generation_;    // number 0 until the first one forms
   std::string ended_;            // why generation_ has ended, or empty
   std::vector<Member> members_;  // by rank, then joiners by arrival

@@ -97,6 +97,31 @@ TEST_F(GroupsTest, ARestartedCoordinatorWaitsForAllRanks) {
   EXPECT_EQ(b_.generation().peers_size(), 2);
 }
 
+void Sign(Request& member, const std::string& signature) {
+  member.set_signature(signature);
+  member.set_signature_hash(std::hash<std::string>()(signature));
+}
+
+TEST_F(GroupsTest, RefusesAJoinerWithAnotherSignature) {
+  Sign(a_, "w: float32[4]\n");
+  EXPECT_EQ(Poll(a_), "");
+  EXPECT_EQ(Poll(b_), "");  // no signature matches any
+  Sign(spare_, "a: 1\nb: 1\nw: float32[5]\nx: 1\ny: 1\n");
+  EXPECT_THAT(Poll(spare_),
+              HasSubstr("'b' is 1 here and missing in the group; 'w' is "
+                        "float32[5] here and float32[4] in the group; 2 more"));
+  EXPECT_EQ(Poll(a_), "");
+}
+
+TEST_F(GroupsTest, AWrongJoinerCannotDisplaceMembersAfterARestart) {
+  Sign(a_, "w: float32[4]\n");
+  Sign(spare_, "w: float32[5]\n");
+  groups_ = std::make_unique<Groups>(2);
+  EXPECT_EQ(Poll(spare_), "1 of 2 members are present");
+  EXPECT_EQ(Poll(a_), "");
+  EXPECT_THAT(Poll(spare_), HasSubstr("another model"));
+}
+
 TEST_F(GroupsTest, AnExpiredMemberCannotReviveItsGroup) {
   now_ = absl::Seconds(1);
   EXPECT_EQ(Poll(spare_), "1 of 2 members are present");
