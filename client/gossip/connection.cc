@@ -12,8 +12,7 @@
 namespace paramo::gossip {
 namespace {
 
-constexpr size_t kLineBytesMax = 512;
-constexpr size_t kTextBytesMax = kGossipPeersMax * kLineBytesMax;
+constexpr size_t kTextBytesMax = kGossipPeersMax * Connection::kLineBytesMax;
 // A peer that reads has at most a few models waiting for it.
 constexpr ptrdiff_t kQueuedModelsMax = 16;
 constexpr size_t kQueuedMessagesMax = 16384;
@@ -85,15 +84,17 @@ absl::Status Connection::PrepareBody() {
         "it is not a gossip peer, or only one side uses TLS");
   }
   const bool has_text = header.kind <= Kind::kAddresses;
-  if (header.kind > Kind::kModel || header.phase > Phase::kDone ||
+  if (header.kind > Kind::kOffer || header.phase > Phase::kDone ||
       (header.kind == Kind::kHello) == greeted_ ||
       header.text_bytes > (has_text ? kTextBytesMax : 0) ||
       !std::isfinite(header.weight) || header.weight <= 0) {
     return Malformed("header");
   }
   text_.resize(header.text_bytes);
-  if (header.kind == Kind::kShare || header.kind == Kind::kModel) {
-    incoming_.model = std::make_shared<std::vector<float>>(elements_);
+  if (header.kind == Kind::kShare || header.kind == Kind::kModel ||
+      header.kind >= Kind::kConstants) {
+    incoming_.model = std::make_shared<std::vector<float>>(
+        header.kind == Kind::kConstants ? constants_ : elements_);
   }
   return absl::OkStatus();
 }

@@ -17,7 +17,7 @@ namespace paramo::gossip {
 
 enum class Kind : uint8_t {
   kHello,      // text: own address, dialed address, settings
-  kAddresses,  // text: the sender's other peers
+  kAddresses,  // text: the sender's other peers; after a refusal, its signature
   kLeave,
   kHeartbeat,
   kWaiting,  // requests a message once the receiver has reached this round
@@ -25,6 +25,9 @@ enum class Kind : uint8_t {
   kTaken,    // the sender has mixed the receiver's last share
   kFetch,
   kModel,  // model: the response to kFetch
+  kFetchConstants,
+  kConstants,  // model: GossipOptions::constants, padded to whole floats
+  kOffer,      // a push-sum share whose weight stays with the sender
 };
 
 enum class Phase : uint8_t {
@@ -45,7 +48,7 @@ struct Header {
   Phase phase = Phase::kJoining;
   uint64_t round = 0;  // the last one for which it has sent its shares
   uint64_t step = 0;
-  double weight = 1;  // of push-sum
+  double weight = 1;  // of a push-sum model; before round 1, 2 marks a seed
   uint64_t view = 0;  // hash of that round's participants; 0 before the first
 };
 static_assert(sizeof(Header) == 40);
@@ -55,13 +58,19 @@ struct Message {
   // Immutable once sent. The sender and its connections share it.
   std::shared_ptr<std::vector<float>> model = nullptr;
   std::vector<std::string> lines = {};  // the text
+  // Of the own state only; sent as the model of kConstants.
+  std::shared_ptr<std::vector<float>> constants = nullptr;
 };
 
 // No call blocks. After an error the connection is unusable. Threads: one.
 class Connection {
  public:
-  Connection(std::unique_ptr<link::Link> link, size_t elements)
-      : link_(std::move(link)), elements_(elements) {}
+  static constexpr size_t kLineBytesMax = 512;  // with its line break
+
+  // `elements` and `constants` count floats.
+  Connection(std::unique_ptr<link::Link> link, size_t elements,
+             size_t constants)
+      : link_(std::move(link)), elements_(elements), constants_(constants) {}
 
   void Queue(Message message);
   // Writes what the link takes, and adds its size to `bytes_sent`.
@@ -89,6 +98,7 @@ class Connection {
 
   const std::unique_ptr<link::Link> link_;
   const size_t elements_;
+  const size_t constants_;
 
   std::deque<Outgoing> outbox_;
   size_t written_ = 0;  // of the first message

@@ -33,11 +33,14 @@ Status ToStatus(const absl::Status& status, const std::string& group) {
 
 std::string DescribeSettings(const GossipOptions& options, size_t elements) {
   const std::string& definition = options.definition;
+  const size_t constants = options.constants.size();
+  // The versions keep out peers of 0.2.0, which use other algorithms there.
   return absl::StrCat(
       "group ", options.name, ", ", elements, " values, ",
+      constants > 0 ? absl::StrCat(constants, " constant bytes, ") : "",
       options.topology == GossipTopology::kRing ? "ring" : "exponential",
-      options.asynchronous ? ", asynchronous" : ", synchronous",
-      options.same_start ? ", same start" : "",
+      options.asynchronous ? ", asynchronous version 2" : ", synchronous",
+      options.same_start ? ", same start version 2" : "",
       options.check_start ? ", checked start" : "", ", failure timeout ",
       options.failure_timeout.count(), " ms, model definition ",
       absl::Hex(HashBytes64(definition.data(), definition.size())));
@@ -50,7 +53,8 @@ class GossipPeer final : public Gossip {
       : options_(std::move(options)),
         elements_(elements),
         network_({address, DescribeSettings(options_, elements), options_.seeds,
-                  elements, absl::FromChrono(options_.failure_timeout)},
+                  elements, absl::FromChrono(options_.failure_timeout),
+                  FloatsFor(options_.constants), options_.signature},
                  std::move(endpoint), std::move(wake)),
         rounds_(options_, network_) {}
 
@@ -112,6 +116,7 @@ const char* FindProblem(const GossipOptions& options, size_t elements) {
     return "name must match [a-z0-9][a-z0-9._-]{0,127}";
   }
   if (elements == 0) return "the model is empty";
+  if (options.statistics > elements) return "statistics exceeds the model";
   if (options.size < 1 || options.size > kGossipPeersMax) {
     return "size must be from 1 to 256";
   }

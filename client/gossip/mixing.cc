@@ -1,7 +1,9 @@
 #include "client/gossip/mixing.h"
 
+#include <algorithm>
 #include <bit>
 #include <cmath>
+#include <limits>
 
 namespace paramo::gossip {
 
@@ -38,6 +40,15 @@ void MoveToward(std::span<const float> own, std::span<const float> other,
                 double share, std::span<float> out) {
   for (size_t i = 0; i < own.size(); ++i) {
     out[i] = static_cast<float>(out[i] + share * (double{other[i]} - own[i]));
+  }
+}
+
+void AddChange(std::span<const float> before, std::span<const float> after,
+               double gain, std::span<float> out) {
+  constexpr double kLargest = std::numeric_limits<float>::max();
+  for (size_t i = 0; i < out.size(); ++i) {
+    const double value = out[i] + gain * (double{after[i]} - before[i]);
+    out[i] = static_cast<float>(std::clamp(value, -kLargest, kLargest));
   }
 }
 

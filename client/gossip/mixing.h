@@ -18,6 +18,10 @@ namespace paramo::gossip {
 std::vector<size_t> Offsets(GossipTopology topology, size_t size,
                             uint64_t round);
 
+inline size_t FloatsFor(std::span<const std::byte> bytes) {
+  return (bytes.size() + sizeof(float) - 1) / sizeof(float);
+}
+
 bool IsFinite(std::span<const float> values);
 
 // The factor in [0, 1] that shortens `other - own` to at most `clip`. It is 1
@@ -28,5 +32,9 @@ double ClipFactor(std::span<const float> own, std::span<const float> other,
 // out += share * (other - own). `out` may be `own`.
 void MoveToward(std::span<const float> own, std::span<const float> other,
                 double share, std::span<float> out);
+
+// out += gain * (after - before), limited to the finite floats.
+void AddChange(std::span<const float> before, std::span<const float> after,
+               double gain, std::span<float> out);
 
 }  // namespace paramo::gossip

@@ -6,7 +6,11 @@
 #include <algorithm>
 #include <set>
 
+#include "absl/strings/escaping.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "absl/strings/str_split.h"
+#include "common/base/signature.h"
 #include "common/base/status.h"
 #include "paramo/gossip.h"
 
@@ -18,6 +22,18 @@ constexpr int kAcceptsPerPoll = 32;
 constexpr int kHeartbeatsPerTimeout = 8;
 // Beyond this, the oldest caller that has not greeted is dropped.
 constexpr ptrdiff_t kStrangersMax = kGossipPeersMax;
+constexpr size_t kSignatureLinesMax = 4096;  // at most 2 MiB
+
+// The start of a signature, in the form that a connection accepts.
+std::vector<std::string> PrintableLines(const std::string& signature) {
+  std::vector<std::string> lines;
+  for (const auto line : absl::StrSplit(signature, '\n', absl::SkipEmpty())) {
+    if (lines.size() == kSignatureLinesMax) break;
+    lines.push_back(
+        absl::CHexEscape(line).substr(0, Connection::kLineBytesMax - 1));
+  }
+  return lines;
+}
 
 }  // namespace
 
@@ -129,8 +145,9 @@ void Network::Dial() {
 void Network::Open(std::unique_ptr<link::Link> link,
                    const std::string& dialed) {
   channels_.push_back(
-      {std::make_unique<Connection>(std::move(link), options_.elements), dialed,
-       clock_.Now()});
+      {std::make_unique<Connection>(std::move(link), options_.elements,
+                                    options_.constants),
+       dialed, clock_.Now()});
   Queue(channels_.back(), {.header = {.kind = Kind::kHello},
                            .lines = {address(), dialed, options_.settings}});
   const auto is_stranger = [](const Channel& one) {
@@ -151,7 +168,8 @@ void Network::ServeAll() {
     if (peers_.erase(at->peer) > 0) {
       if (!stopping_) listener_->OnLost(at->peer, status);
     } else if (!at->dialed.empty()) {
-      listener_->OnDialFailed(at->dialed, status);
+      listener_->OnDialFailed(at->dialed,
+                              at->refusal.ok() ? status : at->refusal);
     }
     at = channels_.erase(at);
   }
@@ -185,6 +203,7 @@ absl::Status Network::Serve(Channel& channel) {
 }
 
 absl::Status Network::Handle(Channel& channel, Message message) {
+  if (!channel.refusal.ok()) return Explain(channel, message);
   switch (message.header.kind) {
     case Kind::kHello:
       return Greet(channel, message.lines);
@@ -205,9 +224,8 @@ absl::Status Network::Greet(Channel& channel,
   const std::string& peer = hello[0];
   PARAMO_RETURN_IF_ERROR(ParseAddress(peer).status());
   if (hello[2] != options_.settings) {
-    return absl::FailedPreconditionError(absl::StrCat("it has (", hello[2],
-                                                      "), but this peer has (",
-                                                      options_.settings, ")"));
+    Refuse(channel, hello[2]);
+    return absl::OkStatus();
   }
   book_.SetAlias(channel.dialed, peer);
   book_.Learn(peer);
@@ -238,6 +256,37 @@ absl::Status Network::Greet(Channel& channel,
   peers_[peer] = &channel;
   listener_->OnHeartbeatDue(peer);
   return absl::OkStatus();
+}
+
+void Network::Refuse(Channel& channel, const std::string& settings) {
+  channel.refusal = absl::FailedPreconditionError(absl::StrCat(
+      "it has (", settings, "), but this peer has (", options_.settings, ")"));
+  if (!channel.dialed.empty()) return;
+  Message part = {{.kind = Kind::kAddresses}};
+  for (std::string& line : PrintableLines(options_.signature)) {
+    part.lines.push_back(std::move(line));
+    if (part.lines.size() < kGossipPeersMax) continue;
+    Queue(channel, part);
+    part.lines.clear();
+  }
+  Queue(channel, std::move(part));
+  Queue(channel, {{.kind = Kind::kLeave}});
+}
+
+absl::Status Network::Explain(Channel& channel, const Message& message) const {
+  std::string& theirs = channel.signature;
+  if (!channel.dialed.empty() && !message.lines.empty() &&
+      theirs.size() < kSignatureLinesMax * Connection::kLineBytesMax) {
+    absl::StrAppend(&theirs, absl::StrJoin(message.lines, "\n"), "\n");
+    return absl::OkStatus();
+  }
+  const std::string found = DescribeDifference(
+      absl::StrJoin(PrintableLines(options_.signature), "\n"), theirs);
+  if (!theirs.empty() && !options_.signature.empty() && !found.empty()) {
+    channel.refusal = absl::FailedPreconditionError(
+        absl::StrCat(found, "; ", channel.refusal.message()));
+  }
+  return channel.refusal;
 }
 
 void Network::Poll(bool accept) {

@@ -46,6 +46,8 @@ class Network {
     std::vector<std::string> seeds;
     size_t elements = 0;
     absl::Duration failure_timeout;
+    size_t constants = 0;   // floats
+    std::string signature;  // of GossipOptions
   };
 
   // `wake` is a non-blocking eventfd.
@@ -69,6 +71,10 @@ class Network {
     absl::Duration heard_at;
     std::string peer = {};  // empty until the connection is kept
     bool ready = true;      // may progress without polling
+    // Set if the settings differ. The side that dialed then reads the other's
+    // signature, to explain the difference.
+    absl::Status refusal = {};
+    std::string signature = {};
   };
 
   void Run();
@@ -81,6 +87,8 @@ class Network {
   absl::Status Serve(Channel& channel);
   absl::Status Handle(Channel& channel, Message message);
   absl::Status Greet(Channel& channel, const std::vector<std::string>& hello);
+  void Refuse(Channel& channel, const std::string& settings);
+  absl::Status Explain(Channel& channel, const Message& message) const;
   void Poll(bool accept);
 
   const Options options_;

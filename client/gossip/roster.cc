@@ -1,6 +1,7 @@
 #include "client/gossip/roster.h"
 
 #include <algorithm>
+#include <tuple>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -18,16 +19,18 @@ constexpr absl::Duration kLogInterval = absl::Seconds(10);
 
 }  // namespace
 
-void Roster::Publish(const Message& own, const Addresses& targets) {
+void Roster::Publish(const Message& own, const Addresses& targets, Kind kind) {
   MutexLock lock(mu_);
-  const bool announce = own.header.phase != own_.header.phase;
+  const bool announce =
+      own.header.phase != own_.header.phase ||
+      (options_.asynchronous && own.header.view != own_.header.view);
   own_ = own;
   for (auto& [address, peer] : peers_) {
     const bool awaited = peer.waiting && own.header.round >= peer.last.round;
     if (awaited) peer.waiting = false;
     if (std::ranges::count(targets, address) > 0) {
       peer.has_share = true;
-      Tell(address, Kind::kShare);
+      Tell(address, kind);
     } else if (awaited || announce) {
       Tell(address, Kind::kHeartbeat);
     }
@@ -84,7 +87,22 @@ absl::Status Roster::AwaitPhase(Phase phase) {
   return absl::OkStatus();
 }
 
-absl::StatusOr<std::optional<Message>> Roster::Fetch(const std::string& peer) {
+std::pair<std::string, Header> Roster::FindLeader() const {
+  MutexLock lock(mu_);
+  std::pair leader(network_.address(), own_.header);
+  auto& [first, best] = leader;
+  for (const auto& [address, peer] : peers_) {
+    if (peer.state == Peer::kLive &&
+        std::tie(peer.last.step, peer.last.weight, first) >
+            std::tie(best.step, best.weight, address)) {
+      leader = {address, peer.last};
+    }
+  }
+  return leader;
+}
+
+absl::StatusOr<std::optional<Message>> Roster::Fetch(const std::string& peer,
+                                                     Kind kind) {
   std::optional<Message> model;
   bool first = true;
   PARAMO_RETURN_IF_ERROR(AwaitPeer(peer, [&](Peer& source) {
@@ -92,8 +110,9 @@ absl::StatusOr<std::optional<Message>> Roster::Fetch(const std::string& peer) {
     // An abandoned call may have left an outdated model.
     if (std::exchange(first, false)) source.fetched.reset();
     model = std::exchange(source.fetched, std::nullopt);
+    if (model && model->header.kind != kind) model.reset();
     if (!model && !std::exchange(source.fetching, true)) {
-      Tell(peer, Kind::kFetch);
+      Tell(peer, kind == Kind::kModel ? Kind::kFetch : Kind::kFetchConstants);
     }
     return model.has_value();
   }));
@@ -242,6 +261,7 @@ void Roster::Record(const std::string& address, Message message) {
       if (!peer.waiting) Tell(address, Kind::kHeartbeat);
       break;
     case Kind::kShare:
+    case Kind::kOffer:
       peer.shares.push_back(std::move(message));
       if (peer.shares.size() > kSharesMax) peer.shares.pop_front();
       break;
@@ -251,7 +271,11 @@ void Roster::Record(const std::string& address, Message message) {
     case Kind::kFetch:
       Tell(address, Kind::kModel);
       break;
+    case Kind::kFetchConstants:
+      Tell(address, Kind::kConstants);
+      break;
     case Kind::kModel:
+    case Kind::kConstants:
       if (std::exchange(peer.fetching, false))
         peer.fetched = std::move(message);
       break;
@@ -264,7 +288,10 @@ void Roster::Record(const std::string& address, Message message) {
 void Roster::Tell(const std::string& peer, Kind kind) {
   Message message = {own_.header};
   message.header.kind = kind;
-  if (kind == Kind::kShare || kind == Kind::kModel) message.model = own_.model;
+  if (kind == Kind::kShare || kind == Kind::kModel || kind == Kind::kOffer) {
+    message.model = own_.model;
+  }
+  if (kind == Kind::kConstants) message.model = own_.constants;
   network_.Send(peer, std::move(message));
 }
 

@@ -5,6 +5,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -27,14 +28,19 @@ class Roster final : public Network::Listener {
   ~Roster() override { network_.Stop(); }
 
   // Replaces this peer's state and model, and sends the model to `targets`.
-  void Publish(const Message& own, const Addresses& targets = {});
+  void Publish(const Message& own, const Addresses& targets = {},
+               Kind kind = Kind::kShare);
 
   // Returns a peer of a running group, or nothing once a new group has formed.
   // Errors: as Gossip::Join
   absl::StatusOr<std::optional<std::string>> AwaitGroup();
   absl::Status AwaitPhase(Phase phase);
-  // Returns the model that `peer` has published, if it responds.
-  absl::StatusOr<std::optional<Message>> Fetch(const std::string& peer);
+  // The live peer, possibly this one, with the highest step, then the highest
+  // weight, then the lowest address.
+  std::pair<std::string, Header> FindLeader() const;
+  // Returns the kModel or kConstants that `peer` has published, if it responds.
+  absl::StatusOr<std::optional<Message>> Fetch(const std::string& peer,
+                                               Kind kind = Kind::kModel);
 
   // The sorted peers of a round's graph, including this one. Those that have
   // stopped mixing still belong to the synchronous rounds that they completed.

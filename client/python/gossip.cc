@@ -25,6 +25,9 @@ GossipOptions ReadGossipOptions(const py::dict& given) {
   read("definition", options.definition);
   read("asynchronous", options.asynchronous);
   read("same_start", options.same_start);
+  read("signature", options.signature);
+  read("step", options.step);
+  read("statistics", options.statistics);
   read("size", options.size);
   read("seeds", options.seeds);
   read("clip", options.clip);
@@ -42,8 +45,11 @@ GossipOptions ReadGossipOptions(const py::dict& given) {
 
 class GossipHandle {
  public:
-  GossipHandle(const py::dict& given, size_t elements) {
+  GossipHandle(const py::dict& given, size_t elements)
+      : constants_(given["constants"].cast<py::buffer>().request(true)) {
     GossipOptions options = ReadGossipOptions(given);
+    options.constants = {static_cast<std::byte*>(constants_.ptr),
+                         static_cast<size_t>(constants_.size)};
     options.interrupted = [this] { return closing_ || SignalRaised(); };
     options.log = [](const std::string& line) {
       std::fprintf(stderr, "paramo: %s\n", line.c_str());
@@ -81,6 +87,7 @@ class GossipHandle {
 
  private:
   const pid_t process_ = getpid();
+  const py::buffer_info constants_;  // contiguous bytes
   std::atomic<bool> closing_ = false;
   std::unique_ptr<Gossip> gossip_;
   GossipState state_;  // remains readable after Leave

@@ -36,7 +36,8 @@ class EchoedLink final : public link::Link {
 };
 
 void Replay(std::span<const std::byte> stream) {
-  Connection connection(std::make_unique<EchoedLink>(stream), /*elements=*/2);
+  Connection connection(std::make_unique<EchoedLink>(stream), /*elements=*/2,
+                        /*constants=*/2);
   uint64_t sent = 0;
   while (auto message = connection.Receive().value_or(std::nullopt)) {
     if (const auto& model = message->model; model && IsFinite(*model)) {

@@ -35,7 +35,7 @@ struct GossipOptions {
   std::string definition = {};  // any text that identifies the model
   GossipTopology topology = GossipTopology::kExponential;
   bool asynchronous = false;  // push-sum instead of synchronous rounds
-  bool same_start = false;    // the first peers start from one peer's model
+  bool same_start = false;    // the first peers all take one model; see `step`
   bool check_start = false;   // the first peers must bring equal models
   // A peer that is silent for this long is unreachable; 100 ms to 1 h.
   std::chrono::milliseconds failure_timeout{5000};
@@ -60,6 +60,20 @@ struct GossipOptions {
   std::function<bool()> interrupted = {};
   // Receives a line for each failure and recovery, on any thread.
   std::function<void(const std::string& line)> log = {};
+
+  // The step of the model that this peer brings, as from a checkpoint. The
+  // first peers take the model of the highest step. At equal steps, same_start
+  // prefers a peer that has no seeds or is its own first seed.
+  uint64_t step = 0;
+  // The last so many values of the model are statistics, such as BatchNorm's.
+  // They are averaged, but push-sum does not scale their changes.
+  size_t statistics = 0;
+  // State that is copied instead of averaged. Join and Finish overwrite it with
+  // that of one peer, and each call reads it. Borrowed; all have the same size.
+  std::span<std::byte> constants = {};
+  // Lines of `name: description`. They explain to a refused peer how its
+  // `definition` differs.
+  std::string signature = {};
 };
 
 // One peer's view of the group. Peers are named by their addresses.
@@ -94,7 +108,9 @@ class Gossip {
   //         FAILED_PRECONDITION  a seed has other settings; see check_start
   virtual Status Join(std::span<float> model) = 0;
 
-  // One round with this peer's neighbours. Blocks only if synchronous.
+  // One round with this peer's neighbours. Blocks only if synchronous. Push-sum
+  // divides the change since the last call by this peer's weight, which is at
+  // least 1/3, so that each peer's training counts in full.
   virtual Status Mix(std::span<float> model) = 0;
 
   // Waits until all reachable peers call it, and gives each the mean model.

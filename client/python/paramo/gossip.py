@@ -5,10 +5,9 @@ from __future__ import annotations
 import atexit
 import numbers
 import os
-import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,6 +15,7 @@ from numpy.typing import NDArray
 
 from paramo import _core
 from paramo.errors import FailedPrecondition, InvalidArgument
+from paramo.model_state import ModelState
 
 _open: weakref.WeakSet[Gossip] = weakref.WeakSet()
 
@@ -39,15 +39,18 @@ class Gossip:
     raises nothing. A call that raises leaves the arrays unchanged.
 
     Args:
-        name: of the group. Peers must agree on it, on the arrays' shapes, and
-            on `topology`, `asynchronous`, `same_start` and `failure_timeout`.
-        arrays: the model: floating-point NumPy arrays or tensors of any shape.
-            They are mixed in float32 and updated in place.
+        name: of the group. Peers must agree on it, on the arrays' names, shapes
+            and kinds, and on `topology`, `asynchronous`, `same_start` and
+            `failure_timeout`.
+        arrays: the model, updated in place: a torch module, NumPy arrays or
+            tensors, or a dict of them. Floats are mixed in float32. Constants,
+            integers and bools are copied from one peer in `join` and `finish`.
         size: peers to wait for unless the group is running; at most 256.
         seeds: host:port of some peers; may include this one.
         topology: "exponential" or "ring".
         asynchronous: use push-sum, so that `mix` never waits.
-        same_start: the first peers start from one peer's arrays.
+        same_start: the first peers start from the arrays of the one that has no
+            seeds, or is its own first seed. Default: only for a module.
         clip: a received model counts as at most this far from the own one, in
             the Euclidean norm over all arrays.
         failure_timeout: seconds after which a silent peer is unreachable.
@@ -57,6 +60,10 @@ class Gossip:
         advertise: host:port to tell the peers, if it differs.
         tls_dir: certificates for mutual TLS. Default: $PARAMO_TLS_DIR.
         insecure_listen: allows plaintext on an address other than loopback.
+        step: the step of a model that is from a checkpoint. The first peers
+            start from the model with the highest step.
+        kinds: globs of tensors and their kinds, as in {"base": "constant"}; see
+            `paramo.model_state.ModelState`.
 
     Attributes:
         address: what other peers can use as a seed.
@@ -65,27 +72,36 @@ class Gossip:
         InvalidArgument: an argument is invalid.
     """
 
-    def __init__(self, name: str, arrays: Iterable[Any], size: int, *,
+    def __init__(self, name: str, arrays: Any, size: int, *,
                  seeds: Iterable[str] = (), topology: str = "exponential",
-                 asynchronous: bool = False, same_start: bool = False,
+                 asynchronous: bool = False, same_start: bool | None = None,
                  clip: float | None = None, failure_timeout: float = 5.0,
                  timeout: float = 300.0, listen: str = "127.0.0.1:0",
                  advertise: str = "",
                  tls_dir: str | os.PathLike[str] | None = None,
-                 insecure_listen: bool = False) -> None:
+                 insecure_listen: bool = False, step: int = 0,
+                 kinds: Mapping[str, str] | None = None) -> None:
         if topology not in ("exponential", "ring"):
             raise _invalid(
                 f"topology must be exponential or ring, not {topology!r}")
         if size not in range(1, 257):
             raise _invalid(f"size must be from 1 to 256, not {size!r}")
+        if not isinstance(step, (int, np.integer)) or not 0 <= step < 2**63:
+            raise _invalid(f"step must be a whole number, not {step!r}")
+        if same_start is None:
+            same_start = hasattr(arrays, "named_buffers")
         if isinstance(seeds, str):
             seeds = [seeds] if seeds else []
         if tls_dir is None:
             tls_dir = os.environ.get("PARAMO_TLS_DIR", "")
-        self._model = _FlatModel(arrays)
+        self._model = _PeerModel(arrays, kinds)
         self._core = _core.Gossip({
             "name": str(name),
-            "definition": str(self._model.shapes),
+            "definition": self._model.definition,
+            "signature": self._model.signature,
+            "statistics": self._model.statistics,
+            "constants": self._model.constants,
+            "step": int(step),
             "ring": topology == "ring",
             "asynchronous": bool(asynchronous),
             "same_start": bool(same_start),
@@ -110,7 +126,7 @@ class Gossip:
 
         Raises:
             DeadlineExceeded: with the reason for each missing peer.
-            FailedPrecondition: a seed has other settings.
+            FailedPrecondition: a seed has other settings or another model.
         """
         self._run(self._core.join)
 
@@ -121,7 +137,7 @@ class Gossip:
             InvalidArgument: the arrays are not finite.
             FailedPrecondition: this peer has not joined, or has finished.
         """
-        self._run(self._core.mix)
+        self._run(self._core.mix, copies=False)
 
     def finish(self) -> None:
         """Waits for all reachable peers to call it, and gives each the mean.
@@ -154,7 +170,8 @@ class Gossip:
     def __exit__(self, *error: object) -> None:
         self.close()
 
-    def _run(self, call: Callable[[NDArray[np.float32]], None]) -> None:
+    def _run(self, call: Callable[[NDArray[np.float32]], None],
+             copies: bool = True) -> None:
         if os.getpid() != self._process:
             raise FailedPrecondition(
                 "a forked process cannot use its parent's peer",
@@ -163,53 +180,50 @@ class Gossip:
             if self._closed:
                 raise FailedPrecondition("this peer has left", action="gossip",
                                          hint="create a new peer")
-            self._model.pack()
+            self._model.pack(copies)
             call(self._model.values)
-            self._model.unpack()
+            self._model.unpack(copies)
 
 
-class _FlatModel:
-    """Copies arrays and tensors to and from one float32 vector."""
+class _PeerModel:
+    """A model as the vector that peers mix and the bytes that they copy."""
 
-    def __init__(self, arrays: Any) -> None:
-        arrays = [arrays] if hasattr(arrays, "shape") else list(arrays)
-        for array in arrays:
-            _check_array(array)
-        self.shapes = [tuple(array.shape) for array in arrays]
-        ends = np.cumsum([0, *(int(np.prod(shape)) for shape in self.shapes)])
-        self.values = np.empty(ends[-1], np.float32)
-        self._pairs = []
-        for index, array in enumerate(arrays):
-            part = self.values[ends[index]:ends[index + 1]].reshape(array.shape)
-            if not isinstance(array, np.ndarray):
-                part = sys.modules["torch"].from_numpy(part)
-            self._pairs.append((array, part))
+    def __init__(self, model: Any, kinds: Mapping[str, str] | None) -> None:
+        # A frozen layer may be thawed later, and mixing keeps equal values.
+        state = ModelState(model, kinds, frozen="parameter")
+        parameters = state.select("parameter", floating=True)
+        statistics = state.select("statistic", floating=True)
+        self._mixed = state.select(names=[
+            entry.name for entry in parameters.entries + statistics.entries])
+        if state.entries and not self._mixed.entries:
+            raise _invalid("the model has nothing to average, only constants "
+                           f"of type {state.entries[0].dtype}")
+        self.values = np.empty(self._mixed.size, np.float32)
+        self.statistics = statistics.size
+        self.signature = self.definition = state.signature(kinds=True)
+        # Counters and masks may change, so a joiner needs their latest values.
+        self._integers = state.select(floating=False)
+        exact = [entry.name for entry in state.select(floating=True).entries
+                 if entry.kind == "constant" or entry.itemsize > 4]
+        if [entry.name for entry in parameters.entries] == [
+                str(index) for index in range(len(state.entries))]:
+            # A plain list of floats is defined as peers of 0.2.0 define it.
+            self.definition = str([entry.shape for entry in state.entries])
+            exact = []
+        self._copied = state.select(names=[
+            *(entry.name for entry in self._integers.entries), *exact])
+        self.constants = np.empty(self._copied.nbytes, np.uint8)
 
-    def pack(self) -> None:
-        for array, part in self._pairs:
-            part[...] = _detached(array)
+    def pack(self, copies: bool) -> None:
+        self._mixed.read(self.values)
+        part = self._copied if copies else self._integers
+        if part.entries:
+            self.constants[:part.nbytes] = part.read_bytes()
 
-    def unpack(self) -> None:
-        for array, part in self._pairs:
-            _detached(array)[...] = part
-
-
-def _detached(array: Any) -> Any:
-    return array if isinstance(array, np.ndarray) else array.detach()
-
-
-def _check_array(array: Any) -> None:
-    if isinstance(array, np.ndarray):
-        if not array.flags.writeable:
-            raise _invalid("an array is read-only")
-        floating = array.dtype.kind == "f"
-    elif hasattr(array, "is_floating_point"):
-        floating = array.is_floating_point()
-    else:
-        raise _invalid("the model is updated in place, so pass NumPy arrays or "
-                       f"tensors, not {type(array).__name__}")
-    if not floating:
-        raise _invalid(f"cannot average an array of type {array.dtype}")
+    def unpack(self, copies: bool) -> None:
+        if copies:  # first, so that float64 stays exact unless it was mixed
+            self._copied.load_bytes(self.constants)
+        self._mixed.load(self.values)
 
 
 def _invalid(message: str) -> InvalidArgument:

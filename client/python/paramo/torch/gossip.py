@@ -11,9 +11,10 @@ from paramo.errors import InvalidArgument
 class Gossip(gossip.Gossip):
     """Mixes `model` after each `optimizer.step()`, from `join` to `finish`.
 
-    All peers start from the same weights. Parameters and floating-point
-    buffers, such as BatchNorm statistics, are mixed; optimizer state is not.
-    The other arguments and the errors are those of `paramo.Gossip`.
+    All peers start from one model: that with the highest `step`, or else the
+    seed's. Parameters and statistics, such as BatchNorm's, are mixed, and
+    constants are copied. Optimizer state is not shared. The other arguments and
+    the errors are those of `paramo.Gossip`.
     """
 
     def __init__(self, name: str, model: torch.nn.Module,
@@ -24,13 +25,9 @@ class Gossip(gossip.Gossip):
                 raise InvalidArgument(
                     f"module {path!r} keeps its rows on servers",
                     action="gossip", hint="use torch.nn.Embedding")
-        # A buffer with infinities is a constant, such as an attention mask.
-        buffers = [buffer for buffer in model.buffers()
-                   if buffer.is_floating_point() and buffer.isfinite().all()]
         self._optimizer = optimizer
         self._hook: torch.utils.hooks.RemovableHandle | None = None
-        options.setdefault("same_start", True)
-        super().__init__(name, [*model.parameters(), *buffers], size, **options)
+        super().__init__(name, model, size, **options)
 
     def join(self) -> None:
         super().join()
