@@ -169,21 +169,7 @@ class S3Store final : public BlobStore {
   absl::StatusOr<std::vector<BlobInfo>> ListAll(
       const std::string& folder) override {
     PARAMO_RETURN_IF_ERROR(CheckBlobKey(folder));
-    S3Request request = {
-        .method = "GET",
-        .query = {{"list-type", "2"}, {"prefix", prefix_ + folder + "/"}}};
-    std::vector<BlobInfo> blobs;
-    while (true) {
-      PARAMO_ASSIGN_OR_RETURN(const S3Response page, client_.Send(request));
-      PARAMO_ASSIGN_OR_RETURN(const std::string token,
-                              ParseS3Listing(page.body, prefix_, blobs));
-      if (token.empty()) break;
-      if (std::exchange(request.query["continuation-token"], token) == token) {
-        return UnexpectedResponse("ListObjectsV2");
-      }
-    }
-    std::sort(blobs.begin(), blobs.end());
-    return blobs;
+    return ListS3Objects(client_, prefix_, folder + "/");
   }
 
   absl::Status Delete(const std::string& key) override {
@@ -232,6 +218,25 @@ std::unique_ptr<BlobStore> MakeS3Store(const S3Settings& settings,
                                        const std::string& bucket,
                                        const std::string& prefix) {
   return std::make_unique<S3Store>(settings, bucket, prefix);
+}
+
+absl::StatusOr<std::vector<BlobInfo>> ListS3Objects(S3Client& client,
+                                                    const std::string& root,
+                                                    const std::string& start) {
+  S3Request request = {.method = "GET",
+                       .query = {{"list-type", "2"}, {"prefix", root + start}}};
+  std::vector<BlobInfo> blobs;
+  while (true) {
+    PARAMO_ASSIGN_OR_RETURN(const S3Response page, client.Send(request));
+    PARAMO_ASSIGN_OR_RETURN(const std::string token,
+                            ParseS3Listing(page.body, root, blobs));
+    if (token.empty()) break;
+    if (std::exchange(request.query["continuation-token"], token) == token) {
+      return UnexpectedResponse("ListObjectsV2");
+    }
+  }
+  std::sort(blobs.begin(), blobs.end());
+  return blobs;
 }
 
 absl::StatusOr<std::string> ParseS3Listing(absl::string_view xml,

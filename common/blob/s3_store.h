@@ -10,10 +10,18 @@
 
 namespace paramo {
 
+class S3Client;
+
 // `prefix` may be empty and has no leading or trailing slash.
 std::unique_ptr<BlobStore> MakeS3Store(const S3Settings& settings,
                                        const std::string& bucket,
                                        const std::string& prefix);
+
+// Returns the objects whose names begin with `root` + `start`, without `root`,
+// sorted by key.
+absl::StatusOr<std::vector<BlobInfo>> ListS3Objects(S3Client& client,
+                                                    const std::string& root,
+                                                    const std::string& start);
 
 // Appends the objects of one ListObjectsV2 response to `blobs`, without
 // `prefix`. Returns the continuation token, which is empty on the last page.

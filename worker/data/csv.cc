@@ -1,147 +1,190 @@
 #include "worker/data/csv.h"
 
 #include <algorithm>
-#include <charconv>
-#include <cmath>
-#include <limits>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "absl/strings/str_replace.h"
 #include "common/base/limits.h"
-#include "common/base/random.h"
 #include "common/base/status.h"
-#include "common/hash/name_key.h"
-#include "worker/data/csv_layout.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
+#include "worker/data/cell_values.h"
 #include "worker/data/csv_row.h"
-#include "worker/data/line_reader.h"
 
 namespace paramo {
 namespace {
 
 bool IsEmpty(absl::string_view cell) { return cell.empty(); }
 
-inline bool IsMissing(absl::string_view cell) {
-  static constexpr absl::string_view kWords[] = {
-      "na", "n/a", "nan", "null", "none", "#n/a", "<na>", "\\n", "?", "-"};
-  if (cell.size() > 4) return false;
-  if (cell.empty()) return true;
-  return std::ranges::any_of(kWords, [&](absl::string_view word) {
-    return (cell[0] | 0x20) == (word[0] | 0x20) &&
-           absl::EqualsIgnoreCase(cell, word);
-  });
-}
-
-// No-break spaces count as spaces.
-uint64_t HashCategory(absl::string_view cell) {
-  if (IsMissing(cell)) return NameKey("");
-  if (!absl::StrContains(cell, '\xa0')) return NameKey(cell);
-  return NameKey(absl::StrReplaceAll(cell, {{"\xc2\xa0", " "}}));
-}
-
-// `cell` is not empty.
-bool ParseFloat(absl::string_view cell, float& value) {
-  if (cell[0] == '+' && !absl::StartsWith(cell, "+-")) cell.remove_prefix(1);
-  double wide = 0;
-  const auto [end, error] = std::from_chars(cell.begin(), cell.end(), wide);
-  if (error != std::errc() || end != cell.end() ||
-      !(std::abs(wide) <= std::numeric_limits<float>::max())) {
-    value = absl::EqualsIgnoreCase(cell, "true") ? 1 : 0;
-    return value == 1 || absl::EqualsIgnoreCase(cell, "false");
-  }
-  value = static_cast<float>(wide);
-  return true;
+bool IsAscii(absl::string_view text) {
+  uint8_t bits = 0;
+  for (const char c : text) bits |= static_cast<uint8_t>(c);
+  return bits < 0x80;
 }
 
 // Converts the rows of one file to examples. Borrows its arguments.
 class RowParser {
  public:
   RowParser(LineReader& reader, const ExampleFormat& format,
-            const CsvLayout& layout)
-      : reader_(reader), format_(format), layout_(layout) {
-    for (const auto* names : {&format.numeric, &format.categorical}) {
-      for (const std::string& name : *names) keys_.push_back(NameKey(name));
+            const CsvLayout& layout, const ExampleSink& sink, RowCounts& counts)
+      : reader_(reader),
+        format_(format),
+        layout_(layout),
+        sink_(sink),
+        counts_(counts),
+        row_(format.quote, format.escape) {
+    for (const auto* names :
+         {&format.numeric, &format.categorical, &format.multi_valued}) {
+      for (const std::string& name : *names) {
+        keys_.push_back(ColumnKey(name, format.key_version));
+      }
+    }
+    example_.cells.resize(keys_.size());
+  }
+
+  // Handles the row that starts with `line`, whose number is `number`.
+  absl::Status Parse(absl::string_view line, size_t number) {
+    row_line_ = number;
+    const bool ascii = IsAscii(line);
+    PARAMO_RETURN_IF_ERROR(Split(line));
+    if (ShouldSkip(line.empty())) return absl::OkStatus();
+    const size_t cells = row_.cells().size();
+    if (cells != layout_.names.size()) {
+      return Error(absl::StrCat(
+          "expected ", layout_.names.size(), " columns, found ", cells,
+          reader_.line() > number ? kQuotingAdvice
+          : cells > layout_.names.size()
+              ? "; quote values that contain the delimiter"
+              : ""));
+    }
+    PARAMO_RETURN_IF_ERROR(ParseOtherColumns());
+    PARAMO_RETURN_IF_ERROR(ParseFeatures());
+    if (!ascii &&
+        !std::all_of(example_.cells.begin(), example_.cells.end(), IsUtf8)) {
+      Count(Oddity::kNotUtf8);
+    }
+    return sink_(example_, reader_);
+  }
+
+  absl::Status ParseRest() {
+    for (absl::string_view line;;) {
+      PARAMO_ASSIGN_OR_RETURN(const bool more, reader_.Next(line));
+      if (!more) return absl::OkStatus();
+      PARAMO_RETURN_IF_ERROR(Parse(line, reader_.line()));
     }
   }
 
-  // Handles the row that starts with `line`.
-  absl::Status Parse(absl::string_view line, const ExampleSink& sink) {
-    PARAMO_RETURN_IF_ERROR(Split(line));
-    const std::vector<absl::string_view>& cells = row_.cells();
-    const size_t columns = layout_.names.size();
-    // A row to predict may lack all values, and still needs its output line.
-    if (std::ranges::all_of(cells, IsEmpty) &&
-        (layout_.label || line.empty() || cells.size() != columns)) {
-      return absl::OkStatus();
-    }
-    // Concatenated files repeat the header.
-    if (std::equal(cells.begin(), cells.end(), layout_.names.begin(),
-                   layout_.names.end(), absl::EqualsIgnoreCase)) {
-      return absl::OkStatus();
-    }
-    if (cells.size() != columns) {
-      return reader_.Error(absl::StrCat(
-          "expected ", columns, " columns, found ", cells.size(),
-          cells.size() > columns ? "; quote values that contain the delimiter"
-                                 : ""));
-    }
-    if (layout_.label) {
-      example_.label = cells[*layout_.label];
-      if (IsMissing(example_.label)) {
-        return reader_.Error("the label is missing in column " +
-                             Quoted(format_.label));
-      }
-    }
-    PARAMO_RETURN_IF_ERROR(ParseFeatures());
-    return sink(example_, reader_);
+  // Whether the line that FindCsvLayout stopped at names the columns.
+  bool IsHeader(absl::string_view line) {
+    row_.Split(line, layout_.delimiter);
+    return EqualsHeader();
   }
 
  private:
   absl::Status Split(absl::string_view line) {
-    const size_t first_line = reader_.line();
     CsvRow::State state = row_.Split(line, layout_.delimiter);
     while (state == CsvRow::State::kOpenQuote &&
            row_.buffered_bytes() <= kDataLineBytesMax) {
       PARAMO_ASSIGN_OR_RETURN(const bool more, reader_.Next(line));
       if (!more) break;
+      counts_.Add(Oddity::kMultiLineValue, reader_, reader_.line());
       state = row_.Continue(line);
     }
     if (state == CsvRow::State::kComplete) return absl::OkStatus();
-    return absl::InvalidArgumentError(absl::StrCat(
-        reader_.path(), ":", first_line, ": ",
-        state == CsvRow::State::kOpenQuote
-            ? "a quoted value has no closing quote"
-            : "text follows a closing quote; write an inner quote as \"\""));
+    if (state == CsvRow::State::kTextAfterQuote) {
+      return Error(
+          absl::StrCat("text follows a closing quote", kQuotingAdvice));
+    }
+    return Error(
+        absl::StrCat("a quoted value has no closing quote", kQuotingAdvice,
+                     reader_.ends_early()
+                         ? ". If the value holds lines that look like rows, "
+                           "compress the file, so that it is read whole"
+                         : ""));
   }
 
-  absl::Status ParseFeatures() {
-    example_.features.resize(keys_.size());
-    Feature* out = example_.features.data();
-    uint32_t field = 0;
-    for (; field < format_.numeric.size(); ++field) {
-      const absl::string_view cell = row_.cells()[layout_.fields[field]];
-      if (float value = 0; !cell.empty() && ParseNumber(cell, value)) {
-        *out++ = {keys_[field], value, field};
-      } else if (!IsMissing(cell)) {
-        return NotANumber(field, cell);
+  bool EqualsHeader() const {
+    return std::equal(row_.cells().begin(), row_.cells().end(),
+                      layout_.names.begin(), layout_.names.end(),
+                      absl::EqualsIgnoreCase);
+  }
+
+  // A row to predict needs its output line even if it lacks all values. With
+  // one column, any line can be such a row.
+  bool ShouldSkip(bool empty_line) {
+    const size_t columns = layout_.names.size();
+    const bool any_line = columns == 1 && !layout_.label;
+    if (std::ranges::all_of(row_.cells(), IsEmpty)) {
+      if (!layout_.label && row_.cells().size() == columns) {
+        if (empty_line) Count(Oddity::kBlankValue);
+        return false;
+      }
+      Count(layout_.label ? Oddity::kBlankRow : Oddity::kUnscoredRow);
+      return true;
+    }
+    // Concatenated files repeat the header.
+    if (!EqualsHeader()) return false;
+    Count(any_line ? Oddity::kValueLikeHeader : Oddity::kRepeatedHeader);
+    return !any_line;
+  }
+
+  absl::Status ParseOtherColumns() {
+    if (layout_.id) example_.id = row_.cells()[*layout_.id];
+    if (layout_.label) {
+      example_.label = row_.cells()[*layout_.label];
+      if (IsMissingValue(example_.label)) {
+        return Error("the label is missing in column " + Quoted(format_.label));
       }
     }
-    for (; field < keys_.size(); ++field) {
-      absl::string_view cell = row_.cells()[layout_.fields[field]];
-      *out++ = {keys_[field] + Mix64(HashCategory(cell)), 1, field};
+    if (!layout_.weight) return absl::OkStatus();
+    const absl::string_view cell = row_.cells()[*layout_.weight];
+    if (!ParseNumber(cell, example_.weight) || example_.weight < 0) {
+      return Error(absl::StrCat("the weight in column ", Quoted(format_.weight),
+                                " is ", cell.empty() ? "missing" : Quoted(cell),
+                                "; expected a finite number of at least 0"));
     }
-    example_.features.resize(out - example_.features.data());
     return absl::OkStatus();
   }
 
+  absl::Status ParseFeatures() {
+    const size_t singles = keys_.size() - format_.multi_valued.size();
+    example_.features.resize(singles);
+    Feature* out = example_.features.data();
+    const auto take = [&](uint32_t field) {
+      return example_.cells[field] = row_.cells()[layout_.fields[field]];
+    };
+    uint32_t field = 0;
+    for (; field < format_.numeric.size(); ++field) {
+      const absl::string_view cell = take(field);
+      if (float value = 0; ParseNumber(cell, value)) {
+        *out++ = {keys_[field], value, field};
+      } else if (!IsMissingValue(cell)) {
+        return NotANumber(field, cell);
+      }
+    }
+    for (; field < singles; ++field) *out++ = Category(field, take(field));
+    example_.features.resize(out - example_.features.data());
+    for (; field < keys_.size(); ++field) AddItems(field, take(field));
+    return absl::OkStatus();
+  }
+
+  Feature Category(uint32_t field, absl::string_view value) const {
+    return {CategoryKey(keys_[field], value, format_.key_version), 1, field};
+  }
+
+  void AddItems(uint32_t field, absl::string_view cell) {
+    if (absl::StartsWith(cell, "[") && absl::EndsWith(cell, "]")) {
+      Count(Oddity::kListSyntax);
+    }
+    AppendItems(cell, keys_[field], field, format_, example_.features);
+  }
+
   bool ParseNumber(absl::string_view cell, float& value) const {
-    if (!format_.decimal_comma) return ParseFloat(cell, value);
-    return ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}),
-                      value);
+    return ParseNumberCell(cell, format_.decimal_comma, value);
   }
 
   absl::Status NotANumber(size_t field, absl::string_view cell) const {
-    return reader_.Error(absl::StrCat(
+    return Error(absl::StrCat(
         Quoted(cell), " in column ", Quoted(format_.numeric[field]),
         " is not a finite number; ",
         absl::StrContains(cell, format_.decimal_comma ? '.' : ',')
@@ -150,28 +193,52 @@ class RowParser {
             : "write a plain number, or list the column in data.categorical"));
   }
 
+  absl::Status Error(absl::string_view problem) const {
+    return reader_.ErrorAt(row_line_, problem);
+  }
+
+  void Count(Oddity oddity) { counts_.Add(oddity, reader_, row_line_); }
+
   LineReader& reader_;
   const ExampleFormat& format_;
   const CsvLayout& layout_;
+  const ExampleSink& sink_;
+  RowCounts& counts_;
   std::vector<uint64_t> keys_;  // of each field's name
   CsvRow row_;
+  size_t row_line_ = 0;  // where row_ starts
   Example example_;
 };
 
 }  // namespace
 
 absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
-                     const ExampleSink& sink) {
+                     const ExampleSink& sink, RowCounts& counts) {
   absl::string_view line;
   PARAMO_ASSIGN_OR_RETURN(const auto layout,
                           FindCsvLayout(reader, format, line));
   if (!layout.has_value()) return absl::OkStatus();
-  RowParser parser(reader, format, *layout);
-  for (bool more = true; more;) {
-    PARAMO_RETURN_IF_ERROR(parser.Parse(line, sink));
-    PARAMO_ASSIGN_OR_RETURN(more, reader.Next(line));
+  RowParser parser(reader, format, *layout, sink, counts);
+  if (parser.IsHeader(line)) {
+    // Without format.columns, the header is expected and is no oddity.
+    counts.Add(Oddity::kTitleLine, reader, 1, layout->title_lines);
+    counts.Add(Oddity::kBlankRow, reader, 1, layout->blank_lines);
+    if (!format.columns.empty()) {
+      counts.Add(Oddity::kRepeatedHeader, reader, reader.line());
+    }
+  } else {
+    for (size_t blank = 1; blank <= layout->blank_lines; ++blank) {
+      PARAMO_RETURN_IF_ERROR(parser.Parse("", blank));
+    }
+    PARAMO_RETURN_IF_ERROR(parser.Parse(line, reader.line()));
   }
-  return absl::OkStatus();
+  return parser.ParseRest();
+}
+
+absl::Status ReadCsvRows(LineReader& reader, const ExampleFormat& format,
+                         const CsvLayout& layout, const ExampleSink& sink,
+                         RowCounts& counts) {
+  return RowParser(reader, format, layout, sink, counts).ParseRest();
 }
 
 }  // namespace paramo

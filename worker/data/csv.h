@@ -2,8 +2,10 @@
 #pragma once
 
 #include "absl/status/status.h"
+#include "worker/data/csv_layout.h"
 #include "worker/data/example.h"
 #include "worker/data/line_reader.h"
+#include "worker/data/row_report.h"
 
 namespace paramo {
 
@@ -12,6 +14,11 @@ namespace paramo {
 // Errors: INVALID_ARGUMENT  "file:line: what is wrong"
 //         those of `reader` and `sink`
 absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
-                     const ExampleSink& sink);
+                     const ExampleSink& sink, RowCounts& counts);
+
+// As ReadCsv, for a `reader` that starts at a row behind the header.
+absl::Status ReadCsvRows(LineReader& reader, const ExampleFormat& format,
+                         const CsvLayout& layout, const ExampleSink& sink,
+                         RowCounts& counts);
 
 }  // namespace paramo

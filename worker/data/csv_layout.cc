@@ -6,7 +6,6 @@
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/csv_row.h"
 #include "worker/data/line_reader.h"
@@ -23,32 +22,44 @@ struct Candidate {
   std::string problem;  // empty if the line fits
 };
 
+std::string Folded(absl::string_view name) {
+  return absl::AsciiStrToLower(NormalizeText(name));
+}
+
 // An exact name is preferred to one that differs in case.
 void LocateColumns(const ExampleFormat& format, Candidate& candidate) {
   CsvLayout& layout = candidate.layout;
   absl::flat_hash_map<std::string, std::vector<size_t>> columns;
   for (size_t c = 0; c < layout.names.size(); ++c) {
-    columns[absl::AsciiStrToLower(layout.names[c])].push_back(c);
+    columns[Folded(layout.names[c])].push_back(c);
   }
   const auto locate = [&](const std::string& name) -> size_t {
-    std::vector<size_t> matches = columns[absl::AsciiStrToLower(name)];
-    candidate.found += !matches.empty();
+    std::vector<size_t> matches = columns[Folded(name)];
+    const bool present = !matches.empty();
+    candidate.found += present;
     if (matches.size() > 1) {
       std::erase_if(matches, [&](size_t c) { return layout.names[c] != name; });
     }
     if (matches.size() == 1) return matches[0];
     if (candidate.problem.empty()) {
-      candidate.problem = absl::StrCat(
-          "the header has ", matches.empty() ? "no" : "more than one",
-          " column ", Quoted(name), "; its columns are ",
-          Printable(absl::StrJoin(layout.names, ", "), 300));
+      candidate.problem =
+          absl::StrCat("the header has ", present ? "more than one" : "no",
+                       " column ", Quoted(name), "; its columns are ",
+                       Readable(absl::StrJoin(layout.names, ", "), 300));
     }
     return 0;
   };
-  if (format.needs_label) layout.label = locate(format.label);
-  for (const auto* names : {&format.numeric, &format.categorical}) {
-    for (const std::string& name : *names)
+  if (format.needs_label) {
+    layout.label = locate(format.label);
+    if (!format.weight.empty()) layout.weight = locate(format.weight);
+  } else if (!format.id.empty()) {
+    layout.id = locate(format.id);
+  }
+  for (const auto* names :
+       {&format.numeric, &format.categorical, &format.multi_valued}) {
+    for (const std::string& name : *names) {
       layout.fields.push_back(locate(name));
+    }
   }
 }
 
@@ -60,8 +71,12 @@ Candidate Match(const ExampleFormat& format, const CsvRow& row) {
     for (const absl::string_view cell : row.cells()) names.emplace_back(cell);
   } else {
     names = format.columns;
-    if (!format.needs_label && cells + 1 == names.size()) {
+    if (!format.needs_label && cells < names.size()) {
       std::erase(names, format.label);
+      if (cells < names.size() && !format.weight.empty()) {
+        std::erase(names, format.weight);
+      }
+      if (cells != names.size()) names = format.columns;
     }
     if (cells != names.size()) {
       candidate.problem =
@@ -69,7 +84,7 @@ Candidate Match(const ExampleFormat& format, const CsvRow& row) {
     }
   }
   LocateColumns(format, candidate);
-  if (candidate.found == 0) {
+  if (candidate.found == 0 && !candidate.problem.empty()) {
     candidate.problem += ". If the file has no header, set data.columns";
   }
   return candidate;
@@ -81,21 +96,28 @@ absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     LineReader& reader, const ExampleFormat& format, absl::string_view& line) {
   absl::Status error;  // of the candidate that came closest
   std::pair<size_t, size_t> best;
-  CsvRow row;
+  CsvRow row(format.quote, format.escape);
+  size_t blank_lines = 0;
   // Without a header, a skipped line could be a damaged example.
   size_t attempts = format.columns.empty() ? kTitleLinesMax + 1 : 1;
   while (attempts > 0) {
     PARAMO_ASSIGN_OR_RETURN(const bool more, reader.Next(line));
     if (!more) break;
-    if (absl::StripAsciiWhitespace(line).empty()) continue;
+    if (absl::StripAsciiWhitespace(line).empty()) {
+      ++blank_lines;
+      continue;
+    }
     --attempts;
     for (const char delimiter : format.delimiters) {
       if (row.Split(line, delimiter) != CsvRow::State::kComplete) {
-        error.Update(reader.Error("the first row has unbalanced quotes"));
+        error.Update(reader.Error(absl::StrCat(
+            "the first row has unbalanced quotes", kQuotingAdvice)));
         continue;
       }
       Candidate candidate = Match(format, row);
       candidate.layout.delimiter = delimiter;
+      candidate.layout.blank_lines = blank_lines;
+      candidate.layout.title_lines = reader.line() - 1 - blank_lines;
       if (candidate.problem.empty()) return std::move(candidate.layout);
       const std::pair score(candidate.found, row.cells().size());
       if (score <= best) continue;

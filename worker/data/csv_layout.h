@@ -16,6 +16,10 @@ struct CsvLayout {
   std::vector<std::string> names;  // of all columns of the file
   std::vector<size_t> fields;      // the column of each field
   std::optional<size_t> label;     // absent if no label is needed
+  std::optional<size_t> weight;    // only with a label
+  std::optional<size_t> id;        // only without a label
+  size_t title_lines = 0;          // before the header
+  size_t blank_lines = 0;          // before the header or the first row
 };
 
 // Reads up to the header, or up to the first row if format.columns replaces
@@ -24,5 +28,10 @@ struct CsvLayout {
 //         `reader`.
 absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     LineReader& reader, const ExampleFormat& format, absl::string_view& line);
+
+// Advice for a row whose quotes do not parse.
+inline constexpr char kQuotingAdvice[] =
+    "; write an inner quote as \"\", or set `data.escape: '\\'` if a backslash "
+    "escapes it, or `data.quote: none` if quotes are ordinary text";
 
 }  // namespace paramo

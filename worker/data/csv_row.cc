@@ -2,20 +2,11 @@
 
 #include <algorithm>
 
-#include "absl/strings/ascii.h"
-#include "absl/strings/strip.h"
+#include "absl/strings/match.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
-
-// Spreadsheets and web pages also pad with no-break spaces (U+00A0).
-absl::string_view StripPadding(absl::string_view cell) {
-  do {
-    cell = absl::StripAsciiWhitespace(cell);
-  } while (absl::ConsumePrefix(&cell, "\xc2\xa0") ||
-           absl::ConsumeSuffix(&cell, "\xc2\xa0"));
-  return cell;
-}
 
 inline absl::string_view Trim(absl::string_view cell) {
   const auto visible = [](char c) { return static_cast<signed char>(c) > ' '; };
@@ -35,7 +26,9 @@ absl::string_view UpTo(absl::string_view text, char end) {
 CsvRow::State CsvRow::Split(absl::string_view line, char delimiter) {
   delimiter_ = delimiter;
   cells_.clear();
-  if (line.find('"') != absl::string_view::npos) {
+  dangling_quote_ = false;
+  if ((quote_ != 0 && absl::StrContains(line, quote_)) ||
+      (escape_ != 0 && absl::StrContains(line, escape_))) {
     text_.clear();
     ends_.clear();
     return Unquote(line, /*in_quotes=*/false);
@@ -56,20 +49,23 @@ CsvRow::State CsvRow::Continue(absl::string_view line) {
 
 CsvRow::State CsvRow::Unquote(absl::string_view line, bool in_quotes) {
   for (;; in_quotes = false) {
-    absl::string_view rest = UpTo(line, delimiter_);
-    if (!in_quotes && absl::StartsWith(Trim(rest), "\"")) {
-      in_quotes = true;
-      line.remove_prefix(line.find('"') + 1);
+    const absl::string_view cell = Trim(UpTo(line, delimiter_));
+    if (!in_quotes && quote_ != 0 && !cell.empty()) {
+      in_quotes = cell.front() == quote_;
+      if (in_quotes) {
+        line.remove_prefix(line.find(quote_) + 1);
+      } else if (cell.back() == quote_) {
+        dangling_quote_ |= std::ranges::count(cell, quote_) % 2 == 1;
+      }
     }
     if (in_quotes) {
       if (!AppendQuoted(line)) return State::kOpenQuote;
-      rest = UpTo(line, delimiter_);
-      if (!Trim(rest).empty()) return State::kTextAfterQuote;
+      if (!Trim(UpTo(line, delimiter_)).empty()) return State::kTextAfterQuote;
     }
-    text_.append(rest.data(), rest.size());
+    AppendUpTo(delimiter_, line);
     ends_.push_back(text_.size());
-    if (rest.size() == line.size()) break;
-    line.remove_prefix(rest.size() + 1);
+    if (line.empty()) break;
+    line.remove_prefix(1);
   }
   size_t begin = 0;
   for (const size_t end : ends_) {
@@ -82,12 +78,30 @@ CsvRow::State CsvRow::Unquote(absl::string_view line, bool in_quotes) {
 // Consumes `line` through the closing quote. Returns false if there is none.
 bool CsvRow::AppendQuoted(absl::string_view& line) {
   for (;;) {
-    const absl::string_view part = UpTo(line, '"');
+    AppendUpTo(quote_, line);
+    if (line.empty()) return false;
+    line.remove_prefix(1);
+    if (line.empty() || line[0] != quote_) return true;
+    text_ += quote_;
+    line.remove_prefix(1);
+  }
+}
+
+// Consumes `line` up to the first `end` that is not escaped.
+void CsvRow::AppendUpTo(char end, absl::string_view& line) {
+  if (escape_ == 0) {
+    const absl::string_view part = UpTo(line, end);
     text_.append(part.data(), part.size());
-    if (part.size() == line.size()) return false;
-    line.remove_prefix(part.size() + 1);
-    if (!absl::ConsumePrefix(&line, "\"")) return true;
-    text_ += '"';
+    line.remove_prefix(part.size());
+    return;
+  }
+  const char protectable = quote_ != 0 ? quote_ : delimiter_;
+  for (; !line.empty() && line[0] != end; line.remove_prefix(1)) {
+    if (line[0] == escape_ && line.size() > 1 &&
+        (line[1] == escape_ || line[1] == protectable)) {
+      line.remove_prefix(1);
+    }
+    text_ += line[0];
   }
 }
 

@@ -38,6 +38,8 @@ struct ExampleFormat {
   std::string id;           // the column to print beside each score, if any
   bool regression = false;  // the label is a number to predict
   std::optional<double> threshold;  // labels from this value on are positive
+  bool count_keys = false;          // for model.l2
+  int key_version = 2;              // see common/text/feature_key.h
 
   // Whether the files have named columns.
   bool csv() const {
@@ -60,6 +62,8 @@ struct Example {
   std::vector<Feature> features;
   float weight = 1;      // finite and not negative
   absl::string_view id;  // as written; empty without ExampleFormat::id
+  // For messages: each field's cell as written. Empty if the reader has none.
+  std::vector<absl::string_view> cells = {};
 };
 
 // The place of an example in its file.
@@ -68,7 +72,8 @@ class Position {
   virtual ~Position() = default;
 
   virtual const std::string& path() const = 0;
-  virtual size_t line() const = 0;  // or row of a Parquet file, from 1
+  // From 1, or the row of a Parquet file. It may count from a block's start.
+  virtual size_t line() const = 0;
   // Returns INVALID_ARGUMENT "file:line: problem".
   virtual absl::Status Error(absl::string_view problem) const = 0;
 };

@@ -1,27 +1,35 @@
 #include "worker/data/input_file.h"
 
 #include <archive.h>
+#include <zlib.h>
 
-#include <filesystem>
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/check.h"
 #include "common/base/status.h"
 
 namespace paramo {
 
-InputFile::InputFile(GzipFile source)
+InputFile::InputFile(std::unique_ptr<ByteSource> source)
     : source_(std::move(source)),
-      block_(size_t{64} << 10),
       archive_(archive_read_new(), archive_read_free) {}
 
+InputFile::~InputFile() {
+  if (gzip_ != nullptr) inflateEnd(gzip_.get());
+}
+
 absl::StatusOr<std::unique_ptr<InputFile>> InputFile::Open(
-    const std::string& path) {
-  if (std::error_code error; std::filesystem::is_directory(path, error)) {
-    return absl::InvalidArgumentError(path + ": is a folder; give one file");
-  }
-  PARAMO_ASSIGN_OR_RETURN(GzipFile source, GzipFile::Open(path));
+    std::unique_ptr<ByteSource> source) {
   std::unique_ptr<InputFile> file(new InputFile(std::move(source)));
+  PARAMO_RETURN_IF_ERROR(file->ReadStored());
+  const absl::Span<char> start = file->unread_;
+  if (start.size() >= 2 && start[0] == '\x1f' && start[1] == '\x8b') {
+    file->gzip_ = std::make_unique<z_stream>();
+    file->inflated_.resize(size_t{256} << 10);
+    PARAMO_CHECK(inflateInit2(file->gzip_.get(), 16 + MAX_WBITS) == Z_OK);
+  }
   archive* decoder = file->archive_.get();
   archive_read_support_filter_bzip2(decoder);
   archive_read_support_filter_xz(decoder);
@@ -30,11 +38,11 @@ absl::StatusOr<std::unique_ptr<InputFile>> InputFile::Open(
   archive_read_support_format_raw(decoder);
   const auto read = [](archive*, void* data, const void** out) -> la_ssize_t {
     InputFile& self = *static_cast<InputFile*>(data);
-    const auto got =
-        self.source_.ReadSome(self.block_.size(), self.block_.data());
-    self.source_status_.Update(got.status());
-    *out = self.block_.data();
-    return got.ok() ? static_cast<la_ssize_t>(*got) : ARCHIVE_FATAL;
+    const auto block = self.NextBlock();
+    self.source_status_.Update(block.status());
+    if (!block.ok()) return ARCHIVE_FATAL;
+    *out = block->data();
+    return static_cast<la_ssize_t>(block->size());
   };
   int code = archive_read_open(decoder, file.get(), nullptr, read, nullptr);
   archive_entry* entry = nullptr;
@@ -50,16 +58,57 @@ absl::StatusOr<size_t> InputFile::ReadSome(size_t bytes, char* out) {
   if (archive_ == nullptr) return 0;
   const la_ssize_t got = archive_read_data(archive_.get(), out, bytes);
   if (got < 0 || !source_status_.ok()) return Failure();
-  offset_ += got;
   return got;
 }
 
+// Reads from S3 grow, so that a header is cheap and a large file takes few
+// requests.
+absl::Status InputFile::ReadStored() {
+  if (!unread_.empty()) return absl::OkStatus();
+  const uint64_t offset = source_->bytes_read();
+  stored_.resize(std::clamp<uint64_t>(offset * 4, 64 << 10,
+                                      source_->remote() ? 8 << 20 : 64 << 10));
+  PARAMO_ASSIGN_OR_RETURN(const size_t got,
+                          source_->Read(offset, absl::MakeSpan(stored_)));
+  unread_ = {stored_.data(), got};
+  return absl::OkStatus();
+}
+
+// Returns the next bytes for libarchive, which are empty at the end.
+absl::StatusOr<absl::Span<char>> InputFile::NextBlock() {
+  for (;;) {
+    PARAMO_RETURN_IF_ERROR(ReadStored());
+    if (gzip_ == nullptr) return std::exchange(unread_, {});
+    if (!in_gzip_member_) {
+      if (unread_.empty()) return unread_;
+      // Zeros may pad a member, and another member may follow.
+      while (!unread_.empty() && unread_[0] == 0) unread_.remove_prefix(1);
+      if (unread_.empty()) continue;
+      inflateReset(gzip_.get());
+    }
+    gzip_->next_in = reinterpret_cast<Bytef*>(unread_.data());
+    gzip_->avail_in = static_cast<uInt>(unread_.size());
+    gzip_->next_out = reinterpret_cast<Bytef*>(inflated_.data());
+    gzip_->avail_out = static_cast<uInt>(inflated_.size());
+    const int code = inflate(gzip_.get(), Z_NO_FLUSH);
+    if (code == Z_BUF_ERROR) return Damaged("it ends too early");
+    if (code != Z_OK && code != Z_STREAM_END) return Damaged(gzip_->msg);
+    in_gzip_member_ = code == Z_OK;
+    unread_ = unread_.last(gzip_->avail_in);
+    const size_t got = inflated_.size() - gzip_->avail_out;
+    if (got > 0) return absl::MakeSpan(inflated_.data(), got);
+  }
+}
+
+absl::Status InputFile::Damaged(const char* detail) const {
+  return absl::DataLossError(absl::StrCat(
+      source_->path(), ": the compressed file is damaged or truncated (",
+      detail != nullptr ? detail : "no details", ")"));
+}
+
 absl::Status InputFile::Failure() const {
-  if (!source_status_.ok()) return source_status_;
-  const char* detail = archive_error_string(archive_.get());
-  return absl::DataLossError(
-      absl::StrCat(path(), ": the compressed file is damaged or truncated (",
-                   detail != nullptr ? detail : "no details", ")"));
+  return source_status_.ok() ? Damaged(archive_error_string(archive_.get()))
+                             : source_status_;
 }
 
 }  // namespace paramo

@@ -3,13 +3,13 @@
 
 #include <cstdint>
 #include <memory>
-#include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/data/gzip_file.h"
+#include "worker/data/byte_source.h"
 
 struct archive;
+struct z_stream_s;
 
 namespace paramo {
 
@@ -18,26 +18,32 @@ namespace paramo {
 // Threads: one at a time.
 class InputFile {
  public:
-  // Errors: those of the file system; DATA_LOSS for a damaged file.
+  // Errors: those of `source`; DATA_LOSS for a damaged file.
   static absl::StatusOr<std::unique_ptr<InputFile>> Open(
-      const std::string& path);
+      std::unique_ptr<ByteSource> source);
+  ~InputFile();
 
   // Reads up to `bytes` into `out`, and returns 0 at the end of the file.
   // Errors: DATA_LOSS for a damaged or truncated file.
   absl::StatusOr<size_t> ReadSome(size_t bytes, char* out);
 
-  uint64_t offset() const { return offset_; }  // in decompressed bytes
-  const std::string& path() const { return source_.path(); }
+  ByteSource& source() const { return *source_; }
 
  private:
-  explicit InputFile(GzipFile source);
+  explicit InputFile(std::unique_ptr<ByteSource> source);
+  absl::Status ReadStored();
+  absl::StatusOr<absl::Span<char>> NextBlock();
+  absl::Status Damaged(const char* detail) const;
   absl::Status Failure() const;
 
-  GzipFile source_;
+  const std::unique_ptr<ByteSource> source_;
   absl::Status source_status_;
-  std::vector<char> block_;
+  std::vector<char> stored_;
+  absl::Span<char> unread_;           // of stored_
+  std::unique_ptr<z_stream_s> gzip_;  // null for other files
+  bool in_gzip_member_ = false;
+  std::vector<char> inflated_;
   std::unique_ptr<archive, int (*)(archive*)> archive_;  // null for no data
-  uint64_t offset_ = 0;
 };
 
 }  // namespace paramo

@@ -80,14 +80,18 @@ absl::Status ReadLine(const LineReader& reader, Words& words,
 }  // namespace
 
 absl::Status ReadLibsvm(LineReader& reader, const ExampleFormat& format,
-                        const ExampleSink& sink) {
+                        const ExampleSink& sink, RowCounts& counts) {
   Example example;
   for (absl::string_view line;;) {
     PARAMO_ASSIGN_OR_RETURN(const bool more, reader.Next(line));
     if (!more) return absl::OkStatus();
     Words words(line);
     const absl::string_view word = words.Next();
-    if (word.empty()) continue;
+    if (word.empty()) {
+      counts.Add(format.needs_label ? Oddity::kBlankRow : Oddity::kUnscoredRow,
+                 reader, reader.line());
+      continue;
+    }
     if (word.find_first_of(",;") != absl::string_view::npos) {
       return reader.Error(words.column(),
                           "expected one label, not " + Quoted(word) +

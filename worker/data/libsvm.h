@@ -4,6 +4,7 @@
 #include "absl/status/status.h"
 #include "worker/data/example.h"
 #include "worker/data/line_reader.h"
+#include "worker/data/row_report.h"
 
 namespace paramo {
 
@@ -17,6 +18,6 @@ namespace paramo {
 //         those of `reader` and `sink`
 // Source: C.-C. Chang, C.-J. Lin, "LIBSVM", README.
 absl::Status ReadLibsvm(LineReader& reader, const ExampleFormat& format,
-                        const ExampleSink& sink);
+                        const ExampleSink& sink, RowCounts& counts);
 
 }  // namespace paramo

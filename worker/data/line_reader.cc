@@ -1,52 +1,69 @@
 #include "worker/data/line_reader.h"
 
+#include <algorithm>
 #include <cstring>
 #include <utility>
 
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/data/file_kind.h"
 
 namespace paramo {
 namespace {
 
 constexpr size_t kReadBytes = size_t{1} << 20;
+constexpr size_t kRemoteReadBytes = size_t{8} << 20;
+// An error counts the lines before its range only if that takes seconds.
+constexpr uint64_t kCountedBytesMax = uint64_t{256} << 20;
 constexpr absl::Duration kTellEvery = absl::Seconds(2);
 
 }  // namespace
 
-LineReader::LineReader(std::unique_ptr<InputFile> file, uint64_t bytes_max)
-    : file_(std::move(file)),
-      bytes_max_(bytes_max),
+LineReader::LineReader(ByteSource& source, Range range)
+    : source_(&source),
+      range_(range),
+      filled_(range.begin),
       start_(clock_.Now()),
       told_(start_) {}
 
 absl::StatusOr<LineReader> LineReader::Open(const std::string& path,
                                             uint64_t bytes_max) {
-  PARAMO_ASSIGN_OR_RETURN(auto file, InputFile::Open(path));
-  LineReader reader(std::move(file), bytes_max);
-  PARAMO_RETURN_IF_ERROR(reader.Fill());
+  PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(path));
+  return Open(std::move(source), bytes_max);
+}
+
+absl::StatusOr<LineReader> LineReader::Open(std::unique_ptr<ByteSource> source,
+                                            uint64_t bytes_max) {
+  LineReader reader(*source, {.end = UINT64_MAX});
+  reader.bytes_max_ = bytes_max;
+  PARAMO_ASSIGN_OR_RETURN(reader.file_, InputFile::Open(std::move(source)));
   PARAMO_RETURN_IF_ERROR(reader.DetectEncoding());
   return reader;
 }
 
+absl::StatusOr<LineReader> LineReader::Open(ByteSource& source, Range range) {
+  LineReader reader(source, range);
+  if (range.line_end == 0) PARAMO_RETURN_IF_ERROR(reader.DetectEncoding());
+  return reader;
+}
+
+// Lines end in CR if the first kReadBytes hold that and no LF.
 absl::Status LineReader::DetectEncoding() {
-  const absl::string_view start(buffer_.data(), end_);
-  for (const auto& [magic, kind] :
-       {std::pair{"\xff\xfe", "UTF-16 or UTF-32"},
-        {"\xfe\xff", "UTF-16"},
-        {"PK\x03\x04", "a zip archive or a spreadsheet"},
-        {"PAR1\x15", "Parquet"}}) {
-    if (absl::StartsWith(start, magic)) {
-      return absl::InvalidArgumentError(absl::StrCat(
-          path(), ":1: the file is ", kind, "; save it as UTF-8 text"));
-    }
+  absl::string_view start;
+  while (!at_end_ && end_ < kReadBytes &&
+         start.find('\n') == absl::string_view::npos) {
+    PARAMO_RETURN_IF_ERROR(Fill());
+    start = {buffer_.data(), std::min(end_, kReadBytes)};
   }
-  if (!absl::StrContains(start, '\n') && start.find('\r') < start.size() - 1) {
-    line_end_ = '\r';
+  const bool carriage = start.find('\n') == absl::string_view::npos &&
+                        start.find('\r') < start.size() - 1;
+  range_.line_end = carriage ? '\r' : '\n';
+  if (const auto foreign = RecognizeForeignFile(start)) {
+    if (foreign->certain) return ErrorAt(1, "the file is " + foreign->what);
+    hint_ = ". The file looks like " + foreign->what;
   }
   return absl::OkStatus();
 }
@@ -58,7 +75,7 @@ absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
     const size_t size = end_ - begin_;
     const void* newline =
         size > searched
-            ? std::memchr(start + searched, line_end_, size - searched)
+            ? std::memchr(start + searched, line_end(), size - searched)
             : nullptr;
     if (newline != nullptr || (at_end_ && size > 0)) {
       const size_t length =
@@ -86,20 +103,29 @@ absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
 absl::Status LineReader::Fill() {
   if (end_ - begin_ > kDataLineBytesMax) {
     return absl::ResourceExhaustedError(
-        absl::StrCat(path(), ":", line_ + 1, ": the line is longer than ",
-                     kDataLineBytesMax, " bytes; is this a text file?"));
+        absl::StrCat(Locate(line_ + 1), ": the line is longer than ",
+                     kDataLineBytesMax, " bytes; is this a text file?", hint_));
   }
   if (begin_ > 0) {
     std::memmove(buffer_.data(), buffer_.data() + begin_, end_ - begin_);
     end_ -= begin_;
     begin_ = 0;
   }
-  if (buffer_.size() < end_ + kReadBytes) buffer_.resize(end_ + kReadBytes);
+  size_t bytes = source_->remote() && !file_ ? kRemoteReadBytes : kReadBytes;
+  if (range_.probe) {
+    bytes =
+        std::clamp<uint64_t>(filled_ - range_.begin, kFileStartBytes, bytes);
+  }
+  bytes = std::min<uint64_t>(bytes, range_.end - filled_);
+  if (buffer_.size() < end_ + bytes) buffer_.resize(end_ + bytes);
+  char* out = buffer_.data() + end_;
   PARAMO_ASSIGN_OR_RETURN(const size_t got,
-                          file_->ReadSome(kReadBytes, buffer_.data() + end_));
+                          file_ ? file_->ReadSome(bytes, out)
+                                : source_->Read(filled_, {out, bytes}));
   end_ += got;
+  filled_ += got;
   at_end_ = got == 0;
-  if (file_->offset() > bytes_max_) {
+  if (filled_ > bytes_max_) {
     return absl::ResourceExhaustedError(absl::StrCat(
         path(), ": holds more than ", bytes_max_,
         " bytes, the most a worker reads into memory; use a smaller file"));
@@ -113,24 +139,44 @@ void LineReader::TellProgress(bool at_end) {
   const bool told_before = told_ > start_;
   if (at_end ? !told_before : now - told_ < kTellEvery) return;
   told_ = now;
-  const double megabytes = static_cast<double>(file_->offset()) / 1e6;
+  const double megabytes = static_cast<double>(filled_ - range_.begin) / 1e6;
   LogInfo("%s %s: %d lines, %.1f MB, %.1f MB/s", at_end ? "read" : "reading",
           path(), line_, megabytes,
           megabytes / absl::ToDoubleSeconds(now - start_));
 }
 
+std::string LineReader::Describe(size_t line) const {
+  return absl::StrCat(
+      "line ", line,
+      range_.begin > 0 ? absl::StrCat(" from byte ", range_.begin) : "");
+}
+
+std::string LineReader::Locate(size_t line) const {
+  std::vector<char> text;
+  size_t before = 0;
+  for (uint64_t at = 0; at < range_.begin; at += text.size()) {
+    text.resize(std::min<uint64_t>(kRemoteReadBytes, range_.begin - at));
+    if (range_.begin > kCountedBytesMax ||
+        !source_->Read(at, absl::MakeSpan(text)).ok()) {
+      return absl::StrCat(path(), ", ", Describe(line));
+    }
+    before += std::ranges::count(text, line_end());
+  }
+  return absl::StrCat(path(), ":", before + line);
+}
+
 absl::Status LineReader::Error(size_t column, absl::string_view problem) const {
   return absl::InvalidArgumentError(
-      absl::StrCat(path(), ":", line_, ":", column, ": ", problem));
+      absl::StrCat(Locate(line_), ":", column, ": ", problem, hint_));
 }
 
 absl::Status LineReader::Error(absl::string_view problem) const {
-  return absl::InvalidArgumentError(
-      absl::StrCat(path(), ":", line_, ": ", problem));
+  return ErrorAt(line_, problem);
 }
 
-std::string Quoted(absl::string_view text) {
-  return absl::StrCat("`", Printable(text, 32), "`");
+absl::Status LineReader::ErrorAt(size_t line, absl::string_view problem) const {
+  return absl::InvalidArgumentError(
+      absl::StrCat(Locate(line), ": ", problem, hint_));
 }
 
 }  // namespace paramo

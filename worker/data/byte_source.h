@@ -1,0 +1,67 @@
+// Data files on a local disk or in S3: finding them and reading their bytes.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "absl/types/span.h"
+#include "common/base/descriptor.h"
+
+namespace paramo {
+
+class S3Client;
+
+struct DataFile {
+  std::string path;    // local, or s3://BUCKET/KEY
+  uint64_t bytes = 0;  // 0 for a pipe
+  // Null for a local file. The files of a listing share its connections.
+  std::shared_ptr<S3Client> s3 = {};
+};
+
+// Returns the files that a path, folder or glob names, sorted bytewise. Folders
+// are searched recursively, skipping names that start with `.` or `_`.
+// Several patterns, one per line, keep their order.
+// Errors: NOT_FOUND if a pattern has no files; INVALID_ARGUMENT if two name the
+//         same file; those of the file system and BlobStore.
+absl::StatusOr<std::vector<DataFile>> FindDataFiles(
+    const std::string& patterns);
+
+// One open file. Threads: any, unless it is a pipe.
+class ByteSource {
+ public:
+  // `file` comes from FindDataFiles.
+  // Errors: FAILED_PRECONDITION if its size has changed since then; those of
+  //         the file system.
+  static absl::StatusOr<std::unique_ptr<ByteSource>> Open(const DataFile& file);
+  // Errors: also those of FindDataFiles; INVALID_ARGUMENT for a folder.
+  static absl::StatusOr<std::unique_ptr<ByteSource>> Open(
+      const std::string& path);
+
+  // Fills `out` unless the file ends first, and returns the number of bytes.
+  // A pipe ignores `offset`. Each read from S3 is one request.
+  // Errors: FAILED_PRECONDITION if the size has changed; those of the file
+  //         system and BlobStore.
+  absl::StatusOr<size_t> Read(uint64_t offset, absl::Span<char> out);
+
+  const std::string& path() const { return file_.path; }
+  uint64_t size() const { return file_.bytes; }
+  bool remote() const { return file_.s3 != nullptr; }
+  uint64_t bytes_read() const { return bytes_read_; }
+
+ private:
+  explicit ByteSource(DataFile file) : file_(std::move(file)) {}
+  absl::StatusOr<size_t> ReadLocal(uint64_t offset, absl::Span<char> out);
+  absl::StatusOr<size_t> ReadRemote(uint64_t offset, absl::Span<char> out);
+  absl::Status CheckSize(uint64_t bytes) const;
+
+  const DataFile file_;
+  Descriptor descriptor_;
+  bool pipe_ = false;
+  std::atomic<uint64_t> bytes_read_ = 0;
+};
+
+}  // namespace paramo

@@ -1,0 +1,59 @@
+#include "worker/data/cell_values.h"
+
+#include <algorithm>
+#include <charconv>
+#include <cmath>
+#include <limits>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_replace.h"
+#include "absl/strings/str_split.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
+
+namespace paramo {
+namespace {
+
+// `cell` is not empty.
+bool ParseFloat(absl::string_view cell, float& value) {
+  if (cell[0] == '+' && !absl::StartsWith(cell, "+-")) cell.remove_prefix(1);
+  double wide = 0;
+  const auto [end, error] = std::from_chars(cell.begin(), cell.end(), wide);
+  if (error != std::errc() || end != cell.end() ||
+      !(std::abs(wide) <= std::numeric_limits<float>::max())) {
+    value = absl::EqualsIgnoreCase(cell, "true") ? 1 : 0;
+    return value == 1 || absl::EqualsIgnoreCase(cell, "false");
+  }
+  value = static_cast<float>(wide);
+  return true;
+}
+
+}  // namespace
+
+bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value) {
+  if (cell.empty()) return false;
+  if (!decimal_comma) return ParseFloat(cell, value);
+  return ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}), value);
+}
+
+void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
+                 const ExampleFormat& format, std::vector<Feature>& features) {
+  if (IsMissingValue(cell)) return;  // N/A may contain the separator
+  const size_t first = features.size();
+  for (const absl::string_view item : absl::StrSplit(cell, format.separator)) {
+    if (IsMissingValue(StripPadding(item))) continue;
+    features.push_back(
+        {CategoryKey(column_key, item, format.key_version), 1, field});
+  }
+  SortItems(first, features);
+}
+
+void SortItems(size_t first, std::vector<Feature>& features) {
+  const std::ranges::subrange items(
+      features.begin() + static_cast<ptrdiff_t>(first), features.end());
+  std::ranges::sort(items, {}, &Feature::key);
+  features.erase(std::ranges::unique(items, {}, &Feature::key).begin(),
+                 features.end());
+}
+
+}  // namespace paramo

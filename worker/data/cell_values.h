@@ -1,0 +1,23 @@
+// Converts the text of a cell to features, in the same way for every format.
+#pragma once
+
+#include <cstdint>
+#include <vector>
+
+#include "absl/strings/string_view.h"
+#include "worker/data/example.h"
+
+namespace paramo {
+
+// Reads a finite number, true or false. `cell` has no padding.
+bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value);
+
+// Appends a feature for each distinct item between format.separator, sorted by
+// key. Missing items add nothing.
+void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
+                 const ExampleFormat& format, std::vector<Feature>& features);
+
+// Sorts the features from index `first` on by key, and drops duplicates.
+void SortItems(size_t first, std::vector<Feature>& features);
+
+}  // namespace paramo
