@@ -9,8 +9,8 @@
 #include "absl/strings/str_join.h"
 #include "absl/strings/str_replace.h"
 #include "absl/strings/str_split.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
@@ -76,7 +76,7 @@ Setting& Config::Choice(const char* name, std::string& target,
                       absl::string_view text) -> absl::Status {
     if (std::find(choices.begin(), choices.end(), text) == choices.end()) {
       return absl::InvalidArgumentError(
-          absl::StrCat("`", Printable(text, 64), "` is not one of ",
+          absl::StrCat("`", Readable(text, 64), "` is not one of ",
                        absl::StrJoin(choices, ", "), Suggest(text, choices)));
     }
     target = std::string(text);

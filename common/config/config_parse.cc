@@ -11,11 +11,11 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/limits.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/arguments.h"
 #include "common/config/config.h"
 #include "common/config/yaml.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
@@ -44,7 +44,7 @@ absl::StatusOr<std::string> YamlValue(const Setting& setting,
   }
   PARAMO_ASSIGN_OR_RETURN(std::string text, YamlText(node));
   if (node.quoted && !setting.is_text) {
-    return node.Error(absl::StrCat("\"", Printable(text, 64),
+    return node.Error(absl::StrCat("\"", Readable(text, 64),
                                    "\" is text; write it without quotes"));
   }
   return text;
@@ -130,7 +130,7 @@ absl::Status Config::ApplyEnvironment(const Environment& environment) {
     }
     const std::string suggestion = Suggest(entry.first, known, /*edits_max=*/2);
     if (!suggestion.empty()) {
-      warnings_.push_back(absl::StrCat("variable ", Printable(entry.first, 64),
+      warnings_.push_back(absl::StrCat("variable ", Readable(entry.first, 64),
                                        " is not used", suggestion));
     }
   }

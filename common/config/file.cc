@@ -8,14 +8,14 @@
 
 #include "absl/cleanup/cleanup.h"
 #include "absl/strings/str_cat.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 
 absl::StatusOr<std::string> ReadFileUpTo(const std::string& file,
                                          size_t bytes_max) {
-  const std::string name = Printable(file);
+  const std::string name = Readable(file, 256);
   const int fd = ::open(file.c_str(), O_RDONLY | O_CLOEXEC);
   if (fd < 0) return ErrnoStatus(errno, absl::StrCat("cannot open ", name));
   auto close = absl::MakeCleanup([fd] { ::close(fd); });

@@ -8,16 +8,16 @@
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/utf8.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
 
 absl::Status Bad(absl::string_view text, absl::string_view expected) {
   return absl::InvalidArgumentError(
-      absl::StrCat("`", Printable(text, 64), "` is not ", expected));
+      absl::StrCat("`", Readable(text, 64), "` is not ", expected));
 }
 
 struct Unit {

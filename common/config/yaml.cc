@@ -6,13 +6,13 @@
 #include <utility>
 
 #include "absl/container/flat_hash_set.h"
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/file.h"
 #include "common/config/utf8.h"
+#include "common/config/yaml_text.h"
+#include "common/text/unicode.h"
 #include "yaml-cpp/eventhandler.h"
 #include "yaml-cpp/exceptions.h"
 #include "yaml-cpp/parser.h"
@@ -103,7 +103,7 @@ class TreeBuilder final : public YAML::EventHandler {
                   YAML::anchor_t anchor) {
     if (anchor != 0) OnAnchor(mark, "");
     if (!tag.empty() && tag != "?" && tag != "!") {
-      Refuse(mark, absl::StrCat("tags (", Printable(tag, 32),
+      Refuse(mark, absl::StrCat("tags (", Readable(tag, 32),
                                 ") are not supported; remove it"));
     }
   }
@@ -116,7 +116,7 @@ class TreeBuilder final : public YAML::EventHandler {
     }
     if (!frame.seen.insert(key).second) {
       Refuse(mark,
-             absl::StrCat("duplicate key `", Printable(key, 64), "`, first at ",
+             absl::StrCat("duplicate key `", Readable(key, 64), "`, first at ",
                           frame.node.Find(key)->where, "; keep one of them"));
     }
     frame.has_key = true;
@@ -139,7 +139,7 @@ class TreeBuilder final : public YAML::EventHandler {
       if (frame.node.kind == YamlNode::Kind::kMap) {
         place = frame.key_mark;
         node.path = absl::StrCat(above, above.empty() ? "" : ".",
-                                 Printable(frame.key, 64));
+                                 Readable(frame.key, 64));
       } else {
         node.path = absl::StrCat(above, "[", frame.node.items.size(), "]");
       }
@@ -189,6 +189,10 @@ class TreeBuilder final : public YAML::EventHandler {
 
 // yaml-cpp would guess at encodings; only UTF-8 passes.
 absl::Status CheckEncoding(absl::string_view text, absl::string_view file) {
+  if (LooksLikeUtf16(text)) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        Where(file, 1, 1), ": the file is UTF-16; save it as UTF-8"));
+  }
   const size_t bad = FindBadText(text, /*lines=*/true);
   if (bad == absl::string_view::npos) return absl::OkStatus();
   int line = 1;
@@ -216,31 +220,32 @@ class TextStream : public std::streambuf, public std::istream {
 
 absl::StatusOr<YamlNode> ParseYaml(absl::string_view text,
                                    absl::string_view file) {
-  const std::string name = Printable(file);
+  const std::string name = Readable(file, 256);
   if (text.size() > kConfigBytesMax) {
     return absl::InvalidArgumentError(
         absl::StrCat(name, ": has ", text.size(), " bytes; at most ",
                      kConfigBytesMax, " are read"));
   }
   PARAMO_RETURN_IF_ERROR(CheckEncoding(text, name));
+  const std::string plain = WithPlainSpacing(text);
   TreeBuilder builder(name);
   try {
-    TextStream stream(text);
+    TextStream stream(plain);
     YAML::Parser parser(stream);
     while (parser.HandleNextDocument(builder)) {
     }
   } catch (const Refused& refused) {
     return refused.status;
   } catch (const YAML::Exception& error) {
-    return absl::InvalidArgumentError(absl::StrCat(
-        Where(name, error.mark.line + 1, error.mark.column + 1),
-        ": not YAML: ", Printable(error.msg),
-        absl::StrContains(text, "\n\t") ? "; a line starts with a tab, but "
-                                          "YAML must be indented with spaces"
-                                        : ""));
+    return absl::InvalidArgumentError(
+        absl::StrCat(Where(name, error.mark.line + 1, error.mark.column + 1),
+                     ": not YAML: ", Readable(error.msg, 256),
+                     HasTabIndent(plain) ? "; a line starts with a tab, but "
+                                           "YAML must be indented with spaces"
+                                         : ""));
   } catch (const std::exception& error) {
     return absl::InvalidArgumentError(
-        absl::StrCat(name, ": not YAML: ", Printable(error.what())));
+        absl::StrCat(name, ": not YAML: ", Readable(error.what(), 256)));
   }
   YamlNode root = builder.TakeRoot();
   if (root.kind == YamlNode::Kind::kNothing) {  // empty, or comments only

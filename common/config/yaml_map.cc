@@ -4,9 +4,9 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/yaml.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
@@ -38,7 +38,7 @@ auto Scalar(const YamlNode& node, const Parse& parse)
   PARAMO_RETURN_IF_ERROR(Expect(node, YamlNode::Kind::kScalar));
   absl::string_view text(node.text.data(), node.text.size());
   if (node.quoted) {
-    return node.Error(absl::StrCat("\"", Printable(text, 64),
+    return node.Error(absl::StrCat("\"", Readable(text, 64),
                                    "\" is text; write it without quotes"));
   }
   auto value = parse(text);
@@ -125,7 +125,7 @@ YamlMap& YamlMap::Choice(const char* key, std::string& value,
     } else if (std::find(choices.begin(), choices.end(), *text) ==
                choices.end()) {
       Fail(node->Error(
-          absl::StrCat("`", Printable(*text, 64), "` is not one of ",
+          absl::StrCat("`", Readable(*text, 64), "` is not one of ",
                        absl::StrJoin(choices, ", "), Suggest(*text, choices))));
     } else {
       value = *std::move(text);

@@ -142,6 +142,42 @@ TEST(Yaml, RefusesWhatIsNotText) {
             "");  // UTF-16
 }
 
+TEST(Yaml, ReadsPastedSpacesAndAnyLineEnd) {
+  for (const char* text :
+       {"name: x\rmodel:\r  layers: [7, 8]\r",
+        "\ufeffname:\tx\r\nmodel:\r\n  layers: [7, 8]\r\n",
+        "name:\u00a0x\u00a0# c\nmodel:\n\u00a0\u00a0layers:\u3000[7,\u202f8]",
+        "name: x\u00a0\nmodel:\n  layers:\n\u00a0 -\u00a07\n  - 8\n"}) {
+    Job job;
+    ASSERT_EQ(ReadJob(text, job), absl::OkStatus()) << text;
+    EXPECT_EQ(job.name, "x");
+    EXPECT_THAT(job.layers, ::testing::ElementsAre(7, 8));
+  }
+}
+
+TEST(Yaml, KeepsNoBreakSpacesInsideValues) {
+  for (const auto& [text, name] :
+       {std::pair("name: a\u00a0b", "a\u00a0b"),
+        std::pair("name: 'a'',\u00a0b'", "a',\u00a0b"),
+        std::pair("name: \"\\\":\u00a0\"", "\":\u00a0")}) {
+    Job job;
+    ASSERT_EQ(ReadJob(text, job), absl::OkStatus()) << text;
+    EXPECT_EQ(job.name, name);
+  }
+}
+
+TEST(Yaml, NamesTheCauseInTextThatLooksRight) {
+  EXPECT_THAT(Refusal(std::string("a\0:\0", 4)), HasSubstr("is UTF-16"));
+  EXPECT_THAT(Refusal("\xfe\xff"), HasSubstr("is UTF-16"));
+  for (const char* text : {"name: x\nmodel:\n\tlr: 1\n",
+                           "name: x\nmodel:\n  lr: 1\n \tlayers: [1]\n",
+                           "model:\n\tlr: 1\n\tlayers: [1]\nname: x\n"}) {
+    EXPECT_THAT(JobError(text), HasSubstr("tab")) << text;
+  }
+  EXPECT_THAT(JobError("名前: x"), HasSubstr("名前: unknown key"));
+  EXPECT_THAT(JobError("name\u200b: x"), HasSubstr("name<U+200B>: unknown"));
+}
+
 // Each shape as large as a file may be; none may take long or crash.
 TEST(Yaml, SurvivesHostileShapes) {
   const size_t bytes = kConfigBytesMax;
