@@ -8,6 +8,7 @@ include(paramo_toolchain)     # language level, warnings, bit-identity flags, cc
 include(paramo_dependencies)  # every third-party package, found in one place
 include(paramo_targets)       # paramo_library, paramo_binary, paramo_test
 include(paramo_cuda)          # PARAMO_CUDA, paramo_cuda_module
+include(paramo_parquet)       # PARAMO_PARQUET, Apache Arrow
 
 add_subdirectory(proto)
 add_subdirectory(common)

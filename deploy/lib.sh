@@ -148,16 +148,36 @@ add_tools_to_path() {
 }
 
 # The environment extends the distribution's Python, which the module is built
-# for. Byte-compiling all of PyTorch is slow; one optimizer step compiles the
-# part that the tests import.
+# for.
+make_venv() { /usr/bin/python3 -m venv --system-site-packages "$venv"; }
+
+# The Parquet module is built against pyarrow, so it cannot wait for the other
+# tools. Sets arrow_dir.
+install_arrow() {
+  local wanted site
+  wanted=$(grep '^pyarrow==' "$root/deploy/requirements.txt")
+  site=$venv/lib/$(basename "$(readlink -f /usr/bin/python3)")/site-packages
+  arrow_dir=$site/pyarrow
+  [ ! -f "$site/${wanted/==/-}.dist-info/RECORD" ] || return 0
+  say "installing $wanted into $venv"
+  mkdir -p "$cache"
+  {
+    flock 8 && make_venv &&
+      "$venv/bin/python" -m pip install --no-cache-dir --no-compile "$wanted"
+  } 8>"$cache/install.lock" >"$log" 2>&1 ||
+    die_with_log "installing $wanted failed"
+}
+
+# Byte-compiling all of PyTorch is slow; one optimizer step compiles the part
+# that the tests import.
 install_python_tools() {
   local requirements=$root/deploy/requirements.txt wanted
   local torchrec=$root/deploy/requirements-torchrec.txt
   wanted=$(/usr/bin/python3 --version && cat "$requirements" "$torchrec")
   [ "$wanted" != "$(cat "$venv/installed" 2>/dev/null)" ] || return 0
-  say "installing PyTorch, ruff and mypy into $venv (about 5 GB)"
+  say "installing PyTorch and other test tools into $venv (about 5 GB)"
   {
-    /usr/bin/python3 -m venv --system-site-packages "$venv" &&
+    make_venv &&
       "$venv/bin/python" -m pip install --no-cache-dir --no-compile \
         -r "$requirements" &&
       "$venv/bin/python" -m pip install --no-cache-dir --no-compile \
@@ -222,9 +242,13 @@ configure() {
     die "$build was made for another folder (was the checkout moved?);" \
       "delete it and run this again"
   fi
-  [ ! -f "$build/build.ninja" ] || return 0  # ninja configures again if needed
+  local arrow=${arrow_dir:+PARAMO_ARROW_DIR:PATH=$arrow_dir}
+  if [ -f "$build/build.ninja" ] && grep -qF "$arrow" "$build/CMakeCache.txt"
+  then
+    return  # ninja configures again if needed
+  fi
   say "configuring build/release"
-  (cd "$root" && cmake --preset release) >"$log" 2>&1 ||
+  (cd "$root" && cmake --preset release ${arrow:+"-D$arrow"}) >"$log" 2>&1 ||
     die_with_log "configuring failed"
 }
 
@@ -264,6 +288,7 @@ prepare() {
     flock 9
   }
   step packages install_packages
+  [ -z "${with_checks:-}" ] || step arrow install_arrow
   # The download runs during the build.
   [ -z "${with_checks:-}" ] || start_step tools install_test_tools
   step configure configure

@@ -26,24 +26,23 @@ std::filesystem::path BinaryDirectory() {
 }  // namespace
 
 absl::StatusOr<void*> FindModuleSymbol(const std::string& module,
-                                       const char* symbol) {
+                                       const char* symbol,
+                                       const ModuleAdvice& advice) {
   const std::string file = absl::StrCat("lib", module, ".so");
   const std::filesystem::path beside = BinaryDirectory() / file;
   void* handle = dlopen(file.c_str(), RTLD_NOW);
   if (handle == nullptr) {
     const std::string error = dlerror();
     if (std::error_code ignored; !std::filesystem::exists(beside, ignored)) {
-      return absl::FailedPreconditionError(
-          absl::StrCat(error, "; build the target ", module,
-                       " with -DPARAMO_CUDA=ON, and install it as ",
-                       beside.string(), " or in LD_LIBRARY_PATH"));
+      return absl::FailedPreconditionError(absl::StrCat(
+          error, "; build the target ", module, " with ", advice.build_option,
+          ", and install it as ", beside.string(), " or in LD_LIBRARY_PATH"));
     }
     handle = dlopen(beside.c_str(), RTLD_NOW);
   }
   if (handle == nullptr) {
     return absl::FailedPreconditionError(absl::StrCat(
-        "cannot load ", file, ": ", dlerror(),
-        "; add the directories of NVIDIA's libraries to LD_LIBRARY_PATH"));
+        "cannot load ", file, ": ", dlerror(), "; ", advice.get_libraries));
   }
   void* address = dlsym(handle, symbol);
   if (address != nullptr) return address;

@@ -1,5 +1,5 @@
-// Loads the modules that link NVIDIA's libraries. Those are hundreds of
-// megabytes and may be missing, so no executable links them directly.
+// Loads the modules that link NVIDIA's libraries or Apache Arrow. Those are
+// large and may be missing, so no executable links them directly.
 #pragma once
 
 #include <memory>
@@ -10,11 +10,19 @@
 
 namespace paramo {
 
+// What errors tell the user to do.
+struct ModuleAdvice {
+  const char* build_option = "-DPARAMO_CUDA=ON";
+  const char* get_libraries =
+      "add the directories of NVIDIA's libraries to LD_LIBRARY_PATH";
+};
+
 // Returns the address of `symbol` in lib`module`.so. The module is searched for
 // in the loader's path, then beside the calling binary, and is never unloaded.
 // Errors: FAILED_PRECONDITION  the module or one of its libraries is missing
 absl::StatusOr<void*> FindModuleSymbol(const std::string& module,
-                                       const char* symbol);
+                                       const char* symbol,
+                                       const ModuleAdvice& advice = {});
 
 // The entry point of a module, which opens a T on GPU `ordinal`.
 template <typename T>

@@ -46,9 +46,11 @@ install(FILES deploy/helm/paramo/files/alerts.yaml
   DESTINATION ${CMAKE_INSTALL_DATADIR}/paramo COMPONENT runtime)
 
 # A module is loaded from the directory of its user (common/cuda/module.h).
-foreach(module paramo_cuda paramo_nccl)
+set(modules paramo_cuda paramo_nccl paramo_parquet)
+set(components cuda cuda parquet)
+foreach(module component IN ZIP_LISTS modules components)
   if(TARGET ${module})
-    install(TARGETS ${module} DESTINATION ${CMAKE_INSTALL_BINDIR} COMPONENT cuda)
+    install(TARGETS ${module} DESTINATION ${CMAKE_INSTALL_BINDIR} COMPONENT ${component})
     install(TARGETS ${module} DESTINATION paramo/bin COMPONENT wheel EXCLUDE_FROM_ALL)
   endif()
 endforeach()

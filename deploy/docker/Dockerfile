@@ -3,6 +3,8 @@
 #   docker build -f deploy/docker/Dockerfile -t paramo:0.3.0 .
 #   docker build -f deploy/docker/Dockerfile -t paramo:0.3.0-cuda --target cuda \
 #       --build-arg BASE=nvidia/cuda:13.0.1-devel-ubuntu24.04 .
+#
+# `--build-arg PARQUET=ON` adds the Parquet module and Apache Arrow to either.
 
 # The image that compiles the programs and provides their libraries.
 ARG BASE=debian:12-slim
@@ -15,17 +17,28 @@ RUN apt-get update && \
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         busybox ca-certificates \
         $(sed '/^# Tests and the demo/,$d; s/#.*//' /tmp/packages.txt)
+ARG PARQUET=OFF
+COPY deploy/requirements.txt /tmp/
+RUN if [ "$PARQUET" = ON ]; then \
+        DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends python3-pip && \
+        pip install --no-cache-dir --target /arrow $(grep ^pyarrow /tmp/requirements.txt); \
+    fi
 
 FROM toolchain AS compiled
 WORKDIR /src
 COPY . .
 # Each compiler needs up to 1.5 GiB.
 ARG JOBS=4
+ARG PARQUET=OFF
 RUN --mount=type=cache,target=/root/.cache/ccache \
-    cmake --preset dist -DPARAMO_CUDA=$(command -v nvcc >/dev/null && echo ON || echo OFF) && \
+    cmake --preset dist -DPARAMO_CUDA=$(command -v nvcc >/dev/null && echo ON || echo OFF) \
+        -DPARAMO_PARQUET="$PARQUET" -DPARAMO_ARROW_DIR=/arrow/pyarrow && \
     cmake --build build/dist -j "$JOBS" && \
     cmake --install build/dist --prefix /programs --component runtime && \
     cmake --install build/dist --prefix /programs --component cuda && \
+    if [ "$PARQUET" = ON ]; then \
+        cmake --install build/dist --prefix /programs --component parquet; \
+    fi && \
     deploy/docker/make-rootfs /rootfs /programs/bin/*
 
 FROM scratch AS prebuilt

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from dockerfile import BUILD, Image
 
-MODULES = [path.name for path in BUILD.glob("bin/libparamo_*.so")]
+MODULES = [path.name for path in BUILD.glob("bin/libparamo_*.so")
+           if "parquet" not in path.name]
 
 if os.geteuid() != 0 or not shutil.which("busybox") or not MODULES:
     pytest.skip("this image needs root, busybox and a build with CUDA",

@@ -29,9 +29,14 @@ esac
 """
 APT_GET = """
 for word; do
-  case $word in update | install | -*) ;; *) dpkg -s "$word" >/dev/null ;; esac
+  case $word in
+    update | install | python3-pip | -*) ;;
+    *) dpkg -s "$word" >/dev/null ;;
+  esac
 done
 """
+# The build already has its pyarrow.
+PIP = 'case "$*" in install*" pyarrow=="*) ;; *) exit 1 ;; esac'
 
 
 def read_stages() -> dict[str, list[tuple[str, str]]]:
@@ -51,13 +56,14 @@ def read_stages() -> dict[str, list[tuple[str, str]]]:
 class Image:
     """The image of a target. A failing step raises CalledProcessError."""
 
-    def __init__(self, folder: Path, *, nvcc: bool = False) -> None:
+    def __init__(self, folder: Path, *, nvcc: bool = False,
+                 parquet: bool = False) -> None:
         self.rootfs = folder / "rootfs"
         self.env: dict[str, str] = {}
         self.user = "0:0"
         self.command: list[str] = []
         self._folder, self._stages = folder, read_stages()
-        self._compile(nvcc)
+        self._compile(nvcc, parquet)
         self.apply("runtime")
 
     def apply(self, stage: str) -> None:
@@ -82,19 +88,20 @@ class Image:
              f"--userspec={self.user}", self.rootfs, *command],
             env=self.env, text=True, capture_output=True, check=True).stdout
 
-    def _compile(self, nvcc: bool) -> None:
+    def _compile(self, nvcc: bool, parquet: bool) -> None:
         tools, context = self._folder / "tools", self._folder / "src"
         tools.mkdir()
         context.mkdir()
         (context / "deploy").symlink_to(SOURCE / "deploy")
-        scripts = {"cmake": CMAKE, "apt-get": APT_GET}
+        scripts = {"cmake": CMAKE, "apt-get": APT_GET, "pip": PIP}
         for name, script in (scripts | ({"nvcc": ""} if nvcc else {})).items():
             (tools / name).write_text(f"#!/bin/sh -e\n{script}")
             (tools / name).chmod(0o755)
         # Hides this machine's nvcc, wherever it is installed.
         prelude = "" if nvcc else "command() { false; }; "
         env = {"PATH": f"{tools}:{os.environ['PATH']}", "BUILD": str(BUILD),
-               "SOURCE": str(SOURCE), "REAL": shutil.which("cmake") or ""}
+               "SOURCE": str(SOURCE), "REAL": shutil.which("cmake") or "",
+               "PARQUET": "ON" if parquet else "OFF"}
         for word, rest in self._stages["toolchain"] + self._stages["compiled"]:
             # Paths that the stages write to move into the folder.
             rest = re.sub(r"(?<= )/(?=programs|rootfs|tmp)", f"{self._folder}/",
