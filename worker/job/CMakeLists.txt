@@ -1,6 +1,6 @@
 paramo_library(worker/job
-  SOURCES job_compress.cc job_data.cc job_federated.cc job_file.cc job_gossip.cc
-          job_optimizer.cc job_parallel.cc job_strategy.cc pipeline_plan.cc
+  SOURCES job_columns.cc job_compress.cc job_data.cc job_federated.cc job_file.cc
+          job_gossip.cc job_optimizer.cc job_parallel.cc job_strategy.cc pipeline_plan.cc
           schedule_factor.cc
   DEPS paramo::client_include paramo::common_base paramo::common_config
        paramo::worker_data paramo::worker_model

@@ -7,14 +7,14 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
 
-constexpr size_t kHiddenLayersMax = 16;
-constexpr size_t kLayerWeightsMax = size_t{1} << 24;  // 64 MiB in every step
+constexpr size_t kHiddenLayersMax = FeatureModelOptions::kHiddenLayersMax;
+constexpr size_t kLayerWeightsMax = FeatureModelOptions::kLayerWeightsMax;
 
 void SetCriteoColumns(ExampleFormat& format) {
   format.columns = {format.label};
@@ -36,8 +36,7 @@ void ReadNames(YamlMap& data, const char* key, std::set<std::string>& used,
     names.push_back(name);
     return used.insert(name).second
                ? absl::OkStatus()
-               : node.Error(absl::StrCat("column `", Printable(name),
-                                         "` is named twice"));
+               : node.Error("column " + Quoted(name) + " is named twice");
   });
 }
 
@@ -200,7 +199,8 @@ void ReadFeatureModel(YamlMap& model, JobFile& job) {
         absl::StrCat("regression predicts the label itself; remove ",
                      format.threshold ? "data.threshold" : "data.positive"));
   }
-  model.Number("l2", job.l2, {0, 1e6});
+  model.Number("l2", job.l2, {0, 1e9});
+  format.count_keys = job.l2 > 0;
   if (job.model_kind == "deepfm") ReadDeepFm(model, job);
 }
 
@@ -224,14 +224,31 @@ void ReadEarlyStopping(YamlMap& map, JobFile& job) {
 }
 
 absl::Status CheckClassifier(const YamlNode& root, const JobFile& job) {
+  const bool federated = job.strategy == Strategy::kFederated;
+  if (federated && job.l2 > 0) {
+    return root.Find("model")->Find("l2")->Error(
+        "needs counts over all of the data, which sites do not share; remove "
+        "it");
+  }
+  const std::string& partition = job.federated.simulation.partition;
+  if (job.example_format.regression &&
+      (partition == "dirichlet" || partition == "shards")) {
+    return root.Find("simulation")
+        ->Error("regression has no classes to divide; use partition iid");
+  }
   const YamlNode* early_stopping = root.Find("early_stopping");
   if (early_stopping == nullptr) return absl::OkStatus();
   if (!job.classifier()) {
     return early_stopping->Error("needs the model logistic or deepfm");
   }
-  if (job.strategy == Strategy::kFederated) {
+  if (federated) {
     return early_stopping->Error(
         "does not apply to strategy federated; set federated.rounds");
+  }
+  if (job.sync.kind == Sync::kRound || job.sync.backup_workers > 0) {
+    return early_stopping->Error(absl::StrCat("does not work with sync ",
+                                              job.sync.ToString(),
+                                              "; use bsp, ssp:S or async"));
   }
   return absl::OkStatus();
 }

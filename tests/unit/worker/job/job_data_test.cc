@@ -1,0 +1,149 @@
+// The job file keys of docs/data.md, and keys of the wrong type or name.
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "tests/fuzz/job_shapes.h"
+#include "worker/job/job_columns.h"
+#include "worker/job/job_file.h"
+
+namespace paramo {
+namespace {
+
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+using ::testing::StartsWith;
+
+// A CSV job for DeepFM with `changes`. The value "-" removes a key.
+absl::StatusOr<JobFile> ParseWith(const fuzz::JobShape& changes) {
+  fuzz::JobShape shape = fuzz::ValidJobs()[0];
+  for (const auto& [path, value] : changes) {
+    fuzz::ErasePath(path, shape);
+    if (value != "-") shape[path] = value;
+  }
+  return ParseJobFile(fuzz::YamlOf(shape), "f");
+}
+
+std::string ErrorWith(const fuzz::JobShape& changes) {
+  return std::string(ParseWith(changes).status().message());
+}
+
+TEST(JobData, EveryKeyTakesOrRefusesEveryType) {
+  size_t keys = 0;
+  for (const fuzz::JobShape& valid : fuzz::ValidJobs()) {
+    ASSERT_EQ(ParseJobFile(fuzz::YamlOf(valid), "f").status(),
+              absl::OkStatus());
+    for (const std::string& path : fuzz::KnownPaths(valid)) {
+      ++keys;
+      fuzz::JobShape shape = valid;
+      fuzz::ErasePath(path, shape);
+      std::vector<std::string> texts = {fuzz::YamlOf(shape)};
+      for (const char* value : fuzz::kYamlValues) {
+        shape[path] = value;
+        texts.push_back(fuzz::YamlOf(shape));
+      }
+      for (const std::string& text : texts) {
+        const absl::Status status = ParseJobFile(text, "f").status();
+        if (status.ok()) continue;
+        ASSERT_THAT(std::string(status.message()), StartsWith("f:1:")) << text;
+        ASSERT_FALSE(absl::StrContains(status.message(), "not YAML")) << text;
+      }
+    }
+  }
+  EXPECT_GT(keys, 300);
+}
+
+TEST(JobData, NamesEveryMisspeltKey) {
+  for (const fuzz::JobShape& valid : fuzz::ValidJobs()) {
+    for (const auto& [path, value] : valid) {
+      fuzz::JobShape shape = valid;
+      shape.erase(path);
+      shape[path + "x"] = value;
+      EXPECT_THAT(
+          std::string(
+              ParseJobFile(fuzz::YamlOf(shape), "f").status().message()),
+          HasSubstr(absl::StrCat(path, "x: unknown key; did you mean `",
+                                 path.substr(path.rfind('.') + 1), "`")));
+    }
+  }
+}
+
+TEST(JobData, ReadsTheKeysOfATable) {
+  const auto job = ParseWith({{"data.file", "[a, b]"},
+                              {"data.test_file", "[c]"},
+                              {"data.categorical", "user"},
+                              {"data.numeric", ""},
+                              {"data.multi_valued", "tags"},
+                              {"data.separator", "'::'"},
+                              {"data.weight", "w"},
+                              {"data.id", "user"},
+                              {"data.threshold", "3.5"},
+                              {"data.quote", "none"},
+                              {"data.escape", "'\\'"},
+                              {"model.hidden", "16"},
+                              {"model.l2", "0.25"}});
+  ASSERT_TRUE(job.ok()) << job.status();
+  const ExampleFormat& format = job->example_format;
+  EXPECT_EQ(job->data_file, "a\nb");
+  EXPECT_EQ(job->test_file, "c");
+  EXPECT_THAT(format.categorical, ElementsAre("user"));
+  EXPECT_THAT(format.multi_valued, ElementsAre("tags"));
+  EXPECT_EQ(format.separator, "::");
+  EXPECT_EQ(format.weight, "w");
+  EXPECT_EQ(format.id, "user");
+  EXPECT_EQ(format.threshold, 3.5);
+  EXPECT_EQ(format.quote, 0);
+  EXPECT_EQ(format.escape, '\\');
+  EXPECT_EQ(job->feature_model.fields, 2);
+  EXPECT_THAT(job->feature_model.hidden, ElementsAre(16));
+  EXPECT_EQ(job->l2, 0.25);
+  EXPECT_EQ(job->patience, 1);
+}
+
+TEST(JobData, RefusesWhatCannotWork) {
+  const std::pair<fuzz::JobShape, const char*> cases[] = {
+      {{{"data.label", ""}}, "data.label: expected a single value"},
+      {{{"data.file", "[]"}}, "the list is empty"},
+      {{{"data.categorical", "-"}}, "list the feature columns"},
+      {{{"data.numeric", "[用户, 用户]"}}, "`用户` is named twice"},
+      {{{"data.weight", "y"}}, "other than the label"},
+      {{{"data.separator", "';'"}}, "there are none"},
+      {{{"data.quote", "ab"}}, "data.quote: expected `none` or one"},
+      {{{"data.quote", "';'"}, {"data.delimiter", "';'"}}, "differs from"},
+      {{{"data.format", "parquet"}, {"data.quote", "none"}}, "not to parquet"},
+      {{{"data.threshold", "3"}, {"data.positive", "5"}}, "keep one of them"},
+      {{{"data.threshold", "3"}, {"model.task", "regression"}},
+       "remove data.threshold"},
+      {{{"sync", "round:1"}}, "early_stopping: does not work with sync"},
+  };
+  for (const auto& [changes, message] : cases) {
+    EXPECT_THAT(ErrorWith(changes), HasSubstr(message));
+  }
+}
+
+TEST(JobColumns, AColumnGoesToItsNameOrTheMostSpecificPattern) {
+  auto job = ParseWith({{"data.numeric", "['*', 'a*b']"},
+                        {"data.categorical", "['C*', price]"},
+                        {"data.multi_valued", "'C*_l*t'"},
+                        {"data.weight", "w"},
+                        {"data.id", "Cid"}});
+  ASSERT_TRUE(job.ok()) << job.status();
+  ASSERT_EQ(ExpandColumnPatterns({"", "Y", "w", "Cid", "C2", "C1", "cost",
+                                  "Price", "a*b", "axb", "C3_list"},
+                                 *job),
+            absl::OkStatus());
+  const ExampleFormat& format = job->example_format;
+  EXPECT_THAT(format.numeric, ElementsAre("axb", "cost", "a*b"));
+  EXPECT_THAT(format.categorical, ElementsAre("C1", "C2", "price"));
+  EXPECT_THAT(format.multi_valued, ElementsAre("C3_list"));
+  EXPECT_EQ(job->feature_model.fields, 7);
+}
+
+TEST(JobColumns, APatternMustMatch) {
+  auto job = ParseWith({{"data.categorical", "'y*'"}});
+  ASSERT_TRUE(job.ok()) << job.status();
+  EXPECT_THAT(std::string(ExpandColumnPatterns({"y", "x"}, *job).message()),
+              HasSubstr("`y*` matches no column"));
+}
+
+}  // namespace
+}  // namespace paramo
