@@ -3,6 +3,7 @@
 
 #include "absl/synchronization/mutex.h"
 #include "client/python/bind.h"
+#include "paramo/feature_key.h"
 
 PYBIND11_MODULE(_core, module) {
   module.doc() = "The C++ client; use the package paramo.";
@@ -18,4 +19,11 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindFederated(module);
   paramo::python::BindSnapshot(module);
   paramo::python::BindGpu(module);
+  module.def("column_key", [](const std::string& column, int version) {
+    return paramo::FeatureKey(column, paramo::KeyVersion{version});
+  });
+  module.def("category_key", [](const std::string& column,
+                                const std::string& value, int version) {
+    return paramo::FeatureKey(column, value, paramo::KeyVersion{version});
+  });
 }

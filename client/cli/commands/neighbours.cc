@@ -14,6 +14,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/name_key.h"
+#include "paramo/feature_key.h"
 
 namespace paramo::cli {
 namespace {
@@ -56,7 +57,13 @@ absl::StatusOr<std::vector<Neighbour>> Nearest(const TableRows& rows,
   return all;
 }
 
-absl::StatusOr<KeyNames> KeyNames::Read(const std::string& file) {
+uint64_t KeyNames::KeyOf(absl::string_view name, const std::string& column) {
+  return column.empty() ? NameKey(name)
+                        : FeatureKey(column, {name.data(), name.size()});
+}
+
+absl::StatusOr<KeyNames> KeyNames::Read(const std::string& file,
+                                        const std::string& column) {
   errno = 0;
   const std::unique_ptr<gzFile_s, int (*)(gzFile)> in(
       gzopen(file.c_str(), "rb"), gzclose);
@@ -78,7 +85,7 @@ absl::StatusOr<KeyNames> KeyNames::Read(const std::string& file) {
       // Of a package list only its Package lines matter.
       if (!name.empty() && (package || packages.names_.empty())) {
         (package ? packages : names)
-            .names_.try_emplace(NameKey(name), name.data(), name.size());
+            .names_.try_emplace(KeyOf(name, column), name.data(), name.size());
       }
     }
     starts = !text.empty() && text.back() == '\n';

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
 #include "client/cli/commands/table_rows.h"
 
 namespace paramo::cli {
@@ -30,7 +31,11 @@ class KeyNames {
   // count; plain or gzip.
   // Errors: those of the file system; DATA_LOSS; INVALID_ARGUMENT when it has
   //         no names
-  static absl::StatusOr<KeyNames> Read(const std::string& file);
+  static absl::StatusOr<KeyNames> Read(const std::string& file,
+                                       const std::string& column = "");
+
+  // The key of a value of a data file's `column`; without one, NameKey(name).
+  static uint64_t KeyOf(absl::string_view name, const std::string& column);
 
   // The name of `key`, or the key itself in decimal.
   std::string NameOf(uint64_t key) const;

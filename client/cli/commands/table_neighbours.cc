@@ -1,4 +1,6 @@
 // `paramo table neighbours TABLE KEY`: the rows nearest to one by direction.
+#include <algorithm>
+
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands.h"
@@ -7,7 +9,6 @@
 #include "client/cli/output.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/hash/name_key.h"
 
 namespace paramo::cli {
 namespace {
@@ -16,28 +17,37 @@ struct Question {
   std::string table;
   std::string key;  // a number; with `names` a name
   std::string names;
+  std::string column;
   uint32_t k = 10;
 };
 
 absl::StatusOr<Records> Answer(const Question& question,
                                const ClusterFlags& flags) {
   KeyNames names;
-  uint64_t key = 0;
+  uint64_t key = KeyNames::KeyOf(question.key, question.column);
   if (!question.names.empty()) {
-    PARAMO_ASSIGN_OR_RETURN(names, KeyNames::Read(question.names));
-    key = NameKey(question.key);
+    PARAMO_ASSIGN_OR_RETURN(names,
+                            KeyNames::Read(question.names, question.column));
     if (!names.Has(key)) {
       return absl::NotFoundError(absl::StrCat(Printable(question.key, 64),
                                               " is not among the names "
                                               "of ",
                                               Printable(question.names)));
     }
-  } else if (!absl::SimpleAtoi(question.key, &key)) {
-    key = NameKey(question.key);
+  } else if (uint64_t number = 0; question.column.empty() &&
+                                  absl::SimpleAtoi(question.key, &number)) {
+    key = number;
   }
   PARAMO_ASSIGN_OR_RETURN(
-      const TableRows rows,
+      TableRows rows,
       ReadTable(flags.address, question.table, flags.timeout, flags.tls));
+  if (!question.column.empty() && !question.names.empty()) {
+    // The table also holds other columns. A row of zeros is never a neighbour.
+    for (size_t i = 0; i < rows.keys.size(); ++i) {
+      if (names.Has(rows.keys[i])) continue;
+      std::fill_n(&rows.values[i * rows.dim], rows.dim, 0.0f);
+    }
+  }
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Neighbour> nearest,
                           Nearest(rows, key, question.k));
   Records records({"key", "name", "cosine"});
@@ -65,6 +75,11 @@ int RunTableNeighbours(const Args& args) {
             "names to print for keys, one per line or an apt-cache dumpavail; "
             "KEY is one of them")
       .Unit("FILE");
+  config
+      .Text("column", question.column,
+            "KEY and the names are values of this column of the training "
+            "data; only the names are candidates (docs/data.md)")
+      .Unit("NAME");
   flags.AddTo(config);
   config.Example("paramo table neighbours ads 4711 --k 5");
   config.Example(

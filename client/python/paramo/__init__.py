@@ -17,6 +17,7 @@ from paramo.errors import (Aborted, AlreadyExists, Cancelled, DataLoss,
                            ParamoError, PermissionDenied, ResourceExhausted,
                            SchemaMismatch, SessionExpired, StaleRead,
                            Unauthenticated, Unavailable)
+from paramo.features import feature_key
 from paramo.federated import Federation
 from paramo.futures import Future
 from paramo.gossip import Gossip, GossipState
@@ -60,5 +61,5 @@ __all__ = [
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
     "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
     "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",
-    "torchrec_library",
+    "feature_key", "torchrec_library",
 ]
