@@ -18,7 +18,9 @@
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
 #include "worker/step/membership.h"
+#include "worker/step/schema_table.h"
 #include "worker/step/step_work.h"
+#include "worker/step/survey_table.h"
 #include "worker/step/trace.h"
 #include "worker/step/trainer.h"
 #include "worker/step/workload.h"
@@ -31,18 +33,21 @@ constexpr int kMembershipsMax = 10;
 
 constexpr absl::Duration kJoinAgain = absl::Seconds(1);
 
-JobSpec SpecOf(const JobFile& file, size_t examples) {
+// Until its data is surveyed, a job has no examples and no batch.
+JobSpec SpecOf(const Workload& work) {
+  const JobFile& file = work.job;
   JobSpec spec;
   spec.name = file.job;
   spec.sync = file.sync;
   spec.workers = static_cast<uint32_t>(file.workers);
   spec.epochs = static_cast<uint32_t>(file.epochs);
-  spec.examples = examples;
+  spec.batches_per_data_shard =
+      static_cast<uint32_t>(file.batches_per_data_shard);
+  if (work.train == nullptr) return spec;
+  spec.examples = work.train->examples();
   // Workers that share a model each report a share of its batch.
   spec.batch = static_cast<uint32_t>(
       std::max<size_t>(1, file.worker_batch() / file.parallel.parts));
-  spec.batches_per_data_shard =
-      static_cast<uint32_t>(file.batches_per_data_shard);
   return spec;
 }
 
@@ -84,18 +89,58 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
   return LeaveJob(job, trainer.Run());
 }
 
+// Completes `work` together with the other members, and tells the job its size.
+absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
+                    const std::atomic<bool>& stop) {
+  if (work.train == nullptr) {
+    PARAMO_ASSIGN_OR_RETURN(const SurveyExchange exchange,
+                            OpenSurveyTable(cluster, job, stop));
+    PARAMO_RETURN_IF_ERROR(SurveyWorkload(work, exchange));
+  }
+  const JobSpec spec = SpecOf(work);
+  return FromClient(job.SetData(spec.examples, spec.batch, spec.epochs));
+}
+
+absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
+  if (absl::IsCancelled(error)) return Trainer::Ending::kStopped;
+  if (!absl::IsAborted(error) && !absl::IsUnavailable(error) &&
+      !absl::IsDeadlineExceeded(error)) {
+    return error;
+  }
+  LogWarning("surveying the data: %s", ToString(error));
+  return Trainer::Ending::kLost;
+}
+
+// The last worker to leave drops the survey of a job that is over. It also
+// deletes a job whose survey failed, so that the files can be corrected.
+void RemoveSurvey(Cluster& cluster, const std::string& name) {
+  const Result<JobReport> report = Job::Find(cluster, name);
+  if (!report.ok()) return;
+  if (report->phase > JobPhase::kRunning ||
+      (report->spec.examples == 0 && Job::Delete(cluster, name).ok())) {
+    DropSurveyTable(cluster, name).IgnoreError();
+  }
+}
+
 // Strategies ps, allreduce and hybrid.
 absl::Status RunDataParallel(const WorkerOptions& options,
                              const std::atomic<bool>& stop) {
-  PARAMO_ASSIGN_OR_RETURN(Workload work,
-                          OpenWorkload(options.job, options.device));
-  std::unique_ptr<StepWork> step = MakeStepWork(work);  // outlives the cluster
+  // These outlive the cluster.
+  Workload work;
+  std::unique_ptr<StepWork> step;
+  std::optional<EarlyStopping> early_stopping;
 
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
+  JobFile file = options.job;
+  PARAMO_RETURN_IF_ERROR(AdoptKeyFunction(*cluster, file));
+  PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(*cluster, file));
+  PARAMO_ASSIGN_OR_RETURN(work, ListWorkload(std::move(file), options.device));
   PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
+  if (created && work.shares != nullptr) {
+    PARAMO_RETURN_IF_ERROR(DropSurveyTable(*cluster, work.job.job));
+  }
   TrainerOptions common;
   common.work = &work;
-  common.step = step.get();
   common.stop = &stop;
   common.weights_file = options.weights_file;
   common.slow_factor = options.slow_factor;
@@ -104,7 +149,20 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     PARAMO_ASSIGN_OR_RETURN(checkpoint,
                             Checkpoint::Open(*cluster, work.job, created));
   }
-  PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
+  if (work.job.patience > 0) {
+    PARAMO_ASSIGN_OR_RETURN(early_stopping,
+                            EarlyStopping::Open(*cluster, work.job, created));
+    common.early_stopping = &*early_stopping;
+  }
+  // Needs the data, which a job in shares has only after its survey.
+  const auto open_model = [&]() -> absl::Status {
+    if (step == nullptr) step = MakeStepWork(work);
+    PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
+    PARAMO_RETURN_IF_ERROR(PublishSchema(*cluster, work));
+    common.step = step.get();
+    return absl::OkStatus();
+  };
+  if (work.shares == nullptr) PARAMO_RETURN_IF_ERROR(open_model());
   std::optional<ResidualStore> residuals;
   if (work.job.compress.has_residuals) {
     PARAMO_ASSIGN_OR_RETURN(residuals,
@@ -112,12 +170,19 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     common.residuals = &*residuals;
   }
 
-  return RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+  absl::Status status = RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+    if (common.step == nullptr) {
+      absl::Status opened = Survey(*cluster, job, work, stop);
+      if (opened.ok()) opened = open_model();
+      if (!opened.ok()) return LeaveJob(job, EndingOf(opened));
+    }
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
     common.trace = trace->get();
     return TrainAsMember(*cluster, job, common, checkpoint, options.network);
   });
+  if (work.shares != nullptr) RemoveSurvey(*cluster, work.job.job);
+  return status;
 }
 
 }  // namespace
@@ -149,7 +214,7 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
 }
 
 absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
-  JobSpec spec = SpecOf(work.job, work.train->examples());
+  JobSpec spec = SpecOf(work);
   PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   auto created = cluster.CreateJob(spec);

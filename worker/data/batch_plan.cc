@@ -3,7 +3,9 @@
 #include <numeric>
 
 #include "common/base/check.h"
+#include "common/base/random.h"
 #include "common/base/status.h"
+#include "worker/data/block_order.h"
 
 namespace paramo {
 
@@ -22,12 +24,43 @@ BatchPlan::Range BatchPlan::RangeOf(BatchId id) const {
   return {begin, std::min(batch_examples, examples - begin)};
 }
 
+BatchPlan::Range BatchPlan::LaneOf(uint64_t data_shard, size_t lanes) const {
+  const uint64_t shards = data_shards_per_epoch();
+  const uint64_t first = EpochOf(data_shard) * shards;
+  const size_t shard_examples = batches_per_data_shard * batch_examples;
+  Range range = {0, 0};
+  for (size_t lane = 0; lane <= data_shard % lanes; ++lane) {
+    const uint64_t before = (lane + lanes - first % lanes) % lanes;
+    range.begin += range.size;
+    range.size = (shards + lanes - 1 - before) / lanes * shard_examples;
+    if (lane == (first + shards - 1) % lanes) {
+      range.size -= shards * shard_examples - examples;
+    }
+  }
+  return range;
+}
+
+void BatchReader::OrderByBlocks(BatchId id, Batch& out) const {
+  const size_t lanes = dataset_.shares();
+  const BatchPlan::Range lane = plan_.LaneOf(id.data_shard, lanes);
+  const uint64_t epoch = plan_.EpochOf(id.data_shard);
+  const BlockOrder order(Mix64(Mix64(Mix64(plan_.seed) ^ epoch) ^ lane.begin),
+                         lane.size);
+  const size_t shard = id.data_shard % plan_.data_shards_per_epoch() / lanes;
+  const size_t first =
+      (shard * plan_.batches_per_data_shard + id.batch) * plan_.batch_examples;
+  for (size_t at = first; at < first + out.size; ++at) {
+    out.indices.push_back(static_cast<uint32_t>(lane.begin + order.At(at)));
+  }
+}
+
 // Makes order_ that of `epoch`. Only kWindowed has more than one window.
 absl::Status BatchReader::SortOut(uint64_t epoch, size_t window) {
   if (!order_.empty() && order_epoch_ == epoch && order_window_ == window) {
     return absl::OkStatus();
   }
   switch (plan_.partition) {
+    case Partition::kBlocks:  // of one window
     case Partition::kRandom:
       order_ = EpochOrder(plan_.seed, epoch, plan_.examples);
       break;
@@ -59,6 +92,11 @@ absl::Status BatchReader::Read(BatchId id, Batch& out) {
   out.size = range.size;
   out.number = id.data_shard << 32 | id.batch;
   out.indices.clear();
+  if (plan_.partition == Partition::kBlocks &&
+      (dataset_.shares() > 1 || plan_.examples > kWindowExamples)) {
+    OrderByBlocks(id, out);
+    return dataset_.Fill(out);
+  }
   const uint64_t epoch = plan_.EpochOf(id.data_shard);
   for (size_t at = range.begin; at < range.begin + range.size; ++at) {
     const size_t window =

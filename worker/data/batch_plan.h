@@ -54,6 +54,11 @@ struct BatchPlan {
     size_t size;
   };
   Range RangeOf(BatchId id) const;
+
+  // Lane l consists of the data shards l, l + lanes, ... In every epoch the
+  // lanes divide the examples into consecutive ranges, in lane order. Returns
+  // the range of the lane that `data_shard` belongs to.
+  Range LaneOf(uint64_t data_shard, size_t lanes) const;
 };
 
 // Reads batches by name. Keeps the order of the epoch it read last.
@@ -68,6 +73,7 @@ class BatchReader {
 
  private:
   absl::Status SortOut(uint64_t epoch, size_t window);
+  void OrderByBlocks(BatchId id, Batch& out) const;
 
   const Dataset& dataset_;
   const BatchPlan plan_;

@@ -23,6 +23,9 @@ class Dataset {
   // Floats of one example; 0 where sparse models look it up by its index.
   virtual size_t features() const = 0;
   virtual size_t classes() const = 0;  // labels are in [0, classes)
+  // Into how many equal ranges the indices fall such that a worker can read one
+  // range without the others.
+  virtual size_t shares() const { return 1; }
 
   // Copies the examples `indices` in that order.
   //

@@ -8,27 +8,35 @@
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/base/status.h"
 #include "worker/data/line_reader.h"
 
 namespace paramo {
 
-absl::StatusOr<double> NumericLabel(absl::string_view text,
-                                    const ExampleFormat& format,
+absl::StatusOr<Label> LabelSet::Add(absl::string_view text,
                                     const Position& reader) {
+  if (!numeric()) {
+    PARAMO_ASSIGN_OR_RETURN(const uint8_t id, FindId(text, reader));
+    return Label{id};
+  }
   std::string digits(text);
-  if (format.decimal_comma) std::ranges::replace(digits, ',', '.');
+  if (format_.decimal_comma) std::ranges::replace(digits, ',', '.');
   double number = 0;
   if (absl::SimpleAtod(digits, &number) &&
       std::abs(number) <= std::numeric_limits<float>::max()) {
-    return number;
+    // As floats, so that a float32 column of Parquet agrees with its text.
+    const auto target = static_cast<float>(number);
+    return Label{format_.threshold.has_value() &&
+                     target >= static_cast<float>(*format_.threshold),
+                 target};
   }
   return reader.Error(absl::StrCat(
       "the label is ", Quoted(text), ", but ",
-      format.regression ? "regression" : "data.threshold", " needs a number"));
+      format_.regression ? "regression" : "data.threshold", " needs a number"));
 }
 
-absl::StatusOr<uint8_t> LabelSet::Add(absl::string_view text,
-                                      const Position& reader) {
+absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
+                                         const Position& reader) {
   for (size_t id = 0; id < texts_.size(); ++id) {
     if (texts_[id] == text) return id;
   }
@@ -60,6 +68,7 @@ absl::StatusOr<uint8_t> LabelSet::Add(absl::string_view text,
 }
 
 absl::StatusOr<uint8_t> LabelSet::Positive() const {
+  if (numeric()) return 1;
   const auto found =
       format_.positive.empty()
           ? std::ranges::max_element(values_)
@@ -75,6 +84,7 @@ absl::StatusOr<uint8_t> LabelSet::Positive() const {
 }
 
 absl::StatusOr<uint8_t> LabelSet::PositiveOfPart() const {
+  if (numeric()) return 1;
   const bool named = !format_.positive.empty();
   const Value positive = named ? ValueOf(format_.positive) : Value(1.0);
   const size_t id = std::ranges::find(values_, positive) - values_.begin();

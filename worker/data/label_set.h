@@ -18,21 +18,27 @@ struct LabelNames {
   std::string negative;
 };
 
-// Returns the label of a regression or one to compare with data.threshold.
-// Errors: INVALID_ARGUMENT unless it is a finite number.
-absl::StatusOr<double> NumericLabel(absl::string_view text,
-                                    const ExampleFormat& format,
-                                    const Position& reader);
+inline constexpr size_t kLabelsMax = 3;
+
+struct Label {
+  uint32_t id = 0;   // below kLabelsMax; the class if there is a threshold
+  float target = 0;  // for regression
+};
 
 // Borrows the format. Threads: one.
 class LabelSet {
  public:
   explicit LabelSet(const ExampleFormat& format) : format_(format) {}
 
-  // Returns the label's id, 0 to 2. Spellings of one label share an id.
-  // Errors: INVALID_ARGUMENT for a third label, or for a text label without
-  //         data.positive.
-  absl::StatusOr<uint8_t> Add(absl::string_view text, const Position& reader);
+  // Whether labels are numbers to predict or to compare with a threshold.
+  bool numeric() const {
+    return format_.regression || format_.threshold.has_value();
+  }
+
+  // Spellings of one label share an id.
+  // Errors: INVALID_ARGUMENT for a third label, a text label without
+  //         data.positive, or a numeric one that is not a finite number.
+  absl::StatusOr<Label> Add(absl::string_view text, const Position& reader);
 
   // Returns the id of the positive label. Requires at least one label.
   // Errors: INVALID_ARGUMENT if data.positive does not occur.
@@ -45,9 +51,16 @@ class LabelSet {
 
   LabelNames Names(uint8_t positive) const;
 
+  // Whether two texts are spellings of one label.
+  static bool Same(absl::string_view a, absl::string_view b) {
+    return ValueOf(a) == ValueOf(b);
+  }
+
  private:
   using Value = std::variant<double, std::string>;
   static Value ValueOf(absl::string_view text);
+  absl::StatusOr<uint8_t> FindId(absl::string_view text,
+                                 const Position& reader);
   std::string List() const;
 
   const ExampleFormat& format_;

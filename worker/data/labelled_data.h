@@ -20,16 +20,28 @@ struct DataPaths {
 };
 
 struct LabelledData {
-  std::unique_ptr<ExampleStore> train;
-  std::unique_ptr<ExampleStore> held_out;
+  std::unique_ptr<Dataset> train;
+  std::unique_ptr<Dataset> held_out;
   uint64_t fingerprint = 0;  // of the parsed examples, in order
   LabelNames labels = {};
-  std::shared_ptr<const FeatureScaler> scaler = {};  // fitted
+  std::shared_ptr<FeatureScaler> scaler = {};  // fitted
 };
 
+struct ClassCounts {
+  uint64_t examples = 0;
+  uint64_t positives = 0;
+};
+
+// Warns if the test files are training files. Errors: those of ListDataFiles.
+absl::Status CheckTestFiles(const DataPaths& paths);
+
+// Logs the counts.
+// Errors: INVALID_ARGUMENT if a set is empty, or a classifier's lacks a class.
+absl::Status CheckSplit(ClassCounts train, ClassCounts held_out,
+                        const DataPaths& paths, const ExampleFormat& format);
+
 // Reads each file once.
-// Errors: INVALID_ARGUMENT unless both sets have both classes; those of
-//         ReadExamples, LabelSet and ExampleStore.
+// Errors: those of CheckSplit, ReadExamples, LabelSet and ExampleStore.
 absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
                                               const ExampleFormat& format);
 

@@ -19,6 +19,7 @@ enum class Partition {
                 // share of the whole, to within one example
   kContiguous,  // as the data set has them, in every epoch
   kWindowed,    // shuffled within each run of kWindowExamples
+  kBlocks,      // shuffled by blocks (block_order.h), each share for one worker
 };
 
 inline constexpr size_t kWindowExamples = size_t{1} << 20;

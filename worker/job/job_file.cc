@@ -54,13 +54,19 @@ void ReadData(YamlMap& data, JobFile& job) {
     data.Text("file", job.data_file).Required();
   }
   if (job.classifier()) ReadExampleFormat(data, job);
-  std::string partition = job.example_format.csv() ? "windowed" : "random";
+  std::string partition = job.classifier() ? "blocks" : "random";
   data.Choice("partition", partition,
-              {"random", "stratified", "contiguous", "windowed"});
+              {"random", "stratified", "contiguous", "windowed", "blocks"});
   job.partition = partition == "stratified"   ? Partition::kStratified
                   : partition == "contiguous" ? Partition::kContiguous
                   : partition == "windowed"   ? Partition::kWindowed
+                  : partition == "blocks"     ? Partition::kBlocks
                                               : Partition::kRandom;
+  if (job.partition == Partition::kBlocks && !job.classifier()) {
+    data.Refuse(
+        "partition",
+        "`blocks` applies to the models logistic and deepfm; use `random`");
+  }
   data.Int("global_batch", job.global_batch, {1, kBatchMax});
   if (job.strategy != Strategy::kFederated) data.Required();
   data.Int("batches_per_data_shard", job.batches_per_data_shard,

@@ -59,6 +59,11 @@ absl::StatusOr<uint64_t> ReplicatedStep::Distribute(Collective& group) {
   first_steps_.resize(group.size());
   const int64_t own[] = {static_cast<int64_t>(first_step())};
   PARAMO_RETURN_IF_ERROR(FromClient(group.AllGather(own, first_steps_)));
+  if (options_.work->train->shares() > 1) {
+    shares_.resize(group.size());
+    const int64_t share[] = {options_.job->rank()};
+    PARAMO_RETURN_IF_ERROR(FromClient(group.AllGather(share, shares_)));
+  }
   return std::ranges::min(first_steps_);
 }
 
@@ -67,9 +72,16 @@ std::vector<BatchId> ReplicatedStep::OwnBatches(uint64_t step) {
   for (uint32_t rank = 0; rank < first_steps_.size(); ++rank) {
     if (std::cmp_less_equal(first_steps_[rank], step)) ranks.push_back(rank);
   }
+  const size_t workers = options_.work->job.workers;
   std::vector<BatchId> own;
   for (size_t turn = 0; const BatchId id : lanes_.At(step)) {
-    if (ranks[turn++ % ranks.size()] == rank_) own.push_back(id);
+    const auto owner = std::ranges::find_if(ranks, [&](uint32_t rank) {
+      return !shares_.empty() &&
+             std::cmp_equal(shares_[rank], id.data_shard % workers);
+    });
+    const uint32_t rank =
+        owner != ranks.end() ? *owner : ranks[turn++ % ranks.size()];
+    if (rank == rank_) own.push_back(id);
   }
   return own;
 }

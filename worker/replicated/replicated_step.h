@@ -76,6 +76,7 @@ class ReplicatedStep {
   // Of the current generation.
   uint32_t rank_ = 0;
   std::vector<int64_t> first_steps_;  // by rank
+  std::vector<int64_t> shares_;       // by rank; empty if all have all data
 
   // Of the current batch.
   Batch batch_;

@@ -1,14 +1,18 @@
 #include "worker/step/job_identity.h"
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "worker/step/client_status.h"
 
 namespace paramo {
 namespace {
 
 absl::StatusOr<uint64_t> ComputeFingerprint(const Workload& work) {
+  if (work.shares != nullptr) return work.shares->layout().fingerprint;
   if (work.job.classifier()) return work.examples_fingerprint;
   Hasher128 hasher;
   const auto add = [&](const auto& items) {
@@ -30,12 +34,39 @@ absl::StatusOr<uint64_t> ComputeFingerprint(const Workload& work) {
   return hasher.Digest().low;
 }
 
+// Follows the fingerprint if earlier releases do not have the data's order.
+// The coordinator reads it too (server/coordinator/jobs/definition.h).
+std::string DescribeOrder(const Workload& work) {
+  if (work.shares != nullptr) {
+    return " in shares: " + work.shares->layout().description;
+  }
+  const bool blocks = work.job.partition == Partition::kBlocks &&
+                      work.train->examples() > kWindowExamples;
+  return blocks ? " in blocks" : "";
+}
+
 }  // namespace
+
+absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, JobFile& job) {
+  if (job.partition != Partition::kBlocks) return absl::OkStatus();
+  const Result<JobReport> report = Job::Find(cluster, job.job);
+  if (report.status().code() == Code::kNotFound) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  absl::string_view rest = report->spec.definition;
+  if (report->phase <= JobPhase::kRunning &&
+      absl::ConsumePrefix(&rest, job.text) &&
+      !absl::StrContains(rest, " in ")) {
+    job.partition =
+        job.example_format.csv() ? Partition::kWindowed : Partition::kRandom;
+  }
+  return absl::OkStatus();
+}
 
 absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work) {
   PARAMO_ASSIGN_OR_RETURN(const uint64_t hash, ComputeFingerprint(work));
   const std::string fingerprint =
-      absl::StrCat("data fingerprint ", absl::Hex(hash, absl::kZeroPad16));
+      absl::StrCat("data fingerprint ", absl::Hex(hash, absl::kZeroPad16),
+                   DescribeOrder(work));
   LogInfo("%s", fingerprint);
   return absl::StrCat(work.job.text, "\n# ", fingerprint, "\n");
 }

@@ -3,6 +3,7 @@
 
 #include <string>
 #include "absl/status/statusor.h"
+#include "paramo/cluster.h"
 #include "worker/step/workload.h"
 
 namespace paramo {
@@ -11,5 +12,9 @@ namespace paramo {
 // The coordinator refuses a worker whose fingerprint differs from the job's.
 // Errors: those of the data set.
 absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work);
+
+// If `job` is unfinished and began with the default order of an earlier
+// release, sets that order. Errors: those of the cluster.
+absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, JobFile& job);
 
 }  // namespace paramo

@@ -1,5 +1,6 @@
 #include "worker/step/trainer.h"
 
+#include <algorithm>
 #include <chrono>
 #include <cmath>
 #include <utility>
@@ -46,6 +47,11 @@ bool Trainer::stopping() const {
          job_.phase() == JobPhase::kStopped;
 }
 
+bool Trainer::stops_early() const {
+  return options_.early_stopping != nullptr &&
+         options_.early_stopping->StopsAt(clock_);
+}
+
 absl::StatusOr<Trainer::Ending> Trainer::Run() {
   const absl::Status status = Loop();
   if (status.ok()) return Ending::kDone;
@@ -74,6 +80,7 @@ absl::Status Trainer::Loop() {
   if (work_.pulls_ahead()) StartPull(clock_);
   while (!stopping()) {
     ReportProgress();
+    if (stops_early()) return Finish();
     PARAMO_RETURN_IF_ERROR(JoinSnapshot());
     const absl::Duration asked = time_.Now();
     const Result<BatchFeed::Item> item = job_.feed().Next(clock_, kSlice);
@@ -94,6 +101,9 @@ absl::Status Trainer::Loop() {
         PARAMO_RETURN_IF_ERROR(SkipTo(item->skip_to));
         break;
       case BatchFeed::State::kNotYet:
+        if (options_.early_stopping != nullptr) {
+          PARAMO_RETURN_IF_ERROR(options_.early_stopping->Refresh());
+        }
         break;
       case BatchFeed::State::kEnd:
         return Finish();
@@ -115,12 +125,13 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   if (!pull_.valid()) StartPull(clock_);
   PARAMO_RETURN_IF_ERROR(AwaitPull());
+  if (stops_early()) return absl::OkStatus();
   const BatchPlan plan = file_.Plan(options_.work->train->examples());
   const uint64_t epoch = plan.EpochOf(id.data_shard);
   if (epoch > epoch_.value_or(epoch)) {
     PARAMO_RETURN_IF_ERROR(EvaluateIfLowest(epoch));
   }
-  epoch_ = epoch;
+  epoch_ = std::max(epoch, epoch_.value_or(0));  // a takeover may go back
   const absl::Duration computing = time_.Now();
   const double loss = work_.Gradients(batch_, clock_, side_);
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
@@ -161,7 +172,13 @@ void Trainer::StartPull(uint64_t clock) {
   PARAMO_CHECK(!pull_.valid());
   pull_clock_ = clock;
   const absl::Duration sending = time_.Now();
-  pull_ = job_.Pull(work_.PullParts(side_), clock);
+  if (options_.early_stopping == nullptr) {
+    pull_ = job_.Pull(work_.PullParts(side_), clock);
+  } else {
+    std::vector<PullPart> parts = work_.PullParts(side_);
+    parts.push_back(options_.early_stopping->part());
+    pull_ = job_.Pull(parts, clock);
+  }
   times_.Add(StepPhase::kPull, sending, time_.Now());
 }
 

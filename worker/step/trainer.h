@@ -24,6 +24,7 @@
 #include "absl/time/time.h"
 #include "common/clock/clock.h"
 #include "paramo/job.h"
+#include "worker/step/early_stopping.h"
 #include "worker/step/membership.h"
 #include "worker/step/push_compression.h"
 #include "worker/step/read_ahead.h"
@@ -44,6 +45,7 @@ struct TrainerOptions {
   // Set if the job's compression has residuals; the second only for ps.
   const ResidualStore* residuals = nullptr;
   PushCompression* compression = nullptr;
+  EarlyStopping* early_stopping = nullptr;  // if the job has it
 };
 
 // Life: made for a membership, Run once. Threads: one; borrows all it is given.
@@ -80,10 +82,11 @@ class Trainer {
 
   absl::Status EvaluateIfLowest(uint64_t epochs_done);
   absl::StatusOr<bool> TryToEnd();
-  absl::Status Evaluate(uint64_t epochs_done);
+  absl::Status Evaluate(double epochs_done);
   void ReportProgress();
 
   bool stopping() const;
+  bool stops_early() const;
 
   // Fixed at construction.
   const TrainerOptions options_;

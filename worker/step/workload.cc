@@ -45,12 +45,8 @@ absl::Status OpenIdx(Workload& work) {
   return absl::OkStatus();
 }
 
-absl::Status OpenClassifier(Workload& work) {
+absl::Status AddClassifier(LabelledData data, Workload& work) {
   const JobFile& job = work.job;
-  PARAMO_ASSIGN_OR_RETURN(LabelledData data,
-                          LoadLabelledData({job.data_file, job.test_file,
-                                            job.cache_dir, IsOneSite(job)},
-                                           job.example_format));
   work.train = std::move(data.train);
   work.test = std::move(data.held_out);
   work.examples_fingerprint = data.fingerprint;
@@ -60,8 +56,31 @@ absl::Status OpenClassifier(Workload& work) {
       work.devices != nullptr
           ? MakeDeviceFeatureModel(job.feature_model, *work.devices)
           : MakeFeatureModel(job.feature_model),
-      {*work.train, *work.test, job.example_format.numeric});
+      {*work.train, *work.test, job.example_format, work.scaler.get(), job.l2,
+       !job.test_file.empty()});
+  if (job.example_format.regression) work.metric_name = "held_out_rmse";
+  // Sites would standardize a regression's label differently.
+  if (job.strategy == Strategy::kFederated) work.scaler->Keep({});
   return absl::OkStatus();
+}
+
+absl::Status OpenClassifier(Workload& work) {
+  const JobFile& job = work.job;
+  const DataPaths paths = {job.data_file, job.test_file, job.cache_dir,
+                           IsOneSite(job)};
+  if (job.partition == Partition::kBlocks &&
+      job.strategy != Strategy::kFederated) {
+    PARAMO_ASSIGN_OR_RETURN(
+        auto layout, DivideIntoShares(paths, job.example_format, job.workers));
+    if (layout.has_value()) {
+      work.shares = std::make_shared<SharedData>(*std::move(layout), paths,
+                                                 job.example_format);
+      return absl::OkStatus();
+    }
+  }
+  PARAMO_ASSIGN_OR_RETURN(LabelledData data,
+                          LoadLabelledData(paths, job.example_format));
+  return AddClassifier(std::move(data), work);
 }
 
 absl::Status OpenGraph(Workload& work) {
@@ -84,6 +103,20 @@ absl::Status OpenGraph(Workload& work) {
 }  // namespace
 
 absl::StatusOr<Workload> OpenWorkload(JobFile job, const DeviceChoice& device) {
+  PARAMO_ASSIGN_OR_RETURN(Workload work, ListWorkload(std::move(job), device));
+  if (work.shares != nullptr) {
+    PARAMO_RETURN_IF_ERROR(
+        SurveyWorkload(work, LocalExchange(work.job.workers)));
+  }
+  return work;
+}
+
+absl::Status SurveyWorkload(Workload& work, const SurveyExchange& exchange) {
+  PARAMO_ASSIGN_OR_RETURN(LabelledData data, work.shares->Survey(exchange));
+  return AddClassifier(std::move(data), work);
+}
+
+absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device) {
   Workload work;
   // Local steps use their gradients on this worker, so those are not rounded.
   const bool pushed = job.averaging.local_steps == 1;

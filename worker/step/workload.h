@@ -11,6 +11,7 @@
 #include "worker/data/debgraph.h"
 #include "worker/data/feature_scaler.h"
 #include "worker/data/label_set.h"
+#include "worker/data/shared_data.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
 #include "worker/job/job_file.h"
@@ -37,9 +38,12 @@ struct Workload {
   // Sparse models, which borrow `graph`, or `train` and `test`.
   uint64_t examples_fingerprint = 0;  // for classifiers
   LabelNames labels;
-  std::shared_ptr<const FeatureScaler> scaler;  // fitted on `train`
+  std::shared_ptr<FeatureScaler> scaler;  // fitted on `train`
   std::unique_ptr<const PackageGraph> graph;
   std::unique_ptr<SparseModel> sparse;
+
+  // Set if each worker reads only its share of the data.
+  std::shared_ptr<SharedData> shares;
 };
 
 // Reads the job's data, and logs what it found.
@@ -48,5 +52,10 @@ struct Workload {
 //         held-out examples have one label.
 absl::StatusOr<Workload> OpenWorkload(JobFile job,
                                       const DeviceChoice& device = {});
+
+// The same for a worker of a cluster. If the result has `shares`, it has no
+// data sets and no model until SurveyWorkload succeeds.
+absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device);
+absl::Status SurveyWorkload(Workload& work, const SurveyExchange& exchange);
 
 }  // namespace paramo

@@ -26,6 +26,22 @@ Result<std::unique_ptr<Job>> Job::Join(Cluster& cluster,
   return std::unique_ptr<Job>(new Job(*std::move(core)));
 }
 
+namespace {
+
+Result<JobReport> DescribeJob(client::Core& core, const std::string& name) {
+  auto report = core.control().DescribeJob(name, core.Deadline({}));
+  if (!report.ok()) {
+    return FromAbsl(report.status(), absl::StrCat("describe job ", name));
+  }
+  return FromProto(**report);
+}
+
+}  // namespace
+
+Result<JobReport> Job::Find(Cluster& cluster, const std::string& name) {
+  return DescribeJob(cluster.core(), name);
+}
+
 Status Job::Delete(Cluster& cluster, const std::string& name) {
   client::Core& core = cluster.core();
   return FromAbsl(core.control().DeleteJob(name, core.Deadline({})),
@@ -96,13 +112,7 @@ Status Job::Barrier(const std::string& name,
 }
 
 Result<JobReport> Job::Describe() {
-  auto report = core_->core().control().DescribeJob(spec().name,
-                                                    core_->core().Deadline({}));
-  if (!report.ok()) {
-    return FromAbsl(report.status(),
-                    absl::StrCat("describe job ", spec().name));
-  }
-  return FromProto(**report);
+  return DescribeJob(core_->core(), spec().name);
 }
 
 }  // namespace sdk

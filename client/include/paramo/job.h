@@ -202,6 +202,8 @@ class Job {
   // Removes a job with its clock and data position. Tables are not affected.
   // Errors: NOT_FOUND; FAILED_PRECONDITION  it has live members
   static Status Delete(Cluster& cluster, const std::string& name);
+  // Describes a job without joining it. Errors: NOT_FOUND
+  static Result<JobReport> Find(Cluster& cluster, const std::string& name);
   ~Job();
   Job(const Job&) = delete;
   Job& operator=(const Job&) = delete;

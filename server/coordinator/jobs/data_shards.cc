@@ -29,8 +29,8 @@ uint32_t DataPlan::BatchesOf(uint64_t shard) const {
 }
 
 DataShards::DataShards(const DataPlan& plan) : plan_(plan) {
-  // A free plan is one with a single owner, whom everybody shares.
-  uint32_t owners = plan.owned ? plan.workers : 1;
+  // Other plans have a single owner, whom everybody shares.
+  uint32_t owners = plan.owned || plan.in_shares ? plan.workers : 1;
   for (uint32_t owner = 0; owner < owners; ++owner) next_.push_back(owner);
 }
 
@@ -117,8 +117,15 @@ std::vector<DataPlace> DataShards::Lease(WorkerId worker,
 
 bool DataShards::MayTake(WorkerId worker, uint64_t shard,
                          const IsGone& is_gone) const {
-  return !plan_.owned || OwnerOf(shard) == worker ||
-         (is_gone && is_gone(OwnerOf(shard)));
+  if (OwnerOf(shard) == worker) return true;
+  if (!plan_.owned && next_.size() == 1) return true;
+  const bool gone = is_gone && is_gone(OwnerOf(shard));
+  if (plan_.owned) return gone;
+  // The second term covers the shards that the ranks lease ahead.
+  const uint64_t lag = std::min(plan_.Shards() / 16, plan_.ShardsPerEpoch()) +
+                       2 * kDataShardLeasesAhead * next_.size();
+  return shard + lag < next_[worker] ||
+         (gone && next_[worker] >= plan_.Shards());
 }
 
 bool DataShards::TakeLowest(WorkerId worker, const IsGone& is_gone,
@@ -230,8 +237,11 @@ std::string DataShards::Serialise() const {
 
 absl::Status DataShards::Load(absl::string_view bytes) {
   v1::StoredDataShards stored;
-  if (!stored.ParseFromArray(bytes.data(), static_cast<int>(bytes.size())) ||
-      static_cast<size_t>(stored.next_size()) != next_.size()) {
+  const bool parsed =
+      stored.ParseFromArray(bytes.data(), static_cast<int>(bytes.size()));
+  // A coordinator before 0.3.0 gives a free plan in shares a single owner.
+  if (!plan_.owned && stored.next_size() == 1) next_.resize(1);
+  if (!parsed || static_cast<size_t>(stored.next_size()) != next_.size()) {
     return absl::DataLossError("unreadable data shard entry");
   }
   next_.assign(stored.next().begin(), stored.next().end());

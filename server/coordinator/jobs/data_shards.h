@@ -7,6 +7,9 @@
 // A free plan hands shards out in order, first come, first served. An owned
 // plan gives shard g to rank g mod workers, and to another rank only while
 // that owner is gone, so that an undisturbed run reads the same every time.
+// A free plan in shares also prefers that owner, since another rank must first
+// load the data. It lets a rank take over shards that have fallen well behind
+// its own, and those of a rank that is gone once it has none of its own left.
 //
 // In a job with rounds a batch counts only once its round has closed. Readers
 // report the step of a lease's batches before they end that step, so the
@@ -39,6 +42,7 @@ struct DataPlan {
   uint32_t batch = 1;
   uint32_t batches_per_shard = 1;
   bool owned = false;
+  bool in_shares = false;
 
   uint64_t BatchesPerEpoch() const;
   uint64_t ShardsPerEpoch() const;

@@ -82,6 +82,7 @@ DataPlan PlanOf(const v1::JobSpec& spec) {
   plan.batches_per_shard = spec.batches_per_data_shard();
   plan.owned =
       spec.sync().kind() == v1::Sync::BSP && spec.sync().backup_workers() == 0;
+  plan.in_shares = SplitDefinition(spec.definition()).InShares();
   return plan;
 }
 

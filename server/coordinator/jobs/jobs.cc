@@ -96,6 +96,8 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
             .DiffersOnlyInData(SplitDefinition(wanted.definition()))) {
       return absl::AlreadyExistsError(absl::StrCat(
           "this worker's data differ from those of job ", wanted.name(),
+          SplitDefinition(job.spec().definition())
+              .DescribeFiles(SplitDefinition(wanted.definition())),
           "; give every worker the same complete data, or end the job with "
           "`paramo job stop ",
           wanted.name(), "`"));

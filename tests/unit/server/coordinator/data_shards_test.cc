@@ -54,6 +54,22 @@ TEST(DataShards, FreeShardsGoInOrderToWhoAsks) {
   EXPECT_THAT(Ids(shards.Lease(0, {}, 2, NobodyGone)), ElementsAre(2, 3));
 }
 
+TEST(DataShards, ShardsInSharesLeaveTheirOwnerOnlyWhenFarBehind) {
+  DataPlan plan = Plan(false);
+  plan.in_shares = true;
+  plan.examples = 32;  // 16 shards, which may lag by 9
+  DataShards shards(plan);
+  EXPECT_THAT(Ids(shards.Lease(1, {}, 16, NobodyGone)),
+              ElementsAre(1, 3, 5, 7, 9, 0, 11, 2, 13, 4, 15, 6));
+  const auto all_gone = [](WorkerId) { return true; };
+  EXPECT_EQ(shards.Lease(1, {}, 16, all_gone).size(), 16u);
+
+  DataShards reloaded(plan);  // as an earlier coordinator stored it
+  plan.in_shares = false;
+  ASSERT_TRUE(reloaded.Load(DataShards(plan).Serialise()).ok());
+  EXPECT_THAT(Ids(reloaded.Lease(1, {}, 2, NobodyGone)), ElementsAre(0, 1));
+}
+
 TEST(DataShards, OwnedShardsGoToTheirOwner) {
   DataShards shards(Plan(true));
   EXPECT_THAT(Ids(shards.Lease(1, {}, 3, NobodyGone)), ElementsAre(1, 3, 5));
@@ -155,6 +171,7 @@ TEST(DataShards, Rule5_5_EveryBatchIsReadWhateverHappens) {
     BitGen gen(seed + round);
     DataPlan plan = Plan(/*owned=*/round % 2 == 1, /*workers=*/3);
     plan.examples = 1 + gen.Below(100);
+    plan.in_shares = round % 4 >= 2;
     DataShards shards(plan);
     std::map<std::pair<uint64_t, uint32_t>, int> reads;
     std::map<WorkerId, std::map<uint64_t, uint32_t>> held;
