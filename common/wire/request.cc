@@ -11,6 +11,7 @@
 #include "common/wire/checksum.h"
 #include "common/wire/generated.h"
 #include "common/wire/layout.h"
+#include "common/wire/returned.h"
 
 namespace paramo::wire {
 namespace {
@@ -100,6 +101,9 @@ absl::StatusOr<RequestView> ParseRequest(Rope rope, RequestView spent) {
     view.rope = std::move(rope);
   }
   PARAMO_RETURN_IF_ERROR(CheckLimits(view));
+  const size_t pulls = view.pull.size();
+  PARAMO_RETURN_IF_ERROR(AddReturnedPulls(view));
+  if (view.pull.size() > pulls) PARAMO_RETURN_IF_ERROR(CheckLimits(view));
   return view;
 }
 

@@ -6,6 +6,7 @@
 #include "common/base/limits.h"
 #include "common/wire/generated.h"
 #include "common/wire/layout.h"
+#include "common/wire/returned.h"
 #include "common/wire/seal.h"
 #include "tests/fuzz/fuzz_input.h"
 
@@ -77,6 +78,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   wire::CheckSame(*cut, *whole);
   wire::RequestView generated;
   PARAMO_CHECK(wire::ParseGenerated(Rope::FromString(bytes), generated).ok());
+  PARAMO_CHECK(wire::AddReturnedPulls(generated).ok());
   wire::CheckSame(*cut, generated);
   return 0;
 }

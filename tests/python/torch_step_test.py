@@ -95,15 +95,13 @@ def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
         for ids in data[:3]:
             start = client.stats
             loss = model(ids)
-            rows = client.stats["pull_sections"] - start["pull_sections"]
             loss.backward()
             optimizer.step()
             optimizer.zero_grad()
             counts = {k: client.stats[k] - v for k, v in start.items()}
             assert counts["calls"] == 2
-            assert counts["push_sections"] <= 64 and rows <= 64
-            # Two dense tensors return with the push.
-            assert counts["pull_sections"] - rows <= 2
+            assert counts["push_sections"] <= 64
+            assert counts["pull_sections"] <= 64
             assert counts["keys_routed"] == tables * BATCH
         ahead = train(model, optimizer, optimizer.prefetch(data[3:]), client)
         for counts in ahead[1:-1]:
@@ -111,6 +109,17 @@ def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
             assert counts["push_sections"] <= 64
             assert counts["pull_sections"] <= 64
             assert counts["keys_routed"] == tables * BATCH
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+@pytest.mark.parametrize("sync", [None, paramo.BSP()])
+def test_dense_tensors_on_every_shard_add_no_pull_section(client, name, sync):
+    model, data = Recommender(26), batches(26, 3)
+    model.top = nn.Sequential(nn.Linear(52, 8192), nn.Linear(8192, 64))
+    expected = plain_weights(model, data)
+    with distributed(model, client, name, sync=sync) as optimizer:
+        for counts in train(model, optimizer, data, client):
+            assert counts["push_sections"] == counts["pull_sections"] == 64
         torch.testing.assert_close(model.state_dict(), expected)
 
 

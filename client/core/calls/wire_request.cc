@@ -383,6 +383,7 @@ Message WriteRequest(const Outgoing& out, uint64_t id, uint64_t cluster_id,
   const Call& call = *out.call;
   const auto for_each_section = [&](auto visit) {
     for (const bool pulls : {false, true}) {
+      if (pulls && out.pulls_returned) return;
       for (const Outgoing::Section& section : out.sections) {
         const Parcel& parcel = call.parcels[section.parcel];
         if (parcel.is_pull == pulls) visit(section.header, parcel);

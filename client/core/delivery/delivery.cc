@@ -21,13 +21,7 @@ void Delivery::Start(std::shared_ptr<Call> call, absl::Duration now,
   call->number = ++last_number_;
   call->open = call->parcels.size();
   call->progress.resize(call->parcels.size());
-  if (!call->filler) {
-    const auto pulls = static_cast<size_t>(
-        std::ranges::count_if(call->parcels, &Parcel::is_pull));
-    ++counters_.calls;
-    counters_.pull_sections += pulls;
-    counters_.push_sections += call->parcels.size() - pulls;
-  }
+  if (!call->filler) ++counters_.calls;
   call->next_log = call->filler ? absl::InfiniteDuration() : now + kLogAfter;
   (call->filler ? fillers_ : live_).emplace(call->number, call);
   WakeBy(*call, std::min(call->deadline, call->next_log));

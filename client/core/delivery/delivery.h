@@ -84,6 +84,7 @@ struct Outgoing {
   size_t bytes = 0;  // of the request or its reply, the larger; an estimate
   absl::Duration timeout;
   std::vector<Section> sections;  // in the order of the parcels
+  bool pulls_returned = false;    // by the pushes, so they are not written
 };
 
 // A reply's call, busy until OnReply, and which of its sections still want

@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "client/core/delivery/delivery.h"
+#include "client/core/delivery/returned_pulls.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
 
@@ -315,10 +316,18 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
 }
 
 void Delivery::Launch(Outgoing out, Effects& effects) {
+  const Call& call = *out.call;
+  if (call.is_push && map_->takes_bundles()) ReturnPullsWithPushes(out);
   Flight flight;
   flight.call = out.call;
   for (const Outgoing::Section& section : out.sections) {
     flight.parcels.push_back(section.parcel);
+    if (call.filler || call.progress[section.parcel].attempts > 1) continue;
+    if (!call.parcels[section.parcel].is_pull) {
+      ++counters_.push_sections;
+    } else if (!out.pulls_returned) {
+      ++counters_.pull_sections;
+    }
   }
   flight.address = out.address;
   flight.bytes = out.bytes;

@@ -46,6 +46,7 @@ SectionHeader RandomHeader(BitGen& gen) {
     field = static_cast<std::remove_reference_t<decltype(field)>>(
         gen.Below(3) == 0 ? 0 : gen.Next());
   });
+  header.flags &= 0xff;  // the other bits would add a pull
   return header;
 }
 
