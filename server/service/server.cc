@@ -268,6 +268,7 @@ absl::Status Server::Parts::Join() {
   joining.metrics_address = metrics_address;
   joining.name = options.name;
   joining.zone = options.zone;
+  joining.restored = options.restored;
   joining.incarnation = storage.data_dir().incarnation();
   joining.cluster_id = storage.data_dir().cluster_id();
   joining.server_id = storage.data_dir().server_id();

@@ -60,3 +60,17 @@ def test_a_copy_exits_and_never_takes_over(
     expect_refusal()
     production.start_servers()
     assert production.counts() == {"kept": {2}, "later": {1}}
+
+
+@pytest.mark.parametrize("killed", [False, True])
+def test_a_copy_does_not_replace_an_original_that_is_down(
+        production: RecoveryCluster, tmp_path: Path, killed: bool) -> None:
+    original = production.processes.pop("server-1")
+    original.kill() if killed else original.terminate()
+    original.wait(TIMEOUT)
+    (production.root / "copy").symlink_to(tmp_path / "staging" / "server-1")
+    production.start_servers("copy", wait=False)
+    assert production.processes.pop("copy").wait(TIMEOUT) == 1
+    assert "--restored" in production.output("copy")
+    production.start_servers()
+    assert production.counts() == {"kept": {2}, "later": {1}}

@@ -48,13 +48,28 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
                             holder->address() == address)) {
     return absl::OkStatus();
   }
-  if (WasRefused(state, request)) {
+  if (!request.restored() && WasRefused(state, request)) {
     return Refuse(request,
                   absl::StrCat("server ", id, " is registered at ",
                                holder->address(), ", and the process at ",
                                address, " runs on a copy of its data ",
                                "directory that was refused before", kAdvice),
                   now);
+  }
+  // A restarted holder has every state that it reported as applied.
+  const bool is_older =
+      request.has_last_state() && Lacks(state, request.last_state(), id);
+  // At the holder's own address, an older directory can only be a restore.
+  if (is_older && holder->address() != address && !request.restored()) {
+    return Refuse(
+        request,
+        absl::StrCat("server ", id, " is registered at ", holder->address(),
+                     ", and the process at ", address,
+                     " runs on an older copy of its data directory; give a "
+                     "copied cluster its own --coordinator. If the original "
+                     "is lost, start the copy once with --restored, which "
+                     "loses the later pushes that no other replica has"),
+        now);
   }
   // A stale store may list a holder that is long gone. It must be detected at
   // once, so only a holder that this coordinator has heard delays a claim.
@@ -63,9 +78,6 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
   if (!heard_at.has_value()) return absl::OkStatus();
   const std::string alive =
       absl::StrCat("server ", id, " is alive at ", holder->address());
-  // A restarted holder has every state that it reported as applied.
-  const bool is_older =
-      request.has_last_state() && Lacks(state, request.last_state(), id);
   const absl::Duration overlap = *heard_at - NoteClaim(request, now);
   if (is_older ? overlap <= absl::ZeroDuration() : overlap < kOverlapTime) {
     return absl::AlreadyExistsError(absl::StrCat(

@@ -140,6 +140,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_metrics_address(options_.metrics_address);
     request.set_name(options_.name);
     request.set_zone(options_.zone);
+    request.set_restored(options_.restored);
     request.set_build(kBuild);
     for (const uint32_t shard : options_.damaged_shards) {
       request.add_damaged_shards(shard);

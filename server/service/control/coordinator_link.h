@@ -47,6 +47,7 @@ class CoordinatorLink {
     tls::CredentialsPtr tls = nullptr;
     std::string name = {};
     std::string zone = {};
+    bool restored = false;
   };
 
   struct Registration {

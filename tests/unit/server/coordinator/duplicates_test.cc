@@ -35,6 +35,7 @@ class DuplicatesTest : public CoreTest {
     request.set_server_id(id);
     request.set_incarnation(11);
     request.set_address(address);
+    request.set_restored(restored_);
     *request.mutable_last_state() = seen;
     v1::RegisterServerReply reply;
     return Do(&Core::RegisterServer, request, &reply);
@@ -69,6 +70,8 @@ class DuplicatesTest : public CoreTest {
     RestoreBackup(backup);
     return staging;
   }
+
+  bool restored_ = false;
 };
 
 TEST_F(DuplicatesTest, ACopyIsRefusedOnceTheHolderHasOutlivedItsArrival) {
@@ -88,7 +91,30 @@ TEST_F(DuplicatesTest, ACopyIsRefusedOnceTheHolderHasOutlivedItsArrival) {
   EXPECT_CODE(kOk, Claim(kCopy, original));
 }
 
-TEST_F(DuplicatesTest, AnOlderCopyIsRefusedAfterOneHeartbeat) {
+TEST_F(DuplicatesTest, AnOlderCopyReplacesAStoppedOriginalOnlyAsARestore) {
+  const v1::ClusterState copy = *published_;
+  AddServer(22);
+  Apply(1, 11);
+  StopHolder();
+  ASSERT_TRUE(Open().ok());
+  const absl::Status refusal = Claim(kCopy, copy);
+  EXPECT_CODE(kFailedPrecondition, refusal);
+  EXPECT_THAT(refusal.message(),
+              AllOf(HasSubstr(kOriginal), HasSubstr("--restored")));
+  restored_ = true;
+  EXPECT_CODE(kOk, Claim(kCopy, copy));
+}
+
+TEST_F(DuplicatesTest, ARestoreAtTheSameAddressNeedsNoFlag) {
+  const v1::ClusterState copy = *published_;
+  AddServer(22);
+  Apply(1, 11);
+  StopHolder();
+  EXPECT_CODE(kOk, Claim(kOriginal, copy));
+}
+
+TEST_F(DuplicatesTest, ARestoreBesideTheOriginalIsRefusedAfterOneHeartbeat) {
+  restored_ = true;
   const v1::ClusterState copy = *published_;
   AddServer(22);
   Apply(1, 11);
