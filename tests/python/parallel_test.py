@@ -251,9 +251,13 @@ def test_a_model_too_large_for_one_worker_trains_in_four(job, strategy):
         job.name += "-alone"
         job.write("ps", workers=1, **options)
         (alone,) = job.start(launcher=capped)
-        assert alone.wait(TIMEOUT) != 0
-        # The allocation that fails may be the stack of a new thread.
-        assert re.search("out of memory|std::system_error", job.log(alone))
+        status = alone.wait(TIMEOUT)
+        assert status != 0
+        # The allocation that fails may be a library's, and gRPC then aborts
+        # without a message.
+        assert status < 0 or re.search(
+            "memory|std::system_error", job.log(alone), re.IGNORECASE
+        )
         job.name += "-split"
         job.write(strategy, workers=4, **options)
         job.check(job.start(launcher=capped))
