@@ -1,7 +1,7 @@
 // Every limit of Paramo, in one place. Hitting one is a Status that names it
 // and, where waiting helps, carries a retry-after; never an abort and never an
 // unbounded allocation. tests/unit/common/base/limits_test.cc checks the
-// relations between them; docs/internals/limit_tests.md names their tests.
+// relations between them; tests/unit/layers checks that each has a test.
 #pragma once
 
 #include <cstddef>

@@ -12,6 +12,7 @@
 #include <vector>
 
 #include "common/base/descriptor.h"
+#include "common/base/limits.h"
 
 namespace paramo {
 namespace {
@@ -92,7 +93,8 @@ TEST_F(MetricsHttpTest, RefusesWhatItDoesNotKnow) {
 
 TEST_F(MetricsHttpTest, EndlessHeadIsCutOff) {
   Start();
-  EXPECT_THAT(Ask("GET /metrics HTTP/1.1\r\nX: " + std::string(9000, 'x')),
+  EXPECT_THAT(Ask("GET /metrics HTTP/1.1\r\nX: " +
+                  std::string(kHttpHeadBytesMax, 'x')),
               StartsWith("HTTP/1.1 400"));
   EXPECT_THAT(Ask("GET /metrics HTTP/1.1\r\n\r\n"), StartsWith("HTTP/1.1 200"));
 }

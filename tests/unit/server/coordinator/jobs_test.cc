@@ -85,18 +85,28 @@ TEST_F(JobsTest, RefusesBadSpecs) {
   ExpectRefused([](v1::JobSpec& s) { s.set_workers(kWorkersPerJobMax + 1); },
                 "workers");
   ExpectRefused([](v1::JobSpec& s) { s.set_epochs(0); }, "epochs");
-  ExpectRefused([](v1::JobSpec& s) { s.set_epochs(1'000'001); }, "epochs");
+  ExpectRefused([](v1::JobSpec& s) { s.set_epochs(kEpochsMax + 1); }, "epochs");
+  ExpectRefused([](v1::JobSpec& s) { s.set_examples(kEpochExamplesMax + 1); },
+                "examples");
+  ExpectRefused(
+      [](v1::JobSpec& s) {
+        s.set_batches_per_data_shard(kDataShardBatchesMax + 1);
+      },
+      "batches_per_data_shard");
   ExpectRefused([](v1::JobSpec& s) { s.set_examples(0); }, "examples");
   ExpectRefused([](v1::JobSpec& s) { s.set_batch(0); }, "batch");
-  ExpectRefused([](v1::JobSpec& s) { s.set_batch((1u << 30) + 1); }, "batch");
+  ExpectRefused([](v1::JobSpec& s) { s.set_batch(kBatchExamplesMax + 1); },
+                "batch");
   ExpectRefused([](v1::JobSpec& s) { s.set_batches_per_data_shard(0); },
                 "batches_per_data_shard");
-  ExpectRefused([](v1::JobSpec& s) { s.set_lease_ms(99); }, "lease_ms");
-  ExpectRefused([](v1::JobSpec& s) { s.set_lease_ms(3'600'001); }, "lease_ms");
+  ExpectRefused([](v1::JobSpec& s) { s.set_lease_ms(kWorkerLeaseMsMin - 1); },
+                "lease_ms");
+  ExpectRefused([](v1::JobSpec& s) { s.set_lease_ms(kWorkerLeaseMsMax + 1); },
+                "lease_ms");
   ExpectRefused(
       [](v1::JobSpec& s) {
         s.mutable_sync()->set_kind(v1::Sync::SSP);
-        s.mutable_sync()->set_staleness(1'000'001);
+        s.mutable_sync()->set_staleness(kStalenessMax + 1);
       },
       "sync.staleness");
   ExpectRefused(
@@ -123,6 +133,14 @@ TEST_F(JobsTest, RefusesBadSpecs) {
         s.set_batch(1);
         s.set_batches_per_data_shard(1);
         s.set_epochs(1'000'000);
+      },
+      "data shards");
+  ExpectRefused(
+      [](v1::JobSpec& s) {
+        s.set_examples(kDataShardsMax + 1);
+        s.set_batch(1);
+        s.set_batches_per_data_shard(1);
+        s.set_epochs(1);
       },
       "data shards");
 }

@@ -173,7 +173,7 @@ TEST_F(MembershipTest, RefusesBadFields) {
   EXPECT_CODE(kInvalidArgument,
               membership->Register(request, &reply_, absl::ZeroDuration()));
   request = New(11);
-  request.set_build(std::string(257, 'b'));
+  request.set_build(std::string(kBuildBytesMax + 1, 'b'));
   EXPECT_CODE(kInvalidArgument,
               membership->Register(request, &reply_, absl::ZeroDuration()));
   EXPECT_TRUE(changes_.empty());

@@ -10,6 +10,8 @@
 #include <fstream>
 #include <string>
 
+#include "common/base/limits.h"
+
 namespace paramo {
 namespace {
 
@@ -215,6 +217,8 @@ TEST_F(IdxDatasetTest, ZeroDimensionIsRefused) {
 TEST_F(IdxDatasetTest, ClaimAboveTheLimitIsRefused) {
   Write("train-images-idx3-ubyte",
         Images(0xffffffff, 0xffffffff, 0xffffffff, "abc"));
+  EXPECT_EQ(OpenError().code(), absl::StatusCode::kResourceExhausted);
+  Write("train-images-idx3-ubyte", Images(kDatasetBytesMax + 1, 1, 1, "abc"));
   EXPECT_EQ(OpenError().code(), absl::StatusCode::kResourceExhausted);
 }
 
