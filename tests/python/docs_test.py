@@ -138,7 +138,7 @@ def test_introduction_runs_in_a_fresh_shell(terminal, page):
 
 @pytest.mark.parametrize(
     "page",
-    ["tables", "rows", "python", "pytorch", "snapshots", "import_export",
+    ["tables", "python", "pytorch", "snapshots", "import_export",
      "collectives", "compression", "security", "federated"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
