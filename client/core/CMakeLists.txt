@@ -1,9 +1,10 @@
 paramo_library(client/core
   SOURCES
-    cluster.cc core.cc core_connect.cc rows.cc status.cc table.cc topk.cc
+    cluster.cc core.cc core_connect.cc feature_key.cc rows.cc status.cc table.cc topk.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
     calls/pooling.cc calls/recent_splits.cc calls/split.cc calls/wire_request.cc
     delivery/delivery.cc delivery/delivery_reply.cc delivery/delivery_send.cc
+    delivery/returned_pulls.cc
     delivery/session.cc
     control/control.cc control/control_calls.cc control/convert.cc
     control/startup_notes.cc control/tried.cc control/view.cc
@@ -13,4 +14,5 @@ paramo_library(client/core
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec
     paramo::common_mem paramo::common_routing paramo::common_wire
     paramo::common_hash absl::flat_hash_map absl::flat_hash_set
-  PRIVATE_DEPS paramo::common_ranking paramo::common_transport paramo::proto_grpc gRPC::grpc++)
+  PRIVATE_DEPS paramo::common_text
+    paramo::common_ranking paramo::common_transport paramo::proto_grpc gRPC::grpc++)
