@@ -50,7 +50,9 @@ absl::Status FollowRounds(const Federation& federation,
     std::fflush(stdout);
     seen = *std::move(report);
   }
-  return absl::OkStatus();
+  const auto noise = seen.warnings.find("only_noise");
+  if (noise == seen.warnings.end()) return absl::OkStatus();
+  return absl::FailedPreconditionError(noise->second);
 }
 
 absl::Status RunOwner(const WorkerOptions& options,

@@ -1,4 +1,4 @@
 paramo_library(client/federated
-  SOURCES connection.cc federation.cc secure_round.cc site.cc
+  SOURCES connection.cc federation.cc secure_round.cc site.cc update.cc
   DEPS paramo::client_core paramo::common_federated
   PRIVATE_DEPS paramo::common_transport paramo::proto_grpc)

@@ -78,8 +78,10 @@ absl::Status Connection::Call(const char* method, const Message& request,
         options_.interrupted);
     unsupported = absl::IsUnimplemented(status) ? unsupported + 1 : 0;
     if (unsupported == channels_.size()) {
+      const bool recent = absl::string_view(method) == "ConfigureSites";
       return absl::FailedPreconditionError(
-          options_.addresses + " is not a coordinator of 0.2.0 or later");
+          absl::StrCat(options_.addresses, " is not a coordinator of ",
+                       recent ? "0.3.0" : "0.2.0", " or later"));
     }
     if (unsupported == 0 && !absl::IsUnavailable(status)) return status;
     const absl::Duration waited = clock.Now() - start;
@@ -139,15 +141,15 @@ absl::Status Connection::Sleep(absl::Duration time) const {
   return absl::OkStatus();
 }
 
-absl::StatusOr<uint64_t> Connection::FetchModel(std::vector<float>& model,
-                                                std::string* layout) {
-  v1::FetchModelRequest request;
+absl::StatusOr<uint64_t> Connection::FetchModel(v1::FetchModelRequest request,
+                                                FederatedModel& model) {
+  const bool with_layout = request.with_layout();
   request.set_federation(options_.name);
   v1::ModelChunk chunk;
   for (size_t offset = 0;;) {
     const uint64_t version = chunk.version();
     request.set_offset(offset);
-    request.set_with_layout(layout != nullptr && offset == 0);
+    request.set_with_layout(with_layout && offset == 0);
     PARAMO_RETURN_IF_ERROR(Call("FetchModel", request, chunk));
     if (offset != 0 && chunk.version() != version) {
       offset = 0;
@@ -158,11 +160,20 @@ absl::StatusOr<uint64_t> Connection::FetchModel(std::vector<float>& model,
         chunk.parameters() > kParametersMax) {
       return absl::DataLossError("the coordinator sent a malformed model");
     }
-    if (request.with_layout()) *layout = chunk.layout();
-    model.resize(chunk.parameters());
-    std::memcpy(&model[offset], chunk.values().data(), count * sizeof(float));
+    if (request.has_round() && !chunk.has_round()) {
+      return absl::FailedPreconditionError(
+          "a coordinator of 0.2.0 has only the current model");
+    }
+    if (offset == 0) {
+      model.round = chunk.round();
+      model.layout = chunk.layout();
+      model.description = chunk.description();
+    }
+    model.values.resize(chunk.parameters());
+    std::memcpy(&model.values[offset], chunk.values().data(),
+                count * sizeof(float));
     offset += count;
-    if (offset == model.size()) return chunk.version();
+    if (offset == model.values.size()) return chunk.version();
   }
 }
 

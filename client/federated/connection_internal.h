@@ -36,9 +36,9 @@ class Connection {
   // Errors: CANCELLED
   absl::Status Sleep(absl::Duration time) const;
 
-  // Returns the model's version.
-  absl::StatusOr<uint64_t> FetchModel(std::vector<float>& model,
-                                      std::string* layout = nullptr);
+  // `request` selects the model. Returns its version.
+  absl::StatusOr<uint64_t> FetchModel(v1::FetchModelRequest request,
+                                      FederatedModel& model);
 
  private:
   Connection() = default;

@@ -50,6 +50,11 @@ std::string FederationReport::ProgressSince(
       text += MetricLines(one);
     }
   }
+  for (const auto& [cause, warning] : warnings) {
+    const auto known = earlier.warnings.find(cause);
+    if (known != earlier.warnings.end() && known->second == warning) continue;
+    absl::StrAppend(&text, "warning: ", warning, "\n");
+  }
   if (state == "waiting" && sites != earlier.sites) {
     absl::StrAppendFormat(&text, "waiting; %d sites are connected\n", sites);
   }
@@ -71,12 +76,24 @@ Result<Federation> Federation::Open(FederationOptions options) {
 
 Status Federation::Create(const std::string& settings,
                           const std::string& layout,
-                          std::span<const float> model) const {
+                          std::span<const float> model,
+                          const FederationDetails& details) const {
   v1::CreateFederationRequest request;
   request.set_federation(connection_->options().name);
-  request.mutable_definition()->set_settings(settings);
-  request.mutable_definition()->set_layout(layout);
-  request.mutable_definition()->set_parameters(model.size());
+  v1::FederationDefinition& definition = *request.mutable_definition();
+  definition.set_settings(settings);
+  definition.set_layout(layout);
+  definition.set_parameters(model.size() - details.extension);
+  definition.set_extension(details.extension);
+  definition.set_description(details.description);
+  for (const FederatedPart& part : details.parts) {
+    v1::FederationDefinition::Part& added = *definition.add_parts();
+    added.set_kind(
+        static_cast<v1::FederationDefinition::Part::Kind>(part.kind));
+    added.set_size(part.size);
+  }
+  request.mutable_schedule()->mutable_from_round()->insert(
+      details.schedule.begin(), details.schedule.end());
   request.set_upload_id(MakeRandomId());
   v1::UploadReply reply;
   while (reply.verdict() == v1::UploadReply::CONTINUE) {
@@ -86,7 +103,17 @@ Status Federation::Create(const std::string& settings,
     PARAMO_RETURN_IF_ERROR(
         PublicStatus(connection_->Call("CreateFederation", request, reply)));
   }
+  if (!reply.warning().empty()) connection_->options().log(reply.warning());
   return {};
+}
+
+Status Federation::Configure(const SiteSchedule& schedule) const {
+  v1::ConfigureSitesRequest request;
+  request.set_federation(connection_->options().name);
+  request.mutable_schedule()->mutable_from_round()->insert(schedule.begin(),
+                                                           schedule.end());
+  v1::ConfigureSitesReply reply;
+  return PublicStatus(connection_->Call("ConfigureSites", request, reply));
 }
 
 Result<FederationReport> Federation::Describe(uint64_t known_version) const {
@@ -105,6 +132,9 @@ Result<FederationReport> Federation::Describe(uint64_t known_version) const {
   report.sites = status.sites();
   if (status.has_epsilon()) report.epsilon = status.epsilon();
   report.rejected = {status.rejected().begin(), status.rejected().end()};
+  report.warnings = {status.warnings().begin(), status.warnings().end()};
+  report.kept_rounds = {status.kept_rounds().begin(),
+                        status.kept_rounds().end()};
   for (const v1::RoundSummary& summary : status.history()) {
     report.history.push_back(RoundFromProto(summary));
   }
@@ -112,9 +142,23 @@ Result<FederationReport> Federation::Describe(uint64_t known_version) const {
 }
 
 Result<std::vector<float>> Federation::FetchModel(std::string* layout) const {
-  std::vector<float> model;
+  v1::FetchModelRequest request;
+  request.set_with_layout(layout != nullptr);
+  FederatedModel model;
   PARAMO_RETURN_IF_ERROR(
-      PublicStatus(connection_->FetchModel(model, layout).status()));
+      PublicStatus(connection_->FetchModel(request, model).status()));
+  if (layout != nullptr) *layout = std::move(model.layout);
+  return std::move(model.values);
+}
+
+Result<FederatedModel> Federation::Fetch(std::optional<uint64_t> round) const {
+  v1::FetchModelRequest request;
+  request.set_with_layout(true);
+  request.set_extended(true);
+  if (round) request.set_round(*round);
+  FederatedModel model;
+  PARAMO_RETURN_IF_ERROR(
+      PublicStatus(connection_->FetchModel(request, model).status()));
   return model;
 }
 

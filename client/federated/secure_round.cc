@@ -1,7 +1,6 @@
 #include "client/federated/secure_round.h"
 
 #include <algorithm>
-#include <cmath>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
@@ -118,32 +117,6 @@ absl::Status SecureRound::Reveal(const v1::RoundTask& task,
   }
   peers_.clear();
   return absl::OkStatus();
-}
-
-size_t EncodeUpdate(const Settings& settings, double weight,
-                    double total_weight, std::span<const float> update,
-                    std::span<uint32_t> words) {
-  double factor = weight * FixedPointScale(*settings.secure,
-                                           std::max(weight, total_weight));
-  if (settings.privacy) {
-    double squares = 0;
-    for (const double value : update) squares += value * value;
-    const double clip = settings.privacy->clip;
-    factor *= clip / std::max(clip, std::sqrt(squares));
-    // Rounding towards zero keeps the norm within the bound.
-    for (size_t i = 0; i < update.size(); ++i) {
-      words[i] = static_cast<int32_t>(update[i] * factor);
-    }
-    return 0;
-  }
-  const double range = settings.secure->range;
-  size_t cut = 0;
-  for (size_t i = 0; i < update.size(); ++i) {
-    const double value = std::clamp<double>(update[i], -range, range);
-    cut += value != update[i];
-    words[i] = static_cast<int32_t>(std::nearbyint(value * factor));
-  }
-  return cut;
 }
 
 }  // namespace paramo::federated

@@ -56,10 +56,4 @@ class SecureRound {
   int next_phase_;
 };
 
-// Converts a finite update to weighted fixed-point integers. With privacy, it
-// is clipped first. Returns how many elements were cut to secure.range.
-size_t EncodeUpdate(const Settings& settings, double weight,
-                    double total_weight, std::span<const float> update,
-                    std::span<uint32_t> words);
-
 }  // namespace paramo::federated

@@ -8,6 +8,7 @@
 #include "absl/strings/str_split.h"
 #include "client/federated/connection_internal.h"
 #include "client/federated/secure_round.h"
+#include "client/federated/update.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -86,6 +87,7 @@ class JoinedSite final : public Site {
     poll_.set_federation(connection_->options().name);
     poll_.mutable_site()->set_name(options_.name);
     poll_.mutable_site()->set_incarnation(MakeRandomId());
+    poll_.set_extended(true);
   }
 
   absl::Status Start();
@@ -96,8 +98,9 @@ class JoinedSite final : public Site {
   }
   Result<bool> Submit(std::span<const float> update) override {
     PARAMO_RETURN_IF_ERROR(TakeTask(v1::PHASE_UPDATE));
-    return PublicResult(settings_.secure ? SendMasked(update)
-                                         : Send({}, std::as_bytes(update)));
+    // The coordinator rejects and counts an update without values.
+    if (update.size() != model_.values.size()) return PublicResult(Send({}));
+    return PublicResult(SendUpdate(update));
   }
   Result<bool> Report(const std::map<std::string, double>& metrics) override {
     PARAMO_RETURN_IF_ERROR(TakeTask(v1::PHASE_EVALUATE));
@@ -113,6 +116,7 @@ class JoinedSite final : public Site {
   absl::StatusOr<SiteTask> WithModel(SiteTask::Kind kind);
   absl::Status RunSecureStep();
   Status TakeTask(v1::RoundPhase phase);
+  absl::StatusOr<bool> SendUpdate(std::span<const float> update);
   absl::StatusOr<bool> SendMasked(std::span<const float> update);
   absl::StatusOr<bool> Send(v1::ContributeRequest request,
                             std::span<const std::byte> values = {});
@@ -126,7 +130,8 @@ class JoinedSite final : public Site {
   const SiteOptions options_;
   v1::PollRoundRequest poll_;
   Settings settings_;
-  std::vector<float> model_;
+  ModelParts parts_;
+  FederatedModel model_;
   uint64_t model_version_ = 0;
 
   v1::RoundTask task_;
@@ -138,8 +143,10 @@ class JoinedSite final : public Site {
 };
 
 absl::Status JoinedSite::Start() {
-  if (!std::isfinite(options_.weight) || options_.weight < kWeightMin) {
-    return absl::InvalidArgumentError("a site's weight must be positive");
+  if (!std::isfinite(options_.weight) ||
+      (options_.weight < kWeightMin && options_.weight != 0)) {
+    return absl::InvalidArgumentError(
+        "a site's weight must be positive, or 0 if it has no data");
   }
   const FederationOptions& federation = connection_->options();
   for (absl::Duration waited;; waited += kJoinRetryDelay) {
@@ -158,13 +165,29 @@ absl::Status JoinedSite::Start() {
   v1::PollRoundRequest first = poll_;
   first.set_kind(v1::PollRoundRequest::HEARTBEAT);
   PARAMO_RETURN_IF_ERROR(connection_->Call("PollRound", first, task_));
+  if (task_.finished()) {
+    federation.log("federation " + federation.name +
+                   " has already finished; this site only gets its model");
+  } else if (settings_.Caps(options_.weight)) {
+    federation.log(absl::StrCat("this site's weight ", options_.weight,
+                                " is capped at the federation's max_weight, ",
+                                settings_.max_weight));
+  }
   heartbeat_.emplace(*connection_, poll_);
   return absl::OkStatus();
 }
 
 absl::Status JoinedSite::AcceptDefinition() {
   const v1::FederationDefinition& definition = task_.definition();
-  PARAMO_RETURN_IF_ERROR(CompareLayouts(options_.layout, definition.layout()));
+  if (options_.accept) {
+    const std::string refusal =
+        options_.accept(definition.layout(), definition.description());
+    if (!refusal.empty()) return absl::InvalidArgumentError(refusal);
+  } else {
+    PARAMO_RETURN_IF_ERROR(
+        CompareLayouts(options_.layout, definition.layout()));
+  }
+  PARAMO_ASSIGN_OR_RETURN(parts_, ModelParts::Parse(definition));
   PARAMO_ASSIGN_OR_RETURN(Settings given, ParseSettings(definition.settings()));
   if (options_.require_secure && !given.secure) {
     return absl::FailedPreconditionError(
@@ -180,6 +203,8 @@ absl::Status JoinedSite::AcceptDefinition() {
         Printable(definition.settings())));
   }
   settings_ = std::move(given);
+  // With privacy, whether a site has data is private, so it sends zeros.
+  poll_.set_empty(options_.weight == 0 && !settings_.privacy);
   poll_.set_definition_id(task_.definition_id());
   return absl::OkStatus();
 }
@@ -196,11 +221,13 @@ absl::StatusOr<SiteTask> JoinedSite::NextTask() {
     return WithModel(SiteTask::Kind::kFinished);
   } else if (phase == v1::PHASE_UPDATE || phase == v1::PHASE_EVALUATE) {
     // A second update could mix with stored chunks of the first.
-    if (task_.round_id() != given_round_) {
+    const bool fresh = task_.round_id() != given_round_ && !poll_.empty();
+    if (fresh && options_.weight != 0) {
       return WithModel(phase == v1::PHASE_UPDATE ? SiteTask::Kind::kTrain
                                                  : SiteTask::Kind::kEvaluate);
     }
-    PARAMO_RETURN_IF_ERROR(Withdraw().status());
+    const std::vector<float> zeros(fresh ? parts_.update_size : 0);
+    PARAMO_RETURN_IF_ERROR((fresh ? SendUpdate(zeros) : Withdraw()).status());
   } else if (phase != v1::PHASE_NONE) {
     PARAMO_RETURN_IF_ERROR(RunSecureStep());
   }
@@ -210,12 +237,15 @@ absl::StatusOr<SiteTask> JoinedSite::NextTask() {
 absl::StatusOr<SiteTask> JoinedSite::WithModel(SiteTask::Kind kind) {
   if (model_version_ != task_.model_version()) {
     model_version_ = 0;
-    PARAMO_ASSIGN_OR_RETURN(model_version_, connection_->FetchModel(model_));
+    v1::FetchModelRequest request;
+    request.set_extended(options_.accept != nullptr);
+    PARAMO_ASSIGN_OR_RETURN(model_version_,
+                            connection_->FetchModel(request, model_));
     if (model_version_ != task_.model_version()) return SiteTask();
   }
   task_open_ = kind != SiteTask::Kind::kFinished;
   given_round_ = task_.round_id();
-  return SiteTask{kind, task_.round(), model_};
+  return SiteTask{kind, task_.round(), model_.values, task_.site_settings()};
 }
 
 absl::Status JoinedSite::RunSecureStep() {
@@ -241,6 +271,16 @@ Status JoinedSite::TakeTask(v1::RoundPhase phase) {
           "this site has no such task; it responds once to each task"};
 }
 
+absl::StatusOr<bool> JoinedSite::SendUpdate(std::span<const float> update) {
+  std::vector<float> restricted;
+  if (!parts_.statistics.empty() || !parts_.constants.empty()) {
+    restricted = RestrictUpdate(settings_, parts_, update);
+    update = restricted;
+  }
+  return settings_.secure ? SendMasked(update)
+                          : Send({}, std::as_bytes(update));
+}
+
 // The coordinator cannot inspect a masked update, so the site checks it.
 absl::StatusOr<bool> JoinedSite::SendMasked(std::span<const float> update) {
   if (!secure_) return Withdraw();
@@ -248,15 +288,17 @@ absl::StatusOr<bool> JoinedSite::SendMasked(std::span<const float> update) {
                    [](float value) { return std::isfinite(value); })) {
     return Withdraw(Upload::NON_FINITE);
   }
-  std::vector<uint32_t> words(update.size());
+  std::vector<uint32_t> words;
   const size_t cut = EncodeUpdate(settings_, settings_.Weight(options_.weight),
-                                  task_.total_weight(), update, words);
+                                  task_, update, words);
   if (cut > 0) {
     Warn(absl::StrCat(cut, " values of the update were cut to secure.range, ",
                       settings_.secure->range));
   }
   const absl::Status masked = secure_->Mask(task_, words);
-  if (masked.ok()) return Send({}, std::as_bytes(std::span(words)));
+  v1::ContributeRequest request;
+  request.mutable_contribution()->set_cut(cut > 0);
+  if (masked.ok()) return Send(request, std::as_bytes(std::span(words)));
   Warn(masked.message());
   return Withdraw();
 }
@@ -269,6 +311,7 @@ absl::StatusOr<bool> JoinedSite::Send(v1::ContributeRequest request,
   request.set_phase(task_.phase());
   request.mutable_contribution()->set_weight(
       settings_.privacy ? 1 : options_.weight);
+  request.mutable_contribution()->set_extended(true);
   request.set_parameters(values.size() / sizeof(float));
   Upload reply;
   for (bool may_send = values.size() <= kSmallUpdateBytes;
@@ -277,6 +320,7 @@ absl::StatusOr<bool> JoinedSite::Send(v1::ContributeRequest request,
     if (may_send) CopyChunk(values, reply.offset(), *request.mutable_values());
     PARAMO_RETURN_IF_ERROR(connection_->Call("Contribute", request, reply));
   }
+  if (!reply.warning().empty()) Warn(reply.warning());
   const Upload::Verdict verdict = reply.verdict();
   if (task_.phase() == v1::PHASE_UPDATE) {
     non_finite_ = verdict == Upload::NON_FINITE ? non_finite_ + 1 : 0;

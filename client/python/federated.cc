@@ -1,6 +1,7 @@
 // Binds paramo/federated.h. paramo/federated.py serializes a site's calls.
 #include "paramo/federated.h"
 
+#include <pybind11/functional.h>
 #include <pybind11/stl.h>
 #include <unistd.h>
 
@@ -54,7 +55,8 @@ py::tuple ReportTuple(const FederationReport& r) {
                                   one.error, metrics));
   }
   return py::make_tuple(r.version, r.state, r.rounds, r.aborted, r.sites,
-                        r.epsilon, r.rejected, history);
+                        r.epsilon, r.rejected, history, r.warnings,
+                        r.kept_rounds);
 }
 
 void BindFederation(py::module_& module) {
@@ -62,13 +64,37 @@ void BindFederation(py::module_& module) {
       .def(py::init([](const FederationTarget& target) {
         return ValueOrRaise(Federation::Open(FederationOptionsOf(target)));
       }))
+      // Its calls are cancelled once `limit_ms` have passed.
+      .def(py::init([](const FederationTarget& target, int64_t limit_ms) {
+        using Clock = std::chrono::steady_clock;
+        const auto end = Clock::now() + std::chrono::milliseconds(limit_ms);
+        FederationOptions options = FederationOptionsOf(target);
+        options.interrupted = [end] {
+          return SignalRaised() || Clock::now() >= end;
+        };
+        return ValueOrRaise(Federation::Open(options));
+      }))
       .def("create",
            [](Federation& self, const std::string& settings,
-              const std::string& layout, py::handle model) {
+              const std::string& layout, py::handle model,
+              const std::vector<std::pair<int, uint64_t>>& parts,
+              uint64_t extension, const std::string& description,
+              const SiteSchedule& schedule) {
+             FederationDetails details = {{}, schedule, extension, description};
+             for (const auto& [kind, size] : parts) {
+               details.parts.push_back(
+                   {static_cast<FederatedPart::Kind>(kind), size});
+             }
              Borrowed borrowed;
              const auto values = borrowed.Floats(model);
-             RaiseUnlessOk(Interruptibly(
-                 [&] { return self.Create(settings, layout, values); }));
+             RaiseUnlessOk(Interruptibly([&] {
+               return self.Create(settings, layout, values, details);
+             }));
+           })
+      .def("configure",
+           [](Federation& self, const SiteSchedule& schedule) {
+             RaiseUnlessOk(
+                 Interruptibly([&] { return self.Configure(schedule); }));
            })
       .def("describe",
            [](Federation& self, uint64_t version) {
@@ -76,11 +102,11 @@ void BindFederation(py::module_& module) {
                  Interruptibly([&] { return self.Describe(version); })));
            })
       .def("model",
-           [](Federation& self) {
-             std::string layout;
-             const auto model = ValueOrRaise(
-                 Interruptibly([&] { return self.FetchModel(&layout); }));
-             return py::make_tuple(layout, ModelBytes(model));
+           [](Federation& self, std::optional<uint64_t> round) {
+             const FederatedModel model =
+                 ValueOrRaise(Interruptibly([&] { return self.Fetch(round); }));
+             return py::make_tuple(model.round, model.layout, model.description,
+                                   ModelBytes(model.values));
            })
       .def("delete", [](Federation& self) {
         RaiseUnlessOk(Interruptibly([&] { return self.Delete(); }));
@@ -99,15 +125,31 @@ struct SiteHandle {
   const pid_t process = getpid();
 };
 
+// An exception must not unwind through the SDK.
+auto NoThrow(const decltype(SiteOptions::accept)& accept) {
+  return [accept](const std::string& layout,
+                  const std::string& description) -> std::string {
+    const py::gil_scoped_acquire held;
+    try {
+      return accept(layout, description);
+    } catch (py::error_already_set& error) {
+      error.restore();  // for Interruptibly
+      return "checking the model failed";
+    }
+  };
+}
+
 void BindSite(py::module_& module) {
   py::class_<SiteHandle>(module, "Site")
       .def(py::init([](const FederationTarget& target, const std::string& name,
-                       const std::string& layout, double weight, bool secure,
+                       const decltype(SiteOptions::accept)& accept,
+                       double weight, bool secure,
                        std::optional<double> epsilon, double delta) {
         auto handle = std::make_unique<SiteHandle>();
         handle->site = ValueOrRaise(Interruptibly([&] {
-          return Site::Join(FederationOptionsOf(target),
-                            {name, layout, weight, secure, epsilon, delta});
+          return Site::Join(
+              FederationOptionsOf(target),
+              {name, "", weight, secure, epsilon, delta, NoThrow(accept)});
         }));
         return handle;
       }))
@@ -117,7 +159,7 @@ void BindSite(py::module_& module) {
                return self.site->Poll(std::chrono::milliseconds(wait_ms));
              }));
              return py::make_tuple(static_cast<int>(task.kind), task.round,
-                                   ModelBytes(task.model));
+                                   ModelBytes(task.model), task.settings);
            })
       .def("submit",
            [](SiteHandle& self, py::handle update) {

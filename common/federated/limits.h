@@ -13,6 +13,8 @@ inline constexpr size_t kSitesMax = 4096;
 inline constexpr size_t kNameBytesMax = 100;
 inline constexpr size_t kLayoutBytesMax = size_t{1} << 20;
 inline constexpr size_t kMetricsMax = 16;
+inline constexpr size_t kSiteSettingsBytesMax = 4 << 10;
+inline constexpr size_t kScheduleBytesMax = 512 << 10;
 inline constexpr double kWeightMin = 1e-9;
 // A site's sealed shares, 129 x 82 bytes, must fit into one row of 12 KiB.
 inline constexpr size_t kNeighboursMax = 128;

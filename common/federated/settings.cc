@@ -24,12 +24,13 @@ absl::Status ReadDeadline(YamlNode node, absl::Duration& deadline) {
 }
 
 void ReadServerRule(YamlMap& map, Settings& settings) {
-  map.Choice("rule", settings.rule, {"sgd", "momentum", "adam", "yogi"});
+  map.Choice("rule", settings.rule,
+             {"sgd", "momentum", "adam", "uncorrected_adam", "yogi"});
   const auto read = [&](const char* key, double value, NumberRange range) {
     map.Number(key, value, range);
     settings.rule_params[key] = value;
   };
-  const bool adaptive = settings.rule == "adam" || settings.rule == "yogi";
+  const bool adaptive = settings.rule != "sgd" && settings.rule != "momentum";
   read("lr", adaptive ? 0.01 : 1, {0, 1e6});
   if (settings.rule == "momentum") read("momentum", 0.9, kDecay);
   if (!adaptive) return;
@@ -97,6 +98,11 @@ absl::Status CheckSoundness(const YamlNode& node, const Settings& settings) {
         "with `privacy`, every site has weight 1, because weights depend on "
         "private data; remove max_weight");
   }
+  if (settings.seed) {
+    return node.Error(
+        "the privacy guarantee depends on nobody knowing which sites are "
+        "sampled; remove seed");
+  }
   if (settings.evaluate_every != 0) {
     return node.Error(
         "the sites' metrics carry no noise and would bypass the privacy "
@@ -105,16 +111,20 @@ absl::Status CheckSoundness(const YamlNode& node, const Settings& settings) {
   return absl::OkStatus();
 }
 
+size_t UpdatesNeeded(const Settings& settings) {
+  return settings.secure ? kSecureSitesMin : settings.reducer.UpdatesMin();
+}
+
 absl::Status CompleteCounts(const YamlNode& node, Settings& settings) {
   if (settings.min_sites == 0) settings.min_sites = settings.sites;
   if (settings.per_round == 0) settings.per_round = settings.sites;
   if (std::max(settings.min_sites, settings.per_round) > settings.sites) {
     return node.Error("min_sites and per_round cannot exceed sites");
   }
-  const size_t needed =
-      settings.secure ? kSecureSitesMin : settings.reducer.UpdatesMin();
+  const size_t needed = UpdatesNeeded(settings);
   const size_t pool = settings.privacy ? settings.sites : settings.per_round;
   if (settings.quorum == 0) {
+    settings.default_quorum = true;
     settings.quorum =
         std::max(needed, std::min(pool / 2 + 1, settings.min_sites));
   }
@@ -165,6 +175,17 @@ double Settings::Weight(double declared) const {
   return privacy ? 1 : std::min(declared, max_weight);
 }
 
+size_t Settings::Quorum(size_t empty) const {
+  if (!default_quorum || privacy) return quorum;
+  const size_t majority = (sites - std::min(empty, sites)) / 2 + 1;
+  return std::max(UpdatesNeeded(*this), std::min(quorum, majority));
+}
+
+size_t Settings::ModelsKept(size_t size) const {
+  constexpr size_t kValuesMax = size_t{1} << 26;  // 256 MiB
+  return keep_models.value_or(std::min<size_t>(32, kValuesMax / size));
+}
+
 absl::StatusOr<Settings> ReadSettings(const YamlNode& node) {
   Settings settings;
   YamlMap map(node);
@@ -178,6 +199,10 @@ absl::StatusOr<Settings> ReadSettings(const YamlNode& node) {
   }
   map.Number("max_weight", settings.max_weight, kPositive);
   map.Int("evaluate_every", settings.evaluate_every, {0, kRoundsMax});
+  if (map.Find("keep_models") != nullptr) {
+    map.Int("keep_models", settings.keep_models.emplace(), {0, 256});
+  }
+  if (map.Find("seed") != nullptr) map.Int("seed", settings.seed.emplace());
   map.Map("server", [&](YamlMap& part) { ReadServerRule(part, settings); });
   ReadReducer(map, settings.reducer);
   ReadSecure(map, settings);
@@ -197,6 +222,28 @@ absl::StatusOr<Settings> ReadSettings(const YamlNode& node) {
 absl::StatusOr<Settings> ParseSettings(const std::string& text) {
   PARAMO_ASSIGN_OR_RETURN(const YamlNode root, ParseYaml(text, "settings"));
   return ReadSettings(root);
+}
+
+// Valid settings hold only maps, and scalars that need no quotes.
+std::string FlowText(const YamlNode& node) {
+  if (node.kind != YamlNode::Kind::kMap) return node.text;
+  std::string text = "{";
+  for (size_t i = 0; i < node.keys.size(); ++i) {
+    absl::StrAppend(&text, i == 0 ? "" : ", ", node.keys[i], ": ",
+                    FlowText(node.items[i]));
+  }
+  return text + "}";
+}
+
+absl::StatusOr<std::string> SettingsForOldSites(const std::string& text) {
+  PARAMO_ASSIGN_OR_RETURN(YamlNode root, ParseYaml(text, "settings"));
+  for (const char* key : {"keep_models", "seed", "server"}) {
+    const auto found = std::find(root.keys.begin(), root.keys.end(), key);
+    if (found == root.keys.end()) continue;
+    root.items.erase(root.items.begin() + (found - root.keys.begin()));
+    root.keys.erase(found);
+  }
+  return FlowText(root);
 }
 
 }  // namespace paramo::federated

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <map>
 #include <optional>
 #include <string>
@@ -53,9 +54,12 @@ struct Settings {
   size_t min_sites = 0;
   size_t per_round = 0;
   size_t quorum = 0;
+  bool default_quorum = false;
   absl::Duration deadline = absl::Minutes(10);
   double max_weight = 100'000;
   size_t evaluate_every = 0;
+  std::optional<size_t> keep_models;
+  std::optional<int64_t> seed;  // of the sampling
   std::string rule = "sgd";
   std::map<std::string, double> rule_params = {{"lr", 1}};
   ReducerSettings reducer;
@@ -67,11 +71,25 @@ struct Settings {
   }
   // The weight that counts for a site that declares `declared`.
   double Weight(double declared) const;
+  // Whether max_weight lessens that site's share of the mean.
+  bool Caps(double declared) const {
+    return !privacy && reducer.name == "mean" && declared > max_weight;
+  }
+  // The quorum while `empty` of the sites have no data.
+  size_t Quorum(size_t empty) const;
+  // How many evaluated models of `size` values are kept.
+  size_t ModelsKept(size_t size) const;
   bool operator==(const Settings&) const = default;
 };
 
 // Errors: INVALID_ARGUMENT  a bad key or value, or an unsound combination
 absl::StatusOr<Settings> ReadSettings(const YamlNode& node);
 absl::StatusOr<Settings> ParseSettings(const std::string& text);
+
+// Valid settings as one line of YAML.
+std::string FlowText(const YamlNode& node);
+// Leaves out keys that only the aggregator needs, because a site of 0.2.0
+// refuses any key or value that it does not know.
+absl::StatusOr<std::string> SettingsForOldSites(const std::string& text);
 
 }  // namespace paramo::federated

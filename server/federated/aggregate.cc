@@ -53,25 +53,92 @@ Reduced SecureSum(const Round& round, const Updates& updates, double divisor) {
   PARAMO_ASSIGN_OR_RETURN(const auto words, UnmaskedSum(round, updates));
   divisor *= FixedPointScale(*round.settings().secure,
                              round.TotalWeight(v1::PHASE_SHARES));
-  std::vector<double> sum(words.size());
-  for (size_t i = 0; i < sum.size(); ++i) sum[i] = ToSigned(words[i]) / divisor;
+  const bool wide = round.stored().low_bits() != 0;
+  const double low_scale = std::exp2(round.stored().low_bits());
+  std::vector<double> sum(words.size() / round.Words(1));
+  for (size_t i = 0; i < sum.size(); ++i) {
+    const double low = wide ? ToSigned(words[sum.size() + i]) / low_scale : 0;
+    sum[i] = (ToSigned(words[i]) + low) / divisor;
+  }
   return sum;
 }
 
+// A view of `updates` whose scans skip all but the `ranges`.
+Updates Select(const Updates& updates, std::vector<ModelParts::Range> ranges) {
+  const auto scan = [&updates, ranges = std::move(ranges)](const auto& visit) {
+    if (ranges.empty()) return absl::OkStatus();
+    return updates.scan([&](const Slab& slab) {
+      for (const ModelParts::Range& range : ranges) {
+        const size_t begin = std::max(range.begin, slab.offset);
+        const size_t end = std::min(range.end, slab.offset + slab.width);
+        if (begin >= end) continue;
+        visit(Slab{begin, end - begin, slab.stride,
+                   slab.values + (begin - slab.offset)});
+      }
+    });
+  };
+  return {updates.count, updates.size, scan};
+}
+
 // DP-FedAvg (McMahan et al. 2018). The denominator is the expected size of the
-// cohort, because the actual one depends on who takes part.
-Reduced PrivateMean(const Round& round, const Updates& updates) {
+// cohort, because the actual one depends on who takes part. Parameters and
+// statistics are clipped as one vector, so one Gaussian mechanism covers both.
+Reduced PrivateMean(const Round& round, const ModelParts& parts,
+                    const Updates& updates) {
+  std::vector<ModelParts::Range> moving = parts.parameters;
+  moving.insert(moving.end(), parts.statistics.begin(), parts.statistics.end());
   const Settings& settings = round.settings();
   const PrivacySettings& privacy = *settings.privacy;
   PARAMO_ASSIGN_OR_RETURN(
-      auto sum, settings.secure
-                    ? SecureSum(round, updates, /*divisor=*/1)
-                    : ClippedSum(updates, std::vector<double>(updates.size),
-                                 privacy.clip));
+      auto sum, settings.secure ? SecureSum(round, updates, /*divisor=*/1)
+                                : ClippedSum(Select(updates, moving),
+                                             std::vector<double>(updates.size),
+                                             privacy.clip));
   AddGaussianNoise(round.stored().noise_seed(), privacy.noise * privacy.clip,
                    sum);
   for (double& value : sum) value /= settings.per_round;
   return sum;
+}
+
+// These reducers measure distances, which statistics would dominate. The median
+// is as robust, and keeps each statistic between the sites' values.
+Reduced ReduceByDistance(const ReducerSettings& reducer,
+                         const ModelParts& parts, const Updates& updates,
+                         std::span<const float> state) {
+  const Updates parameters = Select(updates, parts.parameters);
+  PARAMO_ASSIGN_OR_RETURN(
+      auto result,
+      reducer.name == "multi_krum"
+          ? MultiKrum(parameters, reducer)
+          : CentredClipping(parameters, reducer,
+                            state.last(parts.size).first(updates.size)));
+  if (parts.statistics.empty()) return result;
+  PARAMO_ASSIGN_OR_RETURN(const auto median,
+                          Median(Select(updates, parts.statistics)));
+  for (size_t i = 0; i < result.size(); ++i) result[i] += median[i];
+  return result;
+}
+
+Reduced Reduce(const Round& round, const ModelParts& parts,
+               const Updates& updates, std::span<const float> state) {
+  const Settings& settings = round.settings();
+  const ReducerSettings& reducer = settings.reducer;
+  if (settings.privacy) return PrivateMean(round, parts, updates);
+  if (settings.secure) {
+    return SecureSum(round, updates, round.TotalWeight(v1::PHASE_UPDATE));
+  }
+  if (reducer.name == "median") return Median(updates);
+  if (reducer.name == "trimmed_mean") {
+    return TrimmedMean(updates, reducer.byzantine);
+  }
+  if (reducer.name != "mean") {
+    return ReduceByDistance(reducer, parts, updates, state);
+  }
+  std::vector<double> weights;
+  for (const size_t member : round.Survivors(v1::PHASE_UPDATE)) {
+    weights.push_back(round.Weight(member));
+  }
+  return Mean(updates, std::move(weights));
 }
 
 using Samples = std::vector<std::pair<double, double>>;  // value, weight
@@ -100,27 +167,13 @@ void Summarize(Samples& samples, v1::MetricSummary& metric) {
 
 }  // namespace
 
-Reduced Aggregate(const Round& round, const Updates& updates,
-                  std::span<const float> state) {
-  const Settings& settings = round.settings();
-  const ReducerSettings& reducer = settings.reducer;
-  if (settings.privacy) return PrivateMean(round, updates);
-  if (settings.secure) {
-    return SecureSum(round, updates, round.TotalWeight(v1::PHASE_UPDATE));
-  }
-  if (reducer.name == "median") return Median(updates);
-  if (reducer.name == "multi_krum") return MultiKrum(updates, reducer);
-  if (reducer.name == "trimmed_mean") {
-    return TrimmedMean(updates, reducer.byzantine);
-  }
-  if (reducer.name == "centred_clipping") {
-    return CentredClipping(updates, reducer, state.last(updates.size));
-  }
-  std::vector<double> weights;
-  for (const size_t member : round.Survivors(v1::PHASE_UPDATE)) {
-    weights.push_back(round.Weight(member));
-  }
-  return Mean(updates, std::move(weights));
+Reduced Aggregate(const Round& round, const ModelParts& parts,
+                  const Updates& updates, std::span<const float> state) {
+  PARAMO_ASSIGN_OR_RETURN(auto update, Reduce(round, parts, updates, state));
+  // A site of 0.2.0 sends neither values nor masks for the extension.
+  if (!round.AllExtended(v1::PHASE_UPDATE)) update.resize(parts.base_size);
+  update.resize(parts.size);
+  return update;
 }
 
 absl::StatusOr<std::vector<uint32_t>> UnmaskedSum(const Round& round,
@@ -142,7 +195,7 @@ absl::StatusOr<std::vector<uint32_t>> UnmaskedSum(const Round& round,
   return sum;
 }
 
-void SummarizeMetrics(const Round& round, v1::RoundSummary& summary) {
+bool SummarizeMetrics(const Round& round, v1::RoundSummary& summary) {
   std::map<std::string, Samples> by_name;
   for (const size_t member : round.Survivors(v1::PHASE_EVALUATE)) {
     for (const auto& metric :
@@ -161,6 +214,7 @@ void SummarizeMetrics(const Round& round, v1::RoundSummary& summary) {
     metric.set_name(name);
     Summarize(by_name[name], metric);
   }
+  return names.size() <= kMetricsMax;
 }
 
 }  // namespace paramo::federated

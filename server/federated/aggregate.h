@@ -6,6 +6,7 @@
 #include <span>
 #include <vector>
 
+#include "common/federated/model_parts.h"
 #include "server/federated/reducers/reducer.h"
 
 namespace paramo::v1 {
@@ -17,15 +18,16 @@ namespace paramo::federated {
 class Round;
 
 // `updates` are those of round.Survivors(PHASE_UPDATE), and `state` is as for
-// ServerStep.
+// ServerStep. The result has parts.size values.
 // Errors: ABORTED  a site returned a wrong share; those of updates.scan
-Reduced Aggregate(const Round& round, const Updates& updates,
-                  std::span<const float> state);
+Reduced Aggregate(const Round& round, const ModelParts& parts,
+                  const Updates& updates, std::span<const float> state);
 
 // The sum of a secure round's integers, modulo 2^30. Errors: as above.
 absl::StatusOr<std::vector<uint32_t>> UnmaskedSum(const Round& round,
                                                   const Updates& updates);
 
-void SummarizeMetrics(const Round& round, v1::RoundSummary& summary);
+// Returns false if the sites have more than kMetricsMax names between them.
+bool SummarizeMetrics(const Round& round, v1::RoundSummary& summary);
 
 }  // namespace paramo::federated

@@ -6,6 +6,7 @@
 #include "common/hash/hash128.h"
 #include "server/federated/aggregator_internal.h"
 #include "server/federated/server_step.h"
+#include "server/federated/warnings.h"
 #include "server/rule/finite.h"
 
 namespace paramo::federated {
@@ -58,9 +59,9 @@ absl::Status Aggregator::Delete(Host& host, const std::string& name) {
 absl::Status Aggregator::Start() {
   PARAMO_ASSIGN_OR_RETURN(Settings settings,
                           ParseSettings(definition().settings()));
-  const size_t parameters = definition().parameters();
-  if (parameters > kParametersMax ||
-      state_.values.size() != parameters * StateArrays(settings)) {
+  auto parts = ModelParts::Parse(definition());
+  if (!parts.ok() ||
+      state_.values.size() != parts->size * StateArrays(settings)) {
     return absl::DataLossError("its checkpoint has the wrong size");
   }
   const std::string bytes = definition().SerializeAsString();
@@ -70,7 +71,8 @@ absl::Status Aggregator::Start() {
       BlobTable::Open(*cluster_, UpdatesTableName(state_.name()),
                       sdk::Durability::kLogged));
   now_ = absl::ZeroDuration();
-  driver_.emplace(std::move(settings), state_, sites_, std::move(updates));
+  driver_.emplace(std::move(settings), *std::move(parts), state_, sites_,
+                  std::move(updates));
   return driver_->Load();
 }
 
@@ -88,7 +90,7 @@ Outcome Aggregator::Create(const v1::CreateFederationRequest& request,
                            const Settings& settings, v1::UploadReply& reply) {
   if (exists()) {
     reply.set_verdict(v1::UploadReply::DUPLICATE);
-    return Reopen(request.definition(), settings);
+    return Reopen(request, settings, reply);
   }
   if (initial_.upload_id != request.upload_id()) {
     if (now_ < initial_.expires) return std::nullopt;  // another creator
@@ -101,7 +103,8 @@ Outcome Aggregator::Create(const v1::CreateFederationRequest& request,
   if (request.offset() == model.size()) {
     model.insert(model.end(), chunk.begin(), chunk.end());
   }
-  const size_t parameters = request.definition().parameters();
+  const size_t parameters =
+      request.definition().parameters() + request.definition().extension();
   if (model.size() > parameters || !AllFinite(chunk.data(), chunk.size())) {
     initial_ = {};
     return absl::InvalidArgumentError(
@@ -111,32 +114,65 @@ Outcome Aggregator::Create(const v1::CreateFederationRequest& request,
   if (model.size() < parameters) return absl::OkStatus();
   reply.set_verdict(v1::UploadReply::ACCEPTED);
   definition() = request.definition();
+  *state_.checkpoint.mutable_schedule() = request.schedule();
   state_.values = std::move(model);
   state_.values.resize(parameters * StateArrays(settings));
   health_ = state_.Checkpoint();
   if (health_.ok()) health_ = Start();
+  if (health_.ok() && driver_->finished()) {
+    reply.set_warning("the privacy budget of the name " + state_.name() +
+                      " does not cover a round, so none will run");
+  }
   return health_;
 }
 
-absl::Status Aggregator::Reopen(const v1::FederationDefinition& given,
-                                const Settings& settings) {
+absl::Status Aggregator::Reopen(const v1::CreateFederationRequest& request,
+                                const Settings& settings,
+                                v1::UploadReply& reply) {
+  const v1::FederationDefinition& given = request.definition();
   Settings allowed = driver_->settings();
   allowed.rounds = settings.rounds;
   allowed.deadline = settings.deadline;
+  allowed.default_quorum = settings.default_quorum;
+  // An owner or a federation of 0.2.0 has no description. The stored one stays.
+  const std::string& description = definition().description();
   const bool same_model = given.layout() == definition().layout() &&
-                          given.parameters() == definition().parameters();
+                          given.parameters() == definition().parameters() &&
+                          (given.description().empty() || description.empty() ||
+                           given.description() == description);
   if (!same_model || settings != allowed) {
     return absl::AlreadyExistsError(absl::StrCat(
         "federation ", state_.name(), " exists with ",
         same_model ? "the settings " + definition().settings()
-                   : "another model",
+                   : "another model, or other kinds of tensors",
         "; only rounds and deadline can change. Choose another name, or run "
         "`paramo federation delete ",
         state_.name(), "`"));
   }
-  if (settings == driver_->settings()) return absl::OkStatus();
-  driver_->settings() = settings;
-  definition() = given;
+  const bool was_finished = driver_->finished();
+  bool changed = std::exchange(driver_->settings(), settings) != settings;
+  if (changed) definition().set_settings(given.settings());
+  if (!request.schedule().from_round().empty()) {
+    *state_.checkpoint.mutable_schedule() = request.schedule();
+    changed = true;
+  }
+  v1::FederationStatus& status = *state_.checkpoint.mutable_status();
+  changed |= status.mutable_warnings()->erase("rerun") != 0;
+  if (was_finished && driver_->finished()) {
+    reply.set_warning(absl::StrCat(
+        "federation ", state_.name(), " had already finished after ",
+        status.rounds(),
+        " rounds, so create trained nothing and kept the earlier model; use "
+        "another name, raise `rounds`, or delete the federation first"));
+    Warn(status, "rerun", reply.warning());
+    changed = true;
+  }
+  if (changed) health_ = state_.Checkpoint();
+  return health_;
+}
+
+Outcome Aggregator::Configure(const v1::SiteSchedule& schedule) {
+  *state_.checkpoint.mutable_schedule() = schedule;
   return health_ = state_.Checkpoint();
 }
 
@@ -153,6 +189,12 @@ Outcome Aggregator::Describe(const v1::DescribeFederationRequest& request,
   if (const auto& privacy = driver_->settings().privacy) {
     reply.set_epsilon(ComputeEpsilon(state_.spent(), privacy->delta));
   }
+  for (const auto& kept : state_.checkpoint.kept()) {
+    reply.add_kept_rounds(kept.round());
+  }
+  WarnOfCounts(state_.checkpoint, reply);
+  const std::string shortage = driver_->DescribeShortage();
+  if (!shortage.empty()) Warn(reply, "no_sites", shortage);
   return absl::OkStatus();
 }
 
@@ -161,15 +203,46 @@ Outcome Aggregator::Fetch(const v1::FetchModelRequest& request,
                           v1::ModelChunk& reply) {
   if (downloads_.use_count() > kDownloadsMax) return std::nullopt;
   ticket = downloads_;
-  const size_t parameters = definition().parameters();
-  const size_t offset = std::min<size_t>(request.offset(), parameters);
+  const ModelParts& parts = driver_->parts();
+  const size_t size = request.extended() ? parts.size : parts.base_size;
+  const size_t offset = std::min<size_t>(request.offset(), size);
+  const size_t count = std::min(kChunkValues, size - offset);
+  const uint64_t rounds = state_.checkpoint.status().rounds();
   reply.set_version(state_.version());
-  reply.set_parameters(parameters);
-  if (request.with_layout()) reply.set_layout(definition().layout());
-  reply.mutable_values()->assign(
-      reinterpret_cast<const char*>(state_.values.data() + offset),
-      std::min(kChunkValues, parameters - offset) * sizeof(float));
+  reply.set_parameters(size);
+  reply.set_round(request.has_round() ? request.round() : rounds);
+  if (request.with_layout()) {
+    reply.set_layout(definition().layout());
+    reply.set_description(definition().description());
+  }
+  std::vector<float> stored;
+  const float* values = state_.values.data() + offset;
+  if (reply.round() != rounds) {
+    PARAMO_ASSIGN_OR_RETURN(const auto kept, FindKept(reply.round()));
+    if (offset % kChunkValues != 0) {
+      return absl::InvalidArgumentError("the offset must be that of a chunk");
+    }
+    auto read = state_.ReadKept(kept, offset, count);
+    if (absl::IsUnavailable(read.status())) health_ = read.status();
+    PARAMO_ASSIGN_OR_RETURN(stored, std::move(read));
+    values = stored.data();
+    reply.set_version(kept.version());
+  }
+  reply.mutable_values()->assign(reinterpret_cast<const char*>(values),
+                                 count * sizeof(float));
   return absl::OkStatus();
+}
+
+absl::StatusOr<v1::FederationCheckpoint::KeptModel> Aggregator::FindKept(
+    uint64_t round) const {
+  for (const auto& kept : state_.checkpoint.kept()) {
+    if (kept.round() == round) return kept;
+  }
+  return absl::OutOfRangeError(absl::StrCat(
+      "the model of round ", round, " is not kept; there is that of round ",
+      state_.checkpoint.status().rounds(), " and those of the last ",
+      state_.checkpoint.kept_size(),
+      " evaluated rounds (see `evaluate_every` and `keep_models`)"));
 }
 
 Outcome Aggregator::Poll(const v1::SiteId& site,
@@ -179,14 +252,18 @@ Outcome Aggregator::Poll(const v1::SiteId& site,
   if (wants_task && request.definition_id() != definition_id_) {
     *reply.mutable_definition() = definition();
     reply.set_definition_id(definition_id_);
+    if (request.extended()) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(*reply.mutable_definition()->mutable_settings(),
+                            SettingsForOldSites(definition().settings()));
     return absl::OkStatus();
   }
   PARAMO_RETURN_IF_ERROR(sites_.Hear(site, now_));
   if (request.kind() == v1::PollRoundRequest::LEAVE) sites_.Leave(site);
+  sites_.SetEmpty(site, request.empty());
+  reply.set_finished(driver_->finished());
   if (!wants_task) return absl::OkStatus();
   reply.set_round(state_.checkpoint.status().rounds());
   reply.set_model_version(state_.version());
-  reply.set_finished(driver_->finished());
   const bool has_task = driver_->FillTask(site, reply);
   sites_.SetBusy(site, has_task);
   const absl::Duration wait =

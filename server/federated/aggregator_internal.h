@@ -32,6 +32,7 @@ class Aggregator {
   // The methods of service Federations. All but Create require exists().
   Outcome Create(const v1::CreateFederationRequest& request,
                  const Settings& settings, v1::UploadReply& reply);
+  Outcome Configure(const v1::SiteSchedule& schedule);
   Outcome Describe(const v1::DescribeFederationRequest& request,
                    absl::Duration waited, v1::FederationStatus& reply);
   // The caller keeps `ticket` until the response is sent.
@@ -53,8 +54,10 @@ class Aggregator {
   Aggregator(MetricsRegistry& metrics, std::unique_ptr<Cluster> cluster,
              DurableState state);
   absl::Status Start();
-  absl::Status Reopen(const v1::FederationDefinition& given,
-                      const Settings& settings);
+  absl::Status Reopen(const v1::CreateFederationRequest& request,
+                      const Settings& settings, v1::UploadReply& reply);
+  absl::StatusOr<v1::FederationCheckpoint::KeptModel> FindKept(
+      uint64_t round) const;
   void Count(Verdict verdict);
   v1::FederationDefinition& definition() {
     return *state_.checkpoint.mutable_status()->mutable_definition();

@@ -1,3 +1,5 @@
+#include <algorithm>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -109,11 +111,29 @@ absl::Status DurableState::Checkpoint() {
   record.set_sequence(checkpoint.sequence());
   PARAMO_RETURN_IF_ERROR(Commit());
 
-  const std::vector<uint64_t> obsolete = std::exchange(keys_, {});
+  std::vector<uint64_t> obsolete;
+  for (const uint64_t key : std::exchange(keys_, {})) {
+    (IsKept(key) ? keys_ : obsolete).push_back(key);
+  }
   BlobTable::AppendKeys(first, BlobTable::RowsFor(values.size()), keys_);
   BlobTable::AppendKeys(first + kHeaderRow, BlobTable::RowsFor(header.size()),
                         keys_);
   return table_.Delete(obsolete);
+}
+
+void DurableState::KeepModel(size_t size, size_t count) {
+  auto& models = *checkpoint.mutable_kept();
+  v1::FederationCheckpoint::KeptModel& kept = *models.Add();
+  kept.set_round(checkpoint.status().rounds());
+  kept.set_version(version());
+  kept.set_values(size);
+  while (std::cmp_greater(models.size(), count)) models.erase(models.begin());
+}
+
+bool DurableState::IsKept(uint64_t key) const {
+  return std::ranges::any_of(checkpoint.kept(), [&](const auto& kept) {
+    return key - kept.version() < BlobTable::RowsFor(kept.values());
+  });
 }
 
 }  // namespace paramo::federated

@@ -42,6 +42,16 @@ class DurableState {
   // Stores `checkpoint` and `values` under a new version, then `record`.
   absl::Status Checkpoint();
 
+  // Makes the next checkpoint spare the current one's model of `size` values,
+  // and the newest earlier ones up to `count` in all.
+  void KeepModel(size_t size, size_t count);
+  // Reads `count` values. `offset` is a multiple of kRowValues.
+  absl::StatusOr<std::vector<float>> ReadKept(
+      const v1::FederationCheckpoint::KeptModel& kept, size_t offset,
+      size_t count) const {
+    return table_.Read(kept.version() + offset / BlobTable::kRowValues, count);
+  }
+
   const std::string& name() const { return name_; }
   bool exists() const { return !values.empty(); }
   uint64_t version() const { return record.checkpoint(); }
@@ -58,13 +68,14 @@ class DurableState {
 
  private:
   absl::Status FindNewestCheckpoint();
+  bool IsKept(uint64_t key) const;
 
   Host& host_;
   const int64_t term_;
   const std::string name_;
   const BlobTable table_;
   int64_t revision_ = 0;
-  std::vector<uint64_t> keys_;  // obsolete after the next checkpoint
+  std::vector<uint64_t> keys_;  // obsolete after a checkpoint, unless kept
 };
 
 inline std::string StateTableName(const std::string& federation) {

@@ -1,5 +1,9 @@
+#include <algorithm>
+#include <bit>
 #include <cmath>
+#include <numeric>
 
+#include "absl/strings/escaping.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -8,6 +12,13 @@
 #include "server/federated/round_internal.h"
 
 namespace paramo::federated {
+namespace {
+
+// The fixed-point scale of a secure round is set before its updates arrive.
+// Dropouts may raise the rounding error of the mean by at most this factor.
+constexpr double kPrecisionLossMax = 16;
+
+}  // namespace
 
 v1::StoredRound Round::Open(const std::vector<v1::SiteId>& cohort,
                             v1::RoundPhase first_phase) {
@@ -61,14 +72,22 @@ double Round::TotalWeight(int phase) const {
   return total;
 }
 
+bool Round::AllExtended(int phase) const {
+  return std::ranges::all_of(Survivors(phase), [&](size_t member) {
+    return contribution(member, phase).extended();
+  });
+}
+
 void Round::FillTask(size_t member, v1::RoundTask& task) const {
   task.set_phase(phase());
   task.set_round_id(id());
+  task.set_site_settings(stored_.site_settings());
   if (stored_.first_phase() != v1::PHASE_KEYS) return;
   task.set_cohort(size());
   task.set_index(member);
   if (phase() == v1::PHASE_UPDATE) {
     task.set_total_weight(TotalWeight(v1::PHASE_SHARES));
+    task.set_low_bits(stored_.low_bits());
   }
   const MaskGraph ring = graph();
   for (size_t position = 0; position < ring.size(); ++position) {
@@ -136,10 +155,13 @@ absl::Status Round::Advance() {
   // Discarding small cohorts would no longer be Poisson sampling.
   const bool has_quorum = phase() <= v1::PHASE_UPDATE && !settings_.privacy;
   const size_t count = Survivors(phase()).size();
-  if (has_quorum && count < settings_.quorum) {
-    return absl::AbortedError(absl::StrCat(count, " of ", size(),
-                                           " sites contributed; the quorum is ",
-                                           settings_.quorum));
+  if (has_quorum && count < quorum()) {
+    return absl::AbortedError(absl::StrCat(
+        count, " of ", size(), " sites contributed; the quorum is ", quorum()));
+  }
+  if (secure && !settings_.privacy) {
+    if (phase() == v1::PHASE_SHARES) ChoosePrecision();
+    if (phase() == v1::PHASE_UPDATE) PARAMO_RETURN_IF_ERROR(CheckPrecision());
   }
   if (secure && phase() < v1::PHASE_UNMASK) {
     stored_.set_phase(static_cast<v1::RoundPhase>(phase() + 1));
@@ -165,6 +187,52 @@ absl::Status Round::CheckThreshold() const {
       fewest, " of ", ring.size(),
       " neighbouring sites are left; the threshold of secure aggregation is ",
       ring.threshold()));
+}
+
+// Adds a second word per value if the lightest sites that could finish the
+// round would otherwise lose too much precision.
+void Round::ChoosePrecision() {
+  if (!AllExtended(v1::PHASE_SHARES)) return;
+  std::vector<double> weights;
+  for (const size_t member : Survivors(v1::PHASE_SHARES)) {
+    weights.push_back(Weight(member));
+  }
+  std::sort(weights.begin(), weights.end());
+  const size_t fewest = size() * graph().threshold() / graph().size();
+  weights.resize(std::max(quorum(), fewest));
+  const double lightest = std::accumulate(weights.begin(), weights.end(), 0.0);
+  if (lightest * kPrecisionLossMax >= TotalWeight(v1::PHASE_SHARES)) return;
+  stored_.set_low_bits(29 - std::bit_width(size()));
+}
+
+absl::Status Round::CheckPrecision() const {
+  const double left = TotalWeight(v1::PHASE_UPDATE);
+  const double total = TotalWeight(v1::PHASE_SHARES);
+  if (left * kPrecisionLossMax * std::exp2(stored_.low_bits()) >= total) {
+    return absl::OkStatus();
+  }
+  return absl::AbortedError(absl::StrCat(
+      "the sites that sent an update have weight ", left, " of ", total,
+      ", too little for a precise secure sum; lower max_weight"));
+}
+
+void DropBadMetrics(v1::SiteContribution& contribution) {
+  auto& metrics = *contribution.mutable_metrics();
+  const std::map<std::string, double> sorted(metrics.begin(), metrics.end());
+  metrics.clear();
+  contribution.clear_ignored_metric();
+  for (const auto& [name, value] : sorted) {
+    if (std::isfinite(value) && name.size() <= kNameBytesMax &&
+        metrics.size() < kMetricsMax) {
+      metrics[name] = value;
+    } else if (contribution.ignored_metric().empty()) {
+      // A site chooses the name, and the owner's terminal shows it.
+      contribution.set_ignored_metric(absl::StrCat(
+          "the metric '", absl::CEscape(name.substr(0, 40)),
+          "' was ignored; expected at most ", kMetricsMax,
+          " finite numbers with names of at most ", kNameBytesMax, " bytes"));
+    }
+  }
 }
 
 }  // namespace paramo::federated

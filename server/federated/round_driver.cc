@@ -1,9 +1,11 @@
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/federated/limits.h"
 #include "server/federated/aggregate.h"
 #include "server/federated/round_driver_internal.h"
 #include "server/federated/server_step.h"
+#include "server/federated/warnings.h"
 #include "server/rule/finite.h"
 
 namespace paramo::federated {
@@ -16,12 +18,23 @@ constexpr absl::Duration kUploadStall = absl::Seconds(5);
 constexpr absl::Duration kPauseAfterAbort = absl::Seconds(1);
 // After a failover, the first sites to reconnect must not form a cohort alone.
 constexpr absl::Duration kReconnectTime = absl::Seconds(6);  // 2 heartbeats
+constexpr absl::Duration kShortageAfter = absl::Seconds(3);
+
+std::string SiteSettingsOf(const v1::SiteSchedule& schedule, uint64_t round) {
+  std::optional<uint64_t> latest;
+  for (const auto& entry : schedule.from_round()) {
+    if (entry.first <= round && entry.first >= latest) latest = entry.first;
+  }
+  return latest ? schedule.from_round().at(*latest) : "";
+}
 
 }  // namespace
 
-RoundDriver::RoundDriver(Settings settings, DurableState& state,
-                         SitePool& sites, BlobTable updates)
+RoundDriver::RoundDriver(Settings settings, ModelParts parts,
+                         DurableState& state, SitePool& sites,
+                         BlobTable updates)
     : settings_(std::move(settings)),
+      parts_(std::move(parts)),
       state_(state),
       sites_(sites),
       store_(std::move(updates)) {
@@ -35,6 +48,8 @@ absl::Status RoundDriver::Load() {
   if (status().rounds() > 0 || state_.record.has_round()) {
     reconnected_at_ = kReconnectTime;
   }
+  // An idle federation is unloaded, so the shortage may be an old one.
+  if (!status().history().empty()) idle_since_ = -kShortageAfter;
   if (!state_.record.has_round()) {
     PARAMO_RETURN_IF_ERROR(state_.Commit());
     return store_.Clear();
@@ -77,13 +92,54 @@ const char* RoundDriver::state_name() const {
   return status().rounds() >= settings_.rounds ? "done" : "budget_spent";
 }
 
+std::string RoundDriver::DescribeShortage() const {
+  const size_t available = sites_.CountAvailable();
+  if (round_ || finished() || available >= SitesNeeded() ||
+      now_ - idle_since_ < kShortageAfter) {
+    return "";
+  }
+  const size_t empty = sites_.CountEmpty();
+  return absl::StrCat(
+      "round ", status().rounds() + 1, " is waiting for sites: ", available,
+      " ready, ", SitesNeeded(), " needed, ",
+      sites_.CountConnected() - available - empty,
+      " still busy with an earlier task, ", empty, " without data");
+}
+
+// Sites without data count towards min_sites.
+size_t RoundDriver::SitesNeeded() const {
+  if (state_.checkpoint.evaluation_due()) return 0;
+  const size_t empty = sites_.CountEmpty();
+  const size_t first = status().history().empty() ? settings_.min_sites : 0;
+  return std::max(settings_.Quorum(empty), first - std::min(first, empty));
+}
+
 bool RoundDriver::MayOpen() const {
   if (round_ || finished() || now_ < next_round_at_) return false;
   const size_t available = sites_.CountAvailable();
-  if (available < settings_.sites && now_ < reconnected_at_) return false;
-  if (state_.checkpoint.evaluation_due()) return true;
-  return available >= settings_.quorum &&
-         (available >= settings_.min_sites || !status().history().empty());
+  const bool complete = available + sites_.CountEmpty() >= settings_.sites;
+  return (complete || now_ >= reconnected_at_) && available >= SitesNeeded();
+}
+
+std::vector<v1::SiteId> RoundDriver::SampleCohort() const {
+  const bool everybody = settings_.per_round == settings_.sites;
+  const size_t count = everybody ? kSitesMax : settings_.per_round;
+  if (!settings_.seed) return sites_.Sample(/*rate=*/1, count);
+  // A repeated round draws anew, and leaves the later rounds' lots unchanged.
+  const uint64_t number = status().rounds() + 1;
+  const auto repeats =
+      std::ranges::count(status().history(), number, &v1::RoundSummary::round);
+  std::vector<v1::SiteId> cohort = sites_.Sample(
+      /*rate=*/1, count,
+      absl::StrCat(*settings_.seed, " ", number, " ", repeats));
+  if (!settings_.secure) return cohort;
+  // The ring must stay unpredictable. Its order does not change the sum.
+  KeyStream random(RandomSecret());
+  for (size_t i = cohort.size(); i > 1; --i) {
+    const auto other = static_cast<size_t>(random.Uniform() * i);
+    cohort[i - 1].Swap(&cohort[std::min(other, i - 1)]);
+  }
+  return cohort;
 }
 
 // A private round is charged before any site learns of it.
@@ -97,11 +153,14 @@ absl::Status RoundDriver::OpenRound() {
     state_.set_spent(Compose(state_.spent(), round_loss_));
     cohort = sites_.Sample(settings_.sampling_rate(), kSitesMax);
   } else {
-    const bool everybody = settings_.per_round == settings_.sites;
-    cohort =
-        sites_.Sample(/*rate=*/1, everybody ? kSitesMax : settings_.per_round);
+    cohort = SampleCohort();
   }
-  round_.emplace(settings_, Round::Open(cohort, phase));
+  v1::StoredRound stored = Round::Open(cohort, phase);
+  stored.set_quorum(settings_.Quorum(sites_.CountEmpty()));
+  stored.set_site_settings(
+      SiteSettingsOf(state_.checkpoint.schedule(),
+                     status().rounds() + (phase != v1::PHASE_EVALUATE)));
+  round_.emplace(settings_, std::move(stored));
   return CommitPhase();
 }
 
@@ -127,17 +186,22 @@ absl::Status RoundDriver::CommitPhase() {
 absl::Status RoundDriver::Apply() {
   if (round_->phase() == v1::PHASE_EVALUATE) {
     if (status().history().empty()) return absl::OkStatus();
-    SummarizeMetrics(*round_, *status().mutable_history()->rbegin());
+    if (!SummarizeMetrics(*round_, *status().mutable_history()->rbegin())) {
+      Warn(status(), "bad_metric",
+           absl::StrCat("the sites' metrics have more than ", kMetricsMax,
+                        " names; only the most common are reported"));
+    }
+    state_.KeepModel(parts_.size, settings_.ModelsKept(parts_.size));
     return absl::OkStatus();
   }
   const Updates updates =
-      store_.Read(*round_, status().definition().parameters(),
+      store_.Read(*round_, round_->Words(parts_.update_size),
                   [this] { return state_.CheckCurrent(); });
-  PARAMO_ASSIGN_OR_RETURN(const std::vector<double> update,
-                          Aggregate(*round_, updates, state_.values));
-  PARAMO_ASSIGN_OR_RETURN(
-      state_.values,
-      ServerStep(settings_, status().rounds(), update, state_.values));
+  PARAMO_ASSIGN_OR_RETURN(std::vector<double> update,
+                          Aggregate(*round_, parts_, updates, state_.values));
+  PARAMO_ASSIGN_OR_RETURN(state_.values,
+                          ServerStep(settings_, parts_, status().rounds(),
+                                     std::move(update), state_.values));
   return absl::OkStatus();
 }
 
@@ -147,6 +211,8 @@ absl::Status RoundDriver::EndRound(const absl::Status& outcome) {
   } else {
     Summarize(outcome);
   }
+  if (outcome.ok()) WarnOfRound(*round_, state_.checkpoint);
+  idle_since_ = now_;
   previous_ = std::exchange(round_, std::nullopt);
   state_.record.clear_round();
   PARAMO_RETURN_IF_ERROR(state_.Checkpoint());
@@ -170,6 +236,9 @@ void RoundDriver::Summarize(const absl::Status& outcome) {
     return;
   }
   status().set_rounds(number);
+  if (summary.accepted() == 0) {
+    state_.checkpoint.set_empty_rounds(state_.checkpoint.empty_rounds() + 1);
+  }
   const size_t every = settings_.evaluate_every;
   state_.checkpoint.set_evaluation_due(
       !settings_.privacy &&
@@ -196,15 +265,19 @@ absl::Status RoundDriver::Contribute(const v1::SiteId& site,
     return absl::OkStatus();
   }
   const size_t member = *round_->Find(site);
-  PARAMO_ASSIGN_OR_RETURN(const Verdict verdict, Receive(member, request));
+  v1::SiteContribution given = request.contribution();
+  DropBadMetrics(given);
+  reply.set_warning(given.ignored_metric());
+  PARAMO_ASSIGN_OR_RETURN(const Verdict verdict,
+                          Receive(member, request, given));
   reply.set_verdict(verdict);
   uploading_.erase(member);
   if (verdict == v1::UploadReply::CONTINUE) {
     reply.set_offset(received_[member]);
     uploading_[member] = now_;
   } else if (verdict == v1::UploadReply::ACCEPTED) {
-    round_->Record(member, round_->phase(), request.contribution());
-    return store_.WriteContribution(*round_, member, request.contribution());
+    round_->Record(member, round_->phase(), given);
+    return store_.WriteContribution(*round_, member, given);
   } else {
     round_->Drop(member);
   }
@@ -229,16 +302,18 @@ std::optional<Verdict> RoundDriver::Screen(
 }
 
 absl::StatusOr<Verdict> RoundDriver::Receive(
-    size_t member, const v1::ContributeRequest& request) {
+    size_t member, const v1::ContributeRequest& request,
+    const v1::SiteContribution& given) {
   using Reply = v1::UploadReply;
   if (request.withdraw() == Reply::NON_FINITE) return Reply::NON_FINITE;
   if (request.withdraw() != Reply::CONTINUE) return Reply::WITHDRAWN;
-  const Verdict verdict =
-      round_->Check(member, round_->phase(), request.contribution());
+  const Verdict verdict = round_->Check(member, round_->phase(), given);
   if (verdict != Reply::ACCEPTED || round_->phase() != v1::PHASE_UPDATE) {
     return verdict;
   }
-  const size_t parameters = status().definition().parameters();
+  const size_t words = round_->Words(parts_.update_size);
+  const size_t parameters =
+      given.extended() ? words : round_->Words(parts_.base_size);
   if (request.parameters() != parameters) return Reply::MISSHAPEN;
   size_t& received = received_[member];
   if (request.values().empty() || request.offset() != received) {
@@ -250,7 +325,9 @@ absl::StatusOr<Verdict> RoundDriver::Receive(
   if (!AllFinite(values.data(), count)) return Reply::NON_FINITE;
   PARAMO_RETURN_IF_ERROR(store_.WriteChunk(*round_, member, received, values));
   received += count;
-  return received == parameters ? Reply::ACCEPTED : Reply::CONTINUE;
+  if (received < parameters) return Reply::CONTINUE;
+  PARAMO_RETURN_IF_ERROR(store_.Pad(*round_, member, parameters, words));
+  return Reply::ACCEPTED;
 }
 
 }  // namespace paramo::federated

@@ -4,6 +4,7 @@
 #include <map>
 #include <optional>
 
+#include "common/federated/model_parts.h"
 #include "server/federated/durable_state_internal.h"
 #include "server/federated/round_internal.h"
 #include "server/federated/round_store.h"
@@ -16,8 +17,8 @@ namespace paramo::federated {
 class RoundDriver {
  public:
   // `state` must exist. It and `sites` outlive this object.
-  RoundDriver(Settings settings, DurableState& state, SitePool& sites,
-              BlobTable updates);
+  RoundDriver(Settings settings, ModelParts parts, DurableState& state,
+              SitePool& sites, BlobTable updates);
 
   // Resumes the stored round, if any.
   absl::Status Load();
@@ -25,8 +26,11 @@ class RoundDriver {
   absl::Status Tick(absl::Duration now);
 
   Settings& settings() { return settings_; }
+  const ModelParts& parts() const { return parts_; }
   bool finished() const;
   const char* state_name() const;
+  // Says why no round starts, once that has lasted a while. Otherwise empty.
+  std::string DescribeShortage() const;
 
   // Returns false if the site has nothing to do.
   bool FillTask(const v1::SiteId& site, v1::RoundTask& task) const;
@@ -39,7 +43,9 @@ class RoundDriver {
 
  private:
   bool OverBudget() const;
+  size_t SitesNeeded() const;
   bool MayOpen() const;
+  std::vector<v1::SiteId> SampleCohort() const;
   absl::Status OpenRound();
   bool PhaseIsOver() const;
   absl::Status CommitPhase();
@@ -50,13 +56,15 @@ class RoundDriver {
   std::optional<Verdict> Screen(const v1::SiteId& site,
                                 const v1::ContributeRequest& request) const;
   absl::StatusOr<Verdict> Receive(size_t member,
-                                  const v1::ContributeRequest& request);
+                                  const v1::ContributeRequest& request,
+                                  const v1::SiteContribution& given);
 
   v1::FederationStatus& status() const {
     return *state_.checkpoint.mutable_status();
   }
 
   Settings settings_;
+  const ModelParts parts_;
   DurableState& state_;
   SitePool& sites_;
   RoundStore store_;
@@ -64,6 +72,7 @@ class RoundDriver {
 
   absl::Duration now_;
   absl::Duration phase_began_;
+  absl::Duration idle_since_;
   absl::Duration next_round_at_;
   absl::Duration reconnected_at_;
   std::optional<Round> round_;

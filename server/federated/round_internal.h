@@ -51,6 +51,12 @@ class Round {
   }
   double Weight(size_t member) const;
   double TotalWeight(int phase) const;
+  // Whether all survivors of the phase have set SiteContribution::extended.
+  bool AllExtended(int phase) const;
+  // The stored length of an update of `values`.
+  size_t Words(size_t values) const {
+    return stored_.low_bits() == 0 ? values : 2 * values;
+  }
 
   // Requires Awaits(member).
   void FillTask(size_t member, v1::RoundTask& task) const;
@@ -63,18 +69,27 @@ class Round {
   }
 
   // Starts the next phase, or closes the round after the last.
-  // Errors: ABORTED  too few members are left
+  // Errors: ABORTED  too few members are left, or too little of their weight
   absl::Status Advance();
 
  private:
   bool HasValidShares(size_t member, int phase,
                       const v1::SiteContribution& given) const;
+  size_t quorum() const {
+    return stored_.quorum() != 0 ? stored_.quorum() : settings_.quorum;
+  }
   absl::Status CheckThreshold() const;
+  void ChoosePrecision();
+  absl::Status CheckPrecision() const;
 
   Settings settings_;
   v1::StoredRound stored_;
   std::map<std::string, size_t> members_;  // by name
   std::map<std::pair<size_t, int>, v1::SiteContribution> contributions_;
 };
+
+// Removes the metrics that Round::Check would reject, and describes one of them
+// in `ignored_metric`.
+void DropBadMetrics(v1::SiteContribution& contribution);
 
 }  // namespace paramo::federated

@@ -15,7 +15,7 @@
 namespace paramo::federated {
 
 struct PendingCall {
-  enum class Kind { kUse, kCreate, kDelete };
+  enum class Kind { kUse, kChange, kCreate, kDelete };
   Kind kind = Kind::kUse;
   size_t bytes = 0;
   // Called until it returns a status. Unused by kDelete.

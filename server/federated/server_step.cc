@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <utility>
 
 #include "common/base/status.h"
 #include "server/rule/finite.h"
@@ -41,9 +42,12 @@ bool ApplyRule(const Rule& rule, uint32_t steps, std::span<const double> update,
   return true;
 }
 
-// FedYogi, which has no bias correction.
-void ApplyYogi(const std::map<std::string, double>& params,
-               std::span<const double> update, std::span<float> state) {
+// FedYogi and FedAdam as in the paper's Algorithm 2, without bias correction.
+// FedAdam's v starts at the paper's eps^2, and FedYogi's at 0.
+void ApplyUncorrected(const Settings& settings, uint64_t steps,
+                      std::span<const double> update, std::span<float> state) {
+  const std::map<std::string, double>& params = settings.rule_params;
+  const bool yogi = settings.rule == "yogi";
   const double lr = params.at("lr");
   const double beta1 = params.at("beta1");
   const double beta2 = params.at("beta2");
@@ -54,9 +58,31 @@ void ApplyYogi(const std::map<std::string, double>& params,
     float& v = state[2 * size + i];
     const double square = update[i] * update[i];
     m = beta1 * m + (1 - beta1) * update[i];
-    v -= (1 - beta2) * square * ((v > square) - (v < square));
+    if (yogi) {
+      v -= (1 - beta2) * square * ((v > square) - (v < square));
+    } else {
+      v = beta2 * (steps == 0 ? eps * eps : v) + (1 - beta2) * square;
+    }
     state[i] += lr * m / (std::sqrt(v) + eps);
   }
+}
+
+// Leaves in `update` only what the rule should apply. No rule moves a value
+// whose updates have all been zero.
+void ApplyStatistics(const Settings& settings, const ModelParts& parts,
+                     std::vector<double>& update, std::vector<float>& state) {
+  ForEachIn(parts.constants, update, [](double& value) { value = 0; });
+  for (const auto& [begin, end] : parts.statistics) {
+    for (size_t i = begin; i < end; ++i)
+      state[i] += std::exchange(update[i], 0);
+  }
+  // A variance below the noise is not a measurement, and dividing by its root
+  // would blow up the model's outputs.
+  const std::optional<PrivacySettings>& privacy = settings.privacy;
+  const float lowest =
+      privacy ? privacy->noise * privacy->clip / settings.per_round : 0;
+  ForEachIn(parts.variances, state,
+            [&](float& value) { value = std::max(value, lowest); });
 }
 
 bool KeepsResult(const Settings& settings) {
@@ -72,12 +98,14 @@ size_t StateArrays(const Settings& settings) {
 }
 
 absl::StatusOr<std::vector<float>> ServerStep(const Settings& settings,
+                                              const ModelParts& parts,
                                               uint64_t steps,
-                                              std::span<const double> update,
+                                              std::vector<double> update,
                                               std::vector<float> state) {
+  ApplyStatistics(settings, parts, update, state);
   bool finite = true;
-  if (settings.rule == "yogi") {
-    ApplyYogi(settings.rule_params, update, state);
+  if (settings.rule == "yogi" || settings.rule == "uncorrected_adam") {
+    ApplyUncorrected(settings, steps, update, state);
   } else {
     PARAMO_ASSIGN_OR_RETURN(const auto rule,
                             MakeRule(settings.rule, settings.rule_params));

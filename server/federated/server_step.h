@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "common/federated/model_parts.h"
 #include "common/federated/settings.h"
 
 namespace paramo::federated {
@@ -16,11 +17,13 @@ namespace paramo::federated {
 // slots and, for centred clipping, the previous result.
 size_t StateArrays(const Settings& settings);
 
-// Returns the next state. `steps` counts the earlier ones.
+// Returns the next state. Only parameters go through the rule; statistics move
+// by their update. `steps` counts the earlier steps, and `update` is [size].
 // Errors: ABORTED  the state would not be finite
 absl::StatusOr<std::vector<float>> ServerStep(const Settings& settings,
+                                              const ModelParts& parts,
                                               uint64_t steps,
-                                              std::span<const double> update,
+                                              std::vector<double> update,
                                               std::vector<float> state);
 
 }  // namespace paramo::federated

@@ -48,17 +48,31 @@ absl::Status CheckFederationName(const std::string& name) {
                    kNameBytesMax, " characters of a-z, 0-9, `.`, `_` and `-`"));
 }
 
-absl::StatusOr<Settings> CheckDefinition(
-    const v1::FederationDefinition& given) {
-  if (given.parameters() == 0 || given.parameters() > kParametersMax) {
-    return absl::InvalidArgumentError(
-        absl::StrCat("the model has ", given.parameters(),
-                     " shared parameters; expected 1 to ", kParametersMax));
+absl::Status CheckSchedule(const v1::SiteSchedule& schedule) {
+  bool valid = schedule.ByteSizeLong() <= kScheduleBytesMax;
+  for (const auto& entry : schedule.from_round()) {
+    valid &= entry.second.size() <= kSiteSettingsBytesMax;
   }
+  if (valid) return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      "the site settings exceed 4 KiB for a round, or 512 KiB in all");
+}
+
+absl::StatusOr<Settings> CheckCreation(
+    const v1::CreateFederationRequest& request) {
+  const v1::FederationDefinition& given = request.definition();
+  PARAMO_RETURN_IF_ERROR(CheckSchedule(request.schedule()));
+  PARAMO_ASSIGN_OR_RETURN(const ModelParts parts, ModelParts::Parse(given));
   if (given.ByteSizeLong() > kLayoutBytesMax) {
     return absl::InvalidArgumentError("the layout and settings exceed 1 MiB");
   }
-  return ParseSettings(given.settings());
+  PARAMO_ASSIGN_OR_RETURN(Settings settings, ParseSettings(given.settings()));
+  // Whether the extension moves would reveal that an old site was sampled.
+  if (settings.privacy && parts.update_size != parts.base_size) {
+    return absl::InvalidArgumentError(
+        "with `privacy`, the extension may hold only constants");
+  }
+  return settings;
 }
 
 // One certificate is one site, whatever name the request claims.
@@ -85,10 +99,20 @@ class Service final : public v1::Federations::CallbackService {
   Reactor* CreateFederation(Context* context,
                             const v1::CreateFederationRequest* request,
                             v1::UploadReply* reply) override {
-    const auto settings = CheckDefinition(request->definition());
+    const auto settings = CheckCreation(*request);
     return Queue(__func__, *context, *request, Kind::kCreate, settings.status(),
                  [=](Aggregator& aggregator, absl::Duration, Reactor&) {
                    return aggregator.Create(*request, *settings, *reply);
+                 });
+  }
+
+  Reactor* ConfigureSites(Context* context,
+                          const v1::ConfigureSitesRequest* request,
+                          v1::ConfigureSitesReply*) override {
+    return Queue(__func__, *context, *request, Kind::kChange,
+                 CheckSchedule(request->schedule()),
+                 [=](Aggregator& aggregator, absl::Duration, Reactor&) {
+                   return aggregator.Configure(request->schedule());
                  });
   }
 

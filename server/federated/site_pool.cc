@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "common/federated/crypto.h"
 #include "common/federated/limits.h"
 #include "paramo/v1/federated.pb.h"
 
@@ -45,6 +44,10 @@ void SitePool::SetBusy(const v1::SiteId& site, bool busy) {
   sites_.at(site.name()).busy = busy;
 }
 
+void SitePool::SetEmpty(const v1::SiteId& site, bool empty) {
+  sites_.at(site.name()).empty = empty;
+}
+
 bool SitePool::IsGone(const v1::SiteId& site, absl::Duration now) const {
   const auto found = sites_.find(site.name());
   if (found == sites_.end()) return now > kSiteTimeout;
@@ -63,11 +66,18 @@ size_t SitePool::CountAvailable() const {
   });
 }
 
-std::vector<v1::SiteId> SitePool::Sample(double rate, size_t count_max) const {
-  KeyStream random(RandomSecret());
+size_t SitePool::CountEmpty() const {
+  return std::count_if(sites_.begin(), sites_.end(), [](const auto& site) {
+    return site.second.incarnation != 0 && site.second.empty;
+  });
+}
+
+std::vector<v1::SiteId> SitePool::Sample(double rate, size_t count_max,
+                                         const std::string& seed) const {
   std::multimap<double, std::string> lots;
   for (const auto& [name, entry] : sites_) {
-    if (entry.available()) lots.emplace(random.Uniform(), name);
+    if (!entry.available()) continue;
+    lots.emplace(KeyStream(DeriveKey(seed, name)).Uniform(), name);
   }
   std::vector<v1::SiteId> cohort;
   for (const auto& [lot, name] : lots) {

@@ -76,6 +76,7 @@ def test_rounds_apply_exactly_once_under_random_kills(nodes, kills=3):
     updates = random_updates(4, 40_000) / 16
     with (ThreadPoolExecutor(4) as pool,
           Sites(nodes.address, "f", updates, rounds=4000, quorum=4,
+                evaluate_every=2, keep_models=2,
                 secure=chance.random() < 0.5) as run):
         done = pool.map(
             lambda site, w, update: site.run(lambda: np.add(w, update, out=w)),
@@ -93,6 +94,26 @@ def test_rounds_apply_exactly_once_under_random_kills(nodes, kills=3):
         report = run.owner.wait()
         assert report.aborted == 0
         assert_array_equal(run.model, report.rounds * updates.mean(0))
+        assert len(report.kept_rounds) == 2
+        for number in report.kept_rounds:
+            assert_array_equal(run.owner.weights(number)["0"],
+                               number * updates.mean(0))
+
+
+def test_kept_models_and_site_settings_survive_a_restart(nodes):
+    with Sites(nodes.address, "f", [[1]], [9], rounds=4, evaluate_every=1,
+               keep_models=3, max_weight=5) as run:
+        run.owner.configure({4: {"lr": 2}})
+        run.step(0, 0, 0, 0)
+        assert run.owner.describe().kept_rounds == [1, 2]
+        nodes.kill_coordinator()
+        nodes.start_coordinator()
+        assert "round 1" in run.owner.describe().warnings["capped_weight"]
+        assert run.owner.weights(1) == {"0": [1]}
+        for number in run.finish().kept_rounds:
+            assert run.owner.weights(number) == {"0": [number]}
+        assert run.owner.describe().kept_rounds == [2, 3, 4]
+        assert run.sites[0].settings == {"lr": 2}
 
 
 def test_nothing_refunds_the_budget(nodes, tmp_path):

@@ -20,6 +20,7 @@ def test_mean_uses_capped_weights_over_several_chunks(cluster, address, name,
                secure=secure) as run:
         report = run.finish()
         assert_array_equal(run.model, 2 * np.average(updates, 0, [1, 3, 4]))
+    assert "capped at 4" in report.warnings["capped_weight"]
     assert report.metrics["index"] == pytest.approx(
         (3, 11 / 8, 0, 0.2, 1, 1.8, 2))
     assert not list(cluster.table(f"federated.{name}.updates").scan())
@@ -45,10 +46,13 @@ def test_centred_clipping_starts_from_the_previous_result(address, name):
         assert_allclose(run.model, [6 + 12, 8 + 16])
 
 
-@pytest.mark.parametrize("rule", ["sgd", "momentum", "adam", "yogi"])
+@pytest.mark.parametrize("rule", ["sgd", "momentum", "adam", "yogi",
+                                  "uncorrected_adam"])
 def test_server_rules_follow_their_formulas(address, name, rule):
     updates = random_updates(3, 5000)
-    w = m = v = 0
+    updates[:, :99] /= 1000  # small against eps, so the initial v matters
+    w = m = 0
+    v = 1e-3**2 if rule == "uncorrected_adam" else 0
     with Sites(address, name, updates[:1], rounds=3,
                server={"rule": rule, "lr": 0.5}) as run:
         for t, d in enumerate(updates, 1):
@@ -57,6 +61,9 @@ def test_server_rules_follow_their_formulas(address, name, rule):
             if rule == "adam":
                 m, v = 0.9 * m + 0.1 * d, 0.99 * v + 0.01 * d**2
                 step = m / (1 - 0.9**t) / (np.sqrt(v / (1 - 0.99**t)) + 1e-3)
+            elif rule == "uncorrected_adam":  # Reddi et al., Algorithm 2
+                m, v = 0.9 * m + 0.1 * d, 0.99 * v + 0.01 * d**2
+                step = m / (np.sqrt(v) + 1e-3)
             elif rule == "yogi":
                 m = 0.9 * m + 0.1 * d
                 v = v - 0.01 * d**2 * np.sign(v - d**2)
@@ -90,6 +97,7 @@ def test_the_deadline_ends_a_round_without_a_straggler(address, name):
         run.owner.wait()
         assert not run.sites[2].submit()
         assert run.owner.describe().rejected == {"late": 1}
+        assert "`deadline`" in run.owner.describe().warnings["late"]
         assert run.model == [3]
 
 
@@ -129,9 +137,67 @@ def test_a_secure_round_aborts_below_the_threshold(address, name):
         assert not run.model.any()
 
 
+@pytest.mark.parametrize("heavy_stays", [False, True])
+def test_a_heavy_site_does_not_coarsen_the_secure_sum(address, name,
+                                                      heavy_stays):
+    updates = np.random.default_rng(0).normal(0, 1e-4, (5, 300_000))
+    weights = [100_000, 10, 10, 10, 10]
+    with Sites(address, name, updates, weights, secure=True) as run:
+        run.step()
+        run.step()
+        if not heavy_stays:
+            run.leave(0)
+            weights[0] = 0
+        assert run.finish().aborted == 0
+        assert_allclose(run.model, np.average(updates, 0, weights),
+                        atol=16 / 2**29)
+
+
+def test_a_secure_sum_that_would_be_imprecise_is_repeated(address, name):
+    with Sites(address, name, np.ones((5, 1)), [1e9] + [0.001] * 4,
+               max_weight=1e9, secure=True) as run:
+        run.step()
+        run.step()
+        run.leave(0)
+        assert "precise" in run.finish().history[0].error
+        assert run.model == pytest.approx([1])
+
+
+@pytest.mark.parametrize("settings", [{}, {"reducer": "median"},
+                                      {"secure": True}])
+def test_sites_without_data_hold_up_and_change_nothing(address, name, settings):
+    with Sites(address, name, [[1], [2], [3]] + [[99]] * 4, [1] * 3 + [0] * 4,
+               **settings) as run:
+        report = run.finish()
+        assert (sorted(run.trained), run.model) == ([0, 1, 2], [2])
+        assert (report.aborted, report.rejected) == (0, {})
+        assert (run.sites[6].poll(), run.models[6]) == ("finished", [2])
+
+
+def test_with_privacy_a_site_without_data_sends_zeros(address, name):
+    with Sites(address, name, [[1], [99]], [1, 0],
+               privacy={"clip": 1, "noise": 0.05, "epsilon": 999}) as run:
+        assert run.finish().history[0].accepted == 2
+        assert (run.trained, run.model) == ([0], pytest.approx([0.5], abs=0.2))
+
+
+@pytest.mark.parametrize("bad, kept", [
+    ({"bad": np.nan}, 1), ({"bad": "text"}, 1), ({"bad": np.ones(2)}, 1),
+    ({"bad": None}, 1), ({"bad" * 99: 1}, 1),
+    ({f"bad{i}": i for i in range(999)}, 16)])
+def test_a_bad_metric_spoils_no_other(address, name, capfd, bad, kept):
+    model = np.zeros(1)
+    owner = paramo.Federation(name, address).create(model, sites=1, rounds=1)
+    owner.join(model, "a").run(lambda: model.fill(1), lambda: {"z": 2} | bad)
+    assert "metric 'bad" in capfd.readouterr().err
+    report = owner.wait()
+    assert (report.metrics["z"].mean, len(report.metrics)) == (2, kept)
+    assert "metric 'bad" in report.warnings["bad_metric"]
+
+
 def test_values_beyond_the_secure_range_do_not_wrap(address, name, capfd):
     with Sites(address, name, [[1e9, -16]] * 4, secure=True) as run:
-        run.finish()
+        assert list(run.finish().warnings) == ["clipped_values"]
         assert_array_equal(run.model, [16, -16])
     assert "cut to secure.range" in capfd.readouterr().err
 
@@ -156,6 +222,7 @@ def test_privacy_clips_whole_updates_and_fixes_the_denominator(
     ({"privacy": PRIVACY, "reducer": "median"}, "calibrated"),
     ({"privacy": PRIVACY, "max_weight": 5}, "weight 1"),
     ({"privacy": PRIVACY, "evaluate_every": 1}, "bypass"),
+    ({"privacy": PRIVACY, "seed": 0}, "remove seed"),
     ({"secure": True, "per_round": 2}, "at least 3"),
     ({"secure": {"threshold": 0.5}}, "threshold"),
     ({"reducer": "multi_krum", "byzantine": 2}, "at least 7"),
@@ -184,7 +251,7 @@ def test_diverged_and_idle_training_are_reported(address, name, capfd):
 
 def test_mismatches_are_reported(address, name):
     with Sites(address, name, [[1, 2]]) as run:
-        with pytest.raises(paramo.InvalidArgument, match="'0 3' where.*'0 2'"):
+        with pytest.raises(paramo.InvalidArgument, match=r"'0' .*\[3].*\[2]"):
             run.owner.join(np.zeros(3), "x")
         with pytest.raises(paramo.FailedPrecondition, match="`secure`"):
             run.owner.join(np.zeros(2), "x", require_secure=True)

@@ -106,7 +106,7 @@ absl::StatusOr<std::vector<float>> RunSite(const FederationOptions& federation,
   const FederatedSettings& settings = learner.work().job.federated;
   const FlatModel& model = learner.model();
   SiteOptions options = {data.name, model.layout,
-                         std::max<double>(data.train.size(), 1),
+                         static_cast<double>(data.train.size()),
                          settings.secure};
   if (settings.privacy) {
     PARAMO_ASSIGN_OR_RETURN(const auto own,

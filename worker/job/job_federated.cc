@@ -9,20 +9,9 @@
 namespace paramo {
 namespace {
 
-// Valid settings hold only maps, and scalars that need no quotes.
-std::string FlowText(const YamlNode& node) {
-  if (node.kind != YamlNode::Kind::kMap) return node.text;
-  std::string text = "{";
-  for (size_t i = 0; i < node.keys.size(); ++i) {
-    absl::StrAppend(&text, i == 0 ? "" : ", ", node.keys[i], ": ",
-                    FlowText(node.items[i]));
-  }
-  return text + "}";
-}
-
 absl::Status ReadFederation(const YamlNode& node, FederatedSettings& out) {
   PARAMO_ASSIGN_OR_RETURN(const auto settings, federated::ReadSettings(node));
-  out.text = FlowText(node);
+  out.text = federated::FlowText(node);
   out.sites = settings.sites;
   out.secure = settings.secure.has_value();
   out.privacy = settings.privacy.has_value();
@@ -61,6 +50,8 @@ void ReadFederated(YamlMap& map, JobFile& job) {
   map.Map("simulation", [&](YamlMap& part) {
     ReadSimulation(part, out.sites, out.simulation);
   });
+  // A federation may have been started by release 0.2.0, or have such sites.
+  job.example_format.key_version = 1;
   job.workers = 1;
   job.epochs = out.epochs;
   job.global_batch = out.batch;

@@ -1,4 +1,5 @@
 // `paramo federation describe` and `paramo federation delete`.
+#include "absl/strings/str_join.h"
 #include "client/cli/commands.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
@@ -23,7 +24,7 @@ int RunFederationDescribe(const Args& args) {
   ClusterFlags flags;
   std::string name;
   Config config("paramo federation describe",
-                "shows a federation's rounds and spent privacy budget");
+                "shows a federation's rounds, warnings and spent budget");
   config.Positional("federation", name, "its name");
   flags.AddTo(config);
   config.Example("paramo federation describe clinics");
@@ -40,9 +41,15 @@ int RunFederationDescribe(const Args& args) {
   for (const auto& [cause, count] : report->rejected) {
     fields.emplace_back("rejected_" + cause, count);
   }
+  fields.emplace_back("kept_rounds", absl::StrJoin(report->kept_rounds, ","));
+  fields.back().second.json = "[" + fields.back().second.text + "]";
   std::string text = report->ProgressSince({});
   for (const auto& [key, cell] : fields) {
     absl::StrAppend(&text, "\n", key, ": ", Printable(cell.text, 1024));
+  }
+  // The text has them already.
+  for (const auto& [cause, warning] : report->warnings) {
+    fields.emplace_back("warning_" + cause, warning);
   }
   return ShowDone(flags, text, fields);
 }

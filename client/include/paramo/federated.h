@@ -61,10 +61,45 @@ struct FederationReport {
   std::optional<double> epsilon;             // spent, with `privacy`
   std::map<std::string, uint64_t> rejected;  // contributions, by cause
   std::vector<FederatedRound> history;       // the last 256
+  // What the owner should know, by the causes listed in docs/federated.md.
+  std::map<std::string, std::string> warnings = {};
+  std::vector<uint64_t> kept_rounds = {};  // evaluated; Fetch has their models
 
   bool finished() const { return state == "done" || state == "budget_spent"; }
   // Lines of text about what has happened since `earlier`.
   std::string ProgressSince(const FederationReport& earlier) const;
+};
+
+// Consecutive values of a model that the cluster treats alike.
+struct FederatedPart {
+  enum class Kind {
+    kParameter,
+    kStatistic,  // averaged without the server's rule
+    kVariance,   // a statistic that is never negative
+    kConstant,   // updates are ignored
+  };
+  Kind kind = Kind::kParameter;
+  uint64_t size = 0;
+};
+
+// Texts for SiteTask::settings. Each applies from the round that is its key
+// until the next key. At most 4 KiB each, and 512 KiB in all.
+using SiteSchedule = std::map<uint64_t, std::string>;
+
+struct FederationDetails {
+  std::vector<FederatedPart> parts = {};  // in order; none: all parameters
+  SiteSchedule schedule = {};             // if not empty, as for Configure
+  // The model's last `extension` values, which are not parameters, and this
+  // text reach only Fetch and the sites that have SiteOptions::accept.
+  uint64_t extension = 0;
+  std::string description = {};
+};
+
+struct FederatedModel {
+  uint64_t round = 0;  // that produced it; 0 for the initial model
+  std::string layout;
+  std::string description;
+  std::vector<float> values;
 };
 
 // The owner's handle. Rounds run without it. Threads: any.
@@ -76,15 +111,23 @@ class Federation {
   // Creates the federation. If it exists, its model stays, and only `rounds`
   // and `deadline` may change. `settings` is YAML or JSON, for example
   // "{sites: 10, rounds: 50, secure: true}". `layout` is any text that
-  // describes the model; every site must give the same.
+  // describes the model; every site must give the same. Logs a warning if the
+  // federation has already finished.
   // Errors: INVALID_ARGUMENT  the settings, or an empty or non-finite model
   //         ALREADY_EXISTS    with other settings or another layout
   Status Create(const std::string& settings, const std::string& layout,
-                std::span<const float> model) const;
+                std::span<const float> model,
+                const FederationDetails& details = {}) const;
+  // Replaces the schedule. A round that has started keeps its text.
+  // Errors: INVALID_ARGUMENT  it is too large
+  Status Configure(const SiteSchedule& schedule) const;
 
   // If `known_version` is current, waits up to 5 s for a change.
   Result<FederationReport> Describe(uint64_t known_version = 0) const;
   Result<std::vector<float>> FetchModel(std::string* layout = nullptr) const;
+  // The model after `round`, or the current one.
+  // Errors: OUT_OF_RANGE  that round is neither the last nor in `kept_rounds`
+  Result<FederatedModel> Fetch(std::optional<uint64_t> round = {}) const;
   // Deletes the model and stops the sites. The spent privacy budget stays.
   Status Delete() const;
 
@@ -97,11 +140,18 @@ class Federation {
 struct SiteOptions {
   std::string name;  // unique; the name in a site certificate overrides it
   std::string layout;
-  double weight = 1;  // usually the number of training examples
+  // Usually the number of training examples. With 0, the only task is
+  // kFinished.
+  double weight = 1;
   // The site refuses a federation that protects it less than this.
   bool require_secure = false;
   std::optional<double> max_epsilon = {};
   double max_delta = 1e-5;  // with max_epsilon
+  // Replaces the comparison with `layout`, in Join and Poll. Returns why the
+  // site refuses the federation's model, or an empty string.
+  std::function<std::string(const std::string& layout,
+                            const std::string& description)>
+      accept = {};
 };
 
 struct SiteTask {
@@ -109,6 +159,7 @@ struct SiteTask {
   Kind kind = Kind::kNone;
   uint64_t round = 0;
   std::span<const float> model;  // unless kNone; valid until the next Poll
+  std::string settings = {};     // from the owner's SiteSchedule
 };
 
 // One participant. It sends heartbeats from its own thread, and leaves the
@@ -132,7 +183,7 @@ class Site {
   // These respond to kTrain and kEvaluate. They return false, and log the
   // cause, if the contribution is rejected.
   // Shapes: update [model.size()], the trained model minus SiteTask::model;
-  //         at most 16 metrics.
+  //         metrics that are not finite or follow the first 16 are ignored.
   // Errors: FAILED_PRECONDITION  there is no such task
   //         OUT_OF_RANGE         the last five updates were all non-finite
   virtual Result<bool> Submit(std::span<const float> update) = 0;

@@ -1,30 +1,49 @@
 """Federated learning for PyTorch and NumPy models (docs/federated.md).
 
 A model is a `torch.nn.Module`, an array, or a list or dict of arrays. Paramo
-changes it in place. Integer buffers of a module are not shared.
+changes it in place. `paramo.model_state` defines which tensors are parameters,
+statistics and constants.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
+import math
 import os
-import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from paramo import _core
 from paramo.cluster import _note_connection
-from paramo.errors import FailedPrecondition, InvalidArgument
-from paramo.federated_model import Floats, SharedModel, assign, unflatten
+from paramo.errors import (
+    Cancelled,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+)
+from paramo.federated_model import (
+    Arrays,
+    Floats,
+    Packing,
+    SiteModel,
+    load_into,
+    warn,
+)
 from paramo.group import _milliseconds
 from paramo.local import LocalCluster
 from paramo.partitions import dirichlet_partition, shard_partition
 
 __all__ = ["Federation", "Metric", "Report", "RoundReport", "Site",
            "dirichlet_partition", "shard_partition"]
+
+_FINISHED = ("done", "budget_spent")
+_METRICS_MAX = 16
 
 
 class Metric(NamedTuple):
@@ -49,7 +68,17 @@ class RoundReport(NamedTuple):
     metrics: dict[str, Metric]
 
 
-class Report(NamedTuple):
+class _ReportFields(NamedTuple):
+    state: str
+    rounds: int
+    aborted: int
+    sites: int
+    epsilon: float | None
+    rejected: dict[str, int]
+    history: list[RoundReport]
+
+
+class Report(_ReportFields):
     """The progress of a federation.
 
     Attributes:
@@ -59,15 +88,14 @@ class Report(NamedTuple):
         epsilon: the spent privacy budget; None without `privacy`.
         rejected: numbers of rejected contributions, by cause.
         history: the last 256 rounds.
+        warnings: what the owner should know, by cause.
+        kept_rounds: the evaluated rounds whose models `weights` can fetch.
+
+    The last two are not items of the tuple.
     """
 
-    state: str
-    rounds: int
-    aborted: int
-    sites: int
-    epsilon: float | None
-    rejected: dict[str, int]
-    history: list[RoundReport]
+    warnings: Mapping[str, str] = MappingProxyType({})
+    kept_rounds: Sequence[int] = ()
 
     @property
     def metrics(self) -> dict[str, Metric]:
@@ -102,17 +130,23 @@ class Federation:
                         None if tls_dir is None else os.fspath(tls_dir),
                         _milliseconds(timeout, "timeout"))
         self._core = _core.Federation(self._target)
+        self._watched = 0  # the round whose metrics `watch` has just yielded
 
     def create(self, model: Any, *, local: str | Iterable[str] = (),
+               kinds: Mapping[str, str] | None = None,
+               site_settings: Mapping[Any, Any] | None = None,
                **settings: Any) -> Federation:
         """Creates the federation with `model` as its start, and returns self.
 
         An existing federation keeps its model and progress. Only `rounds` and
-        `deadline` can be changed this way.
+        `deadline` can be changed this way. It warns if no round is left.
 
         Args:
             local: names or glob patterns of tensors or submodules that stay at
                 the sites.
+            kinds: "parameter", "statistic" or "constant" by such a pattern,
+                where the default is wrong. The sites follow it.
+            site_settings: as for `configure`, from the first round on.
             settings: `sites`, `rounds` and the other keys of docs/federated.md.
                 `deadline` is in seconds.
 
@@ -120,15 +154,30 @@ class Federation:
             InvalidArgument: a setting, an unsound combination, or the model.
             AlreadyExists: it exists with other settings or other tensors.
         """
-        shared = SharedModel(model, local)
         settings = {key: value for key, value in settings.items()
                     if value is not None}
-        _check_batch_norm(shared, settings)
+        packing, values = Packing.of(model, local, kinds, "privacy" in settings)
         if not isinstance(deadline := settings.get("deadline", ""), str):
             settings["deadline"] = f"{_milliseconds(deadline, 'deadline')}ms"
-        self._core.create(json.dumps(settings, default=_plain_setting),
-                          shared.layout, shared.read())
+        self._core.create(
+            json.dumps(settings, default=_plain_setting), packing.layout,
+            values, packing.parts(len(values)),
+            len(values) - sum(entry.size for entry in packing.floats),
+            packing.description, _schedule(site_settings or {}))
         return self
+
+    def configure(self, site_settings: Mapping[Any, Any]) -> None:
+        """Replaces what the sites find in `Site.settings` in later rounds.
+
+        Args:
+            site_settings: a dict of JSON values, such as {"lr": 0.1}, or such
+                dicts by the round from which each applies, such as
+                {1: {"lr": 0.1}, 50: {"lr": 0.01}}.
+
+        Raises:
+            InvalidArgument: not JSON, over 4 KiB a round or 512 KiB in all.
+        """
+        self._core.configure(_schedule(site_settings))
 
     def join(self, model: Any, name: str = "", *, weight: float = 1,
              local: str | Iterable[str] = (), require_secure: bool = False,
@@ -137,7 +186,8 @@ class Federation:
 
         Args:
             name: unique among the sites. A site certificate overrides it.
-            weight: usually the number of training examples.
+            weight: usually the number of training examples. With 0, the site
+                only receives the final model.
             local: as given to `create`.
             require_secure: refuse a federation without `secure`.
             max_epsilon, max_delta: refuse one without this much `privacy`.
@@ -146,49 +196,88 @@ class Federation:
             InvalidArgument: the shared tensors differ from the federation's.
             FailedPrecondition: the federation is refused.
         """
-        shared = SharedModel(model, local)
+        shared = SiteModel(model, local)
         return Site(shared, _core.Site(
-            self._target, str(name), shared.layout, weight, require_secure,
+            self._target, str(name), shared.accept, weight, require_secure,
             max_epsilon, max_delta))
 
     def watch(self) -> Iterator[Report]:
         """Yields a report now, then on each change or after 5 s, to the end."""
-        version = 0
-        while True:
-            version, *fields, history = self._core.describe(version)
-            report = Report._make([*fields, [
-                RoundReport._make([*counts, {
-                    name: Metric(*values) for name, values in metrics.items()}])
-                for *counts, metrics in history]])
+        for report in _reports(self._core):
+            self._watched = next((one.round for one in report.history[::-1]
+                                  if one.metrics), 0)
             yield report
-            if report.state in ("done", "budget_spent"):
-                return
+        self._watched = 0
 
     def describe(self) -> Report:
         """Returns the current progress."""
-        return next(self.watch())
+        return next(_reports(self._core))
 
-    def wait(self) -> Report:
-        """Waits until the rounds are done or the privacy budget is spent."""
-        last = self.describe()
-        for report in self.watch():
-            if report.aborted > last.aborted and report.history[-1].error:
-                _warn(f"a round was aborted: {report.history[-1].error}")
-            last = report
+    def wait(self, timeout: float | None = None) -> Report:
+        """Waits until the rounds are done or the privacy budget is spent.
+
+        Prints aborted rounds and the report's warnings to stderr.
+
+        Raises:
+            DeadlineExceeded: `timeout` seconds have passed, or up to 2 more
+                outside the main thread. The federation continues.
+            FailedPrecondition: it ended with nothing but privacy noise.
+        """
+        core = self._core if timeout is None else _core.Federation(
+            self._target, _milliseconds(timeout, "timeout"))
+        end = time.monotonic() + (math.inf if timeout is None else timeout)
+        last = None
+        with contextlib.suppress(Cancelled):  # by the timeout
+            for report in _reports(core):
+                _warn_of_changes(last, report)
+                last = report
+                if time.monotonic() >= end:
+                    break
+        if last is None or last.state not in _FINISHED:
+            raise DeadlineExceeded(
+                f"the federation has not finished after {timeout} s; " + (
+                    f"it is {last.state} after {last.rounds} rounds, with "
+                    f"{last.sites} sites" if last else "there is no response"),
+                action="federation wait", hint="call wait again, or see "
+                f"`paramo federation describe {self._target[0]}`")
+        if noise := last.warnings.get("only_noise"):
+            raise FailedPrecondition(noise, action="federation wait",
+                                     hint="see describe().warnings")
         return last
 
-    def weights(self) -> dict[str, Floats]:
-        """Returns the global model's tensors by name."""
-        layout, values = self._core.model()
-        return unflatten(layout, np.frombuffer(values, np.float32).copy())
+    def weights(self, round: int | None = None) -> Arrays:
+        """Returns the global model's tensors by name.
 
-    def load(self, model: Any) -> None:
-        """Copies the global tensors into `model`, or raises InvalidArgument."""
-        assign(model, self.weights())
+        They are float32, except for integer, bool and float64 buffers and
+        float64 frozen parameters.
+
+        Args:
+            round: one of `Report.kept_rounds`. The default is the last round.
+
+        Raises:
+            InvalidArgument: the model of that round is not kept.
+        """
+        packing, values = self._fetch(round)
+        return packing.unpack(values.copy())
+
+    def load(self, model: Any, round: int | None = None) -> None:
+        """Copies `weights(round)` into `model`, or raises InvalidArgument."""
+        load_into(model, *self._fetch(round))
 
     def delete(self) -> None:
         """Deletes the model and stops the sites. The spent budget stays."""
         self._core.delete()
+
+    def _fetch(self, round: int | None) -> tuple[Packing, Floats]:
+        if round is not None and not _is_round(round):
+            raise InvalidArgument(f"{round!r} is not the number of a round")
+        fetched, layout, description, values = self._core.model(round)
+        if round is None and 0 < self._watched < fetched:
+            warn(f"this is the model of round {fetched}, but the last metrics "
+                 f"from watch() are of round {self._watched}; call "
+                 f"weights(round={self._watched}) for the model they measured")
+            self._watched = 0
+        return Packing(layout, description), np.frombuffer(values, np.float32)
 
 
 class Site:
@@ -197,15 +286,16 @@ class Site:
     Attributes:
         round: the number of the current round, from 1.
         global_weights: the shared tensors as last received, by name.
+        settings: what the owner has set for this round with `site_settings`.
     """
 
-    def __init__(self, shared: SharedModel, core: _core.Site) -> None:
+    def __init__(self, shared: SiteModel, core: _core.Site) -> None:
         self.round = 0
-        self.global_weights: dict[str, Floats] = {}
+        self.global_weights: Arrays = {}
+        self.settings: dict[str, Any] = {}
         self._shared = shared
         self._core: _core.Site | None = core
         self._lock = threading.Lock()
-        self._start = shared.read()
         self._submitted = False
         self._anchors: list[tuple[Any, Any]] = []
 
@@ -240,7 +330,8 @@ class Site:
             self._anchors = [
                 (tensor, tensor.new_tensor(self.global_weights[name])
                  if hasattr(tensor, "detach") else self.global_weights[name])
-                for name, tensor in self._shared.tensors().items()
+                for name, tensor in self._shared.state.select(
+                    floating=True).tensors().items()
                 if getattr(tensor, "requires_grad", True)]
         return mu / 2 * sum(((tensor - anchor) ** 2).sum()
                             for tensor, anchor in self._anchors)
@@ -256,31 +347,40 @@ class Site:
             AlreadyExists: another process has taken this site's name.
         """
         with self._lock:
-            kind, number, model = self._open().poll(int(min(wait, 5) * 1000))
+            kind, number, model, settings = self._open().poll(
+                int(min(wait, 5) * 1000))
         if kind:
             self.round = number
-            self._start = self._shared.load(np.frombuffer(model, np.float32))
-            self.global_weights = unflatten(self._shared.layout, self._start)
+            self.global_weights = self._shared.load(
+                np.frombuffer(model, np.float32))
+            if kind != 3:
+                self.settings = _parse_settings(settings)
             self._anchors = []
         return (None, "train", "evaluate", "finished")[kind]
 
     def submit(self) -> bool:
         """Responds to "train". Returns whether the update was accepted."""
-        update = self._shared.read()
-        update -= self._start
+        update = self._shared.update()
         if not self._submitted and not update.any():
-            _warn("training did not change the model that was given to join; "
-                  "update it in place, as in `w -= step`")
+            warn("training did not change the model that was given to join; "
+                 "update it in place, as in `w -= step`")
         self._submitted = True
         with self._lock:
             return self._open().submit(update)
 
     def report(self, metrics: Mapping[str, float]) -> bool:
-        """Responds to "evaluate". Returns whether the metrics were accepted."""
+        """Responds to "evaluate". Returns whether the metrics were accepted.
+
+        A value that is not one finite number, or follows the first 16, is
+        ignored, with a warning here and for the owner.
+        """
         if not isinstance(metrics, Mapping):
             raise InvalidArgument("metrics must be a dict such as "
                                   f"{{'accuracy': 0.9}}, not {metrics!r}")
-        values = {str(name): float(value) for name, value in metrics.items()}
+        values = {str(name): _number(value) for name, value in metrics.items()}
+        # The coordinator would keep the first ones in alphabetical order.
+        finite = [name for name in values if math.isfinite(values[name])]
+        values.update(dict.fromkeys(finite[_METRICS_MAX:], math.inf))
         with self._lock:
             return self._open().report(values)
 
@@ -305,17 +405,71 @@ class Site:
     def _evaluate(
             self, evaluate: Callable[[], Mapping[str, float]],
             fine_tune: Callable[[], object] | None) -> Mapping[str, float]:
-        if fine_tune is None:
-            return evaluate()
-        local = self._shared.copy_local()
-        fine_tune()
-        metrics = evaluate()
-        assign(self._shared.model, local)
-        return metrics
+        local = self._shared.copy_local() if fine_tune else {}
+        if fine_tune:
+            fine_tune()
+        metrics: object = evaluate()
+        self._shared.restore(local)
+        if isinstance(metrics, Mapping):
+            return metrics
+        warn("evaluate must return a dict such as {'accuracy': 0.9}, not "
+             f"{type(metrics).__name__}")
+        return {"(not a dict)": math.nan}
 
 
-def _warn(text: str) -> None:
-    print("paramo:", text, file=sys.stderr)
+def _reports(core: _core.Federation) -> Iterator[Report]:
+    version = 0
+    while True:
+        version, *fields, history, warnings, kept = core.describe(version)
+        report = Report._make([*fields, [
+            RoundReport._make([*counts, {
+                name: Metric(*values) for name, values in metrics.items()}])
+            for *counts, metrics in history]])
+        report.warnings, report.kept_rounds = warnings, kept
+        yield report
+        if report.state in _FINISHED:
+            return
+
+
+def _warn_of_changes(last: Report | None, report: Report) -> None:
+    if report.aborted > (last.aborted if last else 0):
+        for error in [one.error for one in report.history if one.error][-1:]:
+            warn(f"a round was aborted: {error}")
+    for cause, text in report.warnings.items():
+        if not last or last.warnings.get(cause) != text:
+            warn(text)
+
+
+def _number(value: Any) -> float:
+    try:
+        return float(value)
+    except (TypeError, ValueError, RuntimeError, OverflowError):
+        return math.nan
+
+
+def _parse_settings(text: str) -> dict[str, Any]:
+    try:
+        return dict(json.loads(text or "{}"))
+    except (TypeError, ValueError):  # a C++ owner may send any text
+        return {"text": text}
+
+
+def _is_round(value: Any) -> bool:
+    return isinstance(value, (int, np.integer)) and 0 <= int(value) < 2**63
+
+
+def _schedule(site_settings: Mapping[Any, Any]) -> dict[int, str]:
+    if isinstance(site_settings, Mapping):
+        if any(isinstance(key, str) for key in site_settings):
+            site_settings = {0: site_settings}
+        if all(_is_round(key) and isinstance(one, Mapping)
+               and all(isinstance(name, str) for name in one)
+               for key, one in site_settings.items()):
+            return {int(key): json.dumps(dict(one), default=_plain_setting)
+                    for key, one in site_settings.items()}
+    raise InvalidArgument(
+        "site_settings must be a dict such as {'lr': 0.1}, or such dicts by "
+        f"round, as in {{1: {{'lr': 0.1}}}}, not {site_settings!r}")
 
 
 def _plain_setting(value: object) -> object:
@@ -323,19 +477,3 @@ def _plain_setting(value: object) -> object:
         return value.item()
     raise InvalidArgument(
         f"a setting must be a number, string or dict, not {value!r}")
-
-
-def _check_batch_norm(shared: SharedModel, settings: Mapping[str, Any]) -> None:
-    averaging = {"rule": "sgd", "lr": 1}
-    server = settings.get("server")
-    averages = not isinstance(server, dict) or averaging | server == averaging
-    if (averages and "privacy" not in settings
-            and settings.get("reducer") != "centred_clipping"):
-        return
-    for name in shared.shapes:
-        if name.endswith("running_var"):
-            raise InvalidArgument(
-                f"{name} could become negative under privacy noise, a server "
-                "optimizer or centred clipping",
-                hint="pass local='*running_*' to create and join, or use "
-                "GroupNorm")

@@ -4,6 +4,7 @@
 #include <set>
 
 #include "common/federated/limits.h"
+#include "common/federated/model_parts.h"
 #include "paramo/v1/federated.pb.h"
 #include "server/federated/privacy.h"
 #include "server/federated/site_pool.h"
@@ -35,6 +36,25 @@ TEST(Reducers, CentredClippingUsesTheNormOverAllSlabs) {
   EXPECT_THAT(*CentredClipping(InMemory({31, 41, 1, 3}, 2),
                                {.radius = 5, .iterations = 1}, {{1, 1}}),
               Near({2.5, 4}));
+}
+
+TEST(ModelParts, MustCoverTheModel) {
+  using Part = v1::FederationDefinition::Part;
+  const auto parse = [](uint64_t extension, Part::Kind kind, uint64_t size) {
+    v1::FederationDefinition definition;
+    definition.set_parameters(3);
+    definition.set_extension(extension);
+    definition.add_parts()->set_size(3);
+    definition.add_parts()->set_kind(kind);
+    definition.mutable_parts(1)->set_size(size);
+    return ModelParts::Parse(definition);
+  };
+  EXPECT_EQ(parse(2, Part::STATISTIC, 2).value().update_size, 5);
+  EXPECT_EQ(parse(2, Part::CONSTANT, 2).value().update_size, 3);
+  EXPECT_FALSE(parse(2, Part::PARAMETER, 2).ok());
+  EXPECT_FALSE(parse(2, Part::CONSTANT, 1).ok());
+  EXPECT_FALSE(parse(2, static_cast<Part::Kind>(9), 2).ok());
+  EXPECT_FALSE(parse(UINT64_MAX, Part::CONSTANT, UINT64_MAX).ok());
 }
 
 // The expected values are from dp-accounting 0.6.0 at the same orders. It
