@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import concurrent.futures
+import contextlib
 import math
 import os
 import warnings
@@ -115,6 +116,8 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._awaited: set[Future[Ack]] = set()  # by close()
         # Completes the reads that paramo.torch has put off or begun early.
         self._before_write: Callable[[], None] = lambda: None
+        # Saves the dense layers of a hybrid run that this process trains.
+        self._around_snapshot = contextlib.nullcontext
         self.address = address
         _open.add(self)
 

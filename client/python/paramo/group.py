@@ -38,6 +38,7 @@ class GroupMethods:
     """The part of `Cluster` that joins groups."""
 
     _core: _core.Cluster
+    _has_grouped = False
 
     def group(self, name: str, size: int, *, rank: int | None = None,
               state: Any = (), min_size: int = 1,
@@ -77,7 +78,7 @@ class GroupMethods:
             DeadlineExceeded: the group lacks members, or is full.
             Unavailable: a live peer is unreachable.
         """
-        shared = GroupState(state, kinds)
+        shared, self._has_grouped = GroupState(state, kinds), True
         core = _core.Group(self._core, {
             "name": str(name),
             "size": _unsigned(size, "size"),

@@ -13,7 +13,8 @@ import numpy as np
 import numpy.typing as npt
 
 from paramo.connection import Ack, Connection
-from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
+from paramo.errors import (DeadlineExceeded, FailedPrecondition,
+                           InvalidArgument, ParamoError)
 from paramo.rules import Sync
 from paramo.step_meter import PHASES, Phase, StepMeter
 from paramo.trace import Trace
@@ -95,6 +96,12 @@ class Job:
     def __exit__(self, kind: type[BaseException] | None,
                  error: BaseException | None,
                  traceback: TracebackType | None) -> None:
+        if (isinstance(error, DeadlineExceeded)
+                and getattr(self._cluster, "_has_grouped", False)):
+            error.hint += (
+                "; a job and a group can wait for each other when a worker is "
+                'replaced, which paramo.torch.distribute(..., dense="allreduce"'
+                ") prevents")
         try:
             if kind is None and self._core and not self._cluster.closed:
                 self._cluster._before_write()

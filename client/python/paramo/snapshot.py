@@ -188,6 +188,7 @@ class SnapshotMethods:
 
     _core: core.Cluster
     _before_write: Callable[[], None]
+    _around_snapshot: Callable[[], Any]  # returns a context manager
 
     def snapshot(self, name: str, url: Location | SnapshotStore, *,
                  tables: Tables = None, full: bool = False,
@@ -205,9 +206,10 @@ class SnapshotMethods:
             ResourceExhausted: the store is full.
         """
         self._before_write()
-        return CreatedSnapshot(**core.create_snapshot(
-            self._core, name, _text(url), _names(tables), full,
-            _adapt(progress)))
+        with self._around_snapshot():
+            return CreatedSnapshot(**core.create_snapshot(
+                self._core, name, _text(url), _names(tables), full,
+                _adapt(progress)))
 
     def restore(self, name: str, url: Location | SnapshotStore, *,
                 tables: Tables = None, rename: Mapping[str, str] | None = None,

@@ -7,10 +7,13 @@ from paramo.torch.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.convert import distribute
 from paramo.torch.embedding import Embedding, EmbeddingBag
 from paramo.torch.gossip import Gossip
+from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
 from paramo.torch.optimizer import DistributedOptimizer
+from paramo.torch.replicated import ReplicatedOptimizer, replicate
 from paramo.torch.serving import Attached, attach
 
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
-           "Gossip", "Pulled", "attach", "distribute", "prefetch"]
+           "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
+           "attach", "distribute", "prefetch", "replicate"]

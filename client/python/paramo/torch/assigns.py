@@ -36,6 +36,8 @@ def prepare(cluster: Cluster) -> bool:
     Returns False if the assign must be left out, because this worker has just
     rejoined a job that its peers are training.
     """
+    if before_assign := registry(cluster).before_assign:
+        return before_assign()
     job = peers.shared_job(cluster)
     if job is None:
         return True

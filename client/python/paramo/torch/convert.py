@@ -1,13 +1,14 @@
 """Moves an existing model and its optimizer to a cluster."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Literal, overload
 
 from torch import nn, optim
 
 from paramo.cluster import Cluster
 from paramo.torch import combined, meta, peers, selection, translate
 from paramo.torch.embedding import Embedding, EmbeddingBag
+from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.messages import invalid
 from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.registry import default_cluster, registry
@@ -15,11 +16,25 @@ from paramo.torch.rows import Rows, find_table, table_name
 from paramo.torch.selection import Tables
 
 
+@overload
+def distribute(model: nn.Module, optimizer: optim.Optimizer,
+               cluster: Cluster | None = None, *, dense: Literal["allreduce"],
+               **options: Any) -> HybridOptimizer: ...
+
+
+@overload
+def distribute(model: nn.Module, optimizer: optim.Optimizer,
+               cluster: Cluster | None = None, *,
+               dense: Literal["servers"] = "servers",
+               **options: Any) -> DistributedOptimizer: ...
+
+
 def distribute(model: nn.Module, optimizer: optim.Optimizer,
                cluster: Cluster | None = None, *, name: str | None = None,
                tables: Tables | None = None,
                table_options: Mapping[str, Any] | None = None,
-               defer: bool = True, **options: Any) -> DistributedOptimizer:
+               defer: bool = True, dense: str = "servers",
+               **options: Any) -> DistributedOptimizer | HybridOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
@@ -36,15 +51,22 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             of those on the meta device.
         defer: a table pulls when an output is first used, so that all tables
             called until then share one request. With False, each call pulls.
-        cluster, name, options: as for `DistributedOptimizer`, as are errors.
+        dense: with "allreduce", the workers keep the dense layers and run
+            their optimizer, and the result is a `HybridOptimizer`.
+        cluster, name, options: as for the result's class, as are errors.
     """
+    if dense not in ("servers", "allreduce"):
+        raise invalid(f"dense is {dense!r}", 'use "servers" or "allreduce"')
     cluster = cluster or default_cluster()
     name = name or registry(cluster).unused_name("dense")
     optimizer = combined.unwrap(optimizer)
-    for group in optimizer.param_groups:
+    for group in optimizer.param_groups if dense == "servers" else ():
         translate.rule_of(optimizer, group)
     reasons = selection.choose(model, optimizer, tables)
     weights = {x.weight for x, reason in reasons.items() if reason is None}
+    for group in optimizer.param_groups:
+        if not weights.isdisjoint(group["params"]):
+            translate.rule_of(optimizer, group)
     peers.refuse_ddp_around(weights)
     for parameter in meta.materialize(model, weights):
         optimizer.state.pop(parameter, None)
@@ -72,6 +94,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             rows.follow(own)
         if tables is not None:
             rows.checks.accept_rule()
+    if dense == "allreduce":
+        return HybridOptimizer(model, optimizer, cluster, name=name, **options)
     wrapped = DistributedOptimizer(optimizer, cluster, name=name, model=model,
                                    **options)
     wrapped._reasons = {x.weight: why for x, why in reasons.items() if why}

@@ -16,6 +16,7 @@ from paramo.torch.layout import Layout
 from paramo.torch.messages import invalid
 from paramo.torch.naming import Naming
 from paramo.torch.parameter import RemoteParameter
+from paramo.torch.run_store import ReplicaStore
 from paramo.torch.steps import Steps
 from paramo.torch.translate import Group
 
@@ -80,8 +81,9 @@ class DenseSet:
             self._cluster.dense(self._name, probe, **self._options)
             self._cluster.drop(f"{self._name}.probe")
         layout = Layout.table_for(self._name)
+        replica = ReplicaStore.table_for(self._name)
         present = {table["name"] for table in self._cluster.tables()}
-        for name in [*present & {layout}, *self.stored_names()]:
+        for name in [*present & {layout, replica}, *self.stored_names()]:
             self._cluster.drop(name)
 
     def open(self) -> list[RemoteParameter]:

@@ -24,21 +24,22 @@ class Fingerprint:
 
     def record(self, grad: Tensor | None) -> None:
         if grad is not None:
-            self._recorded = _sample(grad) if self._wanted() else None
+            self._recorded = sample(grad) if self._wanted() else None
 
     def differs(self, grad: Tensor | None) -> bool:
         return (grad is not None and self._recorded is not None
-                and _sample(grad) != self._recorded and bool(grad.any()))
+                and sample(grad) != self._recorded and bool(grad.any()))
 
 
-def _sample(grad: Tensor) -> tuple[int, bytes]:
+def sample(grad: Tensor) -> tuple[int, bytes]:
+    """Returns the version and about 256 of the values."""
     values = grad._values() if grad.is_sparse else grad
     step = values.numel() // 256 | 1
     if values.is_cpu and values.dtype is torch.float32:
-        sample = values.numpy(force=True).reshape(-1)[::step]
+        picked = values.numpy(force=True).reshape(-1)[::step]
     else:
-        sample = values.reshape(-1)[::step].float().numpy(force=True)
-    return grad._version, sample.tobytes()
+        picked = values.reshape(-1)[::step].float().numpy(force=True)
+    return grad._version, picked.tobytes()
 
 
 class RowGradient:

@@ -23,11 +23,13 @@ class Layout:
         tensors: by parameter name; None for one that has not been trained.
         tables: by module name.
         sizes: the rows of each converted table, by module name.
+        replicated: the dense layers are in a `ReplicaStore`, not in tensors.
     """
 
     tensors: dict[str, str | None] = field(default_factory=dict)
     tables: dict[str, str] = field(default_factory=dict)
     sizes: dict[str, int] = field(default_factory=dict)
+    replicated: bool = False
 
     @staticmethod
     def table_for(name: str) -> str:
@@ -47,7 +49,7 @@ class Layout:
         except ValueError:  # empty, or another process is writing it
             return None
         return Layout(fields["tensors"], fields["tables"],
-                      fields.get("sizes", {}))
+                      fields.get("sizes", {}), fields.get("replicated", False))
 
     def write(self, cluster: Cluster, name: str) -> None:
         text = json.dumps(asdict(self)).encode()

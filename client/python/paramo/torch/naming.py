@@ -30,6 +30,7 @@ class Naming:
         self.tables = {path: x.name for path, x in rows.items()}
         self._sizes = {path: x.count for path, x in rows.items()
                        if x.is_bounded and x.count}
+        self.is_replicated = False  # the workers hold the dense layers
         self._stored: Layout | None = None
         self._assigned: dict[str, str] = {}  # tensor by parameter name
 
@@ -48,7 +49,15 @@ class Naming:
 
     def check_tables(self) -> None:
         """Raises InvalidArgument if resuming would omit trained rows."""
-        stored = self._stored or Layout()
+        stored = self._stored or Layout(replicated=self.is_replicated)
+        if stored.replicated != self.is_replicated:
+            earlier = "allreduce" if stored.replicated else "servers"
+            raise invalid(
+                f'the cluster\'s {self._name!r} was trained with dense='
+                f'"{earlier}"',
+                "to keep its training, save model.state_dict() under that "
+                'setting, load it before distribute, and pass existing="reset" '
+                "once")
         dense = set(self.paths.values())
         for path in (*self.tables, *stored.tables):
             weight = f"{path}.weight".lstrip(".")
@@ -108,7 +117,8 @@ class Naming:
         self._assigned |= {self.paths[p]: name for p, name in opened.items()
                            if p in self.paths}
         layout = Layout({**dict.fromkeys(self.paths.values()),
-                         **self._assigned}, self.tables, self._sizes)
+                         **self._assigned}, self.tables, self._sizes,
+                        self.is_replicated)
         if (self.paths or self.tables) and layout != self._stored:
             layout.write(self._cluster, self._name)
             self._stored = layout

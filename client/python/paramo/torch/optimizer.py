@@ -18,12 +18,7 @@ from paramo.rules import Sync
 from paramo.torch import combined, optimizer_state, peers, translate, wrapped
 from paramo.torch.dense_set import DenseSet
 from paramo.torch.messages import check_existing, invalid, warn
-from paramo.torch.prefetcher import (
-    KEYS_HINT,
-    KeysOf,
-    PrefetchedLoader,
-    Prefetcher,
-)
+from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows
 from paramo.torch.startup import Startup
@@ -183,13 +178,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: `staleness` is not an integer from 0 to 16.
         """
-        if not isinstance(staleness, int) or not 0 <= staleness <= 16:
-            raise invalid(f"staleness is {staleness!r}",
-                          "pass a number of steps from 0 to 16")
-        if keys is not None and not callable(keys):
-            raise invalid(f"keys is a {type(keys).__name__}", KEYS_HINT)
-        return PrefetchedLoader(loader, lambda: Prefetcher(
-            self._cluster, self._steps, loader, staleness, keys).run())
+        return prefetched(self._cluster, self._steps, loader, staleness, keys)
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def zero_grad(self, set_to_none: bool = True) -> None:

@@ -15,7 +15,7 @@ from paramo.cluster import Cluster
 from paramo.job import Job
 from paramo.table import Table
 from paramo.torch.messages import invalid
-from paramo.torch.registry import live_modules
+from paramo.torch.registry import live_modules, registry
 
 _ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
 MARK_KEY = (1 << 62) + 1  # the first of the keys that belong to no message
@@ -78,7 +78,9 @@ def refuse_ddp_around(weights: Collection[Tensor]) -> None:
 
 def once(cluster: Cluster, action: Callable[[], object]) -> None:
     """Runs `action` on rank 0 while the other workers wait."""
-    if job := shared_job(cluster):
+    if registry(cluster).before_assign:
+        action()  # a hybrid run's leader comes first, and the others resume
+    elif job := shared_job(cluster):
         job.barrier("torch-before")
         if is_first(cluster):
             action()

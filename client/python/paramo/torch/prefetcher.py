@@ -55,6 +55,18 @@ class PrefetchedLoader(Generic[T]):
         return getattr(self._loader, name)
 
 
+def prefetched(cluster: Cluster, steps: Steps, loader: Iterable[T],
+               staleness: int, keys: KeysOf | None) -> PrefetchedLoader[T]:
+    """Implements an optimizer's `prefetch`."""
+    if not isinstance(staleness, int) or not 0 <= staleness <= 16:
+        raise invalid(f"staleness is {staleness!r}",
+                      "pass a number of steps from 0 to 16")
+    if keys is not None and not callable(keys):
+        raise invalid(f"keys is a {type(keys).__name__}", KEYS_HINT)
+    return PrefetchedLoader(loader, lambda: Prefetcher(
+        cluster, steps, loader, staleness, keys).run())
+
+
 class Prefetcher:
     """One pass over a loader; see `DistributedOptimizer.prefetch`.
 

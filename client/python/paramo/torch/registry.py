@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import gc
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 from torch import nn
@@ -22,6 +23,8 @@ class Registry:
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users: weakref.WeakKeyDictionary[Job, int] = (
             weakref.WeakKeyDictionary())
+        # Set by a hybrid optimizer, whose workers meet through their group.
+        self.before_assign: Callable[[], bool] | None = None
 
     def unused_name(self, stem: str) -> str:
         name, number = stem, 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import torch
@@ -14,11 +14,14 @@ from paramo.cluster import Cluster, connect
 from paramo.dense import Dense
 from paramo.errors import NotFound, ParamoError
 from paramo.local import LocalCluster
+from paramo.model_state import assign
 from paramo.snapshot import Location, SnapshotStore
 from paramo.torch import convert, meta, selection
 from paramo.torch.layout import Layout
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import default_cluster
+from paramo.torch.replica import DenseTensors, decode
+from paramo.torch.run_store import ReplicaStore
 
 
 class Attached:
@@ -29,9 +32,11 @@ class Attached:
             that must not mix two versions.
     """
 
-    def __init__(self, dense: Dense, parameters: dict[str, Tensor],
-                 every: float | None) -> None:
-        self._dense, self._parameters = dense, parameters
+    def __init__(self, cluster: Cluster, name: str,
+                 read: Callable[[], Mapping[str, Tensor]],
+                 find: Callable[[str], Tensor], every: float | None) -> None:
+        self._cluster, self._name = cluster, name
+        self._read, self._find = read, find
         self.lock = threading.Lock()
         self._closed = threading.Event()
         self._timer = threading.Thread(target=self._run, args=(every,),
@@ -42,11 +47,11 @@ class Attached:
 
     def refresh(self) -> None:
         """Pulls the dense parameters. After an error they are unchanged."""
-        values = self._dense.pull() if self._parameters else {}
+        values = self._read()
         with self.lock:
-            for name, parameter in self._parameters.items():
-                parameter.data.copy_(
-                    torch.from_numpy(values[name]).view_as(parameter))
+            for name, tensor in values.items():
+                assign(self._find(name).data,
+                       tensor.view_as(self._find(name)))
 
     def close(self) -> None:
         """Stops the timer. The model stays usable."""
@@ -65,10 +70,10 @@ class Attached:
             try:
                 self.refresh()
             except ParamoError as error:
-                if self._dense._cluster.closed:
+                if self._cluster.closed:
                     return
                 warnings.warn(
-                    f"refreshing {self._dense.name!r} failed: {error}",
+                    f"refreshing {self._name!r} failed: {error}",
                     RuntimeWarning, stacklevel=1)
 
 
@@ -81,6 +86,8 @@ def attach(model: nn.Module, name: str = "dense",
     It needs only the reader role. The model's tables read the current rows at
     every lookup, and its dense parameters are those of the last `refresh`. The
     model is put in evaluation mode and frozen. It may be on the meta device.
+    With dense="allreduce", parameters and buffers are those of the trainers'
+    last checkpoint.
 
     Args:
         name: as given to `distribute`.
@@ -122,21 +129,47 @@ def attach(model: nn.Module, name: str = "dense",
         _check_shape(path, shape, (layout.sizes.get(path, shape[0]), table.dim))
     for path, tensor in tensors.items():
         _check_shape(path, named[path].shape or (1,), tensor.info["shape"])
-    local = [path for path, stored in layout.tensors.items() if not stored]
+    stored = Dense(cluster, name, tensors)
+
+    def read() -> Mapping[str, Tensor]:
+        if layout.replicated:
+            return _read_replica(cluster, name, model)
+        values = stored.pull() if tensors else {}
+        return {path: torch.from_numpy(x) for path, x in values.items()}
+
+    local = [path for path, tensor in layout.tensors.items() if not tensor]
     local += [path for path, _ in model.named_buffers()
               if path.endswith("running_mean")]
-    if local:
+    if layout.replicated:
+        read()  # checks the shapes before the model changes
+    elif local:
         warn(f"the cluster does not hold {', '.join(local)}; load frozen "
              "parameters and running statistics from a checkpoint")
     meta.materialize(model, {modules[path].weight for path in tables},
                      initialize=False)
-    attached = Attached(Dense(cluster, name, tensors),
-                        {path: named[path] for path in tensors}, refresh_every)
+    attached = Attached(cluster, name, read, DenseTensors(model).__getitem__,
+                        refresh_every)
     for path, table in tables.items():
         convert.to_table(modules[path], cluster=cluster, name=table.name
                          ).read_from(table)
     model.eval().requires_grad_(False)
     return attached
+
+
+def _read_replica(cluster: Cluster, name: str,
+                  model: nn.Module) -> Mapping[str, Tensor]:
+    """Returns the parameters and buffers of a hybrid run's last checkpoint."""
+    saved = ReplicaStore(cluster, name).load(count=1)
+    if saved is None:
+        raise _no_model(name, "the cluster", [])
+    values: dict[str, Tensor] = decode(saved[0][0])
+    own = DenseTensors(model)
+    if missing := values.keys() - own.keys():
+        raise invalid(f"the model lacks {', '.join(sorted(missing))}",
+                      "build the model as the trainer does")
+    for path, tensor in values.items():
+        _check_shape(path, own[path].shape, tensor.shape)
+    return values
 
 
 def _restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
@@ -149,7 +182,8 @@ def _restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
                         tables=Layout.table_for(name))
         layout = _find_layout(cluster, name)
         cluster.restore(snapshot, url, jobs=False, tables=[
-            *layout.tables.values(), *filter(None, layout.tensors.values())])
+            *layout.tables.values(), *filter(None, layout.tensors.values()),
+            *[ReplicaStore.table_for(name)] * layout.replicated])
     except BaseException:
         cluster.close()
         raise

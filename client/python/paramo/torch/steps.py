@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -45,6 +46,7 @@ class _Flight:
     dense: list[tuple[RemoteParameter, Tensor]]
     lookups: list[Lookup]
     call: PushPull | None = None  # None: Ctrl-C came while it was being sent
+    error: ParamoError | None = None  # of the push, if it was awaited early
 
 
 class Steps:
@@ -70,11 +72,12 @@ class Steps:
         return self.lookahead.staleness if self.lookahead else 0
 
     def send(self, parts: list[Any], dense: list[RemoteParameter],
-             loss: Any) -> Ack:
+             loss: Any, after_push: Callable[[], None] | None = None) -> Ack:
         """Pushes `parts`, ends the job's step, and updates `dense`.
 
         With a staleness of k, it returns once the step k before is received,
-        and returns that step's `Ack`.
+        and returns that step's `Ack`. `after_push` runs once the push has its
+        response, even an error, and before any wait for the pulls.
         """
         ahead, job = self.lookahead, self._cluster._job
         loss = _loss_value(loss) if job else None
@@ -100,6 +103,12 @@ class Steps:
             finally:
                 if job:
                     job._begin_step(flight.clock + 1)
+            if after_push:
+                try:
+                    flight.call.ack()
+                except ParamoError as failed:
+                    flight.error = failed
+                after_push()
             self.receive(self.count - staleness, None if staleness else flight)
         if job:
             job._record_step(loss, flight.examples)
@@ -143,6 +152,8 @@ class Steps:
         if flight.call is None:
             self._complete(flight)
             return
+        if flight.error is not None:
+            raise flight.error
         self._ack = flight.call.ack()
         flight.call.wait()
         self._accept(flight.dense, fresh)

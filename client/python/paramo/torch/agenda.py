@@ -1,0 +1,125 @@
+"""Decides from the members' headers what a round does."""
+
+from __future__ import annotations
+
+import enum
+import struct
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from paramo.torch.messages import invalid
+
+
+class Kind(enum.IntEnum):
+    """What a member waits for. A round serves the highest of these."""
+
+    JOIN = 0  # the state, at the beginning of a step
+    FINISH = 1  # the end of the run
+    EPOCH = 2  # the end of the epoch
+    STEP = 3  # the pushes of a hybrid step
+    GRADIENTS = 4
+    START = 5  # nothing; it is at the beginning of a step
+    ROWS = 6  # the peers' row gradients
+    MEAN = 7  # the peers' values
+    MEET = 8  # the arrival of the peers
+    # Rounds that no member asks for, and that come before the one it wants.
+    ADMIT = 9  # copies the state to the joiners
+    SCHEDULE = 10  # copies the learning rates, because they differ
+
+
+class Header(NamedTuple):
+    """One member's request."""
+
+    kind: int
+    is_current: bool
+    is_first: bool  # its state is that of the beginning of a step
+    steps: int
+    clock: int  # of its job, if it has one
+    weight: float
+    checksum: int  # of its learning rates; for STEP, of its gradients
+    weights_checksum: int  # of a sample of its parameters
+    size: int  # of the bytes that it has for ROWS or MEAN
+    flags: bytes  # the parameters that it trains, and the buffers it changed
+
+    def pack(self) -> NDArray[np.uint8]:
+        return np.frombuffer(_FIXED.pack(*self[:-1]) + self.flags, np.uint8)
+
+    @staticmethod
+    def unpack(row: NDArray[np.uint8]) -> Header:
+        data = row.tobytes()
+        return Header._make((*_FIXED.unpack_from(data), data[_FIXED.size :]))
+
+
+_FIXED = struct.Struct("<B??qqdIIq")
+
+
+class Agenda:
+    """What a round does. All members reach the same decision.
+
+    Attributes:
+        rank: this member's, in the round's generation.
+        ranks: the members whose request leads to this round.
+        root: the rank whose state is copied.
+        behind: the ranks that get a copy.
+        shares: each rank's fraction of the examples; `share` is this one's.
+    """
+
+    def __init__(
+        self, headers: Sequence[Header], rank: int, in_lockstep: bool
+    ) -> None:
+        """`in_lockstep`: the members exchange gradients in every step."""
+        self.headers, self.rank = headers, rank
+        self.kind = Kind(max(header.kind for header in headers))
+        self.ranks = self._waiting_for(self.kind)
+        self.root, self.behind = self.ranks[0], []
+        self.clock = max(header.clock for header in headers)
+        asking = [headers[rank] for rank in self.ranks]
+        joiners = self._waiting_for(Kind.JOIN)
+        if self.kind <= Kind.EPOCH:
+            standings = [(x.is_current, x.steps) for x in headers]
+            self.root = standings.index(max(standings))
+            self.behind = [
+                rank
+                for rank, standing in enumerate(standings)
+                if standing < standings[self.root] and rank not in joiners
+            ]
+        elif joiners and all(header.is_first for header in asking):
+            self.kind, self.behind = Kind.ADMIT, joiners
+        elif self.kind == Kind.GRADIENTS and in_lockstep:
+            steps = {header.steps for header in asking}
+            if len(steps) > 1 or self._waiting_for(Kind.STEP):
+                raise invalid(
+                    "the workers run different numbers of backward passes in "
+                    "one step",
+                    "run all but a step's last one under optimizer.no_sync()",
+                )
+            if len({header.checksum for header in asking}) > 1:
+                self.kind = Kind.SCHEDULE
+        total = sum(headers[x].weight for x in self.ranks)
+        self.shares = [0.0] * len(headers)
+        for member in self.ranks if total > 0 else ():
+            self.shares[member] = headers[member].weight / total
+
+    @property
+    def share(self) -> float:
+        return self.shares[self.rank]
+
+    @property
+    def scale(self) -> float:
+        """This member's factor in a mean over all members."""
+        scale = self.share * len(self.headers)
+        return 1.0 if abs(scale - 1) < 1e-12 else scale
+
+    def flags(self) -> NDArray[np.uint8]:
+        """Returns [size, flags], with zeros for the members that sit out."""
+        rows = [
+            x.flags if rank in self.ranks else bytes(len(x.flags))
+            for rank, x in enumerate(self.headers)
+        ]
+        return np.frombuffer(b"".join(rows), np.uint8).reshape(len(rows), -1)
+
+    def _waiting_for(self, kind: Kind) -> list[int]:
+        return [rank for rank, x in enumerate(self.headers) if x.kind == kind]

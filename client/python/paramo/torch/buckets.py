@@ -1,0 +1,205 @@
+"""Averages gradients over a group, in a few flat buffers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+from paramo.compression import CompressedAllReduce
+from paramo.group import Group
+from paramo.nccl import Nccl
+from paramo.torch.messages import invalid
+
+# What a member has for a parameter; the highest value decides.
+_NO_GRADIENT, _SPARSE, _DENSE = range(3)
+
+
+class _Bucket:
+    """Attributes:
+    views: of `flat`, with the shapes and strides of the parameters.
+    missing: the parameters whose gradient is not in `flat`.
+    """
+
+    def __init__(self, parameters: dict[int, Tensor]) -> None:
+        first = next(iter(parameters.values()))
+        sizes = [p.numel() for p in parameters.values()]
+        self.flat = torch.empty(
+            sum(sizes), dtype=_sum_type(first), device=first.device
+        )
+        parts = self.flat.split(sizes)
+        self.arrays = [
+            part.view(p.shape)
+            for part, p in zip(parts, parameters.values(), strict=True)
+        ]
+        self.views = {
+            index: part.as_strided(
+                p.shape, torch.empty_like(p, device="meta").stride()
+            )
+            for part, (index, p) in zip(parts, parameters.items(), strict=True)
+        }
+        self.missing = set(parameters)
+        self.compressor: CompressedAllReduce | None = None
+
+
+class Buckets:
+    """Reduces copies of the gradients, and swaps the results in at the end.
+
+    Until `deliver`, each `grad` is the worker's own, so that a failed attempt
+    can be repeated without another backward pass.
+
+    Threads: `reduce` may run on one thread while `fill` works on later buckets.
+
+    Attributes:
+        layout: one byte per parameter; 1 if the buckets include it.
+        ready: the number of leading buckets that are full.
+    """
+
+    def __init__(
+        self,
+        group: Group,
+        parameters: Sequence[Tensor],
+        bucket_bytes: int,
+        compress: str | None,
+        timeout: float,
+    ) -> None:
+        self._group, self._parameters = group, parameters
+        self._bucket_bytes, self._timeout = bucket_bytes, timeout
+        self._compress = None if compress == "none" else compress
+        self._nccl: tuple[int, Nccl] | None = None  # with its generation
+        self._buckets: list[_Bucket] = []
+        self._bucket_of: dict[int, _Bucket] = {}
+        self.layout = b""
+        self.ready = self._reduced = self._deliveries = 0
+        self.arrange(self.trained())
+
+    def __len__(self) -> int:
+        return len(self._buckets)
+
+    def trained(self) -> bytes:
+        """Returns the layout that this worker needs."""
+        return bytes([p.requires_grad for p in self._parameters])
+
+    def arrange(self, layout: bytes) -> None:
+        """Builds the buckets from the last layer to the first."""
+        if layout == self.layout:
+            return
+        runs: list[dict[int, Tensor]] = []
+        size, kind = 0, None
+        for index in reversed(np.flatnonzero(list(layout)).tolist()):
+            p = self._parameters[index]
+            if size >= self._bucket_bytes or kind != (_sum_type(p), p.device):
+                runs.append({})
+                size, kind = 0, (_sum_type(p), p.device)
+            runs[-1][index] = p
+            size += p.numel() * _sum_type(p).itemsize
+        self._buckets = [_Bucket(run) for run in runs]
+        self._bucket_of = {i: x for x in self._buckets for i in x.views}
+        self.layout, self.ready, self._reduced = layout, 0, 0
+        for bucket in self._buckets if self._compress else ():
+            if bucket.flat.dtype != torch.float32 or not bucket.flat.is_cpu:
+                raise invalid(
+                    f"compress= does not support {bucket.flat.dtype} on "
+                    f"{bucket.flat.device}",
+                    "omit it; it is for CPU models of up to 32 bits",
+                )
+            bucket.compressor = CompressedAllReduce(
+                self._group,
+                str(self._compress),
+                [array.shape for array in bucket.arrays],
+            )
+
+    def fill(self, index: int) -> bool:
+        """Copies one gradient. Returns False if it was copied before."""
+        if (bucket := self._bucket_of.get(index)) is None:
+            return True
+        if index not in bucket.missing:
+            return False
+        parameter, view = self._parameters[index], bucket.views[index]
+        grad = parameter.grad
+        if grad is None:
+            view.zero_()
+        elif grad.is_sparse:
+            view.copy_(grad.detach().to_dense())
+        elif grad.data_ptr() == view.data_ptr():  # accumulated in place
+            parameter.grad = view.clone()
+        else:
+            view.copy_(grad.detach())
+        bucket.missing.remove(index)
+        while self.ready < len(self) and not self._buckets[self.ready].missing:
+            self.ready += 1
+        return True
+
+    def reduce(self, scale: float, count: int | None = None) -> None:
+        """Averages `scale` times the first `count` buckets, or all of them."""
+        for bucket in self._buckets[self._reduced : count]:
+            for index in list(bucket.missing):
+                self.fill(index)
+            if scale == 0:
+                bucket.flat.zero_()  # the mean loss of no examples is NaN
+            elif scale != 1:
+                bucket.flat.mul_(scale)
+            if bucket.compressor is not None:
+                bucket.compressor.average(bucket.arrays, self._deliveries)
+            elif self._group.size > 1:
+                self._collective(bucket.flat).all_reduce(bucket.flat, "mean")
+            self._reduced += 1
+
+    def held(self) -> bytes:
+        """Describes this worker's gradients, in one byte per parameter."""
+        grads = [p.grad for p in self._parameters]
+        return bytes(
+            _NO_GRADIENT if x is None else _SPARSE if x.is_sparse else _DENSE
+            for x in grads
+        )
+
+    def deliver(self, held: NDArray[np.uint8] | None) -> None:
+        """Ends a successful attempt, and makes its results the gradients.
+
+        Args:
+            held: the maximum of the contributors' `held()`; None to leave the
+                gradients alone.
+        """
+        self._deliveries += 1
+        kinds = [] if held is None else held.tolist()
+        for index, bucket in self._bucket_of.items() if kinds else ():
+            parameter, kind = self._parameters[index], kinds[index]
+            mean = bucket.views[index].to(parameter.dtype)
+            if kind == _SPARSE:
+                mean = mean.to_sparse(1)
+            # A separate tensor, since the program may replace its `data`.
+            parameter.grad = None if kind == _NO_GRADIENT else mean.detach()
+
+    def mark_overflow(self) -> None:
+        """Makes the delivered gradients infinite, for `GradScaler` to see."""
+        for parameter in self._parameters:
+            if parameter.grad is not None and not parameter.grad.is_sparse:
+                parameter.grad.fill_(float("inf"))
+
+    def reset(self) -> None:
+        """Prepares for the next attempt."""
+        self.ready = self._reduced = 0
+        for bucket in self._buckets:
+            bucket.missing = set(bucket.views)
+
+    def _collective(self, flat: Tensor) -> Group | Nccl:
+        group = self._group
+        if flat.is_cpu:
+            return group
+        if self._nccl is None or self._nccl[0] != group.generation:
+            nccl = Nccl(group, flat.device.index, timeout=self._timeout)
+            self._nccl = group.generation, nccl
+        return self._nccl[1]
+
+
+def _sum_type(parameter: Tensor) -> torch.dtype:
+    """16-bit gradients are summed in float32, which does not overflow."""
+    if not parameter.is_floating_point():
+        raise invalid(
+            f"a trained parameter has type {parameter.dtype}",
+            "store it as real numbers, with torch.view_as_real",
+        )
+    return torch.promote_types(parameter.dtype, torch.float32)

@@ -1,0 +1,298 @@
+"""Tables on the servers, and dense layers on the workers."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import weakref
+import zlib
+from collections.abc import Iterable, Iterator
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from paramo.cluster import Cluster
+from paramo.job import Job
+from paramo.rules import BSP, Sync
+from paramo.torch import combined, optimizer_state
+from paramo.torch.agenda import Agenda, Kind
+from paramo.torch.dense_set import DenseSet
+from paramo.torch.gradient import sample
+from paramo.torch.hybrid_run import HybridRun
+from paramo.torch.member import Request
+from paramo.torch.messages import check_existing, invalid, warn
+from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
+from paramo.torch.registry import registry
+from paramo.torch.replica import decode, encode
+from paramo.torch.replicated import ReplicatedOptimizer
+from paramo.torch.steps import Steps
+from paramo.torch.table_set import TableSet
+
+T = TypeVar("T")
+
+_UNSUPPORTED = ("local_steps", "outer", "max_workers")
+
+
+class HybridOptimizer(ReplicatedOptimizer):
+    """A `ReplicatedOptimizer` that also trains tables, in a BSP job.
+
+    `distribute(..., dense="allreduce")` makes it.
+
+    Args:
+        existing: as for `DistributedOptimizer`.
+        sync: None or `BSP()`.
+        options: those of `ReplicatedOptimizer`, except for `max_workers` and
+            local steps.
+    """
+
+    _run: HybridRun
+
+    def __init__(
+        self,
+        model: nn.Module,
+        optimizer: Optimizer,
+        cluster: Cluster,
+        *,
+        existing: str | None = None,
+        sync: Sync | None = None,
+        checkpoint_steps: int | None = 200,
+        **options: Any,
+    ) -> None:
+        check_existing(existing)
+        given = [f"{x}=" for x in _UNSUPPORTED if options.get(x) is not None]
+        if sync not in (None, BSP()):
+            given.append(f"sync={sync!r}")
+        if isinstance(optimizer, combined.Combined):
+            given.append("a CombinedOptimizer of several optimizers")
+        if given:
+            raise invalid(
+                f'dense="allreduce" does not support {given[0]}',
+                "see the hybrid in docs/collectives.md",
+            )
+        self._tables = TableSet(cluster, self, optimizer, existing)
+        self._steps = Steps(cluster)
+        self._thread = threading.get_ident()
+        super().__init__(
+            model,
+            optimizer,
+            cluster,
+            checkpoint_steps=checkpoint_steps,
+            **options,
+        )
+
+    @property
+    def job(self) -> Job:
+        """The job that the steps belong to, for `timed` and `measure`."""
+        return self._run.job
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def step(
+        self,
+        closure: Any = None,
+        examples: int | None = None,
+        *,
+        loss: Tensor | float | None = None,
+    ) -> Any:
+        """Pushes the tables' gradients and steps the dense layers.
+
+        Args:
+            closure: is evaluated once, and its result is returned.
+            examples: only checked; `weigh` weights the gradients.
+            loss: shown on the dashboard.
+        """
+        self._check_open()
+        if self._run.job._spec["examples"]:
+            raise invalid(
+                "in job.shards(), a worker without data would block the others",
+                "loop over optimizer.batches(loader)",
+            )
+        if closure is not None and not callable(closure):
+            closure, examples = None, closure
+        with torch.enable_grad():
+            result = closure() if closure else None
+        self._steps.catch_up()
+        self._backward.before_step()
+        if not self._member.is_current:
+            self._count_step()
+            return result
+        is_finite = self._unscale()
+        self._tables.bind()
+        weight = self._backward.weight if self._backward.is_counted else 0
+        parts = self._tables.push_parts() if is_finite and weight else []
+        self._run.job._examples = _round_weight(weight)
+        self._steps.send(
+            parts,
+            [],
+            result if loss is None else loss,
+            lambda: self._end_step(is_finite, examples),
+        )
+        for rows in self._tables.adopted:  # the program may never zero them
+            rows.gradient.mark_sent()
+        return result
+
+    def prefetch(
+        self,
+        loader: Iterable[T],
+        *,
+        staleness: int = 0,
+        keys: KeysOf | None = None,
+    ) -> PrefetchedLoader[T]:
+        """As `DistributedOptimizer.prefetch`; only rows can be stale."""
+        return prefetched(self._cluster, self._steps, loader, staleness, keys)
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        self._steps.catch_up()
+        self._tables.zero_grad(set_to_none)
+        super().zero_grad(set_to_none)
+
+    def average_gradients(self, examples: int | None = None) -> None:
+        """Replaces the tables' gradients with their mean over the workers.
+
+        All workers call it before they clip the tables' gradients. The weights
+        are those of `weigh`; `examples` is accepted as in `step`.
+        """
+        self._backward.before_step()
+        tables = {rows.name: rows.gradient for rows in self._tables.groups()}
+        weight = self._backward.weight if self._backward.is_counted else 0
+        own = {name: x.get() if weight else None for name, x in tables.items()}
+        request = Request(Kind.ROWS, weight=weight, data=encode(own))
+        if outcome := self._perform(request):
+            ranks, agenda = list(map(decode, outcome.parts)), outcome.agenda
+            weights: Any = [agenda.headers[x].weight for x in agenda.ranks]
+            for name, gradient in tables.items():
+                gradient.set_mean([rank.get(name) for rank in ranks], weights)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns PyTorch's format, with the tables' moments too."""
+        self._steps.drain()
+        return optimizer_state.save(
+            self._cluster, self.optimizer, self._dense, self._tables
+        )
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        """Loads the state of this class or the wrapped one, on all workers."""
+        self._steps.drain()
+        optimizer_state.load(
+            self._cluster, self.optimizer, self._dense, self._tables, state_dict
+        )
+
+    def _make_run(
+        self, model: nn.Module, checkpoint_steps: int | None
+    ) -> HybridRun:
+        # It is never opened, and only names the tensors.
+        self._dense = DenseSet(
+            self._cluster, self.name, self.optimizer, model, {}
+        )
+        self._dense.naming.is_replicated = True
+        self._tables.converted = set(self._dense.naming.tables.values())
+        return HybridRun(
+            self._cluster,
+            self.name,
+            self._replica,
+            checkpoint_steps,
+            self._dense,
+            self._tables,
+            is_scaled=self._scaler is not None,
+        )
+
+    def _start(self, cleanup: contextlib.ExitStack) -> None:
+        cleanup.enter_context(self._run.in_job())
+        cleanup.enter_context(self._registered())
+        self._member.start()
+        self._run.open_tables()
+        self._joined_at = self.steps
+        for module in registry(self._cluster).bags:
+            module._attach()
+
+    @contextlib.contextmanager
+    def _registered(self) -> Iterator[None]:
+        shared = registry(self._cluster)
+        shared.names.add(self.name)
+        shared.optimizers.append(weakref.ref(self))
+        shared.before_assign = self._before_assign
+        self._cluster._around_snapshot = self._around_snapshot
+        try:
+            yield
+        finally:
+            self._cluster._around_snapshot = contextlib.nullcontext
+            shared.before_assign = None
+            shared.optimizers.remove(weakref.ref(self))
+            shared.names.discard(self.name)
+            self._tables.close()
+            for module in shared.bags:
+                module._attach()
+
+    def _finish(self) -> None:
+        self._cluster._before_write()
+        super()._finish()
+        self._run.is_finished = True
+
+    def _end_step(self, is_finite: bool, examples: int | None) -> None:
+        """Waits until all have pushed, and then updates the dense layers."""
+        checksum = 0
+        for parameter in self._replica.parameters if is_finite else ():
+            if parameter.grad is not None:
+                checksum = zlib.crc32(sample(parameter.grad)[1], checksum)
+        weight = self._backward.weight
+        ratio = examples / weight if examples and weight else 0.0
+        outcome = self._perform(Request(Kind.STEP, False, ratio, checksum))
+        problem = self._reconcile(outcome.agenda) if outcome else None
+        if is_finite and self._member.is_current:
+            with self._replica.dense_optimizer():
+                self._update()
+        self._count_step()
+        if problem:
+            warn(problem)
+
+    def _reconcile(self, agenda: Agenda) -> str | None:
+        """Returns a warning if the workers' steps differ."""
+        headers = [agenda.headers[rank] for rank in agenda.ranks]
+        if len({header.checksum for header in headers}) > 1:
+            self._backward.reduce()
+            return (
+                "the workers changed the dense gradients differently, so they "
+                "were averaged again. To clip by a norm that includes tables, "
+                "call optimizer.average_gradients() after backward()"
+            )
+        if len({header.weight for header in headers} - {0}) > 1:
+            return (
+                "step(examples=) comes too late to weight the gradients; call "
+                "optimizer.weigh(examples) before backward()"
+            )
+        return None
+
+    def _before_assign(self) -> bool:
+        """Takes the place of the empty step of `assigns.prepare`."""
+        if self._cluster._job is None:  # while the tables are opened
+            return True
+        if 0 < self._joined_at == self.steps:
+            warn(
+                f"this worker joined run {self.name!r} at step {self.steps}, "
+                "so what it loads into the tables before its first step is "
+                "ignored; load checkpoints before distribute instead"
+            )
+            return False
+        return self._perform(Request(Kind.MEET)) is not None
+
+    @contextlib.contextmanager
+    def _around_snapshot(self) -> Iterator[None]:
+        """The training thread cannot pause for a snapshot that it waits for."""
+        if threading.get_ident() != self._thread:
+            yield
+            return
+        self.checkpoint()
+        with self._run.paused():
+            yield
+
+
+def _round_weight(weight: float) -> int:
+    """Returns the `examples` of a push, which servers take as an integer."""
+    if weight != round(weight):
+        raise invalid(
+            f"weigh got {weight}, but tables need a whole number",
+            "pass the number of examples",
+        )
+    return round(weight)

@@ -1,0 +1,427 @@
+"""Elastic data parallelism: every worker holds the model and its optimizer."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import numbers
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from paramo.cluster import Cluster
+from paramo.errors import FailedPrecondition
+from paramo.torch import peers
+from paramo.torch.agenda import Kind
+from paramo.torch.backward import BackwardHooks
+from paramo.torch.buckets import Buckets
+from paramo.torch.local_steps import LocalSteps, Outer
+from paramo.torch.member import Member, Outcome, Request
+from paramo.torch.messages import invalid, warn
+from paramo.torch.registry import default_cluster
+from paramo.torch.replica import Replica
+from paramo.torch.rows import by_handle
+from paramo.torch.run import Run, check_count, check_group_options
+
+T = TypeVar("T")
+
+
+class ReplicatedOptimizer(Optimizer):
+    """Trains a model on a changing set of workers; `replicate` is an alias.
+
+    As under DistributedDataParallel, `backward()` leaves the workers' mean
+    gradient in each `grad`. If a worker fails, the others average again
+    without it. A worker that joins gets the whole training state. The
+    constructor returns once this worker has that state.
+
+    Args:
+        optimizer: any optimizer of the model's parameters. Use the returned
+            object in its place.
+        cluster: by default, a connection to $PARAMO_ADDRESS.
+        workers: how many must be present for the run to start.
+        min_workers, max_workers: bound their number later. Workers beyond
+            `max_workers`, which is `workers` by default, wait as spares.
+        name: of the run.
+        scheduler, scaler: a learning-rate scheduler and a `GradScaler`.
+        state: further objects with `state_dict` and `load_state_dict`.
+        steps: of a checkpoint that the program has loaded. All workers start
+            from the state of the one with the most steps.
+        checkpoint_steps: saves the state in the cluster at this interval. An
+            unfinished run resumes from there after all workers have stopped.
+        compress: "f16", "bf16" or "powersgd:RANK", for models on the CPU.
+        local_steps: the workers exchange only their displacement after this
+            many steps, which `outer` applies as a gradient (DiLoCo).
+        outer: makes an optimizer from a list of tensors. The default is SGD
+            with a rate of 0.7 and Nesterov momentum of 0.9.
+        kinds: marks tensors, by glob, as "local" (not shared) or "constant"
+            (copied instead of averaged).
+        bucket_bytes: gradients are sent when this many are ready.
+        timeout: seconds to wait for a live or missing worker.
+        network: `rank`, `lease`, `listen`, `advertise` and `insecure_listen`,
+            as for `Cluster.group`. The default rank is $RANK.
+
+    Raises:
+        InvalidArgument: an argument is invalid, or the model or the options
+            differ from those of the other workers.
+        FailedPrecondition: the run is finished.
+        DeadlineExceeded: workers are missing, or no rank became free.
+    """
+
+    # GradScaler then calls `step` even for a step that it skips.
+    _step_supports_amp_scaling = True
+
+    def __init__(
+        self,
+        model: nn.Module,
+        optimizer: Optimizer,
+        cluster: Cluster | None = None,
+        *,
+        workers: int = 1,
+        min_workers: int = 1,
+        max_workers: int | None = None,
+        name: str = "model",
+        scheduler: Any = None,
+        scaler: Any = None,
+        state: Iterable[Any] = (),
+        steps: int = 0,
+        checkpoint_steps: int | None = None,
+        compress: str | None = None,
+        local_steps: int | None = None,
+        outer: Outer | None = None,
+        kinds: Mapping[str, str] | None = None,
+        bucket_bytes: int = 4 << 20,
+        timeout: float = 1800.0,
+        **network: Any,
+    ) -> None:
+        # The base class would copy what this one shares with `optimizer`.
+        _check_arguments(model, optimizer, local_steps, outer)
+        check_group_options(network)
+        check_count("bucket_bytes", bucket_bytes)
+        self.optimizer, self.name, self._scaler = optimizer, name, scaler
+        self._cluster = cluster or default_cluster()
+        listed = [state] if hasattr(state, "state_dict") else state
+        extras = [x for x in (scheduler, scaler, *listed) if x is not None]
+        replica = self._replica = Replica(model, optimizer, extras, kinds)
+        replica.progress.steps = check_count("steps", steps, least=0)
+        self._local = None
+        if local_steps is not None:
+            self._local = LocalSteps(replica.parameters, local_steps, outer)
+            replica.extras.append(self._local)
+        self._unstepped = 0  # batches since the last step
+        self._is_stepping = False
+        self._run = self._make_run(model, checkpoint_steps)
+        devices = sorted({p.device.type for p in replica.parameters})
+        with contextlib.ExitStack() as cleanup:
+            group = self._run.join(
+                f"{replica.signature()}devices: {devices}\n"
+                f"compress: {compress or 'none'}\nlocal_steps: {local_steps}\n"
+                f"bucket_bytes: {bucket_bytes}\n",
+                {
+                    "size": check_count("workers", workers),
+                    "min_size": min_workers,
+                    "max_size": max_workers,
+                    "timeout": timeout,
+                    **network,
+                },
+            )
+            cleanup.enter_context(group)
+            reduced = self._local.anchors if self._local else replica.parameters
+            buckets = Buckets(group, reduced, bucket_bytes, compress, timeout)
+            self._member = Member(
+                group, self._run, replica, buckets, not self._local
+            )
+            self._start(cleanup)
+            self._backward = BackwardHooks(
+                self._member, [] if self._local else replica.parameters
+            )
+            cleanup.callback(self._backward.close)
+            hook = optimizer.register_step_pre_hook(self._refuse_own_step)
+            cleanup.callback(hook.remove)
+            self._cleanup: contextlib.ExitStack | None = cleanup.pop_all()
+
+    def __getattr__(self, name: str) -> Any:
+        """`param_groups`, `state` and the hooks are the wrapped optimizer's."""
+        if name == "optimizer" or name.startswith("__"):
+            raise AttributeError(name)
+        return getattr(self.optimizer, name)
+
+    @property
+    def steps(self) -> int:
+        """The run's calls of `step` so far; not 0 for a worker that joins."""
+        return self._replica.progress.steps
+
+    @property
+    def epoch(self) -> int:
+        """The run's completed loops over `batches`."""
+        return self._replica.progress.epoch
+
+    @property
+    def rank(self) -> int:
+        """From 0 to `size` - 1. It can change in any call that communicates."""
+        return self._member.group.rank
+
+    @property
+    def size(self) -> int:
+        """The current number of workers."""
+        return self._member.group.size
+
+    def weigh(self, examples: float) -> None:
+        """Weights this step's gradients, a mean over `examples` examples.
+
+        Call it before `backward()`. Without it, a worker has weight 1.
+        """
+        if not (
+            isinstance(examples, numbers.Real) and 0 <= examples < math.inf
+        ):
+            raise invalid(f"examples is {examples!r}", "pass the batch size")
+        self._backward.weight = float(examples)
+
+    @contextlib.contextmanager
+    def no_sync(self) -> Iterator[None]:
+        """Backward passes in this block only accumulate on this worker."""
+        before, self._backward.is_paused = self._backward.is_paused, True
+        try:
+            yield
+        finally:
+            self._backward.is_paused = before
+
+    def batches(self, loader: Iterable[T]) -> Iterator[T]:
+        """Yields one epoch of this worker's batches.
+
+        The workers' loaders may differ in length: at its end, a worker waits
+        for the others and takes their state. A worker that joins skips as many
+        batches as the run has done in this epoch. `break` ends the epoch
+        without waiting.
+        """
+        epoch, self._unstepped = self.epoch, 0
+        try:
+            for index, batch in enumerate(loader):
+                if self.epoch != epoch:  # the others went on without it
+                    break
+                if index >= self._replica.progress.batch + self._unstepped:
+                    self._unstepped += 1
+                    yield batch
+        except GeneratorExit:
+            self._end_epoch()
+            raise
+        if self.epoch == epoch:
+            self._wait_for(Kind.EPOCH)
+            self._end_epoch()
+
+    def mean(self, value: Any, examples: float = 1) -> Any:
+        """Averages a metric over the workers that call this at the same point.
+
+        Returns a float for a number, and a detached tensor for a tensor. The
+        result has the same bits on all of them.
+        """
+        own = torch.as_tensor(value, dtype=torch.float64).detach().cpu()
+        data = own.numpy().tobytes()
+        request = Request(Kind.MEAN, weight=float(examples), data=data)
+        if outcome := self._perform(request):
+            if any(len(part) != len(data) for part in outcome.parts):
+                raise invalid(
+                    "the workers' values have different sizes",
+                    "pass tensors of one shape to mean()",
+                )
+            agenda = outcome.agenda
+            weights = np.array([agenda.headers[x].weight for x in agenda.ranks])
+            if (counted := weights > 0).any():
+                values = np.stack(outcome.parts).view(np.float64)[counted]
+                mean = np.average(values, 0, weights[counted])
+                own = torch.from_numpy(mean).view(own.shape)
+        if not isinstance(value, Tensor):
+            return own.tolist()
+        dtype = value.dtype if value.is_floating_point() else torch.float64
+        return own.to(value.device, dtype)
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def step(self, closure: Callable[[], Any] | None = None) -> Any:
+        """Steps the wrapped optimizer, and returns the closure's mean loss."""
+        self._check_open()
+        if self._local:
+            takes = self._local.before_step(self._member)
+        else:
+            if closure is None:
+                self._backward.before_step()
+            else:
+                closure = self._averaged(closure)
+            takes = closure is not None or self._member.is_current
+        result = self._update(closure) if takes and self._unscale() else None
+        weight = self._backward.weight if takes else 0.0
+        self._count_step()
+        if self._local:
+            self._local.after_step(self._member, weight)
+        return result
+
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        self._backward.cancel()
+        self.optimizer.zero_grad(set_to_none)
+
+    def add_param_group(self, param_group: dict[str, Any]) -> None:
+        """All workers add it in the same step, from the model's parameters."""
+        self.optimizer.add_param_group(param_group)
+        self._replica.check_group(self.param_groups[-1])
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns that of the wrapped optimizer."""
+        return self.optimizer.state_dict()
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        """Changes only this worker, so all must load the same state."""
+        self.optimizer.load_state_dict(state_dict)
+
+    def checkpoint(self) -> None:
+        """Saves the state in the cluster. Any workers call it between steps."""
+        if outcome := self._perform(Request(Kind.MEET)):
+            if outcome.agenda.rank == outcome.agenda.root:
+                self._run.save()
+            self._perform(Request(Kind.MEET))
+
+    def close(self) -> None:
+        """Waits until all workers have finished, and ends the run.
+
+        All of them then have the final state. Later workers are refused.
+        """
+        self.__exit__(None, None, None)
+
+    def leave(self) -> None:
+        """Leaves at once. The others go on, and the run stays unfinished."""
+        cleanup, self._cleanup = self._cleanup, None
+        if cleanup is not None:
+            cleanup.close()
+
+    def __enter__(self) -> ReplicatedOptimizer:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        """Calls `close`, or `leave` after an exception."""
+        try:
+            if error[0] is None and self._cleanup is not None:
+                self._finish()
+        finally:
+            self.leave()
+
+    def __repr__(self) -> str:
+        return (
+            f"{type(self).__name__} {self.name!r} of "
+            f"{type(self.optimizer).__name__}: rank {self.rank} of {self.size} "
+            f"at step {self.steps}"
+        )
+
+    def __getstate__(self) -> Any:
+        raise invalid("a worker cannot be pickled", "save the state_dict")
+
+    def _make_run(self, model: nn.Module, checkpoint_steps: int | None) -> Run:
+        if any(id(p) in by_handle for p in model.parameters()):
+            raise invalid(
+                "the model has tables",
+                'call paramo.torch.distribute(..., dense="allreduce")',
+            )
+        return Run(self._cluster, self.name, self._replica, checkpoint_steps)
+
+    def _start(self, cleanup: contextlib.ExitStack) -> None:
+        self._member.start()
+
+    def _finish(self) -> None:
+        self._wait_for(Kind.FINISH)
+
+    def _perform(self, request: Request) -> Outcome | None:
+        self._check_open()
+        self._backward.cancel()
+        return self._member.perform(request)
+
+    def _wait_for(self, kind: Kind) -> None:
+        if self._cleanup is not None:
+            if self._local:
+                self._local.synchronize(self._member)
+            self._perform(Request(kind))
+
+    def _averaged(self, closure: Callable[[], Any]) -> Callable[[], Any]:
+        """A line search must see the same loss on all workers."""
+
+        def evaluate() -> Any:
+            loss = closure()
+            self._backward.before_step()
+            weight = self._backward.weight
+            return None if loss is None else self.mean(loss, weight)
+
+        return evaluate
+
+    def _unscale(self) -> bool:
+        """Does GradScaler's part of a step; returns False to skip the step."""
+        if (overflow := vars(self).get("found_inf")) is None:
+            return True
+        if self._scaler is None and not self._local:
+            warn("pass the GradScaler as scaler=, so that a joiner gets it")
+        if bool(overflow):
+            return False
+        if (scale := vars(self).get("grad_scale")) is not None:
+            inverse = 1 / float(scale)
+            for group in self.param_groups:
+                for parameter in group["params"]:
+                    if (grad := parameter.grad) is not None:
+                        grad.mul_(inverse)
+        return True
+
+    def _update(self, closure: Callable[[], Any] | None = None) -> Any:
+        self._is_stepping = True
+        try:
+            step = self.optimizer.step
+            return step(closure) if closure else step()
+        finally:
+            self._is_stepping = False
+
+    def _count_step(self) -> None:
+        if self._member.is_current:
+            self._replica.progress.steps += 1
+            self._replica.progress.batch += self._unstepped
+        self._unstepped = 0
+        self._backward.after_step()
+        # A scheduler of the wrapped optimizer checks that it has stepped.
+        vars(self.optimizer)["_opt_called"] = True
+
+    def _end_epoch(self) -> None:
+        self._replica.progress.epoch += 1
+        self._replica.progress.batch = self._unstepped = 0
+
+    def _check_open(self) -> None:
+        if self._cleanup is None:
+            raise FailedPrecondition(
+                f"this worker has left run {self.name!r}",
+                action="train with PyTorch",
+                hint="to train on alone, use the wrapped optimizer",
+            )
+
+    def _refuse_own_step(self, *_: Any) -> None:
+        if not self._is_stepping:
+            raise invalid(
+                "this optimizer was wrapped, and its own step() is not counted",
+                "call step() on the optimizer that Paramo returned",
+            )
+
+
+replicate = ReplicatedOptimizer
+
+
+def _check_arguments(
+    model: Any, optimizer: Any, local_steps: int | None, outer: Outer | None
+) -> None:
+    if not isinstance(model, nn.Module) or not isinstance(optimizer, Optimizer):
+        raise invalid(
+            f"got a {type(model).__name__} and a {type(optimizer).__name__}",
+            "pass a torch.nn.Module and then its torch.optim.Optimizer",
+        )
+    if peers.under_ddp(list(model.parameters())):
+        raise invalid(
+            "DistributedDataParallel already averages this model's gradients",
+            "pass the plain model",
+        )
+    if outer is not None and (local_steps is None or not callable(outer)):
+        raise invalid(
+            "outer= must be a function, and needs local_steps=",
+            "pass local_steps=100, outer=lambda p: torch.optim.SGD(p, lr=1)",
+        )
