@@ -178,7 +178,8 @@ def test_survivors_agree_after_random_faults(stack, asynchronous):
         if fault == "pause":
             victim.process.send_signal(signal.SIGCONT)
             peers.append(victim)
-        assert before - 1e-3 < consensus(peers)["value"] < before + 1.001
+        gain = 3 if asynchronous else 1  # push-sum divides by a weight >= 1/3
+        assert -1e-3 < consensus(peers)["value"] - before < gain + 1e-3
 
 
 def header(kind, text_bytes=0, weight=1):
