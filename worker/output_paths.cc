@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/descriptor.h"
 #include "common/base/status.h"
+#include "common/tensor_file/tensor_writer.h"
 #include "worker/data/example_files.h"
 #include "worker/worker.h"
 
@@ -58,7 +59,10 @@ absl::Status CheckOutputPaths(const WorkerOptions& options,
     return absl::InvalidArgumentError(
         "--save-weights and --json name the same file");
   }
-  return CheckReplaceable(options.weights_file);
+  PARAMO_RETURN_IF_ERROR(CheckReplaceable(options.weights_file));
+  // A name without an extension gets .npz.
+  if (!fs::path(options.weights_file).has_extension()) return absl::OkStatus();
+  return Annotate(CheckTensorFileName(options.weights_file), "--save-weights");
 }
 
 }  // namespace paramo

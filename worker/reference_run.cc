@@ -7,7 +7,9 @@
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/config/json.h"
+#include "worker/model/unseen_values.h"
 #include "worker/reference/reference.h"
+#include "worker/step/schema_table.h"
 #include "worker/step/weights_file.h"
 #include "worker/step/workload.h"
 #include "worker/worker.h"
@@ -15,12 +17,37 @@
 namespace paramo {
 namespace {
 
+// The members that logistic and deepfm add, each preceded by a comma.
+std::string FiguresJson(const Evaluation& held_out) {
+  std::string json;
+  for (const auto& [name, value] : held_out.figures) {
+    absl::StrAppend(&json, ", \"", name, "\": ", JsonNumber(value));
+  }
+  return json;
+}
+
+std::string DetailsJson(const JobFile& job, const ReferenceResult& result) {
+  if (!job.classifier()) return "";
+  const std::vector<std::string> names = FieldNames(job.example_format);
+  std::string unseen;
+  for (size_t f = 0; const float share : result.held_out.unseen) {
+    absl::StrAppend(&unseen, f == 0 ? "" : ", ",
+                    JsonString(names.empty() ? "index" : names[f]), ": ",
+                    JsonNumber(share));
+    ++f;
+  }
+  return absl::StrCat(FiguresJson(result.held_out),
+                      ", \"best_epoch\": ", result.best_epoch,
+                      ", \"unseen\": {", unseen, "}");
+}
+
 // Figures go to `file` as JSON Lines; the last line is the result.
 std::string EpochJson(const char* metric_name, const ReferenceEpoch& epoch,
                       double seconds) {
   return absl::StrCat("{\"event\": \"epoch\", \"epoch\": ", epoch.epoch,
                       ", \"loss\": ", JsonNumber(epoch.loss), ", \"",
-                      metric_name, "\": ", JsonNumber(epoch.metric),
+                      metric_name, "\": ", JsonNumber(epoch.held_out.metric),
+                      FiguresJson(epoch.held_out),
                       ", \"seconds\": ", JsonNumber(seconds), "}\n");
 }
 
@@ -31,11 +58,12 @@ std::string ResultJson(const Workload& work, const ReferenceResult& result,
   return absl::StrCat(
       "{\"event\": \"result\", \"job\": ", JsonString(job.job),
       ", \"reference\": true, \"workers\": ", job.workers,
-      ", \"epochs\": ", job.epochs, ", \"rounds\": ", result.rounds,
+      ", \"epochs\": ", result.epochs, ", \"rounds\": ", result.rounds,
       ", \"seconds\": ", JsonNumber(seconds), ", \"examples_per_second\": ",
-      JsonNumber(static_cast<double>(examples * job.epochs) / seconds),
+      JsonNumber(static_cast<double>(examples * result.epochs) / seconds),
       ", \"loss\": ", JsonNumber(result.loss), ", \"metric_name\": \"",
-      work.metric_name, "\", \"metric\": ", JsonNumber(result.metric), "}\n");
+      work.metric_name, "\", \"metric\": ", JsonNumber(result.held_out.metric),
+      DetailsJson(job, result), "}\n");
 }
 
 absl::StatusOr<ReferenceResult> Train(
@@ -54,8 +82,11 @@ absl::Status Save(const std::string& file, const Workload& work,
                   const ReferenceResult& result) {
   const std::vector<absl::Span<const float>> weights(result.weights.begin(),
                                                      result.weights.end());
-  return work.sparse != nullptr ? SaveRows(file, *work.sparse, weights)
-                                : SaveWeights(file, *work.model, weights);
+  if (work.sparse == nullptr) return SaveWeights(file, *work.model, weights);
+  const std::vector<SparseTable>& tables = work.sparse->tables();
+  if (!work.job.classifier()) return SaveRows(file, tables, weights);
+  const ModelSchema schema = SchemaOf(work, result.held_out.unseen);
+  return SaveRows(file, tables, weights, &schema);
 }
 
 }  // namespace
@@ -81,9 +112,10 @@ absl::Status RunReference(const WorkerOptions& options) {
   auto on_epoch = [&](const ReferenceEpoch& epoch) {
     if (!work.device_status().ok()) return;
     if (!json_to_stdout) {
-      std::printf("epoch %zu/%zu  loss %.4f  %s %.4f  %.1f s\n", epoch.epoch,
-                  work.job.epochs, epoch.loss, work.metric_name, epoch.metric,
-                  seconds());
+      std::printf("epoch %zu/%zu  loss %.4f  %s %.4f%s  %.1f s\n", epoch.epoch,
+                  work.job.epochs, epoch.loss, work.metric_name,
+                  epoch.held_out.metric,
+                  epoch.held_out.FormatFigures("  ").c_str(), seconds());
       std::fflush(stdout);
     }
     if (json != nullptr) {

@@ -25,11 +25,13 @@ struct WorkerOptions {
   std::vector<std::string> seeds;      // peers of strategy gossip
   bool reference = false;              // train alone, without a cluster
   std::string json_file;  // JSON Lines of the reference or gossip; "-" = stdout
-  std::string weights_file;  // .npz of the final weights
+  std::string weights_file;  // of the final weights
   std::string trace_dir;     // for Trace::Open; empty: no trace
   std::string site;          // strategy federated; empty: the owner
   std::string predict_file;  // examples to score instead of training
-  std::string load_file;     // .npz to predict with or to start gossip from
+  std::string model_prefix;  // of the tables to predict with
+  std::string id_column;     // to print beside the scores, or "none"
+  std::string load_file;     // to predict with or to start gossip from
   double slow_factor = 1;    // for experiments: stretches every computation
 };
 
@@ -67,13 +69,13 @@ absl::Status RunMemberships(
 absl::StatusOr<Trainer::Ending> LeaveJob(
     Job& job, absl::StatusOr<Trainer::Ending> ending);
 
-// Trains the same model in this process alone (worker/reference/reference.h) and
-// prints a line per epoch.
+// Trains the same model in this process alone (worker/reference/reference.h)
+// and prints a line per epoch.
 absl::Status RunReference(const WorkerOptions& options);
 
-// Prints the probability of the positive class for each example, one per line.
-// Errors: INVALID_ARGUMENT unless the model is a binary classifier; those of
-//         the data, the weights file and the cluster.
+// Prints a line with the score of each example. `options.job` may be empty.
+// Errors: INVALID_ARGUMENT unless the model is logistic or deepfm; those of
+//         CheckSameModel, the data, the weights file and the cluster.
 absl::Status RunPrediction(const WorkerOptions& options);
 
 // Refuses --site without strategy federated, and the flags it does not support.

@@ -11,6 +11,7 @@
 #include "common/base/status.h"
 #include "common/config/config.h"
 #include "common/tls/flags.h"
+#include "worker/job/job_columns.h"
 #include "worker/worker.h"
 
 namespace paramo {
@@ -30,27 +31,65 @@ void CatchStopSignals() {
   sigaction(SIGINT, &action, nullptr);
 }
 
-void ExitOutOfMemory() {
-  std::fputs(
-      "paramo-worker: out of memory; reduce data.global_batch, or split the "
-      "model over more workers (docs/strategies.md)\n",
-      stderr);
+[[noreturn]] void ExitOutOfMemory(const char* advice) {
+  std::fprintf(stderr, "paramo-worker: out of memory; %s\n", advice);
   std::_Exit(kExitFailure);
+}
+
+std::new_handler OutOfMemoryHandler(const WorkerOptions& options) {
+  if (options.reference) {
+    return [] {
+      ExitOutOfMemory(
+          "--reference holds a row for every key, and its optimizer state, in "
+          "this process; train on a cluster with --address, or make the model "
+          "smaller (model.dim, model.layers, fewer columns)");
+    };
+  }
+  if (!options.predict_file.empty()) {
+    return [] {
+      ExitOutOfMemory(
+          "--load-weights holds the whole model in this process; to predict "
+          "from a cluster's tables, use --address");
+    };
+  }
+  return [] {
+    ExitOutOfMemory(
+        "reduce data.global_batch, or split the model over more workers "
+        "(docs/strategies.md)");
+  };
 }
 
 void AddPredictFlags(Config& config, WorkerOptions& options) {
   config
       .Text("predict", options.predict_file,
-            "print each example's probability (docs/data.md)")
+            "print each example's score (docs/data.md)")
       .Unit("FILE")
       .FlagOnly();
   config
       .Text("load-weights", options.load_file,
-            "an .npz to predict with, or to start gossip from")
+            "saved weights to predict with or start gossip from")
       .Unit("FILE")
+      .FlagOnly();
+  config
+      .Text("model", options.model_prefix,
+            "predict with the cluster's tables PREFIX.*")
+      .Unit("PREFIX")
+      .FlagOnly();
+  config
+      .Text("id", options.id_column,
+            "print this column beside each score, or `none`")
+      .Unit("COLUMN")
       .FlagOnly();
   config.Check([&options]() -> absl::Status {
     const bool predicts = !options.predict_file.empty();
+    const bool names_model = !options.model_prefix.empty();
+    if (!predicts && (names_model || !options.id_column.empty())) {
+      return absl::InvalidArgumentError("--model and --id need --predict");
+    }
+    if (names_model && !options.load_file.empty()) {
+      return absl::InvalidArgumentError(
+          "give either --model or --load-weights");
+    }
     if (predicts &&
         (options.reference || !options.weights_file.empty() ||
          (options.load_file.empty() && options.addresses.empty()))) {
@@ -89,7 +128,6 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
 }
 
 int Main(int argc, char** argv) {
-  std::set_new_handler(ExitOutOfMemory);
   WorkerOptions options;
   std::string job_file;
   std::string log_level = "info";
@@ -120,8 +158,8 @@ int Main(int argc, char** argv) {
                 "allow non-loopback addresses without TLS");
   config
       .Text("save-weights", options.weights_file,
-            "write the final weights here, as .npz; of several workers, the "
-            "one that evaluates does")
+            "write the final weights to this .npz or .safetensors file; of "
+            "several workers, the one that evaluates does")
       .Unit("FILE");
   config
       .Switch("reference", options.reference,
@@ -148,9 +186,15 @@ int Main(int argc, char** argv) {
       .Hidden();
   config.Example("paramo-worker --job fashion.yaml --address 127.0.0.1:7700");
   config.Example("paramo-worker --job fashion.yaml --reference");
+  config.Example("paramo-worker --predict new.csv --load-weights model.npz");
   config.Check([&]() -> absl::Status {
-    if (job_file.empty()) {
+    if (job_file.empty() && options.predict_file.empty()) {
       return absl::InvalidArgumentError("--job FILE is required");
+    }
+    if (job_file.empty() && options.load_file.empty() &&
+        options.model_prefix.empty()) {
+      return absl::InvalidArgumentError(
+          "--predict with --address needs --model PREFIX or --job FILE");
     }
     absl::StatusOr<DeviceChoice> choice = DeviceChoice::Parse(device);
     if (!choice.ok()) return Annotate(choice.status(), "--device");
@@ -158,7 +202,9 @@ int Main(int argc, char** argv) {
     return absl::OkStatus();
   });
   if (auto status = config.ParseMain(argc, argv)) return *status;
-  absl::StatusOr<JobFile> job = ReadJobFile(job_file);
+  std::set_new_handler(OutOfMemoryHandler(options));
+  absl::StatusOr<JobFile> job =
+      job_file.empty() ? JobFile() : ReadJobFile(job_file);
   if (const absl::Status valid =
           job.ok() ? CheckStrategyFlags(options, *job) : job.status();
       !valid.ok()) {
@@ -174,6 +220,9 @@ int Main(int argc, char** argv) {
   absl::Status status = CheckCpu();
   status.Update(CheckFederatedFlags(options));
   status.Update(CheckOutputPaths(options, job_file));
+  if (status.ok() && options.predict_file.empty()) {
+    status = ExpandColumnPatterns(options.job);
+  }
   if (status.ok() && !options.predict_file.empty()) {
     status = RunPrediction(options);
   } else if (status.ok()) {

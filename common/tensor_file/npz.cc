@@ -154,7 +154,8 @@ absl::Status NpzWriter::Begin(absl::string_view name, absl::string_view dtype,
                               absl::Span<const uint64_t> shape) {
   PARAMO_RETURN_IF_ERROR(EndEntry());
   const std::string header = NpyHeader(dtype, shape);
-  PARAMO_CHECK(dtype == "<f2" || dtype == "<f4" || dtype == "<u8");
+  PARAMO_CHECK(dtype == "<f2" || dtype == "<f4" || dtype == "<u8" ||
+               dtype == "|u1");
   missing_ = dtype.back() - '0';  // bytes of an element
   for (uint64_t size : shape) missing_ *= size;
   Entry entry;
@@ -172,15 +173,13 @@ absl::Status NpzWriter::Begin(absl::string_view name, absl::string_view dtype,
 absl::Status NpzWriter::Append(absl::Span<const float> values) {
   return WriteData(values.data(), values.size() * sizeof(float));
 }
-absl::Status NpzWriter::Append(absl::Span<const uint16_t> halves) {
-  return WriteData(halves.data(), halves.size() * sizeof(uint16_t));
-}
 absl::Status NpzWriter::Append(absl::Span<const uint64_t> values) {
   return WriteData(values.data(), values.size() * sizeof(uint64_t));
 }
 
 absl::Status NpzWriter::WriteData(const void* data, size_t bytes) {
   PARAMO_CHECK(open_ && bytes <= missing_);
+  if (bytes == 0) return absl::OkStatus();
   missing_ -= bytes;
   entries_.back().crc = Crc32(entries_.back().crc, data, bytes);
   return Write(absl::string_view(static_cast<const char*>(data), bytes));

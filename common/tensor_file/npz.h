@@ -26,13 +26,13 @@ class NpzWriter {
   NpzWriter(const NpzWriter&) = delete;
   NpzWriter& operator=(const NpzWriter&) = delete;
 
-  // Starts array `name` of C order. `dtype` is NumPy's: "<f2", "<f4", "<u8".
+  // Starts array `name` of C order. `dtype` is NumPy's: "<f4", "<u8", "|u1".
   // Shapes: the product of `shape` elements must follow, in any pieces.
   absl::Status Begin(absl::string_view name, absl::string_view dtype,
                      absl::Span<const uint64_t> shape);
   absl::Status Append(absl::Span<const float> values);
-  absl::Status Append(absl::Span<const uint16_t> halves);
   absl::Status Append(absl::Span<const uint64_t> values);
+  absl::Status WriteData(const void* data, size_t bytes);
   // Errors: those of the file system; INTERNAL when an array is incomplete.
   // `comment` is that of the archive, at most 65,535 bytes.
   absl::Status Finish(absl::string_view comment = "");
@@ -46,7 +46,6 @@ class NpzWriter {
   };
   NpzWriter(std::string path, std::FILE* file);
   absl::Status Write(absl::string_view bytes);
-  absl::Status WriteData(const void* data, size_t bytes);
   absl::Status EndEntry();
 
   const std::string path_;

@@ -1,8 +1,10 @@
 #include "common/tensor_file/tensor_writer.h"
 
+#include <algorithm>
 #include <cerrno>
 #include <cstdio>
 #include <fstream>
+#include <functional>
 
 #include "absl/cleanup/cleanup.h"
 #include "absl/strings/ascii.h"
@@ -18,92 +20,85 @@ namespace {
 
 using Producer = absl::FunctionRef<absl::Status(FloatSink)>;
 
-using HalfSink = absl::FunctionRef<absl::Status(absl::Span<const uint16_t>)>;
+bool IsSafetensors(const std::string& path) {
+  return absl::EndsWithIgnoreCase(path, ".safetensors");
+}
 
-bool Has16BitStorage(const TensorLayout& layout) {
-  return layout.storage == "f16" || layout.storage == "bf16";
+uint64_t ElementBytes(const OutputArray& array) {
+  if (array.dtype == "U64") return 8;
+  if (array.dtype == "F32") return 4;
+  return array.dtype == "U8" ? 1 : 2;
 }
 
 // The conversion is exact, because the values come from a table of that format.
 absl::Status ProduceHalves(absl::string_view storage, Producer produce,
-                           HalfSink sink) {
+                           ByteSink sink) {
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec, FindCodec(storage));
-  std::vector<uint16_t> halves;
+  std::vector<uint8_t> halves;
   return produce([&](absl::Span<const float> values) {
-    halves.resize(values.size());
+    halves.resize(values.size() * sizeof(uint16_t));
     codec->encode(values.data(), static_cast<uint32_t>(values.size()),
-                  /*seed=*/0, reinterpret_cast<uint8_t*>(halves.data()));
-    return sink(halves);
+                  /*seed=*/0, halves.data());
+    return sink(halves.data(), halves.size());
   });
 }
 
-absl::Status WriteNpz(const std::string& path, const TensorLayout& layout,
-                      Producer produce) {
+absl::Status WriteNpz(const std::string& path,
+                      const std::vector<OutputArray>& arrays,
+                      const TensorMetadata& metadata) {
   PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(path));
-  for (const auto& [name, keys] : layout.key_arrays) {
-    PARAMO_RETURN_IF_ERROR(npz->Begin(name, "<u8", {keys.size()}));
-    if (!keys.empty()) PARAMO_RETURN_IF_ERROR(npz->Append(keys));
+  for (const OutputArray& array : arrays) {
+    const std::string dtype = absl::StrFormat(
+        "%s%c%d", array.dtype == "U8" ? "|" : "<",
+        absl::ascii_tolower(array.dtype[0]), ElementBytes(array));
+    PARAMO_RETURN_IF_ERROR(npz->Begin(array.name, dtype, array.shape));
+    PARAMO_RETURN_IF_ERROR(array.produce([&](const void* data, size_t bytes) {
+      return npz->WriteData(data, bytes);
+    }));
   }
-  const bool f16 = layout.storage == "f16";
-  PARAMO_RETURN_IF_ERROR(
-      npz->Begin(layout.name, f16 ? "<f2" : "<f4", layout.shape));
-  const auto append = [&](auto values) { return npz->Append(values); };
-  PARAMO_RETURN_IF_ERROR(f16 ? ProduceHalves(layout.storage, produce, append)
-                             : produce(append));
-  return npz->Finish(layout.metadata.empty() ? ""
-                                             : MetadataToJson(layout.metadata));
+  return npz->Finish(metadata.empty() ? "" : MetadataToJson(metadata));
 }
 
-std::string SafetensorsHeader(const TensorLayout& layout) {
+std::string SafetensorsHeader(const std::vector<OutputArray>& arrays,
+                              const TensorMetadata& metadata) {
   std::string json;
   uint64_t offset = 0;
-  const auto add = [&](const std::string& name, absl::string_view dtype,
-                       uint64_t bytes, const std::vector<uint64_t>& shape) {
-    for (uint64_t extent : shape) bytes *= extent;
+  for (const OutputArray& array : arrays) {
+    uint64_t bytes = ElementBytes(array);
+    for (uint64_t extent : array.shape) bytes *= extent;
     absl::StrAppendFormat(
         &json, R"(%s"%s":{"dtype":"%s","shape":[%s],"data_offsets":[%d,%d]})",
-        json.empty() ? "{" : ",", name, dtype, absl::StrJoin(shape, ","),
-        offset, offset + bytes);
+        json.empty() ? "{" : ",", array.name, array.dtype,
+        absl::StrJoin(array.shape, ","), offset, offset + bytes);
     offset += bytes;
-  };
-  for (const auto& [name, keys] : layout.key_arrays) {
-    add(name, "U64", sizeof(uint64_t), {keys.size()});
-  }
-  TensorMetadata metadata = layout.metadata;
-  if (Has16BitStorage(layout)) {
-    add(layout.name, absl::AsciiStrToUpper(layout.storage), sizeof(uint16_t),
-        layout.shape);
-    metadata[kStorageMetadataKey] = layout.storage;
-  } else {
-    add(layout.name, "F32", sizeof(float), layout.shape);
   }
   if (!metadata.empty()) {
     json += R"(,"__metadata__":)" + MetadataToJson(metadata);
   }
   json += "}";
-  // Readers that map the file need aligned data.
   const uint64_t length = (json.size() + 7) / 8 * 8;
   json.resize(length, ' ');
   return std::string(reinterpret_cast<const char*>(&length), 8) + json;
 }
 
+// Readers that map the file need aligned data, so the header is padded and wide
+// elements come first.
 absl::Status WriteSafetensors(const std::string& path,
-                              const TensorLayout& layout, Producer produce) {
+                              std::vector<OutputArray> arrays,
+                              const TensorMetadata& metadata) {
+  std::ranges::stable_sort(arrays, std::greater(), ElementBytes);
   const std::string part = path + ".part";
   const absl::Cleanup remove_part = [&] { std::remove(part.c_str()); };
   std::ofstream file(part, std::ios::binary);
-  const auto write = [&](const auto& items) {
-    file.write(reinterpret_cast<const char*>(items.data()),
-               items.size() * sizeof(*items.data()));
+  const auto write = [&](const void* data, size_t bytes) {
+    if (bytes > 0) file.write(static_cast<const char*>(data), bytes);
     return file ? absl::OkStatus() : ErrnoStatus(errno, "cannot write " + path);
   };
-  PARAMO_RETURN_IF_ERROR(write(SafetensorsHeader(layout)));
-  for (const TensorLayout::Keys& array : layout.key_arrays) {
-    PARAMO_RETURN_IF_ERROR(write(array.keys));
+  const std::string header = SafetensorsHeader(arrays, metadata);
+  PARAMO_RETURN_IF_ERROR(write(header.data(), header.size()));
+  for (const OutputArray& array : arrays) {
+    PARAMO_RETURN_IF_ERROR(array.produce(write));
   }
-  PARAMO_RETURN_IF_ERROR(Has16BitStorage(layout)
-                             ? ProduceHalves(layout.storage, produce, write)
-                             : produce(write));
   file.close();
   if (!file || std::rename(part.c_str(), path.c_str()) != 0) {
     return ErrnoStatus(errno, "cannot write " + path);
@@ -114,8 +109,7 @@ absl::Status WriteSafetensors(const std::string& path,
 }  // namespace
 
 absl::Status CheckTensorFileName(const std::string& path) {
-  if (absl::EndsWithIgnoreCase(path, ".npz") ||
-      absl::EndsWithIgnoreCase(path, ".safetensors")) {
+  if (absl::EndsWithIgnoreCase(path, ".npz") || IsSafetensors(path)) {
     return absl::OkStatus();
   }
   return absl::InvalidArgumentError(
@@ -125,9 +119,32 @@ absl::Status CheckTensorFileName(const std::string& path) {
 absl::Status WriteTensorFile(const std::string& path,
                              const TensorLayout& layout, Producer produce) {
   PARAMO_RETURN_IF_ERROR(CheckTensorFileName(path));
-  return absl::EndsWithIgnoreCase(path, ".npz")
-             ? WriteNpz(path, layout, produce)
-             : WriteSafetensors(path, layout, produce);
+  std::vector<OutputArray> arrays;
+  for (const auto& [name, keys] : layout.key_arrays) {
+    arrays.push_back(OutputArray::Of(name, "U64", {keys.size()}, keys));
+  }
+  const bool halves = layout.storage == "f16" ||
+                      (layout.storage == "bf16" && IsSafetensors(path));
+  arrays.push_back(
+      {layout.name, halves ? absl::AsciiStrToUpper(layout.storage) : "F32",
+       layout.shape, [&](ByteSink sink) {
+         if (halves) return ProduceHalves(layout.storage, produce, sink);
+         return produce([&](absl::Span<const float> values) {
+           return sink(values.data(), values.size() * sizeof(float));
+         });
+       }});
+  TensorMetadata metadata = layout.metadata;
+  if (halves && IsSafetensors(path)) {
+    metadata[kStorageMetadataKey] = layout.storage;
+  }
+  return WriteArrays(path, arrays, metadata);
+}
+
+absl::Status WriteArrays(const std::string& path,
+                         const std::vector<OutputArray>& arrays,
+                         const TensorMetadata& metadata) {
+  return IsSafetensors(path) ? WriteSafetensors(path, arrays, metadata)
+                             : WriteNpz(path, arrays, metadata);
 }
 
 }  // namespace paramo

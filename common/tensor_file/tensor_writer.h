@@ -1,8 +1,10 @@
-// Writes the arrays of an exported table as safetensors or .npz.
+// Writes arrays as safetensors or .npz.
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -11,6 +13,34 @@
 #include "common/tensor_file/metadata.h"
 
 namespace paramo {
+
+using ByteSink = absl::FunctionRef<absl::Status(const void*, size_t bytes)>;
+
+struct OutputArray {
+  // Borrows `values`.
+  template <typename T>
+  static OutputArray Of(std::string name, std::string dtype,
+                        std::vector<uint64_t> shape,
+                        absl::Span<const T> values) {
+    return {std::move(name), std::move(dtype), std::move(shape),
+            [values](ByteSink sink) {
+              return sink(values.data(), values.size() * sizeof(T));
+            }};
+  }
+
+  std::string name;
+  std::string dtype;  // U64, F32, F16, U8, or for safetensors also BF16
+  std::vector<uint64_t> shape;
+  // Passes all elements to the sink, in row-major order and in any pieces.
+  std::function<absl::Status(ByteSink)> produce;
+};
+
+// Writes safetensors if `path` ends in .safetensors, and otherwise .npz. The
+// file appears under `path` only when it is complete.
+// Errors: those of the arrays and the file system.
+absl::Status WriteArrays(const std::string& path,
+                         const std::vector<OutputArray>& arrays,
+                         const TensorMetadata& metadata = {});
 
 // Any number of uint64 vectors, followed by one streamed float array.
 struct TensorLayout {

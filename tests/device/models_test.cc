@@ -110,7 +110,8 @@ std::unique_ptr<FeatureModel> MakeOn(DeviceGroup* devices,
 }
 
 // Example e has e % 6 features, so the first has none. Keys repeat.
-template <size_t kDim, size_t kFields>
+template <size_t kDim, size_t kFields, bool kWeighted = false,
+          bool kRegression = false>
 Outcome RunFeatures(const Step& s) {
   const auto model = MakeOn(s.devices, {kDim, kFields, {6, 4}});
   BitGen random(s.examples);
@@ -127,7 +128,12 @@ Outcome RunFeatures(const Step& s) {
     offsets.push_back(keys.size());
     labels.push_back(random.Below(2));
   }
-  const FeatureBatch batch{offsets, keys, values, fields, labels};
+  std::vector<float> targets(kRegression ? s.examples : 0);
+  std::vector<float> weights(kWeighted ? s.examples : 0);
+  for (float& target : targets) target = random.Uniform() - 0.5;
+  for (float& weight : weights) weight = random.Below(4) * 0.5f;
+  const FeatureBatch batch{offsets, keys,    values, fields,
+                           labels,  targets, weights};
   SparseStep step, other;
   model->Prepare(batch, step);
   if (s.interrupt) model->Prepare({{0, 1}, {5}, {2.0f}, {}, {}}, other);
@@ -168,6 +174,8 @@ constexpr std::pair<const char*, Outcome (*)(const Step&)> kModels[] = {
     {"logistic", RunFeatures<0, 1>},
     {"deepfm", RunFeatures<4, 3>},
     {"deepfm without fields", RunFeatures<2, 1>},
+    {"weighted deepfm", RunFeatures<2, 2, true>},
+    {"weighted regression", RunFeatures<0, 1, true, true>},
     {"link", RunLink}};
 
 void ExpectClose(const Outcome& actual, const Outcome& expected,

@@ -148,3 +148,17 @@ def soak_the_median_resists_attackers():
     assert demo("--workers=2 --attackers=5")["metric"] < 0.5
     robust = demo("--workers=2 --attackers=5 --reducer=median")["metric"]
     assert robust > clean - 0.03
+
+
+def test_a_regression_predicts_without_the_job_file(worker, tmp_path):
+    job = {"federated": {"sites": 1, "rounds": 3}, "local": {"epochs": 20},
+           "model": {"kind": "logistic", "task": "regression", "buckets": 1000},
+           "optimizer": {"rule": "sgd", "lr": 0.5}}
+    site = worker("a", rows="low,2\nhigh,5\n", **job)
+    assert "held_out_rmse" in output(
+        worker("", "--save-weights=m.safetensors", **job))
+    output(site)
+    scores = subprocess.check_output(
+        [binary("paramo-worker"), "--predict=a/data.csv",
+         "--load-weights=owner/m.safetensors"], cwd=tmp_path).split()
+    assert list(map(float, scores[:2])) == pytest.approx([2, 5], abs=0.01)

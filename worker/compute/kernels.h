@@ -53,12 +53,15 @@ struct SoftmaxLoss {  // items: rows
   DeviceFloats losses;  // [rows]
 };
 
+// The logistic loss, or half the squared error if there are targets.
 // Items: scores.
-struct LogisticLoss {
+struct ScoreLoss {
   float scale;
   DevicePtr<int32_t> labels;
   DeviceFloats scores;  // overwritten with `scale` times their gradient
   DeviceFloats losses;
+  DeviceFloats targets = {};
+  DeviceFloats weights = {};  // of loss and gradient; null means all are 1
 };
 
 // Finds the u distinct keys among n. Items: n.
@@ -146,8 +149,8 @@ struct EdgeGradients {
 
 using Any =
     std::variant<Zero, EncodeHalves, AddBias, SumRows, Relu, ReluGradient,
-                 ArgMax, SoftmaxLoss, LogisticLoss, Deduplicate, Gather,
-                 SumByKey, Pool, FeatureScores, WeightGradients,
-                 EmbeddingGradients, EdgeScores, EdgeGradients>;
+                 ArgMax, SoftmaxLoss, ScoreLoss, Deduplicate, Gather, SumByKey,
+                 Pool, FeatureScores, WeightGradients, EmbeddingGradients,
+                 EdgeScores, EdgeGradients>;
 
 }  // namespace paramo::kernel

@@ -1,20 +1,103 @@
 #include "worker/data/feature_scaler.h"
 
+#include <algorithm>
 #include <cmath>
+#include <cstring>
+#include <vector>
 
 namespace paramo {
+namespace {
+
+// The label's moments are stored like those of a feature with this key.
+constexpr uint64_t kLabelMomentsKey = 0xff'6c6162656c'ffff;  // "label"
+
+struct EncodedMoments {
+  uint64_t key;
+  double count, mean, squares;
+};
+static_assert(sizeof(EncodedMoments) == 32);
+
+}  // namespace
 
 // Welford's update stays accurate for large values such as timestamps.
+void FeatureScaler::Moments::Add(double x, bool center) {
+  const double difference = x - mean;
+  ++count;
+  if (center) mean += difference / count;
+  squares += difference * (x - mean);
+}
+
 void FeatureScaler::Observe(absl::Span<const Feature> features) {
-  if (scaling_ != Scaling::kStandard) return;
+  const bool standard = scaling_ == Scaling::kStandard;
+  if (!standard && !count_keys_) return;
   for (const Feature& feature : features) {
-    if (feature.field >= numeric_fields_) continue;
-    Moments& moments = moments_[feature.key];
-    const double difference = feature.value - moments.mean;
-    ++moments.count;
-    if (center_) moments.mean += difference / moments.count;
-    moments.squares += difference * (feature.value - moments.mean);
+    if (standard && feature.field < numeric_fields_) {
+      moments_[feature.key].Add(feature.value, center_);
+    } else if (count_keys_) {
+      ++moments_[feature.key].count;
+    }
   }
+}
+
+void FeatureScaler::ObserveLabel(double label) {
+  moments_[kLabelMomentsKey].Add(label, /*center=*/true);
+}
+
+std::string FeatureScaler::Encode() const {
+  std::vector<EncodedMoments> records;
+  records.reserve(moments_.size());
+  for (const auto& [key, moments] : moments_) {
+    records.push_back({key, moments.count, moments.mean, moments.squares});
+  }
+  if (records.empty()) return "";
+  std::ranges::sort(records, {}, &EncodedMoments::key);
+  return {reinterpret_cast<const char*>(records.data()),
+          records.size() * sizeof(EncodedMoments)};
+}
+
+// Source: Chan, Golub, LeVeque 1979. Merging into nothing copies exactly.
+absl::Status FeatureScaler::Merge(absl::string_view encoded) {
+  EncodedMoments other = {};
+  while (encoded.size() >= sizeof(other)) {
+    std::memcpy(&other, encoded.data(), sizeof(other));
+    if (other.count < 1 || other.squares < 0 ||
+        !std::isfinite(other.count + other.mean + other.squares)) {
+      break;
+    }
+    Moments& moments = moments_[other.key];
+    const double difference = other.mean - moments.mean;
+    const double share = other.count / (moments.count + other.count);
+    moments.mean += difference * share;
+    moments.squares +=
+        other.squares + moments.count * share * difference * difference;
+    moments.count += other.count;
+    encoded.remove_prefix(sizeof(other));
+  }
+  return encoded.empty()
+             ? absl::OkStatus()
+             : absl::DataLossError("the scaling statistics are malformed");
+}
+
+ScalingStatistics FeatureScaler::ComputeStatistics() const {
+  ScalingStatistics statistics = kept_.value_or(ScalingStatistics());
+  statistics.label = label();
+  for (const auto& [key, moments] : moments_) {
+    if (key == kLabelMomentsKey) continue;
+    if (const auto found = Find(key)) statistics.features[key] = *found;
+  }
+  return statistics;
+}
+
+Standardizer FeatureScaler::label() const {
+  if (kept_.has_value()) return kept_->label;
+  const auto found = moments_.find(kLabelMomentsKey);
+  if (found == moments_.end()) return {};
+  return Find(kLabelMomentsKey).value_or(Standardizer{found->second.mean, 1});
+}
+
+double FeatureScaler::count(uint64_t key) const {
+  const auto found = moments_.find(key);
+  return found == moments_.end() ? 0 : found->second.count;
 }
 
 void FeatureScaler::AppendScaled(absl::Span<const Feature> features,
@@ -27,15 +110,24 @@ void FeatureScaler::AppendScaled(absl::Span<const Feature> features,
   out.offsets.push_back(out.keys.size());
 }
 
+std::optional<Standardizer> FeatureScaler::Find(uint64_t key) const {
+  if (kept_.has_value()) {
+    const auto found = kept_->features.find(key);
+    if (found != kept_->features.end()) return found->second;
+  }
+  const auto found = moments_.find(key);
+  if (found == moments_.end() || found->second.squares == 0) return {};
+  const auto& [count, mean, squares] = found->second;
+  return Standardizer{mean, std::sqrt(squares / count)};
+}
+
 float FeatureScaler::Scale(const Feature& feature) const {
   const float x = feature.value;
   if (scaling_ == Scaling::kNone || feature.field >= numeric_fields_) return x;
   if (scaling_ == Scaling::kLog)
     return std::copysign(std::log1p(std::abs(x)), x);
-  const auto found = moments_.find(feature.key);
-  if (found == moments_.end() || found->second.squares == 0) return 0;
-  const auto& [count, mean, squares] = found->second;
-  return static_cast<float>((x - mean) / std::sqrt(squares / count));
+  const std::optional<Standardizer> standardizer = Find(feature.key);
+  return standardizer.has_value() ? standardizer->Apply(x) : 0;
 }
 
 }  // namespace paramo

@@ -1,25 +1,69 @@
-// Scales numeric features, as `data.scaling` specifies (docs/data.md).
+// Statistics of the training data, and the scaling of numeric features that
+// `data.scaling` specifies (docs/data.md).
 #pragma once
 
 #include <cstdint>
+#include <optional>
+#include <string>
+#include <utility>
 
 #include "absl/container/flat_hash_map.h"
+#include "absl/status/status.h"
+#include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/data/example.h"
 
 namespace paramo {
 
-// Threads: AppendScaled from any, once all examples are observed.
+// The model sees (x - mean) / deviation instead of x.
+struct Standardizer {
+  double mean = 0;
+  double deviation = 1;  // above 0
+
+  float Apply(float x) const {
+    return static_cast<float>((x - mean) / deviation);
+  }
+  double Invert(float x) const { return x * deviation + mean; }
+};
+
+struct ScalingStatistics {
+  // By key, for Scaling::kStandard. Other numeric features become 0.
+  absl::flat_hash_map<uint64_t, Standardizer> features;
+  Standardizer label;  // of a regression
+};
+
+// Threads: const methods from any, once the statistics are complete.
 class FeatureScaler {
  public:
   explicit FeatureScaler(const ExampleFormat& format)
       : scaling_(format.scaling),
         numeric_fields_(format.numeric_fields()),
-        center_(format.csv()) {}
+        center_(format.csv()),
+        count_keys_(format.count_keys) {}
 
-  // Adds a training example to the statistics of Scaling::kStandard.
+  // Add a training example, and the label of a regression, to the statistics.
   void Observe(absl::Span<const Feature> features);
+  void ObserveLabel(double label);
+
+  // Returns what was observed, for Merge: 32 bytes per key.
+  std::string Encode() const;
+
+  // Adds the examples that another scaler observed. The last bits of the result
+  // depend on the order of the calls.
+  // Errors: DATA_LOSS if `encoded` is malformed.
+  absl::Status Merge(absl::string_view encoded);
+
+  void Clear() { moments_.clear(); }
+
+  // Prefers the statistics of a trained model to the observed ones.
+  void Keep(ScalingStatistics statistics) { kept_ = std::move(statistics); }
+
+  ScalingStatistics ComputeStatistics() const;
+  Standardizer label() const;
+
+  // How often `key` was observed. Requires ExampleFormat::count_keys.
+  double count(uint64_t key) const;
 
   // Appends one example to `out`.
   void AppendScaled(absl::Span<const Feature> features,
@@ -27,10 +71,13 @@ class FeatureScaler {
 
  private:
   struct Moments {
+    void Add(double x, bool center);
+
     double count = 0;
     double mean = 0;
     double squares = 0;  // sum of squared differences from the mean
   };
+  std::optional<Standardizer> Find(uint64_t key) const;
   float Scale(const Feature& feature) const;
 
   const Scaling scaling_;
@@ -38,7 +85,9 @@ class FeatureScaler {
   // LIBSVM omits zeros, so shifting the other values would change their
   // meaning.
   const bool center_;
+  const bool count_keys_;
   absl::flat_hash_map<uint64_t, Moments> moments_;
+  std::optional<ScalingStatistics> kept_;
 };
 
 }  // namespace paramo

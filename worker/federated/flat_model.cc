@@ -9,9 +9,11 @@
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "common/federated/limits.h"
-#include "common/tensor_file/npz.h"
+#include "common/tensor_file/tensor_writer.h"
 #include "worker/model/dense_layers.h"
 #include "worker/model/initial_weights.h"
+#include "worker/step/schema_table.h"
+#include "worker/step/weights_file.h"
 
 namespace paramo {
 namespace {
@@ -84,29 +86,37 @@ absl::StatusOr<FlatModel> FlatModel::Make(const JobFile& job) {
         absl::CEscape(absl::StrJoin(format.numeric, ",")), "\n# categorical ",
         absl::CEscape(absl::StrJoin(format.categorical, ",")), "\n# scaling ",
         format.scaling == Scaling::kLog ? "log" : "none", "\n");
+    if (!format.multi_valued.empty()) {
+      absl::StrAppend(&model.layout, "# multi_valued ",
+                      absl::CEscape(absl::StrJoin(format.multi_valued, ",")),
+                      "\n");
+    }
+    if (format.regression) model.layout += "# regression\n";
+    model.schema = SchemaOf(job);
   }
   return model;
 }
 
 absl::Status FlatModel::Save(const std::string& file,
                              const std::vector<float>& values) const {
-  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
+  std::vector<OutputArray> arrays;
+  std::vector<SparseTable> tables;
+  std::vector<absl::Span<const float>> rows;
   for (size_t t = 0; t < tensors.size(); ++t) {
     const TensorInfo& tensor = tensors[t];
     if (offsets[t] >= values.size()) continue;
+    rows.emplace_back(&values[offsets[t]], tensor.elements());
     if (sparse) {
       std::vector<uint64_t> keys(tensor.shape[0]);
       std::iota(keys.begin(), keys.end(), uint64_t{0});
-      PARAMO_RETURN_IF_ERROR(
-          npz->Begin(tensor.name + "_keys", "<u8", {keys.size()}));
-      PARAMO_RETURN_IF_ERROR(npz->Append(absl::MakeConstSpan(keys)));
+      tables.push_back({tensor.name, tensor.shape[1], 0, std::move(keys)});
+    } else {
+      arrays.push_back(
+          OutputArray::Of(tensor.name, "F32", tensor.shape, rows.back()));
     }
-    PARAMO_RETURN_IF_ERROR(npz->Begin(tensor.name + (sparse ? "_values" : ""),
-                                      "<f4", tensor.shape));
-    PARAMO_RETURN_IF_ERROR(npz->Append(
-        absl::MakeConstSpan(&values[offsets[t]], tensor.elements())));
   }
-  return npz->Finish();
+  return sparse ? SaveRows(file, tables, rows, &schema)
+                : WriteArrays(file, arrays);
 }
 
 }  // namespace paramo

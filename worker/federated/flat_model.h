@@ -9,6 +9,7 @@
 #include "absl/status/statusor.h"
 #include "worker/job/job_file.h"
 #include "worker/model/model.h"
+#include "worker/model/model_schema.h"
 
 namespace paramo {
 
@@ -27,12 +28,13 @@ struct FlatModel {
     return spans;
   }
 
-  // Writes an .npz file as SaveWeights or SaveRows would. If `values` holds
+  // Writes a file as SaveWeights or SaveRows would. If `values` holds
   // only the shared tensors, so does the file.
   absl::Status Save(const std::string& file,
                     const std::vector<float>& values) const;
 
   bool sparse = false;
+  ModelSchema schema;  // if sparse
   std::vector<TensorInfo> tensors;
   std::vector<size_t> offsets;
   std::vector<float> initial;

@@ -3,11 +3,12 @@
 #include <algorithm>
 #include <cmath>
 
+#include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "worker/data/partition.h"
-#include "worker/model/classifier.h"
-#include "worker/model/sparse_math.h"
+#include "worker/model/metrics.h"
+#include "worker/model/scorer.h"
 
 namespace paramo {
 namespace {
@@ -98,7 +99,7 @@ void Learner::Descend(float lr, std::vector<float>& values) const {
 absl::StatusOr<double> Learner::Evaluate(const std::vector<uint32_t>& examples,
                                          const std::vector<float>& values) {
   const MutexLock lock(mu_);
-  if (model_.sparse) return ComputeAuc(examples, values);
+  if (model_.sparse) return EvaluateSparse(examples, values);
   double correct = 0;
   Batch batch;
   std::vector<int32_t> predicted(kScanExamples);
@@ -115,27 +116,27 @@ absl::StatusOr<double> Learner::Evaluate(const std::vector<uint32_t>& examples,
   return correct / examples.size();
 }
 
-absl::StatusOr<double> Learner::ComputeAuc(
+absl::StatusOr<double> Learner::EvaluateSparse(
     const std::vector<uint32_t>& examples,
     const std::vector<float>& values) const {
-  const auto scorer = MakeFeatureModel(work_.job.feature_model);
-  const auto rows = [&](size_t table, const std::vector<uint64_t>& keys) {
+  const ExampleFormat& format = work_.job.example_format;
+  const auto model = MakeFeatureModel(work_.job.feature_model);
+  const auto fetch = [&](size_t table, const std::vector<uint64_t>& keys) {
     return Gather(table, keys, values);
   };
-  std::vector<std::pair<float, bool>> scored;
-  size_t positives = 0;
+  Scorer scorer(*model, {fetch}, format, Standardizer());
+  Metrics metrics(format.regression);
   Batch batch;
   for (size_t begin = 0; begin < examples.size(); begin += batch.size) {
     PARAMO_RETURN_IF_ERROR(
         FillFrom(*work_.test, examples, begin, kScanExamples, batch));
-    PARAMO_ASSIGN_OR_RETURN(const auto scores,
-                            ComputeScores(*scorer, batch, rows));
-    for (size_t i = 0; i < batch.size; ++i) {
-      scored.emplace_back(scores[i], batch.labels[i] != 0);
-      positives += batch.labels[i];
-    }
+    PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
+    metrics.Add(batch, outputs);
   }
-  return positives == 0 || positives == scored.size() ? NAN : Auc(scored);
+  const Evaluation result = metrics.Finish();
+  LogInfo("evaluated%s; values that training never saw: %s",
+          result.FormatFigures(" "), scorer.unseen().Describe());
+  return result.metric;
 }
 
 size_t Learner::RowOffset(size_t table, uint64_t key) const {

@@ -37,8 +37,8 @@ class Learner {
   double DenseGradient(const Batch& batch, const std::vector<float>& values);
   double SparseGradient(const Batch& batch, const std::vector<float>& values);
   void Descend(float lr, std::vector<float>& values) const;
-  absl::StatusOr<double> ComputeAuc(const std::vector<uint32_t>& examples,
-                                    const std::vector<float>& values) const;
+  absl::StatusOr<double> EvaluateSparse(const std::vector<uint32_t>& examples,
+                                        const std::vector<float>& values) const;
   size_t RowOffset(size_t table, uint64_t key) const;
   std::vector<float> Gather(size_t table, const std::vector<uint64_t>& keys,
                             const std::vector<float>& values) const;

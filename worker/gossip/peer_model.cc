@@ -3,6 +3,7 @@
 #include <cerrno>
 #include <cmath>
 #include <cstdio>
+#include <filesystem>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
@@ -69,7 +70,10 @@ absl::StatusOr<double> PeerModel::Evaluate() {
 }
 
 absl::Status PeerModel::Save(const std::string& file) const {
-  const std::string own = absl::StrCat(file, ".", absl::Hex(MakeRandomId()));
+  // The extension chooses the format.
+  const std::string own =
+      absl::StrCat(file, ".", absl::Hex(MakeRandomId()),
+                   std::filesystem::path(file).extension().string());
   PARAMO_RETURN_IF_ERROR(SaveWeights(own, *work_.model, parameters_));
   if (std::rename(own.c_str(), file.c_str()) == 0) return absl::OkStatus();
   return ErrnoStatus(errno, absl::StrCat("cannot rename ", own, " to ", file));

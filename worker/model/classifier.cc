@@ -2,25 +2,22 @@
 
 #include <algorithm>
 #include <cmath>
+#include <numeric>
 #include <utility>
 
+#include "absl/container/flat_hash_map.h"
 #include "absl/container/flat_hash_set.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "worker/model/sparse_math.h"
+#include "worker/model/metrics.h"
+#include "worker/model/scorer.h"
 
 namespace paramo {
 namespace {
 
 constexpr double kDivergedLoss = 2;  // guessing has a loss of ln 2 = 0.69
 constexpr float kLargeValue = 20;
-
-FeatureBatch ViewOf(const Batch& batch) {
-  const SparseFeatures& sparse = batch.sparse;
-  return {sparse.offsets, sparse.keys, sparse.values, sparse.fields,
-          batch.labels};
-}
 
 class Classifier final : public SparseModel {
  public:
@@ -33,12 +30,10 @@ class Classifier final : public SparseModel {
 
   absl::Status ListKeys() override {
     absl::flat_hash_set<uint64_t> distinct;
-    for (const Dataset* data : {&data_.train, &data_.held_out}) {
-      PARAMO_RETURN_IF_ERROR(ForEachBatch(*data, [&](const Batch& batch) {
-        distinct.insert(batch.sparse.keys.begin(), batch.sparse.keys.end());
-        return absl::OkStatus();
-      }));
-    }
+    PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.train, [&](const Batch& batch) {
+      distinct.insert(batch.sparse.keys.begin(), batch.sparse.keys.end());
+      return absl::OkStatus();
+    }));
     std::vector<uint64_t> keys(distinct.begin(), distinct.end());
     std::sort(keys.begin(), keys.end());
     for (SparseTable& table : tables_) {
@@ -53,34 +48,87 @@ class Classifier final : public SparseModel {
 
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
                    MutableRows gradients) override {
-    const double loss = model_->Gradients(ViewOf(batch), step, rows, gradients);
-    recent_loss_ += 0.1 * (loss - recent_loss_);
+    double loss = model_->Gradients(ViewOf(batch), step, rows, gradients);
+    if (data_.l2 > 0) AddPenalty(batch, step, rows, gradients);
+    const double weight =
+        batch.weights.empty()
+            ? 1
+            : std::accumulate(batch.weights.begin(), batch.weights.end(), 0.0) /
+                  batch.size;
+    if (weight > 0) recent_loss_ += 0.1 * (loss / weight - recent_loss_);
+    if (data_.format.regression) loss *= 2 * std::pow(label().deviation, 2);
     if (!warned_ && !(recent_loss_ < kDivergedLoss)) {
       WarnOfScale(batch.sparse, loss);
     }
     return loss;
   }
 
-  absl::StatusOr<double> HeldOutAuc(const RowSource& source) override {
-    std::vector<std::pair<float, bool>> scored;
-    scored.reserve(data_.held_out.examples());
+  absl::StatusOr<Evaluation> Evaluate(const TrainedRows& rows) override {
+    Scorer scorer(*model_, rows, data_.format, label());
+    Metrics metrics(data_.format.regression);
     const auto score = [&](const Batch& batch) -> absl::Status {
-      PARAMO_ASSIGN_OR_RETURN(const auto scores,
-                              ComputeScores(*model_, batch, source));
-      for (size_t e = 0; e < batch.size; ++e) {
-        scored.emplace_back(scores[e], batch.labels[e] != 0);
-      }
+      PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
+      metrics.Add(batch, outputs);
       return absl::OkStatus();
     };
     PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.held_out, score));
-    return Auc(scored);
+    Evaluation result = metrics.Finish();
+    result.unseen = scorer.unseen().Shares();
+    if (!std::exchange(evaluated_, true)) ReportUnseen(scorer.unseen());
+    return result;
   }
 
+  // With a penalty, no gradient is final before Gradients returns.
   void SetGradientListener(GradientListener listener) override {
-    model_->SetGradientListener(std::move(listener));
+    if (data_.l2 == 0) model_->SetGradientListener(std::move(listener));
   }
 
  private:
+  Standardizer label() const {
+    return data_.format.regression ? data_.scaler->label() : Standardizer();
+  }
+
+  // A regression learns the standardized label, so that the learning rate does
+  // not depend on its unit. The view is valid until the next call.
+  FeatureBatch ViewOf(const Batch& batch) {
+    FeatureBatch view = FeatureBatchOf(batch);
+    targets_ = batch.targets;
+    const Standardizer standardizer = label();
+    for (float& target : targets_) target = standardizer.Apply(target);
+    view.targets = targets_;
+    return view;
+  }
+
+  // A step updates only the rows of its batch. Each of the n examples that use
+  // a row carries 1 / n of the row's penalty, so an epoch applies it once.
+  void AddPenalty(const Batch& batch, const SparseStep& step, ConstRows rows,
+                  MutableRows gradients) const {
+    absl::flat_hash_map<uint64_t, double> uses;
+    for (const uint64_t key : batch.sparse.keys) ++uses[key];
+    std::vector<float> factors;
+    for (const uint64_t key : step.parts[kWeightTable].keys) {
+      const double count = std::max(data_.scaler->count(key), uses[key]);
+      factors.push_back(data_.l2 * uses[key] / count / batch.size);
+    }
+    const float dense_factor = data_.l2 / data_.train.examples();
+    for (size_t t = 0; t < tables_.size(); ++t) {
+      const SparseTable& table = tables_[t];
+      if (table.dense && table.uniform == 0) continue;  // a bias
+      for (size_t i = 0; i < rows[t].size(); ++i) {
+        gradients[t][i] +=
+            (table.dense ? dense_factor : factors[i / table.dim]) * rows[t][i];
+      }
+    }
+  }
+
+  void ReportUnseen(const UnseenValues& unseen) const {
+    LogInfo("held-out values that training never saw: %s", unseen.Describe());
+    if (!data_.test_file) return;
+    for (const std::string& warning : unseen.Warnings(/*expected=*/{})) {
+      LogWarning("data.test_file: %s", warning);
+    }
+  }
+
   void WarnOfScale(const SparseFeatures& sparse, double loss) {
     const auto largest = std::ranges::max_element(
         sparse.values, {}, [](float x) { return std::abs(x); });
@@ -94,8 +142,8 @@ class Classifier final : public SparseModel {
         "%g; scale the features with `scaling: standard` under `data`, or "
         "lower optimizer.lr",
         loss,
-        sparse.fields[at] < data_.field_names.size()
-            ? data_.field_names[sparse.fields[at]]
+        sparse.fields[at] < data_.format.numeric.size()
+            ? data_.format.numeric[sparse.fields[at]]
             : absl::StrCat(sparse.keys[at]),
         *largest);
   }
@@ -105,6 +153,8 @@ class Classifier final : public SparseModel {
   std::vector<SparseTable> tables_;
   double recent_loss_ = 0;  // moving average over about ten steps
   bool warned_ = false;
+  bool evaluated_ = false;
+  std::vector<float> targets_;
 };
 
 }  // namespace
@@ -112,26 +162,6 @@ class Classifier final : public SparseModel {
 std::unique_ptr<SparseModel> MakeClassifier(std::unique_ptr<FeatureModel> model,
                                             ClassifierData data) {
   return std::make_unique<Classifier>(std::move(model), std::move(data));
-}
-
-absl::StatusOr<std::vector<float>> ComputeScores(FeatureModel& model,
-                                                 const Batch& batch,
-                                                 const RowSource& source) {
-  SparseStep step;
-  model.Prepare(ViewOf(batch), step);
-  std::vector<std::vector<float>> values(step.parts.size());
-  for (size_t t = 0; t < values.size(); ++t) {
-    PARAMO_ASSIGN_OR_RETURN(values[t], source(t, step.parts[t].keys));
-  }
-  const std::vector<absl::Span<const float>> rows(values.begin(), values.end());
-  std::vector<float> scores(batch.size);
-  model.Scores(ViewOf(batch), step, rows, absl::MakeSpan(scores));
-  if (std::ranges::any_of(scores, [](float x) { return std::isnan(x); })) {
-    return absl::OutOfRangeError(
-        "the model's output is not a number; set data.scaling or lower "
-        "optimizer.lr");
-  }
-  return scores;
 }
 
 }  // namespace paramo

@@ -1,12 +1,11 @@
-// Connects a FeatureModel to data sets, for training and for prediction.
+// Connects a FeatureModel to data sets, for training and evaluation.
 #pragma once
 
 #include <memory>
-#include <string>
-#include <vector>
 
-#include "absl/status/statusor.h"
 #include "worker/data/dataset.h"
+#include "worker/data/example.h"
+#include "worker/data/feature_scaler.h"
 #include "worker/model/feature_model.h"
 #include "worker/model/sparse_model.h"
 
@@ -14,19 +13,18 @@ namespace paramo {
 
 struct ClassifierData {
   const Dataset& train;
-  const Dataset& held_out;               // must have both classes
-  std::vector<std::string> field_names;  // for messages; may be incomplete
+  const Dataset& held_out;
+  ExampleFormat format;
+  const FeatureScaler* scaler = nullptr;  // needed for regression and `l2`
+  // The objective is the sum of the weighted losses plus l2 / 2 times the
+  // squares of all parameters except the biases.
+  double l2 = 0;
+  bool test_file = false;  // whether `held_out` has files of its own
 };
 
 // The model reads Batch::sparse, and logs a warning if large feature values
-// make the loss diverge. Borrows the data sets.
+// make the loss diverge. Borrows the data sets and the scaler.
 std::unique_ptr<SparseModel> MakeClassifier(std::unique_ptr<FeatureModel> model,
                                             ClassifierData data);
-
-// Returns the logit of each example of `batch`, which must not be empty.
-// Errors: those of `source`; OUT_OF_RANGE if a logit is NaN.
-absl::StatusOr<std::vector<float>> ComputeScores(FeatureModel& model,
-                                                 const Batch& batch,
-                                                 const RowSource& source);
 
 }  // namespace paramo

@@ -26,8 +26,8 @@ class Interactions {
         compute_(MakeCpuCompute()),
         layers_(options.Layers(), *compute_) {}
 
-  void AddToScores(const FeatureBatch& batch, const SparseStep& step,
-                   ConstRows rows, absl::Span<float> scores) {
+  void AddPairs(const FeatureBatch& batch, const SparseStep& step,
+                ConstRows rows, absl::Span<float> scores) {
     pooled_.assign(batch.size() * fields_ * dim_, 0.0f);
     sums_.assign(batch.size() * dim_, 0.0f);
     for (size_t e = 0; e < batch.size(); ++e) {
@@ -45,12 +45,38 @@ class Interactions {
       }
       scores[e] += pairs;
     }
-    output_ = layers_.Forward(rows.subspan(kFirstLayerTable), batch.size(),
-                              pooled_.data());
-    for (size_t e = 0; e < batch.size(); ++e) scores[e] += output_[e];
   }
 
-  // Follows AddToScores. `slopes` is the gradient of the scores.
+  // Follows AddPairs.
+  void AddDeepPart(ConstRows rows, absl::Span<float> scores) {
+    output_ = layers_.Forward(rows.subspan(kFirstLayerTable), scores.size(),
+                              pooled_.data());
+    for (size_t e = 0; e < scores.size(); ++e) scores[e] += output_[e];
+  }
+
+  // The same for prediction, where equal examples must get equal scores. The
+  // rounding of a BLAS product depends on the row's place in the batch.
+  void AddDeepPartByExample(ConstRows rows, absl::Span<float> scores) const {
+    const size_t width = fields_ * dim_;
+    std::vector<float> in;
+    std::vector<float> out;
+    for (size_t e = 0; e < scores.size(); ++e) {
+      out.assign(&pooled_[e * width], &pooled_[e * width] + width);
+      for (size_t t = kFirstLayerTable; t < rows.size(); t += 2) {
+        in.swap(out);
+        out.assign(rows[t + 1].begin(), rows[t + 1].end());
+        for (size_t i = 0; i < in.size(); ++i) {
+          const float x = in[i];
+          if (x < 0 && t > kFirstLayerTable) continue;  // ReLU
+          const float* weights = &rows[t][i * out.size()];
+          for (size_t j = 0; j < out.size(); ++j) out[j] += x * weights[j];
+        }
+      }
+      scores[e] += out[0];
+    }
+  }
+
+  // Follows AddDeepPart. `slopes` is the gradient of the scores.
   void LayerGradients(ConstRows rows, absl::Span<const float> slopes,
                       MutableRows gradients, const GradientListener& listener) {
     std::copy(slopes.begin(), slopes.end(), output_);
@@ -129,16 +155,22 @@ class CpuFeatureModel final : public FeatureModel {
   double Gradients(const FeatureBatch& batch, const SparseStep& step,
                    ConstRows rows, MutableRows gradients) override {
     slopes_.resize(batch.size());
-    Scores(batch, step, rows, absl::MakeSpan(slopes_));
+    ShallowScores(batch, step, rows, absl::MakeSpan(slopes_));
+    if (interactions_ != nullptr) {
+      interactions_->AddDeepPart(rows, absl::MakeSpan(slopes_));
+    }
     const absl::Span<float> weights = gradients[kWeightTable];
     std::fill(weights.begin(), weights.end(), 0.0f);
     gradients[kBiasTable][0] = 0;
     const float share = 1.0f / static_cast<float>(batch.size());
     double loss = 0;
     for (size_t e = 0; e < batch.size(); ++e) {
-      const LogisticTerm term = Logistic(slopes_[e], batch.labels[e] != 0);
-      loss += term.loss;
-      slopes_[e] = term.slope * share;
+      const LossTerm term = batch.targets.empty()
+                                ? Logistic(slopes_[e], batch.labels[e] != 0)
+                                : Squared(slopes_[e], batch.targets[e]);
+      const float weight = batch.weights.empty() ? 1 : batch.weights[e];
+      loss += term.loss * weight;
+      slopes_[e] = term.slope * weight * share;
       for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
         weights[step.terms[i]] += slopes_[e] * batch.values[i];
       }
@@ -157,6 +189,20 @@ class CpuFeatureModel final : public FeatureModel {
 
   void Scores(const FeatureBatch& batch, const SparseStep& step, ConstRows rows,
               absl::Span<float> scores) override {
+    ShallowScores(batch, step, rows, scores);
+    if (interactions_ != nullptr) {
+      interactions_->AddDeepPartByExample(rows, scores);
+    }
+  }
+
+  void SetGradientListener(GradientListener listener) override {
+    listener_ = std::move(listener);
+  }
+
+ private:
+  // Everything but the MLP.
+  void ShallowScores(const FeatureBatch& batch, const SparseStep& step,
+                     ConstRows rows, absl::Span<float> scores) {
     PARAMO_CHECK(step.terms.size() == batch.keys.size());
     for (size_t e = 0; e < batch.size(); ++e) {
       float score = rows[kBiasTable][0];
@@ -166,15 +212,10 @@ class CpuFeatureModel final : public FeatureModel {
       scores[e] = score;
     }
     if (interactions_ != nullptr) {
-      interactions_->AddToScores(batch, step, rows, scores);
+      interactions_->AddPairs(batch, step, rows, scores);
     }
   }
 
-  void SetGradientListener(GradientListener listener) override {
-    listener_ = std::move(listener);
-  }
-
- private:
   const std::vector<SparseTable> tables_;
   std::unique_ptr<Interactions> interactions_;
   GradientListener listener_;

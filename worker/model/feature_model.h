@@ -1,4 +1,4 @@
-// Binary classifiers over sparse features: logistic regression and DeepFM.
+// Binary classifiers and regressions over sparse features: linear and DeepFM.
 // They hold no data set; every call brings its examples.
 #pragma once
 
@@ -16,11 +16,13 @@ namespace paramo {
 // At least one example. Example e has the features [offsets[e],
 // offsets[e + 1]), in any order and possibly none.
 struct FeatureBatch {
-  absl::Span<const uint64_t> offsets;  // [examples + 1], starting at 0
-  absl::Span<const uint64_t> keys;     // [features]
-  absl::Span<const float> values;      // [features]; 1 for a category
-  absl::Span<const uint32_t> fields;   // [features]; empty means all are 0
-  absl::Span<const int32_t> labels;    // [examples], 0 or 1; unused by Scores
+  absl::Span<const uint64_t> offsets;    // [examples + 1], starting at 0
+  absl::Span<const uint64_t> keys;       // [features]
+  absl::Span<const float> values;        // [features]; 1 for a category
+  absl::Span<const uint32_t> fields;     // [features]; empty means all are 0
+  absl::Span<const int32_t> labels;      // [examples], 0 or 1; unused by Scores
+  absl::Span<const float> targets = {};  // [examples] instead, for regression
+  absl::Span<const float> weights = {};  // [examples]; empty means all are 1
 
   size_t size() const { return offsets.size() - 1; }
 };
@@ -34,6 +36,9 @@ struct FeatureBatch {
 //
 // The last two terms make DeepFM (Guo et al. 2017).
 struct FeatureModelOptions {
+  static constexpr size_t kHiddenLayersMax = 16;
+  static constexpr size_t kLayerWeightsMax = 1 << 24;  // 64 MiB in every step
+
   size_t dim = 0;              // of an embedding; 0 is logistic regression
   size_t fields = 1;           // FeatureBatch::fields are below this
   std::vector<size_t> hidden;  // widths of the MLP's ReLU layers
@@ -61,7 +66,8 @@ class FeatureModel {
   // Leaves step.parts[t].rows to the caller.
   virtual void Prepare(const FeatureBatch& batch, SparseStep& step) = 0;
 
-  // Returns the mean logistic loss and overwrites `gradients`.
+  // Returns the mean of weight times loss, and overwrites `gradients`. The loss
+  // is logistic, or half the squared error if the batch has targets.
   // Shapes: rows[t] and gradients[t] [step.parts[t].keys.size(), dim].
   virtual double Gradients(const FeatureBatch& batch, const SparseStep& step,
                            ConstRows rows, MutableRows gradients) = 0;

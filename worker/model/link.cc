@@ -72,7 +72,7 @@ class LinkPrediction final : public LinkModel {
         const size_t target_at = *term++ * dim_;
         const float* source = &rows[kSource][source_at];
         const float* target = &rows[kTarget][target_at];
-        const LogisticTerm at =
+        const LossTerm at =
             Logistic(Dot(source, target, dim_), /*label=*/n == 0);
         loss += at.loss;
         const float slope = at.slope * share;
@@ -101,10 +101,10 @@ LinkModel::LinkModel(const PackageGraph& graph, size_t dim, size_t negatives,
       tables_{{"source", dim, kInitialWidth, graph.keys},
               {"target", dim, kInitialWidth, graph.keys}} {}
 
-absl::StatusOr<double> LinkModel::HeldOutAuc(const RowSource& fetch) {
+absl::StatusOr<Evaluation> LinkModel::Evaluate(const TrainedRows& trained) {
   std::vector<float> rows[2];
-  PARAMO_ASSIGN_OR_RETURN(rows[kSource], fetch(kSource, graph_.keys));
-  PARAMO_ASSIGN_OR_RETURN(rows[kTarget], fetch(kTarget, graph_.keys));
+  PARAMO_ASSIGN_OR_RETURN(rows[kSource], trained.fetch(kSource, graph_.keys));
+  PARAMO_ASSIGN_OR_RETURN(rows[kTarget], trained.fetch(kTarget, graph_.keys));
   auto score = [&](uint32_t source, uint32_t target) {
     return Dot(&rows[kSource][source * dim_], &rows[kTarget][target * dim_],
                dim_);
@@ -117,7 +117,7 @@ absl::StatusOr<double> LinkModel::HeldOutAuc(const RowSource& fetch) {
         DrawNonTarget(random, edge.source, /*held_out_too=*/true);
     scored.emplace_back(score(edge.source, other), false);
   }
-  return Auc(scored);
+  return Evaluation{Auc(scored)};
 }
 
 void LinkModel::Sample(const Batch& batch, std::vector<uint64_t>& sources,

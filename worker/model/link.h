@@ -17,7 +17,7 @@ class LinkModel : public SparseModel {
             uint64_t seed);
 
   const std::vector<SparseTable>& tables() const final { return tables_; }
-  absl::StatusOr<double> HeldOutAuc(const RowSource& fetch) final;
+  absl::StatusOr<Evaluation> Evaluate(const TrainedRows& trained) final;
 
  protected:
   enum : size_t { kSource = 0, kTarget = 1 };

@@ -39,12 +39,12 @@ class DistinctRows {
   std::vector<uint32_t>* rows_ = nullptr;
 };
 
-// Logistic loss of a score for a label, and its derivative by the score.
-struct LogisticTerm {
+// The loss of a score, and its derivative by the score.
+struct LossTerm {
   double loss;
   float slope;
 };
-inline LogisticTerm Logistic(float score, bool label) {
+inline LossTerm Logistic(float score, bool label) {
   // log(1 + exp(-m)) for the margin m, without overflow on either side.
   const float margin = label ? score : -score;
   const float tail = std::exp(-std::fabs(margin));
@@ -53,8 +53,15 @@ inline LogisticTerm Logistic(float score, bool label) {
   return {loss, p - (label ? 1.0f : 0.0f)};
 }
 
+inline LossTerm Squared(float score, float target) {
+  const double error = score - target;
+  return {error * error / 2, score - target};
+}
+
+inline double Sigmoid(double logit) { return 1 / (1 + std::exp(-logit)); }
+
 // The chance that a random positive scores above a random negative, ties
-// counting half; by ranks (Mann, Whitney 1947). Both kinds must be there.
+// counting half (Mann, Whitney 1947). NaN unless both kinds are there.
 // `scored`: (score, is positive); sorted in place.
 double Auc(std::vector<std::pair<float, bool>>& scored);
 

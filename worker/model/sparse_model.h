@@ -13,6 +13,7 @@
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/data/debgraph.h"
+#include "worker/model/evaluation.h"
 #include "worker/model/gradient_listener.h"
 
 namespace paramo {
@@ -47,6 +48,16 @@ using MutableRows = absl::Span<const absl::Span<float>>;
 using RowSource = std::function<absl::StatusOr<std::vector<float>>(
     size_t table, const std::vector<uint64_t>& keys)>;
 
+// The parameters of a model that is being evaluated.
+struct TrainedRows {
+  RowSource fetch;
+  // Returns those of `keys` that have a row in the first table. If it is not
+  // set, a row of zeros counts as missing.
+  std::function<absl::StatusOr<std::vector<uint64_t>>(
+      const std::vector<uint64_t>& keys)>
+      existing = {};
+};
+
 // Threads: one at a time. Borrows the data it was made of.
 class SparseModel {
  public:
@@ -54,7 +65,7 @@ class SparseModel {
 
   virtual const std::vector<SparseTable>& tables() const = 0;
 
-  // Completes the keys of tables(). May take a pass over the data.
+  // Completes the keys of tables(). May take a pass over the training data.
   virtual absl::Status ListKeys() { return absl::OkStatus(); }
 
   // Decides what the step of `batch` uses. A pure function of the batch.
@@ -66,9 +77,8 @@ class SparseModel {
   virtual double Gradients(const Batch& batch, const SparseStep& step,
                            ConstRows rows, MutableRows gradients) = 0;
 
-  // Area under the ROC curve on the held-out data.
-  // Errors: those of `fetch` and of the data.
-  virtual absl::StatusOr<double> HeldOutAuc(const RowSource& fetch) = 0;
+  // Scores the held-out data. Errors: those of `rows` and of the data.
+  virtual absl::StatusOr<Evaluation> Evaluate(const TrainedRows& rows) = 0;
 
   // A model may ignore the listener; all gradients are final on return.
   virtual void SetGradientListener(GradientListener) {}
@@ -87,7 +97,7 @@ class SparseModel {
 // non-edges ends at 0.72.
 //
 // The loss of an edge is the sum of the logistic losses of its 1 + `negatives`
-// terms. Rows start uniform within +-0.05. HeldOutAuc: the held-out edges
+// terms. Rows start uniform within +-0.05. Evaluate: the held-out edges
 // against as many uniform non-edges of the same sources, drawn by the seed.
 // Borrows `graph`.
 // Source: Mikolov et al. 2013 (negative sampling).

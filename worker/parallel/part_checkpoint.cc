@@ -4,7 +4,7 @@
 #include <numeric>
 
 #include "common/base/status.h"
-#include "common/tensor_file/npz.h"
+#include "common/tensor_file/tensor_writer.h"
 #include "worker/step/client_status.h"
 
 namespace paramo {
@@ -81,20 +81,22 @@ absl::Status PartCheckpoint::Publish(uint64_t step) {
 
 absl::Status PartCheckpoint::Export(const std::vector<TensorInfo>& tensors,
                                     const std::string& file) const {
-  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
+  std::vector<OutputArray> arrays;
   for (size_t t = 0; t < tensors.size(); ++t) {
-    PARAMO_RETURN_IF_ERROR(
-        npz->Begin(tensors[t].name, "<f4", tensors[t].shape));
-    const size_t dim = tables_[t].dim();
-    for (const auto& keys : TensorChunks(tables_[t])) {
-      std::vector<float> values(keys.size() * dim);
-      PARAMO_RETURN_IF_ERROR(FromClient(tables_[t].Pull(keys, values)));
-      const size_t left = tensors[t].elements() - keys.front() * dim;
-      PARAMO_RETURN_IF_ERROR(
-          npz->Append(absl::MakeConstSpan(values).subspan(0, left)));
-    }
+    const auto produce = [&, t](ByteSink sink) -> absl::Status {
+      const size_t dim = tables_[t].dim();
+      for (const auto& keys : TensorChunks(tables_[t])) {
+        std::vector<float> values(keys.size() * dim);
+        PARAMO_RETURN_IF_ERROR(FromClient(tables_[t].Pull(keys, values)));
+        const size_t left = tensors[t].elements() - keys.front() * dim;
+        PARAMO_RETURN_IF_ERROR(
+            sink(values.data(), std::min(left, values.size()) * sizeof(float)));
+      }
+      return absl::OkStatus();
+    };
+    arrays.push_back({tensors[t].name, "F32", tensors[t].shape, produce});
   }
-  return npz->Finish();
+  return WriteArrays(file, arrays);
 }
 
 absl::Status PartCheckpoint::LoadSpare() {

@@ -2,11 +2,12 @@
 
 #include <numeric>
 
+#include "common/base/status.h"
 #include "worker/model/initial_weights.h"
 #include "worker/model/local_steps.h"
-#include "worker/step/evaluate.h"
 #include "worker/reference/reference_rounds.h"
 #include "worker/reference/reference_table.h"
+#include "worker/step/evaluate.h"
 
 namespace paramo {
 namespace {
@@ -55,8 +56,10 @@ class DenseReference final : public ReferenceModel {
     return loss;
   }
 
-  absl::StatusOr<double> Metric() override {
-    return Accuracy(model_, parameters(), test_);
+  absl::StatusOr<Evaluation> Evaluate() override {
+    PARAMO_ASSIGN_OR_RETURN(const double accuracy,
+                            Accuracy(model_, parameters(), test_));
+    return Evaluation{accuracy};
   }
   Buffers TakeWeights() override {
     Buffers weights;

@@ -9,21 +9,23 @@
 
 #include "absl/status/statusor.h"
 #include "worker/data/dataset.h"
+#include "worker/job/job_file.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
-#include "worker/job/job_file.h"
 
 namespace paramo {
 
 struct ReferenceEpoch {
   size_t epoch = 0;  // 1 = the first one is over
   double loss = 0;   // mean over the epoch's rounds
-  double metric = 0;
+  Evaluation held_out;
 };
 
 struct ReferenceResult {
-  double metric = 0;  // of the final weights on held-out data
-  double loss = 0;    // mean over the last epoch's rounds
+  Evaluation held_out;    // of the final weights
+  double loss = 0;        // mean over the last epoch's rounds
+  size_t epochs = 0;      // fewer than the job's if it stopped early
+  size_t best_epoch = 0;  // that had the lowest held-out loss
   size_t rounds = 0;
   std::vector<std::vector<float>> weights;  // by tensor, or by table
 };

@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "worker/data/batch_plan.h"
+#include "worker/step/early_stopping.h"
 
 namespace paramo {
 namespace {
@@ -80,6 +81,7 @@ absl::StatusOr<ReferenceResult> TrainRounds(
   double loss_sum = 0;
   size_t loss_rounds = 0;
   size_t epoch = 0;
+  BestEpoch best;
   while (!ranks.exhausted()) {
     PARAMO_ASSIGN_OR_RETURN(const size_t examples, ranks.Advance());
     const double loss = model.Round(ranks.batches(), examples, result.rounds);
@@ -95,13 +97,16 @@ absl::StatusOr<ReferenceResult> TrainRounds(
     if (!last && (ranks.epoch() == epoch || ranks.epoch() >= job.epochs)) {
       continue;
     }
-    PARAMO_ASSIGN_OR_RETURN(result.metric, model.Metric());
+    PARAMO_ASSIGN_OR_RETURN(result.held_out, model.Evaluate());
     result.loss = loss_sum / static_cast<double>(loss_rounds);
     epoch = last ? job.epochs : ranks.epoch();
-    on_epoch({epoch, result.loss, result.metric});
+    on_epoch({epoch, result.loss, result.held_out});
+    if (best.Observe(job, epoch, result.held_out.loss)) break;
     loss_sum = 0;
     loss_rounds = 0;
   }
+  result.epochs = epoch;
+  result.best_epoch = static_cast<size_t>(best.epoch);
   result.weights = model.TakeWeights();
   return result;
 }

@@ -25,7 +25,7 @@ class ReferenceModel {
   virtual double Round(absl::Span<const Batch> batches, size_t examples,
                        uint64_t clock) = 0;
 
-  virtual absl::StatusOr<double> Metric() = 0;
+  virtual absl::StatusOr<Evaluation> Evaluate() = 0;
   virtual std::vector<std::vector<float>> TakeWeights() = 0;
 };
 

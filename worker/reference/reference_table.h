@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "absl/types/span.h"
-#include "worker/model/reference_rule.h"
 #include "worker/job/job_file.h"
+#include "worker/model/reference_rule.h"
 
 namespace paramo {
 

@@ -52,11 +52,17 @@ class SparseReference final : public ReferenceModel {
     return loss;
   }
 
-  absl::StatusOr<double> Metric() override {
-    return model_.HeldOutAuc([&](size_t t, const std::vector<uint64_t>& keys) {
+  absl::StatusOr<Evaluation> Evaluate() override {
+    const auto fetch = [&](size_t t, const std::vector<uint64_t>& keys) {
       Gather(t, keys);
       return rows_[t];
-    });
+    };
+    const auto existing = [&](std::vector<uint64_t> keys) {
+      std::erase_if(keys,
+                    [&](uint64_t key) { return !numbers_[0].contains(key); });
+      return keys;
+    };
+    return model_.Evaluate({fetch, existing});
   }
 
   std::vector<std::vector<float>> TakeWeights() override {
@@ -79,13 +85,18 @@ class SparseReference final : public ReferenceModel {
     return model_.Gradients(batch, step_, rows, gradients);
   }
 
-  // Sets used_[t] and rows_[t] to the row numbers and values of `keys`.
+  // Sets used_[t] and rows_[t] to the row numbers and values of `keys`. A key
+  // of held-out data may have no row, and then reads as zeros.
   void Gather(size_t t, const std::vector<uint64_t>& keys) {
     used_[t].clear();
     rows_[t].clear();
     for (const uint64_t key : keys) {
-      const auto value =
-          tables_[t].Row(used_[t].emplace_back(numbers_[t][key]));
+      const auto found = numbers_[t].find(key);
+      if (found == numbers_[t].end()) {
+        rows_[t].resize(rows_[t].size() + model_.tables()[t].dim);
+        continue;
+      }
+      const auto value = tables_[t].Row(used_[t].emplace_back(found->second));
       rows_[t].insert(rows_[t].end(), value.begin(), value.end());
     }
   }

@@ -48,8 +48,11 @@ absl::Status Checkpoint::CheckReadable(Cluster& cluster, const JobFile& job) {
 }
 
 absl::Status Checkpoint::CheckPublished(Cluster& cluster, const JobFile& job) {
-  PARAMO_ASSIGN_OR_RETURN(const Record record, FindRecord(cluster, job));
-  if (!record.in_spare) return absl::OkStatus();
+  const absl::StatusOr<Record> record = FindRecord(cluster, job);
+  if (record.ok() ? !record->in_spare
+                  : !absl::IsFailedPrecondition(record.status())) {
+    return record.status();
+  }
   return absl::FailedPreconditionError(
       "the model's tensors may be partly written, because its job is running "
       "or was killed; let the job finish, or end it with `paramo job stop` "

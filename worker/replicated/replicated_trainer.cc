@@ -46,6 +46,8 @@ absl::Status ReplicatedTrainer::RunGeneration() {
     bool snapshot = group_->snapshot_pending();
     PARAMO_RETURN_IF_ERROR(SaveResiduals(*epoch, snapshot));
     if (group_->rank() == 0) PARAMO_RETURN_IF_ERROR(Lead(*epoch, snapshot));
+    PARAMO_ASSIGN_OR_RETURN(const bool stops, StopsEarly(*epoch));
+    if (stops) return Finish(*epoch);
     const absl::Duration applying = time_.Now();
     PARAMO_RETURN_IF_ERROR(work_.Apply(*step_));
     outcome.times.Add(StepPhase::kCompute, applying, time_.Now());
@@ -56,7 +58,7 @@ absl::Status ReplicatedTrainer::RunGeneration() {
       meter_.Add(now, outcome.loss, now - began, outcome.times);
     ReportIfDue();
   }
-  return Finish();
+  return Finish(file_.epochs);
 }
 
 // Gives every rank the state of the most advanced one, or of the checkpoint.
@@ -130,12 +132,27 @@ absl::Status ReplicatedTrainer::Lead(uint64_t epoch, bool snapshot) {
   }
   if (step > 0 && epoch > work_.EpochOf(step - 1)) {
     status.Update(Evaluate(epoch));
+    if (status.ok() && options_.early_stopping != nullptr) {
+      status = options_.early_stopping->Observe(
+          epoch, options_.step->held_out_loss(), step);
+    }
   } else if (step > 0 && step % file_.checkpoint_steps == 0) {
     status.Update(checkpoint_.Save(job_, work_.replica(), step));
   }
   if (!IsTransient(status)) return status;
   LogWarning("skipping the checkpoint of step %d: %s", step, ToString(status));
   return absl::OkStatus();
+}
+
+// Passes on rank 0's decision in the first step of an epoch.
+absl::StatusOr<bool> ReplicatedTrainer::StopsEarly(uint64_t epoch) {
+  const EarlyStopping* early = options_.early_stopping;
+  if (early == nullptr || *step_ == 0 || epoch == work_.EpochOf(*step_ - 1)) {
+    return false;
+  }
+  uint8_t stops[] = {early->epochs().has_value()};
+  PARAMO_RETURN_IF_ERROR(FromClient(group_->Broadcast(stops, /*root=*/0)));
+  return stops[0] != 0;
 }
 
 absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done) {
@@ -152,12 +169,12 @@ absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done) {
 }
 
 // The other ranks stay until they have the metric, in case rank 0 dies.
-absl::Status ReplicatedTrainer::Finish() {
+absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
   PARAMO_RETURN_IF_ERROR(work_.Flush(*step_));
   const std::span<float> barrier;
   PARAMO_RETURN_IF_ERROR(FromClient(group_->AllGather(barrier, barrier)));
   if (group_->rank() == 0) {
-    PARAMO_RETURN_IF_ERROR(Evaluate(file_.epochs));
+    PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
     if (!options_.weights_file.empty()) {
       PARAMO_RETURN_IF_ERROR(options_.step->Save(options_.weights_file));
     }
@@ -165,7 +182,7 @@ absl::Status ReplicatedTrainer::Finish() {
   PARAMO_RETURN_IF_ERROR(
       FromClient(group_->Broadcast(std::span(&progress_.metric, 1), 0)));
   progress_.metric_name = options_.work->metric_name;
-  progress_.metric_epoch = static_cast<double>(file_.epochs);
+  progress_.metric_epoch = static_cast<double>(epochs_done);
   return absl::OkStatus();
 }
 

@@ -26,7 +26,8 @@ class ReplicatedTrainer final : public GroupTrainer {
   absl::Status SaveResiduals(uint64_t epoch, bool& snapshot);
   absl::Status Lead(uint64_t epoch, bool snapshot);
   absl::Status Evaluate(uint64_t epochs_done);
-  absl::Status Finish();
+  absl::StatusOr<bool> StopsEarly(uint64_t epoch);
+  absl::Status Finish(uint64_t epochs_done);
   void SaveBeforeStopping();
 
   const Checkpoint& checkpoint_;

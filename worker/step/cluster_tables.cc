@@ -62,10 +62,37 @@ std::vector<Tensor> ClusterTables::Tensors(size_t count) const {
   return tensors;
 }
 
-RowSource ClusterTables::source() const {
-  return [this](size_t table, const std::vector<uint64_t>& keys) {
-    return Fetch(table, keys);
-  };
+TrainedRows ClusterTables::rows() const {
+  using Keys = const std::vector<uint64_t>&;
+  return {[this](size_t table, Keys keys) { return Fetch(table, keys); },
+          [this](Keys keys) { return FetchExisting(keys); }};
+}
+
+absl::StatusOr<std::vector<uint64_t>> ClusterTables::FetchKeys(
+    size_t table) const {
+  RowScanner scanner = std::get<Table>(tables_[table]).Scan();
+  std::vector<uint64_t> keys;
+  for (RowBatch batch;;) {
+    const Result<bool> more = scanner.Next(batch);
+    PARAMO_RETURN_IF_ERROR(FromClient(more.status()));
+    if (!*more) break;
+    keys.insert(keys.end(), batch.keys.begin(), batch.keys.end());
+  }
+  std::ranges::sort(keys);
+  return keys;
+}
+
+absl::StatusOr<std::vector<uint64_t>> ClusterTables::FetchExisting(
+    const std::vector<uint64_t>& keys) const {
+  const Result<RowBatch> rows = std::get<Table>(tables_[0]).Read(keys);
+  std::vector<uint64_t> existing;
+  // A server of release 0.1.0 cannot tell.
+  if (rows.status().code() == Code::kFailedPrecondition) return existing;
+  PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
+  for (size_t i = 0; i < keys.size(); ++i) {
+    if (rows->counters[i].count > 0) existing.push_back(keys[i]);
+  }
+  return existing;
 }
 
 template <typename T>

@@ -37,13 +37,18 @@ class ClusterTables {
   }
 
   // Pulls current rows without waiting for a clock. Borrows this object.
-  RowSource source() const;
+  TrainedRows rows() const;
+
+  // Returns the sorted keys of all rows of a table that is not a tensor.
+  absl::StatusOr<std::vector<uint64_t>> FetchKeys(size_t table) const;
 
  private:
   template <typename T>
   absl::Status Add(Result<T> table, const TableSpec& spec);
   absl::StatusOr<std::vector<float>> Fetch(
       size_t index, std::span<const uint64_t> keys) const;
+  absl::StatusOr<std::vector<uint64_t>> FetchExisting(
+      const std::vector<uint64_t>& keys) const;
 
   std::vector<std::variant<Table, Tensor>> tables_;
 };

@@ -1,21 +1,24 @@
-// Reads the tables that SaveRows wrote.
+// Reads the file that SaveRows wrote. Messages do not name the file.
 #pragma once
 
+#include <optional>
 #include <string>
-#include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/job/job_file.h"
+#include "worker/model/model_schema.h"
 #include "worker/model/sparse_model.h"
 
 namespace paramo {
 
-// Loads `file` into memory. The result owns the rows. As on a cluster, a key
-// without a row gets its initial value.
-// Errors: INVALID_ARGUMENT if the arrays do not match `tables`; those of
-//         TensorFile. Messages do not name the file.
-absl::StatusOr<RowSource> LoadSavedTables(
-    const std::string& file, const JobFile& job,
-    const std::vector<SparseTable>& tables);
+// Returns nothing for a file without a schema.
+// Errors: those of TensorFile and DecodeSchema.
+absl::StatusOr<std::optional<ModelSchema>> LoadSavedSchema(
+    const std::string& file);
+
+// Loads `file` into memory. The result owns the rows. A missing row is zero.
+// Errors: INVALID_ARGUMENT if the arrays do not match `schema`; those of
+//         TensorFile.
+absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
+                                            const ModelSchema& schema);
 
 }  // namespace paramo

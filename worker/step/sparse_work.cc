@@ -1,7 +1,9 @@
 #include <utility>
 
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/schema_table.h"
 #include "worker/step/step_work.h"
 #include "worker/step/weights_file.h"
 
@@ -20,7 +22,10 @@ struct Side {
 class SparseWork final : public StepWork {
  public:
   explicit SparseWork(Workload& work)
-      : model_(*work.sparse), job_(work.job), count_(model_.tables().size()) {
+      : work_(work),
+        model_(*work.sparse),
+        job_(work.job),
+        count_(model_.tables().size()) {
     for (Side& side : sides_) {
       side.rows.resize(count_);
       side.gradients.resize(count_);
@@ -28,6 +33,7 @@ class SparseWork final : public StepWork {
   }
 
   absl::Status Open(Cluster& cluster) override {
+    cluster_ = &cluster;
     return tables_.Create(cluster, job_, model_.tables());
   }
 
@@ -76,24 +82,39 @@ class SparseWork final : public StepWork {
   }
 
   absl::StatusOr<double> Evaluate() override {
-    return model_.HeldOutAuc(tables_.source());
+    PARAMO_ASSIGN_OR_RETURN(evaluation_, model_.Evaluate(tables_.rows()));
+    if (job_.classifier()) {
+      LogInfo("evaluated%s", evaluation_.FormatFigures(" "));
+      PARAMO_RETURN_IF_ERROR(
+          PublishUnseen(*cluster_, job_.table_prefix, evaluation_.unseen));
+    }
+    return evaluation_.metric;
   }
+  double held_out_loss() const override { return evaluation_.loss; }
+
   absl::Status Save(const std::string& file) override {
-    PARAMO_RETURN_IF_ERROR(model_.ListKeys());
+    std::vector<SparseTable> tables = model_.tables();
     std::vector<std::vector<float>> all(count_);
     for (size_t t = 0; t < count_; ++t) {
-      PARAMO_ASSIGN_OR_RETURN(all[t],
-                              tables_.source()(t, model_.tables()[t].keys));
+      if (job_.classifier() && !tables[t].dense) {
+        PARAMO_ASSIGN_OR_RETURN(tables[t].keys, tables_.FetchKeys(t));
+      }
+      PARAMO_ASSIGN_OR_RETURN(all[t], tables_.rows().fetch(t, tables[t].keys));
     }
     const std::vector<absl::Span<const float>> rows(all.begin(), all.end());
-    return SaveRows(file, model_, rows);
+    if (!job_.classifier()) return SaveRows(file, tables, rows);
+    const ModelSchema schema = SchemaOf(work_, evaluation_.unseen);
+    return SaveRows(file, tables, rows, &schema);
   }
 
  private:
+  const Workload& work_;
   SparseModel& model_;
   const JobFile& job_;
   const size_t count_;  // of tables
+  Cluster* cluster_ = nullptr;
   ClusterTables tables_;
+  Evaluation evaluation_;  // the latest
   Side sides_[2];
 };
 

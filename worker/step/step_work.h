@@ -55,8 +55,10 @@ class StepWork {
   // last; sparse ones fetch all rows.
   // Errors: of the data set, of the cluster.
   virtual absl::StatusOr<double> Evaluate() = 0;
+  // Of the last Evaluate; logistic and deepfm only.
+  virtual double held_out_loss() const { return 0; }
 
-  // Writes the parameters that Evaluate has just used as FILE.npz.
+  // Writes the parameters that Evaluate has just used.
   virtual absl::Status Save(const std::string& file) = 0;
 };
 

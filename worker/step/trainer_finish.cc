@@ -16,6 +16,9 @@ namespace {
 constexpr std::chrono::milliseconds kAskAgain{50};
 constexpr uint64_t kFarAhead = uint64_t{1} << 40;
 constexpr absl::Duration kReportEvery = absl::Milliseconds(100);
+// Stands for the steps after the evaluation that stopped a job early, and tells
+// the other workers that the reported metric is the final one.
+constexpr double kLastSteps = 0.001;
 
 uint32_t LowestLive(const JobReport& report) {
   uint32_t lowest = std::numeric_limits<uint32_t>::max();
@@ -78,12 +81,17 @@ absl::StatusOr<bool> Trainer::TryToEnd() {
     return status;
   }
   PARAMO_RETURN_IF_ERROR(CheckNotStopped(*report));
-  if (report->metric_epoch >= static_cast<double>(file_.epochs)) return true;
+  double epochs = static_cast<double>(file_.epochs);
+  if (EarlyStopping* early = options_.early_stopping) {
+    PARAMO_RETURN_IF_ERROR(early->Refresh());
+    if (early->epochs()) epochs = *early->epochs() + kLastSteps;
+  }
+  if (report->metric_epoch >= epochs) return true;
   if (LowestLive(*report) != job_.rank()) return false;
   // At a clock that nobody holds up any more.
   if (work_.pulls_ahead()) StartPull(0);
   PARAMO_RETURN_IF_ERROR(AwaitPull());
-  PARAMO_RETURN_IF_ERROR(Evaluate(file_.epochs));
+  PARAMO_RETURN_IF_ERROR(Evaluate(epochs));
   if (!options_.weights_file.empty()) {
     PARAMO_RETURN_IF_ERROR(work_.Save(options_.weights_file));
   }
@@ -98,16 +106,19 @@ absl::Status Trainer::EvaluateIfLowest(uint64_t epochs_done) {
   if (!report.ok() || LowestLive(*report) != job_.rank()) {
     return absl::OkStatus();
   }
-  return Evaluate(epochs_done);
+  PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
+  if (options_.early_stopping == nullptr) return absl::OkStatus();
+  return options_.early_stopping->Observe(epochs_done, work_.held_out_loss(),
+                                          clock_);
 }
 
-absl::Status Trainer::Evaluate(uint64_t epochs_done) {
+absl::Status Trainer::Evaluate(double epochs_done) {
   PARAMO_ASSIGN_OR_RETURN(const double metric, work_.Evaluate());
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
-  progress_.metric_epoch = static_cast<double>(epochs_done);
-  LogInfo("after epoch %d of %d: %s %.4f", epochs_done, file_.epochs,
+  progress_.metric_epoch = epochs_done;
+  LogInfo("after epoch %.0f of %d: %s %.4f", epochs_done, file_.epochs,
           progress_.metric_name, progress_.metric);
   last_report_at_ = -absl::InfiniteDuration();
   ReportProgress();

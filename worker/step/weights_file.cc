@@ -1,8 +1,7 @@
 #include "worker/step/weights_file.h"
 
 #include "common/base/check.h"
-#include "common/base/status.h"
-#include "common/tensor_file/npz.h"
+#include "common/tensor_file/tensor_writer.h"
 
 namespace paramo {
 
@@ -10,29 +9,33 @@ absl::Status SaveWeights(const std::string& file, const Model& model,
                          ConstTensors weights) {
   const std::vector<TensorInfo>& tensors = model.tensors();
   PARAMO_CHECK(weights.size() == tensors.size());
-  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
+  std::vector<OutputArray> arrays;
   for (size_t t = 0; t < tensors.size(); ++t) {
-    PARAMO_RETURN_IF_ERROR(
-        npz->Begin(tensors[t].name, "<f4", tensors[t].shape));
-    PARAMO_RETURN_IF_ERROR(npz->Append(weights[t]));
+    arrays.push_back(
+        OutputArray::Of(tensors[t].name, "F32", tensors[t].shape, weights[t]));
   }
-  return npz->Finish();
+  return WriteArrays(file, arrays);
 }
 
-absl::Status SaveRows(const std::string& file, const SparseModel& model,
-                      ConstRows rows) {
-  PARAMO_ASSIGN_OR_RETURN(auto npz, NpzWriter::Create(file));
-  for (size_t t = 0; t < model.tables().size(); ++t) {
-    const SparseTable& table = model.tables()[t];
-    PARAMO_CHECK(rows[t].size() == table.keys.size() * table.dim);
-    PARAMO_RETURN_IF_ERROR(
-        npz->Begin(table.name + "_keys", "<u8", {table.keys.size()}));
-    PARAMO_RETURN_IF_ERROR(npz->Append(absl::Span<const uint64_t>(table.keys)));
-    PARAMO_RETURN_IF_ERROR(npz->Begin(table.name + "_values", "<f4",
-                                      {table.keys.size(), table.dim}));
-    PARAMO_RETURN_IF_ERROR(npz->Append(rows[t]));
+absl::Status SaveRows(const std::string& file,
+                      const std::vector<SparseTable>& tables, ConstRows rows,
+                      const ModelSchema* schema) {
+  std::vector<OutputArray> arrays;
+  for (size_t t = 0; t < tables.size(); ++t) {
+    const SparseTable& table = tables[t];
+    const uint64_t count = table.keys.size();
+    PARAMO_CHECK(rows[t].size() == count * table.dim);
+    arrays.push_back(OutputArray::Of(table.name + "_keys", "U64", {count},
+                                     absl::MakeConstSpan(table.keys)));
+    arrays.push_back(OutputArray::Of(table.name + "_values", "F32",
+                                     {count, table.dim}, rows[t]));
   }
-  return npz->Finish();
+  const std::string text = schema != nullptr ? EncodeSchema(*schema) : "";
+  if (schema != nullptr) {
+    arrays.push_back(OutputArray::Of(kSchemaArray, "U8", {text.size()},
+                                     absl::MakeConstSpan(text)));
+  }
+  return WriteArrays(file, arrays);
 }
 
 }  // namespace paramo

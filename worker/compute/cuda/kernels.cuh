@@ -73,13 +73,21 @@ inline __host__ __device__ void Run(const SoftmaxLoss& k, size_t row) {
   x[label] -= k.scale;
 }
 
-inline __host__ __device__ void Run(const LogisticLoss& k, size_t i) {
+inline __host__ __device__ void Run(const ScoreLoss& k, size_t i) {
   const float score = Data(k.scores)[i];
+  const float weight = Data(k.weights) == nullptr ? 1.0f : Data(k.weights)[i];
+  if (Data(k.targets) != nullptr) {
+    const float error = score - Data(k.targets)[i];
+    Data(k.losses)[i] = error * error / 2 * weight;
+    Data(k.scores)[i] = error * weight * k.scale;
+    return;
+  }
   const bool label = Data(k.labels)[i] != 0;
   const float tail = expf(-fabsf(score));
-  Data(k.losses)[i] = log1pf(tail) + fmaxf(label ? -score : score, 0.0f);
+  Data(k.losses)[i] =
+      (log1pf(tail) + fmaxf(label ? -score : score, 0.0f)) * weight;
   const float probability = (score >= 0 ? 1.0f : tail) / (1.0f + tail);
-  Data(k.scores)[i] = (probability - (label ? 1.0f : 0.0f)) * k.scale;
+  Data(k.scores)[i] = (probability - (label ? 1.0f : 0.0f)) * weight * k.scale;
 }
 
 // The steps of Deduplicate around its sort and its scan. A run is a sequence of

@@ -63,6 +63,8 @@ class DeviceFeatureModel final : public FeatureModel {
     KeyIndex keys;
     kernel::Features features = {};
     DevicePtr<int32_t> labels = {};
+    DeviceFloats targets = {};
+    DeviceFloats weights = {};
   };
 
   // What Forward leaves for Backward.
@@ -92,6 +94,8 @@ class DeviceFeatureModel final : public FeatureModel {
       features.fields = device.Upload(batch.fields);
       features.values = device.Upload(batch.values);
       inputs_[d].labels = device.Upload(batch.labels);
+      inputs_[d].targets = device.Upload(batch.targets);
+      inputs_[d].weights = device.Upload(batch.weights);
     }
   }
 
@@ -140,8 +144,9 @@ class DeviceFeatureModel final : public FeatureModel {
     const DeviceFloats slopes = pass.scores;
     const DeviceFloats losses = device.Allocate(m);
     device.Launch(
-        m, kernel::LogisticLoss{slice.scale, input.labels + slice.begin, slopes,
-                                losses});
+        m, kernel::ScoreLoss{slice.scale, input.labels + slice.begin, slopes,
+                             losses, input.targets + slice.begin,
+                             input.weights + slice.begin});
     slice.add_losses(losses, m);
     const DeviceFloats pooled_gradient = device.Allocate(m * widths_[0]);
     if (dim_ > 0) {

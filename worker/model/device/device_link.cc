@@ -69,8 +69,8 @@ class DeviceLink final : public LinkModel {
     device.Launch(pairs, kernel::EdgeScores{edges});
     const auto labels = device.Upload(absl::MakeSpan(labels_).first(pairs));
     const DeviceFloats losses = device.Allocate(pairs);
-    device.Launch(
-        pairs, kernel::LogisticLoss{slice.scale, labels, edges.scores, losses});
+    device.Launch(pairs,
+                  kernel::ScoreLoss{slice.scale, labels, edges.scores, losses});
     slice.add_losses(losses, pairs);
     device.Launch(slice.size() * dim_, kernel::EdgeGradients{edges});
     for (const size_t t : {kSource, kTarget}) {

@@ -1,5 +1,5 @@
 paramo_test(worker_model
-  SOURCES initial_weights_test.cc local_steps_test.cc mlp_test.cc
+  SOURCES evaluation_test.cc initial_weights_test.cc local_steps_test.cc mlp_test.cc
           model_averaging_test.cc reference_rule_test.cc sparse_model_test.cc
   DEPS paramo::worker_model paramo::server_rule paramo::server_shard
        paramo::common_routing paramo::proto

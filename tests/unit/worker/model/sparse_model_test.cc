@@ -144,10 +144,10 @@ TEST(Auc, IsNanIfAScoreIsNan) {
   EXPECT_TRUE(std::isnan(Auc(scored)));
 }
 
-TEST(LogisticTerm, IsFiniteForAnyScore) {
+TEST(LossTerm, IsFiniteForAnyScore) {
   for (float score : {-1e30f, -100.0f, 100.0f, 1e30f}) {
     for (bool label : {false, true}) {
-      const LogisticTerm term = Logistic(score, label);
+      const LossTerm term = Logistic(score, label);
       EXPECT_TRUE(std::isfinite(term.loss));
       EXPECT_LE(std::fabs(term.slope), 1.0f);
     }

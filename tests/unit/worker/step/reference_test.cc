@@ -80,8 +80,8 @@ TEST(Reference, LearnsAndReportsEveryEpoch) {
   EXPECT_EQ(epochs[0].epoch, 1u);
   EXPECT_EQ(epochs[1].epoch, 2u);
   EXPECT_LT(epochs[1].loss, epochs[0].loss);
-  EXPECT_EQ(epochs[1].metric, result.metric);
-  EXPECT_GT(result.metric, 0.95);
+  EXPECT_EQ(epochs[1].held_out.metric, result.held_out.metric);
+  EXPECT_GT(result.held_out.metric, 0.95);
 }
 
 TEST(Reference, IsRepeatable) {

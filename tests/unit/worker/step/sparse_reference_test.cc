@@ -90,7 +90,7 @@ TEST_F(SparseReferenceTest, LogisticRegressionLearns) {
   auto result = Train(*work, &epochs);
   ASSERT_TRUE(result.ok()) << result.status();
   EXPECT_EQ(epochs, 4u);
-  EXPECT_GT(result->metric, 0.99);
+  EXPECT_GT(result->held_out.metric, 0.99);
   EXPECT_LT(result->loss, 0.4);
 }
 
@@ -100,7 +100,7 @@ TEST_F(SparseReferenceTest, LinkPredictionLearns) {
   work->job.epochs = 40;
   auto result = Train(*work);
   ASSERT_TRUE(result.ok()) << result.status();
-  EXPECT_GT(result->metric, 0.9);
+  EXPECT_GT(result->held_out.metric, 0.9);
 }
 
 TEST_F(SparseReferenceTest, IsRepeatable) {
@@ -140,7 +140,7 @@ TEST_F(SparseReferenceTest, SavesRowsUnderTheirTable) {
   std::vector<absl::Span<const float>> rows(result->weights.begin(),
                                             result->weights.end());
   const std::string file = directory_ + "/w.npz";
-  ASSERT_TRUE(SaveRows(file, *work->sparse, rows).ok());
+  ASSERT_TRUE(SaveRows(file, work->sparse->tables(), rows).ok());
   std::ifstream in(file, std::ios::binary);
   std::string bytes((std::istreambuf_iterator<char>(in)), {});
   EXPECT_THAT(bytes, HasSubstr("weight_keys.npy"));

@@ -1,0 +1,22 @@
+// How well a sparse model predicts held-out data.
+#pragma once
+
+#include <string>
+#include <utility>
+#include <vector>
+
+namespace paramo {
+
+struct Evaluation {
+  double metric = 0;  // the AUC, or the RMSE of a regression
+
+  // The rest is set by the models logistic and deepfm only.
+  double loss = 0;  // the log loss, or the mean squared error
+  std::vector<std::pair<const char*, double>> figures = {};  // by output key
+  std::vector<float> unseen = {};  // by field, the share of unseen values
+
+  // Returns "NAME 0.1234" for each of `figures`, each preceded by `separator`.
+  std::string FormatFigures(const char* separator) const;
+};
+
+}  // namespace paramo

@@ -1,0 +1,81 @@
+#include "worker/model/metrics.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "absl/strings/str_format.h"
+#include "worker/model/sparse_math.h"
+
+namespace paramo {
+namespace {
+
+double SignedWeight(bool positive) { return positive ? 1 : -1; }
+double SignedWeight(float weight) { return weight; }
+
+template <typename Label>
+double WeightedAuc(std::vector<std::pair<float, Label>>& scored) {
+  for (const auto& [score, label] : scored) {
+    if (std::isnan(score)) return score;
+  }
+  // Among equal scores, the negatives come first.
+  std::sort(scored.begin(), scored.end());
+  double wins = 0;
+  double positives = 0;
+  double negatives = 0;
+  double lower = 0;  // negatives with a lower score
+  for (size_t i = 0; i < scored.size(); ++i) {
+    if (i > 0 && scored[i].first != scored[i - 1].first) lower = negatives;
+    const double weight = SignedWeight(scored[i].second);
+    if (weight > 0) wins += weight * (lower + negatives) / 2;
+    (weight > 0 ? positives : negatives) += std::abs(weight);
+  }
+  return positives > 0 && negatives > 0 ? wins / (positives * negatives) : NAN;
+}
+
+}  // namespace
+
+double Auc(std::vector<std::pair<float, bool>>& scored) {
+  return WeightedAuc(scored);
+}
+
+std::string Evaluation::FormatFigures(const char* separator) const {
+  std::string text;
+  for (const auto& [name, value] : figures) {
+    absl::StrAppendFormat(&text, "%s%s %.4f", separator, name, value);
+  }
+  return text;
+}
+
+void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
+  for (size_t e = 0; e < batch.size; ++e) {
+    const double weight = batch.weights.empty() ? 1 : batch.weights[e];
+    const double output = outputs[e];
+    weight_ += weight;
+    if (regression_) {
+      const double error = output - batch.targets[e];
+      loss_ += weight * error * error;
+      score_ += weight * output;
+      label_ += weight * batch.targets[e];
+    } else {
+      const bool positive = batch.labels[e] != 0;
+      loss_ += weight * Logistic(outputs[e], positive).loss;
+      score_ += weight * Sigmoid(output);
+      label_ += positive ? weight : 0;
+      scored_.emplace_back(outputs[e], positive ? weight : -weight);
+    }
+  }
+}
+
+Evaluation Metrics::Finish() {
+  Evaluation result;
+  result.loss = loss_ / weight_;
+  result.metric = regression_ ? std::sqrt(result.loss) : WeightedAuc(scored_);
+  if (!regression_) {
+    result.figures.emplace_back("held_out_log_loss", result.loss);
+  }
+  result.figures.emplace_back("mean_score", score_ / weight_);
+  result.figures.emplace_back("mean_label", label_ / weight_);
+  return result;
+}
+
+}  // namespace paramo

@@ -1,0 +1,74 @@
+#include "worker/model/scorer.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "absl/container/flat_hash_set.h"
+#include "common/base/status.h"
+
+namespace paramo {
+namespace {
+
+// Weights start at zero, so only the keys with that weight can be unseen.
+absl::StatusOr<absl::flat_hash_set<uint64_t>> FindUnseen(
+    const TrainedRows& rows, const std::vector<uint64_t>& keys,
+    const std::vector<float>& weights) {
+  std::vector<uint64_t> zeros;
+  for (size_t k = 0; k < keys.size(); ++k) {
+    if (weights[k] == 0) zeros.push_back(keys[k]);
+  }
+  absl::flat_hash_set<uint64_t> unseen(zeros.begin(), zeros.end());
+  if (zeros.empty() || !rows.existing) return unseen;
+  PARAMO_ASSIGN_OR_RETURN(const auto existing, rows.existing(zeros));
+  for (const uint64_t key : existing) unseen.erase(key);
+  return unseen;
+}
+
+}  // namespace
+
+FeatureBatch FeatureBatchOf(const Batch& batch) {
+  const SparseFeatures& sparse = batch.sparse;
+  return {sparse.offsets, sparse.keys,   sparse.values, sparse.fields,
+          batch.labels,   batch.targets, batch.weights};
+}
+
+absl::StatusOr<std::vector<float>> Scorer::Score(const Batch& batch,
+                                                 const OnUnseen& on_unseen) {
+  const FeatureBatch view = FeatureBatchOf(batch);
+  SparseStep step;
+  model_.Prepare(view, step);
+  std::vector<std::vector<float>> values(step.parts.size());
+  for (size_t t = 0; t < values.size(); ++t) {
+    PARAMO_ASSIGN_OR_RETURN(values[t], rows_.fetch(t, step.parts[t].keys));
+  }
+  const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
+  PARAMO_ASSIGN_OR_RETURN(const auto unseen,
+                          FindUnseen(rows_, keys, values[kWeightTable]));
+  for (size_t k = 0; values.size() > kEmbeddingTable && k < keys.size(); ++k) {
+    if (!unseen.contains(keys[k])) continue;
+    const size_t dim = model_.tables()[kEmbeddingTable].dim;
+    std::fill_n(&values[kEmbeddingTable][k * dim], dim, 0.0f);
+  }
+  for (size_t e = 0; e < batch.size; ++e) {
+    for (size_t i = view.offsets[e]; i < view.offsets[e + 1]; ++i) {
+      const bool missing = unseen.contains(view.keys[i]);
+      unseen_.Add(view.fields[i], missing);
+      if (missing && on_unseen) on_unseen(e, view.fields[i]);
+    }
+  }
+
+  const std::vector<absl::Span<const float>> rows(values.begin(), values.end());
+  std::vector<float> outputs(batch.size);
+  model_.Scores(view, step, rows, absl::MakeSpan(outputs));
+  for (float& output : outputs) {
+    if (std::isnan(output)) {
+      return absl::OutOfRangeError(
+          "the model's output is not a number; set data.scaling or lower "
+          "optimizer.lr");
+    }
+    output = static_cast<float>(label_.Invert(output));
+  }
+  return outputs;
+}
+
+}  // namespace paramo

@@ -1,0 +1,45 @@
+// Computes the outputs of a trained FeatureModel.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <utility>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/data/dataset.h"
+#include "worker/data/feature_scaler.h"
+#include "worker/model/feature_model.h"
+#include "worker/model/unseen_values.h"
+
+namespace paramo {
+
+FeatureBatch FeatureBatchOf(const Batch& batch);
+
+// A key that training never saw adds nothing to an output: its embedding counts
+// as zero, whatever its initial value. Borrows the model. Threads: one.
+class Scorer {
+ public:
+  // `label` undoes the scaling of a regression's label.
+  Scorer(FeatureModel& model, TrainedRows rows, const ExampleFormat& format,
+         Standardizer label)
+      : model_(model), rows_(std::move(rows)), label_(label), unseen_(format) {}
+
+  using OnUnseen = std::function<void(size_t example, uint32_t field)>;
+
+  // Returns the logit, or a regression's prediction, of each example of
+  // `batch`, which must not be empty.
+  // Errors: those of the rows; OUT_OF_RANGE if an output is NaN.
+  absl::StatusOr<std::vector<float>> Score(const Batch& batch,
+                                           const OnUnseen& on_unseen = {});
+
+  UnseenValues& unseen() { return unseen_; }  // of all batches so far
+
+ private:
+  FeatureModel& model_;
+  const TrainedRows rows_;
+  const Standardizer label_;
+  UnseenValues unseen_;
+};
+
+}  // namespace paramo

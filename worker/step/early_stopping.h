@@ -1,0 +1,62 @@
+// Ends training when the held-out loss no longer falls (docs/data.md).
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "paramo/cluster.h"
+#include "worker/job/job_file.h"
+
+namespace paramo {
+
+// The lowest held-out loss so far.
+struct BestEpoch {
+  float epoch = 0;  // 0 before the first evaluation
+  float loss = 0;
+
+  // Records the loss after `epochs_done` epochs. Returns whether to stop, and
+  // then logs why.
+  bool Observe(const JobFile& job, uint64_t epochs_done, double held_out_loss);
+};
+
+// The decision of a job's workers. Its state is row 0 of PREFIX.stopping, so it
+// survives the worker that evaluates and is part of snapshots.
+//
+//   evaluator  | pull c | evaluate, write the row | push c | pull c+1 | finish
+//   others     | pull c | push c |         wait            | pull c+1 | finish
+//
+// Under bsp, all workers therefore stop at the same step.
+// Life: must outlive the pulls of part(). Threads: one.
+class EarlyStopping {
+ public:
+  // A job that was just created forgets the decision of an earlier one.
+  static absl::StatusOr<EarlyStopping> Open(Cluster& cluster,
+                                            const JobFile& job,
+                                            bool job_created);
+
+  // For the worker that has evaluated the parameters of step `clock`.
+  absl::Status Observe(uint64_t epochs_done, double held_out_loss,
+                       uint64_t clock);
+
+  // Either of these brings the decision up to date.
+  PullPart part();
+  absl::Status Refresh();
+
+  // The epochs that were trained, if it has been decided to stop.
+  std::optional<uint64_t> epochs() const;
+  // Whether step `clock` must not be trained.
+  bool StopsAt(uint64_t clock) const;
+
+ private:
+  EarlyStopping(Table table, const JobFile& job);
+  absl::Status Store() const;
+
+  Table table_;
+  const JobFile* job_;
+  std::vector<float> row_;
+};
+
+}  // namespace paramo

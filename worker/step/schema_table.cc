@@ -1,0 +1,198 @@
+#include "worker/step/schema_table.h"
+
+#include <algorithm>
+#include <cstring>
+#include <numeric>
+#include <utility>
+
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "worker/step/client_status.h"
+
+namespace paramo {
+namespace {
+
+constexpr char kSchemaSuffix[] = ".schema";
+constexpr uint32_t kSchemaDim = 1024;
+constexpr size_t kBytesPerFloat = 3;  // a float holds integers below 2^24
+constexpr float kIntegerEnd = 1 << 24;
+
+// The table's keys are an area in the upper half and a row in the lower half.
+// Row 0 of the header is {the text area in use, its floats / kSchemaDim}. It is
+// written last, so a writer may die at any point.
+enum Area : uint64_t { kHeaderArea, kFirstText, kSecondText, kUnseenArea };
+
+std::vector<uint64_t> AreaKeys(uint64_t area, size_t floats) {
+  std::vector<uint64_t> keys((floats + kSchemaDim - 1) / kSchemaDim);
+  std::iota(keys.begin(), keys.end(), area << 32);
+  return keys;
+}
+
+absl::StatusOr<std::vector<float>> ReadArea(const Table& table, uint64_t area,
+                                            size_t floats) {
+  const std::vector<uint64_t> keys = AreaKeys(area, floats);
+  std::vector<float> values(keys.size() * kSchemaDim);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.Pull(keys, values)));
+  if (!std::ranges::all_of(values,
+                           [](float x) { return x >= 0 && x < kIntegerEnd; })) {
+    return absl::DataLossError("the model's schema is damaged");
+  }
+  values.resize(floats);
+  return values;
+}
+
+absl::Status WriteArea(const Table& table, uint64_t area,
+                       std::vector<float> values) {
+  const std::vector<uint64_t> keys = AreaKeys(area, values.size());
+  values.resize(keys.size() * kSchemaDim);
+  return FromClient(table.Assign(keys, values).status());
+}
+
+absl::StatusOr<std::string> ReadText(const Table& table) {
+  constexpr float kRowsMax = 1 << 18;  // 768 MiB of text
+  PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
+  if (header[1] == 0) return "";
+  const auto rows = static_cast<size_t>(std::min(header[1], kRowsMax));
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto floats,
+      ReadArea(table, static_cast<uint64_t>(header[0]), rows * kSchemaDim));
+  std::string text;
+  for (const float value : floats) {
+    const auto bytes = static_cast<uint32_t>(value);
+    text.append(reinterpret_cast<const char*>(&bytes), kBytesPerFloat);
+  }
+  text.resize(std::max<size_t>(1, std::strlen(text.c_str())));
+  return text;
+}
+
+// The workers of a job all write the same text, so they may do so at once.
+absl::Status WriteText(const Table& table, absl::string_view text) {
+  PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
+  PARAMO_ASSIGN_OR_RETURN(const std::string stored, ReadText(table));
+  if (stored == text) return absl::OkStatus();
+  std::vector<float> floats;
+  for (size_t at = 0; at < text.size(); at += kBytesPerFloat) {
+    uint32_t bytes = 0;
+    text.copy(reinterpret_cast<char*>(&bytes), kBytesPerFloat, at);
+    floats.push_back(static_cast<float>(bytes));
+  }
+  const uint64_t area =
+      static_cast<uint64_t>(header[0]) == kFirstText ? kSecondText : kFirstText;
+  const size_t rows = AreaKeys(area, floats.size()).size();
+  PARAMO_RETURN_IF_ERROR(WriteArea(table, area, std::move(floats)));
+  return WriteArea(table, kHeaderArea,
+                   {static_cast<float>(area), static_cast<float>(rows)});
+}
+
+absl::StatusOr<std::optional<Table>> FindTable(Cluster& cluster,
+                                               const std::string& name) {
+  Result<Table> table = cluster.OpenTable(name);
+  if (table.status().code() == Code::kNotFound) return std::nullopt;
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  return *std::move(table);
+}
+
+// A schema binds only a model that has rows. It may be left from a job that
+// failed at its start, or from tables that were dropped.
+absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
+  PARAMO_ASSIGN_OR_RETURN(const auto weights,
+                          FindTable(cluster, job.table_prefix + ".weight"));
+  if (!weights.has_value()) return false;
+  RowBatch batch;
+  const Result<bool> found = weights->Scan({.batch_rows = 1}).Next(batch);
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  return *found;
+}
+
+absl::Status CheckContinues(const ModelSchema& trained, const ModelSchema& own,
+                            const std::string& prefix) {
+  const absl::Status same = CheckSameModel(trained, own);
+  if (same.ok()) return same;
+  return absl::FailedPreconditionError(
+      absl::StrCat(same.message(), "; to train a new model, set another ",
+                   "tables.prefix or drop the tables ", prefix, ".*"));
+}
+
+}  // namespace
+
+ModelSchema SchemaOf(const JobFile& job) {
+  ModelSchema schema = {job.example_format, job.feature_model};
+  if (job.strategy == Strategy::kFederated) {
+    schema.buckets = job.federated.buckets;
+  }
+  return schema;
+}
+
+ModelSchema SchemaOf(const Workload& work, std::vector<float> unseen) {
+  ModelSchema schema = SchemaOf(work.job);
+  schema.positive_label = work.labels.positive;
+  schema.negative_label = work.labels.negative;
+  schema.statistics = work.scaler->ComputeStatistics();
+  schema.unseen = std::move(unseen);
+  return schema;
+}
+
+absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
+    Cluster& cluster, const std::string& prefix) {
+  PARAMO_ASSIGN_OR_RETURN(const auto table,
+                          FindTable(cluster, prefix + kSchemaSuffix));
+  if (!table.has_value() || table->dim() != kSchemaDim) return std::nullopt;
+  const absl::StatusOr<std::string> text = ReadText(*table);
+  if (text.ok() && text->empty()) return std::nullopt;
+  absl::StatusOr<ModelSchema> schema =
+      text.ok() ? DecodeSchema(*text) : text.status();
+  if (!schema.ok()) return Annotate(schema.status(), "table " + table->name());
+  // Shares are stored plus 1, because a missing row reads as 0.
+  PARAMO_ASSIGN_OR_RETURN(
+      schema->unseen, ReadArea(*table, kUnseenArea, schema->format.fields()));
+  for (float& share : schema->unseen) share -= 1;
+  if (std::ranges::min(schema->unseen) < 0) schema->unseen.clear();
+  return *std::move(schema);
+}
+
+absl::Status AdoptKeyFunction(Cluster& cluster, JobFile& job) {
+  if (!job.classifier()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, job));
+  if (!trained) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          FetchSchema(cluster, job.table_prefix));
+  job.example_format.key_version = stored ? stored->format.key_version : 1;
+  if (stored) return CheckContinues(*stored, SchemaOf(job), job.table_prefix);
+  LogInfo("the model has no schema; it gets that of the job file");
+  return absl::OkStatus();
+}
+
+absl::Status PublishSchema(Cluster& cluster, const Workload& work) {
+  if (!work.job.classifier()) return absl::OkStatus();
+  const std::string& prefix = work.job.table_prefix;
+  // Asked first, because a peer writes the schema before it trains.
+  PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, work.job));
+  std::optional<ModelSchema> stored;
+  if (trained) {
+    PARAMO_ASSIGN_OR_RETURN(stored, FetchSchema(cluster, prefix));
+  }
+  if (stored.has_value()) {
+    PARAMO_RETURN_IF_ERROR(CheckContinues(*stored, SchemaOf(work), prefix));
+    work.scaler->Keep(std::move(stored->statistics));
+  }
+  TableSpec spec;
+  spec.name = prefix + kSchemaSuffix;
+  spec.dim = kSchemaDim;
+  const Result<Table> table = cluster.CreateTable(spec);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  const absl::Status written = WriteText(*table, EncodeSchema(SchemaOf(work)));
+  if (written.ok()) return written;
+  return Annotate(written, "storing the model's schema in table " + spec.name);
+}
+
+absl::Status PublishUnseen(Cluster& cluster, const std::string& prefix,
+                           const std::vector<float>& shares) {
+  PARAMO_ASSIGN_OR_RETURN(const auto table,
+                          FindTable(cluster, prefix + kSchemaSuffix));
+  if (!table.has_value()) return absl::OkStatus();
+  std::vector<float> values = shares;
+  for (float& share : values) share += 1;
+  return WriteArea(*table, kUnseenArea, std::move(values));
+}
+
+}  // namespace paramo
