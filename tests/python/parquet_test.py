@@ -72,7 +72,8 @@ def refusal(file: str, **keys: Any) -> str:
 
 def cycle(values: list[Any], kind: Any = None) -> Any:
     """A column in which `values` and null depend on the item."""
-    return pa.array([[*values, None][i % (len(values) + 1)] for i in ITEM], kind)
+    values = [*values, None]
+    return pa.array([values[i % len(values)] for i in ITEM], kind)
 
 
 def typed_columns() -> dict[str, Any]:
@@ -107,7 +108,8 @@ def test_every_type_gives_the_keys_of_feature_key(options: Any) -> None:
     expected = {paramo.feature_key("price")} | {
         paramo.feature_key(name, value)
         for name, column in columns.items() for value in column.to_pylist()}
-    [keys] = [v for name, v in model.items() if "weight" in name and "key" in name]
+    [keys] = [v for name, v in model.items()
+              if "weight" in name and "key" in name]
     assert set(np.frombuffer(keys, np.uint64).tolist()) == expected
 
 
@@ -161,7 +163,11 @@ def test_partitions_are_columns_and_ids_stand_beside_scores() -> None:
     keys = {"categorical": ["item", "city"], "id": "id"}
     assert train("t.csv", **keys) == train("parts", **keys)
     frame.drop(columns="y").to_parquet("new")
-    lines = run("--predict", "new", "--load-weights", "w.npz").stdout.split("\n")
+    frame.drop(columns="y").to_csv("new.csv")
+    lines, from_csv = (
+        run("--predict", file, "--load-weights", "w.npz").stdout.split("\n")
+        for file in ("new", "new.csv"))
+    assert lines == from_csv
     ids = [line.replace(",", " ").split()[0] for line in lines[-N - 1:-1]]
     assert ids == list(map(str, frame.id))
 
@@ -175,7 +181,7 @@ def test_a_list_of_files_may_have_an_empty_one() -> None:
 
 
 @pytest.mark.parametrize(("column", "keys", "message"), [
-    ([1] * N, {"numeric": "z"}, "no column `z`; its columns are y, item, price"),
+    ([1] * N, {"numeric": "z"}, "no column `z`; its columns are y, item, p"),
     ([[1]] * N, {"categorical": "x"}, "only data.multi_valued takes lists"),
     ([{"a": 1}] * N, {"categorical": "x"}, "has the type struct<a: int64>"),
     ([1] * 450 + [None] * 150, {"label": "x"}, "row 451: the label is missing"),
@@ -206,7 +212,8 @@ def test_damage_is_reported_and_only_in_the_named_columns() -> None:
 
 
 @pytest.mark.skipif(not shutil.which("minio"), reason="minio is not on PATH")
-def test_a_folder_on_s3(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_folder_on_s3(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("t/day=1").mkdir(parents=True)
     pq.write_table(pa.table(BASE), "t/day=1/p", row_group_size=200)
     minio = Minio(tmp_path)

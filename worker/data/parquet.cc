@@ -84,8 +84,8 @@ class ParquetFile::RowBuilder final : public Position {
         PARAMO_RETURN_IF_ERROR(Add(name, role));
       }
     }
-    example_.cells.resize(columns_.size());
     if (!format_.needs_label) {
+      example_.cells.resize(columns_.size());
       return format_.id.empty() ? absl::OkStatus() : Add(format_.id, kId);
     }
     PARAMO_RETURN_IF_ERROR(Add(format_.label, kLabel));
@@ -114,6 +114,9 @@ class ParquetFile::RowBuilder final : public Position {
       for (uint32_t field = 0; field < columns_.size(); ++field) {
         if (!AddCell(field, row)) return CellError(columns_[field], row);
       }
+      for (size_t field = 0; field < example_.cells.size(); ++field) {
+        example_.cells[field] = FirstText(*columns_[field].values, row);
+      }
       PARAMO_RETURN_IF_ERROR(sink(example_, *this));
     }
     return absl::OkStatus();
@@ -141,6 +144,7 @@ class ParquetFile::RowBuilder final : public Position {
     // For kCategories: items[first_item[code]] up to that of the next code.
     std::vector<Feature> items;
     std::vector<size_t> first_item;
+    std::vector<uint64_t> row_keys;  // for kCategory
   };
 
   // An exact name is preferred to one that differs in case.
@@ -219,6 +223,19 @@ class ParquetFile::RowBuilder final : public Position {
                 : INFINITY);
       }
     }
+    if (column.role != kCategory) return;
+    // The keys of one column fit in the cache, but not those of all columns.
+    column.row_keys.resize(column.values->codes.size());
+    std::ranges::transform(column.values->codes, column.row_keys.begin(),
+                           [&](uint32_t code) { return column.keys[code]; });
+  }
+
+  static absl::string_view FirstText(const ParquetValues& values, size_t row) {
+    if (!values.numbers.empty()) return "";
+    if (values.offsets.empty()) return values.texts[values.codes[row]];
+    const uint32_t first = values.offsets[row];
+    return values
+        .texts[first < values.offsets[row + 1] ? values.codes[first] : 0];
   }
 
   static double NumberAt(const Column& column, size_t row) {
@@ -236,13 +253,12 @@ class ParquetFile::RowBuilder final : public Position {
       case kNumeric: {
         const double number = NumberAt(column, row);
         if (!(std::abs(number) <= kMax)) return std::isnan(number);
-        example_.features.push_back(
-            {column.key, static_cast<float>(number), field});
+        example_.features.emplace_back() = {column.key,
+                                            static_cast<float>(number), field};
         return true;
       }
       case kCategory:
-        example_.features.push_back({column.keys[values.codes[row]], 1, field});
-        example_.cells[field] = values.texts[values.codes[row]];
+        example_.features.emplace_back() = {column.row_keys[row], 1, field};
         return true;
       case kCategories:
         AddCategories(field, row);
@@ -270,10 +286,8 @@ class ParquetFile::RowBuilder final : public Position {
     const size_t first = features.size();
     const bool list = !values.offsets.empty();
     const size_t end = list ? values.offsets[row + 1] : row + 1;
-    example_.cells[field] = "";
     for (size_t i = list ? values.offsets[row] : row; i < end; ++i) {
       const uint32_t code = values.codes[i];
-      example_.cells[field] = values.texts[code];
       features.insert(features.end(),
                       column.items.data() + column.first_item[code],
                       column.items.data() + column.first_item[code + 1]);
