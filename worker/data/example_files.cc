@@ -1,75 +1,165 @@
 #include "worker/data/example_files.h"
 
-#include <glob.h>
-
 #include <algorithm>
-#include <cerrno>
-#include <filesystem>
+#include <utility>
 
 #include "common/base/status.h"
-#include "worker/data/csv.h"
-#include "worker/data/libsvm.h"
+#include "worker/data/csv_layout.h"
 #include "worker/data/line_reader.h"
+#include "worker/data/parquet.h"
+#include "worker/data/text_examples.h"
 
 namespace paramo {
 namespace {
 
-namespace fs = std::filesystem;
-
-absl::Status AddFiles(const fs::path& path, std::vector<std::string>& files) {
-  std::error_code error;
-  if (fs::is_directory(path, error)) {
-    for (fs::directory_iterator entry(path, error), end; !error && entry != end;
-         entry.increment(error)) {
-      const char first = entry->path().filename().string()[0];
-      if (first == '.' || first == '_') continue;
-      PARAMO_RETURN_IF_ERROR(AddFiles(entry->path(), files));
-    }
-  } else {
-    files.push_back(path.string());
+absl::Status AddTextBlocks(const DataFile& file, const ExampleFormat& format,
+                           uint64_t target_bytes,
+                           std::vector<DataBlock>& blocks) {
+  const auto text = std::make_shared<TextExamples>(file);
+  uint64_t count = 1;
+  if (file.bytes > target_bytes) {
+    PARAMO_ASSIGN_OR_RETURN(const bool divisible, text->PrepareRanges(format));
+    if (divisible)
+      count += (file.bytes - 1) / std::max<uint64_t>(target_bytes, 1);
   }
-  return error ? ErrnoStatus(error.value(), "opening " + path.string())
-               : absl::OkStatus();
+  for (uint64_t begin = 0; count > 0; --count) {
+    const uint64_t bytes = (file.bytes - begin) / count;
+    blocks.push_back(
+        {file.path, file.bytes, begin, begin + bytes, bytes, file.s3, text});
+    begin += bytes;
+  }
+  return absl::OkStatus();
 }
 
-// The name of an existing file is never treated as a pattern.
-std::vector<std::string> Expand(const std::string& pattern) {
-  std::vector<std::string> paths = {pattern};
-  if (std::error_code error; fs::exists(pattern, error)) return paths;
-  glob_t found = {};
-  if (::glob(pattern.c_str(), GLOB_BRACE | GLOB_TILDE, nullptr, &found) == 0) {
-    paths.assign(found.gl_pathv, found.gl_pathv + found.gl_pathc);
+// A file to predict need not have the format of the training data.
+absl::StatusOr<bool> IsParquet(const DataFile& file,
+                               const ExampleFormat& format) {
+  if (format.needs_label || !format.csv()) return format.parquet;
+  if (file.bytes == 0) return false;  // a pipe would lose what is read here
+  PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file));
+  std::string start(5, '\0');
+  PARAMO_RETURN_IF_ERROR(source->Read(0, absl::MakeSpan(start)).status());
+  // After the magic number comes a page header or, without rows, the footer.
+  return start == "PAR1\x15";
+}
+
+absl::Status AddParquetBlocks(const DataFile& file, const ExampleFormat& format,
+                              uint64_t target_bytes,
+                              std::vector<DataBlock>& blocks) {
+  PARAMO_ASSIGN_OR_RETURN(ParquetFile opened, ParquetFile::Open(file));
+  PARAMO_ASSIGN_OR_RETURN(const auto group_bytes, opened.GroupBytes(format));
+  const size_t first = blocks.size();
+  blocks.push_back({file.path, file.bytes, 0, 0, 0, file.s3});
+  for (uint64_t group = 0; group < group_bytes.size(); ++group) {
+    if (group > 0 && blocks.back().bytes + group_bytes[group] > target_bytes) {
+      blocks.push_back({file.path, file.bytes, group, group, 0, file.s3});
+    }
+    blocks.back().end = group + 1;
+    blocks.back().bytes += group_bytes[group];
   }
-  ::globfree(&found);
-  return paths;
+  // The footers of many small files would take much memory.
+  if (blocks.size() == first + 1) return absl::OkStatus();
+  const auto shared = std::make_shared<const ParquetFile>(std::move(opened));
+  for (size_t i = first; i < blocks.size(); ++i) blocks[i].parquet = shared;
+  return absl::OkStatus();
+}
+
+absl::StatusOr<BlockRead> ReadParquetBlock(const DataBlock& block,
+                                           const ExampleFormat& format,
+                                           const ExampleSink& sink) {
+  std::shared_ptr<const ParquetFile> file = block.parquet;
+  if (file == nullptr) {
+    PARAMO_ASSIGN_OR_RETURN(
+        ParquetFile opened,
+        ParquetFile::Open({block.path, block.file_bytes, block.s3}));
+    file = std::make_shared<const ParquetFile>(std::move(opened));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const uint64_t bytes,
+                          file->Read(format, block.begin, block.end, sink));
+  return BlockRead{block.begin, block.end, bytes};
+}
+
+// Returns nothing for a blank file.
+absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
+                                                    ExampleFormat format) {
+  if (format.parquet) {
+    PARAMO_ASSIGN_OR_RETURN(const ParquetFile opened, ParquetFile::Open(file));
+    return opened.columns();
+  }
+  format.numeric = format.categorical = format.multi_valued = {};
+  format.weight = format.id = "";
+  // Without a label to look for, any delimiter fits; the right one splits most.
+  std::vector<std::string> names;
+  const std::string delimiters = format.delimiters;
+  for (size_t i = 0; i < (format.needs_label ? 1 : delimiters.size()); ++i) {
+    if (!format.needs_label) format.delimiters = delimiters.substr(i);
+    PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(file));
+    PARAMO_ASSIGN_OR_RETURN(LineReader reader,
+                            LineReader::Open(std::move(source), UINT64_MAX));
+    absl::string_view line;
+    auto layout = FindCsvLayout(reader, format, line);
+    if (i == 0) PARAMO_RETURN_IF_ERROR(layout.status());
+    if (layout.ok() && *layout && (*layout)->names.size() > names.size()) {
+      names = std::move((*layout)->names);
+    }
+  }
+  for (std::string& name : names) name = NormalizeText(name);
+  return names;
 }
 
 }  // namespace
 
 absl::StatusOr<std::vector<std::string>> ListDataFiles(
     const std::string& pattern) {
-  std::vector<std::string> files;
-  for (const std::string& path : Expand(pattern)) {
-    PARAMO_RETURN_IF_ERROR(AddFiles(path, files));
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  std::vector<std::string> paths;
+  paths.reserve(files.size());
+  for (const DataFile& file : files) paths.push_back(file.path);
+  return paths;
+}
+
+absl::StatusOr<std::vector<std::string>> ReadColumnNames(
+    const std::string& pattern, const ExampleFormat& format) {
+  if (!format.columns.empty()) return format.columns;
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  for (const DataFile& file : files) {
+    if (file.bytes == 0) continue;  // a pipe would lose what is read here
+    PARAMO_ASSIGN_OR_RETURN(auto names, ReadHeader(file, format));
+    if (!names.empty()) return names;
   }
-  if (files.empty()) {
-    return absl::NotFoundError(pattern + ": the folder has no data files");
-  }
-  std::sort(files.begin(), files.end());
-  return files;
+  return absl::InvalidArgumentError(
+      pattern + ": cannot read the column names of an empty file or a pipe");
 }
 
 absl::Status ReadExamples(const std::string& pattern,
                           const ExampleFormat& format,
                           const ExampleSink& sink) {
-  PARAMO_ASSIGN_OR_RETURN(const auto files, ListDataFiles(pattern));
-  for (const std::string& file : files) {
-    PARAMO_ASSIGN_OR_RETURN(LineReader reader,
-                            LineReader::Open(file, /*bytes_max=*/UINT64_MAX));
-    PARAMO_RETURN_IF_ERROR(format.csv() ? ReadCsv(reader, format, sink)
-                                        : ReadLibsvm(reader, format, sink));
+  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
+                          ListDataBlocks(pattern, format, UINT64_MAX));
+  for (const DataBlock& block : blocks) {
+    PARAMO_RETURN_IF_ERROR(ReadBlock(block, format, sink).status());
   }
   return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
+    const std::string& pattern, const ExampleFormat& format,
+    uint64_t target_bytes) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  std::vector<DataBlock> blocks;
+  for (const DataFile& file : files) {
+    PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
+    const auto add = parquet ? AddParquetBlocks : AddTextBlocks;
+    PARAMO_RETURN_IF_ERROR(add(file, format, target_bytes, blocks));
+  }
+  return blocks;
+}
+
+absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
+                                    const ExampleFormat& format,
+                                    const ExampleSink& sink) {
+  if (block.text == nullptr) return ReadParquetBlock(block, format, sink);
+  return block.text->Read(block.begin, block.end, format, sink);
 }
 
 }  // namespace paramo

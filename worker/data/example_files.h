@@ -1,6 +1,7 @@
 // Streams the examples of a file, a folder or a glob.
 #pragma once
 
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -9,11 +10,19 @@
 
 namespace paramo {
 
-// Returns the files that `pattern` names, sorted bytewise. Folders are searched
-// recursively, skipping names that start with `.` or `_`.
-// Errors: NOT_FOUND if there are none; those of the file system.
+class ParquetFile;
+class S3Client;
+class TextExamples;
+
+// Returns the paths of FindDataFiles (byte_source.h).
 absl::StatusOr<std::vector<std::string>> ListDataFiles(
     const std::string& pattern);
+
+// Returns format.columns, or else the header of the first file that has one.
+// Of the format's columns, only the label has to exist.
+// Errors: as for ReadExamples; INVALID_ARGUMENT for a pipe.
+absl::StatusOr<std::vector<std::string>> ReadColumnNames(
+    const std::string& pattern, const ExampleFormat& format);
 
 // Passes every example of those files to `sink`.
 // Errors: those of ListDataFiles, LineReader, the format's reader and `sink`.
@@ -27,25 +36,29 @@ struct DataBlock {
   uint64_t begin = 0;  // a byte offset, or a row group of a Parquet file
   uint64_t end = 0;    // exclusive
   uint64_t bytes = 0;  // about the bytes that reading it takes
+  // The blocks of a file share its connection and its parsed header.
+  std::shared_ptr<S3Client> s3 = {};
+  std::shared_ptr<TextExamples> text = {};
+  std::shared_ptr<const ParquetFile> parquet = {};  // if it has several
 };
 
 // Divides the files of `pattern` into blocks of about `target_bytes`, in the
 // order of their examples. A compressed file or a pipe is one block.
-// Errors: those of ListDataFiles.
+// Errors: those of ListDataFiles; those of ReadExamples for a file's header.
 absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes);
 
 struct BlockRead {
-  // The rows that were read span [first, last), in the unit of DataBlock. A
-  // quoted line break can hide the start of a row, so the blocks of a file
-  // are right only if each `first` equals the `last` before it.
+  // The rows that were read span [first, last), in the unit of DataBlock.
+  // Each `first` equals the `last` of the block before it.
   uint64_t first = 0;
   uint64_t last = 0;
   uint64_t bytes_read = 0;
 };
 
-// Passes the examples that start in `block` to `sink`.
+// Passes the examples of `block` to `sink`; there may be none. `format` is the
+// one that listed the block. Threads: any.
 // Errors: as for ReadExamples; FAILED_PRECONDITION if the file's size changed.
 absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
                                     const ExampleFormat& format,
