@@ -78,10 +78,10 @@ absl::StatusOr<std::optional<ShareLayout>> DivideIntoShares(
   if (static_cast<double>(Deal(blocks, layout) * workers) >
       kImbalanceMax * static_cast<double>(bytes)) {
     LogWarning(
-        "every worker reads all of %s, which cannot be divided evenly among %d "
-        "workers; to start faster, use uncompressed text, or at least %d files "
-        "or Parquet row groups of similar size",
-        paths.file, workers, workers);
+        "every worker reads all data, since it cannot be divided evenly; to "
+        "start faster, use uncompressed text, or at least %d files or Parquet "
+        "row groups of similar size",
+        workers);
     return std::nullopt;
   }
   if (!paths.test_file.empty()) {

@@ -259,9 +259,8 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
   });
   if (skewed) {
     LogWarning(
-        "every worker reads all of %s, since the shares differ in their "
-        "labels; to start faster, shuffle the data or use smaller files",
-        paths_.file);
+        "every worker reads all data, since the shares differ in their "
+        "labels; to start faster, shuffle the data or use smaller files");
   }
   LabelledData data;
   data.train =

@@ -115,18 +115,23 @@ TEST(SharedData, FilesOfOneLabelEachAreMixed) {
   }
 }
 
-TEST(SharedData, SmallOrUndividableDataHasNoShares) {
-  BitGen random(1);
-  std::string text = kHeader;
-  for (int i = 0; i < 150'000; ++i) {
-    absl::StrAppend(&text, "no,1,1,", random.Next(), ",\n");
+TEST(SharedData, SmallDataHasNoShares) {
+  const TextFile file(Rows(0, 100));
+  EXPECT_FALSE(DivideIntoShares({file.path(), "", ""}, Format(), 2).value());
+}
+
+TEST(SharedData, TwoCompressedFilesOfOneLabelEachAreReadByAll) {
+  const TextFile files[] = {TextFile(""), TextFile("")};
+  for (int first = 0; const TextFile& file : files) {
+    gzFile packed = gzopen(file.path().c_str(), "wb0");  // keeps the size
+    gzputs(packed, Rows(first, first + kRows / 2).c_str());
+    gzclose(packed);
+    first += kRows / 2;
   }
-  const TextFile packed(text, TextFile::Form::kGzip);
-  ASSERT_GT(std::filesystem::file_size(packed.path()), 1u << 20);
-  const TextFile small(Rows(0, 100));
-  for (const TextFile* file : {&packed, &small}) {
-    EXPECT_FALSE(DivideIntoShares({file->path(), "", ""}, Format(), 2).value());
-  }
+  const DataPaths paths = {files[0].path() + "\n" + files[1].path(), "",
+                           testing::TempDir()};
+  EXPECT_FALSE(DivideIntoShares(paths, Format(), 4).value());
+  EXPECT_EQ(ExpectAsWhole(paths, 2), 1u);
 }
 
 TEST(SharedData, AFileThatChangedAfterTheSurveyIsNamed) {
