@@ -1,20 +1,47 @@
-// A CSV file, plain or compressed. Oracle: an accepted row has a label, its
-// category and at most one finite number.
+// A CSV file, plain or compressed; its size selects the settings. Oracles: an
+// accepted row has a label, finite numbers and its category; blocks that are
+// all accepted hold the rows of the whole file; a canonical value is UTF-8.
 #include <cmath>
 
+#include "common/base/status.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/data/example_files.h"
 
 namespace paramo {
 namespace {
 
-absl::Status Check(const Example& example, const Position&) {
-  const auto& features = example.features;
-  PARAMO_CHECK(!example.label.empty());
-  PARAMO_CHECK(features.size() == 1 || features.size() == 2);
-  PARAMO_CHECK(std::isfinite(features.front().value));
-  PARAMO_CHECK(features.back().field == 1);
-  return absl::OkStatus();
+void CheckCell(absl::string_view cell) {
+  const std::string canonical = CanonicalValue(cell);
+  PARAMO_CHECK(IsUtf8(canonical) && IsUtf8(Quoted(cell)));
+  PARAMO_CHECK(CategoryKey(0, cell) == CategoryKey(0, canonical, 1));
+}
+
+// Returns the keys of all examples, with a 0 after each example.
+absl::StatusOr<std::vector<uint64_t>> ReadKeys(const std::string& path,
+                                               const ExampleFormat& format,
+                                               uint64_t block_bytes) {
+  std::vector<uint64_t> keys;
+  const auto add = [&](const Example& example, const Position&) {
+    PARAMO_CHECK(example.label.empty() != format.needs_label);
+    PARAMO_CHECK(std::isfinite(example.weight) && example.weight >= 0);
+    PARAMO_CHECK(format.categorical.empty() ||
+                 example.features.back().field == 1);
+    for (const Feature& feature : example.features) {
+      PARAMO_CHECK(std::isfinite(feature.value) && feature.field < 2);
+      keys.push_back(feature.key);
+    }
+    keys.push_back(0);
+    CheckCell(example.cells.back());
+    return absl::OkStatus();
+  };
+  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
+                          ListDataBlocks(path, format, block_bytes));
+  for (const DataBlock& block : blocks) {
+    PARAMO_RETURN_IF_ERROR(ReadBlock(block, format, add).status());
+  }
+  return keys;
 }
 
 }  // namespace
@@ -22,15 +49,24 @@ absl::Status Check(const Example& example, const Position&) {
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   paramo::SetLog(paramo::LogLevel::kError, "fuzz");
-  const paramo::fuzz::MemoryFile file(
-      absl::string_view(reinterpret_cast<const char*>(data), size));
+  const absl::string_view text(reinterpret_cast<const char*>(data), size);
+  paramo::CheckCell(text.substr(0, 24));
+  const paramo::fuzz::MemoryFile file(text);
   paramo::ExampleFormat format;
   format.numeric = {"x"};
-  format.categorical = {"c"};
+  (size % 2 == 0 ? format.categorical : format.multi_valued) = {"c"};
   format.decimal_comma = size % 3 == 0;
   if (size % 5 == 0) format.columns = {"label", "x", "c"};
-  const auto status = ReadExamples(file.path(), format, paramo::Check);
-  PARAMO_CHECK(status.ok() || absl::IsInvalidArgument(status) ||
-               absl::IsDataLoss(status) || absl::IsResourceExhausted(status));
+  if (size % 7 < 2) format.escape = '\\';
+  if (size % 7 == 1 || size % 7 == 2) format.quote = 0;
+  if (size % 11 < 2) format.weight = "x";
+  format.needs_label = size % 13 > 2;
+  const auto whole = paramo::ReadKeys(file.path(), format, UINT64_MAX);
+  const auto parts = paramo::ReadKeys(file.path(), format, 1 + size / 4);
+  for (const absl::Status& status : {whole.status(), parts.status()}) {
+    PARAMO_CHECK(status.ok() || absl::IsInvalidArgument(status) ||
+                 absl::IsDataLoss(status) || absl::IsResourceExhausted(status));
+  }
+  if (parts.ok()) PARAMO_CHECK(whole.ok() && *whole == *parts);
   return 0;
 }

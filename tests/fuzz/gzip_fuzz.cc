@@ -1,9 +1,11 @@
 // A file, plain or gzip, read in steps; the last byte says how long they are.
-// Oracle: any steps give the same bytes or the same failure, and what is no
-// gzip comes as it lies.
+// Oracle: any steps give the same bytes or the same failure, and what is not
+// compressed comes as it lies.
 #include "worker/data/gzip_file.h"
 
 #include "tests/fuzz/fuzz_input.h"
+#include "worker/data/file_kind.h"
+#include "worker/data/input_file.h"
 
 namespace paramo {
 namespace {
@@ -12,18 +14,17 @@ namespace {
 constexpr size_t kReadMax = 16 << 10;
 
 absl::StatusOr<std::string> ReadInSteps(const std::string& path, size_t step) {
-  auto file = GzipFile::Open(path);
-  PARAMO_CHECK(file.ok());
+  auto file = InputFile::Open(ByteSource::Open(path).value());
+  if (!file.ok()) return file.status();
   std::string all;
   std::vector<char> buffer(step);
   while (all.size() < kReadMax) {
     // Not a byte further, whatever the step: damage may begin there.
     const size_t bytes = std::min(step, kReadMax - all.size());
-    auto got = file->ReadSome(bytes, buffer.data());
+    auto got = (*file)->ReadSome(bytes, buffer.data());
     if (!got.ok()) return got.status();
     PARAMO_CHECK(*got <= bytes);
     all.append(buffer.data(), *got);
-    PARAMO_CHECK(file->offset() == all.size());
     if (*got == 0) break;
   }
   return all;
@@ -33,7 +34,11 @@ absl::StatusOr<std::string> ReadInSteps(const std::string& path, size_t step) {
 void ReadExactly(const std::string& path, const std::string& all) {
   auto file = GzipFile::Open(path);
   std::vector<uint8_t> bytes;
-  PARAMO_CHECK(file->Read(all.size(), bytes).ok());
+  // Unlike InputFile, it stops at padding and decodes nothing but gzip.
+  if (all.size() < 8 || !file->Read(all.size(), bytes).ok() ||
+      IsCompressed(std::string(bytes.begin(), bytes.end()))) {
+    return;
+  }
   PARAMO_CHECK(std::equal(
       bytes.begin(), bytes.end(), all.begin(), all.end(),
       [](uint8_t a, char b) { return a == static_cast<uint8_t>(b); }));
@@ -57,9 +62,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
     return 0;
   }
   PARAMO_CHECK(*in_steps == *at_once);
-  const bool gzip =
-      bytes.size() >= 2 && bytes[0] == '\x1f' && bytes[1] == '\x8b';
-  if (!gzip) PARAMO_CHECK(*at_once == bytes.substr(0, kReadMax));
+  if (!IsCompressed(bytes)) PARAMO_CHECK(*at_once == bytes.substr(0, kReadMax));
   ReadExactly(file.path(), *at_once);
   return 0;
 }

@@ -47,11 +47,12 @@ class RowParser {
     row_line_ = number;
     const bool ascii = IsAscii(line);
     PARAMO_RETURN_IF_ERROR(Split(line));
-    if (ShouldSkip(line.empty())) return absl::OkStatus();
+    if (ShouldSkip()) return absl::OkStatus();
     const size_t cells = row_.cells().size();
     if (cells != layout_.names.size()) {
       return Error(absl::StrCat(
           "expected ", layout_.names.size(), " columns, found ", cells,
+          cells == 1 ? " in " + Quoted(row_.cells()[0]) : "",
           reader_.line() > number ? kQuotingAdvice
           : cells > layout_.names.size()
               ? "; quote values that contain the delimiter"
@@ -111,12 +112,12 @@ class RowParser {
 
   // A row to predict needs its output line even if it lacks all values. With
   // one column, any line can be such a row.
-  bool ShouldSkip(bool empty_line) {
+  bool ShouldSkip() {
     const size_t columns = layout_.names.size();
     const bool any_line = columns == 1 && !layout_.label;
     if (std::ranges::all_of(row_.cells(), IsEmpty)) {
       if (!layout_.label && row_.cells().size() == columns) {
-        if (empty_line) Count(Oddity::kBlankValue);
+        Count(Oddity::kBlankValue);
         return false;
       }
       Count(layout_.label ? Oddity::kBlankRow : Oddity::kUnscoredRow);
@@ -220,7 +221,6 @@ absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
   if (!layout.has_value()) return absl::OkStatus();
   RowParser parser(reader, format, *layout, sink, counts);
   if (parser.IsHeader(line)) {
-    // Without format.columns, the header is expected and is no oddity.
     counts.Add(Oddity::kTitleLine, reader, 1, layout->title_lines);
     counts.Add(Oddity::kBlankRow, reader, 1, layout->blank_lines);
     if (!format.columns.empty()) {

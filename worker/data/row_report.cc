@@ -14,15 +14,16 @@ constexpr struct {
     {"lines skipped before the header", ""},
     {"blank rows skipped", ""},
     {"blank or comment lines that get no score", ""},
-    {"blank rows scored as a missing value", ""},
+    {"empty rows scored as missing values", ""},
     {"rows skipped because they equal the header", ""},
     {"rows that equal the header and are scored as values", ""},
     {"lines read as part of a quoted value on an earlier line",
      ". If these are rows of their own, set `data.quote: none`, or "
      "`data.escape: '\\'` for backslash escapes"},
     {"rows with a category that is not UTF-8",
-     ". It is taken for Latin-1 (Windows-1252), except by models of Paramo "
-     "0.2.0; save the file as UTF-8"},
+     ". Version 2 of the key function takes it for Latin-1 (Windows-1252); "
+     "save "
+     "the file as UTF-8"},
     {"rows with a multi-valued cell in brackets",
      ". The brackets become part of the values; write a|b, or use Parquet "
      "lists"},

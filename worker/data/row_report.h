@@ -16,7 +16,7 @@ enum class Oddity {
   kTitleLine,
   kBlankRow,         // skipped in training
   kUnscoredRow,      // blank or a comment, in a file to predict
-  kBlankValue,       // the only column, in a file to predict
+  kBlankValue,       // only empty cells, in a file to predict
   kRepeatedHeader,   // skipped
   kValueLikeHeader,  // the only column, in a file to predict
   kMultiLineValue,

@@ -1,0 +1,281 @@
+// Delimited text: rows, quoting, keys, blocks and refusals.
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include <algorithm>
+#include <fstream>
+#include <random>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "common/base/random.h"
+#include "common/hash/name_key.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
+#include "tests/unit/worker/data/text_file.h"
+#include "worker/data/example_files.h"
+
+namespace paramo {
+namespace {
+
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+
+class CsvTest : public testing::Test {
+ protected:
+  CsvTest() {
+    format_.label = "y";
+    format_.categorical = {"c"};
+  }
+
+  // Reads `text` in blocks of `block_bytes`, and fills the members.
+  absl::Status Read(const std::string& text,
+                    uint64_t block_bytes = UINT64_MAX) {
+    const TextFile file(text);
+    keys_.clear();
+    others_.clear();
+    bytes_read_ = 0;
+    testing::internal::CaptureStderr();
+    const absl::Status status = ReadBlocks(file.path(), block_bytes);
+    log_ = testing::internal::GetCapturedStderr();
+    return status;
+  }
+
+  std::string Refusal(const std::string& text,
+                      uint64_t block_bytes = UINT64_MAX) {
+    return std::string(Read(text, block_bytes).message());
+  }
+
+  // Expects that `text` holds these categories of column c.
+  void Expect(const std::string& text, const std::vector<std::string>& values) {
+    ASSERT_EQ(Read(text), absl::OkStatus());
+    std::vector<uint64_t> keys;
+    keys.reserve(values.size());
+    for (const std::string& value : values) keys.push_back(RawKey(value));
+    EXPECT_EQ(keys_, keys) << text;
+  }
+
+  static uint64_t RawKey(absl::string_view value) {
+    return NameKey("c") + Mix64(NameKey(value));
+  }
+
+  ExampleFormat format_;
+  std::vector<uint64_t> keys_;
+  std::vector<std::string> others_;  // "label weight id" of each example
+  std::string log_;
+  uint64_t bytes_read_ = 0;
+
+ private:
+  absl::Status ReadBlocks(const std::string& path, uint64_t block_bytes) {
+    const ExampleSink sink = [&](const Example& example, const Position&) {
+      for (const Feature& feature : example.features) {
+        keys_.push_back(feature.key);
+      }
+      others_.push_back(
+          absl::StrCat(example.label, " ", example.weight, " ", example.id));
+      return absl::OkStatus();
+    };
+    const auto blocks = ListDataBlocks(path, format_, block_bytes);
+    if (!blocks.ok()) return blocks.status();
+    uint64_t last = 0;
+    for (const DataBlock& block : *blocks) {
+      const auto read = ReadBlock(block, format_, sink);
+      if (!read.ok()) return read.status();
+      EXPECT_EQ(read->first, std::exchange(last, read->last));
+      bytes_read_ += read->bytes_read;
+    }
+    return absl::OkStatus();
+  }
+};
+
+TEST_F(CsvTest, SpellingsOfOneValueShareAKey) {
+  Expect("y,c\n1,123.0\n1,-7.00\n1,1e+05\n1,1.2345678E7\n1,0.0\n1,TRUE\n",
+         {"123", "-7", "100000", "12345678", "0", "true"});
+  Expect("y,c\n1,Cafe\u0301\n1,Caf\xe9\n1,\x80 5\n1,\u1112\u1161\n1,\xa0NA\n",
+         {"Café", "Café", "€ 5", "하", ""});
+  EXPECT_THAT(log_, HasSubstr("not UTF-8: 3 (first at line 3)"));
+}
+
+TEST_F(CsvTest, DifferentValuesKeepTheirKeys) {
+  const std::vector<std::string> values = {
+      "007", "007.0", "1.10",  "1.5",   "1e05", "12e3", "1.",
+      ".0",  "+1",    "1.0.0", "1e+99", "Ab",   "ｆ",   "1.25e+01"};
+  Expect("y,c\n1," + absl::StrJoin(values, "\n1,"), values);
+}
+
+TEST_F(CsvTest, KeyVersionOneHashesValuesAsWritten) {
+  format_.key_version = 1;
+  Expect("y,c\n1,123.0\n1,e\u0301\n1,\xe9\n1,True\n1, a\u00a0z \n1,null\n",
+         {"123.0", "e\u0301", "\xe9", "True", "a z", ""});
+}
+
+TEST_F(CsvTest, FindsAColumnInAnySpelling) {
+  format_.categorical = {"é"};
+  for (const char* text : {"y,é\n1,a", "y,e\u0301\n1,a", "y,\xe9\n1,a"}) {
+    ASSERT_EQ(Read(text), absl::OkStatus());
+    EXPECT_THAT(keys_, ElementsAre(CategoryKey(ColumnKey("e\u0301"), "a")));
+  }
+  EXPECT_THAT(Refusal("y,用户,a\u200b\xff\n"),
+              HasSubstr("no column `é`; its columns are y, 用户, a"));
+  EXPECT_EQ(Quoted("é\u200b\xff\x1b"), "`é<U+200B>\\xff\\x1b`");
+}
+
+TEST_F(CsvTest, EveryLineOfOneColumnGetsAScore) {
+  format_.needs_label = false;
+  Expect("c\na\n\nC\nb\n", {"a", "", "C", "b"});
+  EXPECT_THAT(log_, HasSubstr("scored as missing values: 1 (first at line 3"));
+  EXPECT_THAT(log_, HasSubstr("scored as values: 1 (first at line 4)"));
+  format_.columns = {"y", "c"};
+  Expect("\n\na\n", {"", "", "a"});
+}
+
+TEST_F(CsvTest, ReportsWhatItSkips) {
+  format_.needs_label = false;
+  Expect("Report\n2024\nx,c\n1,a\n\n,\nx,c\nX,C\n", {"a", ""});
+  EXPECT_THAT(log_, HasSubstr("skipped before the header: 2"));
+  EXPECT_THAT(log_, HasSubstr("missing values: 1 (first at line 6)"));
+  EXPECT_THAT(log_, HasSubstr("get no score: 1 (first at line 5)"));
+  EXPECT_THAT(log_, HasSubstr("equal the header: 2 (first at line 7)"));
+  Expect("x,c\n1,a\n", {"a"});
+  EXPECT_EQ(log_, "");
+}
+
+TEST_F(CsvTest, ReportsRowsThatAQuoteSwallows) {
+  const std::string text = "y\tc\n1\t\"a\n0\tb\n1\tc\"\n";
+  Expect(text, {"a\n0\tb\n1\tc"});
+  EXPECT_THAT(log_, HasSubstr("earlier line: 2 (first at line 3)"));
+  EXPECT_THAT(log_, HasSubstr("data.quote: none"));
+  format_.quote = 0;
+  Expect(text, {"\"a", "b", "c\""});
+}
+
+TEST_F(CsvTest, ReadsOtherQuotesAndEscapes) {
+  const std::string spark = R"(y,c
+1,"24\" tv"
+1,"a,\\"
+1,\N
+1,""
+1,a\"b\c)";
+  EXPECT_THAT(Refusal(spark), HasSubstr("data.escape: '\\'"));
+  format_.escape = '\\';
+  Expect(spark, {"24\" tv", "a,\\", "", "", "a\"b\\c"});
+  format_.quote = '\'';
+  Expect("y,c\n1,'a,''b'\n1,\"\n", {"a,'b", "\""});
+  format_.quote = 0;
+  Expect("y,c\n1,a\\,b\n1,a\\", {"a,b", "a\\"});
+}
+
+TEST_F(CsvTest, ItemsCountOnceInAnyOrder) {
+  format_.categorical = {};
+  format_.multi_valued = {"c"};
+  const auto [low, high] = std::minmax({RawKey("a"), RawKey("7")});
+  ASSERT_EQ(Read("y,c\n1,a|7\n1, 7.0 | a||a|NA\n1,\n"), absl::OkStatus());
+  EXPECT_THAT(keys_, ElementsAre(low, high, low, high));
+  EXPECT_EQ(others_.size(), 3u);
+  format_.separator = "/";
+  Expect("y,c\n1,N/A\n1,a/a\n1,['b']\n", {"a", "['b']"});
+  EXPECT_THAT(log_, HasSubstr("in brackets: 1"));
+}
+
+TEST_F(CsvTest, TrainingNeedsTheWeightAndPredictionTheId) {
+  format_.weight = "w";
+  format_.id = "row";
+  Expect("y,w,c\n1,2.5,a\n0,0,a\n", {"a", "a"});
+  EXPECT_THAT(others_, ElementsAre("1 2.5 ", "0 0 "));
+  for (const char* weight : {"", "-1", "nan", "inf", "heavy"}) {
+    EXPECT_THAT(Refusal(absl::StrCat("y,w,c\n1,", weight, ",a\n")),
+                HasSubstr(":2: the weight in column `w` is"));
+  }
+  format_.needs_label = false;
+  EXPECT_THAT(Refusal("c\na\n"), HasSubstr("no column `row`"));
+  format_.columns = {"y", "w", "row", "c"};
+  Expect("07.0,a\n", {"a"});
+  EXPECT_THAT(others_, ElementsAre(" 1 07.0"));
+}
+
+TEST_F(CsvTest, BlocksOfAnySizeHoldEachRowOnce) {
+  const char* const kCells[] = {
+      "a",          "",           "\"a,b\"", "\"a\nb\"",
+      "\"\n1,\n\"", "\"\"\"\n\"", "5\" x",   "\"a\n\nb,c\""};
+  for (uint32_t seed = 0; seed < 40; ++seed) {
+    std::mt19937 random(seed);
+    const char* end = seed % 2 == 0 ? "\n" : "\r\n";
+    std::string text = absl::StrCat("\xef\xbb\xbfTitle", end, "t,y,c", end);
+    for (int row = 0; row < 60; ++row) {
+      const char* first = kCells[random() % std::size(kCells)];
+      absl::StrAppend(&text, first, ",", row, ",",
+                      kCells[random() % std::size(kCells)], end,
+                      row % 9 == 0 ? end : "");
+    }
+    ASSERT_EQ(Read(text), absl::OkStatus());
+    const auto whole = std::pair(keys_, others_);
+    ASSERT_EQ(others_.size(), 60u);
+    ASSERT_EQ(Read(text, 1 + seed * 5), absl::OkStatus()) << seed;
+    EXPECT_EQ(std::pair(keys_, others_), whole) << seed;
+  }
+}
+
+TEST_F(CsvTest, BlocksOfOtherTextHoldEachRowOnce) {
+  const auto check = [&](const std::string& text) {
+    for (uint64_t bytes = 1; bytes < text.size(); ++bytes) {
+      ASSERT_EQ(Read(text, bytes), absl::OkStatus());
+      EXPECT_THAT(others_, ElementsAre("1 1 ", "2 1 ", "3 1 ")) << bytes;
+    }
+  };
+  check("y,c\r1,a\r2,b\r3,c");
+  format_.columns = {"y", "c"};
+  check("\n1,a\n2,b\n3,c\n");
+  format_ = {};
+  check("1 5:1\n# note\n2 6:1\n3 7:1\n");
+}
+
+TEST_F(CsvTest, ABlockReadsLittleMoreThanItselfAndKnowsItsLines) {
+  std::string text = "y,c\n";
+  for (int row = 0; row < 10000; ++row) text += row % 10 ? "1,abcdefg\n" : "\n";
+  ASSERT_EQ(Read(text, text.size() / 4), absl::OkStatus());
+  EXPECT_LT(bytes_read_, text.size() * 11 / 10);
+  EXPECT_THAT(log_, HasSubstr("blank rows skipped: 1000 in all blocks read"));
+  EXPECT_THAT(Refusal(text + "1\n" + text, 5000),
+              HasSubstr(":10002: expected 2 columns, found 1 in `1`"));
+}
+
+TEST_F(CsvTest, ACutInsideAValueThatLooksLikeRowsIsAnError) {
+  std::string text = "y,c\n1,\"";
+  for (int row = 0; row < 100; ++row) text += "1,a\n";
+  EXPECT_THAT(Refusal(text + "\"\n", 100), HasSubstr("compress the file"));
+}
+
+TEST_F(CsvTest, ACompressedFileIsOneBlockAndAChangedFileIsRefused) {
+  const TextFile file("y,c\n1,a\n", TextFile::Form::kGzip);
+  const auto blocks = ListDataBlocks(file.path(), format_, 1);
+  ASSERT_EQ(blocks.value().size(), 1u);
+  std::ofstream(file.path(), std::ios::app) << "0,b\n";
+  const ExampleSink ignore = [](const Example&, const Position&) {
+    return absl::OkStatus();
+  };
+  EXPECT_TRUE(absl::IsFailedPrecondition(
+      ReadBlock(blocks->front(), format_, ignore).status()));
+  // The appended row is not dropped silently.
+  EXPECT_TRUE(absl::IsDataLoss(ReadExamples(file.path(), format_, ignore)));
+}
+
+TEST_F(CsvTest, ReadsColumnNames) {
+  const TextFile empty(""), file("y;a,b;c\n");
+  for (const bool needs_label : {true, false}) {
+    format_.needs_label = needs_label;
+    EXPECT_THAT(
+        ReadColumnNames(empty.path() + "\n" + file.path(), format_).value(),
+        ElementsAre("y", "a,b", "c"));
+  }
+  EXPECT_FALSE(ReadColumnNames(empty.path(), format_).ok());
+  EXPECT_THAT(
+      std::string(
+          ListDataFiles(file.path() + "\n" + file.path()).status().message()),
+      HasSubstr("named twice"));
+}
+
+}  // namespace
+}  // namespace paramo
