@@ -135,6 +135,10 @@ def test_a_checkpoint_that_one_worker_loads_late_gives_a_warning(pair):
 
 def test_buffers_are_averaged_over_those_that_change_them(plain):
     def loop(model, optimizer, member):
+        metric = torch.tensor([member or float("nan"), 1.0])
+        assert optimizer.mean(metric, 2 * member).tolist() == pytest.approx(
+            [5 / 3, 1]
+        )
         model.mask[0] = 0.1  # on all
         model.ema.add_(member)  # on ranks 1 and 2
         model.queue.add_(member)

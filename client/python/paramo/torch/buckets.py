@@ -138,6 +138,9 @@ class Buckets:
         for bucket in self._buckets[self._reduced : count]:
             for index in list(bucket.missing):
                 self.fill(index)
+            if bucket.flat.is_cuda and scale != 1:
+                # The copies may be on another stream than this thread's.
+                torch.cuda.synchronize(bucket.flat.device)
             if scale == 0:
                 bucket.flat.zero_()  # the mean loss of no examples is NaN
             elif scale != 1:

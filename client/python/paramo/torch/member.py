@@ -6,12 +6,13 @@ import zlib
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from paramo.errors import Aborted
 from paramo.group import Group
 from paramo.torch.agenda import Agenda, Header, Kind
 from paramo.torch.buckets import Buckets
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.replica import Replica, decode
 from paramo.torch.rounds import Bytes, Rounds
 from paramo.torch.run import Run
@@ -96,6 +97,27 @@ class Member:
                     request = request._replace(weight=0.0)
             agenda = None
         return None
+
+    def mean(
+        self, values: NDArray[np.float64], weight: float
+    ) -> NDArray[np.float64]:
+        """Averages over the members that ask for a mean in the same round."""
+        data = values.tobytes()
+        outcome = self.perform(Request(Kind.MEAN, weight=weight, data=data))
+        if outcome is None:
+            return values
+        if any(len(part) != len(data) for part in outcome.parts):
+            raise invalid(
+                "the workers' values have different sizes",
+                "pass tensors of one shape to mean()",
+            )
+        agenda = outcome.agenda
+        weights = np.array([agenda.headers[x].weight for x in agenda.ranks])
+        if not (counted := weights > 0).any():
+            return values
+        rows = np.stack(outcome.parts).view(np.float64)[counted]
+        mean = np.average(rows, 0, weights[counted])
+        return np.reshape(mean, values.shape)
 
     def header(self, request: Request) -> Header:
         kind, checksum = request.kind, request.checksum

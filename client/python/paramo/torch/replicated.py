@@ -8,7 +8,6 @@ import numbers
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
-import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
@@ -218,21 +217,10 @@ class ReplicatedOptimizer(Optimizer):
         Returns a float for a number, and a detached tensor for a tensor. The
         result has the same bits on all of them.
         """
+        self._check_open()
+        self._backward.cancel()
         own = torch.as_tensor(value, dtype=torch.float64).detach().cpu()
-        data = own.numpy().tobytes()
-        request = Request(Kind.MEAN, weight=float(examples), data=data)
-        if outcome := self._perform(request):
-            if any(len(part) != len(data) for part in outcome.parts):
-                raise invalid(
-                    "the workers' values have different sizes",
-                    "pass tensors of one shape to mean()",
-                )
-            agenda = outcome.agenda
-            weights = np.array([agenda.headers[x].weight for x in agenda.ranks])
-            if (counted := weights > 0).any():
-                values = np.stack(outcome.parts).view(np.float64)[counted]
-                mean = np.average(values, 0, weights[counted])
-                own = torch.from_numpy(mean).view(own.shape)
+        own = torch.from_numpy(self._member.mean(own.numpy(), float(examples)))
         if not isinstance(value, Tensor):
             return own.tolist()
         dtype = value.dtype if value.is_floating_point() else torch.float64
