@@ -288,10 +288,10 @@ absl::Status Core::Commit(absl::Duration now) {
   // Reserved ids are published too, so that servers notice when they are lost.
   const bool publish = suspension().ok() && (changes_.state_changed() ||
                                              !changes_.reservations().empty());
-  if (publish) {
+  if (publish || (suspension().ok() && versions_.awaits_acceptance())) {
     NoteAccepted();
-    versions_.Advance();
   }
+  if (publish) versions_.Advance();
   if (store_failed_.ok()) {
     store_failed_ = changes_.empty() ? store_.CheckFence()
                                      : store_.Commit(changes_).status();
@@ -455,6 +455,7 @@ void Core::MarkDown(uint32_t server, uint64_t incarnation,
   NoteAccepted();
   liveness_.Forget(server, incarnation);
   if (!membership_->MarkDown(server, incarnation, now)) return;
+  versions_.NoteStopped(server);
   LogWarning("server %d is down: %s", server, why);
 }
 

@@ -36,6 +36,7 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
   if (status.ok()) {
     has_registration_ = true;
     duplicates_.OnRegistered(reply->server_id());
+    versions_.NoteStarted(reply->server_id());
     liveness_.Track(reply->server_id(), request.incarnation(), now, kBeatGrace);
     reply->set_heartbeat_ms(static_cast<uint32_t>(
         absl::ToInt64Milliseconds(liveness_.times().heartbeat)));

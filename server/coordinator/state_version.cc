@@ -24,6 +24,7 @@ StateVersion::~StateVersion() = default;
 
 void StateVersion::Reset(uint64_t version) {
   stored_->Clear();
+  starting_.clear();
   stored_->set_version(version);
 }
 
@@ -53,11 +54,21 @@ void StateVersion::NoteAccepted(uint32_t server, uint64_t version) {
   if (version <= AcceptedBy(server) || version > stored_->version()) return;
   auto& accepted = *stored_->mutable_accepted();
   accepted[server] = version;
-  if (accepted.size() <= kServersMax) return;
-  // The list of servers has forgotten one, usually the one heard least lately.
-  accepted.erase(std::min_element(
-      accepted.begin(), accepted.end(),
-      [](const auto& a, const auto& b) { return a.second < b.second; }));
+  if (accepted.size() > kServersMax) {
+    // The list of servers has forgotten one, usually the one heard least
+    // lately.
+    accepted.erase(std::min_element(
+        accepted.begin(), accepted.end(),
+        [](const auto& a, const auto& b) { return a.second < b.second; }));
+  }
+  const auto started = starting_.find(server);
+  if (started == starting_.end() || version <= started->second) return;
+  starting_.erase(started);
+  changes_.Put(kKey, stored_->SerializeAsString());
+}
+
+void StateVersion::NoteStarted(uint32_t server) {
+  starting_[server] = stored_->version();
 }
 
 uint64_t StateVersion::AcceptedBy(uint32_t server) const {

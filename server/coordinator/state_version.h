@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <memory>
 
 #include "absl/status/status.h"
@@ -38,6 +39,11 @@ class StateVersion {
 
   // Records that `server` has accepted `version`. The next Advance stores it.
   void NoteAccepted(uint32_t server, uint64_t version);
+  // `server` has registered. Its first acceptance of a later state is stored at
+  // once, because it tells the server's directory from any earlier copy.
+  void NoteStarted(uint32_t server);
+  void NoteStopped(uint32_t server) { starting_.erase(server); }
+  bool awaits_acceptance() const { return !starting_.empty(); }
   // The newest version that was noted for `server`, or 0.
   uint64_t AcceptedBy(uint32_t server) const;
 
@@ -47,6 +53,7 @@ class StateVersion {
  private:
   Changes& changes_;
   std::unique_ptr<v1::StoredVersion> stored_;
+  std::map<uint32_t, uint64_t> starting_;  // the version at each registration
 };
 
 }  // namespace paramo

@@ -268,7 +268,7 @@ absl::Status Server::Parts::Join() {
   joining.metrics_address = metrics_address;
   joining.name = options.name;
   joining.zone = options.zone;
-  joining.restored = options.restored;
+  joining.restored = storage.restored();
   joining.incarnation = storage.data_dir().incarnation();
   joining.cluster_id = storage.data_dir().cluster_id();
   joining.server_id = storage.data_dir().server_id();
@@ -362,6 +362,7 @@ void Server::Parts::OnState(std::shared_ptr<const v1::ClusterState> state) {
   bool first = data_service->view() == nullptr;
   data_service->SetView(*std::move(view), all);
   if (first) {
+    storage.EndRestore();
     for (Shard* shard : all) storage.write_behind().Add(shard);
   }
   const uint64_t version = state->version();

@@ -23,7 +23,6 @@ struct ServerOptions {
   std::string data_dir;
   std::string name;  // outlives the data directory; may be empty
   std::string zone;  // may be empty
-  bool restored = false;  // the data directory comes from a backup
   std::vector<std::string> coordinators;
   // In this group 0 stands for a value derived from the available CPUs and
   // memory (memory_plan.h).

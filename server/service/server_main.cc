@@ -83,10 +83,6 @@ void DeclarePlacement(Config& config, Options& options) {
             "unique name; an empty server replaces a lost one of the same name")
       .Unit("NAME")
       .Rare();
-  config
-      .Switch("restored", options.server.restored,
-              "the data directory is a backup that replaces the lost original")
-      .Rare();
   const Setting& handover =
       config
           .Duration(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from recovery_cluster import RecoveryCluster
-from storage_cluster import TIMEOUT, wait_until
+from storage_cluster import TIMEOUT, StartFailed, wait_until
 
 import paramo
 
@@ -71,6 +71,36 @@ def test_a_copy_does_not_replace_an_original_that_is_down(
     (production.root / "copy").symlink_to(tmp_path / "staging" / "server-1")
     production.start_servers("copy", wait=False)
     assert production.processes.pop("copy").wait(TIMEOUT) == 1
-    assert "--restored" in production.output("copy")
+    assert "RESTORED" in production.output("copy")
     production.start_servers()
     assert production.counts() == {"kept": {2}, "later": {1}}
+
+
+@pytest.mark.parametrize("killed", [False, True])
+@pytest.mark.parametrize("servers", [1, 2])
+def test_a_restored_backup_never_overrules_another_replica(
+        tmp_path: Path, servers: int, killed: bool) -> None:
+    with RecoveryCluster(tmp_path, servers=servers) as nodes:
+        directory = tmp_path / "server-1"
+        nodes.create("--failure-timeout=30s")
+        nodes.push("t")
+        nodes.stop()
+        shutil.copytree(directory, tmp_path / "backup")
+        nodes.start_coordinator("--failure-timeout=30s")
+        nodes.start_servers()
+        nodes.wait_for_replicas(servers)
+        nodes.push("t")
+        nodes.kill("server-1") if killed else nodes.stop()
+        shutil.rmtree(directory)
+        shutil.copytree(tmp_path / "backup", directory)
+        nodes.start_coordinator("--failure-timeout=5s")
+        with pytest.raises(StartFailed, match="RESTORED"):
+            nodes.start_servers("server-1")
+        del nodes.processes["server-1"]
+
+        (directory / "RESTORED").touch()
+        nodes.start_servers("server-1", wait=False)
+        nodes.start_servers()
+        nodes.wait_for_replicas(servers)
+        assert nodes.counts() == {"t": {2 if servers > 1 else 1}}
+        assert not (directory / "RESTORED").exists()

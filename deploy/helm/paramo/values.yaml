@@ -20,7 +20,8 @@ server:
   storage:
     size: 20Gi  # To raise it later, see "Grow the volumes" in the docs.
     className: ""  # Empty selects the default StorageClass.
-  # A server sizes its buffers and row cache from the memory limit.
+  # A server sizes its buffers and row cache from the memory limit, at least
+  # 256Mi.
   resources:
     requests: {cpu: 500m}
     limits: {memory: 2Gi}

@@ -44,8 +44,24 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
                      "with that --coordinator"),
         now);
   }
-  if (holder == nullptr || (holder->incarnation() == request.incarnation() &&
-                            holder->address() == address)) {
+  if (holder == nullptr) return absl::OkStatus();
+  // A restarted holder has every state that it reported as applied.
+  const bool is_older =
+      request.has_last_state() && Lacks(state, request.last_state(), id);
+  if (is_older && !request.restored()) {
+    return Refuse(
+        request,
+        absl::StrCat("server ", id, " is registered at ", holder->address(),
+                     ", and the process at ", address,
+                     " runs on an older copy of its data directory. Give a "
+                     "copied cluster its own --coordinator. To replace a lost "
+                     "original with this backup, create an empty file RESTORED "
+                     "in the directory; later pushes that no other replica has "
+                     "are then lost"),
+        now);
+  }
+  if (holder->incarnation() == request.incarnation() &&
+      holder->address() == address) {
     return absl::OkStatus();
   }
   if (!request.restored() && WasRefused(state, request)) {
@@ -55,21 +71,6 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
                                address, " runs on a copy of its data ",
                                "directory that was refused before", kAdvice),
                   now);
-  }
-  // A restarted holder has every state that it reported as applied.
-  const bool is_older =
-      request.has_last_state() && Lacks(state, request.last_state(), id);
-  // At the holder's own address, an older directory can only be a restore.
-  if (is_older && holder->address() != address && !request.restored()) {
-    return Refuse(
-        request,
-        absl::StrCat("server ", id, " is registered at ", holder->address(),
-                     ", and the process at ", address,
-                     " runs on an older copy of its data directory; give a "
-                     "copied cluster its own --coordinator. If the original "
-                     "is lost, start the copy once with --restored, which "
-                     "loses the later pushes that no other replica has"),
-        now);
   }
   // A stale store may list a holder that is long gone. It must be detected at
   // once, so only a holder that this coordinator has heard delays a claim.

@@ -28,9 +28,8 @@ class Server;
 //  2. Its state and one that the same server has accepted are on different
 //     branches. A single data directory only ever accepts successors.
 //  3. It reports the state of a refused duplicate, which the holder has left.
-//  4. It has another address than the holder and lacks a state that the holder
-//     has accepted.
-// The operator's --restored lifts 3 and 4.
+//  4. It lacks a state that the holder has accepted.
+// 3 and 4 do not apply to a directory that is marked as a restored backup.
 //
 // Owned by the core and used on its thread. `state` is the coordinator's own.
 class Duplicates {

@@ -1,6 +1,7 @@
 #include "server/service/storage/server_storage.h"
 
 #include <algorithm>
+#include <filesystem>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -14,6 +15,8 @@
 
 namespace paramo {
 namespace {
+
+constexpr char kRestoredMark[] = "/RESTORED";
 
 bool AllTablesAreSynced(const v1::ClusterState& state) {
   return std::all_of(
@@ -203,6 +206,12 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   for (const std::string& corruption : recovery.corruptions()) {
     LogError("log: %s", corruption);
   }
+  if (restored()) {
+    LogWarning(
+        "the data directory is a restored backup: its shards are out of sync, "
+        "and later pushes that no other replica has are lost");
+    return data_dir_->EndIncarnation(/*continues=*/0);
+  }
   // After a reboot the log holds only what was synced.
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last,
                           LastClusterState(*meta_));
@@ -229,6 +238,20 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   // a whole one. Rows that are lost are noted.
   return data_dir_->EndIncarnation(recovery.corruptions().empty() ? continues_
                                                                   : 0);
+}
+
+bool ServerStorage::restored() const {
+  std::error_code error;
+  return std::filesystem::exists(options_.data_dir + kRestoredMark, error);
+}
+
+void ServerStorage::EndRestore() {
+  std::error_code error;
+  std::filesystem::remove(options_.data_dir + kRestoredMark, error);
+  if (error) {
+    LogError("remove %s%s, or the next start distrusts the shards too: %s",
+             options_.data_dir, kRestoredMark, error.message());
+  }
 }
 
 absl::Status ServerStorage::Adopt(uint64_t cluster_id, uint32_t server_id) {

@@ -70,6 +70,10 @@ class ServerStorage {
   ReplicaIo* replica_io() { return replica_io_.get(); }
   // See CoordinatorLink::Options.
   uint64_t continues() const { return continues_; }
+  // Whether the operator has marked the directory as a restored backup.
+  bool restored() const;
+  // Removes that mark, once the directory has a current cluster state.
+  void EndRestore();
 
  private:
   void OpenRoundFile();

@@ -100,17 +100,19 @@ TEST_F(DuplicatesTest, AnOlderCopyReplacesAStoppedOriginalOnlyAsARestore) {
   const absl::Status refusal = Claim(kCopy, copy);
   EXPECT_CODE(kFailedPrecondition, refusal);
   EXPECT_THAT(refusal.message(),
-              AllOf(HasSubstr(kOriginal), HasSubstr("--restored")));
+              AllOf(HasSubstr(kOriginal), HasSubstr("RESTORED")));
   restored_ = true;
   EXPECT_CODE(kOk, Claim(kCopy, copy));
 }
 
-TEST_F(DuplicatesTest, ARestoreAtTheSameAddressNeedsNoFlag) {
+TEST_F(DuplicatesTest, ARestartIsStoredWithoutAnyLaterStateChange) {
   const v1::ClusterState copy = *published_;
-  AddServer(22);
-  Apply(1, 11);
   StopHolder();
   EXPECT_CODE(kOk, Claim(kOriginal, copy));
+  Apply(1, 11);
+  Commit();
+  ASSERT_TRUE(Open().ok());
+  EXPECT_CODE(kFailedPrecondition, Claim(kOriginal, copy));
 }
 
 TEST_F(DuplicatesTest, ARestoreBesideTheOriginalIsRefusedAfterOneHeartbeat) {
