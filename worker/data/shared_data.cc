@@ -276,7 +276,7 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
 absl::StatusOr<LabelledData> SharedData::ReadWhole(
     const SurveyExchange& exchange) const {
   PARAMO_ASSIGN_OR_RETURN(LabelledData data, LoadLabelledData(paths_, format_));
-  const std::string own = absl::StrCat(data.fingerprint);
+  std::string own = absl::StrCat(data.fingerprint);
   PARAMO_ASSIGN_OR_RETURN(
       const auto all,
       exchange.gather(SurveyTopic::kWhole, [&](size_t) { return own; }));
