@@ -1,5 +1,6 @@
 """From files to a model that scores other files (docs/data.md)."""
 
+import contextlib
 import csv
 import io
 import json
@@ -13,6 +14,7 @@ import safetensors.numpy
 import scipy.sparse
 from docs_test import BUILD, SOURCE, Terminal
 from sklearn import linear_model, metrics, preprocessing
+from storage_cluster import wait_until
 
 from paramo.local import binary
 
@@ -262,10 +264,7 @@ def test_ids_are_quoted(clicks):
     np.testing.assert_allclose([float(x[1]) for x in rows], scores[:6], 1e-5)
 
 
-@pytest.mark.parametrize(
-    "keys", [{}, {"strategy": "hybrid"}, {"sync": "ssp:1"}], ids=str
-)
-def test_early_stopping_ends_the_job_for_all_workers(keys, address, name):
+def write_overfitting_job(name, **keys):
     make_clicks(1000, 500).to_csv("train.csv", index=False)
     make_clicks(500, 500, seed=2).to_csv("test.csv", index=False)
     write(
@@ -277,6 +276,13 @@ def test_early_stopping_ends_the_job_for_all_workers(keys, address, name):
         early_stopping={"patience": 2},
         **keys,
     )
+
+
+@pytest.mark.parametrize(
+    "keys", [{}, {"strategy": "hybrid"}, {"sync": "ssp:1"}], ids=str
+)
+def test_early_stopping_ends_the_job_for_all_workers(keys, address, name):
+    write_overfitting_job(name, **keys)
     result = train()
     assert result["epochs"] == result["best_epoch"] + 2
     flags = ("--job=job.yaml", "--address", address, "--save-weights=c.npz")
@@ -291,6 +297,29 @@ def test_early_stopping_ends_the_job_for_all_workers(keys, address, name):
         predict("test.csv", "--address", address, "--model", name),
         atol=1e-6,
     )
+
+
+def test_early_stopping_survives_the_evaluating_worker(address, name):
+    write_overfitting_job(name)
+    command = [binary("paramo-worker"), "--job=job.yaml", "--address", address]
+    logs = [Path("0.log"), Path("1.log")]
+    with contextlib.ExitStack() as stack:
+        workers = []
+        for log in logs:
+            file = stack.enter_context(log.open("w"))
+            workers.append(subprocess.Popen(command, stderr=file))
+            stack.enter_context(workers[-1])
+            stack.callback(workers[-1].kill)
+
+        def evaluated():
+            return ["after epoch" in log.read_text() for log in logs]
+
+        wait_until(lambda: any(evaluated()))
+        victim = evaluated().index(True)
+        workers[victim].kill()
+        assert workers[1 - victim].wait(240) == 0
+    text = "".join(log.read_text() for log in logs)
+    assert "stopping early" in text and "after epoch 200" not in text
 
 
 def test_a_snapshot_holds_the_schema(cluster, address, name):

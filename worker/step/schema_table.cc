@@ -106,7 +106,7 @@ absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
 
 absl::Status CheckContinues(const ModelSchema& trained, const ModelSchema& own,
                             const std::string& prefix) {
-  const absl::Status same = CheckSameModel(trained, own);
+  absl::Status same = CheckSameModel(trained, own);
   if (same.ok()) return same;
   return absl::FailedPreconditionError(
       absl::StrCat(same.message(), "; to train a new model, set another ",
@@ -180,9 +180,8 @@ absl::Status PublishSchema(Cluster& cluster, const Workload& work) {
   spec.dim = kSchemaDim;
   const Result<Table> table = cluster.CreateTable(spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  const absl::Status written = WriteText(*table, EncodeSchema(SchemaOf(work)));
-  if (written.ok()) return written;
-  return Annotate(written, "storing the model's schema in table " + spec.name);
+  return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
+                  "storing the model's schema in table " + spec.name);
 }
 
 absl::Status PublishUnseen(Cluster& cluster, const std::string& prefix,
