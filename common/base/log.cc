@@ -4,6 +4,7 @@
 #include <cstdio>
 
 #include "absl/strings/escaping.h"
+#include "absl/strings/str_replace.h"
 #include "absl/time/clock.h"
 #include "absl/time/time.h"
 
@@ -43,8 +44,9 @@ void LogLine(LogLevel level, absl::string_view text) {
 }
 
 std::string Printable(absl::string_view text, size_t bytes_max) {
-  if (text.size() <= bytes_max) return absl::CHexEscape(text);
-  return absl::StrCat(absl::CHexEscape(text.substr(0, bytes_max)), "...");
+  const std::string escaped = absl::StrReplaceAll(
+      absl::CHexEscape(text.substr(0, bytes_max)), {{"\\'", "'"}});
+  return text.size() <= bytes_max ? escaped : escaped + "...";
 }
 
 }  // namespace paramo

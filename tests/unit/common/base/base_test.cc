@@ -37,6 +37,7 @@ TEST(StatusTest, MacrosReturnTheFirstError) {
 TEST(LogTest, HostileTextCannotForgeALine) {
   EXPECT_EQ(Printable("a\nI 12:00:00 forged"), "a\\nI 12:00:00 forged");
   EXPECT_EQ(Printable(std::string("\x1b[2J\0x", 6)), "\\x1b[2J\\x00x");
+  EXPECT_EQ(Printable("it's"), "it's");
   EXPECT_EQ(Printable(std::string(1000, 'a')).size(), 259u);
 }
 
