@@ -49,11 +49,12 @@ void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
 }
 
 void SortItems(size_t first, std::vector<Feature>& features) {
-  const std::ranges::subrange items(
-      features.begin() + static_cast<ptrdiff_t>(first), features.end());
-  std::ranges::sort(items, {}, &Feature::key);
-  features.erase(std::ranges::unique(items, {}, &Feature::key).begin(),
-                 features.end());
+  const auto begin = features.begin() + static_cast<ptrdiff_t>(first);
+  std::ranges::sort(begin, features.end(), {}, &Feature::key);
+  const auto same = [](const Feature& a, const Feature& b) {
+    return a.key == b.key;
+  };
+  features.erase(std::unique(begin, features.end(), same), features.end());
 }
 
 }  // namespace paramo

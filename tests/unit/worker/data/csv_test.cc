@@ -39,7 +39,7 @@ class CsvTest : public testing::Test {
     others_.clear();
     bytes_read_ = 0;
     testing::internal::CaptureStderr();
-    const absl::Status status = ReadBlocks(file.path(), block_bytes);
+    absl::Status status = ReadBlocks(file.path(), block_bytes);
     log_ = testing::internal::GetCapturedStderr();
     return status;
   }
