@@ -5,7 +5,10 @@
 
 #include <string>
 
-#include "paramo/v1/federated.pb.h"
+namespace paramo::v1 {
+class FederationCheckpoint;
+class FederationStatus;
+}  // namespace paramo::v1
 
 namespace paramo::federated {
 

@@ -11,6 +11,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   namespace fed = paramo::federated;
   const std::string text = paramo::fuzz::Input(data, size).Rest();
   paramo::v1::FederationDefinition definition;
+  const google::protobuf::LogSilencer quiet;  // about invalid UTF-8
   definition.ParsePartialFromString(text);
   if (const auto parts = fed::ModelParts::Parse(definition); parts.ok()) {
     PARAMO_CHECK(parts->update_size <= parts->size);
