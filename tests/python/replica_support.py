@@ -87,6 +87,12 @@ def train(model: Any, optimizer: Any, scheduler: Any, member: int, end: int):
         scheduler.step()
 
 
+def die(optimizer: Any) -> None:
+    """Leaves without a last save, as a killed worker does."""
+    optimizer._run.is_leader = False
+    optimizer.leave()
+
+
 class Reference:
     """Plain PyTorch, which takes the members' batches one after another."""
 

@@ -18,6 +18,7 @@ from replica_support import (  # noqa: E402
     assert_matches,
     await_size,
     batch_of,
+    die,
     in_threads,
     reference,
     train,
@@ -557,7 +558,7 @@ def test_a_run_resumes_from_its_checkpoint(cluster, name):
     options = {"name": name, "checkpoint_steps": 2}
     optimizer, scheduler = wrap(model := Net(), cluster, False, **options)
     train(model, optimizer, scheduler, 0, 6)
-    optimizer.leave()
+    die(optimizer)
     with pytest.raises(paramo.InvalidArgument, match="checkpoint of another"):
         wrap(Net(width=5), cluster, False, **options)
     optimizer, scheduler = wrap(model := Net(7), cluster, False, **options)
@@ -584,11 +585,11 @@ def test_a_finished_run_refuses_workers(address, name, hybrid):
         assert running.wait(WAIT)
         with pytest.raises(paramo.FailedPrecondition, match="finished") as info:
             wrap(Net(), cluster, hybrid, **options)  # member 1 may be a spare
-        assert f"cluster.drop('{name}.run')" in info.value.hint
+        assert f"reset_run('{name}')" in info.value.hint
         refused.wait(WAIT)
         if member == 0:
             assert_matches([model.state_dict()], reference(hybrid, [[0]] * 3))
-            cluster.drop(f"{name}.run")
+            paramo.torch.reset_run(name, cluster)
             with wrap(model := Net(), cluster, hybrid, **options)[0] as again:
                 assert again.steps == 0
             assert_matches([model.state_dict()], Net().state_dict())
@@ -658,14 +659,14 @@ def test_a_hybrid_restart_warns_that_the_tables_are_ahead(address, name):
         options = {"name": name, "checkpoint_steps": 2}
         optimizer, scheduler = wrap(model := Net(), cluster, True, **options)
         train(model, optimizer, scheduler, 0, 4)
-        optimizer.leave()
+        die(optimizer)
         with pytest.warns(DifferenceWarning) as caught:
             options["existing"] = "reset"
             optimizer, _ = wrap(Net(), cluster, True, **options)
         optimizer.close()
         assert optimizer.steps == 2
-        assert "delete_job" in str(caught[0].message)
-        assert "tables have later steps" in str(caught[1].message)
+        assert "tables have later steps" in str(caught[0].message)
+        assert "reset_run" in str(caught[1].message)
         with pytest.raises(paramo.InvalidArgument, match='dense="allreduce"'):
             paramo.torch.distribute(
                 model := Net(), sgd(model), cluster, name=name
@@ -702,9 +703,12 @@ def test_a_damaged_checkpoint_is_never_loaded(cluster, name):
     [
         ({"worker": 2}, "worker= is not an option"),
         ({"workers": 0}, "workers is 0"),
+        ({"min_workers": 2}, "min_workers is 2"),
+        ({"epoch": -1}, "epoch is -1"),
+        ({"kinds": {"x": "local"}}, "pattern 'x' for local tensors"),
         ({"local_steps": 0}, "local_steps is 0"),
         ({"outer": sgd}, "needs local_steps"),
-        ({"compress": "topk:0.1"}, "powersgd"),
+        ({"compress": "topk:0.1"}, "powersgd.*\n  tried: join run"),
         ({"state": [3]}, "lacks state_dict"),
         ({"optimizer": sgd(nn.Linear(1, 1))}, "the model lacks"),
     ],

@@ -294,7 +294,8 @@ def _match(tensors: Mapping[str, Any],
         names = (fnmatch.filter(tensors, str(glob))
                  + fnmatch.filter(tensors, f"{glob}.*"))
         if not names:
-            raise _invalid(f"{kind}={glob!r} matches none of {list(tensors)}")
+            raise _invalid(f"the pattern {glob!r} for {kind} tensors matches "
+                           f"none of {list(tensors)}")
         chosen.update({id(tensors[name]): kind for name in names})
     return chosen
 

@@ -11,9 +11,11 @@ from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
 from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.replicated import ReplicatedOptimizer, replicate
+from paramo.torch.run import continue_run, reset_run
 from paramo.torch.serving import Attached, attach
 
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
-           "attach", "distribute", "prefetch", "replicate"]
+           "attach", "continue_run", "distribute", "prefetch", "replicate",
+           "reset_run"]

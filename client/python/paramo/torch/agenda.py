@@ -10,8 +10,6 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from paramo.torch.messages import invalid
-
 
 class Kind(enum.IntEnum):
     """What a member waits for. A round serves the highest of these."""
@@ -37,6 +35,7 @@ class Header(NamedTuple):
     is_current: bool
     is_first: bool  # its state is that of the beginning of a step
     steps: int
+    joined_in: int  # the generation in which it first had the state
     clock: int  # of its job, if it has one
     weight: float
     checksum: int  # of its learning rates; for STEP, of its gradients
@@ -53,7 +52,7 @@ class Header(NamedTuple):
         return Header._make((*_FIXED.unpack_from(data), data[_FIXED.size :]))
 
 
-_FIXED = struct.Struct("<B??qqdIIq")
+_FIXED = struct.Struct("<B??qqqdIIq")
 
 
 class Agenda:
@@ -64,6 +63,8 @@ class Agenda:
         ranks: the members whose request leads to this round.
         root: the rank whose state is copied.
         behind: the ranks that get a copy.
+        misfits: the ranks that must leave, because the members' loops differ.
+            The round does not take place then.
         shares: each rank's fraction of the examples; `share` is this one's.
     """
 
@@ -75,6 +76,7 @@ class Agenda:
         self.kind = Kind(max(header.kind for header in headers))
         self.ranks = self._waiting_for(self.kind)
         self.root, self.behind = self.ranks[0], []
+        self.misfits: list[int] = []
         self.clock = max(header.clock for header in headers)
         asking = [headers[rank] for rank in self.ranks]
         joiners = self._waiting_for(Kind.JOIN)
@@ -89,14 +91,22 @@ class Agenda:
         elif joiners and all(header.is_first for header in asking):
             self.kind, self.behind = Kind.ADMIT, joiners
         elif self.kind == Kind.GRADIENTS and in_lockstep:
-            steps = {header.steps for header in asking}
-            if len(steps) > 1 or self._waiting_for(Kind.STEP):
-                raise invalid(
-                    "the workers run different numbers of backward passes in "
-                    "one step",
-                    "run all but a step's last one under optimizer.no_sync()",
-                )
-            if len({header.checksum for header in asking}) > 1:
+            steps = [header.steps for header in asking]
+            differ = len(set(steps)) > 1
+            if differ and all(header.is_first for header in asking):
+                # Some have loaded a later checkpoint.
+                self.kind = Kind.ADMIT
+                self.root = self.ranks[steps.index(max(steps))]
+                self.behind = [
+                    x for x in self.ranks if headers[x].steps < max(steps)
+                ]
+            elif differ or self._waiting_for(Kind.STEP):
+                active = self.ranks + self._waiting_for(Kind.STEP)
+                last = max(headers[x].joined_in for x in active)
+                self.misfits = [
+                    x for x in active if headers[x].joined_in == last
+                ]
+            elif len({header.checksum for header in asking}) > 1:
                 self.kind = Kind.SCHEDULE
         total = sum(headers[x].weight for x in self.ranks)
         self.shares = [0.0] * len(headers)

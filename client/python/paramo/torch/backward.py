@@ -25,12 +25,14 @@ class BackwardHooks:
         weight: of this worker's gradients.
         is_paused: backward passes only accumulate.
         is_counted: the last round included this worker's gradients.
+        is_first: there was no round since the last step.
+        gradients: counts those that backward passes have produced.
     """
 
     def __init__(self, member: Member, parameters: Sequence[Tensor]) -> None:
         self._member, self._buckets = member, member.buckets
         self.weight, self.is_paused, self.is_counted = 1.0, False, True
-        self._is_first = True  # no round since the last step
+        self.is_first, self.gradients = True, 0
         self._is_reduced = False
         self._overlaps = True
         self._in_pass = False
@@ -56,12 +58,12 @@ class BackwardHooks:
             self.reduce()
 
     def after_step(self) -> None:
-        self.weight, self._is_first, self._is_reduced = 1.0, True, False
+        self.weight, self.is_first, self._is_reduced = 1.0, True, False
 
     def reduce(self, agenda: Agenda | None = None) -> None:
         outcome = self._member.perform(self._request(), agenda)
         self.is_counted = outcome is not None and outcome.agenda.share > 0
-        self._is_first, self._is_reduced = False, True
+        self.is_first, self._is_reduced = False, True
 
     def cancel(self) -> None:
         """Abandons the round of a backward pass that raised an error."""
@@ -76,10 +78,11 @@ class BackwardHooks:
         self._thread.shutdown()
 
     def _request(self) -> Request:
-        return Request(Kind.GRADIENTS, self._is_first, self.weight)
+        return Request(Kind.GRADIENTS, self.is_first, self.weight)
 
     def _on_gradient(self, index: int, _: Tensor) -> None:
         self._is_reduced = False
+        self.gradients += 1
         if self.is_paused:
             return
         if not self._in_pass:

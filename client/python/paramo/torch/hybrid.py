@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
+from paramo.errors import FailedPrecondition
 from paramo.job import Job
 from paramo.rules import BSP, Sync
 from paramo.torch import combined, optimizer_state
@@ -21,6 +22,7 @@ from paramo.torch.agenda import Agenda, Kind
 from paramo.torch.dense_set import DenseSet
 from paramo.torch.gradient import sample
 from paramo.torch.hybrid_run import HybridRun
+from paramo.torch.loop_checks import read_ahead_error
 from paramo.torch.member import Request
 from paramo.torch.messages import check_existing, invalid, warn
 from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
@@ -122,14 +124,19 @@ class HybridOptimizer(ReplicatedOptimizer):
         weight = self._backward.weight if self._backward.is_counted else 0
         parts = self._tables.push_parts() if is_finite and weight else []
         self._run.job._examples = _round_weight(weight)
-        self._steps.send(
-            parts,
-            [],
-            result if loss is None else loss,
-            lambda: self._end_step(is_finite, examples),
-        )
+        self._checks.is_pushing = True
+        try:
+            self._steps.send(
+                parts,
+                [],
+                result if loss is None else loss,
+                lambda: self._end_step(is_finite, examples),
+            )
+        finally:
+            self._checks.is_pushing = False
         for rows in self._tables.adopted:  # the program may never zero them
             rows.gradient.mark_sent()
+        self._run.save_early()
         return result
 
     def prefetch(
@@ -139,7 +146,12 @@ class HybridOptimizer(ReplicatedOptimizer):
         staleness: int = 0,
         keys: KeysOf | None = None,
     ) -> PrefetchedLoader[T]:
-        """As `DistributedOptimizer.prefetch`; only rows can be stale."""
+        """As `DistributedOptimizer.prefetch`; only rows can be stale.
+
+        It goes inside `batches`: `batches(prefetch(loader))`.
+        """
+        if getattr(loader, "gi_code", None) is self._batches.__code__:
+            raise read_ahead_error()
         return prefetched(self._cluster, self._steps, loader, staleness, keys)
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -165,15 +177,16 @@ class HybridOptimizer(ReplicatedOptimizer):
             for name, gradient in tables.items():
                 gradient.set_mean([rank.get(name) for rank in ranks], weights)
 
-    def state_dict(self) -> dict[str, Any]:
-        """Returns PyTorch's format, with the tables' moments too."""
+    def _takes_loads(self) -> bool:
+        return bool(self._checks.steps) or not self._joined_at
+
+    def _save_moments(self) -> dict[str, Any]:
         self._steps.drain()
         return optimizer_state.save(
             self._cluster, self.optimizer, self._dense, self._tables
         )
 
-    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        """Loads the state of this class or the wrapped one, on all workers."""
+    def _load_moments(self, state_dict: dict[str, Any]) -> None:
         self._steps.drain()
         optimizer_state.load(
             self._cluster, self.optimizer, self._dense, self._tables, state_dict
@@ -201,9 +214,16 @@ class HybridOptimizer(ReplicatedOptimizer):
     def _start(self, cleanup: contextlib.ExitStack) -> None:
         cleanup.enter_context(self._run.in_job())
         cleanup.enter_context(self._registered())
+        own = self.steps
         self._member.start()
+        if own > self.steps:
+            raise FailedPrecondition(
+                f"this worker has a checkpoint of step {own}, but the others "
+                f"are training the tables at step {self.steps}",
+                action=f"join run {self.name}",
+                hint="to continue from the checkpoint, restart all workers",
+            )
         self._run.open_tables()
-        self._joined_at = self.steps
         for module in registry(self._cluster).bags:
             module._attach()
 
@@ -268,11 +288,12 @@ class HybridOptimizer(ReplicatedOptimizer):
         """Takes the place of the empty step of `assigns.prepare`."""
         if self._cluster._job is None:  # while the tables are opened
             return True
-        if 0 < self._joined_at == self.steps:
+        if not self._takes_loads():
             warn(
-                f"this worker joined run {self.name!r} at step {self.steps}, "
-                "so what it loads into the tables before its first step is "
-                "ignored; load checkpoints before distribute instead"
+                f"this worker joined run {self.name!r} at step "
+                f"{self._joined_at}, so what it loads into the tables before "
+                "its first step is ignored; load checkpoints before distribute "
+                "instead"
             )
             return False
         return self._perform(Request(Kind.MEET)) is not None

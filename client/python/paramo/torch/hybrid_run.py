@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from paramo.cluster import Cluster
-from paramo.errors import Cancelled
+from paramo.errors import Cancelled, SchemaMismatch
 from paramo.group import Group
 from paramo.job import Job
 from paramo.rules import BSP
@@ -16,8 +16,9 @@ from paramo.torch import translate
 from paramo.torch.dense_set import DenseSet
 from paramo.torch.messages import warn, warn_resumed
 from paramo.torch.replica import Replica, decode
-from paramo.torch.rows import all_rows, table_name
+from paramo.torch.rows import Rows, all_rows, table_name
 from paramo.torch.run import Run
+from paramo.torch.run_store import Phase
 from paramo.torch.table_set import TableSet
 
 _JOB_LEASE = 3.0
@@ -78,7 +79,7 @@ class HybridRun(Run):
             table_name(f"{self._name}-job"), sync=BSP(), **self._job_options
         ).__enter__()
         try:
-            self.job._joined()
+            self._join_job()
             yield
         finally:
             if self.is_finished:
@@ -103,32 +104,45 @@ class HybridRun(Run):
         )
 
     def own_steps(self) -> int:
-        return 0  # the cluster's tables decide which state is valid
+        """Running members come first, because they are training the tables."""
+        return self._replica.progress.steps - (1 << 62)
 
     def lead(self) -> None:
         tables, naming = self._tables, self._dense.naming
-        is_unfinished = self.job._core.first_clock and self._store.exists()
-        if tables.existing == "reset" and is_unfinished:
-            tables.existing = "resume"
-            warn(
-                f'job {self.job.name!r} is unfinished, so existing="reset" '
-                "resumes it. To start again, stop all workers and call "
-                f"cluster.delete_job({self.job.name!r})"
-            )
+        phase = self.status.read()
+        is_asked = tables.existing == "reset" and phase != Phase.CONTINUED
+        resets = phase == Phase.RESET or (is_asked and phase is None)
+        saved = None if resets else self._store.load()
+        state = list(map(decode, saved[0])) if saved else []
+        if is_asked and not (
+            state and (self.job._core.first_clock or _steps_of(state))
+        ):
+            resets, saved = True, None
         with self._outside_job():
-            if tables.existing == "reset":
+            if resets:
+                tables.existing = "reset"
                 for rows in tables.groups():
                     rows.check_options()
                 self._dense.drop()
+            elif tables.existing == "reset" or phase == Phase.CONTINUED:
+                tables.existing = "resume"
             naming.load()
             naming.check_tables()
-            if saved := self._store.load():
-                self._resume(*saved)
+            if saved and not self._resume(state, saved[1], phase):
+                saved = None
+            if saved and is_asked:
+                warn(
+                    f'run {self._name!r} is unfinished, so existing="reset" '
+                    "resumes it. To start anew, stop all workers and call "
+                    + self._call("reset_run")
+                )
+            if not saved and self._replica.progress.steps:
+                self._take_own_rows()
             tables.bind()
-            if not saved:
+            if not saved or self.clock < saved[1]:  # the job has begun anew
                 self.save()
             self._dense.record_names()
-            self.status.begin()
+            self.status.write(Phase.UNFINISHED)
 
     def open_tables(self) -> None:
         """Opens the tables that the leader has created."""
@@ -162,30 +176,78 @@ class HybridRun(Run):
             done.set()
             thread.join()
 
-    def finish(self) -> None:
-        self.save()
-        self.status.finish()
+    def _join_job(self) -> None:
+        try:
+            self.job._joined()
+        except SchemaMismatch as error:
+            if " differs: " in error.message:
+                error.message = error.message.partition("; choose")[0]
+                error.hint = (
+                    "to change workers= or lease=, stop all workers and call "
+                    + self._call("continue_run")
+                )
+            raise
 
-    def _resume(self, parts: list[bytes], clock: int) -> None:
-        self._load(*map(decode, parts))
+    def _resume(
+        self, state: list[Any], clock: int, phase: Phase | None
+    ) -> bool:
+        """Loads the save, unless this worker's own checkpoint is better."""
+        self._check_model(state[1])
+        steps, own = _steps_of(state), self._replica.progress.steps
+        now, doubt = self.job._core.first_clock, ""
+        if phase != Phase.CONTINUED and (now != clock or not now):
+            doubt = (
+                "the tables have later steps"
+                if now > clock
+                else "the tables may have later steps, of which a deleted job "
+                "leaves no record"
+            )
+        if own > steps or (0 < own == steps and doubt):
+            return False
+        if 0 < own < steps and any(map(_is_restored, self._own_rows())):
+            doubt = f"this worker has restored tables of step {own}"
+        self._replica.load(*state)
         if self._tables.existing is None:
             warn_resumed(self._name)
-        if self.job._core.first_clock > clock:
+        if doubt:
             warn(
-                f"the dense layers of {self._name!r} resume from their "
-                f"checkpoint of step {self._replica.progress.steps}, but the "
-                "tables have later steps. Restore a snapshot to make them agree"
+                f"the dense layers of {self._name!r} resume from their save of "
+                f"step {steps}, but {doubt}. To make them agree, restore a "
+                f"snapshot, or call {self._call('reset_run')} and load a "
+                "checkpoint of your own"
             )
         self._keep_rows()
+        return True
+
+    def _take_own_rows(self) -> None:
+        """Makes the rows of this worker's checkpoint replace the cluster's."""
+        for rows in self._own_rows():
+            if rows.staged is not None and rows.existing != "resume":
+                rows.existing = "reset"
+            elif not _is_restored(rows):
+                warn(
+                    "the dense layers start from this worker's checkpoint of "
+                    f"step {self._replica.progress.steps}, but {rows.name} "
+                    "does not, and may be from another step. Load it too, "
+                    "before distribute"
+                )
+
+    def _own_rows(self) -> list[Rows]:
+        held = self._tables.groups()
+        return [
+            rows
+            for rows in all_rows()
+            if rows.cluster is self._cluster
+            and (rows in held or rows.has_own_rule)
+        ]
 
     def _keep_rows(self) -> None:
         self._tables.existing = "resume"
-        held = self._tables.groups()
-        for rows in all_rows():
-            if rows.cluster is self._cluster and (
-                rows in held or rows.has_own_rule
-            ):
-                rows.existing = "resume"
+        for rows in self._own_rows():
+            rows.existing = "resume"
+
+    def _call(self, function: str) -> str:
+        return f"paramo.torch.{function}({self._name!r})"
 
     @contextlib.contextmanager
     def _outside_job(self) -> Iterator[None]:
@@ -195,3 +257,12 @@ class HybridRun(Run):
             yield
         finally:
             self._cluster._job = self.job
+
+
+def _steps_of(state: list[Any]) -> int:
+    return int(state[1]["progress"]["steps"])
+
+
+def _is_restored(rows: Rows) -> bool:
+    """Whether `load_state_dict` has restored the table from a snapshot."""
+    return rows.existing == "resume" and rows._initial is not None

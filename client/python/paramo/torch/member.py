@@ -57,6 +57,7 @@ class Member:
         # A trailer is `Buckets.held` and one byte for `Run.has_overflow`.
         self._rounds = Rounds(group, self._parameters + 1)
         self._is_new = True  # it has never had the group's state
+        self._joined_in = 0
 
     @property
     def is_current(self) -> bool:
@@ -66,6 +67,7 @@ class Member:
         """Returns when this member has the state and may begin a step."""
         self._recover(reform=False)
         self.perform(Request(Kind.START, is_first=True))
+        self._joined_in = self.group.generation
 
     def perform(
         self, request: Request, agenda: Agenda | None = None
@@ -135,6 +137,7 @@ class Member:
             self.is_current,
             request.is_first,
             self._replica.progress.steps,
+            self._joined_in,
             self._run.clock,
             request.weight,
             checksum,
@@ -145,9 +148,22 @@ class Member:
 
     def announce(self, header: Header) -> Agenda:
         """Begins a round. Threads: any one."""
-        rows = self.group.all_gather(header.pack())
-        headers = [Header.unpack(row) for row in rows]
-        return Agenda(headers, self.group.rank, self._in_lockstep)
+        while True:
+            rows = self.group.all_gather(header.pack())
+            headers = [Header.unpack(row) for row in rows]
+            agenda = Agenda(headers, self.group.rank, self._in_lockstep)
+            if not agenda.misfits:
+                return agenda
+            if agenda.rank in agenda.misfits:
+                self._run.is_leader = False  # its state is not worth saving
+                if len(agenda.misfits) < len(headers):
+                    self.group.close()  # the others go on without it
+                raise invalid(
+                    "the workers run different numbers of backward passes in "
+                    "one step",
+                    "run all but a step's last one under optimizer.no_sync(). "
+                    "Of several optimizers, wrap the one that steps last",
+                )
 
     def layout(self, agenda: Agenda) -> bytes:
         """Returns the parameters that any member of the round trains."""
@@ -218,6 +234,7 @@ class Member:
         elif kind == own.kind and own.is_first:
             self._run.at_boundary(rank == agenda.root)
         if kind == Kind.GRADIENTS:
+            self._run.is_leader = rank == agenda.root
             self._rounds.is_current = rank in agenda.ranks
             self.buckets.deliver(trailer[:-1] if self.is_current else None)
             if self.is_current:

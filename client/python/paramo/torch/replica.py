@@ -22,6 +22,8 @@ from paramo.torch.gradient import sample
 from paramo.torch.messages import invalid
 from paramo.torch.rows import by_handle
 
+POSITION = "paramo_position"  # a key of the first parameter group
+
 
 def encode(value: Any) -> bytes:
     """Serializes containers of tensors and numbers."""
@@ -72,6 +74,22 @@ class Progress:
     steps: int = 0
     epoch: int = 0
     batch: int = 0  # of this epoch, up to the last step
+    knows_epoch: bool = True
+
+    def add_to(self, state_dict: dict[str, Any]) -> dict[str, Any]:
+        """Adds itself to an optimizer's state, where any optimizer keeps it."""
+        known = (self.epoch, self.batch) if self.knows_epoch else ()
+        state_dict["param_groups"][0][POSITION] = (self.steps, *known)
+        return state_dict
+
+    @staticmethod
+    def found_in(groups: list[dict[str, Any]]) -> Progress | None:
+        """Reverses `add_to`, given the parameter groups."""
+        if not groups or POSITION not in groups[0]:
+            return None
+        steps, *known = map(int, groups[0][POSITION])
+        epoch, batch = known or (0, 0)
+        return Progress(steps, epoch, batch, bool(known))
 
 
 class Replica:
@@ -82,6 +100,7 @@ class Replica:
         parameters: the shared ones, in the model's order.
         buffers: the values on which the workers last agreed. The model's own
             are ahead of these during a step.
+        earlier_buffers: those of `buffers` that this step has since changed.
         extras: further objects with `state_dict` and `load_state_dict`.
     """
 
@@ -107,6 +126,7 @@ class Replica:
             for name, tensor in tensors.items()
             if tensor not in self._positions
         }
+        self.earlier_buffers: dict[str, Tensor] = {}
         for group in optimizer.param_groups:
             self.check_group(group)
         for extra in extras:

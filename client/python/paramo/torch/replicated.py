@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import numbers
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
@@ -13,16 +14,17 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import FailedPrecondition
+from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.torch import peers
 from paramo.torch.agenda import Kind
 from paramo.torch.backward import BackwardHooks
 from paramo.torch.buckets import Buckets
 from paramo.torch.local_steps import LocalSteps, Outer
+from paramo.torch.loop_checks import LoopChecks
 from paramo.torch.member import Member, Outcome, Request
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import default_cluster
-from paramo.torch.replica import Replica
+from paramo.torch.replica import POSITION, Progress, Replica
 from paramo.torch.rows import by_handle
 from paramo.torch.run import Run, check_count, check_group_options
 
@@ -47,10 +49,12 @@ class ReplicatedOptimizer(Optimizer):
         name: of the run.
         scheduler, scaler: a learning-rate scheduler and a `GradScaler`.
         state: further objects with `state_dict` and `load_state_dict`.
-        steps: of a checkpoint that the program has loaded. All workers start
-            from the state of the one with the most steps.
-        checkpoint_steps: saves the state in the cluster at this interval. An
-            unfinished run resumes from there after all workers have stopped.
+        steps, epoch: of a checkpoint that the program has loaded, unless the
+            optimizer's state is from `state_dict`, which has them. All workers
+            start from the state of the one with the most steps.
+        checkpoint_steps: saves the state in the cluster at this interval, and
+            on leaving. An unfinished run resumes from there after all workers
+            have stopped.
         compress: "f16", "bf16" or "powersgd:RANK", for models on the CPU.
         local_steps: the workers exchange only their displacement after this
             many steps, which `outer` applies as a gradient (DiLoCo).
@@ -66,7 +70,8 @@ class ReplicatedOptimizer(Optimizer):
     Raises:
         InvalidArgument: an argument is invalid, or the model or the options
             differ from those of the other workers.
-        FailedPrecondition: the run is finished.
+        FailedPrecondition: the run is finished; see `continue_run` and
+            `reset_run`.
         DeadlineExceeded: workers are missing, or no rank became free.
     """
 
@@ -86,7 +91,8 @@ class ReplicatedOptimizer(Optimizer):
         scheduler: Any = None,
         scaler: Any = None,
         state: Iterable[Any] = (),
-        steps: int = 0,
+        steps: int | None = None,
+        epoch: int | None = None,
         checkpoint_steps: int | None = None,
         compress: str | None = None,
         local_steps: int | None = None,
@@ -102,16 +108,18 @@ class ReplicatedOptimizer(Optimizer):
         check_count("bucket_bytes", bucket_bytes)
         self.optimizer, self.name, self._scaler = optimizer, name, scaler
         self._cluster = cluster or default_cluster()
-        listed = [state] if hasattr(state, "state_dict") else state
+        listed = [state] if hasattr(state, "state_dict") else list(state)
         extras = [x for x in (scheduler, scaler, *listed) if x is not None]
         replica = self._replica = Replica(model, optimizer, extras, kinds)
-        replica.progress.steps = check_count("steps", steps, least=0)
+        replica.progress = _own_progress(optimizer, steps, epoch)
         self._local = None
         if local_steps is not None:
             self._local = LocalSteps(replica.parameters, local_steps, outer)
             replica.extras.append(self._local)
         self._unstepped = 0  # batches since the last step
+        self._joined_at = 0  # the run's steps then
         self._is_stepping = False
+        self._checks = LoopChecks()
         self._run = self._make_run(model, checkpoint_steps)
         devices = sorted({p.device.type for p in replica.parameters})
         with contextlib.ExitStack() as cleanup:
@@ -129,17 +137,28 @@ class ReplicatedOptimizer(Optimizer):
             )
             cleanup.enter_context(group)
             reduced = self._local.anchors if self._local else replica.parameters
-            buckets = Buckets(group, reduced, bucket_bytes, compress, timeout)
+            try:
+                buckets = Buckets(
+                    group, reduced, bucket_bytes, compress, timeout
+                )
+            except InvalidArgument as error:
+                error.action = error.action or f"join run {name}"
+                raise
             self._member = Member(
                 group, self._run, replica, buckets, not self._local
             )
             self._start(cleanup)
+            self._joined_at = self.steps
+            optimizer.param_groups[0].pop(POSITION, None)
             self._backward = BackwardHooks(
                 self._member, [] if self._local else replica.parameters
             )
             cleanup.callback(self._backward.close)
             hook = optimizer.register_step_pre_hook(self._refuse_own_step)
             cleanup.callback(hook.remove)
+            for index, other in enumerate(listed):
+                if isinstance(other, Optimizer) and not self._local:
+                    self._watch(other, index, cleanup)
             self._cleanup: contextlib.ExitStack | None = cleanup.pop_all()
 
     def __getattr__(self, name: str) -> Any:
@@ -194,22 +213,17 @@ class ReplicatedOptimizer(Optimizer):
         The workers' loaders may differ in length: at its end, a worker waits
         for the others and takes their state. A worker that joins skips as many
         batches as the run has done in this epoch. `break` ends the epoch
-        without waiting.
+        without waiting. Nothing may read ahead of the result, so put any
+        prefetching inside `loader`.
         """
-        epoch, self._unstepped = self.epoch, 0
-        try:
-            for index, batch in enumerate(loader):
-                if self.epoch != epoch:  # the others went on without it
-                    break
-                if index >= self._replica.progress.batch + self._unstepped:
-                    self._unstepped += 1
-                    yield batch
-        except GeneratorExit:
-            self._end_epoch()
-            raise
-        if self.epoch == epoch:
-            self._wait_for(Kind.EPOCH)
-            self._end_epoch()
+        if not self._replica.progress.knows_epoch:
+            self._replica.progress.knows_epoch = True
+            warn(
+                f"the run is at step {self.steps} of an unknown epoch, and "
+                "counts epochs from 0. Pass epoch= with steps=, or save the "
+                "state_dict of the optimizer that Paramo returned"
+            )
+        return self._batches(loader, threading.get_ident())
 
     def mean(self, value: Any, examples: float = 1) -> Any:
         """Averages a metric over the workers that call this at the same point.
@@ -243,6 +257,8 @@ class ReplicatedOptimizer(Optimizer):
         self._count_step()
         if self._local:
             self._local.after_step(self._member, weight)
+        else:
+            self._run.save_early()
         return result
 
     def zero_grad(self, set_to_none: bool = True) -> None:
@@ -255,12 +271,25 @@ class ReplicatedOptimizer(Optimizer):
         self._replica.check_group(self.param_groups[-1])
 
     def state_dict(self) -> dict[str, Any]:
-        """Returns that of the wrapped optimizer."""
-        return self.optimizer.state_dict()
+        """Returns PyTorch's format, with the run's position in group 0.
+
+        The wrapped optimizer loads it too, and hands the position on when it
+        is wrapped again. In the hybrid it includes the tables' moments.
+        """
+        return self._replica.progress.add_to(self._save_moments())
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        """Changes only this worker, so all must load the same state."""
-        self.optimizer.load_state_dict(state_dict)
+        """All workers load the same state. The position never moves back."""
+        self._load_moments(state_dict)
+        self.param_groups[0].pop(POSITION, None)
+        if found := Progress.found_in(state_dict["param_groups"]):
+            if found.steps > self.steps and self._takes_loads():
+                self._replica.progress = found
+            elif found.steps != self.steps and not self._checks.steps:
+                warn(
+                    f"the run stays at step {self.steps}, but the loaded state "
+                    f"is of step {found.steps}; load checkpoints before joining"
+                )
 
     def checkpoint(self) -> None:
         """Saves the state in the cluster. Any workers call it between steps."""
@@ -277,10 +306,15 @@ class ReplicatedOptimizer(Optimizer):
         self.__exit__(None, None, None)
 
     def leave(self) -> None:
-        """Leaves at once. The others go on, and the run stays unfinished."""
+        """Leaves at once. The others go on, and the run stays unfinished.
+
+        With `checkpoint_steps`, the lowest rank saves its last step first.
+        """
         cleanup, self._cleanup = self._cleanup, None
         if cleanup is not None:
-            cleanup.close()
+            with cleanup:
+                if self._member.is_current and not self._local:
+                    self._run.save_last_step()
 
     def __enter__(self) -> ReplicatedOptimizer:
         return self
@@ -290,6 +324,9 @@ class ReplicatedOptimizer(Optimizer):
         try:
             if error[0] is None and self._cleanup is not None:
                 self._finish()
+                self._run.is_leader = False  # the final state is saved
+            elif self._cleanup is not None:
+                self._run.iteration.reopen_epoch()
         finally:
             self.leave()
 
@@ -316,6 +353,57 @@ class ReplicatedOptimizer(Optimizer):
 
     def _finish(self) -> None:
         self._wait_for(Kind.FINISH)
+
+    def _takes_loads(self) -> bool:
+        return True
+
+    def _save_moments(self) -> dict[str, Any]:
+        return self.optimizer.state_dict()
+
+    def _load_moments(self, state_dict: dict[str, Any]) -> None:
+        self.optimizer.load_state_dict(state_dict)
+
+    def _batches(self, loader: Iterable[T], thread: int) -> Iterator[T]:
+        checks, epoch, self._unstepped = self._checks, self.epoch, 0
+        work, skipped_first = (self._backward.gradients, checks.steps), False
+        checks.before_read(thread, skipped_first)
+        self._run.iteration.settle()
+        checks.is_in_epoch = True
+        try:
+            for index, batch in enumerate(loader):
+                if self.epoch != epoch:  # the others went on without it
+                    break
+                if index < self._replica.progress.batch + self._unstepped:
+                    continue
+                self._unstepped += 1
+                yield batch
+                if work == (self._backward.gradients, checks.steps):
+                    skipped_first = not self._local  # it counts no gradients
+                checks.before_read(thread, skipped_first)
+                self._run.iteration.settle()
+                if self._cleanup is not None and not self._local:
+                    self._run.save_early()
+        except GeneratorExit:
+            if self._cleanup is not None:
+                self._end_epoch()
+            raise
+        finally:
+            checks.is_in_epoch = False
+        if self.epoch == epoch:
+            self._wait_for(Kind.EPOCH)
+            self._end_epoch()
+
+    def _watch(
+        self, other: Optimizer, index: int, cleanup: contextlib.ExitStack
+    ) -> None:
+        def after(*_: Any) -> None:
+            self._run.iteration.begin_other_update(other)  # after a closure
+            has_reduced = not self._backward.is_first
+            self._checks.after_other_step(other, index, has_reduced)
+
+        before = self._run.iteration.begin_other_update
+        cleanup.callback(other.register_step_pre_hook(before).remove)
+        cleanup.callback(other.register_step_post_hook(after).remove)
 
     def _perform(self, request: Request) -> Outcome | None:
         self._check_open()
@@ -357,6 +445,7 @@ class ReplicatedOptimizer(Optimizer):
 
     def _update(self, closure: Callable[[], Any] | None = None) -> Any:
         self._is_stepping = True
+        self._run.iteration.begin_update()
         try:
             step = self.optimizer.step
             return step(closure) if closure else step()
@@ -369,12 +458,14 @@ class ReplicatedOptimizer(Optimizer):
             self._replica.progress.batch += self._unstepped
         self._unstepped = 0
         self._backward.after_step()
+        self._run.end_step()
+        self._checks.after_step()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = True
 
     def _end_epoch(self) -> None:
-        self._replica.progress.epoch += 1
-        self._replica.progress.batch = self._unstepped = 0
+        self._run.iteration.end_epoch()
+        self._unstepped = 0
 
     def _check_open(self) -> None:
         if self._cleanup is None:
@@ -393,6 +484,20 @@ class ReplicatedOptimizer(Optimizer):
 
 
 replicate = ReplicatedOptimizer
+
+
+def _own_progress(
+    optimizer: Optimizer, steps: int | None, epoch: int | None
+) -> Progress:
+    """The arguments overrule the position that the optimizer has loaded."""
+    own = Progress.found_in(optimizer.param_groups) or Progress()
+    if steps is not None and check_count("steps", steps, 0) != own.steps:
+        own = Progress(int(steps), knows_epoch=not steps)
+    if epoch is not None:
+        if check_count("epoch", epoch, 0) != own.epoch:
+            own = Progress(own.steps, int(epoch))
+        own.knows_epoch = True
+    return own
 
 
 def _check_arguments(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import struct
 import time
 import zlib
@@ -24,26 +25,33 @@ _READ_ATTEMPTS = 5  # a read fails if a writer overtakes it
 _POLL_SECONDS = 1.0
 
 
+class Phase(enum.IntEnum):
+    UNFINISHED = 0
+    FINISHED = 1
+    CONTINUED = 2  # it was finished, and has had no leader since
+    RESET = 3  # the next leader discards its state
+
+
 class RunStatus:
-    """Table NAME.run exists once a run has begun. Row 0 marks its end."""
+    """Table NAME.run exists once a run has begun. Row 0 has its phase."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster, self._name = cluster, name
         self._table = table_name(f"{name}.run")
         self._polled_at = time.monotonic()
 
-    def begin(self) -> bool:
-        """Returns whether the run had begun before."""
-        had_begun = find_table(self._cluster, self._table) is not None
-        self._open()
-        return had_begun
+    def read(self) -> Phase | None:
+        """Returns None if the run has not begun."""
+        if (table := find_table(self._cluster, self._table)) is None:
+            return None
+        return Phase(_read(self._cluster, table, 0, 1)[0])
 
-    def finish(self) -> None:
-        _write(self._cluster, self._open(), 0, b"\1")
+    def write(self, phase: Phase) -> None:
+        table = self._cluster.table(self._table, _DIM, seed=1)
+        _write(self._cluster, table, 0, bytes([phase]))
 
     def is_finished(self) -> bool:
-        table = find_table(self._cluster, self._table)
-        return table is not None and any(_read(self._cluster, table, 0, 1))
+        return self.read() == Phase.FINISHED
 
     def is_set(self) -> bool:
         """Cancels the wait of a spare worker when the run finishes."""
@@ -59,19 +67,17 @@ class RunStatus:
         return FailedPrecondition(
             f"run {self._name!r} is finished",
             action=f"join run {self._name}",
-            hint="to start a new run, pass another name=, or first call "
-            f"cluster.drop({self._table!r})",
+            hint="before starting the workers, call "
+            f"paramo.torch.continue_run({self._name!r}) to train it further, "
+            f"or paramo.torch.reset_run({self._name!r}) to start anew",
         )
-
-    def _open(self) -> Table:
-        return self._cluster.table(self._table, _DIM, seed=1)
 
 
 class Record(NamedTuple):
     """Describes one save. The sizes and checksums are of its two parts."""
 
     serial: int  # from 1
-    clock: int  # of the job
+    clock: int  # `Run.clock`
     model_bytes: int
     model_crc: int
     training_bytes: int
@@ -128,8 +134,14 @@ class ReplicaStore:
         raise DataLoss(
             f"table {self.table} has no intact copy of the dense layers",
             action="load the dense layers",
-            hint='restore a snapshot, or pass existing="reset"',
+            hint="restore a snapshot, or call paramo.torch.reset_run",
         )
+
+    def clock(self) -> int:
+        """Returns that of the last save, or 0."""
+        table = find_table(self._cluster, self.table)
+        records = [] if table is None else self._records(table)
+        return records[0].clock if records else 0
 
     def exists(self) -> bool:
         return find_table(self._cluster, self.table) is not None

@@ -24,6 +24,7 @@ class SharedBuffers:
 
     def __init__(self, replica: Replica) -> None:
         self._model, self._agreed = replica.tensors, replica.buffers
+        self._earlier = replica.earlier_buffers
         self._entries = replica.state.select(names=self._agreed).entries
         self._varies: set[str] = set()  # BatchNorm's need no comparison
         self._results: dict[str, Tensor] = {}
@@ -88,6 +89,8 @@ class SharedBuffers:
         """Writes the results of `exchange` to the model."""
         for name, values in self._results.items():
             agreed = self._agreed[name]
+            if name not in self._earlier:
+                self._earlier[name] = agreed.clone()
             agreed.copy_(values.view(agreed.shape))
             # `data` keeps the version, which a retained graph would check.
             assign(self._model[name].data, agreed)
