@@ -203,8 +203,10 @@ absl::Status JoinedSite::AcceptDefinition() {
         Printable(definition.settings())));
   }
   settings_ = std::move(given);
-  // With privacy, whether a site has data is private, so it sends zeros.
-  poll_.set_empty(options_.weight == 0 && !settings_.privacy);
+  // With privacy, a site without data sends zeros, so that the other sites
+  // cannot tell. In a secure sum, zeros would count as cover for the others.
+  poll_.set_empty(options_.weight == 0 &&
+                  (!settings_.privacy || settings_.secure));
   poll_.set_definition_id(task_.definition_id());
   return absl::OkStatus();
 }
@@ -310,7 +312,7 @@ absl::StatusOr<bool> JoinedSite::Send(v1::ContributeRequest request,
   request.set_round_id(task_.round_id());
   request.set_phase(task_.phase());
   request.mutable_contribution()->set_weight(
-      settings_.privacy ? 1 : options_.weight);
+      settings_.privacy && options_.weight != 0 ? 1 : options_.weight);
   request.mutable_contribution()->set_extended(true);
   request.set_parameters(values.size() / sizeof(float));
   Upload reply;

@@ -22,10 +22,14 @@ std::vector<float> RestrictUpdate(const Settings& settings,
   };
   // The statistics get what the parameters leave, and at least half the norm.
   const double total = settings.privacy->clip * settings.privacy->clip;
-  const double room = std::max(total - squares(parts.parameters), total / 4);
-  const double factor =
-      std::sqrt(room / std::max(room, squares(parts.statistics)));
-  ForEachIn(parts.statistics, values, [&](float& value) { value *= factor; });
+  const auto clip = [&](const std::vector<ModelParts::Range>& ranges,
+                        double room) {
+    const double factor = std::sqrt(room / std::max(room, squares(ranges)));
+    ForEachIn(ranges, values, [&](float& value) { value *= factor; });
+  };
+  clip(parts.statistics,
+       std::max(total / 4, total - squares(parts.parameters)));
+  clip(parts.parameters, total - squares(parts.statistics));
   return values;
 }
 

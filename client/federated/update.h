@@ -15,8 +15,8 @@ class RoundTask;
 namespace paramo::federated {
 
 // Returns parts.update_size values, with zeros for the constants. With privacy,
-// it shortens the statistics so that they leave room for the parameters within
-// the clipping norm. The guarantee rests on the later clipping of the whole.
+// it shortens the statistics and the parameters to their shares of the clipping
+// norm. The guarantee rests on the later clipping of the whole.
 std::vector<float> RestrictUpdate(const Settings& settings,
                                   const ModelParts& parts,
                                   std::span<const float> update);

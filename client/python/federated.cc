@@ -1,7 +1,6 @@
 // Binds paramo/federated.h. paramo/federated.py serializes a site's calls.
 #include "paramo/federated.h"
 
-#include <pybind11/functional.h>
 #include <pybind11/stl.h>
 #include <unistd.h>
 
@@ -11,6 +10,7 @@
 #include "client/python/blocking.h"
 #include "client/python/buffer.h"
 #include "client/python/errors.h"
+#include "client/python/gil.h"
 
 namespace paramo::python {
 namespace {
@@ -32,7 +32,7 @@ FederationOptions FederationOptionsOf(const FederationTarget& target) {
 template <typename Call>
 auto Interruptibly(Call call) {
   auto result = [&] {
-    const py::gil_scoped_release released;
+    const GilReleased released;
     return call();
   }();
   if (PyErr_Occurred() != nullptr) throw py::error_already_set();
@@ -121,31 +121,37 @@ struct SiteHandle {
     site = nullptr;
   }
 
+  py::object accept;  // `site` borrows it, and so needs no GIL to end
   std::unique_ptr<Site> site;
   const pid_t process = getpid();
 };
 
 // An exception must not unwind through the SDK.
-auto NoThrow(const decltype(SiteOptions::accept)& accept) {
-  return [accept](const std::string& layout,
-                  const std::string& description) -> std::string {
-    const py::gil_scoped_acquire held;
-    try {
-      return accept(layout, description);
-    } catch (py::error_already_set& error) {
-      error.restore();  // for Interruptibly
-      return "checking the model failed";
-    }
+auto NoThrow(py::handle accept) {
+  return [accept](const std::string& layout, const std::string& description) {
+    return SleepIfExiting([&] {
+      const PyGILState_STATE state = PyGILState_Ensure();
+      std::string refusal = "checking the model failed";
+      try {
+        refusal = accept(layout, description).cast<std::string>();
+      } catch (py::error_already_set& error) {
+        error.restore();  // for Interruptibly
+      } catch (const std::exception& error) {
+        refusal = error.what();
+      }
+      PyGILState_Release(state);
+      return refusal;
+    });
   };
 }
 
 void BindSite(py::module_& module) {
   py::class_<SiteHandle>(module, "Site")
       .def(py::init([](const FederationTarget& target, const std::string& name,
-                       const decltype(SiteOptions::accept)& accept,
-                       double weight, bool secure,
+                       const py::object& accept, double weight, bool secure,
                        std::optional<double> epsilon, double delta) {
         auto handle = std::make_unique<SiteHandle>();
+        handle->accept = accept;
         handle->site = ValueOrRaise(Interruptibly([&] {
           return Site::Join(
               FederationOptionsOf(target),
@@ -173,8 +179,7 @@ void BindSite(py::module_& module) {
              return ValueOrRaise(
                  Interruptibly([&] { return self.site->Report(metrics); }));
            })
-      .def("leave", &SiteHandle::Leave,
-           py::call_guard<py::gil_scoped_release>());
+      .def("leave", &SiteHandle::Leave, py::call_guard<GilReleased>());
 }
 
 }  // namespace

@@ -24,6 +24,26 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectToOwnCluster(const Host& host) {
   return *std::move(cluster);
 }
 
+// Under this key, which no round reaches, the stored schedule has a hash of the
+// last one that came with Create, so that repeating it does not undo Configure.
+constexpr uint64_t kCreatedKey = UINT64_MAX;
+
+// Replaces `stored` if Create has brought a new schedule, and returns whether.
+bool AdoptSchedule(const v1::SiteSchedule& given, v1::SiteSchedule& stored) {
+  if (given.from_round().empty()) return false;
+  const std::map<uint64_t, std::string> sorted(given.from_round().begin(),
+                                               given.from_round().end());
+  std::string bytes;
+  for (const auto& [round, text] : sorted) {
+    absl::StrAppend(&bytes, round, " ", text.size(), " ", text);
+  }
+  const auto hash = absl::StrCat(HashBytes64(bytes.data(), bytes.size()));
+  if ((*stored.mutable_from_round())[kCreatedKey] == hash) return false;
+  stored = given;
+  (*stored.mutable_from_round())[kCreatedKey] = hash;
+  return true;
+}
+
 }  // namespace
 
 Aggregator::Aggregator(MetricsRegistry& metrics,
@@ -114,7 +134,7 @@ Outcome Aggregator::Create(const v1::CreateFederationRequest& request,
   if (model.size() < parameters) return absl::OkStatus();
   reply.set_verdict(v1::UploadReply::ACCEPTED);
   definition() = request.definition();
-  *state_.checkpoint.mutable_schedule() = request.schedule();
+  AdoptSchedule(request.schedule(), *state_.checkpoint.mutable_schedule());
   state_.values = std::move(model);
   state_.values.resize(parameters * StateArrays(settings));
   health_ = state_.Checkpoint();
@@ -133,6 +153,11 @@ absl::Status Aggregator::Reopen(const v1::CreateFederationRequest& request,
   Settings allowed = driver_->settings();
   allowed.rounds = settings.rounds;
   allowed.deadline = settings.deadline;
+  allowed.min_sites = settings.min_sites;
+  // The default quorum follows min_sites. With privacy, delta rests on it.
+  if (allowed.default_quorum && settings.default_quorum && !settings.privacy) {
+    allowed.quorum = settings.quorum;
+  }
   allowed.default_quorum = settings.default_quorum;
   // An owner or a federation of 0.2.0 has no description. The stored one stays.
   const std::string& description = definition().description();
@@ -145,17 +170,16 @@ absl::Status Aggregator::Reopen(const v1::CreateFederationRequest& request,
         "federation ", state_.name(), " exists with ",
         same_model ? "the settings " + definition().settings()
                    : "another model, or other kinds of tensors",
-        "; only rounds and deadline can change. Choose another name, or run "
-        "`paramo federation delete ",
+        "; only rounds, deadline and min_sites can change. Choose another "
+        "name, or run `paramo federation delete ",
         state_.name(), "`"));
   }
   const bool was_finished = driver_->finished();
   bool changed = std::exchange(driver_->settings(), settings) != settings;
   if (changed) definition().set_settings(given.settings());
-  if (!request.schedule().from_round().empty()) {
-    *state_.checkpoint.mutable_schedule() = request.schedule();
-    changed = true;
-  }
+  changed |=
+      AdoptSchedule(request.schedule(), *state_.checkpoint.mutable_schedule());
+  if (was_finished && !driver_->finished()) driver_->AwaitMinSites();
   v1::FederationStatus& status = *state_.checkpoint.mutable_status();
   changed |= status.mutable_warnings()->erase("rerun") != 0;
   if (was_finished && driver_->finished()) {
@@ -172,7 +196,11 @@ absl::Status Aggregator::Reopen(const v1::CreateFederationRequest& request,
 }
 
 Outcome Aggregator::Configure(const v1::SiteSchedule& schedule) {
-  *state_.checkpoint.mutable_schedule() = schedule;
+  auto& stored = *state_.checkpoint.mutable_schedule()->mutable_from_round();
+  const auto created = stored.find(kCreatedKey);
+  const std::string hash = created == stored.end() ? "" : created->second;
+  stored = schedule.from_round();
+  if (!hash.empty()) stored[kCreatedKey] = hash;
   return health_ = state_.Checkpoint();
 }
 

@@ -72,6 +72,12 @@ double Round::TotalWeight(int phase) const {
   return total;
 }
 
+bool Round::HasData() const {
+  return std::ranges::any_of(Survivors(v1::PHASE_UPDATE), [&](size_t member) {
+    return contribution(member, stored_.first_phase()).weight() != 0;
+  });
+}
+
 bool Round::AllExtended(int phase) const {
   return std::ranges::all_of(Survivors(phase), [&](size_t member) {
     return contribution(member, phase).extended();
@@ -115,7 +121,10 @@ Verdict Round::Check(size_t member, int phase,
     finite &= std::isfinite(metric.second);
     valid &= metric.first.size() <= kNameBytesMax;
   }
-  if (phase == stored_.first_phase()) valid &= given.weight() >= kWeightMin;
+  if (phase == stored_.first_phase()) {
+    valid &= given.weight() >= kWeightMin ||
+             (given.weight() == 0 && settings_.privacy && !settings_.secure);
+  }
   if (phase == v1::PHASE_KEYS) {
     // An invalid key would make all of the member's neighbours withdraw.
     valid &= given.seed_hash().size() == kSecretBytes &&

@@ -106,11 +106,15 @@ std::string RoundDriver::DescribeShortage() const {
       " still busy with an earlier task, ", empty, " without data");
 }
 
+// A checkpoint has a state only from here until the next round has ended.
+void RoundDriver::AwaitMinSites() { status().set_state("waiting"); }
+
 // Sites without data count towards min_sites.
 size_t RoundDriver::SitesNeeded() const {
   if (state_.checkpoint.evaluation_due()) return 0;
   const size_t empty = sites_.CountEmpty();
-  const size_t first = status().history().empty() ? settings_.min_sites : 0;
+  const bool starts = status().history().empty() || !status().state().empty();
+  const size_t first = starts ? settings_.min_sites : 0;
   return std::max(settings_.Quorum(empty), first - std::min(first, empty));
 }
 
@@ -220,6 +224,7 @@ absl::Status RoundDriver::EndRound(const absl::Status& outcome) {
 }
 
 void RoundDriver::Summarize(const absl::Status& outcome) {
+  status().clear_state();
   auto& history = *status().mutable_history();
   if (history.size() >= kHistoryMax) history.erase(history.begin());
   const uint64_t number = status().rounds() + 1;
@@ -236,7 +241,7 @@ void RoundDriver::Summarize(const absl::Status& outcome) {
     return;
   }
   status().set_rounds(number);
-  if (summary.accepted() == 0) {
+  if (!round_->HasData()) {
     state_.checkpoint.set_empty_rounds(state_.checkpoint.empty_rounds() + 1);
   }
   const size_t every = settings_.evaluate_every;

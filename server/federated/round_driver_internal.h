@@ -29,6 +29,8 @@ class RoundDriver {
   const ModelParts& parts() const { return parts_; }
   bool finished() const;
   const char* state_name() const;
+  // Makes the next round wait like the first. The caller writes a checkpoint.
+  void AwaitMinSites();
   // Says why no round starts, once that has lasted a while. Otherwise empty.
   std::string DescribeShortage() const;
 

@@ -51,6 +51,8 @@ class Round {
   }
   double Weight(size_t member) const;
   double TotalWeight(int phase) const;
+  // Whether a site with data sent an update. Under privacy, others send zeros.
+  bool HasData() const;
   // Whether all survivors of the phase have set SiteContribution::extended.
   bool AllExtended(int phase) const;
   // The stored length of an update of `values`.

@@ -20,10 +20,11 @@ void WarnOfRound(const Round& round, v1::FederationCheckpoint& checkpoint) {
   const bool evaluation = round.phase() == v1::PHASE_EVALUATE;
   const int phase = evaluation ? v1::PHASE_EVALUATE : v1::PHASE_UPDATE;
   const std::vector<size_t> members = round.Survivors(phase);
-  if (members.empty() && !evaluation && round.size() > 0) {
+  if (!evaluation && round.size() > 0 && !round.HasData()) {
     warn("no_updates",
-         "no sampled site sent an update in time, so the round spent privacy "
-         "budget and added only noise; call create with a longer `deadline`");
+         "no sampled site sent an update, so the round spent privacy budget "
+         "and added only noise; check that the sites have data, or call create "
+         "with a longer `deadline`");
   } else if (members.empty() &&
              (settings.evaluate_every != 0 || checkpoint.kept_size() > 1)) {
     warn("no_metrics", "no site evaluated the model");
@@ -66,7 +67,25 @@ void WarnOfCounts(const v1::FederationCheckpoint& checkpoint,
   if (reply.rounds() > 0 && checkpoint.empty_rounds() == reply.rounds()) {
     Warn(reply, "only_noise",
          "no round has had an update, so the model is the initial one plus "
-         "privacy noise; check that the sites train within the `deadline`");
+         "privacy noise; check that the sites have data and train within the "
+         "`deadline`");
+  }
+  if (reply.state() == "budget_spent" && reply.rounds() == 0 &&
+      reply.aborted() > 0) {
+    Warn(reply, "only_noise",
+         "aborted rounds have spent the whole privacy budget, so the model is "
+         "the initial one; check that the sites stay connected and train "
+         "within the `deadline`");
+  }
+  uint64_t measured = 0;
+  for (const v1::RoundSummary& summary : reply.history()) {
+    if (!summary.metrics().empty()) measured = summary.round();
+  }
+  if (reply.state() == "done" && measured != 0 && measured != reply.rounds()) {
+    Warn(reply, "no_final_metrics",
+         absl::StrCat("the final model has no valid metrics and may have "
+                      "diverged; the last ones are those of round ",
+                      measured));
   }
 }
 

@@ -3,6 +3,7 @@
 import json
 import pickle
 import subprocess
+import sys
 
 import grpc
 import numpy as np
@@ -42,6 +43,51 @@ def test_private_rounds_without_updates_run_but_are_reported(address, name,
         assert "no sampled site sent an update" in capfd.readouterr().err
         # Skipping the round would show the sites that nobody took part.
         assert run.owner.describe().epsilon > 0 and run.model != [0]
+
+
+PRIVACY = {"clip": 1, "noise": 2, "epsilon": 2.5}  # covers one round
+
+
+def test_a_private_run_of_sites_without_data_fails(address, name):
+    with Sites(address, name, [[1], [1]], [0, 0], privacy=PRIVACY) as run:
+        assert set(run.finish().warnings) == {"no_updates", "only_noise"}
+        with pytest.raises(paramo.FailedPrecondition, match="have data"):
+            run.owner.wait(timeout=300)
+
+
+def test_a_budget_spent_on_aborted_rounds_fails(address, name):
+    with (Sites(address, name, [[1]] * 3, privacy=PRIVACY, secure=True,
+                deadline=0.1) as run,
+          pytest.raises(paramo.FailedPrecondition, match="aborted rounds")):
+        run.owner.wait(timeout=300)
+
+
+@pytest.mark.parametrize("keep_models", [0, 9])
+def test_the_metrics_are_never_those_of_an_earlier_model(address, name,
+                                                         keep_models):
+    with Sites(address, name, [[1]], rounds=3, evaluate_every=1,
+               keep_models=keep_models) as run:
+        run.step(0, 0)
+        assert run.owner.describe().metrics
+        for _ in range(2):
+            run.step()
+            assert run.sites[0].poll() == "evaluate"
+            run.sites[0].report({"index": np.nan})
+            assert not (keep_models and run.owner.describe().metrics)
+        report = run.finish()
+        assert not report.metrics and report.history[0].metrics
+        assert "round 1" in report.warnings["no_final_metrics"]
+
+
+def test_added_rounds_wait_for_min_sites(address, name):
+    with Sites(address, name, [[1]] * 3) as run:
+        run.finish()
+        run.leave(2)
+        run.create(rounds=2)
+        assert run.sites[0].poll(0.05) is None
+        assert run.owner.describe().state == "waiting"
+        run.create(rounds=2, min_sites=2)
+        assert [one.accepted for one in run.finish().history] == [3, 2]
 
 
 def test_a_rerun_is_reported_until_rounds_are_added(address, name, capfd):
@@ -97,6 +143,49 @@ def test_sites_get_the_settings_of_their_round(address, name):
                     {1: {}, "lr": 1}]:
             with pytest.raises(paramo.InvalidArgument, match="setting"):
                 run.owner.configure(bad)
+
+
+def test_only_a_create_with_new_site_settings_undoes_configure(address, name):
+    from_json = {"1": {"lr": 3}, "3": {"lr": 4}}
+    with Sites(address, name, [[1]], rounds=3, site_settings={"lr": 1}) as run:
+        for lr, settings in [(1, {"lr": 1}), (2, from_json), (4, None)]:
+            assert run.sites[0].poll() == "train"
+            assert run.sites[0].settings == {"lr": lr}
+            run.owner.configure({"lr": 2})
+            run.create(site_settings=settings)
+            run.sites[0].submit()
+
+
+def test_bad_arguments_are_named(address, name):
+    with Sites(address, name, [[1]]) as run:
+        with pytest.raises(paramo.InvalidArgument, match="weight must be"):
+            run.owner.join(np.zeros(1), "x", weight=None)
+        with pytest.raises(paramo.FailedPrecondition, match="`privacy`"):
+            run.owner.join(np.zeros(1), "x", max_delta=1e-5)
+        with pytest.raises(paramo.InvalidArgument, match=r"federated\.md"):
+            run.create(deadline=0)
+
+
+EXIT_WHILE_POLLING = """
+import sys, threading, time, numpy, paramo
+model, polling = numpy.zeros(1), threading.Event()
+federation = paramo.Federation(*sys.argv[1:]).create(model, sites=2, rounds=1)
+def poll():
+    site = federation.join(model, "a")
+    while not site.poll(0):
+        polling.set()
+threading.Thread(target=poll, daemon=True).start()
+polling.wait()
+class SlowExit:
+    def __del__(self, sleep=time.sleep):
+        sleep(0.2)
+sys.slow_exit = SlowExit()
+"""
+
+
+def test_python_exits_while_a_site_runs_in_a_daemon_thread(address, name):
+    subprocess.run([sys.executable, "-c", EXIT_WHILE_POLLING, name, address],
+                   check=True, timeout=300)
 
 
 def test_a_site_of_0_2_0_sees_only_what_it_knows(address, name):

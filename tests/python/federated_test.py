@@ -181,6 +181,35 @@ def test_with_privacy_a_site_without_data_sends_zeros(address, name):
         assert (run.trained, run.model) == ([0], pytest.approx([0.5], abs=0.2))
 
 
+def test_sites_without_data_never_fill_a_secure_sum(address, name):
+    with Sites(address, name, [[1]] * 5, [1, 1, 0, 0, 0], secure=True,
+               privacy=PRIVACY) as run:
+        report = run.owner.describe()
+        assert (report.state, report.epsilon) == ("waiting", 0)
+        run.sites[2] = run.enter_context(run.owner.join(run.models[2], "s2"))
+        assert run.finish().history[0].sampled == 3
+        assert sorted(run.trained) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("step, expected", [
+    ((0.6, 5), (0.6, 0.8)), ((10, 5), (0.75**0.5, 0.5)), ((10, 0), (1, 0))])
+def test_statistics_get_their_share_of_the_clip(address, name, step, expected):
+    # The noise of the mean has deviation 0.005.
+    models = [{"w": np.zeros(1), "s": np.zeros(1)} for _ in range(10)]
+    owner = paramo.Federation(name, address).create(
+        models[0], sites=10, rounds=1, kinds={"s": "statistic"},
+        privacy={"clip": 1, "noise": 0.05, "epsilon": 999})
+    sites = [owner.join(model, i) for i, model in enumerate(models)]
+    for site, model in zip(sites, models, strict=True):
+        with site:
+            assert site.poll() == "train"
+            model["w"][0], model["s"][0] = step
+            site.submit()
+    owner.wait(timeout=300)
+    assert_allclose([owner.weights()[key][0] for key in "ws"], expected,
+                    atol=0.04)
+
+
 @pytest.mark.parametrize("bad, kept", [
     ({"bad": np.nan}, 1), ({"bad": "text"}, 1), ({"bad": np.ones(2)}, 1),
     ({"bad": None}, 1), ({"bad" * 99: 1}, 1),
@@ -246,7 +275,9 @@ def test_diverged_and_idle_training_are_reported(address, name, capfd):
     with (Sites(address, name, [[np.inf], [0]], quorum=1, rounds=9) as run,
           pytest.raises(paramo.InvalidArgument, match="last 5 updates")):
         run.finish()
-    assert capfd.readouterr().err.count("did not change the model") == 1
+    errors = capfd.readouterr().err
+    assert errors.count("did not change the model") == 1
+    assert "an infinity in '0'" in errors
 
 
 def test_mismatches_are_reported(address, name):

@@ -162,6 +162,33 @@ def test_privacy_noise_leaves_variances_positive(address, name):
     assert model.pretrained.running_var.tolist() == [1, 1]
 
 
+@pytest.mark.parametrize("dtype", ["float16", "bfloat16", "float32"])
+def test_untouched_buffers_keep_their_values(address, name, dtype):
+    values = {"prior_log_var": -3, "running_var": -3,
+              "mask": torch.finfo(torch.float32).min}
+    model = torch.nn.Linear(1, 1)
+    for key, value in values.items():
+        model.register_buffer(key, torch.tensor([float(value)]))
+    federation = paramo.Federation(name, address).create(
+        model, sites=1, rounds=1)
+    model.to(getattr(torch, dtype))
+    federation.join(model, "a").run(lambda: model.bias.data.add_(1))
+    assert not federation.wait().warnings
+    assert {key: federation.weights()[key] for key in values} == values
+
+
+@pytest.mark.parametrize("kinds", [None, {"0.running_var": "variance"}])
+def test_another_layer_gets_privacy_noise_only_if_declared(address, name,
+                                                           kinds):
+    model = [torch.nn.Linear(1, 1)]
+    model[0].register_buffer("running_var", torch.ones(200))
+    federation = paramo.Federation(name, address).create(
+        model, sites=1, rounds=1, kinds=kinds,
+        privacy={"clip": 1, "noise": 3, "epsilon": 9})
+    federation.join(model, "a").run(lambda: model[0].bias.data.add_(1))
+    assert model[0].running_var.min() == (3 if kinds else 1)
+
+
 @pytest.mark.parametrize("kinds", [None, {"ids": "statistic"}])
 def test_changed_constants_are_reported_and_discarded(address, name, capfd,
                                                       kinds):
@@ -197,6 +224,12 @@ def test_an_owner_may_pass_a_model_that_is_frozen_as_a_whole(address, name):
         Mixed(0).requires_grad_(False), sites=1, rounds=1)
     run_sites(federation, [Mixed(1)])
     assert federation.weights()["w"].tolist() == [0.25, 0.25]
+
+
+def test_an_owner_may_pass_an_iterator(address, name):
+    federation = paramo.Federation(name, address).create(
+        torch.nn.Linear(1, 1).parameters(), sites=1, rounds=1)
+    assert list(federation.weights()) == ["0", "1"]
 
 
 def test_loading_without_the_sites_statistics_warns(address, name, capfd):

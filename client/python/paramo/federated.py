@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
+import numbers
 import os
 import threading
 import time
@@ -35,7 +36,6 @@ from paramo.federated_model import (
     load_into,
     warn,
 )
-from paramo.group import _milliseconds
 from paramo.local import LocalCluster
 from paramo.partitions import dirichlet_partition, shard_partition
 
@@ -99,9 +99,17 @@ class Report(_ReportFields):
 
     @property
     def metrics(self) -> dict[str, Metric]:
-        """The result of the latest evaluation."""
-        return next((one.metrics for one in self.history[::-1] if one.metrics),
-                    {})
+        """The latest evaluation, and at the end that of the final model.
+
+        It is empty if that has no valid value. `history` has the earlier ones.
+        """
+        return self._evaluation()[1]
+
+    def _evaluation(self) -> tuple[int, dict[str, Metric]]:
+        first = (self.rounds if self.state in _FINISHED
+                 else max(self.kept_rounds, default=0))
+        return next(((one.round, one.metrics) for one in self.history[::-1]
+                     if one.metrics and one.round >= first), (0, {}))
 
 
 class Federation:
@@ -138,15 +146,17 @@ class Federation:
                **settings: Any) -> Federation:
         """Creates the federation with `model` as its start, and returns self.
 
-        An existing federation keeps its model and progress. Only `rounds` and
-        `deadline` can be changed this way. It warns if no round is left.
+        An existing federation keeps its model and progress. Only `rounds`,
+        `deadline`, `min_sites` and `site_settings` can be changed this way. It
+        warns if no round is left.
 
         Args:
             local: names or glob patterns of tensors or submodules that stay at
                 the sites.
-            kinds: "parameter", "statistic" or "constant" by such a pattern,
-                where the default is wrong. The sites follow it.
-            site_settings: as for `configure`, from the first round on.
+            kinds: "parameter", "statistic", "variance" or "constant" by such a
+                pattern, where the default is wrong. The sites follow it.
+            site_settings: as for `configure`, from the first round on. Those
+                of the previous `create` do not undo a later `configure`.
             settings: `sites`, `rounds` and the other keys of docs/federated.md.
                 `deadline` is in seconds.
 
@@ -172,7 +182,8 @@ class Federation:
         Args:
             site_settings: a dict of JSON values, such as {"lr": 0.1}, or such
                 dicts by the round from which each applies, such as
-                {1: {"lr": 0.1}, 50: {"lr": 0.01}}.
+                {1: {"lr": 0.1}, 50: {"lr": 0.01}}. A round may be a string of
+                digits, as in JSON.
 
         Raises:
             InvalidArgument: not JSON, over 4 KiB a round or 512 KiB in all.
@@ -181,7 +192,8 @@ class Federation:
 
     def join(self, model: Any, name: str = "", *, weight: float = 1,
              local: str | Iterable[str] = (), require_secure: bool = False,
-             max_epsilon: float | None = None, max_delta: float = 1e-5) -> Site:
+             max_epsilon: float | None = None,
+             max_delta: float | None = None) -> Site:
         """Joins as a site, waiting up to the timeout for `create`.
 
         Args:
@@ -191,11 +203,21 @@ class Federation:
             local: as given to `create`.
             require_secure: refuse a federation without `secure`.
             max_epsilon, max_delta: refuse one without this much `privacy`.
+                With `max_epsilon` alone, `max_delta` is 1e-5.
 
         Raises:
-            InvalidArgument: the shared tensors differ from the federation's.
+            InvalidArgument: an argument, or the shared tensors differ from the
+                federation's.
             FailedPrecondition: the federation is refused.
         """
+        if max_delta is None:
+            max_delta = 1e-5
+        elif max_epsilon is None:
+            max_epsilon = math.inf
+        for key, value in [("weight", weight), ("max_delta", max_delta),
+                           ("max_epsilon", max_epsilon or 0)]:
+            if isinstance(value, (str, bytes)) or math.isnan(_number(value)):
+                raise _invalid(f"{key} must be a number, not {value!r}")
         shared = SiteModel(model, local)
         return Site(shared, _core.Site(
             self._target, str(name), shared.accept, weight, require_secure,
@@ -204,8 +226,7 @@ class Federation:
     def watch(self) -> Iterator[Report]:
         """Yields a report now, then on each change or after 5 s, to the end."""
         for report in _reports(self._core):
-            self._watched = next((one.round for one in report.history[::-1]
-                                  if one.metrics), 0)
+            self._watched = report._evaluation()[0]
             yield report
         self._watched = 0
 
@@ -221,7 +242,7 @@ class Federation:
         Raises:
             DeadlineExceeded: `timeout` seconds have passed, or up to 2 more
                 outside the main thread. The federation continues.
-            FailedPrecondition: it ended with nothing but privacy noise.
+            FailedPrecondition: it spent privacy budget and learned nothing.
         """
         core = self._core if timeout is None else _core.Federation(
             self._target, _milliseconds(timeout, "timeout"))
@@ -249,7 +270,7 @@ class Federation:
         """Returns the global model's tensors by name.
 
         They are float32, except for integer, bool and float64 buffers and
-        float64 frozen parameters.
+        float64 frozen parameters. A tied tensor has only its first name.
 
         Args:
             round: one of `Report.kept_rounds`. The default is the last round.
@@ -440,6 +461,17 @@ def _warn_of_changes(last: Report | None, report: Report) -> None:
             warn(text)
 
 
+def _milliseconds(seconds: Any, name: str) -> int:
+    if not isinstance(seconds, numbers.Real) or not float(seconds) > 0:
+        raise _invalid(f"{name} must be positive seconds, not {seconds!r}")
+    return max(1, round(min(float(seconds), 1e9) * 1000))
+
+
+def _invalid(message: str) -> InvalidArgument:
+    return InvalidArgument(message, action="federation request",
+                           hint="see docs/federated.md")
+
+
 def _number(value: Any) -> float:
     try:
         return float(value)
@@ -460,7 +492,11 @@ def _is_round(value: Any) -> bool:
 
 def _schedule(site_settings: Mapping[Any, Any]) -> dict[int, str]:
     if isinstance(site_settings, Mapping):
-        if any(isinstance(key, str) for key in site_settings):
+        if all(str(key).isdecimal() and isinstance(one, Mapping)
+               for key, one in site_settings.items()):
+            site_settings = {int(key): one
+                             for key, one in site_settings.items()}
+        elif any(isinstance(key, str) for key in site_settings):
             site_settings = {0: site_settings}
         if all(_is_round(key) and isinstance(one, Mapping)
                and all(isinstance(name, str) for name in one)

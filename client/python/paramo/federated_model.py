@@ -11,10 +11,11 @@ statistic is stored as its distance from that initial value.
 
 from __future__ import annotations
 
+import fnmatch
 import glob
 import json
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -46,6 +47,7 @@ class Packing:
         entries: all tensors by name.
         slices: the places of `floats` and `counters` by name.
         size: the length of the first two sections.
+        variances: the statistics that are never negative; only `of` sets it.
     """
 
     def __init__(self, layout: str, description: str) -> None:
@@ -65,6 +67,7 @@ class Packing:
         self.counters = [entry for entry in self.exact
                          if entry.kind == "statistic" and not entry.floating]
         self.entries = {one.name: one for one in self.floats + self.exact}
+        self.variances: set[str] = set()
         self.slices = {}
         self.size = 0
         for entry in self.floats + self.counters:
@@ -76,7 +79,7 @@ class Packing:
            kinds: Mapping[str, str] | None,
            private: bool) -> tuple[Packing, Floats]:
         """Returns the packing of an owner's model, and the initial vector."""
-        state = _classify(model, local, dict(kinds or {}), private)
+        state, variances = _classify(model, local, dict(kinds or {}), private)
         tensors = state.tensors()
         layout, chosen, exact = "", {}, {}
         for entry in sorted(state.entries):
@@ -97,6 +100,7 @@ class Packing:
                     exact[name] = to_numpy(tensor)
         packing = cls(layout, json.dumps({"kinds": chosen, "exact": [
             (name, one.shape, one.dtype.name) for name, one in exact.items()]}))
+        packing.variances = variances
         data = b"".join(one.tobytes() for one in exact.values())
         words = np.frombuffer(data + bytes(len(data) % 2), np.uint16)
         return packing, np.concatenate([packing.read(state, exact), words],
@@ -106,9 +110,8 @@ class Packing:
         """Returns the SDK's kinds and sizes for a vector of `size` values."""
         parts: list[tuple[int, int]] = []
         for entry in self.floats + self.counters:
-            last_word = entry.name.replace(".", "_").rpartition("_")[2]
             variance = (entry.kind == "statistic" and entry.floating
-                        and last_word in ("var", "variance"))
+                        and entry.name in self.variances)
             kind = _PART_KINDS["variance" if variance else entry.kind]
             before = parts.pop()[1] if parts and parts[-1][0] == kind else 0
             parts.append((kind, before + entry.size))
@@ -210,7 +213,9 @@ class SiteModel:
         update = np.zeros_like(self._received)
         if len(now) != len(self._start):  # nothing was loaded
             return update
-        np.subtract(now, self._start, out=update[:len(now)])
+        # A value that the model's type cannot hold may be infinite in both.
+        np.subtract(now, self._start, out=update[:len(now)],
+                    where=now != self._start)
         changed = []
         for name, place in self.packing.slices.items():
             kind = self.packing.entries[name].kind
@@ -219,6 +224,8 @@ class SiteModel:
                             out=update[place], where=update[place] != 0)
             elif kind == "constant" and update[place].any():
                 changed.append(name)
+        if not np.isfinite(update).all():
+            self._name_non_finite(update)
         tensors = self.state.tensors()
         changed += [name for name, before in self._constants.items()
                     if to_numpy(tensors[name]).tobytes() != before.tobytes()]
@@ -239,6 +246,15 @@ class SiteModel:
         for name, tensor in named_tensors(self.state.model).items():
             if name in arrays and np.shape(tensor) == arrays[name].shape:
                 assign(tensor, arrays[name])
+
+    def _name_non_finite(self, update: Floats) -> None:
+        names = [repr(name) for name, place in self.packing.slices.items()
+                 if self.packing.entries[name].kind != "constant"
+                 and not np.isfinite(update[place]).all()]
+        if names:
+            warn("the update has a NaN or an infinity in "
+                 + ", ".join(names[:3])
+                 + (f" and {len(names) - 3} more" if names[3:] else ""))
 
     def _warn_once(self, name: str, text: str) -> None:
         if name not in self._warned and not _counts(name):
@@ -271,9 +287,20 @@ def warn(text: str) -> None:
 
 
 def _classify(model: Any, local: str | Iterable[str], kinds: dict[str, str],
-              private: bool) -> ModelState:
+              private: bool) -> tuple[ModelState, set[str]]:
+    """Returns the owner's state, and the names of its variances."""
     local = [local] if isinstance(local, str) else list(local)
+    declared = [str(key) for key, kind in kinds.items() if kind == "variance"]
+    kinds = {key: "statistic" if kind == "variance" else kind
+             for key, kind in kinds.items()}
     state = ModelState(model, kinds, local=local)
+    others = {id(buffer) for buffer in _other_buffers(state.model)}
+    foreign = {name for name, tensor in state.tensors().items()
+               if id(tensor) in others}
+    names = [entry.name for entry in state.entries]
+    variances = {name for name in set(names) - foreign
+                 if name.rpartition(".")[2] == "running_var"}.union(
+        *(fnmatch.filter(names, key) for key in declared))
     # A module that is frozen as a whole is a copy made for inference.
     frozen = "constant" if state.select("parameter").entries else "parameter"
     if private and frozen == "constant":
@@ -283,9 +310,27 @@ def _classify(model: Any, local: str | Iterable[str], kinds: dict[str, str],
                  for entry in state.select("statistic").entries
                  if entry.name.rpartition("running_")[0] + "weight" in weights
                  and "running_" in entry.name} | kinds
-    # Privacy noise must not reach a buffer that may be a constant.
-    return ModelState(model, kinds, local=local, frozen=frozen,
-                      buffers="constant" if private else "statistic")
+    if private:  # noise must not reach a buffer that may be a constant
+        kinds = {glob.escape(name): "constant" for name in foreign
+                 if "running_" in name} | kinds
+    return ModelState(state.model, kinds, local=local, frozen=frozen,
+                      buffers="constant" if private else "statistic"), variances
+
+
+def _other_buffers(model: Any) -> Iterator[Any]:
+    """Yields the buffers of all modules but PyTorch's normalization layers."""
+    if hasattr(model, "named_buffers"):
+        norm = sys.modules["torch"].nn.modules.batchnorm._NormBase
+        for module in model.modules():
+            # TorchScript keeps only the name of a module's class.
+            scripted = str(getattr(module, "original_name", ""))
+            if not (isinstance(module, norm)
+                    or scripted.startswith(("BatchNorm", "InstanceNorm"))):
+                yield from module.buffers(recurse=False)
+    elif isinstance(model, Iterable) and not hasattr(model, "shape"):
+        for part in model.values() if isinstance(model, Mapping) else model:
+            if not isinstance(part, str):
+                yield from _other_buffers(part)
 
 
 def _counts(name: str) -> bool:
