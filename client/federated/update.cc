@@ -24,12 +24,14 @@ std::vector<float> RestrictUpdate(const Settings& settings,
   const double total = settings.privacy->clip * settings.privacy->clip;
   const auto clip = [&](const std::vector<ModelParts::Range>& ranges,
                         double room) {
-    const double factor = std::sqrt(room / std::max(room, squares(ranges)));
+    const double used = squares(ranges);
+    if (used <= room) return;
+    const double factor = std::sqrt(room / used);
     ForEachIn(ranges, values, [&](float& value) { value *= factor; });
   };
   clip(parts.statistics,
        std::max(total / 4, total - squares(parts.parameters)));
-  clip(parts.parameters, total - squares(parts.statistics));
+  clip(parts.parameters, std::max(0.0, total - squares(parts.statistics)));
   return values;
 }
 

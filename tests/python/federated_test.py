@@ -192,7 +192,8 @@ def test_sites_without_data_never_fill_a_secure_sum(address, name):
 
 
 @pytest.mark.parametrize("step, expected", [
-    ((0.6, 5), (0.6, 0.8)), ((10, 5), (0.75**0.5, 0.5)), ((10, 0), (1, 0))])
+    ((0.6, 5), (0.6, 0.8)), ((10, 5), (0.75**0.5, 0.5)), ((10, 0), (1, 0)),
+    ((0, 5), (0, 1))])
 def test_statistics_get_their_share_of_the_clip(address, name, step, expected):
     # The noise of the mean has deviation 0.005.
     models = [{"w": np.zeros(1), "s": np.zeros(1)} for _ in range(10)]
