@@ -337,13 +337,13 @@ absl::Status ShardHost::NoteVanishedTables(const ClusterView& view) {
 
 // A shard has the table until it applies the record of the drop. Pushes before
 // that one may need rows that only the store has.
-void ShardHost::DropVanishedTables() {
+bool ShardHost::DropVanishedTables() {
   std::vector<TableId> unused;
   {
     MutexLock lock(last_state_mu_);
     unused = vanished_;
   }
-  if (unused.empty() || clock_.Now() < drop_again_at_) return;
+  if (unused.empty() || clock_.Now() < drop_again_at_) return !unused.empty();
   std::set<std::pair<TableId, ShardId>> needed;
   bool learning = false;
   ForEachShard([&](Shard& shard) {
@@ -375,8 +375,9 @@ void ShardHost::DropVanishedTables() {
     if (dropped.ok()) continue;
     LogError("%s; it is tried again", ToString(dropped));
     drop_again_at_ = clock_.Now() + kDropAgainAfter;
-    return;
+    break;
   }
+  return true;
 }
 
 absl::Status ShardHost::ForgetTable(TableId table) {

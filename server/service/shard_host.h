@@ -100,7 +100,8 @@ class ShardHost {
 
   // Deletes the rows of tables that are no more, once no shard here needs them.
   // Called again and again, while nothing is being written to the store.
-  void DropVanishedTables();
+  // Returns whether there were such tables.
+  bool DropVanishedTables();
 
   // From now on every shard refuses; what waits is answered. Abandons a replay.
   // Not concurrently with Apply.

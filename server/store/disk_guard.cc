@@ -102,7 +102,9 @@ absl::Status DiskGuard::Check() const {
 
 bool DiskGuard::MayWrite(uint64_t bytes) const {
   const auto [free, marks] = Measure();
-  return free >= marks.control && bytes <= free - marks.control;
+  const bool lends = full() && dropped_.load(std::memory_order_relaxed);
+  const uint64_t kept = lends ? marks.control / 2 : marks.control;
+  return free >= kept && bytes <= free - kept;
 }
 
 void DiskGuard::ReportOutOfSpace() {
@@ -167,6 +169,7 @@ void DiskGuard::Poll(bool reported) {
 // Releases half of the reserve now and the rest later: another process that is
 // filling the disk takes all that is released before its own write fails.
 void DiskGuard::BecomeFull(const DiskMarks& marks) {
+  dropped_.store(false, std::memory_order_relaxed);
   ShrinkReserve(marks.reserve / 2);
   polls_to_release_ = kHoldPolls;
   polls_to_resume_ = kHoldPolls;

@@ -69,6 +69,11 @@ class DiskGuard {
   // Cost: one system call.
   bool MayWrite(uint64_t bytes) const;
 
+  // A table is being dropped. Freeing its log and the files that it shares
+  // takes small writes, so MayWrite lends them half of the control space until
+  // the disk next becomes full.
+  void NoteDrop() { dropped_.store(true, std::memory_order_relaxed); }
+
   // A write has failed with ENOSPC or EDQUOT. The disk becomes full() shortly,
   // and stays so for half a second after the last report. Does not block.
   void ReportOutOfSpace();
@@ -97,6 +102,7 @@ class DiskGuard {
   std::atomic<bool> full_ = false;
   std::atomic<uint64_t> free_bytes_ = 0;
   std::atomic<uint64_t> resume_bytes_ = 0;
+  std::atomic<bool> dropped_ = false;  // also written by NoteDrop
 
   // The thread's, and the owner's while there is none.
   int reserve_ = -1;  // the file

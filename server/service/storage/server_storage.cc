@@ -108,7 +108,10 @@ void ServerStorage::StartWriteBehind() {
   flush.on_failure = [this](const absl::Status& status) {
     if (absl::IsResourceExhausted(status)) ReportOutOfSpace();
   };
-  flush.between_rounds = [this] { shards_->DropVanishedTables(); };
+  flush.between_rounds = [this] {
+    DiskGuard* disk = watched_disk_.load(std::memory_order_acquire);
+    if (shards_->DropVanishedTables() && disk != nullptr) disk->NoteDrop();
+  };
   write_behind_ = std::make_unique<WriteBehind>(*rows_, context_.clock, flush);
 }
 

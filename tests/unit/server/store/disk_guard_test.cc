@@ -168,5 +168,16 @@ TEST_F(DiskGuardTest, AllowsWritesThatLeaveRoomForControlRecords) {
   EXPECT_FALSE(guard_->MayWrite(1));
 }
 
+TEST_F(DiskGuardTest, ADropMayUseHalfOfTheControlSpace) {
+  Open();
+  Take(27 * kMiB);
+  ASSERT_TRUE(WaitForFreeBytes(5 * kMiB));
+  Take(3 * kMiB);
+  EXPECT_FALSE(guard_->MayWrite(1));
+  guard_->NoteDrop();
+  EXPECT_TRUE(guard_->MayWrite(kMiB));
+  EXPECT_FALSE(guard_->MayWrite(kMiB + 1));
+}
+
 }  // namespace
 }  // namespace paramo
