@@ -110,7 +110,11 @@ class BadInputTest : public ::testing::Test {
     const float before = GoodRow();
     v1::Request request;
     *request.add_push() = SimpleSection(good_.id(), {7}, {1});
-    auto reply = server().Push(request);
+    absl::StatusOr<v1::Reply> reply;
+    WaitUntil([&] {  // a slow disk makes the server ask for a retry
+      reply = server().Push(request);
+      return !reply.ok() || reply->push(0).reason() != v1::REASON_OVERLOADED;
+    });
     ASSERT_TRUE(reply.ok()) << reply.status();
     ASSERT_EQ(reply->push(0).code(), 0u) << reply->push(0).message();
     EXPECT_EQ(GoodRow(), before - 1);

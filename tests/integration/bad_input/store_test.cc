@@ -80,6 +80,7 @@ class StoreTest : public ::testing::Test {
 
   void SetUp() override {
     fs::copy(cluster_->data_dir(0), copy_, fs::copy_options::recursive);
+    Overwrite(copy_ / "RESTORED", "");  // an earlier copy may have run since
   }
 
   std::vector<std::string> Arguments() const {
