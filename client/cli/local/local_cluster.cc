@@ -7,6 +7,7 @@
 #include <cerrno>
 #include <cstdlib>
 #include <filesystem>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -280,10 +281,35 @@ std::string LocalCluster::NameOf(const std::string& address) const {
 // Shards are spread evenly: the first one will do.
 std::string LocalCluster::KillServer() {
   Member& victim = members_[1];
+  WaitUntilSpare(victim.address);
   killed_address_ = victim.address;
   victim.process->Signal(SIGKILL);
   return absl::StrCat(victim.process->name(), " (pid ", victim.process->pid(),
                       ")");
+}
+
+// On a busy machine, another server may just have been dropped by mistake.
+void LocalCluster::WaitUntilSpare(const std::string& victim) {
+  const absl::Time deadline = absl::Now() + kReadyWithin;
+  client::Control control({address()}, tls_);
+  do {
+    const auto state = control.State(kAskWithin);
+    if (!state.ok()) continue;
+    std::set<uint32_t> others;
+    for (const v1::Server& server : (*state)->servers()) {
+      if (server.status() == v1::SERVER_STATUS_UP &&
+          server.address() != victim) {
+        others.insert(server.id());
+      }
+    }
+    bool spare = true;
+    for (const v1::Shard& shard : (*state)->shards()) {
+      spare &= std::ranges::any_of(shard.in_sync(), [&](const auto& replica) {
+        return others.contains(replica.server());
+      });
+    }
+    if (spare || (*state)->replicas() < 2) return;
+  } while (absl::Now() < deadline && !interrupt_.Wait(kPollEvery));
 }
 
 absl::Status LocalCluster::WaitUntilReady() {

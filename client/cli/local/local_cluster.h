@@ -101,6 +101,7 @@ class LocalCluster {
                    const std::string& address, const std::string& metrics);
   absl::Status WaitUntilReady();
   absl::Status WaitUntilPlaced(uint32_t servers);
+  void WaitUntilSpare(const std::string& victim);
   void StopServers();
 
   const std::string dir_;
