@@ -1,6 +1,7 @@
 // paramo-worker --predict: scores a file with a trained model.
 #include <algorithm>
 #include <cerrno>
+#include <cmath>
 #include <cstdio>
 #include <optional>
 #include <utility>
@@ -34,12 +35,54 @@ std::string CsvField(absl::string_view text) {
   return absl::StrCat("\"", absl::StrReplaceAll(text, {{"\"", "\"\""}}), "\"");
 }
 
+// Finds numeric columns that are unlike the training data. Borrows `format`.
+class NumericColumns {
+ public:
+  explicit NumericColumns(const ExampleFormat& format)
+      : format_(format), counts_(format.numeric.size()) {}
+
+  void Observe(const SparseFeatures& scaled) {
+    for (size_t i = 0; i < scaled.fields.size(); ++i) {
+      if (scaled.fields[i] >= counts_.size()) continue;
+      Counts& counts = counts_[scaled.fields[i]];
+      ++counts.values;
+      counts.far += std::abs(scaled.values[i]) > kFarDeviations;
+    }
+  }
+
+  void LogWarnings() const {
+    for (size_t f = 0; f < counts_.size(); ++f) {
+      const auto [values, far] = counts_[f];
+      const std::string name = Quoted(format_.numeric[f]);
+      if (values == 0) LogWarning("all values in column %s are missing", name);
+      if (format_.scaling == Scaling::kStandard && 2 * far > values) {
+        LogWarning(
+            "%d of the %d values in column %s are more than %d standard "
+            "deviations from the mean of the training data; check their unit",
+            far, values, name, kFarDeviations);
+      }
+    }
+  }
+
+ private:
+  // By Chebyshev's inequality, at most 1/16 of the training data is that far.
+  static constexpr int kFarDeviations = 4;
+  struct Counts {
+    uint64_t values = 0;
+    uint64_t far = 0;
+  };
+
+  const ExampleFormat& format_;
+  std::vector<Counts> counts_;  // by field
+};
+
 // Scores examples in batches and prints a line for each. Borrows its arguments.
 class ScorePrinter {
  public:
   ScorePrinter(const ModelSchema& schema, Scorer& scorer, DeviceGroup* devices)
       : format_(schema.format),
         scaler_(schema.format),
+        numeric_(schema.format),
         scorer_(scorer),
         devices_(devices) {
     scaler_.Keep(schema.statistics);
@@ -71,6 +114,7 @@ class ScorePrinter {
           format_.regression ? outputs[e] : Sigmoid(outputs[e]));
     }
     printed_ += std::exchange(batch_.size, 0);
+    numeric_.Observe(batch_.sparse);
     batch_.sparse.Clear();
     std::fwrite(text.data(), 1, text.size(), stdout);
     return std::fflush(stdout) == 0 && std::ferror(stdout) == 0
@@ -79,6 +123,7 @@ class ScorePrinter {
   }
 
   uint64_t printed() const { return printed_; }
+  const NumericColumns& numeric() const { return numeric_; }
 
  private:
   struct Row {
@@ -97,6 +142,7 @@ class ScorePrinter {
 
   const ExampleFormat& format_;
   FeatureScaler scaler_;
+  NumericColumns numeric_;
   Scorer& scorer_;
   DeviceGroup* const devices_;
   Batch batch_;
@@ -129,6 +175,7 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
     return absl::InvalidArgumentError(options.predict_file +
                                       ": holds 0 examples");
   }
+  printer.numeric().LogWarnings();
   if (std::ranges::max(scorer.unseen().Shares()) > 0) {
     LogInfo("values that training never saw: %s", scorer.unseen().Describe());
   }
@@ -146,12 +193,7 @@ absl::StatusOr<ModelSchema> RebuildSchema(const JobFile& job) {
         "earlier trained it, give its job file with --job");
   }
   ModelSchema schema = SchemaOf(job);
-  schema.format.key_version = 1;
-  if (schema.format.regression || !schema.format.multi_valued.empty()) {
-    return absl::InvalidArgumentError(
-        "the model has no schema, so it has neither model.task regression nor "
-        "data.multi_valued; give the job file that trained it");
-  }
+  PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(schema.format));
   if (schema.format.scaling != Scaling::kStandard) return schema;
   LogWarning(
       "the model has no schema, so the statistics for data.scaling are "

@@ -17,6 +17,7 @@
 #include "worker/replicated/replicated_trainer.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
+#include "worker/step/job_tables.h"
 #include "worker/step/membership.h"
 #include "worker/step/schema_table.h"
 #include "worker/step/step_work.h"
@@ -89,16 +90,13 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
   return LeaveJob(job, trainer.Run());
 }
 
-// Completes `work` together with the other members, and tells the job its size.
+// Completes `work` together with the other members.
 absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
                     const std::atomic<bool>& stop) {
-  if (work.train == nullptr) {
-    PARAMO_ASSIGN_OR_RETURN(const SurveyExchange exchange,
-                            OpenSurveyTable(cluster, job, stop));
-    PARAMO_RETURN_IF_ERROR(SurveyWorkload(work, exchange));
-  }
-  const JobSpec spec = SpecOf(work);
-  return FromClient(job.SetData(spec.examples, spec.batch, spec.epochs));
+  if (work.train != nullptr) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const SurveyExchange exchange,
+                          OpenSurveyTable(cluster, job, stop));
+  return SurveyWorkload(work, exchange);
 }
 
 absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
@@ -156,13 +154,21 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   }
   // Needs the data, which a job in shares has only after its survey.
   const auto open_model = [&]() -> absl::Status {
-    if (step == nullptr) step = MakeStepWork(work);
-    PARAMO_RETURN_IF_ERROR(step->Open(*cluster));
-    PARAMO_RETURN_IF_ERROR(PublishSchema(*cluster, work));
-    common.step = step.get();
-    return absl::OkStatus();
+    if (step != nullptr) return absl::OkStatus();
+    step = MakeStepWork(work);
+    absl::Status opened = step->Open(*cluster);
+    if (opened.ok()) opened = PublishSchema(*cluster, work);
+    if (!opened.ok()) step = nullptr;  // nothing has been pulled into it
+    return opened;
   };
-  if (work.shares == nullptr) PARAMO_RETURN_IF_ERROR(open_model());
+  if (work.shares == nullptr) {
+    const absl::Status opened = open_model();
+    if (created && absl::IsFailedPrecondition(opened)) {
+      FromClient(Job::Delete(*cluster, work.job.job)).IgnoreError();
+    }
+    PARAMO_RETURN_IF_ERROR(opened);
+    common.step = step.get();
+  }
   std::optional<ResidualStore> residuals;
   if (work.job.compress.has_residuals) {
     PARAMO_ASSIGN_OR_RETURN(residuals,
@@ -174,7 +180,13 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     if (common.step == nullptr) {
       absl::Status opened = Survey(*cluster, job, work, stop);
       if (opened.ok()) opened = open_model();
+      if (opened.ok()) {  // last, so that RemoveSurvey deletes a refused job
+        const JobSpec spec = SpecOf(work);
+        opened =
+            FromClient(job.SetData(spec.examples, spec.batch, spec.epochs));
+      }
       if (!opened.ok()) return LeaveJob(job, EndingOf(opened));
+      common.step = step.get();
     }
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
@@ -189,6 +201,10 @@ absl::Status RunDataParallel(const WorkerOptions& options,
 
 absl::Status RunWorker(const WorkerOptions& options,
                        const std::atomic<bool>& stop) {
+  if (options.record_schema) {
+    PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
+    return RecordSchema(*cluster, options.job);
+  }
   switch (options.job.strategy) {
     case Strategy::kFederated:
       return RunFederated(options, stop);
@@ -217,6 +233,7 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
   JobSpec spec = SpecOf(work);
   PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
+  PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
   auto created = cluster.CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
   return *created;

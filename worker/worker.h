@@ -25,14 +25,15 @@ struct WorkerOptions {
   std::vector<std::string> seeds;      // peers of strategy gossip
   bool reference = false;              // train alone, without a cluster
   std::string json_file;  // JSON Lines of the reference or gossip; "-" = stdout
-  std::string weights_file;  // of the final weights
-  std::string trace_dir;     // for Trace::Open; empty: no trace
-  std::string site;          // strategy federated; empty: the owner
-  std::string predict_file;  // examples to score instead of training
-  std::string model_prefix;  // of the tables to predict with
-  std::string id_column;     // to print beside the scores, or "none"
-  std::string load_file;     // to predict with or to start gossip from
-  double slow_factor = 1;    // for experiments: stretches every computation
+  std::string weights_file;    // of the final weights
+  std::string trace_dir;       // for Trace::Open; empty: no trace
+  std::string site;            // strategy federated; empty: the owner
+  std::string predict_file;    // examples to score instead of training
+  std::string model_prefix;    // of the tables to predict with
+  std::string id_column;       // to print beside the scores, or "none"
+  std::string load_file;       // to predict with or to start gossip from
+  bool record_schema = false;  // instead of training
+  double slow_factor = 1;      // for experiments: stretches every computation
 };
 
 // Trains until the job is over, a person stops it, or `stop` becomes true; then

@@ -80,8 +80,18 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
             "print this column beside each score, or `none`")
       .Unit("COLUMN")
       .FlagOnly();
+  config
+      .Switch("record-schema", options.record_schema,
+              "do not train; give a cluster's model of release 0.2.0 the "
+              "schema of this job file and its data")
+      .FlagOnly();
   config.Check([&options]() -> absl::Status {
     const bool predicts = !options.predict_file.empty();
+    if (options.record_schema &&
+        (predicts || options.reference || !options.weights_file.empty())) {
+      return absl::InvalidArgumentError(
+          "--record-schema takes only --job and --address");
+    }
     const bool names_model = !options.model_prefix.empty();
     if (!predicts && (names_model || !options.id_column.empty())) {
       return absl::InvalidArgumentError("--model and --id need --predict");

@@ -11,6 +11,7 @@
 #include "absl/strings/strip.h"
 #include "common/base/random.h"
 #include "common/hash/name_key.h"
+#include "common/text/timestamp.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -57,6 +58,7 @@ bool IsBoolean(absl::string_view value) {
 // missing or that all versions hash it as it is.
 bool IsPlain(absl::string_view value) {
   if (value.empty()) return true;
+  if (value.size() >= 16 && value[13] == ':') return false;  // maybe a time
   bool plain = value.front() > ' ' && value.back() > ' ';
   for (const char c : value) {
     plain &= static_cast<signed char>(c) > 0 && c != '.' && c != '+';
@@ -82,6 +84,7 @@ std::string CanonicalValue(absl::string_view value) {
   value = StripPadding(normal);
   if (IsMissingValue(value)) return "";
   if (IsBoolean(value)) return absl::AsciiStrToLower(value);
+  if (const auto time = Timestamp::Parse(value)) return time->ToString();
   return IntegerDigits(value).value_or(std::string(value));
 }
 

@@ -17,7 +17,8 @@ inline constexpr int kKeyVersion = 2;
 bool IsMissingValue(absl::string_view value);
 
 // Returns the one spelling of a category: without padding, empty if missing,
-// 123 for 123.0 or 1.23e+02, true for TRUE, and other text as NormalizeText.
+// 123 for 123.0 or 1.23e+02, true for TRUE, a time as Timestamp::ToString, and
+// other text as NormalizeText.
 std::string CanonicalValue(absl::string_view value);
 
 // Returns the key of a numeric column.

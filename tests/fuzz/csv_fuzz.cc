@@ -1,6 +1,7 @@
 // A CSV file, plain or compressed; its size selects the settings. Oracles: an
 // accepted row has a label, finite numbers and its category; blocks that are
 // all accepted hold the rows of the whole file; a canonical value is UTF-8.
+#include <algorithm>
 #include <cmath>
 
 #include "common/base/status.h"
@@ -50,7 +51,7 @@ absl::StatusOr<std::vector<uint64_t>> ReadKeys(const std::string& path,
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   paramo::SetLog(paramo::LogLevel::kError, "fuzz");
   const absl::string_view text(reinterpret_cast<const char*>(data), size);
-  paramo::CheckCell(text.substr(0, 24));
+  paramo::CheckCell(text.substr(0, std::min<size_t>(text.find('\n'), 48)));
   const paramo::fuzz::MemoryFile file(text);
   paramo::ExampleFormat format;
   format.numeric = {"x"};

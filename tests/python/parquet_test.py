@@ -172,6 +172,29 @@ def test_partitions_are_columns_and_ids_stand_beside_scores() -> None:
     assert ids == list(map(str, frame.id))
 
 
+@pytest.mark.parametrize("role", ["categorical", "numeric"])
+def test_dates_carry_between_formats_and_folder_names(role: str) -> None:
+    frame = pd.DataFrame(BASE).sort_values("item")
+    frame["day"] = pd.Timestamp(2024, 1, 1) + pd.to_timedelta(frame.item, "D")
+    frame.to_parquet("t", index=False)
+    frame.to_parquet("parts", partition_cols=["day"], index=False)
+    frame.to_csv("t.csv", index=False)
+    for day, part in frame.groupby("day"):
+        folder = Path(f"csv/day={day:%Y-%m-%d}")
+        folder.mkdir(parents=True)
+        part.drop(columns="day").to_csv(folder / "0.csv", index=False)
+    keys = {role: "da*", "scaling": "standard", "kind": "logistic"}
+    model = train("t", **keys)
+    for file in ("parts", "t.csv", "csv"):
+        assert train(file, **keys) == model, file
+
+
+def test_a_type_that_arrow_lacks_is_not_called_damage() -> None:
+    # Written by polars, with a column of type Int128.
+    file = Path(__file__).parents[1] / "fuzz/corpus/parquet/int128"
+    assert "Arrow does not support a type" in refusal(str(file))
+
+
 def test_a_list_of_files_may_have_an_empty_one() -> None:
     table = pa.table(BASE)
     for name, part in {"b": table[:200], "e": table[:0], "a": table[200:],

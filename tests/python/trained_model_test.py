@@ -4,6 +4,8 @@ import contextlib
 import csv
 import io
 import json
+import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -230,6 +232,66 @@ def test_continued_training_keeps_the_statistics(
     assert statistics()[0][1] == pytest.approx(first[0][1] + 20)
 
 
+def follow_advice(message, address):
+    """Runs the shell commands with which `message` ends."""
+    folder = Path(binary("paramo")).parent
+    path = f"{folder}:{os.environ['PATH']}"
+    subprocess.run(
+        ["sh", "-ec", re.search(r"`([^`]+)`$", message.strip())[1]],
+        env=os.environ | {"PATH": path, "PARAMO_ADDRESS": address},
+        check=True,
+    )
+
+
+def test_a_refused_start_leaves_no_job_behind(clicks, address, name):
+    flags = ("--job=job.yaml", "--address", address)
+    write(job=name)
+    run(*flags)
+    clicks.assign(y=clicks.y + 1).to_csv("other.csv", index=False)
+    write({"file": "other.csv"}, job=name)
+    assert "the positive label is" in run(*flags, status=1)[1]
+    slip = {"rule": "adagrad", "lr": 0.01}
+    for _ in range(2):
+        write(job=name, optimizer=slip)
+        message = run(*flags, status=1)[1]
+        assert "0.01 asked" in message and "paramo table alter" in message
+        write(job=name)
+        run(*flags)
+    write(job=name, optimizer=slip)
+    follow_advice(run(*flags, status=1)[1], address)
+    run(*flags)
+
+
+def test_a_job_does_not_resume_without_its_tables(cluster, address, name):
+    flags = ("--job=job.yaml", "--address", address)
+    write(job=name, epochs=100_000)
+    Path("job.yaml").write_text(Path("job.yaml").read_text() + "\n# first")
+    worker = start(*flags)
+    next(line for line in worker.stderr if "after epoch" in line)
+    worker.terminate()
+    finish(worker, status=1)
+    cluster.drop(f"{name}.embedding")
+    for _ in range(2):  # the first attempt has created nothing
+        message = run(*flags, status=1)[1]
+        assert f"its table {name}.embedding is gone" in message
+    Path("job.yaml").write_text(Path("job.yaml").read_text()[:-5] + "second")
+    assert "`# first` there, `# second` asked" in run(*flags, status=1)[1]
+    follow_advice(message, address)
+    write(job=name, model={"dim": 3})
+    assert "first step 0" in run(*flags)[1]
+
+
+def test_prediction_warns_of_odd_numeric_columns(clicks):
+    write()
+    train()
+    for price, warning in [
+        (None, "all values in column `price` are missing"),
+        (clicks.price * 100, "in column `price` are more than 4 standard"),
+    ]:
+        clicks.assign(price=price).to_csv("new.csv", index=False)
+        assert warning in run("--predict=new.csv", *SAVED)[1]
+
+
 def test_unseen_values_add_nothing_and_are_reported(
     clicks, cluster, address, name
 ):
@@ -292,6 +354,7 @@ def test_early_stopping_ends_the_job_for_all_workers(keys, address, name):
     finally:
         workers[1].kill()
     assert "stopping early" in log and "after epoch 200" not in log
+    assert ("(the final model)" in log) == ("strategy" not in keys)
     np.testing.assert_allclose(
         predict("test.csv", "--load-weights=c.npz"),
         predict("test.csv", "--address", address, "--model", name),
@@ -348,6 +411,7 @@ def test_a_model_of_release_0_2_0_keeps_its_scores(cluster, address, name):
 
     # The first run creates the tables, which then get the released rows.
     run("--job=job.yaml", "--address", address)
+    run("--job=job.yaml", "--address", address, "--record-schema", status=1)
     cluster.drop(f"{name}.schema")
     arrays = np.load(model)
     for part in ("weight", "bias"):
@@ -356,8 +420,20 @@ def test_a_model_of_release_0_2_0_keeps_its_scores(cluster, address, name):
         table.assign(arrays[f"{part}_keys"], arrays[f"{part}_values"])
     remote = predict("train.csv", "--job=job.yaml", "--address", address)
     np.testing.assert_array_equal(remote, scores)
-    run("--job=job.yaml", "--address", address, "--save-weights=m.npz")
+
+    flags = ("--job=job.yaml", "--address", address)
+    for scaling in ("log", "standard"):  # the first is a slip
+        write({"scaling": scaling}, {"kind": "logistic"}, job=name)
+        run(*flags, "--record-schema")
+    by_name = ("--address", address, "--model", name)
+    np.testing.assert_array_equal(predict("train.csv", *by_name), scores)
+
+    # Training on does not guess a schema.
+    cluster.drop(f"{name}.schema")
+    assert "has no schema" in run(*flags, "--save-weights=m.npz")[1]
+    continued = np.load("m.npz")
+    assert "schema" not in continued
     np.testing.assert_array_equal(
-        np.load("m.npz")["weight_keys"], arrays["weight_keys"]
+        continued["weight_keys"], arrays["weight_keys"]
     )
-    assert not run("--predict=train.csv", *SAVED)[1]
+    assert "--job" in run("--predict=train.csv", *by_name, status=1)[1]

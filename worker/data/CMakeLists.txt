@@ -2,10 +2,11 @@ paramo_library(worker/data
   SOURCES batch_plan.cc block_cache.cc block_order.cc byte_source.cc
           cell_values.cc csv.cc csv_layout.cc csv_row.cc dataset.cc debgraph.cc
           example_files.cc example_store.cc feature_scaler.cc file_kind.cc
-          file_listing.cc gzip_file.cc idx_dataset.cc indexed_dataset.cc
-          input_file.cc label_set.cc labelled_data.cc libsvm.cc line_reader.cc
-          parquet.cc partition.cc row_report.cc share_layout.cc shared_data.cc
-          spill_buffer.cc survey_records.cc text_examples.cc
+          file_listing.cc folder_columns.cc gzip_file.cc idx_dataset.cc
+          indexed_dataset.cc input_file.cc label_set.cc labelled_data.cc
+          libsvm.cc line_reader.cc parquet.cc partition.cc row_report.cc
+          share_layout.cc shared_data.cc spill_buffer.cc survey_records.cc
+          text_examples.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup
   PRIVATE_DEPS paramo::common_blob paramo::common_cuda

@@ -9,6 +9,7 @@
 #include "absl/strings/str_replace.h"
 #include "absl/strings/str_split.h"
 #include "common/text/feature_key.h"
+#include "common/text/timestamp.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -32,8 +33,15 @@ bool ParseFloat(absl::string_view cell, float& value) {
 
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value) {
   if (cell.empty()) return false;
-  if (!decimal_comma) return ParseFloat(cell, value);
-  return ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}), value);
+  if (decimal_comma
+          ? ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}),
+                       value)
+          : ParseFloat(cell, value)) {
+    return true;
+  }
+  const std::optional<Timestamp> time = Timestamp::Parse(cell);
+  if (time.has_value()) value = static_cast<float>(time->UnixSeconds());
+  return time.has_value();
 }
 
 void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,

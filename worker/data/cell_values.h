@@ -9,7 +9,8 @@
 
 namespace paramo {
 
-// Reads a finite number, true or false. `cell` has no padding.
+// Reads a finite number, true, false, or a Timestamp as seconds since 1970.
+// `cell` has no padding.
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value);
 
 // Appends a feature for each distinct item between format.separator, sorted by

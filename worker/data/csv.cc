@@ -104,6 +104,12 @@ class RowParser {
                          : ""));
   }
 
+  absl::string_view Cell(size_t column) const {
+    const std::vector<absl::string_view>& cells = row_.cells();
+    if (column < cells.size()) return cells[column];
+    return StripPadding(layout_.folder_values[column - cells.size()]);
+  }
+
   bool EqualsHeader() const {
     return std::equal(row_.cells().begin(), row_.cells().end(),
                       layout_.names.begin(), layout_.names.end(),
@@ -130,15 +136,15 @@ class RowParser {
   }
 
   absl::Status ParseOtherColumns() {
-    if (layout_.id) example_.id = row_.cells()[*layout_.id];
+    if (layout_.id) example_.id = Cell(*layout_.id);
     if (layout_.label) {
-      example_.label = row_.cells()[*layout_.label];
+      example_.label = Cell(*layout_.label);
       if (IsMissingValue(example_.label)) {
         return Error("the label is missing in column " + Quoted(format_.label));
       }
     }
     if (!layout_.weight) return absl::OkStatus();
-    const absl::string_view cell = row_.cells()[*layout_.weight];
+    const absl::string_view cell = Cell(*layout_.weight);
     if (!ParseNumber(cell, example_.weight) || example_.weight < 0) {
       return Error(absl::StrCat("the weight in column ", Quoted(format_.weight),
                                 " is ", cell.empty() ? "missing" : Quoted(cell),
@@ -152,7 +158,7 @@ class RowParser {
     example_.features.resize(singles);
     Feature* out = example_.features.data();
     const auto take = [&](uint32_t field) {
-      return example_.cells[field] = row_.cells()[layout_.fields[field]];
+      return example_.cells[field] = Cell(layout_.fields[field]);
     };
     uint32_t field = 0;
     for (; field < format_.numeric.size(); ++field) {
@@ -227,6 +233,9 @@ absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
       counts.Add(Oddity::kRepeatedHeader, reader, reader.line());
     }
   } else {
+    if (layout->resembles_header) {
+      counts.Add(Oddity::kRowLikeHeader, reader, reader.line());
+    }
     for (size_t blank = 1; blank <= layout->blank_lines; ++blank) {
       PARAMO_RETURN_IF_ERROR(parser.Parse("", blank));
     }

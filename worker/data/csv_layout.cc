@@ -8,6 +8,7 @@
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "worker/data/csv_row.h"
+#include "worker/data/folder_columns.h"
 #include "worker/data/line_reader.h"
 
 namespace paramo {
@@ -18,7 +19,7 @@ constexpr size_t kTitleLinesMax = 30;
 // One way to read a line as the header.
 struct Candidate {
   CsvLayout layout;
-  size_t found = 0;     // of the job's columns
+  size_t found = 0;     // of the job's columns, in the line
   std::string problem;  // empty if the line fits
 };
 
@@ -27,25 +28,28 @@ std::string Folded(absl::string_view name) {
 }
 
 // An exact name is preferred to one that differs in case.
-void LocateColumns(const ExampleFormat& format, Candidate& candidate) {
+void LocateColumns(const ExampleFormat& format, const std::string& path,
+                   Candidate& candidate) {
   CsvLayout& layout = candidate.layout;
+  std::vector<std::string> names = layout.names;
+  layout.folder_values = AddFolderColumns(path, names);
   absl::flat_hash_map<std::string, std::vector<size_t>> columns;
-  for (size_t c = 0; c < layout.names.size(); ++c) {
-    columns[Folded(layout.names[c])].push_back(c);
+  for (size_t c = 0; c < names.size(); ++c) {
+    columns[Folded(names[c])].push_back(c);
   }
   const auto locate = [&](const std::string& name) -> size_t {
     std::vector<size_t> matches = columns[Folded(name)];
     const bool present = !matches.empty();
-    candidate.found += present;
+    candidate.found += present && matches[0] < layout.names.size();
     if (matches.size() > 1) {
-      std::erase_if(matches, [&](size_t c) { return layout.names[c] != name; });
+      std::erase_if(matches, [&](size_t c) { return names[c] != name; });
     }
     if (matches.size() == 1) return matches[0];
     if (candidate.problem.empty()) {
       candidate.problem =
           absl::StrCat("the header has ", present ? "more than one" : "no",
                        " column ", Quoted(name), "; its columns are ",
-                       Readable(absl::StrJoin(layout.names, ", "), 300));
+                       Readable(absl::StrJoin(names, ", "), 300));
     }
     return 0;
   };
@@ -63,11 +67,12 @@ void LocateColumns(const ExampleFormat& format, Candidate& candidate) {
   }
 }
 
-Candidate Match(const ExampleFormat& format, const CsvRow& row) {
+Candidate Match(const ExampleFormat& format, const std::string& path,
+                const CsvRow& row, bool as_header) {
   Candidate candidate;
   std::vector<std::string>& names = candidate.layout.names;
   const size_t cells = row.cells().size();
-  if (format.columns.empty()) {
+  if (as_header) {
     for (const absl::string_view cell : row.cells()) names.emplace_back(cell);
   } else {
     names = format.columns;
@@ -83,11 +88,25 @@ Candidate Match(const ExampleFormat& format, const CsvRow& row) {
           absl::StrCat("expected ", names.size(), " columns, found ", cells);
     }
   }
-  LocateColumns(format, candidate);
+  LocateColumns(format, path, candidate);
   if (candidate.found == 0 && !candidate.problem.empty()) {
     candidate.problem += ". If the file has no header, set data.columns";
   }
   return candidate;
+}
+
+// Returns the reading of `line` as a header that names most of the columns.
+Candidate BestHeader(const ExampleFormat& format, const std::string& path,
+                     absl::string_view line) {
+  Candidate best;
+  CsvRow row(format.quote, format.escape);
+  for (const char delimiter : format.delimiters) {
+    if (row.Split(line, delimiter) != CsvRow::State::kComplete) continue;
+    Candidate candidate = Match(format, path, row, /*as_header=*/true);
+    candidate.layout.delimiter = delimiter;
+    if (candidate.found > best.found) best = std::move(candidate);
+  }
+  return best;
 }
 
 }  // namespace
@@ -108,13 +127,26 @@ absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
       continue;
     }
     --attempts;
+    Candidate header = format.columns.empty()
+                           ? Candidate()
+                           : BestHeader(format, reader.path(), line);
+    if (header.found > 0 && header.problem.empty()) {
+      header.layout.blank_lines = blank_lines;
+      return std::move(header.layout);
+    }
+    // In training, the label tells whether such a row is an example.
+    if (header.found > 1 && !format.needs_label) {
+      return reader.Error(header.problem);
+    }
     for (const char delimiter : format.delimiters) {
       if (row.Split(line, delimiter) != CsvRow::State::kComplete) {
         error.Update(reader.Error(absl::StrCat(
             "the first row has unbalanced quotes", kQuotingAdvice)));
         continue;
       }
-      Candidate candidate = Match(format, row);
+      Candidate candidate =
+          Match(format, reader.path(), row, format.columns.empty());
+      candidate.layout.resembles_header = header.found > 0;
       candidate.layout.delimiter = delimiter;
       candidate.layout.blank_lines = blank_lines;
       candidate.layout.title_lines = reader.line() - 1 - blank_lines;

@@ -18,13 +18,17 @@ struct CsvLayout {
   std::optional<size_t> label;     // absent if no label is needed
   std::optional<size_t> weight;    // only with a label
   std::optional<size_t> id;        // only without a label
-  size_t title_lines = 0;          // before the header
-  size_t blank_lines = 0;          // before the header or the first row
+  // The columns after `names`, which folders in the file's path give.
+  std::vector<std::string> folder_values;
+  bool resembles_header = false;  // the first row is data but names a column
+  size_t title_lines = 0;         // before the header
+  size_t blank_lines = 0;         // before the header or the first row
 };
 
-// Reads up to the header, or up to the first row if format.columns replaces
-// the header, and leaves that line in `line`. Returns nothing for a blank file.
-// Errors: INVALID_ARGUMENT for a missing or duplicate column; those of
+// Reads up to the header, or up to the first row if format.columns is set and
+// that row does not name the needed columns, and leaves that line in `line`.
+// Returns nothing for a blank file. Errors: INVALID_ARGUMENT for a missing or
+// duplicate column; those of
 //         `reader`.
 absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     LineReader& reader, const ExampleFormat& format, absl::string_view& line);

@@ -5,6 +5,7 @@
 
 #include "common/base/status.h"
 #include "worker/data/csv_layout.h"
+#include "worker/data/folder_columns.h"
 #include "worker/data/line_reader.h"
 #include "worker/data/parquet.h"
 #include "worker/data/text_examples.h"
@@ -88,6 +89,9 @@ absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
   }
   format.numeric = format.categorical = format.multi_valued = {};
   format.weight = format.id = "";
+  std::vector<std::string> folders;
+  AddFolderColumns(file.path, folders);
+  if (std::ranges::count(folders, format.label) > 0) format.needs_label = false;
   // Without a label to look for, any delimiter fits; the right one splits most.
   std::vector<std::string> names;
   const std::string delimiters = format.delimiters;
@@ -103,6 +107,7 @@ absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
       names = std::move((*layout)->names);
     }
   }
+  if (!names.empty()) AddFolderColumns(file.path, names);
   for (std::string& name : names) name = NormalizeText(name);
   return names;
 }

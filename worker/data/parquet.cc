@@ -1,7 +1,6 @@
 #include "worker/data/parquet.h"
 
 #include <algorithm>
-#include <charconv>
 #include <cmath>
 #include <limits>
 #include <utility>
@@ -9,12 +8,12 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
-#include "absl/strings/str_split.h"
 #include "common/base/status.h"
 #include "common/cuda/module.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/cell_values.h"
+#include "worker/data/folder_columns.h"
 #include "worker/data/parquet_module.h"
 
 namespace paramo {
@@ -31,9 +30,17 @@ ParquetInput InputOf(ByteSource& source) {
           }};
 }
 
+absl::Status ExplainUnsupported(const std::string& path, absl::Status status) {
+  if (!absl::IsUnimplemented(status)) return status;
+  return absl::InvalidArgumentError(absl::StrCat(
+      path, ": Apache Arrow does not support a type or encoding of this file (",
+      Readable(status.message(), 200), "); cast or omit that column"));
+}
+
 // `status` is what Arrow says about the file's footer.
 absl::Status ExplainFooter(ByteSource& source, const absl::Status& status) {
-  if (!absl::IsDataLoss(status)) return status;
+  if (!absl::IsDataLoss(status))
+    return ExplainUnsupported(source.path(), status);
   std::string magic(4, '\0');
   PARAMO_RETURN_IF_ERROR(source.Read(0, absl::MakeSpan(magic)).status());
   if (magic == "PAR1") {
@@ -46,23 +53,6 @@ absl::Status ExplainFooter(ByteSource& source, const absl::Status& status) {
       magic == "PARE" ? ": encrypted Parquet files are not supported"
                       : ": not a Parquet file; unpack it if it is compressed, "
                         "and set data.format to csv if it is text"));
-}
-
-std::string DecodePercents(absl::string_view text) {
-  std::string decoded;
-  for (size_t i = 0; i < text.size(); ++i) {
-    uint8_t byte = text[i];
-    if (byte == '%' && i + 2 < text.size()) {
-      const char* digits = &text[i + 1];
-      uint8_t value = 0;
-      if (std::from_chars(digits, digits + 2, value, 16).ptr == digits + 2) {
-        byte = value;
-        i += 2;
-      }
-    }
-    decoded += static_cast<char>(byte);
-  }
-  return decoded;
 }
 
 }  // namespace
@@ -341,19 +331,7 @@ absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
   for (const ParquetField& field : opened.footer_->fields()) {
     columns.push_back(field.name);
   }
-  // The file's own column wins over a folder, and an inner folder over an
-  // outer.
-  const std::vector<absl::string_view> parts = absl::StrSplit(file.path, '/');
-  for (auto folder = parts.rbegin() + 1; folder != parts.rend(); ++folder) {
-    const size_t equals = folder->find('=');
-    if (equals == absl::string_view::npos) continue;
-    std::string name = DecodePercents(folder->substr(0, equals));
-    if (std::ranges::find(columns, name) != columns.end()) continue;
-    columns.push_back(std::move(name));
-    const absl::string_view value = folder->substr(equals + 1);
-    opened.partition_values_.push_back(
-        value == "__HIVE_DEFAULT_PARTITION__" ? "" : DecodePercents(value));
-  }
+  opened.partition_values_ = AddFolderColumns(file.path, columns);
   return opened;
 }
 
@@ -395,7 +373,7 @@ absl::StatusOr<uint64_t> ParquetFile::Read(const ExampleFormat& format,
           file_.path, ": row group ", group + 1, " of ", rows.size(),
           " is damaged (", Readable(read.message(), 200), ")"));
     }
-    PARAMO_RETURN_IF_ERROR(read);
+    PARAMO_RETURN_IF_ERROR(ExplainUnsupported(file_.path, read));
   }
   return source->bytes_read();
 }

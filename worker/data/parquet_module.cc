@@ -21,6 +21,7 @@
 #include <exception>
 #include <memory_resource>
 #include <set>
+#include <stdexcept>
 
 #include "absl/strings/escaping.h"
 #include "absl/strings/str_cat.h"
@@ -35,7 +36,12 @@ constexpr int64_t kBatchRows = 32768;
 constexpr size_t kFooterGuessBytes = 4096;
 constexpr int kRecentValueBits = 13;  // 8,192 x 16 B = 128 KiB, within L2
 
+struct Unsupported : std::runtime_error {
+  using std::runtime_error::runtime_error;
+};
+
 void Require(const arrow::Status& status) {
+  if (status.IsNotImplemented()) throw Unsupported(status.message());
   if (!status.ok()) throw parquet::ParquetException(status.message());
 }
 
@@ -54,6 +60,8 @@ class ArrowInput final : public arrow::io::RandomAccessFile {
   absl::Status Guard(const Work& work) {
     try {
       return work();
+    } catch (const Unsupported& error) {
+      return absl::UnimplementedError(error.what());
     } catch (const std::exception& error) {
       return failure_.ok() ? absl::DataLossError(error.what()) : failure_;
     }

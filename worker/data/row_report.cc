@@ -17,6 +17,8 @@ constexpr struct {
     {"empty rows scored as missing values", ""},
     {"rows skipped because they equal the header", ""},
     {"rows that equal the header and are scored as values", ""},
+    {"rows that name a column and are read as data",
+     ". A header must name all needed columns as data.columns does"},
     {"lines read as part of a quoted value on an earlier line",
      ". If these are rows of their own, set `data.quote: none`, or "
      "`data.escape: '\\'` for backslash escapes"},

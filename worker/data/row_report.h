@@ -19,6 +19,7 @@ enum class Oddity {
   kBlankValue,       // only empty cells, in a file to predict
   kRepeatedHeader,   // skipped
   kValueLikeHeader,  // the only column, in a file to predict
+  kRowLikeHeader,    // with data.columns
   kMultiLineValue,
   kNotUtf8,
   kListSyntax,

@@ -12,6 +12,8 @@ namespace {
 // Floats fetched at once: 4 MiB, one message to each server.
 constexpr size_t kFetchFloats = size_t{1} << 20;
 
+}  // namespace
+
 TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
                       size_t index) {
   TableSpec spec = job.SpecOf(table.name, index);
@@ -27,8 +29,6 @@ TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
   }
   return spec;
 }
-
-}  // namespace
 
 absl::Status ClusterTables::Create(Cluster& cluster, const JobFile& job,
                                    const std::vector<SparseTable>& tables) {

@@ -12,6 +12,10 @@
 
 namespace paramo {
 
+// The spec of a sparse model's table number `index`.
+TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
+                      size_t index);
+
 // DeepFM's dense tables are tensors, so that they can be all-reduced.
 // Life: call Create or Open once, before all else. Threads: one at a time.
 class ClusterTables {

@@ -23,8 +23,8 @@ bool BestEpoch::Observe(const JobFile& job, uint64_t epochs_done,
   const auto best = static_cast<uint64_t>(epoch);
   if (job.patience == 0 || epochs_done < best + job.patience) return false;
   LogInfo(
-      "stopping early with the model of epoch %d; the held-out loss was lowest "
-      "after epoch %d (%.4f)",
+      "stopping early after epoch %d; the held-out loss was lowest after epoch "
+      "%d (%.4f)",
       epochs_done, best, loss);
   return true;
 }

@@ -8,6 +8,8 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/cluster_tables.h"
+#include "worker/step/job_tables.h"
 
 namespace paramo {
 namespace {
@@ -104,13 +106,25 @@ absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
   return *found;
 }
 
-absl::Status CheckContinues(const ModelSchema& trained, const ModelSchema& own,
-                            const std::string& prefix) {
+absl::Status CheckContinues(Cluster& cluster, const JobFile& job,
+                            const ModelSchema& trained,
+                            const ModelSchema& own) {
   absl::Status same = CheckSameModel(trained, own);
   if (same.ok()) return same;
   return absl::FailedPreconditionError(
-      absl::StrCat(same.message(), "; to train a new model, set another ",
-                   "tables.prefix or drop the tables ", prefix, ".*"));
+      absl::StrCat(same.message(),
+                   "; to train a new model, set another tables.prefix, or run ",
+                   StartOverCommands(cluster, job)));
+}
+
+absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
+  TableSpec spec;
+  spec.name = work.job.table_prefix + kSchemaSuffix;
+  spec.dim = kSchemaDim;
+  const Result<Table> table = cluster.CreateTable(spec);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
+                  "storing the model's schema in table " + spec.name);
 }
 
 }  // namespace
@@ -150,38 +164,69 @@ absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
   return *std::move(schema);
 }
 
+absl::Status AssumeEarlierRelease(ExampleFormat& format) {
+  format.key_version = 1;
+  if (!format.regression && format.multi_valued.empty())
+    return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      "the model has no schema, so it has neither model.task regression nor "
+      "data.multi_valued; give the job file that trained it");
+}
+
 absl::Status AdoptKeyFunction(Cluster& cluster, JobFile& job) {
   if (!job.classifier()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, job));
   if (!trained) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const auto stored,
                           FetchSchema(cluster, job.table_prefix));
-  job.example_format.key_version = stored ? stored->format.key_version : 1;
-  if (stored) return CheckContinues(*stored, SchemaOf(job), job.table_prefix);
-  LogInfo("the model has no schema; it gets that of the job file");
+  if (stored.has_value()) {
+    job.example_format.key_version = stored->format.key_version;
+    return CheckContinues(cluster, job, *stored, SchemaOf(job));
+  }
+  PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(job.example_format));
+  LogWarning(
+      "model %s has no schema, so nothing checks that the columns and "
+      "data.scaling are those that trained it%s; to give it one, run "
+      "paramo-worker --record-schema with its original job file and data",
+      job.table_prefix,
+      job.example_format.scaling == Scaling::kStandard
+          ? ", and the scaling statistics are those of the present data"
+          : "");
   return absl::OkStatus();
 }
 
 absl::Status PublishSchema(Cluster& cluster, const Workload& work) {
   if (!work.job.classifier()) return absl::OkStatus();
-  const std::string& prefix = work.job.table_prefix;
   // Asked first, because a peer writes the schema before it trains.
   PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, work.job));
-  std::optional<ModelSchema> stored;
-  if (trained) {
-    PARAMO_ASSIGN_OR_RETURN(stored, FetchSchema(cluster, prefix));
+  if (!trained) return StoreSchema(cluster, work);
+  PARAMO_ASSIGN_OR_RETURN(auto stored,
+                          FetchSchema(cluster, work.job.table_prefix));
+  if (!stored.has_value()) return absl::OkStatus();  // it would be a guess
+  PARAMO_RETURN_IF_ERROR(
+      CheckContinues(cluster, work.job, *stored, SchemaOf(work)));
+  work.scaler->Keep(std::move(stored->statistics));
+  return StoreSchema(cluster, work);
+}
+
+absl::Status RecordSchema(Cluster& cluster, JobFile job) {
+  PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          FetchSchema(cluster, job.table_prefix));
+  // A recorded schema has key version 1, and may be corrected.
+  if (!job.classifier() || !trained ||
+      (stored && stored->format.key_version > 1)) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "--record-schema: ", job.table_prefix,
+        " is not a logistic or deepfm model of release 0.2.0 or earlier"));
   }
-  if (stored.has_value()) {
-    PARAMO_RETURN_IF_ERROR(CheckContinues(*stored, SchemaOf(work), prefix));
-    work.scaler->Keep(std::move(stored->statistics));
-  }
-  TableSpec spec;
-  spec.name = prefix + kSchemaSuffix;
-  spec.dim = kSchemaDim;
-  const Result<Table> table = cluster.CreateTable(spec);
-  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
-                  "storing the model's schema in table " + spec.name);
+  PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(job.example_format));
+  PARAMO_RETURN_IF_ERROR(
+      ClusterTables().Open(cluster, job, job.feature_model.Tables()));
+  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(std::move(job)));
+  PARAMO_RETURN_IF_ERROR(StoreSchema(cluster, work));
+  LogInfo("recorded the schema of model %s", work.job.table_prefix);
+  return absl::OkStatus();
 }
 
 absl::Status PublishUnseen(Cluster& cluster, const std::string& prefix,

@@ -103,8 +103,10 @@ class SparseWork final : public StepWork {
     }
     const std::vector<absl::Span<const float>> rows(all.begin(), all.end());
     if (!job_.classifier()) return SaveRows(file, tables, rows);
+    PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                            FetchSchema(*cluster_, job_.table_prefix));
     const ModelSchema schema = SchemaOf(work_, evaluation_.unseen);
-    return SaveRows(file, tables, rows, &schema);
+    return SaveRows(file, tables, rows, stored ? &schema : nullptr);
   }
 
  private:

@@ -1,6 +1,7 @@
 // The end of a run, and what is told on the way: evaluation and progress.
 #include <algorithm>
 #include <chrono>
+#include <cmath>
 #include <limits>
 #include <thread>
 
@@ -118,7 +119,9 @@ absl::Status Trainer::Evaluate(double epochs_done) {
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = epochs_done;
-  LogInfo("after epoch %.0f of %d: %s %.4f", epochs_done, file_.epochs,
+  const bool stopped = epochs_done != std::floor(epochs_done);  // kLastSteps
+  LogInfo("after epoch %.0f of %d%s: %s %.4f", epochs_done, file_.epochs,
+          stopped ? " and the last steps (the final model)" : "",
           progress_.metric_name, progress_.metric);
   last_report_at_ = -absl::InfiniteDuration();
   ReportProgress();

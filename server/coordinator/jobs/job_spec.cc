@@ -1,11 +1,14 @@
 #include "server/coordinator/jobs/job_spec.h"
 
+#include <set>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "absl/strings/str_split.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/validate.h"
@@ -34,6 +37,24 @@ absl::Status ValidateSync(const v1::Sync& sync, uint32_t workers) {
                                        round ? 1 : 0, round ? workers : 0));
   return ValidateRange("sync.deadline_ms (of round)", sync.deadline_ms(), 0,
                        round ? kRoundDeadlineMsMax : 0);
+}
+
+// Returns ", `line` SIDE" for the first few lines of `text` that `other` lacks.
+std::string QuoteOwnLines(std::string_view text, std::string_view other,
+                          const char* side) {
+  constexpr int kLinesMax = 3;
+  const auto split = [](std::string_view all) {
+    return absl::StrSplit(absl::string_view(all.data(), all.size()), '\n');
+  };
+  const std::set<absl::string_view> known = split(other);
+  std::string quoted;
+  int count = 0;
+  for (const absl::string_view line : split(text)) {
+    if (line.empty() || known.contains(line)) continue;
+    if (++count > kLinesMax) return quoted + " and more";
+    absl::StrAppend(&quoted, ", `", Readable(line, 200), "`", side);
+  }
+  return quoted;
 }
 
 }  // namespace
@@ -113,9 +134,14 @@ std::string DescribeDifference(const v1::JobSpec& there,
             asked.batches_per_data_shard());
   }
   compare("lease_ms", there.lease_ms(), asked.lease_ms());
-  if (SplitDefinition(there.definition()).text !=
-      SplitDefinition(asked.definition()).text) {
-    found.push_back(absl::StrCat("definition", ": the two differ"));
+  const std::string_view old_text = SplitDefinition(there.definition()).text;
+  const std::string_view new_text = SplitDefinition(asked.definition()).text;
+  if (old_text != new_text) {
+    const std::string lines = QuoteOwnLines(old_text, new_text, " there") +
+                              QuoteOwnLines(new_text, old_text, " asked");
+    found.push_back(absl::StrCat(
+        "definition:", lines.empty() ? " its lines are arranged differently"
+                                     : lines.substr(1)));
   }
   return absl::StrJoin(found, "; ");
 }

@@ -16,6 +16,7 @@
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "tests/unit/worker/data/text_file.h"
+#include "worker/data/cell_values.h"
 #include "worker/data/example_files.h"
 
 namespace paramo {
@@ -97,6 +98,47 @@ TEST_F(CsvTest, SpellingsOfOneValueShareAKey) {
   Expect("y,c\n1,Cafe\u0301\n1,Caf\xe9\n1,\x80 5\n1,\u1112\u1161\n1,\xa0NA\n",
          {"Café", "Café", "€ 5", "하", ""});
   EXPECT_THAT(log_, HasSubstr("not UTF-8: 3 (first at line 3)"));
+}
+
+TEST_F(CsvTest, SpellingsOfOneInstantShareAKeyAndANumber) {
+  for (const char* time :
+       {"", " 00:00", " 00:00:00.000000000", "T00:00:00.000Z", " 01:00:00+01",
+        "T05:30:00+0530", " 00:00:00 UTC"}) {
+    const std::string text = absl::StrCat("2024-03-01", time);
+    Expect("y,c\n1," + text, {"2024-03-01"});
+    for (const bool decimal_comma : {false, true}) {
+      float seconds = 0;
+      EXPECT_TRUE(ParseNumberCell(text, decimal_comma, seconds));
+      EXPECT_EQ(seconds, 1709251200.0F);
+    }
+  }
+  Expect("y,c\n1,2024-02-29T23:30:01.250-01:00", {"2024-03-01 00:30:01.25"});
+  float seconds = 0;
+  EXPECT_TRUE(ParseNumberCell("1969-12-31 23:59:58.25", false, seconds));
+  EXPECT_EQ(seconds, -1.75);
+  for (const char* text :
+       {"2023-02-29 00:00", "2024-00-01 00:00", "2024-01-00 00:00",
+        "2024-01-01 24:00", "2024-01-01T00:00:00.", "2024-01-01 00:00+1",
+        "2024-01-01 00:00 CET"}) {
+    Expect(absl::StrCat("y,c\n1,", text), {text});
+    EXPECT_FALSE(ParseNumberCell(text, false, seconds)) << text;
+  }
+  format_.key_version = 1;
+  Expect("y,c\n1,2024-03-01T00:00:00", {"2024-03-01T00:00:00"});
+}
+
+TEST_F(CsvTest, AHeaderOverridesTheGivenColumns) {
+  format_.columns = {"y", "c", "d"};
+  Expect("\nd;C;y\nx;a;1\n", {"a"});
+  ASSERT_EQ(Read("c,y\na,1\nb,2\nc,3\n", /*block_bytes=*/5), absl::OkStatus());
+  EXPECT_THAT(others_, ElementsAre("1 1 ", "2 1 ", "3 1 "));
+  Expect("1,c,d\n", {"c"});
+  EXPECT_THAT(log_, HasSubstr("name a column and are read as data: 1"));
+  format_.needs_label = false;
+  Expect("d,c\nx,a\n", {"a"});
+  Expect(",c,d\n0,a,x\n", {"a"});
+  format_.categorical = {"y2", "c", "d"};
+  EXPECT_THAT(Refusal("c,d,e\na,b,c\n"), HasSubstr("has no column `y2`"));
 }
 
 TEST_F(CsvTest, DifferentValuesKeepTheirKeys) {

@@ -1,0 +1,129 @@
+#include "worker/step/job_tables.h"
+
+#include <algorithm>
+#include <set>
+#include <vector>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "absl/strings/strip.h"
+#include "common/base/status.h"
+#include "paramo/job.h"
+#include "worker/step/client_status.h"
+#include "worker/step/cluster_tables.h"
+#include "worker/step/step_work.h"
+
+namespace paramo {
+namespace {
+
+// Needs no data, so that a job in shares is checked before its survey.
+std::vector<TableSpec> ModelSpecs(const Workload& work) {
+  std::vector<TableSpec> specs;
+  if (work.model != nullptr) {
+    for (const TensorInfo& tensor : work.model->tensors()) {
+      specs.push_back(TensorSpecOf(work.job, tensor, specs.size()));
+    }
+    return specs;
+  }
+  for (const SparseTable& table : work.job.classifier()
+                                      ? work.job.feature_model.Tables()
+                                      : work.sparse->tables()) {
+    specs.push_back(TableSpecOf(work.job, table, specs.size()));
+  }
+  return specs;
+}
+
+// Whether a built-in model of any kind has a table PREFIX.`name`.
+bool IsBuiltIn(absl::string_view name) {
+  constexpr absl::string_view kNames[] = {
+      "weight", "bias",     "embedding",  "source",   "target",
+      "schema", "stopping", "checkpoint", "residuals"};
+  return std::ranges::count(kNames, name) > 0 ||
+         (name.size() > 1 && (name[0] == 'w' || name[0] == 'b') &&
+          name.find_first_not_of("0123456789", 1) == absl::string_view::npos);
+}
+
+// A worker that died may have trained before its first report.
+bool HasProgress(const JobReport& job) {
+  return job.phase <= JobPhase::kRunning &&
+         (job.examples > 0 || job.pushes > 0 || job.data_shards_finished > 0 ||
+          (job.deaths > 0 && job.spec.examples > 0));
+}
+
+absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
+                               const std::vector<TableSpec>& specs,
+                               const std::string& message) {
+  std::string text = message.substr(0, message.find("; open it as it is"));
+  if (absl::StrContains(text, "rule.params.") ||
+      absl::StrContains(text, "schedule") ||
+      absl::StrContains(text, "clipping")) {
+    text +=
+        "; to go on with the new values, set them with `paramo table alter` on "
+        "each of";
+    for (const TableSpec& spec : specs) absl::StrAppend(&text, " ", spec.name);
+  }
+  return absl::AlreadyExistsError(absl::StrCat(
+      text, "; to train a new model, set another tables.prefix, or run ",
+      StartOverCommands(cluster, job)));
+}
+
+}  // namespace
+
+absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
+  const JobFile& job = work.job;
+  // In this order: a peer creates the tables before it makes progress.
+  const Result<JobReport> report = Job::Find(cluster, job.job);
+  if (report.status().code() != Code::kNotFound) {
+    PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  }
+  const bool resumes = report.ok() && HasProgress(*report);
+  if (resumes && !report->spec.definition.starts_with(job.text)) {
+    return absl::OkStatus();  // the coordinator names the differences
+  }
+  const std::vector<TableSpec> specs = ModelSpecs(work);
+  for (const TableSpec& spec : specs) {
+    Status status = cluster.OpenTable(spec.name).status();
+    if (status.code() == Code::kNotFound) {
+      if (!resumes) continue;
+      return absl::FailedPreconditionError(absl::StrCat(
+          "job ", job.job, " is unfinished, but its table ", spec.name,
+          " is gone, so resuming would skip the data that it has trained on; "
+          "restore the table, or start over with ",
+          StartOverCommands(cluster, job)));
+    }
+    if (status.ok()) {  // creating a table that exists only compares
+      status = spec.shape.empty() ? cluster.CreateTable(spec).status()
+                                  : cluster.CreateTensor(spec).status();
+    }
+    if (status.code() == Code::kAlreadyExists) {
+      return ExplainDifference(cluster, job, specs, status.message());
+    }
+    PARAMO_RETURN_IF_ERROR(FromClient(status));
+  }
+  return absl::OkStatus();
+}
+
+std::string StartOverCommands(Cluster& cluster, const JobFile& job) {
+  std::vector<std::string> commands;
+  if (Job::Find(cluster, job.job).ok()) {
+    commands.push_back("paramo job delete " + job.job);
+  }
+  std::set<std::string> names;
+  if (const auto tables = cluster.ListTables(); tables.ok()) {
+    for (const TableInfo& table : *tables) {
+      absl::string_view name = table.spec.name;
+      if (absl::ConsumePrefix(&name, job.table_prefix + ".") &&
+          IsBuiltIn(name)) {
+        names.insert(table.spec.name);
+      }
+    }
+  }
+  if (!names.empty()) {
+    commands.push_back(absl::StrCat("for t in ", absl::StrJoin(names, " "),
+                                    "; do paramo table drop $t --yes; done"));
+  }
+  return absl::StrCat("`", absl::StrJoin(commands, " && "), "`");
+}
+
+}  // namespace paramo

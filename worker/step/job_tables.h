@@ -1,0 +1,21 @@
+// Checks that a job and the tables of its model belong together.
+#pragma once
+
+#include <string>
+
+#include "absl/status/status.h"
+#include "paramo/cluster.h"
+#include "worker/step/workload.h"
+
+namespace paramo {
+
+// Call it before creating the job or its tables. It creates nothing.
+// Errors: FAILED_PRECONDITION  the job has progress, but a table is missing
+//         ALREADY_EXISTS       a table has other settings
+absl::Status CheckJobTables(Cluster& cluster, const Workload& work);
+
+// Returns the shell commands, in backquotes, that remove what exists of the job
+// and its model.
+std::string StartOverCommands(Cluster& cluster, const JobFile& job);
+
+}  // namespace paramo
