@@ -84,11 +84,25 @@ def from_file(steps, cluster, **options):
     return join(one, cluster, True, steps=steps, **options)
 
 
-@pytest.mark.parametrize("steps", [4, 5, 6])
-def test_a_file_replaces_an_older_save_and_the_tables(start, own, name, steps):
+def test_a_file_without_tables_replaces_only_an_older_save(start, own, name):
     train(*(worker := start(True, checkpoint_steps=4)), 0, 6)
     die(worker[1])
-    finish(from_file(steps, own, name=name), True, steps)
+    one = Reference(True)
+    for step in range(6):
+        one.step(step, [0])
+    for module in one.model.modules():
+        if isinstance(module, nn.Embedding):
+            nn.init.zeros_(module.weight)
+    finish(join(one, own, True, steps=6, name=name), True, 6)
+
+
+def test_a_file_replaces_the_tables_only_after_a_reset(start, own, name):
+    train(*(worker := start(True, checkpoint_steps=4)), 0, 6)
+    die(worker[1])
+    with pytest.warns(DifferenceWarning, match="are at step 6.*reset_run"):
+        die(from_file(5, own, name=name)[1])
+    reset_run(name, own)
+    finish(from_file(5, own, name=name), True, 5)
 
 
 @pytest.mark.parametrize("ages", [(0, 3), (2, 3), (3, 2)])
@@ -202,7 +216,7 @@ def test_an_exception_saves_the_last_whole_step(start, hybrid, place, saved):
                 if (step, key) == (4, place):
                     raise KeyboardInterrupt
     if hybrid and not saved:
-        with pytest.warns(DifferenceWarning, match="tables have later steps"):
+        with pytest.warns(DifferenceWarning, match="the tables are at step"):
             return start(hybrid)[1].close()
     worker = start(hybrid, seed=5 * bool(saved))
     assert worker[1].epoch == 0

@@ -665,7 +665,7 @@ def test_a_hybrid_restart_warns_that_the_tables_are_ahead(address, name):
             optimizer, _ = wrap(Net(), cluster, True, **options)
         optimizer.close()
         assert optimizer.steps == 2
-        assert "tables have later steps" in str(caught[0].message)
+        assert "the tables are at step" in str(caught[0].message)
         assert "reset_run" in str(caught[1].message)
         with pytest.raises(paramo.InvalidArgument, match='dense="allreduce"'):
             paramo.torch.distribute(

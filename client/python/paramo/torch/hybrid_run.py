@@ -128,6 +128,8 @@ class HybridRun(Run):
                 tables.existing = "resume"
             naming.load()
             naming.check_tables()
+            if not saved and self._replica.progress.steps:
+                self._check_own_rows()
             if saved and not self._resume(state, saved[1], phase):
                 saved = None
             if saved and is_asked:
@@ -136,8 +138,6 @@ class HybridRun(Run):
                     "resumes it. To start anew, stop all workers and call "
                     + self._call("reset_run")
                 )
-            if not saved and self._replica.progress.steps:
-                self._take_own_rows()
             tables.bind()
             if not saved or self.clock < saved[1]:  # the job has begun anew
                 self.save()
@@ -191,40 +191,44 @@ class HybridRun(Run):
     def _resume(
         self, state: list[Any], clock: int, phase: Phase | None
     ) -> bool:
-        """Loads the save, unless this worker's own checkpoint is better."""
+        """Loads the save, unless this worker's own checkpoint is newer.
+
+        The tables stay either way, because a checkpoint may lack them.
+        """
         self._check_model(state[1])
         steps, own = _steps_of(state), self._replica.progress.steps
-        now, doubt = self.job._core.first_clock, ""
-        if phase != Phase.CONTINUED and (now != clock or not now):
-            doubt = (
-                "the tables have later steps"
-                if now > clock
-                else "the tables may have later steps, of which a deleted job "
-                "leaves no record"
-            )
-        if own > steps or (0 < own == steps and doubt):
-            return False
-        if 0 < own < steps and any(map(_is_restored, self._own_rows())):
-            doubt = f"this worker has restored tables of step {own}"
-        self._replica.load(*state)
+        now = self.job._core.first_clock
+        tables: int | None = None  # their step, if it is known
+        if own and any(map(_is_restored, self._own_rows())):
+            tables = own
+        elif phase == Phase.CONTINUED:
+            tables = steps
+        elif now >= max(clock, 1):
+            tables = steps + now - clock
+        if own <= steps:
+            self._replica.load(*state)
         if self._tables.existing is None:
             warn_resumed(self._name)
-        if doubt:
+        if tables != max(own, steps):
+            source = "their save" if own <= steps else "this worker's file"
+            doubt = (
+                "may have other steps, of which a deleted job leaves no record"
+                if tables is None
+                else f"are at step {tables}"
+            )
             warn(
-                f"the dense layers of {self._name!r} resume from their save of "
-                f"step {steps}, but {doubt}. To make them agree, restore a "
-                f"snapshot, or call {self._call('reset_run')} and load a "
-                "checkpoint of your own"
+                f"the dense layers of {self._name!r} resume from {source} of "
+                f"step {max(own, steps)}, but the tables {doubt}. To make them "
+                f"agree, restore a snapshot, or call {self._call('reset_run')} "
+                "and load a checkpoint that includes the tables"
             )
         self._keep_rows()
-        return True
+        return own <= steps
 
-    def _take_own_rows(self) -> None:
-        """Makes the rows of this worker's checkpoint replace the cluster's."""
+    def _check_own_rows(self) -> None:
+        """Warns of tables that this worker's checkpoint does not give."""
         for rows in self._own_rows():
-            if rows.staged is not None and rows.existing != "resume":
-                rows.existing = "reset"
-            elif not _is_restored(rows):
+            if rows.staged is None and not _is_restored(rows):
                 warn(
                     "the dense layers start from this worker's checkpoint of "
                     f"step {self._replica.progress.steps}, but {rows.name} "
