@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/descriptor.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/tensor_file/tensor_writer.h"
 #include "worker/data/example_files.h"
@@ -60,9 +61,14 @@ absl::Status CheckOutputPaths(const WorkerOptions& options,
         "--save-weights and --json name the same file");
   }
   PARAMO_RETURN_IF_ERROR(CheckReplaceable(options.weights_file));
-  // A name without an extension gets .npz.
-  if (!fs::path(options.weights_file).has_extension()) return absl::OkStatus();
-  return Annotate(CheckTensorFileName(options.weights_file), "--save-weights");
+  if (fs::path(options.weights_file).has_extension() &&
+      !CheckTensorFileName(options.weights_file).ok()) {
+    LogWarning(
+        "--save-weights: %s will hold NumPy's .npz format; the formats are "
+        ".npz and .safetensors",
+        options.weights_file);
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

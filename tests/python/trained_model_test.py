@@ -168,14 +168,14 @@ def test_both_file_formats_predict_without_job_file_or_data(clicks):
     write()
     train("m.npz")
     train("m.safetensors")
-    assert "must end in .npz or" in (
-        run("--job=job.yaml", "--reference", "--save-weights=m.pt", status=1)[1]
+    assert "m.pt will hold NumPy's .npz" in (
+        run("--job=job.yaml", "--reference", "--save-weights=m.pt")[1]
     )
     expected = predict("train.csv", "--job=job.yaml", *SAVED)
     Path("job.yaml").unlink()
     Path("train.csv").unlink()
     clicks[["price", "ad", "user"]].to_csv("new.csv", index=False)
-    for file in ("m.npz", "m.safetensors"):
+    for file in ("m.npz", "m.safetensors", "m.pt"):
         scores = predict("new.csv", "--load-weights", file)
         np.testing.assert_array_equal(scores, expected)
     arrays = safetensors.numpy.load_file("m.safetensors")
