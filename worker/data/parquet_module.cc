@@ -354,10 +354,14 @@ ParquetField::Shape ShapeOf(const arrow::DataType& type) {
              : Shape::kUnsupported;
 }
 
-// Writers give up on a dictionary that grows too large. Arrow would then build
-// one of all values, and copy it for each batch.
-bool HasOnlyDictionaryPages(const parquet::ColumnChunkMetaData& chunk) {
+// Arrow copies the dictionary for each batch, which pays only for a small one.
+// If the writer gave up on its dictionary, Arrow would build one of all values.
+bool HasSmallDictionary(const parquet::ColumnChunkMetaData& chunk) {
+  constexpr int64_t kBytesMax = 32 << 10;  // as stored
   return chunk.has_dictionary_page() && !chunk.encoding_stats().empty() &&
+         chunk.dictionary_page_offset() >= 0 && chunk.data_page_offset() >= 0 &&
+         chunk.data_page_offset() - chunk.dictionary_page_offset() <=
+             kBytesMax &&
          std::ranges::all_of(chunk.encoding_stats(), [](const auto& pages) {
            return pages.page_type == parquet::PageType::DICTIONARY_PAGE ||
                   pages.encoding == parquet::Encoding::RLE_DICTIONARY ||
@@ -433,8 +437,8 @@ class ArrowFooter final : public ParquetFooter {
       const int leaf = leaves_[request.field];
       leaves.insert(leaf);
       properties.set_read_dictionary(
-          leaf, HasOnlyDictionaryPages(
-                    *metadata_->RowGroup(group)->ColumnChunk(leaf)));
+          leaf,
+          HasSmallDictionary(*metadata_->RowGroup(group)->ColumnChunk(leaf)));
     }
     const auto reader = Open(file, properties);
     const auto batches = Take(

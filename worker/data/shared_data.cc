@@ -17,7 +17,7 @@ namespace {
 constexpr uint64_t kMarkStep = 32;
 // Bounds what the held-out examples take in the cluster to about 200 MB.
 constexpr uint64_t kHeldOutFeaturesMax = uint64_t{1} << 23;
-constexpr uint64_t kHeldOutOneOf = 20;
+constexpr uint64_t kHeldOutStride = 20;
 // How far a share's fraction of positive examples may be from that of all.
 constexpr double kSkewMax = 0.25;
 
@@ -188,7 +188,7 @@ absl::Status SharedData::Number(const std::vector<BlockCounts>& counts) {
   PARAMO_RETURN_IF_ERROR(CheckExampleCount(first_examples_.back()));
   if (first_examples_.back() == 0) return CheckSplit({}, {}, paths_, format_);
   held_out_step_ =
-      features / (split ? kHeldOutOneOf : 1) / kHeldOutFeaturesMax + 1;
+      features / (split ? kHeldOutStride : 1) / kHeldOutFeaturesMax + 1;
   pieces_.clear();
   uint64_t next = 0;
   for (const std::vector<size_t>& share : layout_.shares) {
