@@ -88,7 +88,7 @@ using SiteSchedule = std::map<uint64_t, std::string>;
 
 struct FederationDetails {
   std::vector<FederatedPart> parts = {};  // in order; none: all parameters
-  SiteSchedule schedule = {};             // if not empty, as for Configure
+  SiteSchedule schedule = {};             // applied if new; see Configure
   // The model's last `extension` values, which are not parameters, and this
   // text reach only Fetch and the sites that have SiteOptions::accept.
   uint64_t extension = 0;
@@ -108,8 +108,8 @@ class Federation {
   // Sends no request. Errors: INVALID_ARGUMENT  the address or TLS directory
   static Result<Federation> Open(FederationOptions options);
 
-  // Creates the federation. If it exists, its model stays, and only `rounds`
-  // and `deadline` may change. `settings` is YAML or JSON, for example
+  // Creates the federation. If it exists, its model stays, and only `rounds`,
+  // `deadline` and `min_sites` may change. `settings` is YAML or JSON, such as
   // "{sites: 10, rounds: 50, secure: true}". `layout` is any text that
   // describes the model; every site must give the same. Logs a warning if the
   // federation has already finished.
