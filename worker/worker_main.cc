@@ -84,7 +84,8 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .Switch("record-schema", options.record_schema,
               "do not train; give a cluster's model of release 0.2.0 the "
               "schema of this job file and its data")
-      .FlagOnly();
+      .FlagOnly()
+      .Rare();
   config.Check([&options]() -> absl::Status {
     const bool predicts = !options.predict_file.empty();
     if (options.record_schema &&
