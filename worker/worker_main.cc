@@ -182,13 +182,12 @@ int Main(int argc, char** argv) {
       .Unit("FILE")
       .FlagOnly();
   AddPredictFlags(config, options);
-  config.Text("cache-dir", cache_dir, "temporary space for large data sets")
+  config.Text("cache-dir", cache_dir, "temporary space for data")
       .Unit("DIR");
   config.Text("trace-dir", options.trace_dir, "write a Chrome trace here")
       .Unit("DIR");
   config.Number("slow-factor", options.slow_factor, {1, 1000},
-                "for experiments with a slow worker: sleep after computing, "
-                "until it took this many times as long");
+                "for experiments: make computing take this many times as long");
   config.Choice("log-level", log_level, {"debug", "info", "warning", "error"},
                 "least level logged");
   config
