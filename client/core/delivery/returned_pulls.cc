@@ -30,14 +30,14 @@ uint32_t FlagsFor(const Outgoing& out, size_t index) {
     return 0;
   }
   const auto pushed = call.SlicesOf(call.parcels[push.parcel]);
+  const auto pulled = call.SlicesOf(call.parcels[pull.parcel]);
   const auto found =
-      std::ranges::search(pushed, call.SlicesOf(call.parcels[pull.parcel]),
-                          [&](const Slice& one, const Slice& other) {
-                            return HasSameRows(call, one, other);
-                          });
-  return found.empty() ? 0
-                       : wire::ReturnedFlags(found.begin() - pushed.begin(),
-                                             found.size());
+      std::search(pushed.begin(), pushed.end(), pulled.begin(), pulled.end(),
+                  [&](const Slice& one, const Slice& other) {
+                    return HasSameRows(call, one, other);
+                  });
+  if (found == pushed.end()) return 0;
+  return wire::ReturnedFlags(found - pushed.begin(), pulled.size());
 }
 
 }  // namespace
