@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import gc
 import io
 import pickle
 import sys
@@ -15,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from paramo.errors import InvalidArgument
+from paramo.instances import instances_of
 from paramo.model_state import ModelState
 
 # Members of 0.2.0 broadcast each array with its type, which is one of these.
@@ -84,9 +84,7 @@ class GroupState:
         shared = {tensor.data_ptr() for tensor in self._model.tensors().values()
                   if torch.is_tensor(tensor)}
         # Nothing leads from a parameter to its optimizer.
-        for found in gc.get_objects() if shared else ():
-            if not issubclass(type(found), torch.optim.Optimizer):
-                continue
+        for found in instances_of(torch.optim.Optimizer) if shared else ():
             if any(torch.is_tensor(value) and not value.is_sparse
                    and value.data_ptr() not in shared
                    for key, moments in list(getattr(found, "state", {}).items())

@@ -12,10 +12,11 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
 from paramo.cluster import Cluster
+from paramo.instances import instances_of
 from paramo.job import Job
 from paramo.table import Table
 from paramo.torch.messages import invalid
-from paramo.torch.registry import live_modules, registry
+from paramo.torch.registry import registry
 
 _ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
 MARK_KEY = (1 << 62) + 1  # the first of the keys that belong to no message
@@ -64,8 +65,8 @@ def under_ddp(parameters: Collection[Tensor]) -> bool:
         return False
     wanted = set(parameters)
     return any(not wanted.isdisjoint(module.parameters())
-               for module in live_modules()
-               if isinstance(module, DistributedDataParallel))
+               for module in instances_of(DistributedDataParallel)
+               if "_modules" in vars(module))  # constructed
 
 
 def refuse_ddp_around(weights: Collection[Tensor]) -> None:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import functools
-import gc
 import weakref
 from collections.abc import Callable
 from typing import Any
-
-from torch import nn
 
 from paramo.cluster import Cluster, connect
 from paramo.job import Job
@@ -50,9 +47,3 @@ def registry(cluster: Cluster) -> Registry:
 def default_cluster() -> Cluster:
     """Returns the process's connection to $PARAMO_ADDRESS."""
     return connect()
-
-
-def live_modules() -> list[nn.Module]:
-    """Returns all modules; neither optimizers nor children refer to them."""
-    return [x for x in gc.get_objects()
-            if issubclass(type(x), nn.Module) and "_modules" in vars(x)]

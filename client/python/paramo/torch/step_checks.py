@@ -6,10 +6,11 @@ import torch
 from torch import nn
 
 from paramo.cluster import Cluster
+from paramo.instances import instances_of
 from paramo.torch import peers, translate
 from paramo.torch.dense_set import DenseSet
 from paramo.torch.messages import invalid, warn
-from paramo.torch.registry import live_modules, registry
+from paramo.torch.registry import registry
 from paramo.torch.rows import Rows
 from paramo.torch.table_set import TableSet
 
@@ -77,8 +78,7 @@ class StepChecks:
                 "decay; call optimizer.average_gradients() after backward()"
             )
         if not self.buffers_checked and any(
-            isinstance(x, nn.modules.batchnorm._NormBase)
-            and hasattr(x, "running_mean")  # constructed
+            hasattr(x, "running_mean")  # constructed
             and x.training
             and x.track_running_stats
             and (
@@ -86,7 +86,7 @@ class StepChecks:
                 or not x.weight.requires_grad
                 or x.weight in remotes
             )
-            for x in live_modules()
+            for x in instances_of(nn.modules.batchnorm._NormBase)
         ):
             warn(
                 "running statistics differ between workers; call "
