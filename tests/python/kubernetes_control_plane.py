@@ -61,7 +61,8 @@ class ControlPlane:
             contexts: [{{name: test, context: {{cluster: test, user: test}}}}]
             current-context: test
         """)
-        self._start("etcd", f"--data-dir={folder}/etcd",
+        # Other tests keep the disk busy, and a slow fsync fails API requests.
+        self._start("etcd", f"--data-dir={folder}/etcd", "--unsafe-no-fsync",
                     f"--listen-client-urls=http://{ETCD}",
                     f"--advertise-client-urls=http://{ETCD}")
         self._start(

@@ -14,6 +14,8 @@ import shlex
 import subprocess
 import zlib
 
+from private_network import wait_until
+
 
 class Nodes:
     """Acts for every node, whenever sync() is called."""
@@ -125,7 +127,7 @@ class Pod:
             self.deleted = True
             self.host.ip("link delete eth0")
             self._report("Failed" if code else "Succeeded")
-            self._nodes.api.request("DELETE", self._path, {
+            self._write("DELETE", self._path, {
                 "gracePeriodSeconds": 0, "preconditions": {"uid": self._uid}})
 
     def _report(self, phase, ready=False):
@@ -134,8 +136,15 @@ class Pod:
                   "conditions": [{"type": "Ready", "status": str(ready)}]}
         if status != self._status:
             self._status = status
-            self._nodes.api.request("PATCH", f"{self._path}/status", {
+            self._write("PATCH", f"{self._path}/status", {
                 "metadata": {"uid": self._uid}, "status": status})
+
+    def _write(self, *request):
+        """Retries like a kubelet. A 4xx means that the pod is gone."""
+        def is_answered():
+            status, _ = self._nodes.api.request(*request)
+            return status < 500 and status != 429
+        wait_until(is_answered)
 
     def _start_next_container(self):
         self._container, self._started = self._pending.pop(0), False
