@@ -196,6 +196,22 @@ def test_a_job_of_release_0_2_0_resumes_with_each_example_once(job, empty):
     assert count_updates(empty) == [1] * TRAINING_ROWS
 
 
+def test_a_restored_job_does_not_resume_without_its_tables(job, empty):
+    """The snapshot is from the middle of the first data shard."""
+    data = {"categorical": ["id"], "batches_per_data_shard": 65_536}
+    job.write("once", 1, data | {"global_batch": 1}, epochs=1000)
+    (worker,) = job.start(1, f"--address={empty.address}", launcher=())
+    wait_until(lambda: count_updates(empty))
+    empty.snapshot("mid", job.root / "store")
+    worker.terminate()
+    job.finish([worker], status=1)
+    empty.delete_job("once")
+    empty.restore("mid", job.root / "store", overwrite=True)
+    empty.drop("once.weight")
+    (log,) = job.finish(job.start(1, f"--address={empty.address}"), status=1)
+    assert "its table once.weight is gone" in log
+
+
 def test_a_bad_row_is_reported_and_can_be_corrected(job, address, name):
     job.write(name, 2, {"numeric": ["price"], "global_batch": 1024})
     good = job.file.read_text()

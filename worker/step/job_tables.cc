@@ -47,7 +47,8 @@ bool IsBuiltIn(absl::string_view name) {
 // A worker that died may have trained before its first report.
 bool HasProgress(const JobReport& job) {
   return job.phase <= JobPhase::kRunning &&
-         (job.examples > 0 || job.pushes > 0 || job.data_shards_finished > 0 ||
+         (job.resumes || job.examples > 0 || job.pushes > 0 ||
+          job.data_shards_finished > 0 ||
           (job.deaths > 0 && job.spec.examples > 0));
 }
 

@@ -184,6 +184,7 @@ struct JobReport {
   uint64_t push_bytes = 0;
   uint64_t pull_bytes = 0;
   uint64_t examples = 0;
+  bool resumes = false;  // new workers skip data that is done
 };
 
 // One membership in one job. A thread of its own sends heartbeats, so that a

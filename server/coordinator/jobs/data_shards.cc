@@ -211,6 +211,12 @@ bool DataShards::Exhausted(WorkerId worker) const {
   return plan_.Shards() - finished_ == HeldBy(worker);
 }
 
+bool DataShards::HasProgress() const {
+  return finished_ > 0 || std::ranges::any_of(returned_, [](const auto& shard) {
+           return shard.second > 0;
+         });
+}
+
 std::string DataShards::Serialise() const {
   v1::StoredDataShards stored;
   for (uint64_t next : next_) stored.add_next(next);

@@ -107,6 +107,8 @@ class DataShards {
   bool AllFinished() const {
     return finished_ > 0 && finished_ == plan_.Shards();
   }
+  // Whether any batch is done, not counting those of current leases.
+  bool HasProgress() const;
   uint64_t finished() const { return finished_; }
   // Batches that may have been read twice because their reader died: those of
   // its leases beyond the last place reported. An upper bound, since what the
