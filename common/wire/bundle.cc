@@ -1,5 +1,7 @@
 #include "common/wire/bundle.h"
 
+#include <algorithm>
+
 #include "absl/container/inlined_vector.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
@@ -15,6 +17,10 @@ using Directory = absl::InlinedVector<BundleEntry, 64>;
 absl::Status Malformed(absl::string_view why) {
   return absl::InvalidArgumentError(
       absl::StrCat("malformed bundle: ", why, "; see docs/formats/wire.md"));
+}
+
+bool IsReturnedOnly(const BundleEntry& entry) {
+  return (entry.flags & kPartReturnedOnly) != 0;
 }
 
 absl::Status ReadDirectory(const Rope& rope, const SectionView& section,
@@ -40,11 +46,19 @@ absl::Status ReadDirectory(const Rope& rope, const SectionView& section,
     if (Form(entry.codec).edits()) {
       return Malformed("an assign or delete needs a section of its own");
     }
-    if ((entry.flags & ~kPartFlags) != 0 || entry.reserved != 0) {
+    if ((entry.flags & ~(kPartFlags | kPartReturnedOnly)) != 0 ||
+        entry.reserved != 0) {
       return Malformed("a part has an unknown flag");
+    }
+    if (IsReturnedOnly(entry) && entry.value_bytes != 0) {
+      return Malformed("a part that is only returned has values");
     }
     key_bytes += uint64_t{entry.keys} * sizeof(Key);
     value_bytes += entry.value_bytes;
+  }
+  if (IsReturnedOnly(entries.front()) ||
+      !std::ranges::is_sorted(entries, {}, IsReturnedOnly)) {
+    return Malformed("parts that are only returned must follow the others");
   }
   if (key_bytes != section.keys.size || value_bytes != section.values.size) {
     return Malformed(absl::StrCat("the directory describes blocks of ",
@@ -57,8 +71,8 @@ absl::Status ReadDirectory(const Rope& rope, const SectionView& section,
 
 }  // namespace
 
-absl::Status ForEachPart(const Rope& rope, const SectionView& section,
-                         absl::FunctionRef<void(const PartView&)> visit) {
+absl::Status ForEachEntry(const Rope& rope, const SectionView& section,
+                          absl::FunctionRef<void(const PartView&)> visit) {
   const SectionHeader& header = section.header;
   if (!header.is_bundle()) {
     visit({{.table = header.table,
@@ -84,6 +98,13 @@ absl::Status ForEachPart(const Rope& rope, const SectionView& section,
     values += entry.value_bytes;
   }
   return absl::OkStatus();
+}
+
+absl::Status ForEachPart(const Rope& rope, const SectionView& section,
+                         absl::FunctionRef<void(const PartView&)> visit) {
+  return ForEachEntry(rope, section, [&](const PartView& part) {
+    if (!IsReturnedOnly(part.entry)) visit(part);
+  });
 }
 
 bool IsBundle(const Rope& payload) {

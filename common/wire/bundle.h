@@ -15,6 +15,10 @@
 
 namespace paramo::wire {
 
+// Marks a part of a push that has no values and changes nothing. It only names
+// rows to return (returned.h). Such parts come last, after at least one other.
+inline constexpr uint8_t kPartReturnedOnly = 16;
+
 // One entry of the directory, as it is encoded.
 struct BundleEntry {
   uint32_t table = 0;
@@ -22,7 +26,7 @@ struct BundleEntry {
   uint32_t codec = 0;  // with the bits of its Form
   uint32_t keys = 0;
   uint32_t value_bytes = 0;
-  uint8_t flags = 0;  // kFlagWithPulled, kFlagInitial
+  uint8_t flags = 0;  // kFlagWithPulled, kFlagInitial, kPartReturnedOnly
   // Only in log records: the absl::StatusCode and Reason of a rejected part.
   uint8_t code = 0;
   uint8_t reason = 0;
@@ -45,6 +49,10 @@ struct PartView {
 // Visits the parts of a bundle in order, or any other section as one part.
 // Errors: INVALID_ARGUMENT  the directory does not describe the two blocks
 //                           exactly; no part is visited
+absl::Status ForEachEntry(const Rope& rope, const SectionView& section,
+                          absl::FunctionRef<void(const PartView&)> visit);
+
+// The same, without the parts that are only returned.
 absl::Status ForEachPart(const Rope& rope, const SectionView& section,
                          absl::FunctionRef<void(const PartView&)> visit);
 

@@ -20,7 +20,7 @@ absl::StatusOr<Parts> ReturnedParts(const Rope& rope, const SectionView& push) {
       (flags - ReturnedFlags(0, count)) >> kReturnedFirstShift;
   Parts parts;
   uint32_t index = 0;
-  PARAMO_RETURN_IF_ERROR(ForEachPart(rope, push, [&](const PartView& part) {
+  PARAMO_RETURN_IF_ERROR(ForEachEntry(rope, push, [&](const PartView& part) {
     if (index++ >= first && parts.size() < count) parts.push_back(part);
   }));
   if (parts.size() < count || push.list.has_value()) {

@@ -7,10 +7,12 @@
 #include <optional>
 #include <thread>
 #include <utility>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "absl/time/time.h"
+#include "common/base/check.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
 #include "common/base/mutex.h"
@@ -31,6 +33,8 @@ constexpr absl::Duration kPauseBetweenConnects = absl::Milliseconds(50);
 constexpr absl::Duration kStopGrace = absl::Seconds(60);
 // One push in so many gives up early; the others outlast every fault.
 constexpr uint64_t kImpatientOneIn = 8;
+// One push in so many returns its own row, and one the constant tensor.
+constexpr uint64_t kReturningOneIn = 8;
 constexpr std::chrono::milliseconds kPatience(20'000);
 constexpr std::chrono::milliseconds kConnectWithin(5'000);
 
@@ -38,6 +42,7 @@ struct Tables {
   Table own;
   Table counter;
   Table pairs;
+  Tensor constant;
 };
 
 Outcome OutcomeOf(const Result<PushAck>& result) {
@@ -71,6 +76,7 @@ class Load {
     std::array<uint64_t, 1> own, counter;
     std::array<uint64_t, 2> pair;
     std::array<float, 2> gradient;
+    std::vector<float> returned;  // one float: its own row
   };
 
   bool Connect();
@@ -108,9 +114,10 @@ bool Load::Connect() {
   auto own = (*cluster)->OpenTable(kOwnTable);
   auto counter = (*cluster)->OpenTable(kCounterTable);
   auto pairs = (*cluster)->OpenTable(kPairTable);
-  if (!own.ok() || !counter.ok() || !pairs.ok()) return false;
+  auto constant = (*cluster)->OpenTensor(kConstantTensor);
+  if (!own.ok() || !counter.ok() || !pairs.ok() || !constant.ok()) return false;
   cluster_ = *std::move(cluster);
-  tables_.emplace(Tables{*own, *counter, *pairs});
+  tables_.emplace(Tables{*own, *counter, *pairs, *constant});
   MutexLock lock(mu_);
   session_over_ = false;
   return true;
@@ -145,13 +152,24 @@ void Load::SendOne() {
     ++in_flight_;
   }
   ledger_.Begin(push->number);
-  cluster_->PushAsync(parts, options).then([this, push](auto result) {
-    OnAnswer(*push, result);
-  });
+  std::vector<PullPart> pulls;
+  if (push->number % kReturningOneIn == 0) {
+    push->returned.assign(1, 0);
+    pulls.emplace_back(tables_->own, push->own, push->returned);
+  } else if (push->number % kReturningOneIn == 1) {
+    push->returned.assign(kConstantFloats, 1);
+    pulls.emplace_back(tables_->constant, push->returned);
+  }
+  auto sent = pulls.empty() ? cluster_->PushAsync(parts, options)
+                            : cluster_->PushPullAsync(parts, pulls, options);
+  std::move(sent).then([this, push](auto result) { OnAnswer(*push, result); });
 }
 
 void Load::OnAnswer(const Push& push, const Result<PushAck>& result) {
   ledger_.End(push.number, OutcomeOf(result));
+  for (const float value : push.returned) {
+    PARAMO_CHECK(!result.ok() || (value != 0) == (push.returned.size() == 1));
+  }
   if (!result.ok()) LogInfo("%s", result.status().ToString());
   MutexLock lock(mu_);
   --in_flight_;

@@ -3,7 +3,8 @@
 // It keeps kInFlight pushes under way, each to four rows (oracle.h), some with
 // a deadline so short that faults leave their outcome unknown. When its session
 // is over, which a server that lost its memory says, it connects anew and goes
-// on: what a training job would do.
+// on: what a training job would do. Some pushes also return rows, as a training
+// step does; a wrong row ends the process.
 #pragma once
 
 #include <chrono>
@@ -20,6 +21,10 @@ namespace paramo::chaos {
 inline constexpr const char* kOwnTable = "chaos-own";
 inline constexpr const char* kCounterTable = "chaos-counter";
 inline constexpr const char* kPairTable = "chaos-pairs";
+
+// A tensor of zeros that is never pushed, with blocks on most shards.
+inline constexpr const char* kConstantTensor = "chaos-constant";
+inline constexpr uint64_t kConstantFloats = 64;
 
 // The shortest deadline of a push.
 inline constexpr std::chrono::milliseconds kImpatience(300);

@@ -71,6 +71,10 @@ absl::StatusOr<Layout> MakeTables(const std::string& addresses,
     PARAMO_RETURN_IF_ERROR(cli::FromClient(table.status()));
     *id = table->info().id;
   }
+  TableSpec constant = ChaosTable(kConstantTensor, durability, rule);
+  constant.shape = {kConstantFloats};
+  PARAMO_RETURN_IF_ERROR(
+      cli::FromClient((*cluster)->CreateTensor(constant).status()));
   return layout;
 }
 

@@ -21,7 +21,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   section.values = {section.keys.size, bytes.size() - section.keys.size};
 
   std::vector<wire::PartView> parts;
-  const absl::Status listed = wire::ForEachPart(
+  const absl::Status listed = wire::ForEachEntry(
       rope, section,
       [&](const wire::PartView& part) { parts.push_back(part); });
   PARAMO_CHECK(listed.ok() != parts.empty());

@@ -113,9 +113,14 @@ def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
 
 
 @pytest.mark.parametrize("sync", [None, paramo.BSP()])
-def test_dense_tensors_on_every_shard_add_no_pull_section(client, name, sync):
+@pytest.mark.parametrize("unused", [False, True])
+def test_dense_tensors_on_every_shard_add_no_pull_section(
+    client, name, sync, unused
+):
     model, data = Recommender(26), batches(26, 3)
     model.top = nn.Sequential(nn.Linear(52, 8192), nn.Linear(8192, 64))
+    if unused:  # between two parameters that have gradients
+        model.top[0].unused = nn.Parameter(torch.rand(8192, 64))
     expected = plain_weights(model, data)
     with distributed(model, client, name, sync=sync) as optimizer:
         for counts in train(model, optimizer, data, client):

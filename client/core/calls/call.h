@@ -95,11 +95,14 @@ struct Parcel : Slice {
   ShardId shard = 0;
   uint32_t first_slice = 0;  // in Call::slices
   uint32_t slices = 1;
+  // A push also names this many slices from the end of the next parcel, a pull,
+  // so that it can return tensors that it does not change.
+  uint32_t returned_only = 0;
   bool is_pull = false;
   bool end_of_clock = false;
   size_t bytes = 0;  // of the section or of its answer, the larger
 
-  bool is_bundle() const { return slices > 1; }
+  bool is_bundle() const { return slices + returned_only > 1; }
 };
 
 enum class ParcelState : uint8_t {
@@ -182,6 +185,11 @@ struct Call {
   std::span<const Slice> SlicesOf(const Parcel& parcel) const {
     if (!parcel.is_bundle()) return {static_cast<const Slice*>(&parcel), 1};
     return {&slices[parcel.first_slice], parcel.slices};
+  }
+  // `push` must be an element of `parcels`.
+  std::span<const Slice> ReturnedOnlyOf(const Parcel& push) const {
+    if (push.returned_only == 0) return {};
+    return SlicesOf((&push)[1]).last(push.returned_only);
   }
 };
 

@@ -18,12 +18,21 @@ struct PartShape {
   // Slices of one group may share a parcel. A part without one is sent alone.
   std::optional<int> group;
   uint32_t same_table = Slice::kNoPart;  // the last earlier push to its table
+  bool returned_only = false;            // see Parcel
 };
 
 constexpr int kPullGroup = 1 << 8;  // after those of all durabilities
 
 using Shapes = absl::InlinedVector<PartShape, 4>;
 using Indices = absl::InlinedVector<uint32_t, kShardsDefault + 1>;
+
+// Whether the pushes can return all that the call pulls.
+bool PullsOnlyTensors(std::span<const Part> parts) {
+  return std::ranges::all_of(parts, [](const Part& part) {
+    return !part.is_pull ||
+           (part.keys.empty() && part.codec == &F32() && part.form.plain());
+  });
+}
 
 Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
   Shapes shapes(parts.size());
@@ -47,16 +56,24 @@ Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
     const auto [last, is_new] = pushed.try_emplace(part.handle->info.id, i);
     if (!is_new) shape.same_table = std::exchange(last->second, i);
   }
+  if (!pushed.empty() && PullsOnlyTensors(parts)) {
+    for (uint32_t i = 0; i < parts.size(); ++i) {
+      shapes[i].returned_only =
+          parts[i].is_pull && !pushed.contains(parts[i].handle->info.id);
+    }
+  }
   return shapes;
 }
 
-// Pushes, then pulls. Pushes are put in order of group, unless that could
-// reorder two pushes to one table.
+// Pushes, then pulls, and last the pulls that are only returned. Pushes are put
+// in order of group, unless that could reorder two pushes to one table.
 Indices OrderOf(std::span<const Part> parts, const Shapes& shapes) {
   Indices order;
-  for (const bool pulls : {false, true}) {
+  for (const int rank : {0, 1, 2}) {
     for (uint32_t i = 0; i < parts.size(); ++i) {
-      if (parts[i].is_pull == pulls) order.push_back(i);
+      if ((shapes[i].returned_only ? 2 : parts[i].is_pull ? 1 : 0) == rank) {
+        order.push_back(i);
+      }
     }
   }
   const auto group_of = [&](uint32_t i) { return shapes[i].group; };
@@ -117,9 +134,23 @@ void AddParcels(const Shapes& shapes, ShardId shard, uint32_t first,
         continue;
       }
     }
-    call.parcels.push_back({slice, shard, at, /*slices=*/1,
+    call.parcels.push_back({slice, shard, at, /*slices=*/1, /*returned_only=*/0,
                             call.parts[slice.part].is_pull,
                             /*end_of_clock=*/false, kSectionBytes + bytes});
+  }
+}
+
+// Lets `push` name the tensors of the next parcel that the call does not push.
+void AddReturnedOnly(const Shapes& shapes, const Call& call, Parcel& push) {
+  if (!shapes[push.part].group.has_value()) return;
+  const auto count = static_cast<uint32_t>(std::ranges::count_if(
+      call.SlicesOf((&push)[1]),
+      [&](const Slice& slice) { return shapes[slice.part].returned_only; }));
+  if (push.slices + count > kBundlePartsMax) return;
+  push.returned_only = count;
+  for (const Slice& slice : call.ReturnedOnlyOf(push)) {
+    push.bytes +=
+        2 * sizeof(wire::BundleEntry) + (slice.end - slice.begin) * sizeof(Key);
   }
 }
 
@@ -144,7 +175,11 @@ void MakeParcels(const ParcelOptions& options, Call& call) {
       }
       call.parcels.back().end_of_clock = true;
     }
+    const size_t pushes_end = call.parcels.size();
     AddParcels(shapes, shard, pulls, ends[shard], call);
+    if (first < pulls && pulls < ends[shard]) {
+      AddReturnedOnly(shapes, call, call.parcels[pushes_end - 1]);
+    }
     first = ends[shard];
   }
 }

@@ -59,14 +59,23 @@ size_t ValueBytes(const Call& call, std::span<const Slice> slices) {
   return bytes;
 }
 
+// Calls visit(slice, returned_only) for each part of the parcel's section.
+template <typename Visit>
+void ForEachSlice(const Call& call, const Parcel& parcel, Visit visit) {
+  for (const Slice& slice : call.SlicesOf(parcel)) visit(slice, false);
+  for (const Slice& slice : call.ReturnedOnlyOf(parcel)) visit(slice, true);
+}
+
 // The size of a parcel's key block, in keys.
 size_t KeyBlockWords(const Call& call, const Parcel& parcel) {
-  size_t words = parcel.is_bundle()
-                     ? wire::DirectoryBytes(parcel.slices) / sizeof(Key)
-                     : 0;
-  for (const Slice& slice : call.SlicesOf(parcel)) {
+  size_t words =
+      parcel.is_bundle()
+          ? wire::DirectoryBytes(parcel.slices + parcel.returned_only) /
+                sizeof(Key)
+          : 0;
+  ForEachSlice(call, parcel, [&](const Slice& slice, bool /*returned_only*/) {
     words += slice.end - slice.begin;
-  }
+  });
   return words;
 }
 
@@ -77,34 +86,36 @@ uint8_t* Put(const T& value, uint8_t* out) {
 }
 
 uint8_t* WriteDirectory(const Call& call, const Parcel& parcel, uint8_t* out) {
-  out = Put(uint64_t{parcel.slices}, out);
-  for (const Slice& slice : call.SlicesOf(parcel)) {
+  out = Put(uint64_t{parcel.slices} + parcel.returned_only, out);
+  ForEachSlice(call, parcel, [&](const Slice& slice, bool returned_only) {
     const Part& part = call.parts[slice.part];
     wire::BundleEntry entry;
     entry.table = part.handle->info.id;
     entry.table_version = part.version;
     entry.codec = part.codec->id | part.form.bits();
     entry.keys = slice.end - slice.begin;
-    if (!parcel.is_pull) {
+    if (returned_only) {
+      entry.flags = wire::kPartReturnedOnly;
+    } else if (!parcel.is_pull) {
       entry.value_bytes = static_cast<uint32_t>(ValueBytes(call, slice));
     }
     if (!part.pulled.empty()) entry.flags |= wire::kFlagWithPulled;
     if (part.initial) entry.flags |= wire::kFlagInitial;
     out = Put(entry, out);
-  }
+  });
   return out;
 }
 
 void WriteKeys(const Call& call, const Parcel& parcel, uint8_t* out) {
   if (parcel.begin == parcel.end) return;
   if (parcel.is_bundle()) out = WriteDirectory(call, parcel, out);
-  for (const Slice& slice : call.SlicesOf(parcel)) {
+  ForEachSlice(call, parcel, [&](const Slice& slice, bool /*returned_only*/) {
     const Part& part = call.parts[slice.part];
     const Split& split = part.split();
     for (uint32_t u = slice.begin; u < slice.end; ++u) {
       out = Put(part.KeyAt(split.First(u)), out);
     }
-  }
+  });
 }
 
 // Whether the slice's rows lie in the caller's `floats` as they travel.
@@ -383,8 +394,8 @@ Message WriteRequest(const Outgoing& out, uint64_t id, uint64_t cluster_id,
   const Call& call = *out.call;
   const auto for_each_section = [&](auto visit) {
     for (const bool pulls : {false, true}) {
-      if (pulls && out.pulls_returned) return;
       for (const Outgoing::Section& section : out.sections) {
+        if (section.returned) break;
         const Parcel& parcel = call.parcels[section.parcel];
         if (parcel.is_pull == pulls) visit(section.header, parcel);
       }

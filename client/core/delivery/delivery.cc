@@ -163,10 +163,10 @@ void Delivery::Fill(const Call& call, const std::vector<uint32_t>& parcels,
   filler->start = now;
   filler->deadline = absl::InfiniteDuration();
   for (uint32_t i : parcels) {
-    Parcel parcel = call.parcels[i];
-    parcel.end = parcel.begin;  // no keys
-    parcel.slices = 1;
-    parcel.end_of_clock = false;
+    Parcel parcel;  // no keys
+    parcel.part = call.parcels[i].part;
+    parcel.shard = call.parcels[i].shard;
+    parcel.bytes = call.parcels[i].bytes;
     if (parcel.part != Parcel::kNoPart) {
       // What its header tells, without the caller's memory.
       const Part& of = call.parts[parcel.part];

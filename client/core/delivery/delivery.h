@@ -76,6 +76,7 @@ struct Outgoing {
   struct Section {
     uint32_t parcel;
     wire::SectionHeader header;
+    bool returned = false;  // a pull that is not written; a push returns it
   };
   uint64_t flight = 0;  // names the attempt; not the id on the wire
   std::shared_ptr<Call> call;
@@ -83,8 +84,8 @@ struct Outgoing {
   std::string_view address;  // Delivery's
   size_t bytes = 0;  // of the request or its reply, the larger; an estimate
   absl::Duration timeout;
-  std::vector<Section> sections;  // in the order of the parcels
-  bool pulls_returned = false;    // by the pushes, so they are not written
+  // In the order of the parcels, except that the returned ones come last.
+  std::vector<Section> sections;
 };
 
 // A reply's call, busy until OnReply, and which of its sections still want

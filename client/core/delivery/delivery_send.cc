@@ -325,7 +325,7 @@ void Delivery::Launch(Outgoing out, Effects& effects) {
     if (call.filler || call.progress[section.parcel].attempts > 1) continue;
     if (!call.parcels[section.parcel].is_pull) {
       ++counters_.push_sections;
-    } else if (!out.pulls_returned) {
+    } else if (!section.returned) {
       ++counters_.pull_sections;
     }
   }

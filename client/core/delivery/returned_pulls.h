@@ -5,8 +5,8 @@
 
 namespace paramo::client {
 
-// If every pull of `out` asks for keys that the push before it carries, marks
-// those pushes and sets out.pulls_returned. The responses stay the same.
+// Where a pull of `out` asks for keys that the push before it carries, marks
+// both, and moves the pull to the end, which is the order of the responses.
 // Requires servers that take bundles.
 void ReturnPullsWithPushes(Outgoing& out);
 

@@ -90,6 +90,17 @@ TEST_F(BundlesTest, AnEditTravelsAloneAndInOrder) {
               ElementsAre(ElementsAre(0, 1), ElementsAre(2), ElementsAre(3)));
 }
 
+TEST_F(BundlesTest, APushNamesTheTensorsThatAreOnlyPulled) {
+  Push(1);
+  for (const uint32_t tensor : {2, 1, 3}) {
+    Pull(tensor);
+    call_.parts.back().keys = {};
+  }
+  EXPECT_THAT(Parcels(), ElementsAre(ElementsAre(0), ElementsAre(2, 1, 3)));
+  EXPECT_EQ(call_.parcels[0].returned_only, 2U);
+  EXPECT_TRUE(call_.parcels[0].is_bundle());
+}
+
 TEST_F(BundlesTest, HaveAtMostTheLimitOfParts) {
   keys_.resize(1);
   for (uint32_t table = 1; table <= kBundlePartsMax + 2; ++table) Push(table);

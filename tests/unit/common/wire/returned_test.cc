@@ -17,12 +17,18 @@ using Pulled = std::vector<std::pair<uint32_t, std::vector<Key>>>;
 
 // Pushes keys {10}, {20, 21} and {30} to tables 1, 2 and 3 at the end of
 // clock 7.
-absl::StatusOr<RequestView> ParsePush(uint32_t first, uint32_t count) {
+absl::StatusOr<RequestView> ParsePush(uint32_t first, uint32_t count,
+                                      int returned_only = -1) {
   const uint64_t parts = 3;
-  const std::vector<BundleEntry> entries = {
+  std::vector<BundleEntry> entries = {
       {.table = 1, .keys = 1, .value_bytes = 4},
       {.table = 2, .codec = 1, .keys = 2, .value_bytes = 4},
       {.table = 3, .keys = 1, .value_bytes = 4}};
+  if (returned_only >= 0) {
+    entries[(returned_only + 1) % parts].value_bytes = 8;
+    entries[returned_only].value_bytes = 0;
+    entries[returned_only].flags = kPartReturnedOnly;
+  }
   const std::vector<Key> keys = {10, 20, 21, 30};
   RequestWriter writer(1, 0, 0);
   writer.AddPush({.clock = 7,
@@ -44,8 +50,8 @@ absl::StatusOr<RequestView> ParsePush(uint32_t first, uint32_t count) {
   return ParseRequest(Rope::FromString(bytes));
 }
 
-Pulled PulledBy(uint32_t first, uint32_t count) {
-  const RequestView request = ParsePush(first, count).value();
+Pulled PulledBy(uint32_t first, uint32_t count, int returned_only = -1) {
+  const RequestView request = ParsePush(first, count, returned_only).value();
   EXPECT_TRUE(CheckCrc(request.rope, request.push[0]).ok());
   Pulled pulled;
   for (const SectionView& pull : request.pull) {
@@ -67,6 +73,22 @@ TEST(ReturnedTest, TheMarkedPartsArePulledAtTheNextClock) {
   EXPECT_EQ(PulledBy(0, 0), Pulled());
   EXPECT_EQ(PulledBy(1, 1), Pulled({{2, {20, 21}}}));
   EXPECT_EQ(PulledBy(1, 2), Pulled({{2, {20, 21}}, {3, {30}}}));
+}
+
+TEST(ReturnedTest, APartThatIsOnlyReturnedIsNotPushed) {
+  EXPECT_EQ(PulledBy(1, 2, 2), Pulled({{2, {20, 21}}, {3, {30}}}));
+  const RequestView request = ParsePush(1, 2, 2).value();
+  std::vector<uint32_t> pushed;
+  EXPECT_TRUE(
+      ForEachPart(request.rope, request.push[0], [&](const PartView& part) {
+        pushed.push_back(part.entry.table);
+      }).ok());
+  EXPECT_THAT(pushed, testing::ElementsAre(1, 2));
+}
+
+TEST(ReturnedTest, APartThatIsOnlyReturnedMustComeLast) {
+  EXPECT_TRUE(absl::IsInvalidArgument(ParsePush(1, 2, 0).status()));
+  EXPECT_TRUE(absl::IsInvalidArgument(ParsePush(1, 2, 1).status()));
 }
 
 TEST(ReturnedTest, PartsThatThePushLacksAreRefused) {
