@@ -157,7 +157,8 @@ Result<bool> RowScanner::Next(RowBatch& batch) {
   const Table table = client::Core::MakeTable(handle_);
   const uint32_t shards = handle_->core->view().map()->shard_count();
   while (next_ < listed_.size() || shard_ < shards) {
-    if (next_ == listed_.size()) {
+    // One read serves many small shards.
+    if (listed_.size() - next_ < options_.batch_rows && shard_ < shards) {
       if (const Status listed = ListMoreKeys(); !listed.ok()) return listed;
       continue;
     }
@@ -191,11 +192,15 @@ Status RowScanner::ListMoreKeys() {
     }
     if (reply.ok()) {
       const std::string& bytes = (*reply)->keys();
-      listed_.resize(bytes.size() / sizeof(Key));
-      bytes.copy(reinterpret_cast<char*>(listed_.data()),
-                 listed_.size() * sizeof(Key));
+      listed_.erase(listed_.begin(),
+                    listed_.begin() + static_cast<std::ptrdiff_t>(next_));
       next_ = 0;
-      const bool more = (*reply)->more() && !listed_.empty();
+      const size_t kept = listed_.size();
+      const size_t count = bytes.size() / sizeof(Key);
+      listed_.resize(kept + count);
+      bytes.copy(reinterpret_cast<char*>(listed_.data() + kept),
+                 count * sizeof(Key));
+      const bool more = (*reply)->more() && count > 0;
       from_ = more ? listed_.back() + 1 : 0;
       shard_ += more ? 0 : 1;
       return {};

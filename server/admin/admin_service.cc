@@ -44,7 +44,7 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     metric.set_labels(sample.labels);
     metric.set_value(sample.value);
   }
-  for_each_([&](Shard& shard) {
+  for_each_(std::nullopt, [&](Shard& shard) {
     ShardReport report = shard.Report();
     const bool held = request.all_replicas() && report.last.lsn > 0;
     if (!report.serving && !held) return;
@@ -72,7 +72,7 @@ absl::Status AdminService::Checksum(const v1::ChecksumRequest& request,
   absl::Status found = NoTable(request.table());
   uint64_t rows = 0;
   uint64_t sum = 0;
-  for_each_([&](Shard& shard) {
+  for_each_(std::nullopt, [&](Shard& shard) {
     if (!shard.Report().serving) return;  // its primary tells
     const TableShard* table = shard.table(request.table());
     if (table == nullptr) return;
@@ -96,9 +96,9 @@ absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
   absl::Status found = absl::NotFoundError(absl::StrCat(
       "shard ", request.shard(), " is not served here; ask its primary"));
   std::optional<KeyListing> listing;
-  for_each_([&](Shard& shard) {
+  for_each_(request.shard(), [&](Shard& shard) {
     // Of a replica that does not serve, the newest rows may be missing.
-    if (shard.id() != request.shard() || !shard.Report().serving) return;
+    if (!shard.Report().serving) return;
     const TableShard* table = shard.table(request.table());
     found = table == nullptr ? NoTable(request.table())
                              : caller.CheckName(table->config().name);

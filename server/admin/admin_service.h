@@ -3,6 +3,7 @@
 #pragma once
 
 #include <functional>
+#include <optional>
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
@@ -23,9 +24,9 @@ class StatsReply;
 class StatsRequest;
 }  // namespace v1
 
-// Runs a function on every shard's strand, in turn, and waits.
-using ForEachShard =
-    std::function<void(const std::function<void(Shard&)>& read)>;
+// Runs a function on the strand of one shard, or of each in turn, and waits.
+using ForEachShard = std::function<void(
+    std::optional<ShardId> only, const std::function<void(Shard&)>& read)>;
 
 // `metrics` and what `for_each` reaches must outlive it. An answer waits for
 // the strands, so it has a thread while it is made; kAdminCallsMax at once.

@@ -27,6 +27,7 @@
 #include "server/service/peers/peer_service.h"
 #include "server/service/requests/data_service.h"
 #include "server/service/requests/helpers.h"
+#include "server/service/run_on.h"
 #include "server/service/server_gauges.h"
 #include "server/service/startup/startup_reporter.h"
 #include "server/service/startup/stored_rows.h"
@@ -143,9 +144,13 @@ absl::Status Server::Parts::ServeProbes() {
 }
 
 void Server::Parts::ReportStartup() {
-  admin = std::make_unique<AdminService>(metrics, [this](const auto& read) {
-    storage.shards().ForEachShard(read);
-  });
+  admin = std::make_unique<AdminService>(
+      metrics, [this](std::optional<ShardId> only, const auto& read) {
+        for (Shard* shard : storage.shards().shards()) {
+          if (only.value_or(shard->id()) != shard->id()) continue;
+          RunOn(*shard, [&] { read(*shard); });
+        }
+      });
   search = std::make_unique<SearchService>(
       metrics, [this] { return storage.shards().shards(); });
   DataServer::Options listening;

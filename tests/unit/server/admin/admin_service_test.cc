@@ -24,7 +24,7 @@ std::shared_ptr<RecordedCall> Ask(const SideService& service,
 
 TEST(AdminService, SaysWhatIsWrongWithARequest) {
   MetricsRegistry metrics;
-  AdminService admin(metrics, [](const auto&) {});
+  AdminService admin(metrics, [](auto, const auto&) {});
   const SideService service = admin.Service();
   EXPECT_EQ(Ask(service, "Stats", "\xff\xff")->WaitForEnd().code(),
             absl::StatusCode::kInvalidArgument);
@@ -39,8 +39,9 @@ TEST(AdminService, SaysWhatIsWrongWithARequest) {
 TEST(AdminService, MakesAsManyAnswersAtOnceAsTheLimit) {
   MetricsRegistry metrics;
   absl::Notification shards_are_free;
-  AdminService admin(
-      metrics, [&](const auto&) { shards_are_free.WaitForNotification(); });
+  AdminService admin(metrics, [&](auto, const auto&) {
+    shards_are_free.WaitForNotification();
+  });
   const SideService service = admin.Service();
   std::vector<std::shared_ptr<RecordedCall>> waiting;
   for (int i = 0; i < kAdminCallsMax; ++i)
