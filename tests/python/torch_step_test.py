@@ -129,6 +129,28 @@ def test_dense_tensors_on_every_shard_add_no_pull_section(
         torch.testing.assert_close(model.state_dict(), expected)
 
 
+def test_a_pull_stays_with_a_push_that_fills_its_request(name):
+    model, data = Recommender(2), batches(2, 2)
+    model.top = nn.Sequential(nn.Linear(4, 1024), nn.Linear(1024, 1400))
+    with (
+        paramo.LocalCluster(shards=2) as local,
+        paramo.connect(local) as client,
+        distributed(model, client, name) as optimizer,
+    ):
+        for counts in train(model, optimizer, data, client):
+            assert counts["push_sections"] == counts["pull_sections"] == 2
+
+
+def test_switches_of_another_type_are_refused(client, name):
+    with pytest.raises(paramo.InvalidArgument, match="defer is 'no'"):
+        distributed(Recommender(1), client, name, defer="no")
+    with (
+        distributed(Recommender(1), client, name) as optimizer,
+        pytest.raises(paramo.InvalidArgument, match="staleness is True"),
+    ):
+        optimizer.prefetch([], staleness=True)
+
+
 def test_without_deferring_each_table_pulls(client, name):
     model = Recommender(4)
     with distributed(model, client, name, defer=False) as optimizer:

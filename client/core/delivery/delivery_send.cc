@@ -32,6 +32,18 @@ bool IsFull(const Outgoing& out, const Parcel& next) {
           out.bytes >= kRequestBytesEnough);
 }
 
+// Whether parcel `index` is a pull that follows the last push of `out`. In
+// another request it would wait for the response to that push.
+bool FollowsItsPush(const Outgoing& out, uint32_t index) {
+  const Call& call = *out.call;
+  const uint32_t last = out.sections.back().parcel;
+  return last + 1 == index && call.parcels[index].is_pull &&
+         !call.parcels[last].is_pull &&
+         call.parcels[last].shard == call.parcels[index].shard &&
+         call.progress[index].state == ParcelState::kReady &&
+         out.sections.size() < kSectionsMax;
+}
+
 }  // namespace
 
 // The pushes of a new call wait for their numbers, behind those of earlier
@@ -158,19 +170,20 @@ bool Delivery::IsSendable(const std::shared_ptr<Call>& call, uint32_t index,
 }
 
 // Groups what is ready by server, one request each; more when a request would
-// exceed kRequestBytesTarget.
+// exceed kRequestBytesTarget, which only the pull after its last push may.
 void Delivery::SendReady(const std::shared_ptr<Call>& call, absl::Duration now,
                          Effects& effects) {
   // By server, at most one unfinished each.
   absl::InlinedVector<Outgoing, kFewServers> requests;
   for (uint32_t i = 0; i < call->parcels.size(); ++i) {
-    if (!IsSendable(call, i, now, effects)) continue;
     const Parcel& parcel = call->parcels[i];
     const uint32_t server = map_->shard(parcel.shard).server_index;
     auto out =
         std::find_if(requests.begin(), requests.end(),
                      [&](const Outgoing& o) { return o.server == server; });
-    if (out != requests.end() && IsFull(*out, parcel)) {
+    const bool follows = out != requests.end() && FollowsItsPush(*out, i);
+    if (!follows && !IsSendable(call, i, now, effects)) continue;
+    if (!follows && out != requests.end() && IsFull(*out, parcel)) {
       Launch(std::move(*out), effects);
       requests.erase(out);
       out = requests.end();

@@ -57,6 +57,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     """
     if dense not in ("servers", "allreduce"):
         raise invalid(f"dense is {dense!r}", 'use "servers" or "allreduce"')
+    if not isinstance(defer, bool):
+        raise invalid(f"defer is {defer!r}", "use True or False")
     cluster = cluster or default_cluster()
     name = name or registry(cluster).unused_name("dense")
     optimizer = combined.unwrap(optimizer)

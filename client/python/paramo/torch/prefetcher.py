@@ -58,7 +58,7 @@ class PrefetchedLoader(Generic[T]):
 def prefetched(cluster: Cluster, steps: Steps, loader: Iterable[T],
                staleness: int, keys: KeysOf | None) -> PrefetchedLoader[T]:
     """Implements an optimizer's `prefetch`."""
-    if not isinstance(staleness, int) or not 0 <= staleness <= 16:
+    if type(staleness) is not int or not 0 <= staleness <= 16:
         raise invalid(f"staleness is {staleness!r}",
                       "pass a number of steps from 0 to 16")
     if keys is not None and not callable(keys):
