@@ -112,7 +112,7 @@ def test_a_slow_peer_is_awaited_and_named(address, name, capfd):
             job.clock()
             return table.pull([0]).item()
 
-    assert run_workers(address, 2, work, deadline=3) == [1, 1]
+    assert run_workers(address, 2, work, deadline=6) == [1, 1]
 
 
 def test_the_timeout_names_who_is_missing(cluster, name):

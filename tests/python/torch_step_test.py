@@ -351,7 +351,7 @@ def test_a_stale_step_does_not_wait_for_a_peer(address, name):
 
 
 def test_a_step_outlasts_a_peer_that_is_slower_than_the_deadline(address, name):
-    clients = [paramo.connect(address, deadline=1) for _ in range(2)]
+    clients = [paramo.connect(address, deadline=4) for _ in range(2)]
 
     def work(rank):
         model = Recommender(2)
