@@ -33,7 +33,7 @@ constexpr absl::Duration kPauseBetweenConnects = absl::Milliseconds(50);
 constexpr absl::Duration kStopGrace = absl::Seconds(60);
 // One push in so many gives up early; the others outlast every fault.
 constexpr uint64_t kImpatientOneIn = 8;
-// One push in so many returns its own row, and one the constant tensor.
+// Of this many pushes, one also pulls its own row and one the constant tensor.
 constexpr uint64_t kReturningOneIn = 8;
 constexpr std::chrono::milliseconds kPatience(20'000);
 constexpr std::chrono::milliseconds kConnectWithin(5'000);
@@ -76,7 +76,7 @@ class Load {
     std::array<uint64_t, 1> own, counter;
     std::array<uint64_t, 2> pair;
     std::array<float, 2> gradient;
-    std::vector<float> returned;  // one float: its own row
+    std::vector<float> returned;  // its own row, the tensor, or empty
   };
 
   bool Connect();
@@ -167,8 +167,10 @@ void Load::SendOne() {
 
 void Load::OnAnswer(const Push& push, const Result<PushAck>& result) {
   ledger_.End(push.number, OutcomeOf(result));
+  // The push has changed its own row from zero; the tensor stays zero.
+  const bool is_own_row = push.returned.size() == 1;
   for (const float value : push.returned) {
-    PARAMO_CHECK(!result.ok() || (value != 0) == (push.returned.size() == 1));
+    PARAMO_CHECK(!result.ok() || (value != 0) == is_own_row);
   }
   if (!result.ok()) LogInfo("%s", result.status().ToString());
   MutexLock lock(mu_);
