@@ -6,6 +6,7 @@
 
 #include <rocksdb/db.h>
 #include <rocksdb/listener.h>
+#include <rocksdb/version.h>
 
 #include "absl/functional/function_ref.h"
 
@@ -30,21 +31,25 @@ class FullDiskListener final : public rocksdb::EventListener {
     }
   }
 
-  // Runs `change`, which writes the MANIFEST. Each failed write suspends
-  // RocksDB's file deletions once, because the MANIFEST's content is then
+  // Runs `change`, which writes the MANIFEST. Before RocksDB 8.9, each failed
+  // write suspends file deletions once, because the MANIFEST's content is then
   // unknown; a later successful write ends those suspensions.
   rocksdb::Status Change(rocksdb::DB& db,
                          absl::FunctionRef<rocksdb::Status()> change) {
     int failures = manifest_failures_.exchange(0);
     rocksdb::Status status = change();
-    for (; status.ok() && failures > 0; --failures) {
-      db.EnableFileDeletions(/*force=*/false).PermitUncheckedError();
-    }
+    for (; status.ok() && failures > 0; --failures) ResumeDeletions(db);
     manifest_failures_ += failures;
     return status;
   }
 
  private:
+  static void ResumeDeletions([[maybe_unused]] rocksdb::DB& db) {
+#if ROCKSDB_MAJOR * 100 + ROCKSDB_MINOR < 809
+    db.EnableFileDeletions(/*force=*/false).PermitUncheckedError();
+#endif
+  }
+
   std::atomic<int> manifest_failures_{0};  // sequentially consistent
 };
 
