@@ -1,4 +1,4 @@
 paramo_library(server/admin
-  SOURCES admin_service.cc search_service.cc
+  SOURCES admin_service.cc list_keys.cc search_service.cc
   DEPS paramo::common_metrics paramo::common_tls paramo::server_shard
   PRIVATE_DEPS paramo::common_ranking paramo::proto_grpc absl::random_random)

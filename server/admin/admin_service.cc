@@ -15,18 +15,10 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "paramo/v1/admin.pb.h"
+#include "server/admin/list_keys.h"
 #include "server/service/blocking_method.h"
-#include "server/table/table_scan.h"
 
 namespace paramo {
-namespace {
-
-absl::Status NoTable(uint32_t id) {
-  return absl::NotFoundError(absl::StrCat(
-      "no table with id ", id, " here; `paramo table list` shows them"));
-}
-
-}  // namespace
 
 AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each)
     : metrics_(metrics),
@@ -69,7 +61,7 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
 absl::Status AdminService::Checksum(const v1::ChecksumRequest& request,
                                     v1::ChecksumReply& reply,
                                     const tls::Identity& caller) {
-  absl::Status found = NoTable(request.table());
+  absl::Status found = NoTableError(request.table());
   uint64_t rows = 0;
   uint64_t sum = 0;
   for_each_(std::nullopt, [&](Shard& shard) {
@@ -90,27 +82,8 @@ absl::Status AdminService::Checksum(const v1::ChecksumRequest& request,
 absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
                                     v1::ListKeysReply& reply,
                                     const tls::Identity& caller) {
-  uint32_t limit = request.limit() == 0
-                       ? kListedKeysMax
-                       : std::min(request.limit(), kListedKeysMax);
-  absl::Status found = absl::NotFoundError(absl::StrCat(
-      "shard ", request.shard(), " is not served here; ask its primary"));
-  std::optional<KeyListing> listing;
-  for_each_(request.shard(), [&](Shard& shard) {
-    // Of a replica that does not serve, the newest rows may be missing.
-    if (!shard.Report().serving) return;
-    const TableShard* table = shard.table(request.table());
-    found = table == nullptr ? NoTable(request.table())
-                             : caller.CheckName(table->config().name);
-    if (!found.ok()) return;
-    listing.emplace(*table, request.from(), size_t{limit} + 1);
-  });
-  PARAMO_RETURN_IF_ERROR(denials_.Record(caller, "ListKeys", found));
-  PARAMO_ASSIGN_OR_RETURN(std::vector<Key> keys, listing->Finish());
-  reply.set_more(keys.size() > limit);
-  keys.resize(std::min<size_t>(keys.size(), limit));
-  reply.set_keys(keys.data(), keys.size() * sizeof(Key));
-  return absl::OkStatus();
+  return denials_.Record(caller, "ListKeys",
+                         ListShardKeys(for_each_, request, caller, reply));
 }
 
 SideService AdminService::Service() {
