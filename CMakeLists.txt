@@ -1,7 +1,7 @@
 # Paramo: a parameter server run as a service.
 # One target per directory; see docs/layers.txt for who may include whom.
 cmake_minimum_required(VERSION 3.22)
-project(paramo VERSION 0.3.0 LANGUAGES CXX)
+project(paramo VERSION 0.4.0 LANGUAGES CXX)
 
 list(APPEND CMAKE_MODULE_PATH ${PROJECT_SOURCE_DIR}/deploy/cmake)
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache

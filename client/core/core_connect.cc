@@ -246,7 +246,7 @@ std::unique_ptr<DataChannel> Core::MakeChannel(const std::string& address,
   wire::Hello hello;
   hello.cluster_id = map->cluster_id();
   hello.cluster_incarnation = map->cluster_incarnation();
-  hello.build = "paramo client 0.3.0";
+  hello.build = "paramo client 0.4.0";
   options.hello = [hello] { return wire::WriteHelloRequest(/*id=*/0, hello); };
   options.check_hello = [cluster_id = hello.cluster_id](const Rope& reply) {
     return CheckHello(reply, cluster_id);

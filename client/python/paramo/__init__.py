@@ -34,7 +34,7 @@ from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
                              SnapshotProgress, SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table, TopK
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 
 def torchrec_library() -> str:
