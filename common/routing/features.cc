@@ -1,6 +1,7 @@
 #include "common/routing/features.h"
 
 #include "absl/strings/str_cat.h"
+#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
@@ -11,10 +12,10 @@ bool HasRowLifecycle(const v1::TableSpec& spec) {
 
 absl::Status CheckRowLifecycleSupport(const v1::ClusterState& state) {
   for (const v1::Server& server : state.servers()) {
-    if (server.build() != "paramo 0.1.0") continue;
+    if (HasCapability(server, Capability::kRowLifecycle)) continue;
     return absl::FailedPreconditionError(
-        absl::StrCat("server ", server.id(),
-                     " runs release 0.1.0, which lacks admission and expiry; "
+        absl::StrCat("server ", server.id(), " runs ", server.build(),
+                     ", which lacks admission and expiry; "
                      "upgrade or remove it first"));
   }
   return absl::OkStatus();

@@ -4,7 +4,7 @@
 
 #include "absl/strings/str_format.h"
 #include "common/base/check.h"
-#include "common/routing/releases.h"
+#include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -42,7 +42,8 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     location.incarnation = server.incarnation();
     location.address = server.address();
     map->servers_.push_back(std::move(location));
-    if (LacksBundles(server.build()) && IsInUse(state, server)) {
+    if (!HasCapability(server, Capability::kBundles) &&
+        IsInUse(state, server)) {
       map->takes_bundles_ = false;
     }
   }

@@ -1,5 +1,4 @@
-// The number formats in which a table can store its values, and the releases
-// that support them.
+// The number formats in which a table can store its values.
 #pragma once
 
 #include <array>
@@ -40,11 +39,6 @@ inline std::string StorageFormatName(int id) {
     if (id == format.id) return format.name;
   }
   return absl::StrCat(id);
-}
-
-// Whether a process with this build name ignores TableSpec.storage.
-inline bool Lacks16BitStorage(absl::string_view build) {
-  return build == "paramo 0.1.0" || build == "paramo 0.2.0";
 }
 
 }  // namespace paramo

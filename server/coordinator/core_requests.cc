@@ -5,7 +5,6 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/routing/features.h"
-#include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -26,11 +25,11 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
       *published_, membership_->Find(request.server_id()), request, now);
   if (status.ok()) status = recovery_.Admit(*published_, request, now);
   if (was_current && !suspension().ok()) Suspend();
-  if (status.ok() && Lacks16BitStorage(request.build())) {
+  if (status.ok() && !SupportsAllTables(request)) {
     // The published state lacks a table that was created in this step.
     v1::ClusterState state;
     catalogue_->FillState(&state);
-    status = CheckBuildSupportsTables(state, request.build());
+    status = CheckServerSupportsTables(state, request);
   }
   if (status.ok()) status = membership_->Register(request, reply, now);
   if (status.ok()) {

@@ -9,6 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/validate.h"
@@ -49,6 +50,17 @@ uint32_t WholeMilliseconds(absl::Duration time) {
 
 std::set<ShardId> ReservedShards(const v1::Server& server) {
   return {server.reserved_shards().begin(), server.reserved_shards().end()};
+}
+
+absl::Status ValidateCapabilities(const v1::RegisterServerRequest& request) {
+  PARAMO_RETURN_IF_ERROR(ValidateRange("the number of capabilities",
+                                       request.capabilities_size(), 0,
+                                       kCapabilitiesMax));
+  for (const std::string& name : request.capabilities()) {
+    PARAMO_RETURN_IF_ERROR(
+        ValidateText("capability", name, kCapabilityBytesMax));
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -146,6 +158,7 @@ absl::Status Membership::CheckIdentity(
   }
   PARAMO_RETURN_IF_ERROR(
       ValidateText("build", request.build(), kBuildBytesMax));
+  PARAMO_RETURN_IF_ERROR(ValidateCapabilities(request));
   constexpr size_t kLabelBytesMax = 253;  // of a DNS name
   PARAMO_RETURN_IF_ERROR(
       ValidateText("--name", request.name(), kLabelBytesMax));
@@ -199,6 +212,7 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_address(request.address());
   server->set_metrics_address(request.metrics_address());
   server->set_build(request.build());
+  *server->mutable_capabilities() = request.capabilities();
   server->set_incarnation(request.incarnation());
   server->set_status(v1::SERVER_STATUS_UP);
   server->clear_out_of_reach();

@@ -2,12 +2,13 @@
 
 #include <algorithm>
 #include <cmath>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "common/routing/releases.h"
+#include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -64,30 +65,27 @@ ShardConfig ConfigOf(const v1::Shard& shard) {
   return config;
 }
 
-std::vector<uint32_t> WithoutBundles(const v1::ClusterState& state,
-                                     const v1::Shard& shard) {
-  std::vector<uint32_t> servers;
+std::set<uint32_t> ServersWithout(const v1::ClusterState& state,
+                                  Capability capability) {
+  std::set<uint32_t> servers;
   for (const v1::Server& server : state.servers()) {
-    if (!LacksBundles(server.build())) continue;
-    for (const auto* replicas : {&shard.in_sync(), &shard.learners()}) {
-      for (const v1::Replica& replica : *replicas) {
-        if (replica.server() == server.id()) servers.push_back(server.id());
-      }
-    }
+    if (!HasCapability(server, capability)) servers.insert(server.id());
   }
   return servers;
 }
 
-bool HasOldReplica(const v1::ClusterState& state, const v1::Shard& shard) {
-  for (const v1::Server& server : state.servers()) {
-    if (server.build() != "paramo 0.1.0") continue;
-    for (const auto* replicas : {&shard.in_sync(), &shard.learners()}) {
-      for (const v1::Replica& replica : *replicas) {
-        if (replica.server() == server.id()) return true;
+// Returns those of `servers` that hold a replica of `shard`.
+std::vector<uint32_t> HoldersAmong(const std::set<uint32_t>& servers,
+                                   const v1::Shard& shard) {
+  std::vector<uint32_t> holders;
+  for (const auto* replicas : {&shard.in_sync(), &shard.learners()}) {
+    for (const v1::Replica& replica : *replicas) {
+      if (servers.contains(replica.server())) {
+        holders.push_back(replica.server());
       }
     }
   }
-  return false;
+  return holders;
 }
 
 // One entry per shard, in order: keys are routed by their number.
@@ -234,10 +232,14 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
     addresses[server.id()] = server.address();
   }
   PARAMO_RETURN_IF_ERROR(CheckShards(*state));
+  const std::set<uint32_t> without_lifecycle =
+      ServersWithout(*state, Capability::kRowLifecycle);
+  const std::set<uint32_t> without_bundles =
+      ServersWithout(*state, Capability::kBundles);
   for (const v1::Shard& shard : state->shards()) {
     view->shards.push_back({ConfigOf(shard), addresses[shard.primary()],
-                            HasOldReplica(*state, shard),
-                            WithoutBundles(*state, shard)});
+                            !HoldersAmong(without_lifecycle, shard).empty(),
+                            HoldersAmong(without_bundles, shard)});
   }
   for (const v1::Table& table : state->tables()) {
     auto config = MakeTableConfig(table);

@@ -2,6 +2,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/core/control/control_internal.h"
 #include "common/base/status.h"
+#include "common/routing/capabilities.h"
 #include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/v1/search.grpc.pb.h"
@@ -25,7 +26,7 @@ Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
     const size_t leader = preferred_.load(std::memory_order_relaxed);
     PARAMO_ASSIGN_OR_RETURN(const auto stats,
                             Stats(addresses_[leader], timeout));
-    if (Lacks16BitStorage(stats->build())) {
+    if (!HasCapability(*stats, Capability::k16BitStorage)) {
       return absl::FailedPreconditionError(absl::StrCat(
           "the coordinator runs ", stats->build(), ", which lacks storage ",
           StorageFormatName(spec.storage()),

@@ -4,8 +4,10 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
+#include "common/routing/capabilities.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
 
 namespace paramo {
 namespace {
@@ -24,44 +26,52 @@ bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
   });
 }
 
-// What releases before 0.3.0 lack of `spec`, or "".
-std::string NewOption(const v1::TableSpec& spec) {
-  if (spec.storage() != v1::STORAGE_F32) {
+// Returns an option of `spec` that `server` lacks, or "".
+template <typename Server>
+std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
+  if (spec.storage() != v1::STORAGE_F32 &&
+      !HasCapability(server, Capability::k16BitStorage)) {
     return absl::StrCat("storage ", StorageFormatName(spec.storage()));
   }
-  return spec.rule().name() == "uncorrected_adam" ? "rule uncorrected_adam"
-                                                  : "";
+  if (spec.rule().name() == "uncorrected_adam" &&
+      !HasCapability(server, Capability::kUncorrectedAdam)) {
+    return "rule uncorrected_adam";
+  }
+  return "";
 }
 
 }  // namespace
 
 bool NeedsNewServers(const v1::TableSpec& spec) {
-  return !NewOption(spec).empty();
+  const v1::Server without_capabilities;
+  return !MissingOption(without_capabilities, spec).empty();
 }
 
 absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
                                         const v1::TableSpec& spec) {
-  if (!NeedsNewServers(spec)) return absl::OkStatus();
   for (const v1::Server& server : state.servers()) {
-    if (!Lacks16BitStorage(server.build()) || IsRetired(state, server)) {
-      continue;
-    }
-    return absl::FailedPreconditionError(
-        absl::StrCat("server ", server.id(), " runs ", server.build(),
-                     ", which lacks ", NewOption(spec),
-                     "; upgrade it to 0.3.0 or later, or drain and stop it"));
+    const std::string missing = MissingOption(server, spec);
+    if (missing.empty() || IsRetired(state, server)) continue;
+    return absl::FailedPreconditionError(absl::StrCat(
+        "server ", server.id(), " runs ", server.build(), ", which lacks ",
+        missing, "; upgrade it to 0.3.0 or later, or drain and stop it"));
   }
   return absl::OkStatus();
 }
 
-absl::Status CheckBuildSupportsTables(const v1::ClusterState& state,
-                                      absl::string_view build) {
-  if (!Lacks16BitStorage(build)) return absl::OkStatus();
+bool SupportsAllTables(const v1::RegisterServerRequest& server) {
+  return HasCapability(server, Capability::k16BitStorage) &&
+         HasCapability(server, Capability::kUncorrectedAdam);
+}
+
+absl::Status CheckServerSupportsTables(
+    const v1::ClusterState& state, const v1::RegisterServerRequest& server) {
   for (const v1::Table& table : state.tables()) {
-    if (!NeedsNewServers(table.spec())) continue;
+    const std::string missing = MissingOption(server, table.spec());
+    if (missing.empty()) continue;
     return absl::FailedPreconditionError(absl::StrCat(
-        "table ", table.spec().name(), " has ", NewOption(table.spec()),
-        ", which ", build, " lacks; upgrade this server to 0.3.0 or later"));
+        "table ", table.spec().name(), " has ", missing, ", which ",
+        server.build(), " lacks; upgrade this server to 0.3.0 or later"));
   }
   return absl::OkStatus();
 }

@@ -4,16 +4,16 @@
 #pragma once
 
 #include "absl/status/status.h"
-#include "absl/strings/string_view.h"
 
 namespace paramo {
 
 namespace v1 {
 class ClusterState;
+class RegisterServerRequest;
 class TableSpec;
 }  // namespace v1
 
-// Whether only servers of release 0.3.0 or later can hold such a table.
+// Whether a server needs a capability to hold such a table.
 bool NeedsNewServers(const v1::TableSpec& spec);
 
 // Whether the servers of `state` can hold a table with this spec. Retired
@@ -22,9 +22,12 @@ bool NeedsNewServers(const v1::TableSpec& spec);
 absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
                                         const v1::TableSpec& spec);
 
-// Whether a server with this build name can hold the tables of `state`.
+// Whether the server that registers can hold any table that can be created.
+bool SupportsAllTables(const v1::RegisterServerRequest& server);
+
+// Whether the server that registers can hold the tables of `state`.
 // Errors: FAILED_PRECONDITION  naming a table that it cannot hold
-absl::Status CheckBuildSupportsTables(const v1::ClusterState& state,
-                                      absl::string_view build);
+absl::Status CheckServerSupportsTables(const v1::ClusterState& state,
+                                       const v1::RegisterServerRequest& server);
 
 }  // namespace paramo

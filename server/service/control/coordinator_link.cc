@@ -11,6 +11,7 @@
 #include "common/base/build.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/routing/capabilities.h"
 #include "common/routing/lineage.h"
 #include "common/transport/client/control_channel.h"
 #include "common/transport/client/data_client.h"
@@ -142,6 +143,9 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_zone(options_.zone);
     request.set_restored(options_.restored);
     request.set_build(kBuild);
+    for (const std::string& name : AdvertisedCapabilities()) {
+      request.add_capabilities(name);
+    }
     for (const uint32_t shard : options_.damaged_shards) {
       request.add_damaged_shards(shard);
     }

@@ -12,6 +12,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
+#include "common/base/build.h"
 #include "common/transport/server/listen.h"
 #include "paramo/cluster.h"
 #include "paramo/v1/admin.grpc.pb.h"
@@ -42,6 +43,7 @@ class LyingCoordinator final : public v1::Admin::Service,
     state_.set_shard_count(1);
     v1::Server& node = *state_.add_servers();
     node.set_id(1);
+    node.set_build(kBuild);
     node.set_address(node_address.empty() ? address_ : node_address);
     v1::Shard& shard = *state_.add_shards();
     shard.set_primary(1);
@@ -112,7 +114,7 @@ TEST(BadCoordinatorTest, AnOlderCoordinatorCannotCreateA16BitTable) {
   };
   // In the last case an older coordinator takes over after the version check.
   for (const Case& c : {Case{"paramo 0.1.0", v1::STORAGE_F32},
-                        Case{"paramo 0.2.0", v1::STORAGE_BF16},
+                        Case{"paramo 0.2.1", v1::STORAGE_BF16},
                         Case{"paramo 0.3.0", v1::STORAGE_F32}}) {
     SCOPED_TRACE(c.build);
     LyingCoordinator coordinator;

@@ -10,6 +10,7 @@
 #include <memory>
 #include <string>
 
+#include "common/base/build.h"
 #include "common/transport/settings.h"
 #include "gtest/gtest.h"
 #include "paramo/v1/admin.grpc.pb.h"
@@ -80,6 +81,7 @@ class CoordinatorTest : public testing::Test {
   v1::RegisterServerReply Register(uint64_t incarnation) {
     v1::RegisterServerRequest request;
     request.set_incarnation(incarnation);
+    request.set_build(kBuild);
     request.set_address("127.0.0.1:7701");
     v1::RegisterServerReply reply;
     grpc::Status status =

@@ -10,6 +10,7 @@
 
 #include "client/core/calls/call.h"
 #include "client/core/delivery/session.h"
+#include "common/base/build.h"
 #include "common/routing/shard_map.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -25,6 +26,7 @@ inline v1::ClusterState MakeState(uint64_t version, uint32_t shards,
   for (uint32_t id : {1u, 2u}) {
     v1::Server* server = state.add_servers();
     server->set_id(id);
+    server->set_build(kBuild);
     server->set_address("server-" + std::to_string(id) + ":1");
   }
   for (uint32_t id = 0; id < shards; ++id) {

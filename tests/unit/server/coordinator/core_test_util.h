@@ -5,6 +5,7 @@
 #include <optional>
 #include <string>
 
+#include "common/base/build.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/core.h"
@@ -66,6 +67,7 @@ class CoreTest : public testing::Test {
   uint32_t AddServer(uint64_t incarnation) {
     v1::RegisterServerRequest request;
     request.set_incarnation(incarnation);
+    request.set_build(kBuild);
     request.set_address("127.0.0.1:7701");
     v1::RegisterServerReply reply;
     EXPECT_TRUE(Do(&Core::RegisterServer, request, &reply).ok());

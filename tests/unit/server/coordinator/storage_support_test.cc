@@ -1,5 +1,6 @@
 // The coordinator's rules for tables with 16-bit storage.
 #include <string>
+#include <vector>
 
 #include "common/base/build.h"
 #include "gmock/gmock.h"
@@ -21,11 +22,13 @@ class StorageSupportTest : public CoreTest {
     return Do(&Core::CreateTable, request, &reply);
   }
 
-  absl::Status Register(const std::string& build) {
+  absl::Status Register(const std::string& build,
+                        const std::vector<std::string>& capabilities = {}) {
     v1::RegisterServerRequest request;
     request.set_incarnation(11);
     request.set_address("127.0.0.1:7701");
     request.set_build(build);
+    for (const std::string& name : capabilities) request.add_capabilities(name);
     v1::RegisterServerReply reply;
     return Do(&Core::RegisterServer, request, &reply);
   }
@@ -47,7 +50,7 @@ TEST_F(StorageSupportTest, RefusesATableWhileAnOldServerIsRegistered) {
 TEST_F(StorageSupportTest, RefusesOldServersWhileATableExists) {
   ASSERT_TRUE(Create(v1::STORAGE_F16).ok());
   ASSERT_TRUE(Open().ok());  // the rule outlives a restart
-  for (const char* build : {"paramo 0.1.0", "paramo 0.2.0"}) {
+  for (const char* build : {"paramo 0.1.0", "paramo 0.2.0", "paramo 0.2.1"}) {
     const absl::Status status = Register(build);
     EXPECT_CODE(kFailedPrecondition, status);
     EXPECT_THAT(std::string(status.message()),
@@ -78,7 +81,20 @@ TEST_F(StorageSupportTest, KeepsANewRuleFromAnOldServer) {
 
   v1::ClusterState state;
   *state.add_tables()->mutable_spec() = create.spec();
-  EXPECT_FALSE(CheckBuildSupportsTables(state, "paramo 0.2.0").ok());
+  v1::RegisterServerRequest old;
+  old.set_build("paramo 0.2.0");
+  EXPECT_FALSE(CheckServerSupportsTables(state, old).ok());
+}
+
+TEST_F(StorageSupportTest, TheLatestAdvertisedListDecidesAfterARestart) {
+  ASSERT_TRUE(Register(kBuild, {"bundles"}).ok());
+  ASSERT_TRUE(Open().ok());
+  EXPECT_CODE(kFailedPrecondition, Create(v1::STORAGE_BF16));
+  ASSERT_TRUE(Register("custom", {"16_bit_storage"}).ok());
+  ASSERT_TRUE(Open().ok());
+  v1::TableSpec spec;
+  spec.set_storage(v1::STORAGE_BF16);
+  EXPECT_TRUE(CheckServersSupportStorage(*published_, spec).ok());
 }
 
 TEST(CheckServersSupportStorage, IgnoresOnlyRetiredServers) {
