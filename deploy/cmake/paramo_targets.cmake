@@ -98,10 +98,14 @@ function(paramo_binary name)
   _paramo_pch(${name} paramo_pch)
 endfunction()
 
+# Seconds after which CTest takes a test for hung. The longest tests need four
+# minutes, and a busy machine is several times slower.
+set(PARAMO_TEST_TIMEOUT 900)
+
 function(paramo_test name)
   cmake_parse_arguments(ARG "WHOLE" "TIMEOUT" "SOURCES;DEPS;LABELS;DEFINES;ALONE" ${ARGN})
   if(NOT ARG_TIMEOUT)
-    set(ARG_TIMEOUT 120)
+    set(ARG_TIMEOUT ${PARAMO_TEST_TIMEOUT})
   endif()
   add_executable(${name}_test EXCLUDE_FROM_ALL ${ARG_SOURCES})
   _paramo_unity(${name}_test ${ARG_ALONE})
@@ -128,6 +132,7 @@ function(paramo_test name)
 foreach(test IN LISTS @name@_test_TESTS)
   set_tests_properties(${test} PROPERTIES LABELS "@ARG_LABELS@")
 endforeach()
+list(APPEND paramo_tests ${@name@_test_TESTS})  # for tests/labels
 ]=])
   set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES ${labels})
 endfunction()

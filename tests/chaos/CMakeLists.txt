@@ -38,4 +38,4 @@ add_test(NAME chaos.Evicting
     --kinds kill9,stop,partition,disk_full)
 # Their clients push without a pause, so each takes two of CTest's slots.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
-  PROPERTIES LABELS chaos TIMEOUT 600 PROCESSORS 2 COST 100)
+  PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100)

@@ -11,7 +11,7 @@ _paramo_pch(device_test paramo_test_pch)
 
 function(paramo_device_test name filter)
   add_test(NAME ${name} COMMAND device_test --gtest_filter=${filter})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 300 ${ARGN})
+  set_tests_properties(${name} PROPERTIES TIMEOUT ${PARAMO_TEST_TIMEOUT} ${ARGN})
 endfunction()
 
 # Runs the Python tests of this directory that match `filter`.
@@ -21,7 +21,7 @@ function(paramo_device_pytest name filter label)
   endif()
   add_test(NAME ${name} COMMAND ${Python_EXECUTABLE} -B -m pytest -q -rs
     -p no:cacheprovider -k "${filter}" ${CMAKE_CURRENT_SOURCE_DIR})
-  set_tests_properties(${name} PROPERTIES LABELS ${label} TIMEOUT 600
+  set_tests_properties(${name} PROPERTIES LABELS ${label} TIMEOUT ${PARAMO_TEST_TIMEOUT}
     SKIP_REGULAR_EXPRESSION "\n[0-9]+ skipped, [0-9]+ deselected in ")
   set_property(TEST ${name} PROPERTY ENVIRONMENT
     PYTHONPATH=${PROJECT_BINARY_DIR}/python PARAMO_BIN=${PROJECT_BINARY_DIR}/bin ${ARGN})

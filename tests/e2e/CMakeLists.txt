@@ -3,7 +3,6 @@ paramo_test(e2e
   SOURCES command_test.cc debgraph_test.cc demo_test.cc dev_test.cc
           training_test.cc
   DEPS paramo::tests_integration_cluster nlohmann_json::nlohmann_json
-  LABELS e2e
-  TIMEOUT 120)
+  LABELS e2e)
 add_dependencies(e2e_test paramo paramo-coordinator paramo-server paramo-worker
   paramo-example)

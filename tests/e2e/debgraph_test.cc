@@ -6,6 +6,7 @@
 #include "absl/strings/str_split.h"
 #include "common/base/random.h"
 #include "nlohmann/json.hpp"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -43,7 +44,7 @@ TEST(DebgraphDemo, LearnsAPackageGraphAndShowsNeighbours) {
       {"demo", "debgraph", "--data", dump, "--sync", "bsp", "--epochs", "60",
        "--servers", "2", "--neighbours", "group3-p7,nobody", "--json", json},
       log, {absl::StrCat("TMPDIR=", dir.path())});
-  ASSERT_TRUE(demo->WaitFor(absl::Seconds(60))) << ReadWholeFile(log);
+  ASSERT_TRUE(demo->WaitFor(kHangLimit)) << ReadWholeFile(log);
   const std::string output = ReadWholeFile(log);
   ASSERT_TRUE(demo->succeeded()) << output;
   const std::vector<std::string> lines =
@@ -65,7 +66,7 @@ TEST(DebgraphDemo, SaysWhatIsWrongWithTheData) {
   const std::string log = dir.path() + "/demo.log";
   auto demo = StartBinary("paramo", {"demo", "debgraph", "--data", dump}, log,
                           {absl::StrCat("TMPDIR=", dir.path())});
-  ASSERT_TRUE(demo->WaitFor(absl::Seconds(60)));
+  ASSERT_TRUE(demo->WaitFor(kHangLimit));
   EXPECT_FALSE(demo->succeeded());
   EXPECT_THAT(ReadWholeFile(log), HasSubstr(dump + ":2:10: "));
 }

@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_split.h"
 #include "nlohmann/json.hpp"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -41,18 +42,15 @@ class Demo {
     return lines.empty() ? nlohmann::json() : lines.back();
   }
   std::string Finish() {
-    if (!process_->WaitFor(absl::Seconds(100))) return "did not finish";
+    if (!process_->WaitFor(kHangLimit)) return "did not finish";
     return process_->Outcome();
   }
   // Kills the named worker once the job is `epochs` on its way.
   void KillWorker(const std::string& name, double epochs) {
-    ASSERT_TRUE(WaitUntil(
-        [&] {
-          const auto now = last();
-          return now.contains("epoch") && now["epoch"] > epochs;
-        },
-        absl::Seconds(60)))
-        << output();
+    ASSERT_TRUE(WaitUntil([&] {
+      const auto now = last();
+      return now.contains("epoch") && now["epoch"] > epochs;
+    })) << output();
     const std::string text = output();
     const std::string mark = name + " (pid ";
     const size_t at = text.find(mark);

@@ -15,6 +15,7 @@
 #include "nlohmann/json.hpp"
 #include "paramo/cluster.h"
 #include "paramo/v1/cluster.pb.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -49,13 +50,10 @@ class DevTest : public ::testing::Test {
     all.insert(all.end(), args.begin(), args.end());
     const std::string log = logs_.path() + "/dev.log";
     dev_ = StartBinary("paramo", all, log, {"TMPDIR=" + tmp_.path()});
-    ASSERT_TRUE(WaitUntil(
-        [&] {
-          up_ = nlohmann::json::parse(ReadWholeFile(log), nullptr, false);
-          return up_.is_object();
-        },
-        absl::Seconds(30)))
-        << ReadWholeFile(log);
+    ASSERT_TRUE(WaitUntil([&] {
+      up_ = nlohmann::json::parse(ReadWholeFile(log), nullptr, false);
+      return up_.is_object();
+    })) << ReadWholeFile(log);
     EXPECT_FALSE(std::filesystem::is_empty(tmp_.path()));
     for (const auto& process : up_["processes"]) {
       EXPECT_TRUE(ProcessExists(process["pid"])) << process;
@@ -113,7 +111,7 @@ TEST_F(DevTest, GivesAClusterAndLeavesNothingOnCtrlC) {
   ASSERT_TRUE(state.ok()) << state.status();
   EXPECT_EQ(state->servers_size(), 3);
   dev_->Signal(SIGINT);
-  ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+  ASSERT_TRUE(dev_->WaitFor(kHangLimit));
   EXPECT_EQ(dev_->Outcome(), "exit status 0");
   ExpectNothingLeft();
 }
@@ -121,14 +119,14 @@ TEST_F(DevTest, GivesAClusterAndLeavesNothingOnCtrlC) {
 TEST_F(DevTest, LeavesNothingWhenItIsKilled) {
   Start({"--servers", "2"});
   dev_->Signal(SIGKILL);
-  ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+  ASSERT_TRUE(dev_->WaitFor(kHangLimit));
   ExpectNothingLeft();
 }
 
 TEST_F(DevTest, LeavesNothingWhenItsTerminalGoesAway) {
   Start({"--servers", "1"});
   dev_->Signal(SIGHUP);
-  ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+  ASSERT_TRUE(dev_->WaitFor(kHangLimit));
   ExpectNothingLeft();
 }
 
@@ -144,7 +142,7 @@ TEST_F(DevTest, WhatIsKilledStartsAgain) {
     EXPECT_TRUE(WaitUntil([&] { return AllInSync(coordinator, 2); }));
   }
   dev_->Signal(SIGINT);
-  ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+  ASSERT_TRUE(dev_->WaitFor(kHangLimit));
   EXPECT_EQ(dev_->Outcome(), "exit status 0");
   ExpectNothingLeft();
 }
@@ -156,7 +154,7 @@ TEST_F(DevTest, EndsWithAReasonWhenAServerFails) {
   std::filesystem::rename(data, data + ".gone");
   std::ofstream(data) << "no directory";
   ASSERT_EQ(kill(up_["processes"][1]["pid"].get<int>(), SIGKILL), 0);
-  ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+  ASSERT_TRUE(dev_->WaitFor(kHangLimit));
   EXPECT_EQ(dev_->Outcome(), "exit status 1");
   EXPECT_THAT(ReadWholeFile(logs_.path() + "/dev.log"),
               ::testing::HasSubstr("server-1 ended by itself (exit status "));
@@ -169,7 +167,7 @@ TEST_F(DevTest, TheShardsOfAFolderAreTaken) {
     const auto state = Peer(up_["address"].get<std::string>()).State();
     EXPECT_TRUE(state.ok()) << state.status();
     dev_->Signal(SIGTERM);
-    EXPECT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+    EXPECT_TRUE(dev_->WaitFor(kHangLimit));
     std::filesystem::remove(logs_.path() + "/dev.log");
     return state.ok() ? state->shards_size() : 0;
   };
@@ -198,7 +196,7 @@ TEST_F(DevTest, ServersWithAFolderMayStoreTheirRowsUnlessItIsToldAgain) {
     } else {
       ASSERT_EQ(kill(server, SIGCONT), 0);
     }
-    ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+    ASSERT_TRUE(dev_->WaitFor(kHangLimit));
     EXPECT_EQ(dev_->Outcome(), "exit status 0");
     EXPECT_THAT(ReadWholeFile(kept.path() + "/server-1/PARAMO"),
                 ::testing::HasSubstr(told_again ? "clean no" : "clean yes"));
@@ -213,7 +211,7 @@ TEST_F(DevTest, KeepsItsDataInAFolderThatIsNamed) {
     Start({"--servers", "2", "--dir", kept.path()});
     EXPECT_EQ(PushOnce(*Connect()), expected);
     dev_->Signal(SIGTERM);
-    ASSERT_TRUE(dev_->WaitFor(absl::Seconds(20)));
+    ASSERT_TRUE(dev_->WaitFor(kHangLimit));
     EXPECT_EQ(dev_->Outcome(), "exit status 0");
     ExpectNothingLeft();
     std::filesystem::remove(logs_.path() + "/dev.log");

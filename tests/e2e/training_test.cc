@@ -9,6 +9,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_replace.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -40,7 +41,7 @@ class TrainingTest : public ::testing::Test {
           absl::StrCat(dir_.path(), "/worker-", i)));
     }
     for (int i = 0; i < 2; ++i) {
-      EXPECT_TRUE(workers[i]->WaitFor(absl::Seconds(60)));
+      EXPECT_TRUE(workers[i]->WaitFor(kHangLimit));
       EXPECT_TRUE(workers[i]->succeeded())
           << workers[i]->Outcome() << "\n"
           << ReadWholeFile(absl::StrCat(dir_.path(), "/worker-", i));
@@ -51,8 +52,7 @@ class TrainingTest : public ::testing::Test {
     const std::string weights = job + ".reference.npz";
     const Ran reference =
         RunBinary("paramo-worker",
-                  {"--reference", "--job", job, "--save-weights", weights}, {},
-                  absl::Seconds(60));
+                  {"--reference", "--job", job, "--save-weights", weights});
     EXPECT_EQ(reference.outcome, "exit status 0") << reference.output;
     return weights;
   }
@@ -67,7 +67,7 @@ class TrainingTest : public ::testing::Test {
     compare.log_file = dir_.path() + "/compare.log";
     auto python = cli::Process::Start(compare);
     if (!python.ok()) return python.status().ToString();
-    EXPECT_TRUE((*python)->WaitFor(absl::Seconds(30)));
+    EXPECT_TRUE((*python)->WaitFor(kHangLimit));
     EXPECT_TRUE((*python)->succeeded()) << ReadWholeFile(compare.log_file);
     return ReadWholeFile(compare.log_file);
   }

@@ -22,7 +22,7 @@ function(paramo_fuzz name)
     add_dependencies(tests fuzz_${name})
     target_link_libraries(fuzz_${name} PRIVATE fuzz_replay)
     add_test(NAME fuzz.${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/replay $<TARGET_FILE:fuzz_${name}>)
-    set_tests_properties(fuzz.${name} PROPERTIES LABELS fuzz TIMEOUT 120)
+    set_tests_properties(fuzz.${name} PROPERTIES LABELS fuzz TIMEOUT ${PARAMO_TEST_TIMEOUT})
   endif()
 endfunction()
 

@@ -5,8 +5,7 @@ if(PARAMO_SPIN)
   add_test(NAME model
     COMMAND ${Python3_EXECUTABLE} ${CMAKE_CURRENT_SOURCE_DIR}/run.py
       ${CMAKE_CURRENT_SOURCE_DIR}/replication.pml ${CMAKE_CURRENT_BINARY_DIR})
-  # 25 s of processor time alone; the rest is for machines with other work.
-  set_tests_properties(model PROPERTIES LABELS "model" TIMEOUT 600)
+  set_tests_properties(model PROPERTIES LABELS "model" TIMEOUT ${PARAMO_TEST_TIMEOUT})
 else()
   message(STATUS "spin is missing: no test `model` (deploy/packages.txt)")
 endif()

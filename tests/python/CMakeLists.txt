@@ -22,7 +22,7 @@ set(pytest ${test_python} -m pytest -q -rs -p no:cacheprovider -c
 
 function(paramo_python_test name)
   add_test(NAME python.${name} COMMAND ${pytest} ${ARGN})
-  set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT 600
+  set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT ${PARAMO_TEST_TIMEOUT}
     COST 30  # starts before the unit tests, which fill the end of a run evenly
     SKIP_RETURN_CODE 5  # pytest: every test of the file was skipped
     ENVIRONMENT "${python_environment}" WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})

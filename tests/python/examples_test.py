@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import pytest
+from storage_cluster import TIMEOUT
 
 FOLDER = (pathlib.Path(os.environ["PARAMO_SOURCE"]) / "client" / "python"
           / "examples")
@@ -29,7 +30,8 @@ needs_torch = pytest.mark.skipif(not has_torch(),
 def run(name, address, *arguments):
     done = subprocess.run(
         [sys.executable, FOLDER / name, *arguments], capture_output=True,
-        text=True, env={**os.environ, "PARAMO_ADDRESS": address}, timeout=170)
+        text=True, env={**os.environ, "PARAMO_ADDRESS": address},
+        timeout=TIMEOUT)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

@@ -7,6 +7,7 @@ import subprocess
 
 import numpy as np
 import pytest
+from storage_cluster import TIMEOUT
 
 import paramo
 from paramo.local import binary
@@ -42,7 +43,7 @@ def worker(tmp_path, address, name):
 
 
 def output(process, status=0):
-    text = process.communicate(timeout=120)[0]
+    text = process.communicate(timeout=TIMEOUT)[0]
     assert process.returncode == status, text
     return text
 

@@ -10,6 +10,7 @@ import subprocess
 import pytest
 from dashboard_support import request
 from private_network import wait_until
+from storage_cluster import TIMEOUT
 
 import paramo
 from paramo.local import binary
@@ -81,7 +82,7 @@ def test_sigterm_cancels_registration(start, addresses, tmp_path, capfd):
     server = start("server", "--ready-file", tmp_path / "ready")
     health(addresses["server"])
     server.terminate()
-    assert server.wait(60) == 0  # a registration that times out gives 1
+    assert server.wait(TIMEOUT) == 0  # a registration that times out gives 1
     assert "stopped before registering" in capfd.readouterr().err
     assert not (tmp_path / "ready").exists()
 
@@ -154,7 +155,7 @@ def test_doctor_fails_without_a_coordinator(start, addresses):
     ("coordinator", "0.0.0.0:7700")])
 def test_an_unusable_advertised_address_is_refused(start, capfd, role,
                                                    advertise):
-    assert start(role, "--advertise", advertise).wait(60) == 1
+    assert start(role, "--advertise", advertise).wait(TIMEOUT) == 1
     assert "--advertise" in capfd.readouterr().err
 
 

@@ -8,6 +8,7 @@ import sys
 import numpy as np
 import pytest
 from job_support import summary, wait_until
+from storage_cluster import TIMEOUT
 
 from paramo.local import binary
 
@@ -57,7 +58,7 @@ def start():
 
 
 def output_of(process):
-    output, errors = process.communicate(timeout=90)
+    output, errors = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, errors
     return output
 
@@ -94,7 +95,7 @@ with paramo.connect("{address}").job("{name}", workers=2) as job:
 """)
     wait_until(lambda: summary(address, name).get("deaths"))
     worker.send_signal(signal.SIGCONT)
-    assert "were discarded" in worker.communicate(timeout=60)[1]
+    assert "were discarded" in worker.communicate(timeout=TIMEOUT)[1]
     assert worker.returncode == 1
 
 
@@ -112,7 +113,7 @@ def test_sigterm_is_no_success_and_the_job_resumes(address, name, start,
     worker = start(*command, "--address", address, "--slow-factor", 1000)
     assert any("after epoch 1" in line for line in worker.stderr)
     worker.terminate()
-    assert "stopped by a signal" in worker.communicate(timeout=60)[1]
+    assert "stopped by a signal" in worker.communicate(timeout=TIMEOUT)[1]
     assert worker.returncode == 1
     assert summary(address, name)["phase"] == "waiting"
 

@@ -4,6 +4,7 @@ import threading
 
 import numpy as np
 import pytest
+from storage_cluster import TIMEOUT
 
 import paramo
 
@@ -25,7 +26,7 @@ def in_threads(address, workers, work):
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(60)
+        thread.join(TIMEOUT)
     if errors:
         raise errors[0]
     return answers
@@ -83,7 +84,7 @@ def test_ssp_bounds_staleness(address, name):
         with cluster.job(f"{name}-job", sync=paramo.SSP(2), workers=2) as job:
             job.barrier("begin")
             if number == 0:
-                slow_may_go.wait(30)
+                slow_may_go.wait(TIMEOUT)
                 for _ in range(3):
                     table.pull([1])
                     job.clock()
@@ -130,7 +131,7 @@ def test_who_joins_first_waits_for_the_others(address, name, sync):
     def work(cluster, number):
         table = cluster.table(name, dim=1, rule=paramo.SGD(lr=1))
         if number == 1:
-            first_has_worked.wait(30)
+            first_has_worked.wait(TIMEOUT)
         with cluster.job(f"{name}-job", sync=sync, workers=2) as job:
             assert (table.pull([number]) == 0).all()
             table.push([number], np.ones((1, 1), np.float32))

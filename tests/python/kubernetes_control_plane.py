@@ -10,6 +10,7 @@ import ssl
 import subprocess
 
 from private_network import wait_until
+from storage_cluster import TIMEOUT
 
 # The node lifecycle controller is left out, because nodes send no heartbeats.
 CONTROLLERS = ("statefulset,deployment,replicaset,job,disruption,"
@@ -77,7 +78,7 @@ class ControlPlane:
             f"--token-auth-file={folder}/tokens",
             "--disable-admission-plugins=TaintNodesByCondition",
             "--feature-gates=PodTopologyLabelsAdmission=true")
-        wait_until(self._is_ready, 240)
+        wait_until(self._is_ready)
         flags = [f"--kubeconfig={self._kubeconfig}", "--leader-elect=false",
                  "--secure-port=0"]
         self._start("kube-controller-manager", *flags,
@@ -111,7 +112,7 @@ class ControlPlane:
         env = {"PATH": os.environ["PATH"], "HOME": self._network.folder,
                "KUBECONFIG": self._kubeconfig}
         return subprocess.run(["helm", *arguments], env=env, text=True,
-                              capture_output=True, timeout=240, **options)
+                              capture_output=True, timeout=TIMEOUT, **options)
 
     def _start(self, *command):
         with open(self._network.folder / f"{command[0]}.log", "w") as log:

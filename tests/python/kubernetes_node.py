@@ -15,6 +15,7 @@ import subprocess
 import zlib
 
 from private_network import wait_until
+from storage_cluster import TIMEOUT
 
 
 class Nodes:
@@ -80,7 +81,7 @@ class Pod:
         """Returns the command's output, or None if it fails."""
         process = self.host.start(*self._in_container(command), text=True,
                                   stdout=subprocess.PIPE)
-        output, _ = process.communicate(timeout=120)
+        output, _ = process.communicate(timeout=TIMEOUT)
         return None if process.returncode else output
 
     def probe(self, kind):

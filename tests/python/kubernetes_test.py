@@ -17,6 +17,7 @@ from dockerfile import Image
 from kubernetes_control_plane import ETCD, ControlPlane, inside
 from kubernetes_node import Nodes
 from private_network import Network, wait_until
+from storage_cluster import TIMEOUT
 
 from paramo.local import binary
 
@@ -135,7 +136,7 @@ class Release:
             time.sleep(0.15)  # Limits the load of polling.
             self.nodes.sync(self.namespace)
             return condition()
-        return wait_until(step, 180)
+        return wait_until(step)
 
     def items(self, group, kind):
         return self.api.get(f"/apis/{group}/v1/{self.path}/{kind}")["items"]
@@ -203,7 +204,7 @@ class Release:
             "-c", COUNTER, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert client.stdout.readline() == b"started\n"
         yield
-        client.communicate(timeout=120)
+        client.communicate(timeout=TIMEOUT)
         assert client.returncode == 0
 
 

@@ -38,7 +38,7 @@ def run(script, within=HUNG, **environment):
     return out
 
 
-def wait_until(condition, within=30.0):
+def wait_until(condition, within=HUNG):
     deadline = time.monotonic() + within
     while not condition():
         assert time.monotonic() < deadline, "it did not come true"

@@ -51,7 +51,7 @@ class Pods(StorageCluster):
         self._start(name, [
             binary("paramo-server"), f"--coordinator={self.address}",
             f"--name={name}", f"--zone={self.zones[name]}",
-            "--handover-timeout=5m", "--flush-log-bytes=8MiB",
+            "--handover-timeout=10m", "--flush-log-bytes=8MiB",
             "--log-segment-bytes=16MiB"])
         self._wait(name)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from storage_cluster import wait_until
+from storage_cluster import TIMEOUT, wait_until
 
 from paramo.local import binary
 
@@ -58,7 +58,7 @@ def run(*flags, status=0):
         command(*flags),
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=TIMEOUT,
         check=False,
     )
     assert done.returncode == status, done.stderr
@@ -235,6 +235,6 @@ def test_a_worker_with_other_data_is_refused(address, name):
             assert "data differ" in run("--address", address, status=1).stderr
             Path("data").write_bytes(gzip.compress(CSV.encode()))
             run("--address", address)
-            assert first.wait(120) == 0
+            assert first.wait(TIMEOUT) == 0
         finally:
             first.kill()

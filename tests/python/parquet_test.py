@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 from dockerfile import BUILD, Image
 from s3_server import ACCESS_KEY, SECRET_KEY, Minio
+from storage_cluster import TIMEOUT
 
 import paramo
 from paramo.local import binary
@@ -51,7 +52,7 @@ def write_job(file: Any, kind: str = "deepfm", **keys: Any) -> None:
 def run(*flags: str, status: int = 0, program: Any = None) -> Any:
     done = subprocess.run(
         [program or binary("paramo-worker"), "--job", "job.yaml", *flags],
-        capture_output=True, text=True, timeout=120, check=False)
+        capture_output=True, text=True, timeout=TIMEOUT, check=False)
     assert done.returncode == status, done.stderr
     return done
 

@@ -9,13 +9,15 @@ import signal
 import subprocess
 import time
 
+from storage_cluster import TIMEOUT
+
 from paramo.local import binary
 
 DNS_ADDRESS = "192.0.2.53"
 
 
-def wait_until(condition, seconds=60):
-    deadline = time.monotonic() + seconds
+def wait_until(condition):
+    deadline = time.monotonic() + TIMEOUT
     while not (result := condition()):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.05)
@@ -40,7 +42,7 @@ class Host:
 
     def run(self, *command):
         return subprocess.run(
-            [*self._enter, *command], text=True, timeout=120,
+            [*self._enter, *command], text=True, timeout=TIMEOUT,
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
 
     def ip(self, arguments):

@@ -9,6 +9,7 @@ import weakref
 import numpy as np
 import pytest
 from lifetime_test import server_pids, stopped, wait_until
+from storage_cluster import TIMEOUT
 
 import paramo
 from paramo import gpu
@@ -44,7 +45,7 @@ def by_callback(future):
 @pytest.mark.parametrize("flushed", [False, True])
 @pytest.mark.parametrize("wait", [
     lambda future: future.result(),
-    lambda future: future.result(60),
+    lambda future: future.result(TIMEOUT),
     lambda future: future.exception(60),
     lambda future: wait_until(future.done),
     lambda future: concurrent.futures.wait([future], 60),
@@ -65,7 +66,7 @@ def test_several_threads_get_the_result(table):
         for _ in range(200):
             future = table.pull_async([1])
             waits = [pool.submit(future.result) for _ in range(4)]
-            assert [wait.result(60)[0, 0] for wait in waits] == [7] * 4
+            assert [wait.result(TIMEOUT)[0, 0] for wait in waits] == [7] * 4
 
 
 def test_closing_cancels_awaited_and_unused_futures(local, cluster, table):
@@ -100,4 +101,4 @@ def test_ctrl_c_while_collecting_keeps_the_result(cluster, table, monkeypatch):
     monkeypatch.setattr(gpu, "deliver", interrupt)
     with pytest.raises(KeyboardInterrupt):
         future.result()
-    assert future.result(60).tolist() == [[7]]
+    assert future.result(TIMEOUT).tolist() == [[7]]

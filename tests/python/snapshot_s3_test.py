@@ -16,7 +16,7 @@ from aws_issuer import ROLE, Issuer
 from s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
 from snapshot_support import (
     cli, command, contents, table_names, train, wait_until)
-from storage_cluster import StorageCluster
+from storage_cluster import TIMEOUT, StorageCluster
 
 if not shutil.which("minio"):
     pytest.skip("minio is not on PATH", allow_module_level=True)
@@ -179,7 +179,7 @@ def test_ctrl_c_cancels_a_snapshot(cluster, table, store, proxy, monkeypatch):
 
     def fault(method, target):
         if method == "PUT" and "/chunks/" in target:
-            release.wait(120)
+            release.wait(TIMEOUT)
 
     monkeypatch.setattr(proxy, "fault", fault)
     with subprocess.Popen(command("snapshot", "create", "a", "--to", store.url,

@@ -6,6 +6,7 @@ import subprocess
 import time
 
 import numpy as np
+from storage_cluster import TIMEOUT
 from paramo.local import binary
 
 
@@ -35,7 +36,7 @@ def cli_error(cluster, *arguments):
 
 
 def wait_until(condition):
-    deadline = time.monotonic() + 120
+    deadline = time.monotonic() + TIMEOUT
     while not (result := condition()):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.05)

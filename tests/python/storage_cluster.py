@@ -10,7 +10,8 @@ from pathlib import Path
 
 from paramo.local import binary
 
-TIMEOUT = 60
+# Seconds. Only a failing test waits this long; see tests/hang_limit.h.
+TIMEOUT = 300
 
 
 def wait_until(condition, period=0.01):

@@ -8,6 +8,7 @@ import tracemalloc
 import numpy as np
 import pytest
 from snapshot_support import cli
+from storage_cluster import TIMEOUT
 
 import paramo
 
@@ -181,11 +182,11 @@ def test_dlpack_tensors_are_not_copied(table):
 def test_futures_are_concurrent_futures(table):
     acks = [table.push_async([i], np.ones((1, 4), np.float32))
             for i in range(8)]
-    done, _ = concurrent.futures.wait(acks, timeout=30)
+    done, _ = concurrent.futures.wait(acks, timeout=TIMEOUT)
     assert len(done) == 8 and all(ack.result().applied == 1 for ack in acks)
     assert not acks[0].cancel()
     rows = np.empty((8, 4), np.float32)
-    assert table.pull_async(range(8), out=rows).result(30) is rows
+    assert table.pull_async(range(8), out=rows).result(TIMEOUT) is rows
     assert (rows == -1).all()
 
 
@@ -203,10 +204,10 @@ def test_an_errors_future_raises_it(cluster, name):
     table = cluster.table(name, dim=2)
     nan = np.full((1, 2), np.nan, np.float32)
     with pytest.raises(paramo.InvalidArgument, match="NaN"):
-        table.push_async([1], nan).result(30)
+        table.push_async([1], nan).result(TIMEOUT)
     cluster.drop(name)
     with pytest.raises(paramo.NotFound):
-        table.pull_async([1]).result(30)
+        table.pull_async([1]).result(TIMEOUT)
 
 
 def test_threads_run_beside_a_call(table):
@@ -255,6 +256,6 @@ def test_dense_begins_at_the_first_comers_values(cluster, name):
     dense.push({"b": np.full(5, 3, np.float32)})
     np.testing.assert_allclose(dense.pull()["b"], 0.9, rtol=1e-6)
     out = {"b": np.empty(5, np.float32)}
-    assert dense.pull_async(out).result(30)["b"] is out["b"]
+    assert dense.pull_async(out).result(TIMEOUT)["b"] is out["b"]
     assert (out["b"] < 0.91).all()
     assert "w[300, 7]" in repr(dense)

@@ -5,7 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from storage_cluster import wait_until
+from storage_cluster import TIMEOUT, wait_until
 
 import paramo
 
@@ -443,7 +443,7 @@ def test_workers_start_from_the_launchers_first_rank(
                     client, "job", announcing(client.job, joined)
                 )
             else:
-                assert joined.wait(60)
+                assert joined.wait(TIMEOUT)
             with remote.distribute(
                 model,
                 optim.Adagrad(parameters, 0.1),
@@ -494,7 +494,7 @@ def test_a_restarted_worker_does_not_reset_a_running_job(address, name):
                 train(model, optimizer, steps)
                 if optimizer.job.rank == 0:
                     raise OSError("crashed")
-                assert rejoined.wait(60)
+                assert rejoined.wait(TIMEOUT)
                 return train(model, optimizer, steps)
 
     def supervised(_):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from storage_cluster import TIMEOUT
 
 import paramo
 
@@ -259,6 +260,6 @@ def test_embedding_inside_ddp_under_torchrun(address):
          "--local-addr=127.0.0.1", "--rdzv-backend=c10d",
          "--rdzv-endpoint=127.0.0.1:0",
          Path(__file__).with_name("torch_ddp_worker.py")],
-        check=True, timeout=200, env={
+        check=True, timeout=TIMEOUT, env={
             **os.environ, "PARAMO_ADDRESS": address,
             "GLOO_SOCKET_IFNAME": "lo"})

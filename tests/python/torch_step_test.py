@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from storage_cluster import wait_until
+from storage_cluster import TIMEOUT, wait_until
 
 import paramo
 
@@ -339,7 +339,7 @@ def test_a_stale_step_does_not_wait_for_a_peer(address, name):
                 model, client, name, sync=paramo.BSP(), workers=2
             ) as optimizer,
         ):
-            assert rank == 0 or stepped.wait(60)
+            assert rank == 0 or stepped.wait(TIMEOUT)
             data = batches(2, seed=rank)
             for ids in optimizer.prefetch(data, staleness=1):
                 train(model, optimizer, [ids])
@@ -359,7 +359,7 @@ def test_a_step_outlasts_a_peer_that_is_slower_than_the_deadline(address, name):
             model, clients[rank], name, sync=paramo.BSP(), workers=2
         ) as optimizer:
             if rank == 1:  # until the peer has sent its pull twice more
-                ready.wait(60)
+                ready.wait(TIMEOUT)
                 wait_until(lambda: clients[0].stats["pulls"] >= pulls[0] + 4)
             else:
                 pulls.append(clients[0].stats["pulls"])

@@ -16,7 +16,7 @@ import safetensors.numpy
 import scipy.sparse
 from docs_test import BUILD, SOURCE, Terminal
 from sklearn import linear_model, metrics, preprocessing
-from storage_cluster import wait_until
+from storage_cluster import TIMEOUT, wait_until
 
 from paramo.local import binary
 
@@ -70,7 +70,7 @@ def start(*flags):
 def finish(process, status=0):
     with process:
         try:
-            out, err = process.communicate(timeout=240)
+            out, err = process.communicate(timeout=TIMEOUT)
         finally:
             process.kill()
     assert process.returncode == status, err
@@ -380,7 +380,7 @@ def test_early_stopping_survives_the_evaluating_worker(address, name):
         wait_until(lambda: any(evaluated()))
         victim = evaluated().index(True)
         workers[victim].kill()
-        assert workers[1 - victim].wait(240) == 0
+        assert workers[1 - victim].wait(TIMEOUT) == 0
     text = "".join(log.read_text() for log in logs)
     assert "stopping early" in text and "after epoch 200" not in text
 

@@ -21,4 +21,4 @@ set_target_properties(paramo-sim paramo-sim-bugs PROPERTIES
 
 add_test(NAME sim.seeds COMMAND paramo-sim --seeds 200)
 add_test(NAME sim.bugs COMMAND paramo-sim-bugs)
-set_tests_properties(sim.seeds sim.bugs PROPERTIES LABELS "sim" TIMEOUT 300)
+set_tests_properties(sim.seeds sim.bugs PROPERTIES LABELS "sim" TIMEOUT ${PARAMO_TEST_TIMEOUT})

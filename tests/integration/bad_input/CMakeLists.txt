@@ -8,7 +8,6 @@ paramo_test(bad_input
     paramo::common_hash paramo::common_wire paramo::common_routing
     paramo::server_replication paramo::proto_grpc gRPC::grpc++
     RocksDB::rocksdb-shared
-  LABELS integration
-  TIMEOUT 120)
+  LABELS integration)
 add_dependencies(bad_input_test paramo-coordinator paramo-server paramo-worker
   paramo)

@@ -25,9 +25,6 @@ constexpr uint32_t kDim = 1024;
 constexpr size_t kRows = 256;  // of 4 KiB: a push of 1 MiB
 constexpr uint32_t kShards = 8;
 
-// Replicas are whole again; a busy machine suspects servers that are well.
-constexpr absl::Duration kHealed = absl::Seconds(60);
-
 // The target is a minute: PARAMO_OVERLOAD_SECONDS=60.
 absl::Duration HowLong() {
   const char* seconds = std::getenv("PARAMO_OVERLOAD_SECONDS");
@@ -214,7 +211,7 @@ class OverloadTest : public ::testing::Test {
 TEST_F(OverloadTest, G13_ExcessIsRefusedAndMemoryStaysBounded) {
   for (int server = 0; server < 2; ++server) StartFlood(server);
   ASSERT_GE(floods_.size(), kShards / 2);
-  EXPECT_TRUE(WaitUntil([this] { return Sum(&Flood::refused) > 0; }, kHealed));
+  EXPECT_TRUE(WaitUntil([this] { return Sum(&Flood::refused) > 0; }));
   ExpectOthersServed(HowLong());
   ExpectBounded();
   EXPECT_GT(Sum(&Flood::applied), 0);
@@ -239,7 +236,7 @@ TEST_F(OverloadTest, G13_AStoppedBackupCostsItsPrimaryNoMemory) {
   ExpectPeakBelow(cluster_.pid(leader), resident_[leader] + kResidentMore);
   floods_.clear();
   cluster_.Signal(backup, SIGCONT);
-  EXPECT_TRUE(WaitUntil([this] { return InSync(); }, kHealed));
+  EXPECT_TRUE(WaitUntil([this] { return InSync(); }));
   ExpectBounded();
 }
 

@@ -13,6 +13,7 @@
 #include <fstream>
 
 #include "absl/strings/match.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/bad_input/bad_input_testing.h"
 
 namespace paramo::test {
@@ -98,7 +99,7 @@ class StoreTest : public ::testing::Test {
              !server->Running();
     }));
     server->Signal(SIGTERM);
-    EXPECT_TRUE(server->WaitFor(absl::Seconds(20)));
+    EXPECT_TRUE(server->WaitFor(kHangLimit));
     EXPECT_EQ(server->Outcome(), "exit status 0");
     const std::string aside = copy_.string() + "/rows.damaged-1";
     EXPECT_THAT(ReadWholeFile(log),

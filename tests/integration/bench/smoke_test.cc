@@ -12,6 +12,7 @@
 #include "absl/strings/str_split.h"
 #include "client/cli/local/process.h"
 #include "nlohmann/json.hpp"
+#include "tests/hang_limit.h"
 
 namespace paramo::bench {
 namespace {
@@ -41,7 +42,7 @@ void RunParamoBench(const std::string& name, std::vector<std::string> args) {
                       {PARAMO_BINARY_DIR "/paramo", "bench"});
   auto process = cli::Process::Start(options);
   ASSERT_TRUE(process.ok());
-  EXPECT_TRUE((*process)->WaitFor(absl::Seconds(60)));
+  EXPECT_TRUE((*process)->WaitFor(kHangLimit));
   EXPECT_TRUE((*process)->succeeded()) << (*process)->Outcome() << "\n"
                                        << cli::LogTail(options.log_file);
 }
@@ -126,7 +127,7 @@ TEST(LargeTest, RefusesATableThatTheDiskCannotHoldAndLeavesNothing) {
                       {"bench", "large", "--rows=1e3,1e12", "--dim=1024"});
   auto process = cli::Process::Start(options);
   ASSERT_TRUE(process.ok());
-  ASSERT_TRUE((*process)->WaitFor(absl::Seconds(60)));
+  ASSERT_TRUE((*process)->WaitFor(kHangLimit));
   EXPECT_TRUE((*process)->failed());
   const std::string output = cli::LogTail(options.log_file);
   EXPECT_THAT(output, ::testing::HasSubstr("1e12 rows need"));

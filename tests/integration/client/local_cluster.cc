@@ -15,11 +15,10 @@
 
 #include "absl/time/clock.h"
 #include "common/base/check.h"
+#include "tests/hang_limit.h"
 
 namespace paramo {
 namespace {
-
-constexpr absl::Duration kReadyTimeout = absl::Seconds(30);
 
 std::string Binary(const std::string& name) {
   return std::string(PARAMO_BINARY_DIR) + "/" + name;
@@ -28,7 +27,7 @@ std::string Binary(const std::string& name) {
 // The `address=` line of a ready file, once the process has written it.
 std::string WaitForAddress(const std::string& ready_file,
                            const std::string& log_file) {
-  const absl::Time deadline = absl::Now() + kReadyTimeout;
+  const absl::Time deadline = absl::Now() + kHangLimit;
   while (absl::Now() < deadline) {
     std::istringstream lines(ReadFile(ready_file));
     for (std::string line; std::getline(lines, line);) {

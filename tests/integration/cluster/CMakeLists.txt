@@ -11,8 +11,7 @@ paramo_test(cluster
     restart_test.cc failover_test.cc large_round_test.cc move_test.cc repair_test.cc shared_memory_test.cc
     simple_client_test.cc unsafe_promote_test.cc
   DEPS paramo::tests_integration_cluster paramo::common_routing ZLIB::ZLIB
-  LABELS integration
-  TIMEOUT 60)
+  LABELS integration)
 # Processes that it starts.
 add_executable(pushing_client EXCLUDE_FROM_ALL pushing_client.cc)
 target_link_libraries(pushing_client PRIVATE paramo::client_core)

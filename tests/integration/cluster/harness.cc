@@ -20,9 +20,6 @@
 namespace paramo::test {
 namespace {
 
-constexpr absl::Duration kReadyWithin = absl::Seconds(30);
-constexpr absl::Duration kStopWithin = absl::Seconds(30);
-
 [[noreturn]] void Die(const std::string& why) {
   std::fprintf(stderr, "%s\n", why.c_str());
   std::abort();
@@ -227,7 +224,7 @@ void TestCluster::Await(Node& node) {
             absl::StrCat(dir(), "/", node.name, ".ready"))["address"];
         return !address.empty() || !node.process->Running();
       },
-      kReadyWithin);
+      kHangLimit);
   if (!ready || address.empty()) {
     Die(absl::StrCat(node.name, " is not ready (", node.process->Outcome(),
                      "); its log:\n",
@@ -289,7 +286,7 @@ void TestCluster::WaitUntilUp() {
         }
         return served == state->shards_size();
       },
-      kReadyWithin);
+      kHangLimit);
   if (!up) {
     Die(absl::StrCat("the cluster does not come up; the coordinator's log:\n",
                      ReadWholeFile(LogFile(dir(), "coordinator"))));
@@ -314,13 +311,13 @@ void TestCluster::Signal(int server, int signal) {
 
 std::string TestCluster::StopServer(int server, int signal) {
   Signal(server, signal);
-  if (!servers_[server].process->WaitFor(kStopWithin)) return "did not stop";
+  if (!servers_[server].process->WaitFor(kHangLimit)) return "did not stop";
   return servers_[server].process->Outcome();
 }
 
 std::string TestCluster::StopCoordinator(int signal) {
   coordinator_.process->Signal(signal);
-  if (!coordinator_.process->WaitFor(kStopWithin)) return "did not stop";
+  if (!coordinator_.process->WaitFor(kHangLimit)) return "did not stop";
   return coordinator_.process->Outcome();
 }
 

@@ -16,6 +16,7 @@
 #include "absl/time/time.h"
 #include "client/cli/local/process.h"
 #include "paramo/cluster.h"
+#include "tests/hang_limit.h"
 
 namespace paramo::v1 {
 class AlterTableRequest;
@@ -35,7 +36,7 @@ namespace paramo::test {
 
 // Polls until it holds; false when it does not within `timeout`.
 bool WaitUntil(const std::function<bool()>& condition,
-               absl::Duration timeout = absl::Seconds(20));
+               absl::Duration timeout = kHangLimit);
 
 // A directory under /tmp that goes with the object.
 class TempDir {
@@ -71,7 +72,7 @@ struct Ran {
 // Runs it to its end; killed after `within`.
 Ran RunBinary(const std::string& name, const std::vector<std::string>& args,
               const std::vector<std::string>& environment = {},
-              absl::Duration within = absl::Seconds(30));
+              absl::Duration within = kHangLimit);
 
 bool ProcessExists(pid_t pid);  // and is no zombie
 size_t ResidentBytes(pid_t pid);

@@ -85,8 +85,8 @@ TEST(LargeRoundTest, ClosesThoughItsGradientsDoNotFitAndServersDie) {
     });
   }
   for (int server = 0; server < 2; ++server) {
-    EXPECT_TRUE(WaitUntil([&] { return steps >= kWorkers * (server + 1) + 1; },
-                          absl::Seconds(40)));
+    EXPECT_TRUE(
+        WaitUntil([&] { return steps >= kWorkers * (server + 1) + 1; }));
     cluster.StopServer(server, SIGKILL);
     cluster.StartServer(server);
     cluster.WaitUntilUp();

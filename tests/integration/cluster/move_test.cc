@@ -9,6 +9,7 @@
 #include <map>
 
 #include "absl/strings/str_cat.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/counted_cluster.h"
 
 namespace paramo::test {
@@ -24,7 +25,7 @@ class MoveTest : public CountedClusterTest {
   }
 
   Ran Paramo(std::vector<std::string> args,
-             absl::Duration within = absl::Seconds(30)) {
+             absl::Duration within = kHangLimit) {
     args.push_back("--address");
     args.push_back(cluster_.coordinator().address());
     return RunBinary("paramo", args, {}, within);
@@ -164,7 +165,7 @@ TEST_F(BalanceTest, PrimariesReturnToAServerThatDiedAndCostNoPush) {
   cluster_.StartServer(0);
   EXPECT_TRUE(WaitUntil([&] { return InSync(3); }));
   TakeWorstMs();
-  EXPECT_TRUE(WaitUntil([&] { return Balanced(); }, absl::Seconds(40)));
+  EXPECT_TRUE(WaitUntil([&] { return Balanced(); }));
   WaitForPushes(20);
   std::printf("longest push while balancing: %.1f ms\n", TakeWorstMs());
   StopLoad();
@@ -204,13 +205,12 @@ TEST_F(ReplicaBalanceTest, AServerThatDiedGetsItsShareOfReplicasAgain) {
   }));
   cluster_.StartServer(0);
   TakeWorstMs();
-  EXPECT_TRUE(WaitUntil(
-      [&] {
+  EXPECT_TRUE(
+      WaitUntil([&] {
         auto [held, led] = HeldAndLed();
         return std::minmax({held[1], held[2], held[3]}) == std::pair(10, 11) &&
                std::minmax({led[1], led[2], led[3]}) == std::pair(5, 6);
-      },
-      absl::Seconds(60)));
+      }));
   WaitForPushes(20);
   std::printf("longest push while balancing: %.1f ms\n", TakeWorstMs());
   StopLoad();

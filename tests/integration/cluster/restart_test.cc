@@ -21,6 +21,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/data.pb.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -367,7 +368,7 @@ TEST_F(KillTest, OfAServerKeepsAnExportWaiting) {
   EXPECT_FALSE(exporting->WaitFor(absl::Milliseconds(300)))
       << ReadWholeFile(log);
   cluster_.StartServer(0);
-  ASSERT_TRUE(exporting->WaitFor(absl::Seconds(30)));
+  ASSERT_TRUE(exporting->WaitFor(kHangLimit));
   EXPECT_EQ(exporting->Outcome(), kStopped) << ReadWholeFile(log);
   EXPECT_THAT(ReadWholeFile(file), HasSubstr("'shape': (200,)"));
 }

@@ -16,6 +16,7 @@
 #include "common/base/random.h"
 #include "common/routing/routing.h"
 #include "common/wire/seal.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/counted_cluster.h"
 
 namespace paramo::test {
@@ -102,7 +103,7 @@ class KilledClientsTest : public CountedClusterTest {
     ASSERT_TRUE(WaitUntil([&] { return due() || !victim->Running(); }));
     EXPECT_TRUE(victim->Running()) << ReadWholeFile(log);
     victim->Signal(SIGKILL);
-    EXPECT_TRUE(victim->WaitFor(absl::Seconds(20)));
+    EXPECT_TRUE(victim->WaitFor(kHangLimit));
     EXPECT_EQ(victim->Outcome(), "killed by signal 9 (Killed)");
     auto printed = Printed(ReadWholeFile(log));
     sent_ += printed["sent"];

@@ -8,6 +8,7 @@
 #include "common/wire/reply.h"
 #include "paramo/v1/cluster.pb.h"
 #include "tests/chaos/proxy.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/coordinator/coordinator_testing.h"
 
 namespace paramo {
@@ -60,7 +61,7 @@ class ProberTest : public testing::Test {
   }
   // Time passes by being read.
   bool Comes(const std::function<bool(absl::Duration silence)>& wanted) {
-    const absl::Time deadline = absl::Now() + absl::Seconds(20);
+    const absl::Time deadline = absl::Now() + kHangLimit;
     while (absl::Now() < deadline) {
       // Another one answers all the time.
       liveness_.Answered(2, kIncarnation, time_.Now(), time_.Now());

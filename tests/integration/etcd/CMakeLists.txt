@@ -12,14 +12,12 @@ paramo_test(etcd_kv
   DEPS paramo::tests_integration_etcd paramo::server_coordinator
        paramo::common_clock
   LABELS integration
-  WHOLE
-  TIMEOUT 300)
+  WHOLE)
 add_dependencies(etcd_kv_test paramo)
 paramo_test(coordinators
   SOURCES bad_store_test.cc failover_test.cc security_test.cc
   DEPS paramo::tests_integration_etcd paramo::server_coordinator
        paramo::common_transport paramo::proto_etcd paramo::proto_grpc
   LABELS integration
-  WHOLE
-  TIMEOUT 300)
+  WHOLE)
 add_dependencies(coordinators_test paramo paramo-coordinator paramo-server)

@@ -274,12 +274,10 @@ TEST_F(BadStoreTest, E1_AnEntryChangedUnderTheLeaderEndsItsTerm) {
   const int64_t since = LeaderSince();
   Put("sessions/next", "5000");
   // The next block of numbers is guarded by the revision that was seen.
-  ASSERT_TRUE(WaitUntil(
-      [&] {
-        (void)one_->Leads();
-        return LeaderSince() != since && LeaderSince() != 0 && one_->Leads();
-      },
-      absl::Seconds(60)));
+  ASSERT_TRUE(WaitUntil([&] {
+    (void)one_->Leads();
+    return LeaderSince() != since && LeaderSince() != 0 && one_->Leads();
+  }));
   EXPECT_GE(one_->session(), 5000u);
 }
 
@@ -289,7 +287,7 @@ TEST_F(BadStoreTest, E1_AFullEtcdEndsTheTermAndRoomBeginsANewOne) {
   SharedEtcd().SetNoSpace(true);
   const int64_t since = LeaderSince();
   // Reads go on; the first write fails, and with it the term.
-  ASSERT_TRUE(WaitUntil([this] { return !one_->Leads(); }, absl::Seconds(60)));
+  ASSERT_TRUE(WaitUntil([this] { return !one_->Leads(); }));
   EXPECT_TRUE(WaitUntil([&] { return LeaderSince() != since; }));
   SharedEtcd().SetNoSpace(false);
   ASSERT_TRUE(WaitUntil([this] { return one_->Leads(); }));

@@ -13,6 +13,7 @@
 #include "absl/time/clock.h"
 #include "common/transport/settings.h"
 #include "etcd/etcd.grpc.pb.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -82,7 +83,7 @@ EtcdCluster::EtcdCluster(int members, EtcdTls tls) {
 EtcdCluster::~EtcdCluster() {
   members_.reset();
   janitor_input_.write.Close();
-  janitor_->WaitFor(absl::Seconds(20));
+  janitor_->WaitFor(kHangLimit);
 }
 
 void EtcdCluster::Start(int member) {
@@ -96,7 +97,7 @@ void EtcdCluster::Signal(int member, int signal) {
 
 void EtcdCluster::Kill(int member) {
   Signal(member, SIGKILL);
-  if (!members_->process(member).WaitFor(absl::Seconds(10))) Die("not killed");
+  if (!members_->process(member).WaitFor(kHangLimit)) Die("not killed");
 }
 
 void EtcdCluster::Restart() {

@@ -18,6 +18,7 @@
 #include "paramo/job.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
 
@@ -73,14 +74,13 @@ class Fleet {
   // On a starved machine a leader may lose its lease and win it back.
   int AwaitLeader() const {
     int leader = -1;
-    EXPECT_TRUE(
-        WaitUntil([&] { return (leader = Leader()) >= 0; }, absl::Seconds(60)));
+    EXPECT_TRUE(WaitUntil([&] { return (leader = Leader()) >= 0; }));
     return leader;
   }
   void Signal(int node, int signal) { nodes_[node].process->Signal(signal); }
   std::string Stop(int node, int signal) {
     Signal(node, signal);
-    if (!nodes_[node].process->WaitFor(absl::Seconds(30))) return "runs on";
+    if (!nodes_[node].process->WaitFor(kHangLimit)) return "runs on";
     return nodes_[node].process->Outcome();
   }
   std::string log(int node) const {
@@ -125,12 +125,10 @@ class Fleet {
     node.process = *std::move(process);
   }
   void Await(Node& node) {
-    EXPECT_TRUE(WaitUntil(
-        [&] {
-          node.address = cli::ReadReadyFile(ReadyFile(node))["address"];
-          return !node.address.empty() || !node.process->Running();
-        },
-        absl::Seconds(60)));
+    EXPECT_TRUE(WaitUntil([&] {
+      node.address = cli::ReadReadyFile(ReadyFile(node))["address"];
+      return !node.address.empty() || !node.process->Running();
+    }));
     ASSERT_FALSE(node.address.empty())
         << node.process->Outcome() << "\n"
         << ReadWholeFile(absl::StrCat(dir_.path(), "/", node.name, ".log"));
@@ -209,8 +207,7 @@ TableSpec Counting(const std::string& name) {
 double SecondsUntilATableIsMade(Cluster& cluster, const std::string& name) {
   const absl::Time start = absl::Now();
   EXPECT_TRUE(
-      WaitUntil([&] { return cluster.CreateTable(Counting(name)).ok(); },
-                absl::Seconds(60)));
+      WaitUntil([&] { return cluster.CreateTable(Counting(name)).ok(); }));
   return absl::ToDoubleSeconds(absl::Now() - start);
 }
 

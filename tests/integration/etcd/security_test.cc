@@ -15,6 +15,7 @@
 #include "etcd/etcd.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/kv/etcd_kv.h"
+#include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
 #include "tests/integration/etcd/etcd_proxy.h"
@@ -182,7 +183,7 @@ TEST_F(SecurityTest, ACertificateAndAPasswordOpenIt) {
   ASSERT_NE(session, 0u) << log();
   // Another one finds what this one wrote.
   coordinator_->Signal(SIGTERM);
-  EXPECT_TRUE(coordinator_->WaitFor(absl::Seconds(20)));
+  EXPECT_TRUE(coordinator_->WaitFor(kHangLimit));
   EXPECT_EQ(coordinator_->Outcome(), "exit status 0") << log();
   Start({Tls("ours", "client"), User("paramo", kPassword)});
   EXPECT_TRUE(WaitUntil([&] { return Leads(); })) << log();

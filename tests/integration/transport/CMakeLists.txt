@@ -3,5 +3,4 @@ paramo_test(transport
     bad_input_test.cc shm_test.cc side_call_test.cc stall_test.cc state_watch_test.cc timer_test.cc
   DEPS paramo::common_transport paramo::common_hash paramo::common_wire paramo::proto_grpc
     gRPC::grpc++
-  LABELS integration
-  TIMEOUT 60)
+  LABELS integration)

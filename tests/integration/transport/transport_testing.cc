@@ -16,6 +16,7 @@
 #include "absl/time/clock.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
+#include "tests/hang_limit.h"
 
 namespace paramo {
 
@@ -80,7 +81,7 @@ DataChannel::Options ChannelTo(int port) {
 }
 
 bool WaitUntil(const std::function<bool()>& condition) {
-  const absl::Time end = absl::Now() + absl::Seconds(10);
+  const absl::Time end = absl::Now() + kHangLimit;
   while (!condition()) {
     if (absl::Now() > end) return false;
     absl::SleepFor(absl::Milliseconds(5));
@@ -102,11 +103,11 @@ DataChannel::Done Outcome::Done() const {
 }
 
 absl::StatusOr<std::string> Outcome::Wait() const {
-  const absl::Time end = absl::Now() + absl::Seconds(20);
+  const absl::Time end = absl::Now() + kHangLimit;
   MutexLock lock(state_->mu);
   while (state_->count == 0) {
     if (absl::Now() > end) {
-      ADD_FAILURE() << "no outcome within 20 s";
+      ADD_FAILURE() << "no outcome within " << kHangLimit;
       return absl::InternalError("no outcome");
     }
     state_->cv.WaitFor(state_->mu, end - absl::Now());

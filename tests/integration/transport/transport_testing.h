@@ -12,6 +12,7 @@
 #include "common/metrics/metrics.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/server/data_server.h"
+#include "tests/hang_limit.h"
 
 namespace paramo {
 
@@ -31,7 +32,7 @@ std::unique_ptr<DataServer> StartServer(DataServer::Options options);
 
 DataChannel::Options ChannelTo(int port);
 
-// Polls until it holds; false after 10 s.
+// Polls until it holds; false after kHangLimit.
 bool WaitUntil(const std::function<bool()>& condition);
 
 // Collects the outcome of one request, and how often it was reported.
@@ -39,7 +40,7 @@ class Outcome {
  public:
   Outcome() : state_(std::make_shared<State>()) {}
   DataChannel::Done Done() const;
-  // Waits for it; the test fails after 20 s.
+  // Waits for it; the test fails after kHangLimit.
   absl::StatusOr<std::string> Wait() const;
   int count() const;
 

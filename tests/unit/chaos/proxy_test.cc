@@ -16,6 +16,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/transport/address.h"
+#include "tests/hang_limit.h"
 
 namespace paramo::chaos {
 namespace {
@@ -139,7 +140,7 @@ class ProxyTest : public testing::Test {
   // Counters follow the bytes that they count by an instant.
   template <typename Condition>
   bool Counted(const Condition& condition) {
-    const absl::Time deadline = absl::Now() + absl::Seconds(10);
+    const absl::Time deadline = absl::Now() + kHangLimit;
     while (!condition(proxy_->counters())) {
       if (absl::Now() > deadline) return false;
     }
@@ -243,7 +244,7 @@ TEST_F(ProxyTest, ADuplicatedConnectionBringsTheServerTheSameBytesTwice) {
   Caller caller(proxy_->address());
   ASSERT_TRUE(caller.Send(hello_));
   EXPECT_EQ(caller.Receive(hello_.size()), hello_);  // once
-  const absl::Time deadline = absl::Now() + absl::Seconds(10);
+  const absl::Time deadline = absl::Now() + kHangLimit;
   while (server_.received() != std::vector<std::string>{hello_, hello_}) {
     ASSERT_LT(absl::Now(), deadline) << server_.received().size();
   }

@@ -2,7 +2,7 @@
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME layers.IncludeLines
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/layers_test.py ${PROJECT_SOURCE_DIR})
-set_tests_properties(layers.IncludeLines PROPERTIES LABELS unit TIMEOUT 60)
+set_tests_properties(layers.IncludeLines PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
 add_test(NAME layers.Limits
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/limits_test.py ${PROJECT_SOURCE_DIR})
-set_tests_properties(layers.Limits PROPERTIES LABELS unit TIMEOUT 60)
+set_tests_properties(layers.Limits PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})

@@ -3,4 +3,4 @@
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME protocol.EveryRuleHasATest
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/protocol_test.py ${PROJECT_SOURCE_DIR})
-set_tests_properties(protocol.EveryRuleHasATest PROPERTIES LABELS unit TIMEOUT 60)
+set_tests_properties(protocol.EveryRuleHasATest PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})

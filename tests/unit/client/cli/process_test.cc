@@ -12,17 +12,16 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/cli/local/local_cluster.h"
+#include "tests/hang_limit.h"
 
 namespace paramo::cli {
 namespace {
 
 using ::testing::HasSubstr;
 
-constexpr absl::Duration kLongEnough = absl::Seconds(20);
-
 template <typename Condition>
 bool WaitUntil(const Condition& condition) {
-  const absl::Time deadline = absl::Now() + kLongEnough;
+  const absl::Time deadline = absl::Now() + kHangLimit;
   while (!condition()) {
     if (absl::Now() > deadline) return false;
     absl::SleepFor(absl::Milliseconds(5));
@@ -57,14 +56,14 @@ class ProcessTest : public testing::Test {
 
 TEST_F(ProcessTest, TellsHowAChildEnded) {
   auto good = Shell("exit 0");
-  ASSERT_TRUE(good->WaitFor(kLongEnough));
+  ASSERT_TRUE(good->WaitFor(kHangLimit));
   EXPECT_TRUE(good->succeeded());
   auto bad = Shell("exit 3");
-  ASSERT_TRUE(bad->WaitFor(kLongEnough));
+  ASSERT_TRUE(bad->WaitFor(kHangLimit));
   EXPECT_FALSE(bad->succeeded());
   EXPECT_EQ(bad->Outcome(), "exit status 3");
   auto killed = Shell("kill -9 $$");
-  ASSERT_TRUE(killed->WaitFor(kLongEnough));
+  ASSERT_TRUE(killed->WaitFor(kHangLimit));
   EXPECT_EQ(killed->Outcome(), "killed by signal 9 (Killed)");
 }
 
@@ -83,7 +82,7 @@ TEST_F(ProcessTest, GivesTheChildALogAndACleanEnvironment) {
   ASSERT_EQ(::setenv("PARAMO_LISTEN", "1.2.3.4:5", 1), 0);
   auto child =
       Shell("echo out; echo err >&2; env; ls /proc/self/fd | tr '\\n' ' '");
-  ASSERT_TRUE(child->WaitFor(kLongEnough));
+  ASSERT_TRUE(child->WaitFor(kHangLimit));
   ::unsetenv("PARAMO_LISTEN");
   EXPECT_THAT(Log(), HasSubstr("out\nerr\n"));
   EXPECT_THAT(Log(), HasSubstr("PATH="));
@@ -94,7 +93,7 @@ TEST_F(ProcessTest, StopsPolitelyThenByForce) {
   auto polite = Shell(
       "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.01; done");
   ASSERT_TRUE(WaitUntil([&] { return Log() == "up\n"; }));
-  polite->Stop(kLongEnough);
+  polite->Stop(kHangLimit);
   EXPECT_TRUE(polite->succeeded());
   EXPECT_EQ(Log(), "up\nbye\n");
   auto stubborn =
@@ -126,13 +125,13 @@ TEST_F(ProcessTest, TheInheritedPipeEndsWithTheParentsEnd) {
   auto child = Shell("read line <&3; echo ended", pipe->read.get());
   EXPECT_FALSE(child->WaitFor(absl::Milliseconds(50)));
   pipe->write.Close();
-  ASSERT_TRUE(child->WaitFor(kLongEnough));
+  ASSERT_TRUE(child->WaitFor(kHangLimit));
   EXPECT_EQ(Log(), "ended\n");
 }
 
 TEST_F(ProcessTest, ShowsTheEndOfALog) {
   auto child = Shell("for i in 1 2 3 4; do echo line $i; done; exit 9");
-  ASSERT_TRUE(child->WaitFor(kLongEnough));
+  ASSERT_TRUE(child->WaitFor(kHangLimit));
   EXPECT_EQ(LogTail(child->log_file(), 2), "    line 3\n    line 4\n");
   EXPECT_THAT(LogTail(dir_ + "/none"), HasSubstr("no log"));
   EXPECT_THAT(std::string(EndedError(*child).message()),
@@ -178,7 +177,7 @@ TEST_F(JanitorTest, RemovesTheDirectoryOnceTheParentIsGone) {
   EXPECT_FALSE(janitor_->WaitFor(absl::Milliseconds(50)));
   EXPECT_TRUE(std::filesystem::exists(place_));
   input_.Close();
-  ASSERT_TRUE(janitor_->WaitFor(kLongEnough));
+  ASSERT_TRUE(janitor_->WaitFor(kHangLimit));
   EXPECT_TRUE(janitor_->succeeded()) << janitor_->Outcome();
   EXPECT_FALSE(std::filesystem::exists(place_));
 }
@@ -190,8 +189,8 @@ TEST_F(JanitorTest, WaitsForChildrenThatAreStopping) {
   EXPECT_FALSE(janitor_->WaitFor(absl::Milliseconds(100)));
   EXPECT_TRUE(std::filesystem::exists(place_));
   std::ofstream(dir_ + "/go") << "";
-  ASSERT_TRUE(child->WaitFor(kLongEnough));
-  ASSERT_TRUE(janitor_->WaitFor(kLongEnough));
+  ASSERT_TRUE(child->WaitFor(kHangLimit));
+  ASSERT_TRUE(janitor_->WaitFor(kHangLimit));
   EXPECT_FALSE(std::filesystem::exists(place_));
 }
 
@@ -199,7 +198,7 @@ TEST_F(JanitorTest, ForgetsChildrenThatWereReaped) {
   auto child = Shell("sleep 100");
   Tell(absl::StrCat("+", child->pid(), "\n-", child->pid(), "\n"));
   input_.Close();
-  ASSERT_TRUE(janitor_->WaitFor(kLongEnough));
+  ASSERT_TRUE(janitor_->WaitFor(kHangLimit));
   EXPECT_TRUE(child->Running());
 }
 
@@ -212,9 +211,9 @@ TEST_F(HastyJanitorTest, KillsChildrenThatDoNotStop) {
   auto child = Shell("trap '' TERM; while :; do sleep 1; done");
   Tell(absl::StrCat("+", child->pid(), "\n"));
   input_.Close();
-  ASSERT_TRUE(child->WaitFor(kLongEnough));
+  ASSERT_TRUE(child->WaitFor(kHangLimit));
   EXPECT_EQ(child->Outcome(), "killed by signal 9 (Killed)");
-  ASSERT_TRUE(janitor_->WaitFor(kLongEnough));
+  ASSERT_TRUE(janitor_->WaitFor(kHangLimit));
   EXPECT_TRUE(janitor_->succeeded()) << janitor_->Outcome();
   EXPECT_FALSE(std::filesystem::exists(place_));
 }

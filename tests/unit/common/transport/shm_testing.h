@@ -19,6 +19,7 @@
 #include "common/transport/shm/shm_client.h"
 #include "common/transport/shm/shm_lanes.h"
 #include "common/wire/envelope.h"
+#include "tests/hang_limit.h"
 
 namespace paramo {
 
@@ -99,7 +100,7 @@ class ShmTest : public ::testing::Test {
     return Metric("paramo_shm_refused_total", "{reason=\"" + reason + "\"}");
   }
   static bool WaitUntil(const std::function<bool()>& condition) {
-    const absl::Time end = absl::Now() + absl::Seconds(10);
+    const absl::Time end = absl::Now() + kHangLimit;
     while (!condition() && absl::Now() < end)
       absl::SleepFor(absl::Milliseconds(1));
     return condition();

@@ -15,12 +15,13 @@
 #include "common/base/status.h"
 #include "server/log/log.h"
 #include "server/log/recovery_reader.h"
+#include "tests/hang_limit.h"
 #include "tests/unit/server/log/memory_disk.h"
 
 namespace paramo {
 
 // What a hung test is told after.
-inline constexpr absl::Duration kPatience = absl::Seconds(30);
+inline constexpr absl::Duration kPatience = kHangLimit;
 
 // Remembers what it is told; waits with a deadline.
 class Listener final : public LogListener {

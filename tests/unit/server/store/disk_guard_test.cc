@@ -15,6 +15,7 @@
 #include "absl/time/clock.h"
 #include "common/base/mutex.h"
 #include "common/base/status.h"
+#include "tests/hang_limit.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {
@@ -26,7 +27,7 @@ using testing::HasSubstr;
 constexpr uint64_t kMiB = uint64_t{1} << 20;
 
 bool WaitUntil(absl::FunctionRef<bool()> condition) {
-  const absl::Time deadline = absl::Now() + absl::Seconds(30);
+  const absl::Time deadline = absl::Now() + kHangLimit;
   while (!condition()) {
     if (absl::Now() > deadline) return false;
     absl::SleepFor(absl::Milliseconds(1));

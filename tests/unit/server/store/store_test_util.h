@@ -20,6 +20,7 @@
 #include "common/base/status.h"
 #include "server/store/row_store.h"
 #include "server/store/shard_flush.h"
+#include "tests/hang_limit.h"
 
 namespace paramo {
 
@@ -44,7 +45,7 @@ class TempDir {
   std::string path_;
 };
 
-inline constexpr absl::Duration kPatience = absl::Seconds(20);
+inline constexpr absl::Duration kPatience = kHangLimit;
 
 template <typename Condition>
 bool WaitUntil(const Condition& condition) {
