@@ -1,0 +1,56 @@
+# Adds the labels of labels.cmake to the tests in the list `paramo_tests`, and
+# defines the test that fails if a label is missing. CTest runs this file each
+# time it starts, because only then are the GoogleTest names known.
+cmake_policy(VERSION 3.22)
+
+# Sets `matches` to the tests whose names start with one of the patterns.
+function(find_tests)
+  list(JOIN ARGN "|" patterns)
+  set(matches ${paramo_tests})
+  list(FILTER matches INCLUDE REGEX "^(${patterns})")
+  set(matches ${matches} PARENT_SCOPE)
+endfunction()
+
+function(add_label label)
+  if(ARGN)
+    set_tests_properties(${ARGN} PROPERTIES LABELS ${label})  # CTest appends
+  endif()
+endfunction()
+
+function(area label)
+  set(prefix "(python|soak|fuzz|common|server|worker|integration)[._]")
+  find_tests("(${prefix})?${label}([._]|$)" ${ARGN})
+  add_label(${label} ${matches})
+  set(areas ${areas} ${label} PARENT_SCOPE)
+  set(tests_of_${label} ${matches} PARENT_SCOPE)
+endfunction()
+
+function(quick)
+  find_tests(${ARGN})
+  add_label(quick ${matches})
+  set(quick_tests ${matches} PARENT_SCOPE)
+endfunction()
+
+# Sets `problems` to a message for each gap in the labels.
+function(find_problems)
+  set(problems "")
+  set(unlabelled ${paramo_tests})
+  foreach(label IN LISTS areas)
+    list(REMOVE_ITEM unlabelled "" ${tests_of_${label}})
+    set(slow ${tests_of_${label}})
+    list(REMOVE_ITEM slow "" ${quick_tests})
+    if(slow AND slow STREQUAL tests_of_${label})
+      list(APPEND problems "the area ${label} has no quick test")
+    endif()
+  endforeach()
+  list(TRANSFORM unlabelled APPEND " has no area")
+  set(problems ${problems} ${unlabelled} PARENT_SCOPE)
+endfunction()
+
+include(${CMAKE_CURRENT_LIST_DIR}/labels.cmake)
+find_problems()
+set(check labels.EveryTestHasAnArea)
+add_test(${check} sh -c [[
+  for problem; do echo "tests/labels/labels.cmake: $problem"; done; test $# = 0
+]] sh ${problems})
+set_tests_properties(${check} PROPERTIES LABELS "unit;tools;quick")
