@@ -42,6 +42,10 @@ endif()
 if(PARAMO_SANITIZE)
   add_compile_options(-fsanitize=${PARAMO_SANITIZE} -fno-sanitize-recover=all)
   add_link_options(-fsanitize=${PARAMO_SANITIZE})
+  # With GCC's shared runtimes, UBSan ignores log_path when ASan is also loaded.
+  if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND PARAMO_SANITIZE MATCHES address)
+    string(APPEND CMAKE_EXE_LINKER_FLAGS " -static-libasan -static-libubsan")
+  endif()
 endif()
 
 if(PARAMO_FUZZ)
