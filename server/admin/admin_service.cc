@@ -14,6 +14,7 @@
 #include "common/base/build.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/routing/capabilities.h"
 #include "paramo/v1/admin.pb.h"
 #include "server/admin/list_keys.h"
 #include "server/service/blocking_method.h"
@@ -28,6 +29,9 @@ AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each)
 absl::Status AdminService::Stats(const v1::StatsRequest& request,
                                  v1::StatsReply& reply) {
   reply.set_build(kBuild);
+  for (const std::string& name : AdvertisedCapabilities()) {
+    reply.add_capabilities(name);
+  }
   reply.set_pid(getpid());
   reply.set_uptime_s(absl::ToDoubleSeconds(absl::Now() - started_));
   for (const MetricSample& sample : metrics_.Collect()) {
