@@ -244,12 +244,8 @@ absl::Status PageStore::ReadPage(uint64_t file, uint32_t page,
 std::unique_ptr<PageReader> PageStore::ReadPages(uint64_t file,
                                                  uint32_t first_page,
                                                  size_t readahead_bytes) const {
-  rocksdb::ReadOptions read;
-  read.readahead_size = readahead_bytes;
-  std::unique_ptr<rocksdb::Iterator> pages(
-      impl_->db->NewIterator(read, impl_->pages_cf));
   return std::unique_ptr<PageReader>(
-      new PageReader(std::move(pages), file, first_page));
+      new PageReader(*this, file, first_page, readahead_bytes));
 }
 
 uint64_t PageStore::bytes() const {
@@ -263,24 +259,43 @@ uint64_t PageStore::bytes() const {
   return total;
 }
 
-PageReader::PageReader(std::unique_ptr<rocksdb::Iterator> pages, uint64_t file,
-                       uint32_t page)
-    : pages_(std::move(pages)), file_(file), page_(page) {}
-
-PageReader::~PageReader() = default;
+PageReader::PageReader(const PageStore& store, uint64_t file, uint32_t page,
+                       size_t buffer_bytes)
+    : store_(store), file_(file), buffer_bytes_(buffer_bytes), page_(page) {}
 
 absl::StatusOr<absl::string_view> PageReader::Next() {
-  const PageKey key(file_, page_);
-  if (!std::exchange(started_, true)) {
-    pages_->Seek(key.slice());
-  } else if (pages_->Valid()) {
-    pages_->Next();
+  if (next_ == ends_.size()) PARAMO_RETURN_IF_ERROR(Refill());
+  const size_t begin = next_ == 0 ? 0 : ends_[next_ - 1];
+  return absl::string_view(buffer_).substr(begin, ends_[next_++] - begin);
+}
+
+// Copies the pages that one read of the disk brings. An error behind the first
+// page waits until that page is asked for, since it may belong to another run.
+absl::Status PageReader::Refill() {
+  constexpr size_t kFramingBytes = 48;  // of a page in RocksDB's file
+  buffer_.clear();
+  buffer_.reserve(buffer_bytes_);
+  ends_.clear();
+  next_ = 0;
+  const PageKey end(file_, UINT32_MAX);
+  const rocksdb::Slice bound = end.slice();
+  rocksdb::ReadOptions read;
+  read.readahead_size = buffer_bytes_;
+  read.iterate_upper_bound = &bound;
+  const std::unique_ptr<rocksdb::Iterator> pages(
+      store_.impl_->db->NewIterator(read, store_.impl_->pages_cf));
+  for (pages->Seek(PageKey(file_, page_).slice());
+       pages->Valid() && pages->key() == PageKey(file_, page_).slice();
+       pages->Next()) {
+    const rocksdb::Slice page = pages->value();
+    buffer_.append(page.data(), page.size());
+    ends_.push_back(buffer_.size());
+    ++page_;
+    const size_t read_bytes = buffer_.size() + ends_.size() * kFramingBytes;
+    if (read_bytes + page.size() > buffer_bytes_) break;
   }
-  if (!pages_->Valid() || pages_->key() != key.slice()) {
-    return PageError(pages_->status(), file_, page_);
-  }
-  ++page_;
-  return ToView(pages_->value());
+  return ends_.empty() ? PageError(pages->status(), file_, page_)
+                       : absl::OkStatus();
 }
 
 }  // namespace paramo

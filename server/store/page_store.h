@@ -18,7 +18,6 @@
 #include "common/base/ids.h"
 
 namespace rocksdb {
-class Iterator;
 class SstFileWriter;
 }  // namespace rocksdb
 
@@ -75,24 +74,28 @@ class PageFileWriter {
   uint64_t bytes_ = 0;
 };
 
-// Reads consecutive pages of a file. Threads: one at a time.
+// Reads consecutive pages of a file, which the caller keeps alive. It holds no
+// RocksDB iterator between calls, because an iterator keeps every file of the
+// database on disk. Threads: one at a time.
 class PageReader {
  public:
-  ~PageReader();
-
   // The result is valid until the next call.
   // Errors: DATA_LOSS  the page is missing or damaged
   absl::StatusOr<absl::string_view> Next();
 
  private:
   friend class PageStore;
-  PageReader(std::unique_ptr<rocksdb::Iterator> pages, uint64_t file,
-             uint32_t page);
+  PageReader(const PageStore& store, uint64_t file, uint32_t page,
+             size_t buffer_bytes);
+  absl::Status Refill();
 
-  const std::unique_ptr<rocksdb::Iterator> pages_;
+  const PageStore& store_;
   const uint64_t file_;
-  uint32_t page_;
-  bool started_ = false;
+  const size_t buffer_bytes_;
+  uint32_t page_;  // the first one that is not in the buffer
+  std::string buffer_;
+  std::vector<size_t> ends_;  // of the pages in buffer_
+  size_t next_ = 0;           // in ends_
 };
 
 // Must be destroyed before main returns, and after its readers and writers.
@@ -152,6 +155,7 @@ class PageStore {
   uint64_t bytes() const;
 
  private:
+  friend class PageReader;
   struct Impl;
   explicit PageStore(std::unique_ptr<Impl> impl);
 
