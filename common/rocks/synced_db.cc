@@ -6,7 +6,9 @@
 #include <filesystem>
 #include <utility>
 
+#include "common/base/reserved_space.h"
 #include "common/base/status.h"
+#include "common/rocks/out_of_space.h"
 
 namespace paramo {
 namespace {
@@ -50,7 +52,7 @@ rocksdb::Status SyncedDb::Write(rocksdb::WriteBatch& batch) {
     if (failed_at_.has_value()) PARAMO_RETURN_IF_ERROR(Reopen());
     const rocksdb::SequenceNumber before = db_->GetLatestSequenceNumber();
     status = mark_.Write(batch);
-    if (!status.IsNoSpace()) break;
+    if (!IsRocksOutOfSpace(status)) break;
     failed_at_ = before;
   }
   return status;
@@ -58,9 +60,10 @@ rocksdb::Status SyncedDb::Write(rocksdb::WriteBatch& batch) {
 
 rocksdb::Status SyncedDb::Reopen() {
   // Opening writes a table file. The failed database still serves reads.
+  const uint64_t needed = 2 * options_->write_buffer_size;
   std::error_code ignored;  // Open reports the cause
-  if (std::filesystem::space(dir_, ignored).available <
-      2 * options_->write_buffer_size) {
+  if (std::filesystem::space(dir_, ignored).available < needed ||
+      !ReservedSpace(dir_).GrowTo(needed)) {
     return rocksdb::Status::NoSpace(dir_);
   }
   db_.reset();

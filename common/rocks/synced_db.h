@@ -36,8 +36,8 @@ class SyncedDb {
   rocksdb::Status Attach();
 
   // Writes and syncs `batch`; see HighWaterMark::Write.
-  // Errors: NoSpace while the disk is full, and then until it has room for two
-  //         write buffers. Others of RocksDB.
+  // Errors: IsRocksOutOfSpace while the disk is full, and then until it has
+  //         room for two write buffers. Others of RocksDB.
   rocksdb::Status Write(rocksdb::WriteBatch& batch);
 
   // Valid until the next Write. Null while the database cannot be reopened.

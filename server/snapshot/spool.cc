@@ -29,11 +29,13 @@ absl::StatusOr<Spool::Extent> Spool::Append(absl::string_view bytes) {
       LeavesAsMuch(file_.get(), extent.offset, bytes.size())
           ? pwrite(file_.get(), bytes.data(), bytes.size(), extent.offset)
           : 0;
-  if (written < 0) return ErrnoStatus(errno, "writing the snapshot spool");
+  if (written < 0 && errno != ENOSPC && errno != EDQUOT) {
+    return ErrnoStatus(errno, "writing the snapshot spool");
+  }
   if (written == extent.bytes) return extent;
   return absl::ResourceExhaustedError(
-      "the data directory's disk has no space for the rows that change during "
-      "the snapshot");
+      "the data directory's disk or quota has no space for the rows that "
+      "change during the snapshot");
 }
 
 absl::Status Spool::Read(const Extent& extent, std::string& bytes) const {

@@ -7,7 +7,7 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <cstdlib>
+#include <chrono>
 #include <limits>
 #include <utility>
 
@@ -28,7 +28,9 @@ constexpr absl::Duration kSlowPoll = absl::Milliseconds(250);
 constexpr absl::Duration kFastPoll = absl::Milliseconds(25);
 constexpr int kHoldPolls = 20;  // 20 x 25 ms = 0.5 s
 
-bool IsOutOfSpace(int error) { return error == ENOSPC || error == EDQUOT; }
+// A deleted key takes 8 bytes in the log and 20 as a tombstone: 28 / 8 < 4.
+constexpr uint64_t kDiskBytesPerKeyByte = 4;
+constexpr uint64_t kDeleteHeaderBytes = 256;  // of its record and its batch
 
 double InMiB(uint64_t bytes) {
   return static_cast<double>(bytes) / static_cast<double>(kMiB);
@@ -46,6 +48,7 @@ DiskMarks DiskMarks::For(uint64_t total_bytes) {
   marks.low = std::min(share, 256 * kMiB);
   marks.high = marks.low + marks.low / 2;
   marks.control = std::min(marks.reserve / 2, 8 * kMiB);
+  marks.quota = marks.reserve + std::min(marks.low, marks.reserve / 2);
   return marks;
 }
 
@@ -59,9 +62,10 @@ absl::StatusOr<std::unique_ptr<DiskGuard>> DiskGuard::Open(
   }
   std::unique_ptr<DiskGuard> guard(
       new DiskGuard(std::move(options), directory));
-  const auto [free, marks] = guard->Measure();
-  if (free < marks.reserve + marks.low || !guard->TryReserve(marks.reserve)) {
-    guard->BecomeFull(marks);
+  const Space space = guard->Measure();
+  if (space.free < space.marks.reserve + space.marks.low ||
+      !guard->reserve_.GrowTo(space.marks.reserve)) {
+    guard->BecomeFull(guard->Measure());
   }
   guard->Refresh();
   guard->thread_ = std::thread([self = guard.get()] { self->Run(); });
@@ -69,11 +73,12 @@ absl::StatusOr<std::unique_ptr<DiskGuard>> DiskGuard::Open(
 }
 
 DiskGuard::DiskGuard(DiskGuardOptions options, int directory)
-    : options_(std::move(options)), directory_(directory) {}
+    : options_(std::move(options)),
+      directory_(directory),
+      reserve_(options_.path) {}
 
 DiskGuard::~DiskGuard() {
   Stop();
-  if (reserve_ >= 0) close(reserve_);
   close(directory_);
 }
 
@@ -84,27 +89,38 @@ void DiskGuard::Stop() {
     wake_.NotifyOne();
   }
   if (thread_.joinable()) thread_.join();
-  ShrinkReserve(0);
+  reserve_.ShrinkTo(0);
 }
 
 absl::Status DiskGuard::Check() const {
   if (!full()) return absl::OkStatus();
-  const uint64_t free = free_bytes();
-  const uint64_t needed = resume_bytes_.load(std::memory_order_relaxed);
+  const bool has_quota = withheld_bytes_.load(std::memory_order_relaxed) > 0;
   return absl::ResourceExhaustedError(absl::StrFormat(
       "the disk is full: data directory %s has %.1f MiB free%s; drop a table, "
-      "delete other files or enlarge the disk; pushes resume at %.1f MiB",
-      Printable(options_.path), InMiB(free),
-      free >= needed ? ", but a write found no space (check quotas and inodes)"
-                     : "",
-      InMiB(needed)));
+      "delete rows or other files, or %s; pushes resume at %.1f MiB",
+      Printable(options_.path), InMiB(free_bytes()),
+      has_quota ? " although its disk has more (check quotas and inodes)" : "",
+      has_quota ? "raise the quota" : "enlarge the disk",
+      InMiB(resume_bytes_.load(std::memory_order_relaxed))));
 }
 
 bool DiskGuard::MayWrite(uint64_t bytes) const {
-  const auto [free, marks] = Measure();
+  const Space space = Measure();
   const bool lends = full() && dropped_.load(std::memory_order_relaxed);
-  const uint64_t kept = lends ? marks.control / 2 : marks.control;
-  return free >= kept && bytes <= free - kept;
+  const uint64_t kept = lends ? space.marks.control / 2 : space.marks.control;
+  return space.free >= kept && bytes <= space.free - kept;
+}
+
+bool DiskGuard::AdmitDelete(uint64_t key_bytes) {
+  const uint64_t bytes = kDiskBytesPerKeyByte * key_bytes + kDeleteHeaderBytes;
+  uint64_t before = delete_bytes_.load(std::memory_order_relaxed);
+  while (MayWrite(before + bytes)) {
+    if (delete_bytes_.compare_exchange_strong(before, before + bytes,
+                                              std::memory_order_relaxed)) {
+      return true;
+    }
+  }
+  return false;
 }
 
 void DiskGuard::ReportOutOfSpace() {
@@ -117,19 +133,25 @@ void DiskGuard::ReportOutOfSpace() {
 // A file system that reports no size counts as unlimited.
 DiskGuard::Space DiskGuard::Measure() const {
   struct statvfs disk = {};
-  if (fstatvfs(directory_, &disk) != 0 || disk.f_blocks == 0) {
-    return {std::numeric_limits<int64_t>::max(), DiskMarks()};
+  Space space = {.shown_free = std::numeric_limits<int64_t>::max(),
+                 .marks = {}};
+  if (fstatvfs(directory_, &disk) == 0 && disk.f_blocks != 0) {
+    space.shown_free = uint64_t{disk.f_bavail} * disk.f_frsize;
+    space.marks = DiskMarks::For(uint64_t{disk.f_blocks} * disk.f_frsize);
   }
-  return {uint64_t{disk.f_bavail} * disk.f_frsize,
-          DiskMarks::For(uint64_t{disk.f_blocks} * disk.f_frsize)};
+  const uint64_t withheld = withheld_bytes_.load(std::memory_order_relaxed);
+  space.free = space.shown_free - std::min(space.shown_free, withheld);
+  return space;
 }
 
 // Measures, and publishes the result.
 DiskGuard::Space DiskGuard::Refresh() {
   const Space space = Measure();
+  const DiskMarks& marks = space.marks;
   free_bytes_.store(space.free, std::memory_order_relaxed);
-  resume_bytes_.store(space.marks.reserve + space.marks.high,
-                      std::memory_order_relaxed);
+  resume_bytes_.store(
+      space.free < space.shown_free ? marks.quota : marks.reserve + marks.high,
+      std::memory_order_relaxed);
   return space;
 }
 
@@ -153,26 +175,30 @@ void DiskGuard::Run() {
 void DiskGuard::Poll(bool reported) {
   const Space space = Refresh();
   if (!full()) {
-    if (reported || space.free < space.marks.low) BecomeFull(space.marks);
+    if (reported || space.free < space.marks.low) BecomeFull(space);
     return;
   }
-  if (polls_to_release_ > 0 && --polls_to_release_ == 0) ShrinkReserve(0);
-  if (reported) {
-    polls_to_resume_ = kHoldPolls;
-  } else if (polls_to_resume_ > 0) {
-    --polls_to_resume_;
-  } else {
-    TryResume(space);
+  if (polls_to_release_ > 0 && --polls_to_release_ == 0) reserve_.ShrinkTo(0);
+  polls_to_resume_ = reported ? kHoldPolls : std::max(polls_to_resume_ - 1, 0);
+  if (--polls_to_admit_ <= 0) {
+    delete_bytes_.store(0, std::memory_order_relaxed);
+    polls_to_admit_ = kHoldPolls;
   }
+  if (--polls_to_probe_ <= 0) TryResume(Measure());
 }
 
 // Releases half of the reserve now and the rest later: another process that is
 // filling the disk takes all that is released before its own write fails.
-void DiskGuard::BecomeFull(const DiskMarks& marks) {
+void DiskGuard::BecomeFull(const Space& space) {
   dropped_.store(false, std::memory_order_relaxed);
-  ShrinkReserve(marks.reserve / 2);
+  // A write failed although the disk shows room, so none of that is ours.
+  if (space.shown_free >= space.marks.reserve + space.marks.high) {
+    withheld_bytes_.store(space.shown_free, std::memory_order_relaxed);
+  }
+  reserve_.ShrinkTo(space.marks.reserve / 2);
   polls_to_release_ = kHoldPolls;
   polls_to_resume_ = kHoldPolls;
+  polls_to_probe_ = kHoldPolls;
   Refresh();
   full_.store(true, std::memory_order_relaxed);
   LogWarning("refusing pushes: %s", Check().message());
@@ -181,46 +207,27 @@ void DiskGuard::BecomeFull(const DiskMarks& marks) {
 
 void DiskGuard::TryResume(const Space& space) {
   const DiskMarks& marks = space.marks;
-  if (space.free < marks.reserve + marks.high) return;
-  // The free space does not show a quota, but an allocation does.
-  if (!TryReserve(marks.reserve + marks.low)) {
-    polls_to_resume_ = kHoldPolls;
+  if (space.shown_free < marks.reserve + marks.high) {
+    return withheld_bytes_.store(0, std::memory_order_relaxed);
+  }
+  const auto began = std::chrono::steady_clock::now();
+  const bool has_room = reserve_.GrowTo(marks.quota);
+  withheld_bytes_.store(has_room ? 0 : space.shown_free - reserve_.bytes(),
+                        std::memory_order_relaxed);
+  if (!has_room || polls_to_resume_ > 0) {
+    reserve_.ShrinkTo(0);
+    // Other writes may fail during a probe, so it gets a fifth of the time.
+    const auto took =
+        absl::FromChrono(std::chrono::steady_clock::now() - began);
+    polls_to_probe_ = std::max<int64_t>(kHoldPolls, 4 * took / kFastPoll);
     return;
   }
-  ShrinkReserve(marks.reserve);
+  reserve_.ShrinkTo(marks.reserve);
   Refresh();
   full_.store(false, std::memory_order_relaxed);
   LogInfo("accepting pushes again: data directory %s has %.1f MiB free",
-          options_.path, InMiB(space.free));
+          options_.path, InMiB(space.shown_free));
   if (options_.on_change) options_.on_change(false);
-}
-
-// Returns false only for lack of space. After any other error, such as a file
-// system without fallocate, the guard works without a reserve.
-bool DiskGuard::TryReserve(uint64_t bytes) {
-  if (reserve_ < 0) {
-    std::string path = absl::StrCat(options_.path, "/reserve-XXXXXX");
-    reserve_ = mkostemp(path.data(), O_CLOEXEC);
-    if (reserve_ < 0) return !IsOutOfSpace(errno);
-    unlink(path.c_str());
-  }
-  reserved_bytes_ = bytes;  // a failed call may allocate a part
-  int error = EINTR;
-  while (error == EINTR) {
-    const auto length = static_cast<off_t>(bytes);
-    error = fallocate(reserve_, /*mode=*/0, 0, length) == 0 ? 0 : errno;
-  }
-  if (error != 0) ShrinkReserve(0);
-  return !IsOutOfSpace(error);
-}
-
-void DiskGuard::ShrinkReserve(uint64_t bytes) {
-  if (bytes >= reserved_bytes_) return;
-  reserved_bytes_ = bytes;
-  if (bytes > 0 && ftruncate(reserve_, static_cast<off_t>(bytes)) == 0) return;
-  // Closing an unlinked file frees it and cannot fail for lack of space.
-  close(std::exchange(reserve_, -1));
-  reserved_bytes_ = 0;
 }
 
 }  // namespace paramo

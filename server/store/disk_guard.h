@@ -5,6 +5,9 @@
 //   normal ------------------------------------------------------------> full
 //          <------------------------------------------------------------
 //            free >= reserve + high mark: take the reserve again
+//
+// A quota does not show in the free space. It makes the disk full when a write
+// fails, and the guard then measures the room by allocating it.
 #pragma once
 
 #include <atomic>
@@ -17,6 +20,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "common/base/mutex.h"
+#include "common/base/reserved_space.h"
 
 namespace paramo {
 
@@ -28,6 +32,7 @@ struct DiskMarks {
   uint64_t low = 0;      // room for the pushes in flight
   uint64_t high = 0;
   uint64_t control = 0;  // left by flushes for control records and promises
+  uint64_t quota = 0;    // room under a quota at which pushes resume
 };
 
 struct DiskGuardOptions {
@@ -69,6 +74,11 @@ class DiskGuard {
   // Cost: one system call.
   bool MayWrite(uint64_t bytes) const;
 
+  // Whether a delete with `key_bytes` of keys may be logged on a full disk.
+  // True while the deletes of the last half second, this one included, and
+  // their tombstones fit as in MayWrite. Cost: one system call.
+  bool AdmitDelete(uint64_t key_bytes);
+
   // A table is being dropped. Freeing its log and the files that it shares
   // takes small writes, so MayWrite lends them half of the control space until
   // the disk next becomes full.
@@ -81,6 +91,7 @@ class DiskGuard {
  private:
   struct Space {
     uint64_t free = 0;
+    uint64_t shown_free = 0;  // by statvfs
     DiskMarks marks;
   };
 
@@ -89,10 +100,8 @@ class DiskGuard {
   Space Refresh();
   void Run();
   void Poll(bool reported);
-  void BecomeFull(const DiskMarks& marks);
+  void BecomeFull(const Space& space);
   void TryResume(const Space& space);
-  bool TryReserve(uint64_t bytes);
-  void ShrinkReserve(uint64_t bytes);
 
   const DiskGuardOptions options_;
   const int directory_;
@@ -102,13 +111,16 @@ class DiskGuard {
   std::atomic<bool> full_ = false;
   std::atomic<uint64_t> free_bytes_ = 0;
   std::atomic<uint64_t> resume_bytes_ = 0;
-  std::atomic<bool> dropped_ = false;  // also written by NoteDrop
+  std::atomic<uint64_t> withheld_bytes_ = 0;  // free, but beyond a quota
+  std::atomic<bool> dropped_ = false;         // also written by NoteDrop
+  std::atomic<uint64_t> delete_bytes_ = 0;    // also written by AdmitDelete
 
   // The thread's, and the owner's while there is none.
-  int reserve_ = -1;  // the file
-  uint64_t reserved_bytes_ = 0;
-  int polls_to_release_ = 0;  // until the rest of the reserve is released
-  int polls_to_resume_ = 0;   // until the guard may resume
+  ReservedSpace reserve_;
+  int polls_to_release_ = 0;    // until the rest of the reserve is released
+  int polls_to_resume_ = 0;     // until the guard may resume
+  int64_t polls_to_probe_ = 0;  // until it allocates space again
+  int polls_to_admit_ = 0;      // until delete_bytes_ starts from 0 again
 
   Mutex mu_;
   CondVar wake_;

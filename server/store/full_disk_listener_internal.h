@@ -9,6 +9,7 @@
 #include <rocksdb/version.h>
 
 #include "absl/functional/function_ref.h"
+#include "common/rocks/out_of_space.h"
 
 namespace paramo {
 
@@ -23,7 +24,7 @@ class FullDiskListener final : public rocksdb::EventListener {
  public:
   void OnBackgroundError(rocksdb::BackgroundErrorReason reason,
                          rocksdb::Status* error) override {
-    if (!error->IsNoSpace()) return;
+    if (!IsRocksOutOfSpace(*error)) return;
     *error = rocksdb::Status::OK();
     if (reason == rocksdb::BackgroundErrorReason::kManifestWrite ||
         reason == rocksdb::BackgroundErrorReason::kManifestWriteNoWAL) {

@@ -15,6 +15,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/rocks/logger.h"
+#include "common/rocks/out_of_space.h"
 
 namespace paramo {
 namespace {
@@ -27,7 +28,7 @@ bool IsLockHeld(const rocksdb::Status& status) {
 absl::StatusCode CodeOf(const rocksdb::Status& status) {
   using Code = rocksdb::Status::Code;
   if (IsLockHeld(status)) return absl::StatusCode::kFailedPrecondition;
-  if (status.IsNoSpace() || status.IsMemoryLimit()) {
+  if (IsRocksOutOfSpace(status) || status.IsMemoryLimit()) {
     return absl::StatusCode::kResourceExhausted;
   }
   switch (status.code()) {
@@ -66,7 +67,7 @@ absl::string_view WhatToDo(const rocksdb::Status& status) {
       return "this is not a database that this version of Paramo wrote: check "
              "the data directory, or start with an empty one";
     case absl::StatusCode::kResourceExhausted:
-      return "free space on its disk";
+      return "free space on its disk, or raise its quota";
     default:
       return "check the disk and the permissions of the data directory";
   }

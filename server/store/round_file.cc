@@ -56,8 +56,7 @@ std::shared_ptr<uint8_t[]> RoundFile::Allocate(size_t bytes) {
 
 bool RoundFile::HasRoom(size_t bytes) {
   MutexLock lock(mu_);
-  return bytes <= kChunkBytes - used_ || FreeChunk() < held_.size() ||
-         MayGrow();
+  return bytes <= kChunkBytes - used_ || FreeChunk() < held_.size() || Grow();
 }
 
 // One that nothing is held in; their number if there is none.
@@ -81,8 +80,12 @@ bool RoundFile::MayGrow() const {
 // Blocks of the disk are taken now: a page that finds none later would end the
 // process.
 bool RoundFile::Grow() {
-  if (!MayGrow() ||
-      posix_fallocate(fd_, held_.size() * kChunkBytes, kChunkBytes) != 0) {
+  if (!MayGrow()) return false;
+  const auto end = static_cast<off_t>(held_.size() * kChunkBytes);
+  if (posix_fallocate(fd_, end, kChunkBytes) != 0) {
+    // Under a quota, the failed call may have taken all that was left.
+    while (ftruncate(fd_, end) != 0 && errno == EINTR) {
+    }
     return false;
   }
   held_.push_back(0);

@@ -40,7 +40,8 @@ class RoundFile {
   // room. May wait for the disk, as may reading it.
   std::shared_ptr<uint8_t[]> Allocate(size_t bytes);
 
-  // Whether Allocate would find room, if nobody else asked meanwhile.
+  // Whether Allocate would find room, if nobody else asked meanwhile. Grows
+  // the file if necessary, because only an allocation shows a quota.
   bool HasRoom(size_t bytes);
 
  private:
