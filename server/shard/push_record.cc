@@ -88,6 +88,15 @@ Rope EncodeDelete(ShardId shard, TableId table, absl::Span<Key> keys) {
                     bytes);
 }
 
+bool OnlyDeletes(const Rope& rope, const wire::SectionView& section) {
+  bool deletes = true;
+  const absl::Status listed =
+      wire::ForEachPart(rope, section, [&](const wire::PartView& part) {
+        deletes &= wire::Form(part.entry.codec).has(wire::Form::kDelete);
+      });
+  return listed.ok() && deletes;
+}
+
 size_t RowBytesOf(const Rope& payload) {
   return payload.size() - wire::kSectionHeaderBytes;
 }

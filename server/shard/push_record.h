@@ -16,6 +16,9 @@ Rope EncodePush(const SectionTask& task);
 // A push without a session that deletes `keys`.
 Rope EncodeDelete(ShardId shard, TableId table, absl::Span<Key> keys);
 
+// Whether every part of a push's section is a delete.
+bool OnlyDeletes(const Rope& rope, const wire::SectionView& section);
+
 // Bytes at the end of a push's payload that hold its keys and rows: what the
 // log of a table that only memory must keep is spared.
 size_t RowBytesOf(const Rope& payload);

@@ -18,6 +18,8 @@ class ShardPort : public ReplicaEffects {
   virtual bool HasRoom(size_t bytes) const = 0;
   // RESOURCE_EXHAUSTED, with the cause, while the disk is full.
   virtual absl::Status CheckDisk() const { return absl::OkStatus(); }
+  // Whether a full disk takes a delete with `key_bytes` of keys.
+  virtual bool AdmitDelete(size_t /*key_bytes*/) const { return false; }
   // Whether the log is too long to be kept for peers that are behind.
   virtual bool IsShortOfLog() const { return false; }
   // Records up to `lsn` are in the store, and no peer needs them.

@@ -3,6 +3,7 @@
 #include <pthread.h>
 
 #include <algorithm>
+#include <chrono>
 #include <utility>
 
 #include "common/base/log.h"
@@ -25,7 +26,9 @@ constexpr int kPollsUntilIdle = 20;
 
 Merger::Merger(RowStore& store, std::function<bool(uint64_t)> may_write)
     : store_(store), may_write_(std::move(may_write)) {
-  for (int i = 0; i < kThreads; ++i) threads_.emplace_back([this] { Run(); });
+  for (int i = 0; i < kThreads; ++i) {
+    threads_.emplace_back([this, i] { Run(/*reclaims=*/i == 0); });
+  }
 }
 
 Merger::~Merger() {
@@ -37,7 +40,7 @@ Merger::~Merger() {
   for (std::thread& thread : threads_) thread.join();
 }
 
-void Merger::Run() {
+void Merger::Run(bool reclaims) {
   pthread_setname_np(pthread_self(), "row-merge");
   uint64_t ingests = 0;
   int quiet_polls = 0;
@@ -46,11 +49,14 @@ void Merger::Run() {
     const uint64_t before = std::exchange(ingests, store_.ingests());
     quiet_polls =
         before == ingests ? std::min(quiet_polls + 1, kPollsUntilIdle) : 0;
-    const absl::StatusOr<bool> merged = store_.MergeSome(
-        {.waste_bytes =
-             quiet_polls == kPollsUntilIdle ? kIdleWasteBytes : kBusyWasteBytes,
-         .may_write = may_write_,
-         .cancelled = &stopping_});
+    const RowStore::MergeLimits limits = {
+        .waste_bytes =
+            quiet_polls == kPollsUntilIdle ? kIdleWasteBytes : kBusyWasteBytes,
+        .may_write = may_write_,
+        .cancelled = &stopping_};
+    const absl::StatusOr<bool> merged = reclaims && store_.disk_full()
+                                            ? Reclaim(limits)
+                                            : store_.MergeSome(limits);
     if (absl::IsCancelled(merged.status())) return;
     if (absl::IsDataLoss(merged.status())) {
       LogError("%s", ToString(merged.status()));
@@ -61,6 +67,20 @@ void Merger::Run() {
     failing = !merged.ok();
     if (failing || !*merged) Pause(failing ? kRetryInterval : kPollInterval);
   }
+}
+
+// A pass that frees nothing reads as much as one that does, so it is followed
+// by a rest of four times its length, or until the disk has room.
+absl::StatusOr<bool> Merger::Reclaim(const RowStore::MergeLimits& limits) {
+  const auto began = std::chrono::steady_clock::now();
+  PARAMO_ASSIGN_OR_RETURN(const bool rewritten, store_.Reclaim(limits));
+  if (rewritten) return true;
+  for (absl::Duration rest =
+           4 * absl::FromChrono(std::chrono::steady_clock::now() - began);
+       rest > kPollInterval && store_.disk_full(); rest -= kPollInterval) {
+    Pause(kPollInterval);
+  }
+  return false;
 }
 
 void Merger::Pause(absl::Duration time) {

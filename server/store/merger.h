@@ -14,7 +14,7 @@ namespace paramo {
 
 // Owned by the server and destroyed before the store; that cancels the merges
 // in progress. There are two threads, so that short merges continue during a
-// long one.
+// long one. On a full disk, one of them only reclaims space.
 class Merger {
  public:
   // `may_write` tells whether the disk has room for a file. It may be null.
@@ -24,7 +24,8 @@ class Merger {
   Merger& operator=(const Merger&) = delete;
 
  private:
-  void Run();
+  void Run(bool reclaims);
+  absl::StatusOr<bool> Reclaim(const RowStore::MergeLimits& limits);
   void Pause(absl::Duration time);
 
   RowStore& store_;

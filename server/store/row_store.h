@@ -127,6 +127,19 @@ class RowStore {
   //         CANCELLED; others of the disk
   absl::StatusOr<bool> MergeSome(const MergeLimits& limits);
 
+  // Frees space with the least room: rewrites one file at a time without its
+  // deleted and overwritten records, if the disk has room for the rest of it.
+  // Returns whether a file was rewritten. Errors: as MergeSome
+  // Cost: reads every table shard that has obsolete records.
+  absl::StatusOr<bool> Reclaim(const MergeLimits& limits);
+
+  // While this is set, the merger calls Reclaim, and sweeps do not write a
+  // second copy of a table in order to replace its runs.
+  void SetDiskFull(bool full) {
+    disk_full_.store(full, std::memory_order_relaxed);
+  }
+  bool disk_full() const { return disk_full_.load(std::memory_order_relaxed); }
+
   // From 0 while merging keeps up, to 1.
   double merge_debt() const { return directory_.merge_debt(); }
 
@@ -166,6 +179,10 @@ class RowStore {
   absl::Status Commit(const PageFileWriter* file, Changes changes,
                       PageStore::Entries states)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(commit_mu_);
+  // Calls `merge` if there are tasks, and releases them.
+  absl::Status RunClaimed(
+      std::vector<MergeTask>& tasks,
+      absl::FunctionRef<absl::Status(const MergeTask*& reading)> merge);
   absl::Status Merge(const std::vector<MergeTask>& tasks,
                      const MergeLimits& limits, const MergeTask*& reading);
 
@@ -177,7 +194,8 @@ class RowStore {
   Mutex commit_mu_;
   uint64_t next_sequence_ ABSL_GUARDED_BY(commit_mu_) = 1;
 
-  std::atomic<uint64_t> ingests_{0};  // statistics: relaxed
+  std::atomic<bool> disk_full_{false};  // relaxed: it orders nothing
+  std::atomic<uint64_t> ingests_{0};    // statistics: relaxed
   std::atomic<uint64_t> rows_ingested_{0};
   std::atomic<uint64_t> bytes_ingested_{0};
   std::atomic<uint64_t> bytes_merged_{0};

@@ -5,9 +5,8 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/store/record.h"
+#include "server/store/merge_cursor.h"
 #include "server/store/row_store.h"
-#include "server/store/run_reader.h"
 #include "server/store/run_writer.h"
 
 namespace paramo {
@@ -39,19 +38,47 @@ absl::StatusOr<std::vector<MergeTask>> ClaimMergesThatFit(
   }
 }
 
-absl::Status CopyRecords(RunCursor& cursor, bool keep_tombstones,
-                         const std::atomic<bool>* cancelled, RunWriter& writer,
-                         bool& reading) {
+// Calls `take` with the records that the task keeps. After a read error,
+// `reading` is the task.
+absl::Status ForEachKept(
+    const PageStore& pages, const MergeTask& task,
+    const std::atomic<bool>* cancelled, const MergeTask*& reading,
+    absl::FunctionRef<absl::Status(absl::string_view)> take) {
+  MergeCursor cursor(pages, task);
   while (cancelled == nullptr || !cancelled->load(std::memory_order_relaxed)) {
-    reading = true;
-    PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, cursor.Next());
-    reading = false;
-    if (record.empty()) return absl::OkStatus();
-    if (keep_tombstones || !IsTombstone(record)) {
-      PARAMO_RETURN_IF_ERROR(writer.Add(record));
-    }
+    const absl::StatusOr<bool> more = cursor.Next();
+    if (!more.ok()) reading = &task;
+    if (!more.ok() || !*more) return more.status();
+    if (!cursor.record().empty()) PARAMO_RETURN_IF_ERROR(take(cursor.record()));
   }
   return absl::CancelledError("the merge was cancelled");
+}
+
+// Whether rewriting the file of the tasks frees at least 2% of it, and fits.
+absl::StatusOr<bool> IsWorthPruning(const PageStore& pages,
+                                    const std::vector<MergeTask>& tasks,
+                                    const RowStore::MergeLimits& limits,
+                                    const MergeTask*& reading) {
+  // RocksDB's metadata, and the entries of the commit.
+  constexpr uint64_t kFileOverheadBytes = uint64_t{8} << 10;
+  uint64_t kept_bytes = 0;
+  for (const MergeTask& task : tasks) {
+    const RunExtent& extent = task.inputs.front().extent;
+    RunExtent kept;
+    PARAMO_RETURN_IF_ERROR(ForEachKept(pages, task, limits.cancelled, reading,
+                                       [&](absl::string_view record) {
+                                         kept.bytes += record.size();
+                                         ++kept.records;
+                                         return absl::OkStatus();
+                                       }));
+    kept.pages =
+        std::min<uint64_t>({extent.pages, kept.records, kept.bytes / 2048 + 1});
+    kept_bytes += DiskBytes(kept);
+  }
+  const uint64_t file_bytes = tasks.front().inputs.front().file->bytes();
+  if (kept_bytes == 0) return true;
+  return kept_bytes + kFileOverheadBytes + file_bytes / 50 <= file_bytes &&
+         (!limits.may_write || limits.may_write(kept_bytes));
 }
 
 // False if a sweep, a drop or a checkpoint has removed one of the inputs.
@@ -77,8 +104,34 @@ absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   PARAMO_ASSIGN_OR_RETURN(std::vector<MergeTask> tasks,
                           ClaimMergesThatFit(directory_, limits));
   const bool due = !tasks.empty();
+  PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, [&](const MergeTask*& reading) {
+    return Merge(tasks, limits, reading);
+  }));
+  return due;
+}
+
+absl::StatusOr<bool> RowStore::Reclaim(const MergeLimits& limits) {
+  PARAMO_RETURN_IF_ERROR(damage_);
+  bool rewritten = false;
+  for (const uint64_t file : directory_.FilesToPrune()) {
+    if (!disk_full()) break;
+    std::vector<MergeTask> tasks = directory_.ClaimFile(file);
+    const auto prune = [&](const MergeTask*& reading) -> absl::Status {
+      PARAMO_ASSIGN_OR_RETURN(const bool worthwhile,
+                              IsWorthPruning(*pages_, tasks, limits, reading));
+      rewritten |= worthwhile;
+      return worthwhile ? Merge(tasks, limits, reading) : absl::OkStatus();
+    };
+    PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, prune));
+  }
+  return rewritten;
+}
+
+absl::Status RowStore::RunClaimed(
+    std::vector<MergeTask>& tasks,
+    absl::FunctionRef<absl::Status(const MergeTask*&)> merge) {
   const MergeTask* reading = nullptr;
-  absl::Status status = due ? Merge(tasks, limits, reading) : absl::OkStatus();
+  absl::Status status = tasks.empty() ? absl::OkStatus() : merge(reading);
   for (const MergeTask& task : tasks) {
     const bool damaged = &task == reading && absl::IsDataLoss(status);
     directory_.ReleaseMerge(task, damaged);
@@ -88,8 +141,7 @@ absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   }
   tasks.clear();
   pages_->DeleteReleasedFiles();
-  PARAMO_RETURN_IF_ERROR(status);
-  return due;
+  return status;
 }
 
 // After a read error, `reading` is the task whose input failed.
@@ -107,12 +159,9 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
     for (const Run& run : task.inputs) records += run.extent.records;
     writer.Begin(
         directory_.DensityFor(records, directory_.Get(task.id)->records()));
-    RunCursor cursor(*pages_, task.inputs);
-    bool read_failed = false;
-    const absl::Status copied = CopyRecords(
-        cursor, !task.includes_oldest, limits.cancelled, writer, read_failed);
-    if (read_failed) reading = &task;
-    PARAMO_RETURN_IF_ERROR(copied);
+    PARAMO_RETURN_IF_ERROR(ForEachKept(
+        *pages_, task, limits.cancelled, reading,
+        [&](absl::string_view record) { return writer.Add(record); }));
     PARAMO_ASSIGN_OR_RETURN(merged.emplace_back(), writer.End());
     if (merged.back()) bytes += merged.back()->extent.bytes;
   }

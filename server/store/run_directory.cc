@@ -20,11 +20,6 @@ uint64_t IndexBytes(const Run& run) {
          (run.filter == nullptr ? 0 : run.filter->bytes());
 }
 
-// With the offsets in its pages and the framing of RocksDB's blocks.
-uint64_t DiskBytes(const RunExtent& extent) {
-  return extent.bytes + 4 * extent.records + 48 * uint64_t{extent.pages};
-}
-
 std::vector<uint64_t> SizesOf(absl::Span<const Run> runs) {
   std::vector<uint64_t> sizes;
   for (const Run& run : runs) sizes.push_back(run.extent.bytes);
@@ -39,6 +34,10 @@ absl::Span<const Run> NewerThan(uint64_t sequence, absl::Span<const Run> runs) {
 }
 
 }  // namespace
+
+uint64_t DiskBytes(const RunExtent& extent) {
+  return extent.bytes + 4 * extent.records + 48 * uint64_t{extent.pages};
+}
 
 uint64_t MergeTask::input_bytes() const {
   uint64_t bytes = 0;
@@ -225,6 +224,45 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
       if (!chosen.contains(run.extent.file)) continue;
       tasks.push_back({id, {run}, false, entry.use->resident});
     }
+  }
+  return tasks;
+}
+
+std::vector<uint64_t> RunDirectory::FilesToPrune() const {
+  MutexLock lock(mu_);
+  std::set<uint64_t> chosen;
+  for (const auto& [id, entry] : entries_) {
+    if (!entry.use || entry.set->bytes() <= entry.use->live_bytes) continue;
+    for (const Run& run : entry.set->runs) chosen.insert(run.extent.file);
+  }
+  for (const auto& [id, file] : files_) {
+    if (file.live_bytes < file.bytes / 10 * 9) chosen.insert(id);
+  }
+  return {chosen.begin(), chosen.end()};
+}
+
+std::vector<MergeTask> RunDirectory::ClaimFile(uint64_t file) {
+  MutexLock lock(mu_);
+  std::vector<MergeTask> tasks;
+  for (const auto& [id, entry] : entries_) {
+    for (const Run& run : entry.set->runs) {
+      if (run.extent.file != file) continue;
+      const auto claim = claimed_.lower_bound({id, 0});
+      if (!entry.use || entry.damaged_up_to > 0 || run.file == nullptr ||
+          (claim != claimed_.end() && claim->first == id) ||
+          absl::c_any_of(entry.set->runs, [](const Run& other) {
+            return other.first_keys == nullptr;
+          })) {
+        return {};
+      }
+      tasks.push_back({.id = id,
+                       .inputs = {run},
+                       .resident = entry.use->resident,
+                       .pruned_by = entry.set});
+    }
+  }
+  for (const MergeTask& task : tasks) {
+    claimed_.emplace(task.id, task.inputs.back().sequence);
   }
   return tasks;
 }

@@ -20,12 +20,18 @@ namespace paramo {
 
 using TableShardId = std::pair<ShardId, TableId>;
 
+// With the offsets in its pages and the framing of RocksDB's blocks.
+uint64_t DiskBytes(const RunExtent& extent);
+
 // Consecutive runs of one table shard that are to become one run.
 struct MergeTask {
   TableShardId id;
   std::vector<Run> inputs;
   bool includes_oldest = false;  // so tombstones can be dropped
   bool resident = false;
+  // If set, all runs of the table shard. Records that they make obsolete are
+  // left out of the one input.
+  std::shared_ptr<const RunSet> pruned_by = nullptr;
 
   uint64_t input_bytes() const;
 };
@@ -58,6 +64,10 @@ class RunDirectory {
   // `room_bytes`.
   std::vector<MergeTask> ClaimMerges(uint64_t bytes_max, uint64_t waste_bytes,
                                      uint64_t room_bytes);
+  // The files that probably have obsolete records, oldest first.
+  std::vector<uint64_t> FilesToPrune() const;
+  // Claims each run of the file for pruning, or none if one is unavailable.
+  std::vector<MergeTask> ClaimFile(uint64_t file);
   // The inputs of a damaged task, and older runs, are not merged again.
   void ReleaseMerge(const MergeTask& task, bool damaged);
 

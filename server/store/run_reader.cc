@@ -128,6 +128,12 @@ RunLookup::RunLookup(const PageStore& pages, std::shared_ptr<const RunSet> set)
     : pages_(pages), set_(std::move(set)), last_(set_->runs.size()) {}
 
 absl::StatusOr<absl::string_view> RunLookup::Find(Key key) {
+  PARAMO_ASSIGN_OR_RETURN(const absl::string_view record,
+                          FindWithTombstone(key));
+  return record.empty() || IsTombstone(record) ? absl::string_view() : record;
+}
+
+absl::StatusOr<absl::string_view> RunLookup::FindWithTombstone(Key key) {
   const uint64_t hash = KeyFilter::HashOf(key);
   for (size_t i = set_->runs.size(); i-- > 0;) {
     const Run& run = set_->runs[i];
@@ -145,9 +151,7 @@ absl::StatusOr<absl::string_view> RunLookup::Find(Key key) {
       }
     }
     last.number = number;
-    if (const auto record = last.view.Find(key)) {
-      return IsTombstone(*record) ? absl::string_view() : *record;
-    }
+    if (const auto record = last.view.Find(key)) return *record;
   }
   return absl::string_view();
 }

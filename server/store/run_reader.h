@@ -63,6 +63,8 @@ class RunLookup {
   // Errors: DATA_LOSS  the page that would hold the key is missing or damaged
   // Cost:   a filter probe per run, and usually one page read.
   absl::StatusOr<absl::string_view> Find(Key key);
+  // The same, but a deleted key gives its tombstone.
+  absl::StatusOr<absl::string_view> FindWithTombstone(Key key);
 
  private:
   struct LastPage {

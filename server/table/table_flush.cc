@@ -39,7 +39,10 @@ void TableShard::BeginSweep() {
   sweep_replaces_up_to_ = 0;
   rows_.BeginSweep();
   stubs_.BeginSweep();
-  if (store_ == nullptr || budgeted() || dirty_rows() == 0) return;
+  if (store_ == nullptr || budgeted() || dirty_rows() == 0 ||
+      store_->disk_full()) {
+    return;
+  }
   const std::shared_ptr<const RunSet> runs = stored_runs();
   const uint64_t bytes = runs->bytes() + rows_.dirty() * rows_.record_bytes() +
                          stubs_.dirty() * stubs_.record_bytes();

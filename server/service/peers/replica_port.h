@@ -21,7 +21,7 @@ struct ReplicaWorld {
   ReplicaIo* io = nullptr;
   ReportBoard* reports = nullptr;
   // These three may be null.
-  const DiskGuard* disk = nullptr;
+  DiskGuard* disk = nullptr;
   const StorageMonitor* monitor = nullptr;
   const PushPacer* pacer = nullptr;
 };
@@ -39,6 +39,9 @@ class ReplicaPort final : public ShardPort {
   absl::Status CheckDisk() const override {
     const bool full = world_.disk != nullptr && world_.disk->full();
     return full ? world_.disk->Check() : absl::OkStatus();
+  }
+  bool AdmitDelete(size_t key_bytes) const override {
+    return world_.disk != nullptr && world_.disk->AdmitDelete(key_bytes);
   }
   bool IsShortOfLog() const override {
     return world_.monitor != nullptr && world_.monitor->log_is_short();

@@ -133,10 +133,12 @@ LogBudget::Options ServerStorage::BudgetOptions() const {
 // After the log has taken the space for its buffer.
 absl::Status ServerStorage::StartWatching() {
   Log& log = log_->log();
-  PARAMO_ASSIGN_OR_RETURN(
-      disk_, DiskGuard::Open(
-                 {.path = options_.data_dir,
-                  .on_change = [&log](bool full) { log.SetDiskFull(full); }}));
+  const auto on_change = [this, &log](bool full) {
+    log.SetDiskFull(full);
+    rows_->SetDiskFull(full);
+  };
+  PARAMO_ASSIGN_OR_RETURN(disk_, DiskGuard::Open({.path = options_.data_dir,
+                                                  .on_change = on_change}));
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
       *rows_, [this](uint64_t bytes) { return MayWrite(bytes); });
