@@ -27,6 +27,7 @@ constexpr double kCertificateSecondsMin = 14 * kDaySeconds;
 constexpr double kMemoryShareMax = 0.9;
 constexpr double kStoragePressureMax = 0.5;
 constexpr size_t kNamesShownMax = 8;
+constexpr size_t kCauseBytesMax = 512;
 
 Finding Good(std::string found) {
   return {"", Verdict::kGood, std::move(found), ""};
@@ -153,6 +154,29 @@ Result Servers(const Observation& seen) {
   return finding;
 }
 
+// Lists the servers with damaged replicas of shards that match, with the cause.
+Names DamagedServers(const v1::ClusterState& state,
+                     absl::FunctionRef<bool(const v1::Shard&)> matches) {
+  Names names;
+  for (const v1::Server& server : state.servers()) {
+    const auto count =
+        std::ranges::count_if(server.damaged_shards(), [&](uint32_t shard) {
+          return std::cmp_less(shard, state.shards_size()) &&
+                 matches(state.shards(static_cast<int>(shard)));
+        });
+    if (count == 0 || IsRetired(state, server)) continue;
+    names.push_back(absl::StrCat(count, " on ", server.address()));
+    if (server.damage().empty()) continue;
+    absl::StrAppend(&names.back(), " (",
+                    Printable(server.damage(), kCauseBytesMax), ")");
+  }
+  return names;
+}
+
+constexpr char kLossAdvice[] =
+    "start any server that has another replica; otherwise restore a snapshot, "
+    "or accept the loss with `paramo cluster recover`";
+
 Result Shards(const Observation& seen) {
   const std::vector<v1::ShardHealth> all = ComputeShardHealth(seen.state);
   int64_t serving = std::ssize(all);
@@ -174,6 +198,14 @@ Result Shards(const Observation& seen) {
   const std::string found = absl::StrCat(
       serving, " of ", seen.state.shard_count(), " serving", others);
   if (serving == seen.state.shard_count()) return Good(found);
+  const Names damaged = DamagedServers(seen.state, [&](const v1::Shard& shard) {
+    return !HasIntactReplica(seen.state, shard);
+  });
+  if (!damaged.empty()) {
+    return Finding{"", Verdict::kBad,
+                   absl::StrCat(found, "; damaged: ", JoinNames(damaged)),
+                   kLossAdvice};
+  }
   return Finding{"", Verdict::kBad, found,
                  "start the missing servers; see `paramo shard list` and "
                  "`paramo shard describe`"};
@@ -197,6 +229,79 @@ Result Replicas(const Observation& seen) {
     return std::nullopt;
   }
   return Good(absl::StrCat(wanted, " of each serving shard"));
+}
+
+Result Damage(const Observation& seen) {
+  const auto damaged = [&](bool repairable) {
+    return DamagedServers(seen.state, [&](const v1::Shard& shard) {
+      return HasIntactReplica(seen.state, shard) == repairable;
+    });
+  };
+  Finding finding = Good("none was found");
+  AddProblem(finding, Verdict::kBad, "damaged replicas without an intact copy",
+             damaged(/*repairable=*/false), kLossAdvice);
+  AddProblem(finding, Verdict::kCare, "damaged replicas to be repaired",
+             damaged(/*repairable=*/true),
+             "keep the other servers running until the repair ends, and check "
+             "this server's disk");
+  // The coordinator may not have heard of it yet, or be of an earlier release.
+  if (finding.verdict == Verdict::kGood) {
+    AddProblem(finding, Verdict::kCare, "damaged replicas on",
+               AddressesWhere(seen,
+                              [](const Process& one) {
+                                return MetricOf(one, "paramo_damaged_shards") >
+                                       0;
+                              }),
+               "read the server's log, and check its disk");
+  }
+  if (finding.verdict == Verdict::kGood &&
+      std::isnan(HighestMetric(seen, "paramo_damaged_shards"))) {
+    return std::nullopt;
+  }
+  return finding;
+}
+
+// Servers usually share a cause, so each activity shows only its oldest one.
+Result FindTroubles(const Observation& seen, bool affects_clients,
+                    const char* good, const char* advice) {
+  std::map<std::string, std::pair<const Trouble*, Names>> by_activity;
+  bool is_reported = false;
+  for (const Process& process : seen.processes) {
+    is_reported |= process.metrics.contains(
+        R"(paramo_requests_failing{activity="push"})");
+    for (const Trouble& trouble : process.troubles) {
+      if (trouble.affects_clients != affects_clients) continue;
+      auto& [oldest, addresses] = by_activity[trouble.activity];
+      if (oldest == nullptr || trouble.duration > oldest->duration) {
+        oldest = &trouble;
+      }
+      addresses.push_back(process.address);
+    }
+  }
+  if (by_activity.empty() && !is_reported) return std::nullopt;
+  Finding finding = Good(good);
+  for (const auto& [activity, found] : by_activity) {
+    const auto& [oldest, addresses] = found;
+    AddProblem(
+        finding, affects_clients ? Verdict::kBad : Verdict::kCare,
+        absl::StrCat(Printable(activity), " on ", JoinNames(addresses)),
+        {oldest->cause.empty() ? "the cause is in the log"
+                               : Printable(oldest->cause, kCauseBytesMax)},
+        advice);
+  }
+  return finding;
+}
+
+Result Requests(const Observation& seen) {
+  return FindTroubles(seen, /*affects_clients=*/true, "none is failing",
+                      "clients get errors or no answer; see "
+                      "docs/runbook.md#paramorequestsfailing");
+}
+
+Result BackgroundWork(const Observation& seen) {
+  return FindTroubles(seen, /*affects_clients=*/false, "none is stalled",
+                      "it is retried, but needs attention; see "
+                      "docs/runbook.md#paramoworkstalled");
 }
 
 // A flag of the servers' storage. Draining a server takes it out of the way.
@@ -347,6 +452,9 @@ std::vector<Check> AllChecks() {
       {"servers", {"ParamoProcessDown", "ParamoServerOutOfReach"}, Servers},
       {"shards", {"ParamoShardsOffline", "ParamoShardsReadOnly"}, Shards},
       {"replicas", {"ParamoShardsUnderReplicated"}, Replicas},
+      {"requests", {"ParamoRequestsFailing"}, Requests},
+      {"background work", {"ParamoWorkStalled"}, BackgroundWork},
+      {"damage", {"ParamoReplicasDamaged"}, Damage},
       {"server disks", {"ParamoDiskFull"}, Disks},
       {"server flushes", {"ParamoFlushFailing"}, Flushes},
       {"server pacing", {"ParamoStoragePressureHigh"}, Pressure},

@@ -1,11 +1,34 @@
 #include "common/health/observation.h"
 
+#include <algorithm>
 #include <cmath>
+#include <functional>
 
+#include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
 #include "paramo/v1/admin.pb.h"
 
 namespace paramo::health {
+namespace {
+
+// A protobuf string must be valid UTF-8, and a cause may have been cut anywhere.
+std::string ToAscii(std::string text) {
+  std::ranges::replace_if(text, std::not_fn(absl::ascii_isprint), '?');
+  return text;
+}
+
+}  // namespace
+
+void AddTroubles(const std::vector<Trouble>& troubles, v1::StatsReply& stats) {
+  for (const Trouble& trouble : troubles) {
+    v1::Trouble& out = *stats.add_troubles();
+    out.set_activity(trouble.activity);
+    out.set_cause(ToAscii(trouble.cause));
+    out.set_seconds(absl::ToDoubleSeconds(trouble.duration));
+    out.set_count(trouble.count);
+    out.set_affects_clients(trouble.affects_clients);
+  }
+}
 
 Process ProcessFromStats(Process::Role role, const std::string& address,
                          const v1::StatsReply& stats) {
@@ -13,6 +36,11 @@ Process ProcessFromStats(Process::Role role, const std::string& address,
   for (const v1::Metric& metric : stats.metrics()) {
     if (metric.name().ends_with("_bucket")) continue;  // many, and never read
     process.metrics[metric.name() + metric.labels()] = metric.value();
+  }
+  for (const v1::Trouble& trouble : stats.troubles()) {
+    process.troubles.push_back({trouble.activity(), trouble.cause(),
+                                absl::Seconds(trouble.seconds()),
+                                trouble.count(), trouble.affects_clients()});
   }
   return process;
 }

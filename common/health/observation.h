@@ -2,6 +2,7 @@
 // and the dashboard each collect it in their own way.
 #pragma once
 
+#include <cstdint>
 #include <map>
 #include <string>
 #include <vector>
@@ -18,6 +19,15 @@ class StatsReply;
 
 namespace health {
 
+// An activity of a process that keeps failing; see troubles.h.
+struct Trouble {
+  std::string activity{};
+  std::string cause{};  // the latest; empty if the observer may not see it
+  absl::Duration duration{};
+  uint64_t count = 0;  // of failures
+  bool affects_clients = false;
+};
+
 struct Process {
   enum Role { kServer, kCoordinator, kClient };
 
@@ -27,7 +37,10 @@ struct Process {
   bool unreachable = false;  // a server that responds to no request at all
   // By name and labels, as in `paramo_refused_total{reason="checksum"}`.
   std::map<std::string, double> metrics{};
+  std::vector<Trouble> troubles{};
 };
+
+void AddTroubles(const std::vector<Trouble>& troubles, v1::StatsReply& stats);
 
 Process ProcessFromStats(Process::Role role, const std::string& address,
                          const v1::StatsReply& stats);

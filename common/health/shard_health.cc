@@ -12,18 +12,36 @@ bool IsUpAndReachable(const v1::Server& server) {
   return server.status() == v1::SERVER_STATUS_UP && !server.out_of_reach();
 }
 
-bool MostAreDown(const v1::ClusterState& state) {
-  std::set<uint32_t> named;
-  for (const v1::Shard& shard : state.shards()) {
-    for (const v1::Replica& one : shard.in_sync()) named.insert(one.server());
-    for (const v1::Replica& one : shard.learners()) named.insert(one.server());
+bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
+  const auto names = [&](const auto& replicas) {
+    return std::ranges::count(replicas, server.id(), &v1::Replica::server) > 0;
+  };
+  return server.status() == v1::SERVER_STATUS_DOWN && server.drained() &&
+         std::ranges::none_of(state.shards(), [&](const v1::Shard& shard) {
+           return names(shard.in_sync()) || names(shard.learners());
+         });
+}
+
+bool HasIntactReplica(const v1::ClusterState& state, const v1::Shard& shard) {
+  for (const v1::Replica& replica : shard.in_sync()) {
+    const auto server =
+        std::ranges::find(state.servers(), replica.server(), &v1::Server::id);
+    if (server != state.servers().end() &&
+        server->status() == v1::SERVER_STATUS_UP &&
+        server->incarnation() == replica.incarnation() &&
+        std::ranges::count(server->damaged_shards(), shard.id()) == 0) {
+      return true;
+    }
   }
+  return false;
+}
+
+bool MostAreDown(const v1::ClusterState& state) {
   size_t down = 0, all = 0;
   for (const v1::Server& server : state.servers()) {
-    const bool is_down = server.status() == v1::SERVER_STATUS_DOWN;
-    if (is_down && server.drained() && !named.contains(server.id())) continue;
+    if (IsRetired(state, server)) continue;
     ++all;
-    down += is_down;
+    down += server.status() == v1::SERVER_STATUS_DOWN;
   }
   return down * 2 > all;
 }

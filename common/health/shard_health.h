@@ -7,10 +7,18 @@ namespace paramo {
 namespace v1 {
 class ClusterState;
 class Server;
+class Shard;
 enum ShardHealth : int;
 }  // namespace v1
 
 bool IsUpAndReachable(const v1::Server& server);
+
+// Whether it is drained and down, and no shard names it any more.
+bool IsRetired(const v1::ClusterState& state, const v1::Server& server);
+
+// Whether a running server has an in-sync replica that it has not reported as
+// damaged.
+bool HasIntactReplica(const v1::ClusterState& state, const v1::Shard& shard);
 
 // Whether more than half of the unretired servers are down, in which case the
 // coordinator neither drops replicas nor replaces primaries.

@@ -118,6 +118,33 @@ tests:
       - {series: 'paramo_storage_pressure{job="paramo"}', values: 0.3x19 1x4 0.3x20}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[45m])', eval_time: 45m, exp_samples: []}
+  - name: Requests fail
+    interval: 1m
+    input_series:
+      - {series: 'paramo_requests_failing{job="paramo",activity="push"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 21m, exp_samples: []}
+      - expr: *firing
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="ParamoRequestsFailing"}', value: 1}]
+  - name: Background work is stalled
+    interval: 1m
+    input_series:
+      - {series: 'paramo_work_stalled{job="paramo",activity="copy"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoWorkStalled"}', value: 1}]
+  - name: Replicas are damaged
+    interval: 1m
+    input_series:
+      - {series: 'paramo_damaged_shards{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoReplicasDamaged"}', value: 1}]
   - name: A certificate expires within 14 days
     interval: 1m
     input_series:

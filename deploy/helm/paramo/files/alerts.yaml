@@ -41,6 +41,28 @@ groups:
         annotations:
           summary: Shards lack a replica.
           runbook: docs/runbook.md#paramoshardsunderreplicated
+      - alert: ParamoRequestsFailing
+        # The range bridges the gaps between failures of clients that restart.
+        expr: max_over_time(paramo_requests_failing[1m]) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The server refuses valid requests or does not answer them.
+          runbook: docs/runbook.md#paramorequestsfailing
+      - alert: ParamoWorkStalled
+        expr: max_over_time(paramo_work_stalled[1m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Background work keeps failing or makes no progress.
+          runbook: docs/runbook.md#paramoworkstalled
+      - alert: ParamoReplicasDamaged
+        expr: paramo_damaged_shards > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The server has damaged replicas that are not repaired yet.
+          runbook: docs/runbook.md#paramoreplicasdamaged
       - alert: ParamoServerOutOfReach
         expr: paramo_coordinator_servers_out_of_reach > 0
         for: 5m

@@ -1,4 +1,4 @@
 paramo_test(common_health
-  SOURCES checks_test.cc
+  SOURCES checks_test.cc troubles_test.cc
   DEPS paramo::common_health paramo::proto
   LABELS unit)

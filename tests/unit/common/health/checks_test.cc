@@ -52,6 +52,8 @@ struct Cluster {
           {.address = server.address(),
            .metrics = {{"paramo_disk_full", 0},
                        {"paramo_flush_failing", 0},
+                       {"paramo_damaged_shards", 0},
+                       {R"(paramo_requests_failing{activity="push"})", 0},
                        {"paramo_storage_pressure", 0.5},
                        {"paramo_memory_limit_bytes", 1000},
                        {"paramo_resident_memory_bytes", 900},
@@ -123,6 +125,20 @@ std::map<std::string, Fault> FaultsByAlert() {
       {"ParamoFlushFailing",
        {[](Cluster& c) { c.Set(2, "paramo_flush_failing", 1); },
         "failing to write rows to disk: s2"}},
+      {"ParamoRequestsFailing",
+       {[](Cluster& c) {
+          c.seen.processes[1].troubles = {
+              {"push", "newer", absl::Seconds(1), 1, true}};
+          c.seen.processes[2].troubles = {
+              {"push", "no memory", absl::Seconds(2), 1, true}};
+        },
+        "push on s1, s2: no memory"}},
+      {"ParamoWorkStalled",
+       {[](Cluster& c) { c.seen.processes[0].troubles = {{"drain", "stuck"}}; },
+        "drain on c: stuck"}},
+      {"ParamoReplicasDamaged",
+       {[](Cluster& c) { c.Set(2, "paramo_damaged_shards", 1); },
+        "damaged replicas on: s2"}},
       {"ParamoDiskFull",
        {[](Cluster& c) { c.Set(3, "paramo_disk_full", 1); },
         "full, so pushes are refused: s3"}},
@@ -267,6 +283,32 @@ TEST(HealthChecks, APrimaryThatWaitsForMoreServersIsBad) {
   }
   EXPECT_EQ(cluster.Report().front(),
             "BAD 0 of 1 serving, 1 waiting for more servers");
+}
+
+TEST(HealthChecks, DamageIsBadOnlyWithoutAnIntactReplica) {
+  Cluster cluster;
+  cluster.server(1).add_damaged_shards(0);
+  cluster.server(1).set_damage("7.sst is missing");
+  EXPECT_THAT(cluster.Report(),
+              ElementsAre("care damaged replicas to be repaired: 1 on s1 "
+                          "(7.sst is missing)"));
+  cluster.server(2).add_damaged_shards(0);
+  cluster.Stop({3});
+  EXPECT_EQ(cluster.Report().front(),
+            "BAD damaged replicas without an intact copy: 1 on s1 "
+            "(7.sst is missing), 1 on s2");
+}
+
+TEST(HealthChecks, AShardThatIsOfflineAfterDamageNamesTheCauseAndTheRemedy) {
+  Cluster cluster;
+  cluster.state.mutable_shards(0)->mutable_in_sync()->DeleteSubrange(1, 2);
+  cluster.server(1).set_incarnation(2);
+  cluster.server(1).add_damaged_shards(0);
+  cluster.server(1).set_damage("log/ is missing");
+  const Finding shards = Problems(RunChecks(cluster.seen)).front();
+  EXPECT_EQ(shards.found,
+            "0 of 1 serving, 1 offline; damaged: 1 on s1 (log/ is missing)");
+  EXPECT_THAT(shards.advice, EndsWith("`paramo cluster recover`"));
 }
 
 TEST(HealthChecks, ARefusedDuplicateIsAProblem) {
