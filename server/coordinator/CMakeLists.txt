@@ -14,6 +14,7 @@ paramo_library(server/coordinator COLD
     kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc
     leader/election.cc leader/leader_loop.cc leader/leadership.cc
     monitor/cluster_events.cc monitor/job_history.cc monitor/monitor.cc
+    monitor/placement_progress.cc
     placement/balance.cc placement/liveness.cc placement/placement.cc
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
     placement/replica_sets_promote.cc

@@ -17,6 +17,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
+#include "common/health/trouble_monitor.h"
 #include "common/metrics/metrics_http.h"
 #include "common/transport/address.h"
 #include "common/transport/client/state_watch.h"
@@ -31,6 +32,7 @@
 #include "server/coordinator/leader/leader_loop.h"
 #include "server/coordinator/leader/leadership.h"
 #include "server/coordinator/monitor/monitor.h"
+#include "server/coordinator/monitor/placement_progress.h"
 #include "server/coordinator/request_policy.h"
 #include "server/coordinator/service.h"
 #include "server/coordinator/validate.h"
@@ -129,6 +131,11 @@ struct Coordinator::Parts {
   AwakeTime time{clock};
   MetricsRegistry metrics;
   StateWatch watch;
+  health::Troubles troubles{clock};
+  PlacementProgress placement_progress{troubles};
+  health::TroubleMonitor trouble_monitor{
+      troubles, metrics,
+      [this] { placement_progress.Sample(watch.state().get()); }};
   std::unique_ptr<KvStore> kv;
   Leadership leadership;
   SnapshotDriver snapshots{leadership, clock, metrics, options.tls,
@@ -172,7 +179,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
       MakeSnapshotService({leadership, time, watch, metrics}, snapshots);
   rendezvous_service =
       MakeRendezvousService({leadership, time, watch, metrics});
-  stats_service = MakeStatsService(metrics);
+  stats_service = MakeStatsService(metrics, troubles);
   federation_host = std::make_unique<FederationHost>(
       leadership, watch, *kv, tls::DirectoryOf(options.tls));
   federation_service = federated::MakeService(*federation_host, metrics);
@@ -345,7 +352,7 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
         Dashboard::Start({parts.options.dashboard_listen,
                           parts.options.dashboard_password_file,
                           parts.options.tls, *parts.monitor, parts.watch,
-                          parts.metrics}));
+                          parts.metrics, parts.troubles}));
   }
   auto store = OpenStore(parts.options, parts.clock);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(store.status()));

@@ -9,6 +9,7 @@
 #include "absl/time/time.h"
 #include "common/metrics/metrics.h"
 #include "common/transport/client/state_watch.h"
+#include "common/health/troubles.h"
 #include "server/coordinator/awake_time.h"
 #include "server/coordinator/leader/leadership.h"
 #include "server/coordinator/snapshots/snapshot_driver.h"
@@ -36,6 +37,7 @@ std::unique_ptr<grpc::Service> MakeSnapshotService(const ServiceParts& parts,
                                                    SnapshotDriver& driver);
 std::unique_ptr<grpc::Service> MakeRendezvousService(const ServiceParts& parts);
 // Admin.Stats; the other methods are for servers and answer UNIMPLEMENTED.
-std::unique_ptr<grpc::Service> MakeStatsService(const MetricsRegistry& metrics);
+std::unique_ptr<grpc::Service> MakeStatsService(const MetricsRegistry& metrics,
+                                                health::Troubles& troubles);
 
 }  // namespace paramo

@@ -13,8 +13,8 @@ namespace {
 
 class StatsService final : public v1::Admin::CallbackService {
  public:
-  explicit StatsService(const MetricsRegistry& metrics)
-      : metrics_(metrics), started_(absl::Now()) {}
+  StatsService(const MetricsRegistry& metrics, health::Troubles& troubles)
+      : metrics_(metrics), troubles_(troubles), started_(absl::Now()) {}
 
   grpc::ServerUnaryReactor* Stats(grpc::CallbackServerContext* context,
                                   const v1::StatsRequest*,
@@ -31,6 +31,7 @@ class StatsService final : public v1::Admin::CallbackService {
       metric->set_labels(sample.labels);
       metric->set_value(sample.value);
     }
+    health::AddTroubles(troubles_.Update(), *reply);
     grpc::ServerUnaryReactor* reactor = context->DefaultReactor();
     reactor->Finish(grpc::Status::OK);
     return reactor;
@@ -38,14 +39,15 @@ class StatsService final : public v1::Admin::CallbackService {
 
  private:
   const MetricsRegistry& metrics_;
+  health::Troubles& troubles_;
   const absl::Time started_;
 };
 
 }  // namespace
 
-std::unique_ptr<grpc::Service> MakeStatsService(
-    const MetricsRegistry& metrics) {
-  return std::make_unique<StatsService>(metrics);
+std::unique_ptr<grpc::Service> MakeStatsService(const MetricsRegistry& metrics,
+                                                health::Troubles& troubles) {
+  return std::make_unique<StatsService>(metrics, troubles);
 }
 
 }  // namespace paramo

@@ -72,7 +72,7 @@ HttpResponse Dashboard::Route(const HttpRequest& request) {
     return {
         200,
         ComputeHealthJson(overview, servers_.FetchProcesses(overview.state()),
-                          options_.metrics),
+                          options_.metrics, options_.troubles.Update()),
         "application/json"};
   }
   const std::string path = request.path == "/" ? "/index.html" : request.path;

@@ -4,6 +4,7 @@
 #include <memory>
 #include <string>
 
+#include "common/health/troubles.h"
 #include "common/http/http_server.h"
 #include "common/transport/address.h"
 #include "server/coordinator/dashboard/server_poller.h"
@@ -21,6 +22,7 @@ class Dashboard {
     const Monitor& monitor;
     const StateWatch& watch;
     const MetricsRegistry& metrics;
+    health::Troubles& troubles;
   };
 
   // Errors: those of CheckDashboardAccess and HttpServer::Start.

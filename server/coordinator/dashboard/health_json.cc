@@ -12,13 +12,15 @@ namespace paramo {
 
 std::string ComputeHealthJson(const v1::Overview& overview,
                               std::vector<health::Process> servers,
-                              const MetricsRegistry& metrics) {
+                              const MetricsRegistry& metrics,
+                              std::vector<health::Trouble> troubles) {
   health::Observation seen = {overview.state(), absl::Now(),
                               std::move(servers)};
   health::Process self = {health::Process::kCoordinator, "this coordinator"};
   for (const MetricSample& sample : metrics.Collect()) {
     self.metrics[sample.name + sample.labels] = sample.value;
   }
+  self.troubles = std::move(troubles);
   seen.processes.push_back(std::move(self));
   for (const v1::ScheduleStatus& status : overview.schedules()) {
     seen.schedules.push_back(&status);

@@ -13,10 +13,11 @@ class Overview;
 }
 
 // Runs the health checks on `overview`, which must have a state, on `servers`
-// and on this coordinator's `metrics`. Returns {"verdict": ..., "problems":
-// [{"check", "verdict", "found", "advice"}, ...]}.
+// and on this coordinator's `metrics` and `troubles`. Returns {"verdict": ...,
+// "problems": [{"check", "verdict", "found", "advice"}, ...]}.
 std::string ComputeHealthJson(const v1::Overview& overview,
                               std::vector<health::Process> servers,
-                              const MetricsRegistry& metrics);
+                              const MetricsRegistry& metrics,
+                              std::vector<health::Trouble> troubles);
 
 }  // namespace paramo
