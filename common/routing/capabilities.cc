@@ -27,6 +27,7 @@ struct Definition {
 
 constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kRowLifecycle, "row_lifecycle", {0, 2, 0}},
+    {Capability::kSnapshots, "snapshots", {0, 2, 0}},
     {Capability::kBundles, "bundles", {0, 3, 0}},
     {Capability::k16BitStorage, "16_bit_storage", {0, 3, 0}},
     {Capability::kUncorrectedAdam, "uncorrected_adam", {0, 3, 0}},

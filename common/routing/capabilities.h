@@ -17,6 +17,7 @@ class StatsReply;
 // Each value has a row in the table in capabilities.cc.
 enum class Capability {
   kRowLifecycle,  // assign, delete, admission, expiry and their log records
+  kSnapshots,     // service SnapshotAgent
   kBundles,       // sections of several tables
   k16BitStorage,
   kUncorrectedAdam,

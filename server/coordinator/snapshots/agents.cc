@@ -8,7 +8,9 @@
 #include "absl/time/clock.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/routing/capabilities.h"
 #include "common/transport/settings.h"
+#include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
 
 namespace paramo {
@@ -23,10 +25,8 @@ absl::Status ToStatus(const grpc::Status& status) {
     case grpc::UNAVAILABLE:
     case grpc::DEADLINE_EXCEEDED:
     case grpc::CANCELLED:
+    case grpc::UNIMPLEMENTED:  // from a 0.3.0 server that is starting
       return absl::AbortedError(status.error_message());
-    case grpc::UNIMPLEMENTED:
-      return absl::FailedPreconditionError(
-          "this version does not support snapshots; upgrade all servers");
     default:
       return {static_cast<absl::StatusCode>(status.error_code()),
               status.error_message()};
@@ -77,10 +77,10 @@ absl::StatusOr<std::vector<Reply>> Agents::CallAll(Method method,
 
 absl::StatusOr<std::unique_ptr<Agents>> Agents::Connect(
     const v1::ClusterState& state, const tls::CredentialsPtr& tls) {
-  std::map<uint32_t, std::string> up;
+  std::map<uint32_t, const v1::Server*> up;
   for (const v1::Server& server : state.servers()) {
     if (server.status() == v1::SERVER_STATUS_UP) {
-      up[server.id()] = server.address();
+      up[server.id()] = &server;
     }
   }
   auto agents = std::make_unique<Agents>();
@@ -92,7 +92,12 @@ absl::StatusOr<std::unique_ptr<Agents>> Agents::Connect(
     agents->agents_[shard.primary()].shards.push_back(shard.id());
   }
   for (auto& [id, agent] : agents->agents_) {
-    agent.address = up[id];
+    agent.address = up[id]->address();
+    if (!HasCapability(*up[id], Capability::kSnapshots)) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "server ", id, " (", agent.address,
+          "): this version does not support snapshots; upgrade all servers"));
+    }
     agent.channel = MakeControlChannel(agent.address, tls);
   }
   PARAMO_RETURN_IF_ERROR(agents->Poll().status());
