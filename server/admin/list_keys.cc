@@ -5,12 +5,21 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "absl/time/time.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "paramo/v1/admin.pb.h"
 #include "server/table/table_scan.h"
 
 namespace paramo {
+namespace {
+
+// How long one partial reply reads stored rows. Each reply also costs a pass
+// over the rows in memory and up to 4 MiB of read-ahead.
+constexpr absl::Duration kReadTimeMax = absl::Milliseconds(500);
+
+}  // namespace
 
 absl::Status ListShardKeys(const ForEachShard& for_each,
                            const v1::ListKeysRequest& request,
@@ -22,7 +31,9 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
   absl::Status found = absl::NotFoundError(absl::StrCat(
       "shard ", request.shard(), " is not served here; ask its primary"));
   std::optional<KeyListing> listing;
+  bool has_shards = false;
   for_each(request.shard(), [&](Shard& shard) {
+    has_shards = true;
     // Of a replica that does not serve, the newest rows may be missing.
     if (!shard.Report().serving) return;
     const TableShard* table = shard.table(request.table());
@@ -31,9 +42,25 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
     if (!found.ok()) return;
     listing.emplace(*table, request.from(), size_t{limit} + 1);
   });
+  if (!has_shards) for_each(ShardId{0}, [&](Shard&) { has_shards = true; });
+  if (!has_shards) {
+    return absl::UnavailableError("the server is starting; try again");
+  }
   PARAMO_RETURN_IF_ERROR(found);
-  PARAMO_ASSIGN_OR_RETURN(std::vector<Key> keys, listing->Finish());
-  reply.set_more(keys.size() > limit);
+  // The time counts from the first record, so that a disk that needs all of it
+  // for the read-ahead still yields those rows.
+  const SteadyClock clock;
+  std::optional<absl::Duration> until;
+  const auto is_late = [&] {
+    if (!request.accept_partial()) return false;
+    if (!until) until = clock.Now() + kReadTimeMax;
+    return clock.Now() >= *until;
+  };
+  PARAMO_ASSIGN_OR_RETURN(std::vector<Key> keys, listing->Finish(is_late));
+  const std::optional<Key> next =
+      keys.size() > limit ? keys[limit] : listing->next();
+  reply.set_more(next.has_value());
+  if (next) reply.set_next(*next);
   keys.resize(std::min<size_t>(keys.size(), limit));
   reply.set_keys(keys.data(), keys.size() * sizeof(Key));
   return absl::OkStatus();

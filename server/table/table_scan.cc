@@ -154,13 +154,19 @@ KeyListing::KeyListing(const TableShard& table, Key from, size_t limit)
   });
 }
 
-absl::StatusOr<std::vector<Key>> KeyListing::Finish() {
+absl::StatusOr<std::vector<Key>> KeyListing::Finish(
+    absl::FunctionRef<bool()> stop) {
   if (runs_ != nullptr) {
     absl::c_sort(stubs_);
     RunCursor cursor(store_->pages(), runs_->runs, from_);
-    for (size_t found = 0; found < limit_;) {
+    for (size_t found = 0, read = 0; found < limit_; ++read) {
       PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, cursor.Next());
       if (record.empty()) break;
+      if (read > 0 && stop()) {
+        next_ = RecordKey(record);
+        std::erase_if(keys_, [this](Key key) { return key >= *next_; });
+        break;
+      }
       if (record.size() <= sizeof(RowHeader) ||
           absl::c_binary_search(stubs_, RecordKey(record))) {
         continue;

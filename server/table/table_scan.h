@@ -80,9 +80,17 @@ class KeyListing {
   // On the strand. Cost: one pass over the headers in memory.
   KeyListing(const TableShard& table, Key from, size_t limit);
 
-  // At most `limit` keys, ascending. Blocks on the disk. Call once.
+  // At most `limit` keys, ascending. Blocks on the disk. Call once. `stop` is
+  // asked between stored records, and ends the listing early at next().
   // Errors: as TableScan::Prepare
-  absl::StatusOr<std::vector<Key>> Finish();
+  absl::StatusOr<std::vector<Key>> Finish(absl::FunctionRef<bool()> stop);
+  absl::StatusOr<std::vector<Key>> Finish() {
+    return Finish([] { return false; });
+  }
+
+  // If the listing was stopped, the first key that it did not cover. This is
+  // greater than `from`.
+  std::optional<Key> next() const { return next_; }
 
  private:
   const Key from_;
@@ -91,6 +99,7 @@ class KeyListing {
   std::shared_ptr<const RunSet> runs_;  // null: no row is cold
   std::vector<Key> keys_;
   std::vector<Key> stubs_;  // these override stored rows
+  std::optional<Key> next_;
 };
 
 struct StoredKeys {
