@@ -2,9 +2,11 @@
 // them.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <functional>
 #include <map>
+#include <memory>
 #include <utility>
 #include <vector>
 
@@ -13,44 +15,72 @@
 #include "server/shard/shard_tables.h"
 #include "server/shard/waiting.h"
 #include "server/store/row_fetch.h"
+#include "server/table/load_gate.h"
+#include "server/table/row_memory.h"
 
 namespace paramo {
 
-// One fetch runs at a time. Rows missed meanwhile form the next one, so a busy
-// shard reads many rows at once, and each row once. Threads: the shard's
-// strand.
+// One fetch runs at a time. Rows missed meanwhile form the next batch, so a
+// busy shard reads many rows at once, and each row once. A large batch takes
+// several fetches.
+//
+// A request or record keeps all of its rows in memory at once, whatever the
+// table's budget. It first takes a ticket at one of the server's gates, and
+// pins nothing while it waits for the grant. Threads: the shard's strand.
 class ColdRowLoader {
  public:
   // Starts reading `rows`; the result goes to Receive with the same `fetch`.
   using StartRead = std::function<void(uint64_t fetch, const ColdTables& rows)>;
 
+  // With a null `memory`, the server has no limit.
   ColdRowLoader(ShardTables& tables, PullParking& parking, const Clock& clock,
-                ShardCounters& counters, StartRead start_read)
+                ShardCounters& counters, RowMemory* memory,
+                StartRead start_read)
       : tables_(tables),
         parking_(parking),
         clock_(clock),
         counters_(counters),
+        memory_(memory),
         start_read_(std::move(start_read)) {}
 
   struct HeldRows {
+    TableId table = 0;
     RowPins pins;
     std::vector<Key> missing;  // evicted, or never created
-    uint64_t fetch = 0;        // brings the evicted rows; 0: none is evicted
+    std::vector<Key> cold;     // those of them that must be fetched
     absl::Status failed;       // the store cannot return one of the rows
   };
-  // Pins the resident rows of `keys` and requests the evicted ones.
+  // Pins the resident rows of `keys`.
   HeldRows Hold(TableShard& table, absl::Span<const Key> keys,
                 TableShard::Look look = TableShard::Look::kFirst);
-  // The same for a part of a request, which must Wait if `fetch` is raised
-  // above 0. `waited`: the request has waited for a fetch since it last asked.
-  Refusal HoldFor(TableShard& table, TablePart& part, bool waited,
-                  uint64_t& fetch);
+  // The same for a part of a request. `waited`: the request has waited for a
+  // fetch since it last asked.
+  Refusal HoldFor(TableShard& table, TablePart& part, bool waited);
 
-  // Keeps the rows of the next record pinned until it is applied.
-  void KeepForRecord(std::vector<HeldRows> rows) {
-    record_rows_ = std::move(rows);
+  // Requests the cold rows of the parts. The task must Wait if task.fetch is
+  // then above 0.
+  // Errors: RESOURCE_EXHAUSTED, kTooLarge  see RowMemory::load_bytes_max
+  Refusal Load(SectionTask& task);
+  // Requests the cold rows of the next record, and keeps the others pinned
+  // until ReleaseRecord. Returns whether none is cold.
+  bool LoadRecord(std::vector<HeldRows> rows);
+  // Whether the next record's rows are arriving.
+  bool loading_record() const { return loading_record_; }
+  // Returns whether the record had a ticket.
+  bool ReleaseRecord();
+  // Requests cold rows without a ticket, unless more than `bytes_max` of rows
+  // would then wait to be read.
+  void Prefetch(const HeldRows& rows, uint64_t bytes_max = kUnlimited);
+
+  // Whether a ticket has been granted since the last call.
+  bool TakeGrantSignal() { return granted_ && granted_.exchange(false); }
+  // Whether `task` waits for a ticket that has been granted.
+  static bool IsGranted(const SectionTask& task) {
+    return AwaitsTicket(task) && task.ticket->granted();
   }
-  void RecordApplied() { record_rows_.clear(); }
+  static bool AwaitsTicket(const SectionTask& task) {
+    return task.fetch == kAfterGrant;
+  }
 
   Refusal Wait(SectionTask* task);
   const std::vector<SectionTask*>& waiting() const { return waiting_; }
@@ -66,7 +96,13 @@ class ColdRowLoader {
   void Reset();
 
  private:
-  uint64_t Want(TableId table, absl::Span<const Key> cold);
+  using TicketPtr = std::unique_ptr<LoadGate::Ticket>;
+  // The value of SectionTask::fetch while the task waits for its ticket.
+  static constexpr uint64_t kAfterGrant = ~uint64_t{0};
+
+  uint64_t BytesOf(TableId table, size_t cold_keys) const;
+  bool Enter(LoadGate& gate, uint64_t bytes, TicketPtr& ticket);
+  bool Want(TableId table, absl::Span<const Key> cold);
   void StartFetch();
   void Insert(FetchedRows& fetched);
 
@@ -74,15 +110,20 @@ class ColdRowLoader {
   PullParking& parking_;
   const Clock& clock_;
   ShardCounters& counters_;
+  RowMemory* const memory_;
   const StartRead start_read_;
+  std::atomic<bool> granted_{false};  // see LoadGate::Ticket
 
   std::map<TableId, absl::flat_hash_set<Key>> wanted_;
+  ColdTables batch_;     // the rest of the batch that is being fetched
   ColdTables fetching_;  // empty: no fetch is running
   uint64_t fetch_ = 0;   // the running fetch, or the last one
   absl::Duration fetch_started_;
   std::map<std::pair<TableId, Key>, absl::Status> lost_;
   std::vector<SectionTask*> waiting_;
   std::vector<HeldRows> record_rows_;
+  TicketPtr record_ticket_;
+  bool loading_record_ = false;
 };
 
 }  // namespace paramo

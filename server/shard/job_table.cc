@@ -6,6 +6,14 @@
 #include "paramo/v1/shard_state.pb.h"
 
 namespace paramo {
+namespace {
+
+// Room for contributions is released only when a round closes. If the open
+// round itself finds none for this long, the rounds that hold it are waiting
+// for refused contributions too. Shorter than the default deadline of 30 s.
+constexpr absl::Duration kNoRoomPatience = absl::Seconds(20);
+
+}  // namespace
 
 ShardJob* JobTable::Find(uint32_t id) const {
   const auto found = jobs_.find(id);
@@ -20,8 +28,7 @@ Admission JobTable::Admit(const wire::SectionHeader& header) const {
   return member->job->policy().AdmitPush(member->worker, header.clock);
 }
 
-Refusal JobTable::CheckRound(const SectionTask& task,
-                             const ShardJob& job) const {
+Refusal JobTable::CheckRound(const SectionTask& task, ShardJob& job) const {
   if (!job.has_rounds()) return {};
   // The last member to end a step closes the rounds before it, one by one.
   const WorkerClock clock = task.header().clock;
@@ -35,6 +42,11 @@ Refusal JobTable::CheckRound(const SectionTask& task,
   }
   const size_t bytes = task.section.keys.size + task.section.values.size;
   const size_t held = round_bytes();  // all jobs are stored together
+  const auto no_room = [&] {
+    return clock == open && job.NoteNoRoom() >= kNoRoomPatience
+               ? wire::Reason::kTooLarge
+               : wire::Reason::kOverloaded;
+  };
   if (held + bytes > kShardRoundBytesMax) {
     // A retry helps only if other jobs hold the space.
     const bool alone = job.rounds().bytes() + bytes > kShardRoundBytesMax;
@@ -43,7 +55,7 @@ Refusal JobTable::CheckRound(const SectionTask& task,
             "shard ", shard_, " holds ", held,
             " bytes of contributions to open rounds, of ", kShardRoundBytesMax,
             ": a cluster with more shards has room for more")),
-        alone ? wire::Reason::kTooLarge : wire::Reason::kOverloaded};
+        alone ? wire::Reason::kTooLarge : no_room()};
   }
   if (!context_.memory.HasRoom(bytes)) {
     return {
@@ -51,7 +63,7 @@ Refusal JobTable::CheckRound(const SectionTask& task,
             "contributions to open rounds take half of --held-bytes and all "
             "of --spill-bytes here (or of the disk): give the servers more "
             "of either, or the cluster more servers"),
-        wire::Reason::kOverloaded};
+        no_room()};
   }
   return {};
 }

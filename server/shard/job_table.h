@@ -40,7 +40,7 @@ class JobTable {
   // A push from outside all jobs is applied at once.
   Admission Admit(const wire::SectionHeader& header) const;
   // Refuses a contribution that is too far ahead or does not fit.
-  Refusal CheckRound(const SectionTask& task, const ShardJob& job) const;
+  Refusal CheckRound(const SectionTask& task, ShardJob& job) const;
   size_t round_bytes() const;  // contributions of all jobs
 
   // Whether ApplyMembers(view) would change anything.

@@ -53,7 +53,10 @@ Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
       part.form().has(wire::Form::kDelete) ? absl::Span<Key>() : part.keys;
   const absl::Status room = table->CheckRoom(added);
   if (!room.ok()) return {room, wire::Reason::kRows};
-  return evictor.CheckMemory(*table, added);
+  Refusal refusal = evictor.CheckNewKeys(*table, added);
+  // A push that has waited for its rows was admitted before they were loaded.
+  if (refusal.refused() || task.fetch != 0) return refusal;
+  return evictor.CheckUnstoredRows(*table);
 }
 
 // In a round every contribution is computed at the same values: nothing to

@@ -1,6 +1,7 @@
 #include "server/shard/row_evictor.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 
@@ -23,9 +24,16 @@ uint64_t BytesOverBudget(const TableShard& table, Part part) {
   return std::max(table.pool(part).resident_bytes(), budget) - budget;
 }
 
+// The bytes over the budget that cannot be evicted until they are stored.
+uint64_t UnstoredExcess(const TableShard& table, Part part) {
+  const RowPool& pool = table.pool(part);
+  return std::min<uint64_t>(BytesOverBudget(table, part),
+                            (pool.dirty() + pool.in_flush()) * pool.stride());
+}
+
 // Pushes are refused above 1.
 double Overdraft(const TableShard& table, Part part) {
-  const uint64_t over = BytesOverBudget(table, part);
+  const uint64_t over = UnstoredExcess(table, part);
   if (over == 0) return 0;
   return static_cast<double>(over) /
          static_cast<double>(table.budget(part) + kOverBudgetBytes);
@@ -52,8 +60,8 @@ void RowEvictor::Track(const ShardTables& tables) {
   }
 }
 
-Refusal RowEvictor::CheckMemory(const TableShard& table,
-                                absl::Span<const Key> keys) const {
+Refusal RowEvictor::CheckNewKeys(const TableShard& table,
+                                 absl::Span<const Key> keys) const {
   const auto is_new = [&](Key key) {
     return table.Find(key) == nullptr && !table.MayBeCold(key);
   };
@@ -68,6 +76,10 @@ Refusal RowEvictor::CheckMemory(const TableShard& table,
                 "each table takes 32 KiB on each shard")),
             wire::Reason::kRows};
   }
+  return {};
+}
+
+Refusal RowEvictor::CheckUnstoredRows(const TableShard& table) const {
   for (const Part part : TableShard::kParts) {
     const double overdraft = Overdraft(table, part);
     if (overdraft == 0 || (overdraft <= 1 && !overcommitted())) continue;
@@ -77,7 +89,8 @@ Refusal RowEvictor::CheckMemory(const TableShard& table,
             table.pool(part).resident_bytes(),
             " bytes of rows in memory, its budget for shard ", table.shard(),
             " is ", table.budget(part),
-            ": changed rows have to reach the store first, which is slower")),
+            ": changed rows must reach the store first; push more slowly, or "
+            "raise the table's memory budget or --memory-limit")),
         wire::Reason::kOverloaded};
   }
   return {};
@@ -120,6 +133,12 @@ RowEvictor::Result RowEvictor::EvictSome() {
   return result;
 }
 
+void RowEvictor::SetStoring(bool storing) {
+  if (memory_ != nullptr && std::exchange(storing_, storing) != storing) {
+    memory_->AddShardsStoring(storing ? 1 : -1);
+  }
+}
+
 void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
   const RowPool& pool = table.pool(part);
   if (pool.slots() == 0) return;
@@ -144,6 +163,7 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
     }
   }
   result.needs_flush |= DirtyAbove(table, part, /*quarters=*/3) > 0;
+  result.storing |= UnstoredExcess(table, part) > 0;
   // Only what flushing can relieve, and not yet the first quarter.
   if (pool.dirty() + pool.in_flush() == pool.size() || result.needs_flush) {
     const double overdraft = Overdraft(table, part);

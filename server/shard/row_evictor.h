@@ -22,6 +22,9 @@ class RowEvictor {
         store_(store),
         memory_(memory),
         counters_(counters) {}
+  ~RowEvictor() { SetStoring(false); }
+  RowEvictor(const RowEvictor&) = delete;
+  RowEvictor& operator=(const RowEvictor&) = delete;
 
   // Must be called after a table is created, altered, dropped or replaced.
   void Track(const ShardTables& tables);
@@ -34,10 +37,12 @@ class RowEvictor {
   // The tables that may have evicted rows.
   const std::vector<TableShard*>& budgeted() const { return budgeted_; }
 
-  // Refuses pushes while too many changed rows wait for the store, and pushes
-  // that add keys when eviction cannot make room for them.
-  Refusal CheckMemory(const TableShard& table,
-                      absl::Span<const Key> keys) const;
+  // Refuses a push that adds keys when eviction cannot make room for them.
+  Refusal CheckNewKeys(const TableShard& table,
+                       absl::Span<const Key> keys) const;
+  // Refuses a push while too many changed rows wait for the store. Rows that
+  // are only pinned do not count, so a flush always ends the refusal.
+  Refusal CheckUnstoredRows(const TableShard& table) const;
   // Whether committed records, which cannot be refused, must wait until changed
   // rows are stored.
   bool MustWaitForStore() const;
@@ -49,10 +54,13 @@ class RowEvictor {
   struct Result {
     bool more = false;         // another call can evict more rows
     bool needs_flush = false;  // few rows are left that could be evicted
+    bool storing = false;      // a flush would release memory
     double pressure = 0;       // see FlushSource::MemoryPressure
   };
   // Evicts a bounded number of rows from each table above its budget.
   Result EvictSome();
+  // Tells the server whether this shard is about to release memory by a flush.
+  void SetStoring(bool storing);
 
  private:
   void EvictFrom(TableShard& table, TableShard::Part part, Result& result);
@@ -67,6 +75,7 @@ class RowEvictor {
   ShardCounters& counters_;
   uint64_t generation_ = 0;  // of memory_, at the last Track
   std::vector<TableShard*> budgeted_;
+  bool storing_ = false;
   int64_t resident_rows_ = 0;  // as last added to the gauges
   int64_t resident_bytes_ = 0;
 };

@@ -55,7 +55,8 @@ bool RowExpirer::HoldCandidates(const ShardTables& tables) {
   ColdRowLoader::HeldRows held =
       loader_.Hold(*table, reading_->found->keys, TableShard::Look::kAgain);
   candidates_ = std::move(held.pins);
-  return held.fetch != 0;
+  loader_.Prefetch(held);
+  return !held.cold.empty();
 }
 
 void RowExpirer::Reset() {

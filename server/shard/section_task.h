@@ -17,6 +17,7 @@
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
 #include "server/shard/table_part.h"
+#include "server/table/load_gate.h"
 
 namespace paramo {
 
@@ -74,12 +75,22 @@ struct SectionTask : StrandTask {
   wire::SectionReply reply;
   std::vector<Key> own_keys;  // of a parked pull
   uint64_t fetch = 0;         // it waits for rows from the store: which fetch
+  std::unique_ptr<LoadGate::Ticket> ticket;  // for the rows that it loads
   // Of a push: pulls of its request that came before it was appended.
   std::vector<SectionTask*> followers;
   absl::Duration parked_at;  // steady time
   absl::Duration parked;     // how long it was
+  // It waits, or was refused, because slower workers have not ended their step.
+  // Accessed through std::atomic_ref, relaxed, until the task is done: the
+  // health thread reads it.
+  mutable bool waits_for_workers = false;
 
   const wire::SectionHeader& header() const { return section.header; }
+  // Lets its rows be evicted, and other requests load theirs.
+  void ReleaseRows() {
+    for (TablePart& part : parts) part.pinned.reset();
+    ticket.reset();
+  }
   // Where a pull's row for key `i` of `part` goes.
   uint8_t* OutOf(const TablePart& part, size_t i) const {
     return outs.empty() ? out + part.out_offset + i * part.row_bytes : outs[i];

@@ -89,7 +89,7 @@ const Session* SessionTable::Find(const wire::SectionHeader& header) const {
              : nullptr;
 }
 
-Refusal SessionTable::Check(const wire::SectionHeader& header) const {
+Refusal SessionTable::Check(const wire::SectionHeader& header) {
   auto session = sessions_.find(header.session);
   auto gate = gates_.find(header.session);
   std::optional<uint32_t> newest;
@@ -106,6 +106,16 @@ Refusal SessionTable::Check(const wire::SectionHeader& header) const {
   if (header.seq > kSessionWindow ||
       (!newest.has_value() && header.session <= expired_)) {
     return ExpiredRefusal(header.session);
+  }
+  // A client that died after a refused first push leaves a gate and no session.
+  if (gates_.size() >= kSessionsPerShardMax + kSessionsExpiredAtOnce) {
+    for (auto next = gates_.begin(); next != gates_.end();) {
+      const auto unused = next++;
+      if (unused->second.appended() == 0 && unused->second.held().empty() &&
+          unused->first != header.session) {
+        gates_.erase(unused);
+      }
+    }
   }
   // Job members do not expire, so they can exceed the limit.
   if (!newest.has_value() &&

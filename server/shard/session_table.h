@@ -48,7 +48,7 @@ class SessionTable {
   // On the primary, before a push is appended.
 
   // Refuses a fenced or expired session, and a new one above the limit.
-  Refusal Check(const wire::SectionHeader& header) const;
+  Refusal Check(const wire::SectionHeader& header);
   // Creates the gate if needed, which fences an older session epoch.
   SessionGate& GateOf(const wire::SectionHeader& header);
   SessionGate* FindGate(SessionId session);

@@ -29,7 +29,7 @@ Shard::Shard(const Options& options)
       replica_(MakeReplica()),
       behind_(options.counters->waiting_for_commit),
       cold_(tables_, parking_, *options.clock, *options.counters,
-            std::bind_front(&Shard::StartFetch, this)),
+            options.row_memory, std::bind_front(&Shard::StartFetch, this)),
       evictor_(options.shard_count, options.store, options.row_memory,
                *options.counters),
       expirer_(cold_, std::bind_front(&ShardPort::ReadStore, options.port)) {}
@@ -154,7 +154,7 @@ void Shard::Finish(SectionTask* task) {
   if (table != nullptr) {
     reply.table_version = table->config().version;
   }
-  for (TablePart& part : task->parts) part.pinned.reset();
+  task->ReleaseRows();
   RunFollowers(std::exchange(task->followers, {}));
   task->done(task);
 }

@@ -367,6 +367,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool AreReady(std::vector<HeldRows> rows);
   void StartFetch(uint64_t fetch, const ColdTables& rows);
   void OnFetched(uint64_t fetch, FetchedRows fetched);
+  void ResumeLoaded(absl::FunctionRef<bool(const SectionTask&)> may_resume);
+  bool MustWaitForStore() const;
   void KeepBudgets();
 
   // shard_checkpoint.cc

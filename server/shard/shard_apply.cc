@@ -59,7 +59,7 @@ void Shard::Apply(const Record& record) {
         kTimedEvery * absl::ToInt64Nanoseconds(options_.clock->Now() - began),
         std::memory_order_relaxed);
   }
-  cold_.RecordApplied();
+  cold_.ReleaseRecord();
   if (applied.ok()) return;
   replica_->Stop(
       Annotate(applied, absl::StrCat("shard ", options_.id, ", record ", lsn)));

@@ -1,7 +1,7 @@
 // Rows that only the store has, of tables with a memory budget.
 //
 //   push, pull:  rows in memory? -> held there until the request is done
-//                `-> wanted -> read on another thread -> handled again
+//                `-> ticket -> read on another thread -> handled again
 //   record:      the same before it is applied: nobody holds its rows yet on a
 //                backup, and in a replay. Those behind it wait.
 //   eviction:    after whatever the strand has done, a few hundred rows at a
@@ -14,6 +14,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/wire/request.h"
 #include "paramo/v1/log_record.pb.h"
+#include "server/shard/push_record.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -29,10 +30,10 @@ Refusal Shard::HoldPushedRows(SectionTask& task) {
   for (TablePart& part : task.parts) {
     TableShard* table = tables_.Find(part.table());
     if (part.rejected() || table == nullptr || !table->budgeted()) continue;
-    const Refusal lost = cold_.HoldFor(*table, part, waited, task.fetch);
+    const Refusal lost = cold_.HoldFor(*table, part, waited);
     if (lost.refused() && !RejectsAlone(task, part, lost)) return lost;
   }
-  return {};
+  return cold_.Load(task);
 }
 
 void Shard::WaitForRows(SectionTask* task) {
@@ -47,25 +48,31 @@ bool Shard::IsBacklogged() const {
          replica_->unapplied_bytes() > evictor_.backlog_bytes_max();
 }
 
-// Records without rows still commit on a full disk, so tables can be dropped.
+// Records without rows, and deletes, still commit on a full disk.
 bool Shard::HasRoomFor(const Record& record) const {
   if (record.kind() != RecordKind::kPush || options_.port->CheckDisk().ok()) {
     return true;
   }
   const auto section = wire::ParseSection(record.payload);
-  return section.ok() && section->keys.size == 0;
+  return section.ok() && (section->keys.size == 0 ||
+                          (OnlyDeletes(record.payload, *section) &&
+                           options_.port->AdmitDelete(section->keys.size)));
 }
 
 bool Shard::Ready(const Record& record) {
   evictor_.Refresh(tables_);
-  if (evictor_.budgeted().empty()) return true;
+  if (evictor_.budgeted().empty() && !MustWaitForStore()) return true;
   const bool changes_rows = record.kind() == RecordKind::kPush ||
                             record.kind() == RecordKind::kRoundClose;
   // An incoming checkpoint replaces the stored rows, and this record too.
   awaits_store_ =
       changes_rows && (bootstrap_.installing() ||
-                       (bootstrap_.may_flush() && evictor_.MustWaitForStore()));
-  if (awaits_store_) return false;
+                       (bootstrap_.may_flush() && !cold_.loading_record() &&
+                        MustWaitForStore()));
+  if (awaits_store_) {
+    cold_.ReleaseRecord();
+    return false;
+  }
   if (record.kind() == RecordKind::kPush) return ReadyForPush(record);
   if (record.kind() == RecordKind::kRoundClose) return ReadyForRound(record);
   return true;
@@ -114,18 +121,20 @@ bool Shard::ReadyForRound(const Record& record) {
 // Held until the record is applied. A committed record whose rows are lost
 // cannot be applied here (rule 2.6).
 bool Shard::AreReady(std::vector<HeldRows> rows) {
-  bool ready = true;
   for (const HeldRows& held : rows) {
-    ready = ready && held.fetch == 0 && held.failed.ok();
     if (held.failed.ok()) continue;
+    // UNAVAILABLE: another replica is intact, so this one waits for its repair.
+    if (absl::IsUnavailable(held.failed) && !replaying()) {
+      cold_.ReleaseRecord();
+      return false;
+    }
     replica_->Stop(absl::Status(
         held.failed.code(),
         absl::StrCat("shard ", options_.id,
                      ", a committed record: ", held.failed.message())));
-    break;
+    return false;
   }
-  cold_.KeepForRecord(std::move(rows));
-  return ready;
+  return cold_.LoadRecord(std::move(rows));
 }
 
 void Shard::Prefetch(const Record& record) {
@@ -138,7 +147,7 @@ void Shard::Prefetch(const Record& record) {
         !table->budgeted()) {
       continue;
     }
-    cold_.Hold(*table, part.keys);
+    cold_.Prefetch(cold_.Hold(*table, part.keys), evictor_.backlog_bytes_max());
   }
 }
 
@@ -160,25 +169,45 @@ void Shard::OnFetched(uint64_t fetch, FetchedRows fetched) {
   };
   cold_.Receive(fetch, std::move(fetched), [&] {
     expirer_.HoldCandidates(tables_);
-    replica_->Resume();
-    RunBehind();
-    for (SectionTask* task : cold_.TakeWaiting(has_rows)) {
-      task->is_pull ? Gather(task) : Handle(task);
-    }
+    ResumeLoaded(has_rows);
   });
   UpdateDirty();
 }
 
+void Shard::ResumeLoaded(
+    absl::FunctionRef<bool(const SectionTask&)> may_resume) {
+  replica_->Resume();
+  RunBehind();
+  for (SectionTask* task : cold_.TakeWaiting(may_resume)) {
+    task->is_pull ? Gather(task) : Handle(task);
+  }
+}
+
 // ---- Evicting ---------------------------------------------------------------
 
+// A full disk stores nothing, so other shards' rows are not waited for then.
+bool Shard::MustWaitForStore() const {
+  return evictor_.MustWaitForStore() ||
+         (options_.row_memory != nullptr && options_.row_memory->saturated() &&
+          options_.port->CheckDisk().ok());
+}
+
+// Runs at least once a tick, which is how a shard learns that other shards have
+// released memory or tickets.
 void Shard::KeepBudgets() {
   evictor_.Refresh(tables_);
   const RowEvictor::Result result = evictor_.EvictSome();
-  if (awaits_store_ && !bootstrap_.installing() &&
-      !evictor_.MustWaitForStore()) {
-    awaits_store_ = false;
+  const bool stopped = replica_->role() == Role::kStopped;
+  evictor_.SetStoring(result.storing && bootstrap_.may_flush() && !stopped);
+  if (stopped || bootstrap_.installing())
+    awaits_store_ |= cold_.ReleaseRecord();
+  const bool stored =
+      awaits_store_ && !bootstrap_.installing() && !MustWaitForStore();
+  if (stored) awaits_store_ = false;
+  if (cold_.TakeGrantSignal() || stored) {
     Post([this] {
-      WithReplica([](Replica& replica, absl::Duration) { replica.Resume(); });
+      ResumeLoaded(ColdRowLoader::IsGranted);
+      UpdateDirty();
     });
   }
   wants_flush_.store(result.needs_flush && bootstrap_.may_flush(),

@@ -129,6 +129,7 @@ JobView ShardJob::WithoutMembers() const {
 
 void ShardJob::Accumulate(WorkerId worker, const SectionTask& push,
                           const TablePart& rows) {
+  no_room_since_.reset();
   Contribution part;
   part.table = rows.table();
   part.examples = push.header().examples;
@@ -153,6 +154,7 @@ void ShardJob::EndStep(WorkerId worker, const wire::SectionHeader& header,
 }
 
 absl::Status ShardJob::CloseRound(Lsn lsn) {
+  no_room_since_.reset();
   closing_ = false;
   // The membership changed after the primary decided; it will decide again.
   if (frozen_) return absl::OkStatus();
@@ -201,6 +203,7 @@ bool ShardJob::BeginClose() {
 }
 
 void ShardJob::StepDown() {
+  no_room_since_.reset();
   closing_ = false;
   StopDeadline();
 }
@@ -209,6 +212,12 @@ void ShardJob::StopDeadline() {
   if (deadline_ == absl::InfiniteDuration()) return;
   deadline_ = absl::InfiniteDuration();
   context_.counters.round_deadlines.Add(-1);
+}
+
+absl::Duration ShardJob::NoteNoRoom() {
+  const absl::Duration now = context_.clock.Now();
+  if (!no_room_since_) no_room_since_ = now;
+  return now - *no_room_since_;
 }
 
 Refusal ShardJob::Park(SectionTask* pull) {

@@ -77,6 +77,10 @@ class ShardJob {
   // This server is no longer the primary.
   void StepDown();
 
+  // Notes that a contribution to the open round found no room. Returns for how
+  // long that has been so while the round received nothing.
+  absl::Duration NoteNoRoom();
+
   Refusal Park(SectionTask* pull);
   size_t parked() const { return parked_.size(); }
   // Removes and returns the parked pulls that match.
@@ -109,6 +113,7 @@ class ShardJob {
 
   bool closing_ = false;  // a close record is appended and not yet applied
   absl::Duration deadline_ = absl::InfiniteDuration();  // of the open round
+  std::optional<absl::Duration> no_room_since_;
   std::vector<SectionTask*> parked_;
 };
 

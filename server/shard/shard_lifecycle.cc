@@ -256,7 +256,11 @@ void Shard::Expire(absl::Duration now) {
     time_out(task, "what the request waits for has not been committed");
   }
   for (SectionTask* task : cold_.TakeWaiting(is_late)) {
-    time_out(task, "rows of the request are still being read from the store");
+    time_out(task,
+             ColdRowLoader::AwaitsTicket(*task)
+                 ? "other requests use the memory for loading evicted rows; "
+                   "send fewer at once, or raise --memory-limit"
+                 : "rows of the request are still being read from the store");
   }
   sessions_.ExpireHeld(now);
 }

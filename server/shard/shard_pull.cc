@@ -100,6 +100,7 @@ void Shard::Gather(SectionTask* task) {
   absl::InlinedVector<std::pair<const TablePart*, const TableShard*>, 64> left;
   RowPrefetcher ahead(RowPrefetcher::Use::kRead);
   size_t rows = 0;
+  bool cold = false;
   for (TablePart& part : task->parts) {
     TableShard* table = tables_.Find(part.table());
     if (table == nullptr) {  // dropped while the pull was parked
@@ -109,18 +110,22 @@ void Shard::Gather(SectionTask* task) {
     }
     rows += part.keys.size();
     if (table->budgeted()) {
-      if (!waited && task->fetch == 0 && part.form().plain() &&
+      if (!waited && !cold && part.form().plain() &&
           table->TryGather(part.keys, *part.codec,
                            [&](size_t i) { return task->OutOf(part, i); })) {
         continue;
       }
-      const Refusal lost = cold_.HoldFor(*table, part, waited, task->fetch);
+      const Refusal lost = cold_.HoldFor(*table, part, waited);
       if (lost.refused()) return RefusePart(task, part, lost);
+      cold = cold || !part.pinned->cold.empty();
     }
     left.emplace_back(&part, table);
     ahead.Add(*table, part.keys);
   }
-  if (task->fetch != 0) return WaitForRows(task);
+  if (cold) {
+    const Refusal refusal = cold_.Load(*task);
+    return refusal.refused() ? Refuse(task, refusal) : WaitForRows(task);
+  }
   for (const auto& [part, table] : left) {
     ahead.Before(*table);
     CopyRows(*task, *part, *table);

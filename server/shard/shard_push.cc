@@ -201,7 +201,10 @@ Durability Shard::DurabilityOf(const SectionTask& task) const {
 
 Refusal Shard::CheckLogRoom(const SectionTask& task) const {
   const size_t bytes = task.section.keys.size + task.section.values.size;
-  if (absl::Status disk = options_.port->CheckDisk(); !disk.ok()) {
+  if (absl::Status disk = options_.port->CheckDisk();
+      !disk.ok() &&
+      !(OnlyDeletes(task.data->rope, task.section) &&
+        options_.port->AdmitDelete(task.keys.size() * sizeof(Key)))) {
     return {std::move(disk), wire::Reason::kOverloaded};
   }
   if (replica_->HasRoom(bytes) && options_.port->HasRoom(bytes)) return {};
@@ -216,6 +219,8 @@ Refusal Shard::CheckLogRoom(const SectionTask& task) const {
 void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   if (hold_ != nullptr && !hold_->Admits(task->header()) &&
       jobs_.Admit(task->header()) == Admission::kApply) {
+    task->ReleaseRows();  // the cut may wait for pushes that need the memory
+    task->fetch = 0;
     return behind_.Add(LsnWaiters::kUntilCut, task);
   }
   Refusal refusal = Validate(*task);

@@ -20,6 +20,7 @@ namespace paramo {
 struct PinnedRows {
   RowPins pins;
   std::vector<Key> missing;  // were not in memory
+  std::vector<Key> cold;     // those of them that must be fetched
 };
 
 // Life and threads: those of its SectionTask.

@@ -1,5 +1,5 @@
 paramo_library(server/table
-  SOURCES block.cc distinct.cc gradient.cc index.cc row_arena.cc row_finder.cc row_memory.cc table_apply.cc
+  SOURCES block.cc distinct.cc gradient.cc index.cc load_gate.cc row_arena.cc row_finder.cc row_memory.cc table_apply.cc
           table_edit.cc table_evict.cc table_gather.cc table_shard.cc
           pool_budget.cc row_format.cc row_pool.cc row_prefetcher.cc table_flush.cc table_scan.cc value_format.cc
           value_scan.cc

@@ -44,8 +44,7 @@ uint64_t RowMemory::ComputeShare() const {
     if (usage.demand > 0) demands.push_back(usage.demand);
   }
   std::sort(demands.begin(), demands.end());
-  // Rows keep an eighth even after a restart with too low a limit.
-  uint64_t left = capacity_ - std::min(overhead_.load(), capacity_ / 8 * 7);
+  uint64_t left = capacity_ - std::min(overhead_.load(), overhead_max());
   for (size_t i = 0; i < demands.size(); ++i) {
     const uint64_t share = left / (demands.size() - i);
     if (demands[i] > share) return share;

@@ -8,6 +8,7 @@
 
 #include "common/base/mutex.h"
 #include "common/base/resources.h"
+#include "server/table/load_gate.h"
 
 namespace paramo {
 
@@ -40,7 +41,8 @@ class RowMemory {
     std::list<Usage>::iterator usage_;
   };
 
-  explicit RowMemory(uint64_t capacity) : capacity_(capacity) {}
+  explicit RowMemory(uint64_t capacity)
+      : capacity_(capacity), reads_(capacity / 8), pushes_(capacity / 8) {}
 
   uint64_t capacity() const { return capacity_; }
   uint64_t used() const { return used_; }
@@ -50,19 +52,47 @@ class RowMemory {
 
   // How close the server is to overcommitted(), from 0 to 1.
   double pressure() const {
-    const double over = static_cast<double>(used_) / capacity_ - 1.1;
+    const double over = static_cast<double>(charged()) / capacity_ - 1.1;
     return std::clamp(over / 0.15, 0.0, 1.0);
   }
 
   // Changed rows must reach the store before more are admitted.
-  bool overcommitted() const { return used_ > capacity_ + capacity_ / 4; }
+  bool overcommitted() const { return charged() > capacity_ + capacity_ / 4; }
+  // No shard may change rows until other changed rows have reached the store.
+  bool saturated() const {
+    return shards_storing_ > 0 && charged() > capacity_ + capacity_ / 2;
+  }
+  // Counts the shards that will release memory once their rows are stored.
+  void AddShardsStoring(int count) { shards_storing_ += count; }
   // Eviction cannot make room for more rows.
   bool exhausted() const { return overhead_ > capacity_ - capacity_ / 4; }
 
+  // Evicted rows are loaded on top of the capacity, through one of two gates. A
+  // ticket of the first is held only while the disk is read. A push holds its
+  // ticket until it is applied, which may need the first gate on any replica.
+  LoadGate& read_gate() { return reads_; }
+  LoadGate& push_gate() { return pushes_; }
+  // The most that one request may load on one shard. Current clients ask for at
+  // most 16 MiB.
+  uint64_t load_bytes_max() const {
+    return std::max(capacity_ / 4, uint64_t{32} << 20);
+  }
+
  private:
+  // Rows keep an eighth even after a restart with too low a limit.
+  uint64_t overhead_max() const { return capacity_ / 8 * 7; }
+  // used() without the overhead above that, which no flush could release.
+  uint64_t charged() const {
+    const uint64_t used = used_;
+    const uint64_t overhead = overhead_;
+    return used - std::min(used, overhead - std::min(overhead, overhead_max()));
+  }
   uint64_t ComputeShare() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const uint64_t capacity_;
+  LoadGate reads_;
+  LoadGate pushes_;
+  std::atomic<int> shards_storing_{0};  // sequentially consistent
 
   Mutex mu_;
   std::list<Usage> usages_ ABSL_GUARDED_BY(mu_);

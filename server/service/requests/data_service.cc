@@ -246,16 +246,25 @@ absl::Status DataService::Admit(const wire::RequestView& request,
         "requests have waited for more than ", kQueueAgeMaxMs,
         " ms for their shards; try again in ", kRetryAfterMs, " ms"));
   }
-  auto overloaded = [](const char* what, const Budget& budget) {
-    return absl::ResourceExhaustedError(absl::StrCat(
-        "the server holds ", budget.held(), " bytes of ", what, ", of ",
-        budget.bytes_max(), "; try again in ", kRetryAfterMs, " ms"));
+  const auto refuse = [&](const char* what, const char* flag, size_t bytes,
+                          const Budget& budget) {
+    if (bytes > budget.bytes_max()) {
+      reason = wire::Reason::kTooLarge;
+      return absl::ResourceExhaustedError(absl::StrCat(
+          "the request needs ", bytes, " bytes, but ", flag, " is ",
+          budget.bytes_max(), "; send fewer keys at a time, or raise it"));
+    }
+    return absl::ResourceExhaustedError(
+        absl::StrCat("the server holds ", budget.held(), " bytes of ", what,
+                     ", of ", budget.bytes_max(), " (", flag,
+                     "); try again in ", kRetryAfterMs, " ms"));
   };
-  if (!held_.TryCharge(request.rope.pinned_bytes(), data.charge)) {
-    return overloaded("requests", held_);
+  const size_t pinned = request.rope.pinned_bytes();
+  if (!held_.TryCharge(pinned, data.charge)) {
+    return refuse("requests", "--held-bytes", pinned, held_);
   }
   if (!replies_.TryCharge(answer, reply_charge)) {
-    return overloaded("replies", replies_);
+    return refuse("replies", "--reply-bytes", answer, replies_);
   }
   return absl::OkStatus();
 }
