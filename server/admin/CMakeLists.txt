@@ -1,5 +1,5 @@
 paramo_library(server/admin
   SOURCES admin_service.cc list_keys.cc search_service.cc
-  DEPS paramo::common_metrics paramo::common_tls paramo::server_shard
+  DEPS paramo::common_health paramo::common_metrics paramo::common_tls paramo::server_shard
   PRIVATE_DEPS paramo::common_ranking paramo::common_routing paramo::proto_grpc
     absl::random_random)

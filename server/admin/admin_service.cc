@@ -21,13 +21,16 @@
 
 namespace paramo {
 
-AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each)
+AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each,
+                           health::Troubles* troubles)
     : metrics_(metrics),
       for_each_(std::move(for_each)),
+      troubles_(troubles),
       started_(absl::Now()) {}
 
 absl::Status AdminService::Stats(const v1::StatsRequest& request,
-                                 v1::StatsReply& reply) {
+                                 v1::StatsReply& reply,
+                                 const tls::Identity& caller) {
   reply.set_build(kBuild);
   for (const std::string& name : AdvertisedCapabilities()) {
     reply.add_capabilities(name);
@@ -39,6 +42,14 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     metric.set_name(sample.name);
     metric.set_labels(sample.labels);
     metric.set_value(sample.value);
+  }
+  if (troubles_ != nullptr) {
+    std::vector<health::Trouble> troubles = troubles_->Update();
+    // A cause may name a table outside the caller's prefix.
+    if (!caller.prefix.empty()) {
+      for (health::Trouble& trouble : troubles) trouble.cause.clear();
+    }
+    health::AddTroubles(troubles, reply);
   }
   for_each_(std::nullopt, [&](Shard& shard) {
     ShardReport report = shard.Report();

@@ -7,6 +7,7 @@
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
+#include "common/health/troubles.h"
 #include "common/metrics/metrics.h"
 #include "common/tls/denial_log.h"
 #include "common/transport/server/live_calls.h"
@@ -34,7 +35,8 @@ using ForEachShard = std::function<void(
 // GB.
 class AdminService {
  public:
-  AdminService(MetricsRegistry& metrics, ForEachShard for_each);
+  AdminService(MetricsRegistry& metrics, ForEachShard for_each,
+               health::Troubles* troubles = nullptr);
   // Waits for the answers being made.
   ~AdminService() { running_.WaitForNone(); }
 
@@ -42,7 +44,8 @@ class AdminService {
   SideService Service();
 
  private:
-  absl::Status Stats(const v1::StatsRequest& request, v1::StatsReply& reply);
+  absl::Status Stats(const v1::StatsRequest& request, v1::StatsReply& reply,
+                     const tls::Identity& caller);
   absl::Status Checksum(const v1::ChecksumRequest& request,
                         v1::ChecksumReply& reply, const tls::Identity& caller);
   absl::Status ListKeys(const v1::ListKeysRequest& request,
@@ -50,6 +53,7 @@ class AdminService {
 
   MetricsRegistry& metrics_;
   const ForEachShard for_each_;
+  health::Troubles* const troubles_;  // may be null
   const absl::Time started_;
   tls::DenialLog denials_{metrics_};
   LiveCalls running_;

@@ -34,6 +34,8 @@ Refusal JobTable::CheckRound(const SectionTask& task, ShardJob& job) const {
   const WorkerClock clock = task.header().clock;
   const WorkerClock open = job.policy().open_round();
   if (clock >= open && clock - open >= kRoundsAheadMax) {
+    std::atomic_ref(task.waits_for_workers)
+        .store(true, std::memory_order_relaxed);
     return {
         absl::ResourceExhaustedError(absl::StrCat(
             "step ", clock, " is ", kRoundsAheadMax, " or more ahead of round ",
@@ -43,6 +45,8 @@ Refusal JobTable::CheckRound(const SectionTask& task, ShardJob& job) const {
   const size_t bytes = task.section.keys.size + task.section.values.size;
   const size_t held = round_bytes();  // all jobs are stored together
   const auto no_room = [&] {
+    std::atomic_ref(task.waits_for_workers)
+        .store(clock > open, std::memory_order_relaxed);
     return clock == open && job.NoteNoRoom() >= kNoRoomPatience
                ? wire::Reason::kTooLarge
                : wire::Reason::kOverloaded;

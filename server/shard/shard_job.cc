@@ -222,14 +222,24 @@ absl::Duration ShardJob::NoteNoRoom() {
 
 Refusal ShardJob::Park(SectionTask* pull) {
   Refusal refusal = context_.parking.Park(*pull);
-  if (!refusal.refused()) parked_.push_back(pull);
-  return refusal;
+  if (refusal.refused()) return refusal;
+  parked_.push_back(pull);
+  std::atomic_ref(pull->waits_for_workers)
+      .store(true, std::memory_order_relaxed);
+  return {};
 }
 
 std::vector<SectionTask*> ShardJob::Unpark(
     absl::FunctionRef<bool(const SectionTask&)> matches) {
   std::vector<SectionTask*> pulls = TakeTasks(parked_, matches);
-  for (size_t i = 0; i < pulls.size(); ++i) context_.parking.Unpark();
+  if (pulls.empty()) return pulls;
+  const absl::Duration now = context_.clock.Now();
+  for (SectionTask* pull : pulls) {
+    context_.parking.Unpark();
+    // If it times out here, the slower workers are the cause.
+    std::atomic_ref(pull->waits_for_workers)
+        .store(pull->deadline <= now, std::memory_order_relaxed);
+  }
   return pulls;
 }
 

@@ -66,6 +66,9 @@ void DataService::OfferShm(std::string directory, uint64_t token) {
 void DataService::SetView(std::shared_ptr<const ClusterView> view,
                           std::vector<Shard*> shards) {
   auto shared = std::make_shared<const std::vector<Shard*>>(std::move(shards));
+  if (const auto before = this->view(); health_ != nullptr && before) {
+    health_->NoteView(*before, *view);
+  }
   MutexLock lock(mu_);
   routing_.view = std::move(view);
   routing_.shards = std::move(shared);
@@ -131,6 +134,7 @@ void DataService::Handle(std::unique_ptr<IncomingCall> call) {
     status = Admit(request, routing, *data, served->reply_charge, reason);
   }
   if (!status.ok()) {
+    if (health_ != nullptr) health_->NoteRefusal(request, status, reason);
     return RefuseAll(*call, request.id, routing.version(), reason, status);
   }
   served->call = std::move(call);
@@ -292,6 +296,7 @@ void DataService::Dispatch(std::shared_ptr<ServedRequest> served,
 
   served->state_version = routing.version();
   served->started = now;
+  served->health = health_;
   served->received_bytes = data->rope.size();
   in_flight_.Add(1);
   const int work = request.push.empty() && request.pull.empty() ? 0 : 1;

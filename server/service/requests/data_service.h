@@ -61,6 +61,8 @@ class DataService {
   void SetStartup(const StartupProgress& startup) { startup_ = &startup; }
   // Before the first request; `pacer` is stopped before the service ends.
   void SetPacer(PushPacer& pacer) { pacer_ = &pacer; }
+  // Before the first request; `health` outlives the service.
+  void SetHealth(RequestHealth& health) { health_ = &health; }
   void SetView(std::shared_ptr<const ClusterView> view,
                std::vector<Shard*> shards);
   std::shared_ptr<const ClusterView> view() const;
@@ -104,6 +106,7 @@ class DataService {
   uint64_t shm_token_ = 0;
   const StartupProgress* startup_ = nullptr;
   PushPacer* pacer_ = nullptr;
+  RequestHealth* health_ = nullptr;
 
   // Fixed at construction.
   const Clock& clock_;

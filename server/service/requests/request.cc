@@ -93,6 +93,7 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
   GroupByShard();
   next_part_.store(0, std::memory_order_relaxed);
   left_.store(tasks.size() + 2, std::memory_order_relaxed);
+  if (health != nullptr) health->Begin(*this, health_entry_);
   // One shard is one thread's work; a helper that takes it would leave this one
   // free to read request after request.
   const bool shared = part_count_ > 1;
@@ -147,6 +148,15 @@ void ServedRequest::TaskDone() {
   if (left_.fetch_sub(1, std::memory_order_acq_rel) == 1) Send();
 }
 
+bool ServedRequest::WaitsOnlyForWorkers() const {
+  size_t waiting = 0;
+  for (const ServedSection& task : tasks) {
+    waiting +=
+        std::atomic_ref(task.waits_for_workers).load(std::memory_order_relaxed);
+  }
+  return left_.load(std::memory_order_relaxed) <= waiting;
+}
+
 // One answer for a section that was split: the first error, or the sums. An
 // error whose outcome is not none: other shards have applied their part.
 void ServedRequest::Answer(const SectionSlot& slot,
@@ -178,6 +188,7 @@ uint32_t ServedRequest::ParkedMicros() const {
 }
 
 void ServedRequest::Send() {
+  if (health != nullptr) health->End(*this, health_entry_);
   for (size_t i = 0; i < push.size(); ++i) Answer(push[i], push_replies[i]);
   for (size_t i = 0; i < pull.size(); ++i) Answer(pull[i], pull_replies[i]);
   Message message = writer_.Take(absl::MakeSpan(push_replies),

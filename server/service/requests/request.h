@@ -12,6 +12,7 @@
 #include "common/transport/server/incoming_call.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
+#include "server/service/requests/request_health.h"
 #include "server/shard/section_task.h"
 
 namespace paramo {
@@ -69,6 +70,7 @@ class ServedRequest {
   absl::Duration started;
   MayBegin may_begin;
   OnDone on_done;
+  RequestHealth* health = nullptr;  // may be null
 
   // Submits every task to its shard, those of one shard in their order; of a
   // large request some on a thread of `helpers`, which may be null. `self` is
@@ -76,6 +78,10 @@ class ServedRequest {
   // returns.
   void Run(std::shared_ptr<ServedRequest> self, Helpers* helpers);
   void TaskDone();
+
+  // Whether slower workers are all that it waits for. Any thread, while
+  // `health` lists the request.
+  bool WaitsOnlyForWorkers() const;
 
  private:
   void GroupByShard();
@@ -85,6 +91,7 @@ class ServedRequest {
   uint32_t ParkedMicros() const;  // the longest wait of a pull
 
   std::shared_ptr<ServedRequest> self_;  // while it runs
+  RequestHealth::Entry health_entry_;
   wire::ReplyWriter writer_;
   // Tasks not done, and threads that submit. acq_rel: whoever takes it to
   // zero sees what every task wrote.

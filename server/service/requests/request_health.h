@@ -1,0 +1,83 @@
+// Decides which outcomes of data requests show that this server fails its
+// clients, and finds requests that get no answer.
+#pragma once
+
+#include "absl/status/status.h"
+#include "common/base/mutex.h"
+#include "common/clock/clock.h"
+#include "common/health/troubles.h"
+#include "common/wire/reply.h"
+#include "common/wire/request.h"
+#include "server/shard/cluster_view.h"
+#include "server/shard/counters.h"
+
+namespace paramo {
+
+class ServedRequest;
+
+// How long a request may be refused or wait before it counts as a trouble.
+// Backpressure and failovers normally take well under a second.
+inline constexpr absl::Duration kRequestPatience = absl::Seconds(5);
+
+enum class Fault {
+  kNone,       // the caller's mistake, or normal routing
+  kRetryable,  // the server's fault if it persists
+  kFinal,      // the server's fault, and the client reports an error
+};
+
+// Every error is the server's fault unless it is known not to be.
+Fault ClassifyError(absl::StatusCode code, wire::Reason reason);
+
+// Owned by the server; the references outlive it. Threads: any.
+class RequestHealth {
+ public:
+  // A request's place in the list of running ones. Guarded by mu_.
+  struct Entry {
+    const ServedRequest* request = nullptr;
+    Entry* previous = nullptr;
+    Entry* next = nullptr;
+    // When Sample first saw it wait for this server; infinite before that.
+    absl::Duration waiting_since = absl::InfiniteDuration();
+  };
+
+  RequestHealth(health::Troubles& troubles, const Clock& clock,
+                const ShardCounters& counters)
+      : troubles_(troubles), clock_(clock), counters_(counters) {}
+
+  // Before the request's tasks are submitted, and when all are done.
+  void Begin(const ServedRequest& request, Entry& entry);
+  void End(const ServedRequest& request, Entry& entry);
+
+  // The request was refused as a whole.
+  void NoteRefusal(const wire::RequestView& request, const absl::Status& status,
+                   wire::Reason reason);
+
+  // Forgets the failures of shards whose primary or in-sync replicas changed.
+  void NoteView(const ClusterView& before, const ClusterView& after);
+
+  // Looks for requests that have waited for too long. Called periodically.
+  void Sample();
+
+ private:
+  struct Section {
+    health::Activity activity;
+    uint32_t shard;
+    const wire::SectionView& view;
+  };
+
+  void NoteReply(const Section& section, const wire::SectionReply& reply,
+                 absl::Duration began);
+  void NoteError(const Section& section, uint32_t code, uint32_t reason,
+                 absl::string_view message, absl::Duration waited);
+  static health::Work TableOf(const Section& section);
+  static health::Work RetriesOf(const Section& section);
+
+  health::Troubles& troubles_;
+  const Clock& clock_;
+  const ShardCounters& counters_;
+
+  Mutex mu_;
+  Entry* running_ ABSL_GUARDED_BY(mu_) = nullptr;
+};
+
+}  // namespace paramo
