@@ -323,7 +323,8 @@ Result StorageFault(const Observation& seen, const std::string& metric,
 Result Disks(const Observation& seen) {
   return StorageFault(seen, "paramo_disk_full", "none is full",
                       "full, so pushes are refused",
-                      "drop a table, delete other files or enlarge the disk");
+                      "drop a table, delete rows or other files, or enlarge the "
+                      "disk or its quota");
 }
 
 Result Flushes(const Observation& seen) {
