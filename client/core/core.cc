@@ -308,8 +308,11 @@ Status Core::Flush(std::chrono::milliseconds deadline) {
          std::any_of(reporting_.begin(), reporting_.end(), is_before)) {
     const absl::Duration left = until - clock_.Now();
     if (left <= absl::ZeroDuration()) {
-      return Status(Code::kDeadlineExceeded,
-                    "Flush: calls made before are still waiting",
+      std::string message = "Flush: calls made before are still waiting";
+      if (delivery_.oldest() != 0) {
+        message += ": " + delivery_.DescribeOldest(clock_.Now());
+      }
+      return Status(Code::kDeadlineExceeded, std::move(message),
                     HintFor(Code::kDeadlineExceeded, 0));
     }
     reported_.WaitFor(mu_, left);

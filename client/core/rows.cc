@@ -6,19 +6,14 @@
 #include <numeric>
 #include <utility>
 
-#include "absl/time/clock.h"
-#include "client/core/calls/errors.h"
 #include "client/core/core.h"
+#include "client/core/primary_call.h"
 #include "common/routing/routing.h"
 #include "paramo/tensor.h"
 #include "paramo/v1/admin.pb.h"
 
 namespace paramo {
 namespace {
-
-// After this long, a listing is retried at the shard's current primary.
-constexpr absl::Duration kListTimeout = absl::Seconds(10);
-constexpr absl::Duration kListRetryDelay = absl::Milliseconds(50);
 
 Result<PushAck> Send(const PushPart& part, const PushOptions& options) {
   client::CallOptions call;
@@ -178,44 +173,29 @@ Result<bool> RowScanner::Next(RowBatch& batch) {
 Status RowScanner::ListMoreKeys() {
   client::Core& core = *handle_->core;
   const Table table = client::Core::MakeTable(handle_);
-  const absl::Duration until =
-      core.clock().Now() + core.Deadline(options_.deadline);
-  const auto left = [&] { return until - core.clock().Now(); };
-  while (true) {
-    const std::string address = core.view().map()->address(shard_);
-    client::Answer<v1::ListKeysReply> reply =
-        absl::UnavailableError("a shard has no primary");
-    if (!address.empty()) {
-      reply =
-          core.control().ListKeys(address, table.info().id, shard_, from_,
-                                  /*limit=*/0, std::min(left(), kListTimeout));
-    }
-    if (reply.ok()) {
-      const std::string& bytes = (*reply)->keys();
-      listed_.erase(listed_.begin(),
-                    listed_.begin() + static_cast<std::ptrdiff_t>(next_));
-      next_ = 0;
-      const size_t kept = listed_.size();
-      const size_t count = bytes.size() / sizeof(Key);
-      listed_.resize(kept + count);
-      bytes.copy(reinterpret_cast<char*>(listed_.data() + kept),
-                 count * sizeof(Key));
-      const bool more = (*reply)->more() && count > 0;
-      from_ = more ? listed_.back() + 1 : 0;
-      shard_ += more ? 0 : 1;
-      return {};
-    }
-    absl::SleepFor(kListRetryDelay);
-    const auto deadline = absl::ToChronoMilliseconds(left());
-    if (deadline.count() <= 0) {
-      return client::FromAbsl(reply.status(), "scan table", table.name());
-    }
-    // A pull waits for the shard's next primary and reports a dropped table.
-    const Key key = table.KeyPerShard()[shard_];
-    std::vector<float> row(table.dim());
-    Status served = table.Pull({&key, 1}, row, {.deadline = deadline});
-    if (!served.ok()) return served;
-  }
+  client::Answer<v1::ListKeysReply> reply;
+  Status listed = client::AskPrimary(
+      core, table,
+      {.shard = shard_, .action = "scan table", .deadline = options_.deadline},
+      [&](const std::string& address, absl::Duration timeout,
+          const client::Control::KeepWaiting& keep_waiting) {
+        reply = core.control().ListKeys(address, table.info().id, shard_, from_,
+                                        /*limit=*/0, timeout, keep_waiting);
+        return reply.status();
+      });
+  if (!listed.ok()) return listed;
+  const std::string& bytes = (*reply)->keys();
+  listed_.erase(listed_.begin(),
+                listed_.begin() + static_cast<std::ptrdiff_t>(next_));
+  next_ = 0;
+  const size_t kept = listed_.size();
+  const size_t count = bytes.size() / sizeof(Key);
+  listed_.resize(kept + count);
+  bytes.copy(reinterpret_cast<char*>(listed_.data() + kept),
+             count * sizeof(Key));
+  from_ = (*reply)->more() ? (*reply)->next() : 0;
+  shard_ += (*reply)->more() ? 0 : 1;
+  return {};
 }
 
 }  // namespace sdk

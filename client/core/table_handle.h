@@ -2,6 +2,7 @@
 #pragma once
 
 #include <atomic>
+#include <cstddef>
 #include <cstdint>
 #include <memory>
 
@@ -17,6 +18,7 @@ class Core;
 struct TableHandle {
   Core* core = nullptr;  // outlives every handle
   TableInfo info;        // when it was opened
+  size_t stored_row_bytes = 0;  // on a server in f32, with optimizer state
   // Dense tensors: the number of elements, and their blocks by shard. A
   // cluster's shard count never changes, so neither does the split.
   uint64_t elements = 0;

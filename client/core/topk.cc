@@ -12,9 +12,9 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/core/calls/errors.h"
 #include "client/core/core.h"
+#include "client/core/primary_call.h"
 #include "common/base/mutex.h"
 #include "common/ranking/best_rows.h"
 #include "common/ranking/queries.h"
@@ -24,18 +24,7 @@
 namespace paramo {
 namespace {
 
-// After this long, a page is retried at the shard's current primary.
-constexpr absl::Duration kPageTimeout = absl::Seconds(10);
-constexpr absl::Duration kPageRetryDelay = absl::Milliseconds(50);
 constexpr size_t kSearchThreadsMax = 64;
-
-// Whether the page may succeed later or at another server. A server that lacks
-// the table may not have heard of it yet.
-bool IsTransient(const absl::Status& status) {
-  return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status) ||
-         absl::IsResourceExhausted(status) || absl::IsCancelled(status) ||
-         absl::IsNotFound(status);
-}
 
 // The shards of each thread. A server gets one request at a time, so that a
 // search takes one of its cores.
@@ -121,38 +110,26 @@ bool TopKSearch::StartPage(v1::TopKRequest& request) {
 
 Status TopKSearch::FetchPage(const v1::TopKRequest& request,
                              v1::TopKReply& reply) const {
-  const absl::Duration until =
-      core_.clock().Now() + core_.Deadline(options_.deadline);
-  const auto left = [&] { return until - core_.clock().Now(); };
-  while (!options_.cancelled || !options_.cancelled()) {
-    const std::string address = core_.view().map()->address(request.shard());
-    client::Answer<v1::TopKReply> answer =
-        absl::UnavailableError("a shard has no primary");
-    if (!address.empty()) {
-      answer = core_.control().TopK(address, request,
-                                    std::min(left(), kPageTimeout));
-    }
-    if (answer.ok()) {
-      reply.Swap(answer->get());
-      return {};
-    }
-    if (absl::IsUnimplemented(answer.status())) {
-      return {Code::kFailedPrecondition,
-              absl::StrCat("the server at ", address,
-                           " runs a release before 0.3.0, which has no topk"),
-              "upgrade every server first"};
-    }
-    if (!IsTransient(answer.status())) return Failure(answer.status());
-    absl::SleepFor(kPageRetryDelay);
-    const auto deadline = absl::ToChronoMilliseconds(left());
-    if (deadline.count() <= 0) return Failure(answer.status());
-    // A pull waits for the shard's next primary and reports a dropped table.
-    const Key key = table_.KeyPerShard()[request.shard()];
-    std::vector<float> row(table_.dim());
-    Status served = table_.Pull({&key, 1}, row, {.deadline = deadline});
-    if (!served.ok()) return served;
+  Status fetched = client::AskPrimary(
+      core_, table_,
+      {.shard = request.shard(),
+       .action = "topk",
+       .deadline = options_.deadline,
+       .cancelled = options_.cancelled},
+      [&](const std::string& address, absl::Duration timeout,
+          const client::Control::KeepWaiting& keep_waiting) {
+        const client::Answer<v1::TopKReply> answer =
+            core_.control().TopK(address, request, timeout, keep_waiting);
+        if (answer.ok()) reply.Swap(answer->get());
+        return answer.status();
+      });
+  if (fetched.code() != Code::kUnimplemented) {
+    return fetched;
   }
-  return Failure(absl::CancelledError("the caller cancelled the search"));
+  return {Code::kFailedPrecondition,
+          absl::StrCat("the server at ", fetched.details().endpoint,
+                       " runs a release before 0.3.0, which has no topk"),
+          "upgrade every server first"};
 }
 
 Status TopKSearch::Merge(const v1::TopKReply& reply) {

@@ -1,12 +1,13 @@
 #include "client/cli/commands/table_rows.h"
 
 #include <algorithm>
-#include <cstring>
 #include <map>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
+#include "client/core/control/tried.h"
 #include "common/base/status.h"
 #include "paramo/cluster.h"
 #include "paramo/v1/admin.pb.h"
@@ -38,6 +39,7 @@ client::Answer<v1::ListKeysReply> ListSome(
     client::Control& control, uint32_t table, uint32_t shard, uint64_t from,
     absl::Duration timeout, std::vector<std::string>& primaries) {
   const absl::Time deadline = absl::Now() + timeout;
+  client::LastCause errors;
   while (true) {
     client::Answer<v1::ListKeysReply> reply = absl::UnavailableError(
         absl::StrCat("nobody serves shard ", shard, "; `paramo shard describe ",
@@ -49,10 +51,13 @@ client::Answer<v1::ListKeysReply> ListSome(
     const bool may_pass = absl::IsNotFound(reply.status()) ||
                           absl::IsUnavailable(reply.status()) ||
                           absl::IsResourceExhausted(reply.status());
-    if (!may_pass || absl::Now() + kAskAgainAfter >= deadline) return reply;
+    if (reply.ok()) return reply;
+    absl::Status error = errors.Explain(reply.status());
+    if (!may_pass || absl::Now() + kAskAgainAfter >= deadline) return error;
     absl::SleepFor(kAskAgainAfter);
-    PARAMO_ASSIGN_OR_RETURN(primaries,
-                            Primaries(control, deadline - absl::Now()));
+    auto current = Primaries(control, deadline - absl::Now());
+    if (!current.ok()) return errors.Explain(current.status());
+    primaries = *std::move(current);
   }
 }
 
@@ -89,10 +94,10 @@ absl::StatusOr<std::vector<uint64_t>> ListKeys(client::Control& control,
       const size_t count = reply->keys().size() / sizeof(uint64_t);
       const size_t old = keys.size();
       keys.resize(old + count);
-      std::memcpy(keys.data() + old, reply->keys().data(),
-                  count * sizeof(uint64_t));
-      more = reply->more() && count > 0;
-      from = more ? keys.back() + 1 : 0;
+      reply->keys().copy(reinterpret_cast<char*>(keys.data() + old),
+                         count * sizeof(uint64_t));
+      more = reply->more();
+      from = reply->next();
     }
   }
   std::sort(keys.begin(), keys.end());
@@ -117,6 +122,7 @@ absl::StatusOr<TableRows> ReadTable(const std::vector<std::string>& addresses,
   options.tls_dir = tls::DirectoryOf(tls);
   options.timeout =
       std::chrono::milliseconds(absl::ToInt64Milliseconds(timeout));
+  options.deadline = std::max(options.deadline, options.timeout);
   auto cluster = Cluster::Connect(options);
   PARAMO_RETURN_IF_ERROR(FromClient(cluster.status()));
   auto opened = (*cluster)->OpenTable(table);

@@ -135,6 +135,9 @@ struct Progress {
   std::vector<wire::PartReply> parts;  // of that answer
   bool request_refused = false;        // `answer` did not come from the shard
   absl::Status error;  // why it was not answered well (the last time)
+  // The last failure that explains a missed deadline. A later timeout, or a gap
+  // that an earlier push left, replaces `error` but not this.
+  absl::Status cause;
 
   // The entry of `parts` for slice `index` of the parcel, or null.
   const wire::PartReply* PartAt(size_t index) const;

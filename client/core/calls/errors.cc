@@ -145,12 +145,30 @@ uint32_t WorstParcel(const Call& call, bool of_pulls) {
 
 }  // namespace
 
+const absl::Status* CauseOf(const Call& call) {
+  const auto rank = [](const absl::Status& cause) {
+    if (absl::IsResourceExhausted(cause)) return 2;
+    return absl::IsAborted(cause) ? 0 : 1;
+  };
+  const absl::Status* best = nullptr;
+  for (const Progress& progress : call.progress) {
+    if (progress.cause.ok() ||
+        (progress.state == ParcelState::kSettled && progress.error.ok())) {
+      continue;
+    }
+    if (best == nullptr || rank(progress.cause) >= rank(*best)) {
+      best = &progress.cause;
+    }
+  }
+  return best;
+}
+
 std::string DescribeWait(const Call& call, absl::Duration now) {
   std::set<ShardId> shards;
   std::set<std::string> endpoints;
   int attempts = 0;
   int queued = 0;
-  const Progress* failed = nullptr;
+  const absl::Status* failed = CauseOf(call);
   for (uint32_t i = 0; i < call.parcels.size(); ++i) {
     const Progress& progress = call.progress[i];
     if (progress.state == ParcelState::kSettled) continue;
@@ -158,7 +176,7 @@ std::string DescribeWait(const Call& call, absl::Duration now) {
     if (!progress.endpoint.empty()) endpoints.emplace(progress.endpoint);
     attempts = std::max(attempts, progress.attempts);
     queued += progress.state == ParcelState::kQueued;
-    if (!progress.error.ok()) failed = &progress;
+    if (failed == nullptr && !progress.error.ok()) failed = &progress.error;
   }
   std::vector<ShardId> shown(shards.begin(), shards.end());
   const size_t more = shown.size() > 6 ? shown.size() - 6 : 0;
@@ -178,7 +196,7 @@ std::string DescribeWait(const Call& call, absl::Duration now) {
   absl::StrAppend(&text, " (", attempts,
                   attempts == 1 ? " attempt" : " attempts");
   if (failed != nullptr) {
-    absl::StrAppend(&text, "; last: ", paramo::ToString(failed->error));
+    absl::StrAppend(&text, "; last: ", paramo::ToString(*failed));
   }
   return absl::StrCat(text, ")");
 }
@@ -212,6 +230,13 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
   const uint32_t reason = is_named ? named->reason : progress.answer.reason;
   details.hint = HintFor(code, answered ? reason : 0);
   if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
+  if (const absl::Status* cause =
+          code == Code::kDeadlineExceeded ? CauseOf(call) : nullptr) {
+    details.message = WithLastError(details.message, *cause);
+    if (absl::IsResourceExhausted(*cause)) {
+      details.hint = HintFor(Code::kResourceExhausted, 0);
+    }
+  }
   if (call.is_push && !of_pulls) {
     const Tally tally = Count(call);
     details.applied = AppliedOf(tally);

@@ -15,6 +15,10 @@ namespace paramo::client {
 // attempts; last: UNAVAILABLE: ...)".
 std::string DescribeWait(const Call& call, absl::Duration now);
 
+// The cause of some parcel that has not succeeded, or null. A server's limit
+// comes before other causes, and a change of primary last.
+const absl::Status* CauseOf(const Call& call);
+
 // The outcome of a call whose parcels are all settled; OK when every one was
 // answered well.
 // A call with a pull_promise has one for its pushes and one for its pulls.

@@ -40,9 +40,11 @@ Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
   for (uint32_t i = 0; i < parts.size(); ++i) {
     const Part& part = parts[i];
     PartShape& shape = shapes[i];
-    // A delete counts like a push, because the server loads its evicted rows.
-    shape.row_bytes = sizeof(Key) + std::max(part.value_bytes(),
-                                             part.codec->row_bytes(part.dim()));
+    // The server may have to load every row, even for a delete or a compressed
+    // push. The last term keeps a section's rows within 16 MiB there.
+    shape.row_bytes = std::max({sizeof(Key) + part.value_bytes(),
+                                sizeof(Key) + part.codec->row_bytes(part.dim()),
+                                part.handle->stored_row_bytes / 4});
     shape.rows_max = static_cast<uint32_t>(
         std::max<size_t>(1, kRequestBytesTarget / shape.row_bytes));
     if (!bundles || parts.size() == 1) continue;

@@ -71,6 +71,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
   v1::WatchRequest request;
   request.set_once(true);
   absl::Duration pause = kAskPauseFirst;
+  LastCause errors;
   while (true) {
     absl::Status last;
     for (const std::string& address : addresses_) {
@@ -78,7 +79,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
       if (addresses_.size() > 1 &&
           !IsConnected(*channel.Get(),
                        std::min(deadline, absl::Now() + kConnectTime))) {
-        last = ConnectError(channel, address);
+        last = errors.Explain(ConnectError(channel, address));
         continue;
       }
       grpc::ClientContext context;
@@ -90,7 +91,8 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
         (void)reader.Finish();
         return state;
       }
-      last = channel.Report(AtAddress(address, reader.Finish()));
+      last =
+          errors.Explain(channel.Report(AtAddress(address, reader.Finish())));
     }
     if (!absl::IsUnavailable(last) && !absl::IsDeadlineExceeded(last)) {
       return last;

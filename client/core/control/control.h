@@ -4,6 +4,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <string>
@@ -170,13 +171,19 @@ class Control {
                                bool all_replicas = false);
   Answer<v1::ChecksumReply> Checksum(const std::string& address, uint32_t table,
                                      absl::Duration timeout);
-  // `limit` 0 = as many as one reply may have.
+  // Asked ten times a second. False ends the call with CANCELLED.
+  using KeepWaiting = std::function<bool()>;
+  // `limit` 0 = as many as one reply may have. A reply may have fewer keys, or
+  // none. If it sets `more`, it also sets `next`, whatever the server's
+  // release.
   Answer<v1::ListKeysReply> ListKeys(const std::string& address, uint32_t table,
                                      uint32_t shard, uint64_t from,
-                                     uint32_t limit, absl::Duration timeout);
+                                     uint32_t limit, absl::Duration timeout,
+                                     const KeepWaiting& keep_waiting = nullptr);
   Answer<v1::TopKReply> TopK(const std::string& address,
                              const v1::TopKRequest& request,
-                             absl::Duration timeout);
+                             absl::Duration timeout,
+                             const KeepWaiting& keep_waiting = nullptr);
 
   // Whether the first lookup of the host name in `address` is still pending.
   bool IsResolving(const std::string& address);
@@ -198,6 +205,11 @@ class Control {
   template <typename Reply, typename Request, typename Method>
   Answer<Reply> AskAdmin(const std::string& address, Method method,
                          const Request& request, absl::Duration timeout);
+  // The same with a stub's asynchronous method.
+  template <typename Reply, typename Request, typename Method>
+  Answer<Reply> AskWhile(const std::string& address, Method method,
+                         const Request& request, absl::Duration timeout,
+                         const KeepWaiting& keep_waiting);
 
   const std::vector<std::string> addresses_;
   const tls::CredentialsPtr tls_;

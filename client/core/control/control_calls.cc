@@ -255,21 +255,37 @@ Answer<v1::ChecksumReply> Control::Checksum(const std::string& address,
 Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
                                             uint32_t table, uint32_t shard,
                                             uint64_t from, uint32_t limit,
-                                            absl::Duration timeout) {
+                                            absl::Duration timeout,
+                                            const KeepWaiting& keep_waiting) {
   v1::ListKeysRequest request;
   request.set_table(table);
   request.set_shard(shard);
   request.set_from(from);
   request.set_limit(limit);
-  return AskAdmin<v1::ListKeysReply>(address, &v1::Admin::Stub::ListKeys,
-                                     request, timeout);
+  request.set_accept_partial(true);
+  PARAMO_ASSIGN_OR_RETURN(
+      auto reply,
+      AskWhile<v1::ListKeysReply>(address, &v1::Admin::Stub::AsyncListKeys,
+                                  request, timeout, keep_waiting));
+  if (!reply->more()) return reply;
+  const std::string& keys = reply->keys();
+  // Releases up to 0.3.0 do not set `next`.
+  if (uint64_t last = 0; !reply->has_next() && keys.size() >= sizeof(last)) {
+    keys.copy(reinterpret_cast<char*>(&last), sizeof(last),
+              keys.size() - sizeof(last));
+    reply->set_next(last + 1);
+  }
+  if (reply->next() > from) return reply;
+  return absl::DataLossError(
+      absl::StrCat(address, " sent a list of keys that does not advance"));
 }
 
 Answer<v1::TopKReply> Control::TopK(const std::string& address,
                                     const v1::TopKRequest& request,
-                                    absl::Duration timeout) {
-  return AskAdmin<v1::TopKReply>(address, &v1::Search::Stub::TopK, request,
-                                 timeout);
+                                    absl::Duration timeout,
+                                    const KeepWaiting& keep_waiting) {
+  return AskWhile<v1::TopKReply>(address, &v1::Search::Stub::AsyncTopK, request,
+                                 timeout, keep_waiting);
 }
 
 }  // namespace paramo::client

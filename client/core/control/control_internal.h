@@ -110,6 +110,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
   const bool waits =
       std::is_same_v<Reply, v1::BarrierReply> || repeat == Repeat::kNo;
   absl::Duration pause = kAskPauseFirst;
+  LastCause errors;
   while (true) {
     absl::Status last;
     size_t not_coordinators = 0;
@@ -125,7 +126,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       if (addresses_.size() > 1 &&
           !IsConnected(*channel.Get(),
                        std::min(deadline, absl::Now() + kConnectTime))) {
-        last = ConnectError(channel, address);
+        last = errors.Explain(ConnectError(channel, address));
         continue;
       }
       grpc::ClientContext context;
@@ -136,7 +137,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       Stub stub(channel.Get());
       const grpc::Status status =
           (stub.*method)(&context, request, reply.get());
-      last = channel.Report(ToAbsl(status, address));
+      last = errors.Explain(channel.Report(ToAbsl(status, address)));
       if (status.ok()) {
         preferred_.store(index, std::memory_order_relaxed);
         return reply;
@@ -183,6 +184,33 @@ Answer<Reply> Control::AskAdmin(const std::string& address, Method method,
   ControlChannel& channel = ChannelTo(address);
   decltype(StubOf(method)) stub(channel.Get());
   const grpc::Status status = (stub.*method)(&context, request, reply.get());
+  if (!status.ok()) return channel.Report(ToAbsl(status, address));
+  return reply;
+}
+
+template <typename Reply, typename Request, typename Method>
+Answer<Reply> Control::AskWhile(const std::string& address, Method method,
+                                const Request& request, absl::Duration timeout,
+                                const KeepWaiting& keep_waiting) {
+  constexpr absl::Duration kCheckPeriod = absl::Milliseconds(100);
+  grpc::CompletionQueue queue;
+  grpc::ClientContext context;
+  SetDeadline(context, absl::Now() + timeout);
+  auto reply = std::make_unique<Reply>();
+  ControlChannel& channel = ChannelTo(address);
+  decltype(StubOf(method)) stub(channel.Get());
+  grpc::Status status;
+  const auto call = (stub.*method)(&context, request, &queue);
+  call->Finish(reply.get(), &status, /*tag=*/&status);
+  void* tag = nullptr;
+  bool ok = false;
+  while (queue.AsyncNext(&tag, &ok,
+                         absl::ToChronoTime(absl::Now() + kCheckPeriod)) ==
+         grpc::CompletionQueue::TIMEOUT) {
+    if (keep_waiting && !keep_waiting()) context.TryCancel();
+  }
+  queue.Shutdown();
+  queue.Next(&tag, &ok);  // completes the shutdown
   if (!status.ok()) return channel.Report(ToAbsl(status, address));
   return reply;
 }

@@ -4,10 +4,12 @@
 #include <vector>
 
 #include "absl/strings/cord.h"
+#include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
 #include "absl/strings/string_view.h"
+#include "common/base/status.h"
 
 namespace paramo::client {
 namespace {
@@ -37,6 +39,20 @@ Tried TriedOf(const absl::Status& status) {
     tried.elapsed = absl::Milliseconds(elapsed_ms);
   }
   return tried;
+}
+
+std::string WithLastError(absl::string_view message,
+                          const absl::Status& cause) {
+  if (absl::StrContains(message, cause.message())) return std::string(message);
+  return absl::StrCat(message, "; last error: ", ToString(cause));
+}
+
+absl::Status LastCause::Explain(absl::Status result) {
+  if (absl::IsDeadlineExceeded(result)) {
+    return absl::DeadlineExceededError(WithLastError(result.message(), cause_));
+  }
+  if (!result.ok()) cause_ = result;
+  return result;
 }
 
 }  // namespace paramo::client

@@ -4,6 +4,7 @@
 #include <string>
 
 #include "absl/status/status.h"
+#include "absl/strings/string_view.h"
 #include "absl/time/time.h"
 
 namespace paramo::client {
@@ -19,5 +20,20 @@ absl::Status WithTried(absl::Status status, const Tried& tried);
 
 // Nothing was tried where `status` does not know.
 Tried TriedOf(const absl::Status& status);
+
+// `message` followed by `cause`, unless that is OK or already part of it.
+std::string WithLastError(absl::string_view message, const absl::Status& cause);
+
+// Remembers why the attempts of one call failed. The last attempt often ends
+// only because the deadline passes, which explains nothing.
+class LastCause {
+ public:
+  // Returns `result`. A DEADLINE_EXCEEDED also gets the last other error.
+  absl::Status Explain(absl::Status result);
+  const absl::Status& cause() const { return cause_; }
+
+ private:
+  absl::Status cause_;
+};
 
 }  // namespace paramo::client

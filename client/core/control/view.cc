@@ -11,6 +11,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/transport/resolver.h"
+#include "paramo/rows.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::client {
@@ -228,6 +229,9 @@ std::shared_ptr<const TableHandle> View::AddTableLocked(TableInfo info) {
   if (newest != nullptr && newest->info.version >= info.version) return newest;
   auto handle = std::make_shared<TableHandle>();
   handle->core = core_;
+  constexpr size_t kRowHeaderBytes = 32;  // docs/formats/row.md
+  handle->stored_row_bytes =
+      kRowHeaderBytes + sizeof(float) * (info.spec.dim + SlotFloats(info.spec));
   handle->info = std::move(info);
   if (newest != nullptr) {
     // Altered. Older handles keep what they were opened with; the version, and

@@ -93,6 +93,7 @@ void Delivery::Tick(absl::Duration now, Effects& effects) {
     wake_.erase(wake_.begin());
     call->wake = absl::InfiniteDuration();
     if (now >= call->deadline) {
+      InheritCause(*call);
       GiveUp(call, absl::DeadlineExceededError(DescribeWait(*call, now)), now,
              effects);
       continue;
@@ -112,6 +113,25 @@ void Delivery::Tick(absl::Duration now, Effects& effects) {
     }
     Dispatch(call, now, effects);
   }
+}
+
+// A push that was never refused itself may have waited behind one that was.
+void Delivery::InheritCause(Call& call) const {
+  if (!call.is_push || CauseOf(call) != nullptr) return;
+  for (const auto* calls : {&live_, &fillers_}) {
+    const auto earlier = std::ranges::find_if(*calls, [&](const auto& entry) {
+      return entry.second->is_push && entry.second->session == call.session;
+    });
+    const absl::Status* cause =
+        earlier == calls->end() ? nullptr : CauseOf(*earlier->second);
+    if (cause == nullptr) continue;
+    for (Progress& progress : call.progress) progress.cause = *cause;
+    return;
+  }
+}
+
+std::string Delivery::DescribeOldest(absl::Duration now) const {
+  return DescribeWait(*live_.begin()->second, now);
 }
 
 absl::Duration Delivery::NextWake() const {
@@ -181,6 +201,7 @@ void Delivery::Fill(const Call& call, const std::vector<uint32_t>& parcels,
     Progress progress;
     progress.seq = call.progress[i].seq;
     progress.left = true;
+    progress.cause = call.progress[i].cause;
     filler->progress.push_back(progress);
   }
   Start(std::move(filler), now, effects);

@@ -169,6 +169,8 @@ class Delivery {
   // fillers are not counted.
   uint64_t newest() const { return last_number_; }
   uint64_t oldest() const { return live_.empty() ? 0 : live_.begin()->first; }
+  // What the oldest call waits for. There must be one.
+  std::string DescribeOldest(absl::Duration now) const;
   // Neither calls nor fillers.
   bool idle() const { return live_.empty() && fillers_.empty(); }
   const DeliveryCounters& counters() const { return counters_; }
@@ -233,6 +235,7 @@ class Delivery {
               absl::Duration now, Effects& effects);
   void Fill(const Call& call, const std::vector<uint32_t>& parcels,
             absl::Duration now, Effects& effects);
+  void InheritCause(Call& call) const;
   void Settle(Call& call, uint32_t parcel);
   void Release(const std::shared_ptr<Call>& call, Effects& effects);
   void WakeBy(Call& call, absl::Duration time);

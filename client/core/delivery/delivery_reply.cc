@@ -279,6 +279,10 @@ void Delivery::RetryLater(Call& call, uint32_t parcel, absl::Status why,
   progress.state = ParcelState::kWaiting;
   progress.flight = 0;
   progress.parts.clear();
+  const bool is_gap =
+      absl::IsAborted(why) &&
+      static_cast<Reason>(progress.answer.reason) == Reason::kSeqGap;
+  if (!absl::IsDeadlineExceeded(why) && !is_gap) progress.cause = why;
   progress.error = std::move(why);
   progress.due = now + delay;
   progress.wants_map = wants_map;

@@ -58,9 +58,18 @@ absl::Status ControlChannel::Report(absl::Status result) {
   const bool resolving = IsResolving(*channel, address_);
   // The connection to a host that vanished still looks ready.
   if (has_host_name_ && !resolving && (timed_out || !connected)) Redial();
-  if (!timed_out || connected) return ExplainHandshake(result, tls_);
-  return absl::DeadlineExceededError(absl::StrCat(
-      address_, ": ", resolving ? kNameNotResolved : result.message()));
+  // This is gRPC's own text; a server's explanation is passed on.
+  const bool silent = timed_out && result.message() == "Deadline Exceeded";
+  if (!timed_out || (connected && !silent)) {
+    return ExplainHandshake(result, tls_);
+  }
+  absl::string_view cause = result.message();
+  if (silent) {
+    cause = connected ? "no answer before the deadline"
+                      : "no connection before the deadline";
+  }
+  if (resolving && !connected) cause = kNameNotResolved;
+  return absl::DeadlineExceededError(absl::StrCat(address_, ": ", cause));
 }
 
 void ControlChannel::Redial() {
