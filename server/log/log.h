@@ -45,6 +45,7 @@
 #include "server/log/buffer.h"
 #include "server/log/disk.h"
 #include "server/log/index.h"
+#include "server/log/mark.h"
 #include "server/log/record.h"
 #include "server/log/recovery.h"
 
@@ -73,6 +74,8 @@ class LogListener {
 
 struct LogOptions {
   std::string path;         // of its own; made when it does not exist
+  std::string mark_path;    // outside `path` (mark.h); empty: no mark
+  bool existed = false;     // so an empty directory is a loss, mark or not
   LogDisk* disk = nullptr;  // PosixLogDisk() when null; outlives the log
   uint64_t cluster_id = 0;
   uint32_t server_id = 0;
@@ -89,6 +92,9 @@ struct LogOptions {
   // Called by Open as it checks the segments, with the bytes checked so far and
   // the bytes of all segments. May be null.
   std::function<void(uint64_t checked, uint64_t total)> on_progress;
+  // Called by Open before it begins a segment and resets the mark, after which
+  // the next Open may not find the same loss again. May be null.
+  std::function<absl::Status(const LogRecovery&)> on_recovered;
   // Called by the writer after each attempt that found the disk full, about 20
   // times a second. Must not block. May be null.
   std::function<void()> on_out_of_space;
@@ -218,6 +224,10 @@ class Log {
   explicit Log(LogOptions options);
   absl::Status CheckOptions() const;
   absl::Status Recover();
+  std::optional<SegmentHeader> ReadHeader(const SegmentName& name) const;
+  std::string FindMissingEnd(const std::vector<SegmentName>& names,
+                             const std::optional<LogExtent>& mark,
+                             uint64_t end) const;
   uint64_t EndOfNewest(const SegmentName& name) const;
   absl::Status ReadSegment(const SegmentName& name, const SegmentName* next,
                            uint64_t written, LogRecoveryBuilder& builder)
@@ -286,6 +296,7 @@ class Log {
   LogDisk& disk_;
   std::unique_ptr<LogBuffer> buffer_;  // null: records do not outlive us
   LogBlockPool pool_;                  // has its own lock
+  LogMark mark_;                       // likewise
   std::thread writer_;
   std::thread syncer_;
   std::thread cutter_;

@@ -18,9 +18,12 @@ constexpr absl::Duration kLookAgain = absl::Milliseconds(10);
 void Log::RunCutter() {
   while (std::optional<SegmentName> name = NextToCut()) {
     const std::optional<size_t> spare = WantedSpare();
-    absl::Status removed =
-        spare ? disk_.Rename(options_.path, name->Format(), SpareName(*spare))
-              : disk_.Remove(options_.path, name->Format());
+    absl::Status removed = mark_.SetOldest(name->number + 1);
+    if (removed.ok()) {
+      removed =
+          spare ? disk_.Rename(options_.path, name->Format(), SpareName(*spare))
+                : disk_.Remove(options_.path, name->Format());
+    }
     // Durable before the next one goes, so that a crash leaves no gap.
     if (removed.ok()) removed = disk_.SyncDirectory(options_.path);
     std::shared_ptr<LogFile> file;  // outlives the lock

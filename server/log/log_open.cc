@@ -135,6 +135,14 @@ absl::Status Log::Recover() {
   PARAMO_RETURN_IF_ERROR(OpenBuffer());
   MutexLock lock(mu_);  // nobody else is there yet
   LogRecoveryBuilder builder(options_.released, index_);
+  const std::optional<LogExtent> mark = LogMark::Read(options_.mark_path);
+  // A release without marks may have added and deleted segments since.
+  if (mark && !names.empty() && names.back().number <= mark->newest &&
+      names.front().number > mark->oldest) {
+    const uint64_t begin = names.front().first_position;
+    builder.AddLoss(begin, absl::StrCat(options_.path, " lacks the segments "
+                                        "before ", names.front().Format()));
+  }
   const uint64_t written = names.empty() ? kNoEnd : EndOfNewest(names.back());
   for (size_t i = 0; i < names.size(); ++i) {
     const SegmentName* next = i + 1 < names.size() ? &names[i + 1] : nullptr;
@@ -147,6 +155,7 @@ absl::Status Log::Recover() {
     }
     PARAMO_RETURN_IF_ERROR(ReadSegment(names[i], next, written, builder));
   }
+  const std::string missing = FindMissingEnd(names, mark, builder.position());
   if (written != kNoEnd) {
     // What a killed process had not written yet gets a segment of its own.
     const std::string& leftover = buffer_->Leftover();
@@ -163,15 +172,68 @@ absl::Status Log::Recover() {
                          "what a failed sync left unwritten");
     }
   }
+  if (!missing.empty()) builder.AddLoss(builder.position(), missing);
   recovery_ = builder.Finish();
+  if (options_.on_recovered) {
+    PARAMO_RETURN_IF_ERROR(options_.on_recovered(*recovery_));
+  }
   position_ = recovery_->position();
-  if (buffer_ != nullptr) buffer_->Forget(position_);
   segment_.number = names.empty() ? 0 : names.back().number;
+  if (names.empty() && mark) {  // so that the lost segments can be put back
+    position_ = mark->written;
+    segment_.number = mark->newest;
+  }
+  if (buffer_ != nullptr) buffer_->Forget(position_);
+  if (!options_.mark_path.empty()) {
+    // OpenSegment sets the end.
+    PARAMO_RETURN_IF_ERROR(mark_.Open(
+        options_.mark_path,
+        {.cluster_id = options_.cluster_id,
+         .server_id = options_.server_id,
+         .oldest = names.empty() ? segment_.number + 1 : names[0].number}));
+  }
   for (const ShardId shard : recovery_->shards()) {
     const LogShardRecords& records = recovery_->Shard(shard);
     chains_[shard] = {records.last_lsn, records.last_crc, !records.damage.ok()};
   }
   return absl::OkStatus();
+}
+
+// Returns nullopt if the file is too short to have one.
+std::optional<SegmentHeader> Log::ReadHeader(const SegmentName& name) const {
+  SegmentHeader header;
+  auto file = disk_.Open(options_.path, name.Format());
+  if (!file.ok() || !(*file)->Read(0, sizeof(header), &header).ok()) {
+    return std::nullopt;
+  }
+  return header;
+}
+
+// Describes what the segments, which reach to `end`, lack according to the
+// mark. Returns "" if they lack nothing.
+std::string Log::FindMissingEnd(const std::vector<SegmentName>& names,
+                                const std::optional<LogExtent>& mark,
+                                uint64_t end) const {
+  if (names.empty()) {
+    return options_.existed || (mark && mark->newest > 0)
+               ? absl::StrCat("all segments in ", options_.path, " are missing")
+               : "";
+  }
+  if (!mark) return "";
+  const SegmentName& newest = names.back();
+  const std::optional<SegmentHeader> header = ReadHeader(newest);
+  const bool known = header && Check(*header);
+  const bool replaced = known && newest.number == mark->newest &&
+                        header->crc32c != mark->newest_crc;
+  // A power loss takes what was not synced.
+  const uint64_t needed = known && IsOfBoot(*header, options_.boot_id)
+                              ? mark->written
+                              : mark->durable;
+  if (newest.number >= mark->newest && end >= needed && !replaced) return "";
+  return absl::StrFormat(
+      "%s is an older copy or lacks its newest segments: it ends in segment %d "
+      "at byte %d, but had reached byte %d in segment %d",
+      options_.path, newest.number, end, needed, mark->newest);
 }
 
 // Where the newest segment ends, if the buffer of the process that wrote it is
@@ -180,11 +242,9 @@ uint64_t Log::EndOfNewest(const SegmentName& name) const {
   if (buffer_ == nullptr || !buffer_->found()) return kNoEnd;
   const uint64_t written = buffer_->written();
   const uint64_t body = name.first_position + sizeof(SegmentHeader);
-  SegmentHeader header;
-  auto file = disk_.Open(options_.path, name.Format());
-  if (!file.ok() || !(*file)->Read(0, sizeof(header), &header).ok()) {
-    return kNoEnd;
-  }
+  const std::optional<SegmentHeader> read = ReadHeader(name);
+  if (!read) return kNoEnd;
+  const SegmentHeader& header = *read;
   // A header that is damaged does not say whose buffer this is.
   if (!Check(header)) return written < body ? kNoEnd : written;
   if (!IsOfBoot(header, options_.boot_id) || header.has_buffer == 0) {
@@ -342,6 +402,7 @@ absl::Status Log::OpenSegment() {
   index_.AddSegment(name, segment_.file);
   stats_.position = position_;
   stats_.durable = position_;
+  mark_.SetNewest(name.number, segment_.header_crc, position_);
   return absl::OkStatus();
 }
 

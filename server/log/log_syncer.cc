@@ -65,6 +65,7 @@ absl::Status Log::Sync() {
     syncing_ = std::exchange(unsynced_, {});
   }
   PARAMO_RETURN_IF_ERROR(file->Sync());
+  mark_.SetDurable(position);
   MutexLock telling(tell_mu_);
   {
     MutexLock lock(mu_);

@@ -136,6 +136,7 @@ absl::Status Log::WriteBatch(LogBatch& batch) {
       RetryWhileDiskFull([&] { return segment_.file->Append(pieces); }));
   position_ += batch.bytes();
   if (buffer_ != nullptr) buffer_->SetWritten(position_);
+  mark_.SetWritten(position_);
   batch.OnWritten();
   Report(batch);
   return absl::OkStatus();

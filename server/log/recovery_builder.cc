@@ -54,6 +54,10 @@ void LogRecoveryBuilder::AddMissing(LogRange range, const char* what) {
   OnCorruption(range, Describe(range, what, "the directory"));
 }
 
+void LogRecoveryBuilder::AddLoss(uint64_t position, const std::string& what) {
+  OnCorruption({position, position}, what);
+}
+
 void LogRecoveryBuilder::AddPromised(const SegmentName& name,
                                      const SegmentScan& scan, uint64_t end) {
   Walk(name, scan, kNoEnd);

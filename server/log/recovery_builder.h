@@ -26,6 +26,8 @@ class LogRecoveryBuilder {
 
   // Something between what was added before and what comes next is not there.
   void AddMissing(LogRange range, const char* what);
+  // Records before or after those of the segments are gone.
+  void AddLoss(uint64_t position, const std::string& what);
   // One that was all there up to `end`: it was synced before its successor was
   // made, or the buffer says so.
   void AddPromised(const SegmentName& name, const SegmentScan& scan,
