@@ -1,0 +1,68 @@
+// Tells ThreadSanitizer how the distribution's gRPC, which is not instrumented,
+// hands our objects from one thread to another. Each function here replaces the
+// library's function of the same name and then calls it.
+#include <dlfcn.h>
+#include <grpc/grpc.h>
+#include <grpc/slice.h>
+#include <sanitizer/tsan_interface.h>
+
+#include <memory>
+
+#include "common/base/check.h"
+
+namespace {
+
+// Returns the library's version of a function that this file replaces.
+template <typename Function>
+Function* FindOriginal(Function* replacement) {
+  Dl_info info{};
+  PARAMO_CHECK(dladdr(reinterpret_cast<void*>(replacement), &info) != 0);
+  void* original = dlsym(RTLD_NEXT, info.dli_sname);
+  PARAMO_CHECK(original != nullptr);
+  return reinterpret_cast<Function*>(original);
+}
+
+grpc_event Acquire(grpc_event event) {
+  if (event.type == GRPC_OP_COMPLETE) __tsan_acquire(event.tag);
+  return event;
+}
+
+struct SliceOwner {
+  void (*destroy)(void*);
+  void* user_data;
+};
+
+void DestroySlice(void* pointer) {
+  __tsan_acquire(pointer);
+  const std::unique_ptr<SliceOwner> owner(static_cast<SliceOwner*>(pointer));
+  owner->destroy(owner->user_data);
+}
+
+}  // namespace
+
+// NOLINTBEGIN(readability-identifier-naming)
+
+// The start of an operation happens before a queue returns its tag.
+bool grpc_cq_begin_op(grpc_completion_queue* queue, void* tag) {
+  static const auto original = FindOriginal(grpc_cq_begin_op);
+  __tsan_release(tag);
+  return original(queue, tag);
+}
+
+grpc_event grpc_completion_queue_next(grpc_completion_queue* cq,
+                                      gpr_timespec deadline, void* reserved) {
+  static const auto original = FindOriginal(grpc_completion_queue_next);
+  return Acquire(original(cq, deadline, reserved));
+}
+
+// The creation of a slice happens before its bytes are freed.
+grpc_slice grpc_slice_new_with_user_data(void* p, size_t len,
+                                         void (*destroy)(void*),
+                                         void* user_data) {
+  static const auto original = FindOriginal(grpc_slice_new_with_user_data);
+  auto* owner = new SliceOwner{destroy, user_data};
+  __tsan_release(owner);
+  return original(p, len, DestroySlice, owner);
+}
+
+// NOLINTEND(readability-identifier-naming)
