@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <bitset>
 #include <iterator>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
@@ -16,6 +17,8 @@
 
 namespace paramo {
 namespace {
+
+constexpr size_t kDamageBytesMax = 512;
 
 ReplicaSetsOptions SetsOptions(const MembershipOptions& options) {
   ReplicaSetsOptions sets;
@@ -217,6 +220,7 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_status(v1::SERVER_STATUS_UP);
   server->clear_out_of_reach();
   *server->mutable_damaged_shards() = request.damaged_shards();
+  server->set_damage(Printable(request.damage(), kDamageBytesMax));
   server->set_name(request.name());
   server->set_zone(request.zone());
   server->clear_stopping();
@@ -399,9 +403,26 @@ void Membership::SetReach(const std::map<ServerLife, Reach>& reach,
   }
 }
 
+void Membership::NoteDamage(uint32_t id, const v1::DamageReport& report) {
+  v1::Server& server = *servers_.at(id);
+  if (std::ranges::equal(server.damaged_shards(), report.shards()) ||
+      std::cmp_greater(report.shards_size(), kShardsMax)) {
+    return;
+  }
+  if (server.damaged_shards().empty()) {
+    LogWarning("server %d reports damage: %s", id,
+               Printable(report.cause(), kDamageBytesMax));
+  }
+  *server.mutable_damaged_shards() = report.shards();
+  server.set_damage(Printable(report.cause(), kDamageBytesMax));
+  Store(server);
+  sets_.SetDamaged(id, {report.shards().begin(), report.shards().end()});
+}
+
 void Membership::OnReports(const v1::HeartbeatRequest& beat,
                            absl::Duration now) {
   if (beat.stopping()) MarkStopping(beat.server_id(), now);
+  if (beat.has_damage()) NoteDamage(beat.server_id(), beat.damage());
   for (const v1::ReplicaReport& report : beat.replicas()) {
     ReplicaNews news;
     switch (report.kind()) {
@@ -412,7 +433,10 @@ void Membership::OnReports(const v1::HeartbeatRequest& beat,
         news.kind = ReplicaNews::Kind::kJoin;
         break;
       case v1::ReplicaReport::DROP:
-        news.kind = ReplicaNews::Kind::kDrop;
+        news.kind = report.peer().server() == beat.server_id() &&
+                            report.peer().incarnation() == beat.incarnation()
+                        ? ReplicaNews::Kind::kDamaged
+                        : ReplicaNews::Kind::kDrop;
         break;
       case v1::ReplicaReport::TAKE_AGAIN:
         news.kind = ReplicaNews::Kind::kTakeAgain;

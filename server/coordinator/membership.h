@@ -22,6 +22,7 @@
 namespace paramo {
 namespace v1 {
 class ClusterState;
+class DamageReport;
 class HeartbeatRequest;
 class RegisterServerReply;
 class RegisterServerRequest;
@@ -121,6 +122,7 @@ class Membership {
   void WarnOfSharedName(const v1::Server& server) const;
   void MarkStopping(uint32_t id, absl::Duration now);
   void DrainReplaced(const std::string& name);
+  void NoteDamage(uint32_t id, const v1::DamageReport& report);
   void TellIfItWaits(const ReplicaNews& news);
   void Store(const v1::Server& server);
   void ServerUp(const v1::Server& server, absl::Duration now,

@@ -159,7 +159,8 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
                            request->applied_version(), parts_.time.Now(),
                            open_rounds, request->data_progress());
     if (advanced.ok() &&
-        (request->stopping() || !request->replicas().empty())) {
+        (request->stopping() || request->has_damage() ||
+         !request->replicas().empty())) {
       // Dropped when the inbox is full: replicas say it again.
       (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
         core.OnReports(beat, now);

@@ -72,6 +72,7 @@ struct ReplicaReport {
     kDrop,       // primary: remove `peer` from in_sync or learners
     kTakeAgain,  // named primary of a term that it led before a restart
     kStopped,    // this replica has stopped
+    kDamaged,    // it cannot read some of its stored rows (rule 3.13)
   };
   Kind kind = Kind::kFenced;
   ShardId shard = 0;

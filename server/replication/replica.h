@@ -197,6 +197,9 @@ class Replica {
   // until this replica takes or appends another record, which puts it back
   // there. Does nothing unless it is left alone; may be repeated.
   void LeaveLog();
+  // Whether some stored rows cannot be read. While that lasts, the replica asks
+  // the coordinator to replace it with a copy (rule 3.13).
+  void SetDamaged(bool damaged);
   // This server cannot store well any more: a backup asks to be dropped.
   void Leave() { leaving_ = true; }
   // Returns whether a checkpoint of `lsn` can be installed. If so, that stays
@@ -344,6 +347,7 @@ class Replica {
   bool IsAtRest(const Peer& peer) const;
   bool SetsPace(const Peer& peer) const;
   void TickReports(absl::Duration now);
+  void ReportDamage();
   void Report(ReplicaReport::Kind kind, const ReplicaId& peer = {});
   std::optional<ReplicaId> PrimaryId() const;
 
@@ -368,6 +372,7 @@ class Replica {
   Promise promised_;                    // the highest, durable or not
   Epoch led_term_ = 0;  // the last term in which this may have been primary
   bool leaving_ = false;
+  bool damaged_ = false;
   bool incomplete_ = false;  // records were restored that are not whole
   bool replaying_ = false;   // the log on disk continues after last()
 

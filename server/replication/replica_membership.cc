@@ -211,6 +211,9 @@ void Replica::JudgePeer(Peer& peer, absl::Duration now) {
 void Replica::TickReports(absl::Duration now) {
   reported_at_ = now;
   if (role_ == Role::kStopped) Report(ReplicaReport::Kind::kStopped);
+  if (damaged_) ReportDamage();
+  // The rows of a committed record may be readable now, or known to be lost.
+  if (applied_ < committed_ && !deferred_) Resume();
   if (role_ == Role::kFenced) {
     Report(config_.fencing ? ReplicaReport::Kind::kFenced
                            : ReplicaReport::Kind::kTakeAgain);
@@ -221,6 +224,18 @@ void Replica::TickReports(absl::Duration now) {
     } else if (peer.asked) {
       Report(ReplicaReport::Kind::kJoin, id);
     }
+  }
+}
+
+void Replica::SetDamaged(bool damaged) {
+  const bool found = damaged && !damaged_;
+  damaged_ = damaged;
+  if (found) ReportDamage();
+}
+
+void Replica::ReportDamage() {
+  if (leads() || role_ == Role::kBackup || role_ == Role::kLearner) {
+    Report(ReplicaReport::Kind::kDamaged, options_.self);
   }
 }
 

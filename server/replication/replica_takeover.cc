@@ -49,6 +49,12 @@ void Replica::Configure(const ShardConfig& config, absl::Duration now) {
 bool Replica::MustBeginAnew(const ShardConfig& config) const {
   const bool learns = Names(config.learners, options_.self);
   if (incomplete_ && learns && !options_.bugs.keep_incomplete) return true;
+  // Rule 3.13. A primary relies on every acknowledgement of its term, so the
+  // data may go only before the first one.
+  if (damaged_ && learns &&
+      (config.term > promised_.term || options_.bugs.wipe_in_term)) {
+    return true;
+  }
   return config.history != history_ && config.base != options_.self &&
          (learns || Names(config.in_sync, options_.self));
 }

@@ -30,6 +30,7 @@ struct SeededBugs {
   PARAMO_SEEDED_BUG(frame_unchecked);     // crc32c of messages is not checked
   PARAMO_SEEDED_BUG(keep_history);        // records of an old history are kept
   PARAMO_SEEDED_BUG(keep_incomplete);     // and states without their rows
+  PARAMO_SEEDED_BUG(wipe_in_term);        // a damaged learner wipes at once
 };
 
 #undef PARAMO_SEEDED_BUG

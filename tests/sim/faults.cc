@@ -44,7 +44,7 @@ void Faults::Inject() {
       HurtCoordinator();
       break;
     case 8:
-      DamageState(server);
+      damages_ ? DamageState(server) : DamageRows(server);
       break;
     case 9:
     case 10:
@@ -252,7 +252,7 @@ void Faults::PromoteWhatIsLeft() {
 }
 
 void Faults::DamageState(Server& server) {
-  if (!damages_ || !server.alive()) return;
+  if (!server.alive()) return;
   const ShardId shard = world_.loop().Between(0, world_.shards() - 1);
   HostedShard* host = server.shard(shard);
   if (!host || host->replica().role() != Role::kBackup || host->damaged()) {
@@ -260,6 +260,16 @@ void Faults::DamageState(Server& server) {
   }
   Count("state damaged", &server);
   host->Damage();
+}
+
+// The toy's rows stay readable, so that every check holds during the repair.
+void Faults::DamageRows(Server& server) {
+  if (!server.alive()) return;
+  HostedShard* host =
+      server.shard(world_.loop().Between(0, world_.shards() - 1));
+  if (!host || host->is_void()) return;
+  Count("rows damaged", &server);
+  host->replica().SetDamaged(true);
 }
 
 void Faults::Heal() {

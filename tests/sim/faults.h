@@ -30,6 +30,7 @@ class Faults {
   void Drain(const Server& server);
   void PromoteWhatIsLeft();
   void DamageState(Server& server);
+  void DamageRows(Server& server);
   bool MayLosePast(Server& server);
   void StartLater(Server& server);
 

@@ -52,6 +52,7 @@ void ReplicaSets::ServerUp(const ServerLife& life, absl::Duration now,
   server.incarnation = life.incarnation;
   server.late = server.out_of_reach = false;  // until it is known
   server.retired = server.stopping = false;
+  server.damaged = damaged;
   AdoptAlone(life, damaged, continues);
   PlaceWhenComplete();
 }
@@ -152,6 +153,9 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
     answer->second.last_lsn = news.last_lsn;
     TryCompleteFence(news.shard, now);
     return;
+  }
+  if (news.kind == ReplicaNews::Kind::kDamaged) {
+    return Repair(news.shard, news.from);
   }
   if (PrimaryOf(set) != news.from) return;
   if (news.kind == ReplicaNews::Kind::kJoin) Join(news.shard, news.peer);

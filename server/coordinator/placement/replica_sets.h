@@ -10,6 +10,7 @@
 //   replica missing -> learner, + 1 -> primary: it has all -> in_sync, + 1
 //   primary: backup is silent -> out of in_sync, + 1
 //   transfer -> primary = another of in_sync, a new term, + 1
+//   replica damaged -> a learner, in a new term of an intact primary, + 1
 //   server drained -> its shards are transferred; a learner elsewhere, which
 //                     joins; out of in_sync, + 1
 //   server stopping -> its shards are transferred, and wait for its return
@@ -67,7 +68,7 @@ enum class Reach {
 
 // What a replica tells. Repeated by it while it holds; guarded by the epoch.
 struct ReplicaNews {
-  enum class Kind { kFenced, kJoin, kDrop, kTakeAgain, kStopped };
+  enum class Kind { kFenced, kJoin, kDrop, kTakeAgain, kStopped, kDamaged };
   Kind kind = Kind::kFenced;
   ShardId shard = 0;
   ServerLife from;
@@ -130,6 +131,11 @@ class ReplicaSets {
   // dead where that would make more than half of the servers look dead: then it
   // may be we who are cut off.
   void SetReach(const std::map<ServerLife, Reach>& reach, absl::Duration now);
+  // All shards whose replicas the server reports as damaged. No other replica
+  // is repaired from them.
+  void SetDamaged(uint32_t server, std::set<ShardId> shards) {
+    servers_[server].damaged = std::move(shards);
+  }
   void OnNews(const ReplicaNews& news, absl::Duration now);
   // Starts and completes fences, places learners. Every few milliseconds while
   // needs_tick(), else with each heartbeat period.
@@ -203,6 +209,7 @@ class ReplicaSets {
     bool stopping = false;
     std::set<ShardId> reserved;
     absl::Duration reserved_until;
+    std::set<ShardId> damaged;
   };
   struct Answer {
     Epoch last_epoch = 0;
@@ -259,6 +266,8 @@ class ReplicaSets {
   // replica_sets_move.cc
   absl::Status CheckExists(ShardId shard) const;
   void HandOver(ShardId shard, const ServerLife& successor);
+  void Repair(ShardId shard, const ServerLife& damaged);
+  std::optional<ServerLife> ChooseIntact(ShardId shard) const;
   void ReplaceLeavingPrimary(ShardId shard);
   void HandOverInSafeMode();
   bool IsStopping(const ServerLife& life) const;

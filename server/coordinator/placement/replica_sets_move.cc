@@ -67,6 +67,39 @@ void ReplicaSets::HandOver(ShardId shard, const ServerLife& successor) {
   Change(shard, std::move(set));
 }
 
+// Rule 3.13. The new term makes the primary forget what the damaged replica has
+// acknowledged, which allows that replica to delete its data.
+void ReplicaSets::Repair(ShardId shard, const ServerLife& damaged) {
+  if (safe_mode() || !IsUp(damaged)) return;
+  servers_.at(damaged.server).damaged.insert(shard);
+  const std::optional<ServerLife> intact = ChooseIntact(shard);
+  if (!intact) return;  // a damaged replica still serves its other rows
+  ReplicaSet set = sets_[shard];
+  if (std::erase(set.in_sync, damaged) > 0) set.learners.push_back(damaged);
+  if (!Names(set.learners, damaged)) return;
+  set.primary = intact->server;
+  set.term = set.epoch + 1;
+  Change(shard, std::move(set));
+}
+
+// The primary if it is intact, or else the backup that leads fewest shards.
+std::optional<ServerLife> ReplicaSets::ChooseIntact(ShardId shard) const {
+  const ReplicaSet& set = sets_[shard];
+  const auto rank = [&](const ServerLife& life) {
+    return std::tuple(life.server != set.primary, IsDrained(life),
+                      counts_.Led(life.server));
+  };
+  std::optional<ServerLife> best;
+  for (const ServerLife& life : set.in_sync) {
+    if (!Answers(life) || HasStopped(shard, life) || IsStopping(life) ||
+        servers_.at(life.server).damaged.contains(shard)) {
+      continue;
+    }
+    if (!best || rank(life) < rank(*best)) best = life;
+  }
+  return best;
+}
+
 void ReplicaSets::SetDrained(uint32_t server, bool drained) {
   servers_[server].drained = drained;
   if (!drained) servers_[server].retired = false;

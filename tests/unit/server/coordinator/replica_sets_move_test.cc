@@ -30,6 +30,36 @@ TEST_F(ReplicaSetsTest, ATransferIsATermOfTheSameReplicas) {
   EXPECT_THAT(sets.TakeChanged(), IsEmpty());
 }
 
+TEST_F(ReplicaSetsTest, Rule3_13_ADamagedPrimaryLearnsFromAnIntactBackup) {
+  ReplicaSets sets = Three();
+  sets.SetDamaged(2, {0});
+  const ReplicaNews report = News(sets, Kind::kDamaged, 1, 1);
+  sets.OnNews(report, now_);
+  sets.OnNews(report, now_);  // a repeat has an old epoch
+  const ReplicaSet& set = sets.sets()[0];
+  EXPECT_EQ(set.primary, 3u);
+  EXPECT_EQ(set.epoch, 2u);
+  EXPECT_EQ(set.term, 2u);
+  EXPECT_THAT(set.in_sync, UnorderedElementsAre(Life(2), Life(3)));
+  EXPECT_THAT(set.learners, ElementsAre(Life(1)));
+}
+
+TEST_F(ReplicaSetsTest, Rule3_13_ADamagedBackupGetsANewTermOfTheSamePrimary) {
+  ReplicaSets sets = Three();
+  sets.OnNews(News(sets, Kind::kDamaged, 3, 3), now_);
+  EXPECT_EQ(sets.sets()[0].primary, 1u);
+  EXPECT_EQ(sets.sets()[0].term, 2u);
+  EXPECT_THAT(sets.sets()[0].learners, ElementsAre(Life(3)));
+}
+
+TEST_F(ReplicaSetsTest, Rule3_13_WithoutAnIntactReplicaNothingIsReplaced) {
+  ReplicaSets sets = Three();
+  sets.SetDamaged(2, {0});
+  sets.ServerDown(Life(3), now_);
+  sets.OnNews(News(sets, Kind::kDamaged, 1, 1), now_);
+  EXPECT_THAT(sets.TakeChanged(), IsEmpty());
+}
+
 TEST_F(ReplicaSetsTest, ATransferGoesToALiveMemberOnly) {
   ReplicaSets sets = Three();
   EXPECT_TRUE(absl::IsNotFound(sets.Transfer(1, 2)));

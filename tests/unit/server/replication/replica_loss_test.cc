@@ -110,5 +110,30 @@ TEST_F(ReplicaLossTest, Rule3_11_WhoLeadsWithoutThemSendsItsStateToEverybody) {
   EXPECT_GE(a().Reports(ReplicaReport::Kind::kJoin), 1u);
 }
 
+TEST_F(ReplicaLossTest, Rule3_13_ADamagedReplicaIsWipedOnlyInANewTerm) {
+  wiring_.Configure(Config(1, 1, kA.server, {kA, kB}));
+  wiring_.Settle();
+  b().replica.SetDamaged(true);
+  EXPECT_EQ(b().Reports(ReplicaReport::Kind::kDamaged), 1u);
+  // The primary may still count on what B has acknowledged in this term.
+  wiring_.Configure(Config(2, 1, kA.server, {kA}, {kB}));
+  wiring_.Pass(absl::Seconds(1));
+  EXPECT_EQ(b().void_told, 0);
+  EXPECT_EQ(b().reports.back().kind, ReplicaReport::Kind::kDamaged);
+  EXPECT_EQ(b().reports.back().epoch, 2u);
+  wiring_.Configure(Config(3, 3, kA.server, {kA}, {kB}));
+  EXPECT_EQ(b().void_told, 1);
+}
+
+TEST_F(ReplicaLossTest, Rule3_13_ADamagedReplicaThatIsInSyncKeepsItsData) {
+  wiring_.Configure(Config(1, 1, kA.server, {kA, kB}));
+  wiring_.Settle();
+  b().replica.SetDamaged(true);
+  wiring_.Configure(Config(2, 2, kB.server, {kB}));
+  wiring_.Settle();
+  EXPECT_EQ(b().void_told, 0);
+  EXPECT_EQ(b().replica.serving(), Serving::kAll);
+}
+
 }  // namespace
 }  // namespace paramo
