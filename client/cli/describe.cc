@@ -116,6 +116,13 @@ std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard) {
         "in the server's log, which says where they are kept): ",
         absl::StrJoin(holders.without, ", "), ".\n");
   }
+  for (const v1::Server& server : state.servers()) {
+    if (std::ranges::count(server.damaged_shards(), shard.id()) > 0 &&
+        !server.damage().empty()) {
+      absl::StrAppend(&text, "Server ", server.id(),
+                      " reports: ", server.damage(), ".\n");
+    }
+  }
   if (!holders.down.empty()) {
     absl::StrAppend(&text, "Start again, they may have it: ",
                     absl::StrJoin(holders.down, ", "), ".\n");
@@ -132,7 +139,8 @@ std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard) {
       "  paramo shard unsafe-promote ",
       shard.id(),
       " --empty            begin without any data\n"
-      "Both say first what would be lost.\n");
+      "Both say first what would be lost. `paramo cluster recover` does the "
+      "same for all offline shards.\n");
   return text;
 }
 

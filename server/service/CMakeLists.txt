@@ -1,16 +1,18 @@
 paramo_library(server/service
   SOURCES
-    server.cc server_gauges.cc shard_host.cc
+    server.cc server_gauges.cc shard_host.cc watched_service.cc
     requests/data_service.cc requests/helpers.cc requests/key_lists.cc requests/plan.cc
-    requests/push_pacer.cc requests/request.cc requests/section_access.cc
+    requests/push_pacer.cc requests/request.cc requests/request_health.cc
+    requests/section_access.cc
     peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
     peers/peer_service.cc peers/replica_io.cc peers/replica_port.cc
     storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
-    storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
+    storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
     startup/log_replayer.cc startup/replay_plan.cc startup/startup_progress.cc
-    startup/startup_reporter.cc startup/stored_rows.cc
+    startup/startup_damage.cc startup/startup_reporter.cc startup/stored_meta.cc
+    startup/stored_rows.cc
     control/coordinator_link.cc control/restart.cc
-  DEPS paramo::common_transport paramo::common_wire paramo::server_log
+  DEPS paramo::common_health paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
   PRIVATE_DEPS paramo::common_config paramo::common_routing
     paramo::server_admin paramo::server_snapshot paramo::proto_grpc)

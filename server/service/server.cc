@@ -9,6 +9,7 @@
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/config/value.h"
+#include "common/health/trouble_monitor.h"
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
 #include "common/metrics/metrics_http.h"
@@ -33,6 +34,7 @@
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/memory_plan.h"
 #include "server/service/storage/server_storage.h"
+#include "server/service/watched_service.h"
 #include "server/snapshot/snapshot_agent.h"
 
 namespace paramo {
@@ -46,10 +48,22 @@ std::map<uint32_t, std::string> AddressesOf(const v1::ClusterState& state) {
   return addresses;
 }
 
+constexpr char kRestartPayload[] = "paramo/restart";
+
 // How long open calls may take to end by themselves.
 constexpr absl::Duration kDrainTime = absl::Milliseconds(500);
 
 }  // namespace
+
+absl::Status RestartError(absl::string_view message) {
+  absl::Status status = absl::DataLossError(message);
+  status.SetPayload(kRestartPayload, absl::Cord());
+  return status;
+}
+
+bool IsRestartError(const absl::Status& status) {
+  return status.GetPayload(kRestartPayload).has_value();
+}
 
 // In order of construction; destroyed in reverse.
 struct Server::Parts {
@@ -58,11 +72,13 @@ struct Server::Parts {
 
   absl::Status ServeProbes();
   void ReportStartup();
+  std::vector<SideService> SideServices();
   absl::Status CheckStarted();
   absl::Status CheckServing() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu);
   absl::Status CheckReady();
   void OfferShm();
   absl::Status Listen();
+  void SampleHealth();
   absl::Status Join();
   void OnState(std::shared_ptr<const v1::ClusterState> state);
   void FillHeartbeat(v1::HeartbeatRequest& beat);
@@ -80,6 +96,8 @@ struct Server::Parts {
   SteadyClock clock;
   MetricsRegistry metrics;
   ShardCounters counters{metrics};
+  health::Troubles troubles{clock};
+  RequestHealth request_health{troubles, clock, counters};
   Budget held{options.held_bytes_max};
   Budget replies{options.reply_bytes_max};
   ReportBoard reports{[this] { BeatNow(); }};
@@ -96,6 +114,7 @@ struct Server::Parts {
                          .links = links,
                          .reports = reports,
                          .pacer = pacer,
+                         .troubles = troubles,
                          .on_in_force = [this] { BeatNow(); },
                          .on_fatal = on_fatal}};
   std::unique_ptr<Helpers> helpers;
@@ -111,6 +130,7 @@ struct Server::Parts {
   std::unique_ptr<DataServer> data_server;
   std::unique_ptr<CoordinatorLink> link;
   std::vector<MetricsRegistry::Token> gauges;
+  std::unique_ptr<health::TroubleMonitor> trouble_monitor;
   std::string address;          // as advertised
   std::string metrics_address;  // as advertised
 
@@ -145,24 +165,40 @@ absl::Status Server::Parts::ServeProbes() {
 
 void Server::Parts::ReportStartup() {
   admin = std::make_unique<AdminService>(
-      metrics, [this](std::optional<ShardId> only, const auto& read) {
+      metrics,
+      [this](std::optional<ShardId> only, const auto& read) {
         for (Shard* shard : storage.shards().shards()) {
           if (only.value_or(shard->id()) != shard->id()) continue;
           RunOn(*shard, [&] { read(*shard); });
         }
-      });
+      },
+      &troubles);
   search = std::make_unique<SearchService>(
       metrics, [this] { return storage.shards().shards(); });
+  snapshots = std::make_unique<SnapshotAgent>(SnapshotAgent::Options{
+      .data_dir = options.data_dir,
+      .shards = [this] { return storage.shards().shards(); },
+      .counters = &counters,
+      .clock = &clock,
+      .locations = options.snapshot_locations});
   DataServer::Options listening;
   // No client can know a port that the kernel has yet to choose.
   const absl::StatusOr<Address> bound = ParseAddress(options.listen);
   if (bound.ok() && bound->port != 0) listening.listen = {options.listen};
-  listening.side = {admin->Service(), search->Service(), state_watch.Service()};
+  listening.side = SideServices();
   listening.connections.per_peer = options.connections_per_peer_max;
   listening.receive_bytes_max = options.receive_bytes_max;
   listening.tls = options.tls;
   startup_reporter = std::make_unique<StartupReporter>(storage.progress(),
                                                        std::move(listening));
+}
+
+// A starting server must list them all: callers take UNIMPLEMENTED to mean an
+// earlier release.
+std::vector<SideService> Server::Parts::SideServices() {
+  return {WatchService(admin->Service(), troubles),
+          WatchService(search->Service(), troubles), snapshots->Service(),
+          state_watch.Service()};
 }
 
 // Fails during local work only, and so never depends on another process.
@@ -217,14 +253,9 @@ absl::Status Server::Parts::Listen() {
                                                counters, helpers.get());
   data_service->SetStartup(storage.progress());
   data_service->SetPacer(pacer);
+  data_service->SetHealth(request_health);
   peer_service = std::make_unique<PeerService>(storage.shards(), links, pacer,
                                                *helpers, metrics);
-  snapshots = std::make_unique<SnapshotAgent>(SnapshotAgent::Options{
-      .data_dir = options.data_dir,
-      .shards = [this] { return storage.shards().shards(); },
-      .counters = &counters,
-      .clock = &clock,
-      .locations = options.snapshot_locations});
 
   OfferShm();
   DataServer::Options listening;
@@ -238,8 +269,7 @@ absl::Status Server::Parts::Listen() {
       data_service->Handle(std::move(call));
     }
   };
-  listening.side = {admin->Service(), search->Service(), snapshots->Service(),
-                    state_watch.Service()};
+  listening.side = SideServices();
   listening.reflection = options.reflection;
   listening.connections.per_peer = options.connections_per_peer_max;
   listening.receive_bytes_max = options.receive_bytes_max;
@@ -261,8 +291,22 @@ absl::Status Server::Parts::Listen() {
   if (IsWildcard(page)) page.host = advertised.host;
   metrics_address = page.ToString();
   gauges = ExportServerGauges(metrics, options, storage, held, replies);
+  trouble_monitor = std::make_unique<health::TroubleMonitor>(
+      troubles, metrics, [this] { SampleHealth(); });
   storage.progress().Clear();
   return absl::OkStatus();
+}
+
+// A lack of memory is reported for as long as it lasts, even if the clients
+// have given up.
+void Server::Parts::SampleHealth() {
+  request_health.Sample();
+  const health::Work new_rows = {health::Activity::kPush, ~uint32_t{0}};
+  if (!storage.row_memory().exhausted()) return troubles.NoteSuccess(new_rows);
+  troubles.NoteFailure(new_rows,
+                       "the server has no memory for new rows: raise "
+                       "--memory-limit, add servers or drop tables",
+                       kRequestPatience);
 }
 
 absl::Status Server::Parts::Join() {
@@ -284,11 +328,7 @@ absl::Status Server::Parts::Join() {
     joining.last_state = std::make_shared<v1::ClusterState>(std::move(last));
   }
   joining.cancelled = options.cancelled;
-  if (storage.log() != nullptr) {
-    PARAMO_ASSIGN_OR_RETURN(
-        joining.damaged_shards,
-        storage.shards().Damaged(storage.log()->recovery()));
-  }
+  joining.damage = [this] { return storage.damage(); };
   link = std::make_unique<CoordinatorLink>(std::move(joining));
   PARAMO_ASSIGN_OR_RETURN(CoordinatorLink::Registration me,
                           link->Register(options.register_timeout));
@@ -338,8 +378,12 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
   }
   for (const ReplicaReport& report : reports.Take()) {
     v1::ReplicaReport& out = *beat.add_replicas();
-    out.set_kind(static_cast<v1::ReplicaReport::Kind>(
-        static_cast<int>(report.kind) + 1));
+    // A damaged replica asks to be dropped itself, which older coordinators
+    // ignore.
+    out.set_kind(report.kind == ReplicaReport::Kind::kDamaged
+                     ? v1::ReplicaReport::DROP
+                     : static_cast<v1::ReplicaReport::Kind>(
+                           static_cast<int>(report.kind) + 1));
     out.set_shard(report.shard);
     out.set_epoch(report.epoch);
     out.mutable_peer()->set_server(report.peer.server);
@@ -357,7 +401,7 @@ void Server::Parts::OnState(std::shared_ptr<const v1::ClusterState> state) {
   if (view.ok()) {
     links.SetAddresses(AddressesOf(*state));
     const ServerIdentity self = Identity();
-    applied = storage.shards().Apply(*view, {self.server_id, self.incarnation});
+    applied = storage.Apply(*view, {self.server_id, self.incarnation});
   }
   if (!applied.ok()) {
     on_fatal(Annotate(applied, "applying the cluster state"));
@@ -464,6 +508,7 @@ absl::Status Server::Stop() {
   parts->search.reset();
   parts->snapshots.reset();
   parts->gauges.clear();
+  parts->trouble_monitor.reset();
   absl::Status closed = parts->storage.Close();
   parts->metrics_http.reset();  // its probes use the other parts
   return closed;

@@ -40,6 +40,7 @@ struct ServerOptions {
   uint64_t spill_bytes = kSpillBytesDefault;  // 0: no such file
   absl::Duration flush_interval = absl::Seconds(10);
   bool flush_interval_is_fixed = false;  // also for tables that take longer
+  absl::Duration scrub_interval = absl::Hours(24);  // 0: no scrub
   absl::Duration replay_time = absl::Seconds(30);
   uint64_t flush_log_bytes = 0;  // 0: see LogBudget
   absl::Duration register_timeout = absl::Seconds(30);
@@ -50,6 +51,10 @@ struct ServerOptions {
   std::vector<std::string> snapshot_locations;  // empty: any
   bool keep_log = false;  // never cut: whole logs, for proofs
 };
+
+// A cause for `on_fatal` that a new Server on the same options repairs.
+absl::Status RestartError(absl::string_view message);
+bool IsRestartError(const absl::Status& status);
 
 // Life: Start returns it serving; Stop, once, ends it in order. Threads: the
 // caller's one.

@@ -34,6 +34,8 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge("paramo_flushed_rows", "Rows stored since the start", [&] {
     return static_cast<double>(storage.write_behind().Stats().rows);
   });
+  gauge("paramo_damaged_shards", "Replicas that are damaged and not repaired",
+        [&] { return static_cast<double>(storage.damage().shards.size()); });
   gauge("paramo_store_bytes", "Bytes of row files",
         [&] { return static_cast<double>(storage.rows().pages().bytes()); });
   gauge("paramo_store_runs", "Sorted runs of rows in the store",

@@ -2,6 +2,7 @@
 #include <csignal>
 #include <cstdio>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -137,6 +138,10 @@ void Declare(Config& config, Options& options) {
       "storing begins when a changed row has waited this long; if unset, "
       "later for tables that take long to store");
   config
+      .Duration("scrub-interval", server.scrub_interval, {},
+                "time in which all row files are checked once; 0 = never")
+      .Rare();
+  config
       .Duration("register-timeout", server.register_timeout, {},
                 "how long to look for the coordinator at the start")
       .Rare();
@@ -202,25 +207,9 @@ bool IsInterrupted() {
   return sigpending(&pending) == 0 && sigismember(&pending, SIGINT) == 1;
 }
 
-int Main(int argc, char** argv) {
-  Options options;
-  Config config("paramo-server",
-                "holds shards of parameters; serves pulls and pushes");
-  Declare(config, options);
-  if (auto exit_status = config.ParseMain(argc, argv)) return *exit_status;
-  if (absl::Status cpu = CheckCpu(); !cpu.ok()) {
-    std::fprintf(stderr, "paramo-server: %s\n", ToString(cpu).c_str());
-    return kExitFailure;
-  }
-  LogLevel level = LogLevel::kInfo;
-  ParseLogLevel(options.log_level, level);
-  SetLog(level, "server");
-  TuneProcess();
-  options.server = WithDerivedSizes(options.server);
-  LimitAllocator(options.server.memory_limit);
-  PollOwnConnections();
-  options.server.shm = options.shm == "on";
-
+// Runs one server. Returns the exit status, or nullopt if another one is to
+// start on the same directory.
+std::optional<int> Serve(Options& options) {
   StopSignal stop;
   ParentWatch parent(options.parent_fd, kServerStopMax,
                      [&stop] { stop.Request(); });
@@ -255,16 +244,42 @@ int Main(int argc, char** argv) {
   }
 
   absl::Status why = stop.Wait();
-  if (!why.ok()) LogError("%s", ToString(why));
-  LogInfo("stopping");
-  if (why.ok()) {
-    (*server)->HandOver(options.handover_timeout, [&options] {
-      return IsInterrupted() ? Await::kNobody : options.await;
+  const bool restarts = IsRestartError(why);
+  if (!why.ok() && !restarts) LogError("%s", ToString(why));
+  LogInfo("%s", restarts ? "restarting to repair the store" : "stopping");
+  if (why.ok() || restarts) {
+    (*server)->HandOver(options.handover_timeout, [&] {
+      return restarts || IsInterrupted() ? Await::kNobody : options.await;
     });
   }
   absl::Status stopped = (*server)->Stop();
   if (!stopped.ok()) LogError("%s", ToString(stopped));
+  if (restarts) return std::nullopt;
   return why.ok() && stopped.ok() ? kExitOk : kExitFailure;
+}
+
+int Main(int argc, char** argv) {
+  Options options;
+  Config config("paramo-server",
+                "holds shards of parameters; serves pulls and pushes");
+  Declare(config, options);
+  if (auto exit_status = config.ParseMain(argc, argv)) return *exit_status;
+  if (absl::Status cpu = CheckCpu(); !cpu.ok()) {
+    std::fprintf(stderr, "paramo-server: %s\n", ToString(cpu).c_str());
+    return kExitFailure;
+  }
+  LogLevel level = LogLevel::kInfo;
+  ParseLogLevel(options.log_level, level);
+  SetLog(level, "server");
+  TuneProcess();
+  options.server = WithDerivedSizes(options.server);
+  LimitAllocator(options.server.memory_limit);
+  PollOwnConnections();
+  options.server.shm = options.shm == "on";
+
+  for (;;) {
+    if (const std::optional<int> status = Serve(options)) return *status;
+  }
 }
 
 }  // namespace

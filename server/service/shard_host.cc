@@ -70,6 +70,7 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
                      ": their number never changes; is this another "
                      "cluster?"));
   }
+  startup_damage_.Settle(*view, self);
   NotePeers(*view->state);
   has_unlogged_table_.store(
       std::any_of(view->tables.begin(), view->tables.end(),
@@ -194,6 +195,13 @@ absl::Status ShardHost::LoadAll(
     PARAMO_RETURN_IF_ERROR(std::move(outcome));
   }
   stored_.clear();
+  // One example is enough: a lost segment damages every shard in the same way.
+  for (const ShardId id : recovery->shards()) {
+    const absl::Status& damage = recovery->Shard(id).damage;
+    if (damage.ok()) continue;
+    LogError("%s", ToString(damage));
+    break;
+  }
   if (recovery->records() > 0) {
     LogInfo("read the log: %d records, %d bytes, in %s", recovery->records(),
             recovery->bytes(), absl::FormatDuration(clock_.Now() - begin));
@@ -252,6 +260,16 @@ absl::Status ShardHost::Load(Shard& shard, StoredShard read,
   const LogShardRecords& records = recovery.Shard(shard.id());
   stored.rows_lost = lost;
   stored.log_damaged = lost || !damage.ok();
+  if (!anew && !lost) {
+    const bool untrusted =
+        startup_damage_.Has(StartupDamage::Kind::kRows, shard.id());
+    stored.incomplete |= untrusted;
+    // The log may not continue from the rows.
+    stored.log_damaged |=
+        !stored.replay &&
+        (untrusted ||
+         startup_damage_.Has(StartupDamage::Kind::kLog, shard.id()));
+  }
   stored.state = read.state.get();
   stored.tables = std::move(read.tables);
   PARAMO_ASSIGN_OR_RETURN(stored.promise,
@@ -263,12 +281,6 @@ absl::Status ShardHost::Load(Shard& shard, StoredShard read,
   }
   absl::Status loaded;
   RunOn(shard, [&] { loaded = shard.Restore(std::move(stored)); });
-  if (!damage.ok()) {
-    LogError(
-        "%s; it goes on from what could be read and takes the rest from "
-        "its primary, if there is one",
-        ToString(damage));
-  }
   return Annotate(loaded, absl::StrCat("loading shard ", shard.id()));
 }
 
@@ -285,20 +297,6 @@ absl::flat_hash_map<ShardId, Lsn> ShardHost::StoredLsns() const {
     if (stored_[shard].state) lsns[shard] = stored_[shard].state->lsn();
   }
   return lsns;
-}
-
-absl::StatusOr<std::vector<ShardId>> ShardHost::Damaged(
-    const LogRecovery& recovery) const {
-  PARAMO_ASSIGN_OR_RETURN(v1::ClusterState last, LastClusterState(meta_));
-  std::vector<ShardId> damaged;
-  for (ShardId shard = 0; shard < last.shard_count(); ++shard) {
-    PARAMO_ASSIGN_OR_RETURN(const ReplicaIo::Ending ending,
-                            ReplicaIo::HowEnded(meta_, shard));
-    if (ending != ReplicaIo::Ending::kNone || !recovery.DamageOf(shard).ok()) {
-      damaged.push_back(shard);
-    }
-  }
-  return damaged;
 }
 
 bool ShardHost::LogHoldsEverything() const {
@@ -443,14 +441,26 @@ void ShardHost::Tick() {
   }
 }
 
+// A table that is wholly in memory is written again instead (table_flush.cc).
+bool ShardHost::NeedsCopy(const Shard& shard) const {
+  if (!rows_.has_damaged_runs()) return false;
+  return std::ranges::any_of(rows_.DamagedTables(), [&](TableShardId id) {
+    const TableShard* table =
+        id.first == shard.id() ? shard.table(id.second) : nullptr;
+    return table != nullptr && table->budgeted();
+  });
+}
+
 void ShardHost::TickShard(Shard& shard, bool waiting) {
   const Lsn last = shard.replica().last();
   if (std::exchange(ticked_lsns_[shard.id()], last) != last ||
       !shard.replica().IsIdle()) {
     active_.store(true, std::memory_order_relaxed);
   }
-  shard.WithReplica(
-      [](Replica& replica, absl::Duration now) { replica.Tick(now); });
+  shard.WithReplica([&](Replica& replica, absl::Duration now) {
+    replica.SetDamaged(NeedsCopy(shard));
+    replica.Tick(now);
+  });
   if (waiting) shard.ExpireNow();
   shard.ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
 }

@@ -19,6 +19,7 @@
 #include "server/service/peers/replica_port.h"
 #include "server/service/startup/log_replayer.h"
 #include "server/service/startup/replay_plan.h"
+#include "server/service/startup/startup_damage.h"
 #include "server/service/startup/startup_progress.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/commit_hints.h"
@@ -93,10 +94,8 @@ class ShardHost {
   // The newest cluster state that is in force on every shard. Never waits.
   uint64_t VersionInForce() const;
 
-  // Shards of which the log may have lost something or the store has lost the
-  // rows, and those that stopped.
-  absl::StatusOr<std::vector<ShardId>> Damaged(
-      const LogRecovery& recovery) const;
+  // Load it before the first Apply.
+  StartupDamage& startup_damage() { return startup_damage_; }
 
   // Deletes the rows of tables that are no more, once no shard here needs them.
   // Called again and again, while nothing is being written to the store.
@@ -123,11 +122,13 @@ class ShardHost {
   void NotePeers(const v1::ClusterState& state);
   void StopBackgroundWork();
   void Tick();
+  bool NeedsCopy(const Shard& shard) const;
   void TickShard(Shard& shard, bool waiting);
 
   RowStore& rows_;
   std::vector<StoredShard> stored_;  // until the shards are made
   MetaStore& meta_;
+  StartupDamage startup_damage_{meta_};
   std::set<ShardId> anew_;   // what the store and the log had of them is void
   std::set<ShardId> lost_;   // likewise, and nobody else has it
   std::set<ShardId> noted_;  // have an entry in LoadIncompleteNotes

@@ -11,11 +11,13 @@
 //
 // Records behind L that the log is not to be kept for go with the state.
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "common/base/check.h"
 #include "common/base/limits.h"
 #include "server/shard/shard.h"
+#include "server/store/row_store.h"
 
 namespace paramo {
 namespace {
@@ -23,6 +25,18 @@ namespace {
 // Records that may be stored with a state: more than a follower takes that are
 // not committed. The message has at most 2 GiB, of which open rounds take one.
 constexpr size_t kStoredTailBytesMax = 4 * kTailBytesMax;
+
+// Whether a sweep would replace a damaged run (TableShard::BeginSweep).
+bool RepairIsDue(const RowStore* store, const ShardTables& tables) {
+  if (store == nullptr || !store->has_damaged_runs() || store->disk_full()) {
+    return false;
+  }
+  const std::set<TableShardId> damaged = store->DamagedTables();
+  return std::any_of(tables.begin(), tables.end(), [&](const auto& entry) {
+    const TableShard& table = *entry.second;
+    return !table.budgeted() && damaged.contains({table.shard(), entry.first});
+  });
+}
 
 }  // namespace
 
@@ -33,7 +47,7 @@ void Shard::Collect(size_t rows_max, std::function<void(ShardFlush)> done) {
     if (!flush_.sweeping() && bootstrap_.may_flush() &&
         flush_.rows_in_flight() == 0 &&
         (applied_ > flush_.stored_lsn() || tables_.dirty_rows() > 0 ||
-         TailIsDue())) {
+         TailIsDue() || RepairIsDue(options_.store, tables_))) {
       if (StoresTail()) {
         flush_.BeginSweep(applied_, SaveState() + SaveTail(),
                           replica_->last_position());
@@ -147,7 +161,9 @@ void Shard::UpdateDirty() {
   }
   LeaveLog();
   if (IsInForce()) in_force_.store(view_->version, std::memory_order_release);
-  size_t state = applied_ > flush_.stored_lsn() || TailIsDue() ? 1 : 0;
+  const bool due = applied_ > flush_.stored_lsn() || TailIsDue() ||
+                   RepairIsDue(options_.store, tables_);
+  const size_t state = due ? 1 : 0;
   // A stop need not wait for what is not given out while a copy comes in: the
   // copy takes its place, or the log has it.
   dirty_.store(bootstrap_.installing()

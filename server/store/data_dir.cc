@@ -189,6 +189,12 @@ absl::StatusOr<std::unique_ptr<DataDir>> DataDir::Open(
 absl::Status DataDir::ReadIdentity(const DataDirOptions& options) {
   PARAMO_ASSIGN_OR_RETURN(auto text,
                           ReadFile(absl::StrCat(path_, "/", kFileName)));
+  if (options.recreate && text.value_or("").empty()) {
+    file_.boot_id = "lost";
+    last_stop_was_clean_ = same_boot_ = false;
+    recreated_ = true;
+    return absl::OkStatus();
+  }
   if (!text.has_value()) return CheckUnused(path_);
   auto file = DataDirFile::Parse(*text);
   if (!file.ok()) return Annotate(file.status(), path_);

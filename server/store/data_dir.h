@@ -43,6 +43,9 @@ struct DataDirOptions {
   std::string path;         // made when it does not exist, parents too
   uint64_t cluster_id = 0;  // expected; 0 = whatever the directory says
   uint32_t server_id = 0;   // expected; 0 = whatever the directory says
+  // The two ids are known from the directory's own files, so a missing or empty
+  // PARAMO is written again.
+  bool recreate = false;
 };
 
 // Owned by the server, opened first and destroyed last. Not thread-safe.
@@ -92,6 +95,8 @@ class DataDir {
   // The kernel has not restarted since: what it was handed is still there.
   // Stays false over further starts until the incarnation ends.
   bool same_boot() const { return same_boot_; }
+  // PARAMO was missing, so nothing is known about the last use.
+  bool recreated() const { return recreated_; }
 
  private:
   DataDir(std::string path, int lock_fd);
@@ -103,6 +108,7 @@ class DataDir {
   DataDirFile file_;
   bool last_stop_was_clean_ = true;
   bool same_boot_ = true;
+  bool recreated_ = false;
 };
 
 }  // namespace paramo

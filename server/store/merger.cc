@@ -24,8 +24,11 @@ constexpr int kPollsUntilIdle = 20;
 
 }  // namespace
 
-Merger::Merger(RowStore& store, std::function<bool(uint64_t)> may_write)
-    : store_(store), may_write_(std::move(may_write)) {
+Merger::Merger(RowStore& store, std::function<bool(uint64_t)> may_write,
+               std::function<void(const absl::Status&)> on_failure)
+    : store_(store),
+      may_write_(std::move(may_write)),
+      on_failure_(std::move(on_failure)) {
   for (int i = 0; i < kThreads; ++i) {
     threads_.emplace_back([this, i] { Run(/*reclaims=*/i == 0); });
   }
@@ -58,13 +61,13 @@ void Merger::Run(bool reclaims) {
                                             ? Reclaim(limits)
                                             : store_.MergeSome(limits);
     if (absl::IsCancelled(merged.status())) return;
-    if (absl::IsDataLoss(merged.status())) {
-      LogError("%s", ToString(merged.status()));
-    } else if (!merged.ok() && !failing) {
+    // The store's damage handler logs a run that cannot be read.
+    if (!merged.ok() && !failing && !store_.has_damaged_runs()) {
       LogWarning("merging rows failed and will be retried: %s",
                  ToString(merged.status()));
     }
     failing = !merged.ok();
+    if (failing && on_failure_) on_failure_(merged.status());
     if (failing || !*merged) Pause(failing ? kRetryInterval : kPollInterval);
   }
 }

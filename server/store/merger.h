@@ -17,8 +17,10 @@ namespace paramo {
 // long one. On a full disk, one of them only reclaims space.
 class Merger {
  public:
-  // `may_write` tells whether the disk has room for a file. It may be null.
-  Merger(RowStore& store, std::function<bool(uint64_t bytes)> may_write);
+  // `may_write` tells whether the disk has room for a file. `on_failure` gets
+  // the error of each merge that fails. Both may be null.
+  Merger(RowStore& store, std::function<bool(uint64_t bytes)> may_write,
+         std::function<void(const absl::Status&)> on_failure = nullptr);
   ~Merger();
   Merger(const Merger&) = delete;
   Merger& operator=(const Merger&) = delete;
@@ -30,6 +32,7 @@ class Merger {
 
   RowStore& store_;
   const std::function<bool(uint64_t)> may_write_;
+  const std::function<void(const absl::Status&)> on_failure_;
   // Written under mu_. Relaxed: a running merge only polls it.
   std::atomic<bool> stopping_{false};
   Mutex mu_;

@@ -8,6 +8,7 @@
 #include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "common/rocks/synced_db.h"
+#include "server/store/marks.h"
 #include "server/store/rocks_internal.h"
 
 namespace paramo {
@@ -46,8 +47,9 @@ absl::Status CheckOurs(rocksdb::DB& db, const std::string& dir, bool create) {
 }  // namespace
 
 struct MetaStore::Impl {
-  Impl(const std::string& dir, const rocksdb::Options& options)
-      : db(dir, dir + ".mark", options) {}
+  Impl(const std::string& dir, const std::string& mark,
+       const rocksdb::Options& options)
+      : db(dir, mark, options) {}
 
   absl::Status Write(absl::string_view what, rocksdb::WriteBatch& batch) {
     MutexLock lock(mu);
@@ -74,7 +76,8 @@ absl::StatusOr<std::unique_ptr<MetaStore>> MetaStore::Open(
   rocksdb::Options options = BaseRocksOptions({.cache_bytes = kCacheBytes});
   options.create_if_missing = create;
   options.write_buffer_size = size_t{1} << 20;
-  auto impl = std::make_unique<Impl>(dir, options);
+  PARAMO_ASSIGN_OR_RETURN(const auto mark, PrepareMark(data_dir, "meta"));
+  auto impl = std::make_unique<Impl>(dir, mark, options);
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
     const std::vector<rocksdb::ColumnFamilyDescriptor> families = {
         {rocksdb::kDefaultColumnFamilyName, options}};

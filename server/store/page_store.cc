@@ -18,6 +18,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "server/store/huge_writes_internal.h"
+#include "server/store/marks.h"
 #include "server/store/page_store_internal.h"
 #include "server/store/record.h"
 #include "server/store/rocks_internal.h"
@@ -101,11 +102,11 @@ absl::Status CheckIsRowStore(rocksdb::DB& db, const std::string& dir) {
 absl::Status PageError(const rocksdb::Status& status, uint64_t file,
                        uint32_t page) {
   const std::string name = absl::StrCat("page ", page, " of row file ", file);
-  if (!status.ok() && !status.IsNotFound()) {
-    return FromRocks(status, absl::StrCat("reading ", name));
+  if (status.ok() || status.IsNotFound()) {
+    return absl::DataLossError(absl::StrCat(name, " is missing"));
   }
-  return absl::DataLossError(absl::StrCat(
-      name, " is missing; restore the data directory from a copy"));
+  return {FromRocks(status, name).code(),
+          absl::StrCat("reading ", name, ": ", status.ToString())};
 }
 
 }  // namespace
@@ -113,7 +114,8 @@ absl::Status PageError(const rocksdb::Status& status, uint64_t file,
 absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
     const std::string& data_dir, bool create) {
   const std::string dir = absl::StrCat(data_dir, "/rows");
-  auto impl = std::make_unique<Impl>(dir);
+  PARAMO_ASSIGN_OR_RETURN(const auto mark, PrepareMark(data_dir, "rows"));
+  auto impl = std::make_unique<Impl>(mark);
   impl->entry_options = MakeEntryOptions(create);
   impl->entry_options.listeners.push_back(impl->full_disk);
   impl->page_options = MakePageOptions(impl->entry_options);
@@ -246,6 +248,30 @@ std::unique_ptr<PageReader> PageStore::ReadPages(uint64_t file,
                                                  size_t readahead_bytes) const {
   return std::unique_ptr<PageReader>(
       new PageReader(*this, file, first_page, readahead_bytes));
+}
+
+void PageStore::SetDamageHandler(DamageHandler handler) {
+  impl_->on_damage = std::move(handler);
+}
+
+absl::Status PageStore::ReportDamage(const RunExtent& run,
+                                     const absl::Status& cause) const {
+  return impl_->on_damage ? impl_->on_damage(run, cause) : cause;
+}
+
+std::vector<PageStore::FileInfo> PageStore::ListFiles() const {
+  std::vector<rocksdb::LiveFileMetaData> live;
+  impl_->db->GetLiveFilesMetaData(&live);
+  std::vector<FileInfo> files;
+  for (const rocksdb::LiveFileMetaData& file : live) {
+    FileInfo& info = files.emplace_back();
+    info.path = file.db_path + file.name;
+    if (file.column_family_name == kPagesFamily &&
+        file.smallestkey.size() >= sizeof(uint64_t)) {
+      info.id = LoadBigEndian<uint64_t>(file.smallestkey.data());
+    }
+  }
+  return files;
 }
 
 uint64_t PageStore::bytes() const {

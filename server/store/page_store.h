@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -25,6 +26,7 @@ namespace paramo {
 
 class PageStore;
 struct ReleasedFiles;
+struct RunExtent;
 
 // A file in the database. It is deleted after its last owner has released it.
 class PageFile {
@@ -150,6 +152,20 @@ class PageStore {
   absl::Status ReadPage(uint64_t file, uint32_t page, std::string& bytes) const;
   std::unique_ptr<PageReader> ReadPages(uint64_t file, uint32_t first_page,
                                         size_t readahead_bytes) const;
+
+  // Every reader of a run passes its error through ReportDamage, and returns
+  // what the handler makes of it. Set the handler before any read.
+  using DamageHandler =
+      std::function<absl::Status(const RunExtent&, const absl::Status& cause)>;
+  void SetDamageHandler(DamageHandler handler);
+  absl::Status ReportDamage(const RunExtent& run,
+                            const absl::Status& cause) const;
+
+  struct FileInfo {
+    std::string path;
+    uint64_t id = 0;  // 0: a file of entries
+  };
+  std::vector<FileInfo> ListFiles() const;
 
   // Of all files, on disk.
   uint64_t bytes() const;

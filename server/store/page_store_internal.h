@@ -39,11 +39,12 @@ struct ReleasedFiles {
 };
 
 struct PageStore::Impl {
-  explicit Impl(const std::string& dir) : mark(dir + ".mark") {}
+  explicit Impl(const std::string& mark_path) : mark(mark_path) {}
   ~Impl();
 
   // Fixed at open.
   bool has_row_layout = false;
+  DamageHandler on_damage;
   std::string sst_dir;  // where files wait for their commit; same file system
   std::unique_ptr<rocksdb::Env> sst_env;
   rocksdb::Options page_options;

@@ -78,13 +78,8 @@ absl::string_view WhatToDo(const rocksdb::Status& status) {
 absl::Status FromRocks(const rocksdb::Status& status, absl::string_view what) {
   if (status.ok()) return absl::OkStatus();
   const absl::StatusCode code = CodeOf(status);
-  const absl::string_view advice =
-      code != absl::StatusCode::kDataLoss
-          ? ""
-          : "; the files are damaged or incomplete: do not edit them; restore "
-            "the data directory from a copy, or move it away and start empty";
-  return absl::Status(
-      code, absl::StrCat(what, ": RocksDB: ", status.ToString(), advice));
+  return absl::Status(code,
+                      absl::StrCat(what, ": RocksDB: ", status.ToString()));
 }
 
 rocksdb::Options BaseRocksOptions(const BlockOptions& blocks) {
@@ -143,7 +138,7 @@ absl::Status OpenRocks(const std::string& dir,
   }
   if (status.ok()) return absl::OkStatus();
   const absl::Status failed = FromRocks(status, what);
-  if (absl::IsDataLoss(failed)) return failed;  // says it already
+  if (absl::IsDataLoss(failed)) return failed;  // the caller replaces it
   return absl::Status(failed.code(),
                       absl::StrCat(failed.message(), "; ", WhatToDo(status)));
 }

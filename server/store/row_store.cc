@@ -1,6 +1,8 @@
 // Opening and reading the store.
 #include "server/store/row_store.h"
 
+#include <algorithm>
+#include <functional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -49,7 +51,9 @@ absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
 
 RowStore::RowStore(std::unique_ptr<PageStore> pages,
                    const RowStoreOptions& options)
-    : pages_(std::move(pages)), directory_(options.index_bytes_max) {}
+    : pages_(std::move(pages)), directory_(options.index_bytes_max) {
+  pages_->SetDamageHandler(std::bind_front(&RowStore::OnReadError, this));
+}
 
 RowStore::~RowStore() = default;
 
@@ -129,6 +133,50 @@ absl::StatusOr<std::optional<std::string>> RowStore::LoadState(
   if (state.ok()) return state;
   return Annotate(state.status(),
                   absl::StrCat("reading the state of shard ", shard));
+}
+
+absl::StatusOr<uint32_t> RowStore::CountStoredShards() const {
+  uint32_t count = 0;
+  PARAMO_RETURN_IF_ERROR(
+      pages_->ScanEntries([&](absl::string_view key, absl::string_view) {
+        if (key.size() == sizeof(ShardId)) {
+          count = std::max(count, LoadBigEndian<ShardId>(key.data()) + 1);
+        }
+        return absl::OkStatus();
+      }));
+  return count;
+}
+
+// A running server takes any error of the disk for damage, because a bad sector
+// gives EIO. A starting one must not: it would set the shard aside for good.
+absl::Status RowStore::OnReadError(const RunExtent& run,
+                                   const absl::Status& cause) {
+  if (on_damage_ ? absl::IsResourceExhausted(cause)
+                 : !absl::IsDataLoss(cause)) {
+    return cause;
+  }
+  const std::optional<TableShardId> id = directory_.MarkDamaged(run);
+  if (!on_damage_) return cause;
+  if (!id) {
+    return absl::UnavailableError(absl::StrCat(
+        "rows that have been replaced could not be read: ", cause.message()));
+  }
+  std::string path = absl::StrCat(run.file);
+  for (const PageStore::FileInfo& file : pages_->ListFiles()) {
+    if (file.id == run.file) path = file.path;
+  }
+  return on_damage_(id->first, path,
+                    absl::DataLossError(absl::StrCat(
+                        "row file ", path, " is damaged: ", cause.message())));
+}
+
+std::vector<RunExtent> RowStore::ListRuns() const {
+  std::vector<RunExtent> runs;
+  for (const TableShardId& id : directory_.List()) {
+    const std::shared_ptr<const RunSet> set = directory_.Get(id);
+    for (const Run& run : set->runs) runs.push_back(run.extent);
+  }
+  return runs;
 }
 
 RowStoreStats RowStore::Stats() const {

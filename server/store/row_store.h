@@ -12,7 +12,9 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -165,6 +167,30 @@ class RowStore {
   // The shard's non-row state as last ingested; nullopt if there is none.
   absl::StatusOr<std::optional<std::string>> LoadState(ShardId shard) const;
 
+  // One more than the highest shard that has a state; 0 if none has.
+  absl::StatusOr<uint32_t> CountStoredShards() const;
+
+  // ---- Damage found while running -------------------------------------------
+
+  // Called by the reader that cannot read a run of `shard`, with the path of
+  // the file and a DATA_LOSS error. The reader returns the result.
+  using DamageHandler = std::function<absl::Status(
+      ShardId shard, const std::string& path, const absl::Status& cause)>;
+  // Call it after loading, before other threads use the store.
+  void SetDamageHandler(DamageHandler handler) {
+    on_damage_ = std::move(handler);
+  }
+
+  // The table shards that still have a run that could not be read.
+  std::set<TableShardId> DamagedTables() const { return directory_.damaged(); }
+  bool has_damaged_runs() const { return directory_.has_damage(); }
+  bool HasDamagedRun(TableId table, ShardId shard) const {
+    return has_damaged_runs() && DamagedTables().contains({shard, table});
+  }
+
+  // The runs of all table shards.
+  std::vector<RunExtent> ListRuns() const;
+
   RowStoreStats Stats() const;
   uint64_t ingests() const { return ingests_.load(std::memory_order_relaxed); }
 
@@ -180,15 +206,16 @@ class RowStore {
                       PageStore::Entries states)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(commit_mu_);
   // Calls `merge` if there are tasks, and releases them.
-  absl::Status RunClaimed(
-      std::vector<MergeTask>& tasks,
-      absl::FunctionRef<absl::Status(const MergeTask*& reading)> merge);
+  absl::Status RunClaimed(std::vector<MergeTask>& tasks,
+                          absl::FunctionRef<absl::Status()> merge);
   absl::Status Merge(const std::vector<MergeTask>& tasks,
-                     const MergeLimits& limits, const MergeTask*& reading);
+                     const MergeLimits& limits);
+  absl::Status OnReadError(const RunExtent& run, const absl::Status& cause);
 
   const std::unique_ptr<PageStore> pages_;
   RunDirectory directory_;
-  absl::Status damage_;  // fixed at open
+  absl::Status damage_;      // fixed at open
+  DamageHandler on_damage_;  // fixed before the store is shared
 
   // Held from reading a run set until its successor is in the directory.
   Mutex commit_mu_;

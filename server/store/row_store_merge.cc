@@ -31,23 +31,19 @@ absl::StatusOr<std::vector<MergeTask>> ClaimMergesThatFit(
     if (tasks.empty() || !limits.may_write || limits.may_write(bytes)) {
       return tasks;
     }
-    for (const MergeTask& task : tasks) {
-      directory.ReleaseMerge(task, /*damaged=*/false);
-    }
+    for (const MergeTask& task : tasks) directory.ReleaseMerge(task);
     refused_bytes = bytes;
   }
 }
 
-// Calls `take` with the records that the task keeps. After a read error,
-// `reading` is the task.
+// Calls `take` with the records that the task keeps.
 absl::Status ForEachKept(
     const PageStore& pages, const MergeTask& task,
-    const std::atomic<bool>* cancelled, const MergeTask*& reading,
+    const std::atomic<bool>* cancelled,
     absl::FunctionRef<absl::Status(absl::string_view)> take) {
   MergeCursor cursor(pages, task);
   while (cancelled == nullptr || !cancelled->load(std::memory_order_relaxed)) {
     const absl::StatusOr<bool> more = cursor.Next();
-    if (!more.ok()) reading = &task;
     if (!more.ok() || !*more) return more.status();
     if (!cursor.record().empty()) PARAMO_RETURN_IF_ERROR(take(cursor.record()));
   }
@@ -57,15 +53,14 @@ absl::Status ForEachKept(
 // Whether rewriting the file of the tasks frees at least 2% of it, and fits.
 absl::StatusOr<bool> IsWorthPruning(const PageStore& pages,
                                     const std::vector<MergeTask>& tasks,
-                                    const RowStore::MergeLimits& limits,
-                                    const MergeTask*& reading) {
+                                    const RowStore::MergeLimits& limits) {
   // RocksDB's metadata, and the entries of the commit.
   constexpr uint64_t kFileOverheadBytes = uint64_t{8} << 10;
   uint64_t kept_bytes = 0;
   for (const MergeTask& task : tasks) {
     const RunExtent& extent = task.inputs.front().extent;
     RunExtent kept;
-    PARAMO_RETURN_IF_ERROR(ForEachKept(pages, task, limits.cancelled, reading,
+    PARAMO_RETURN_IF_ERROR(ForEachKept(pages, task, limits.cancelled,
                                        [&](absl::string_view record) {
                                          kept.bytes += record.size();
                                          ++kept.records;
@@ -104,9 +99,8 @@ absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   PARAMO_ASSIGN_OR_RETURN(std::vector<MergeTask> tasks,
                           ClaimMergesThatFit(directory_, limits));
   const bool due = !tasks.empty();
-  PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, [&](const MergeTask*& reading) {
-    return Merge(tasks, limits, reading);
-  }));
+  PARAMO_RETURN_IF_ERROR(
+      RunClaimed(tasks, [&] { return Merge(tasks, limits); }));
   return due;
 }
 
@@ -116,38 +110,28 @@ absl::StatusOr<bool> RowStore::Reclaim(const MergeLimits& limits) {
   for (const uint64_t file : directory_.FilesToPrune()) {
     if (!disk_full()) break;
     std::vector<MergeTask> tasks = directory_.ClaimFile(file);
-    const auto prune = [&](const MergeTask*& reading) -> absl::Status {
+    const auto prune = [&]() -> absl::Status {
       PARAMO_ASSIGN_OR_RETURN(const bool worthwhile,
-                              IsWorthPruning(*pages_, tasks, limits, reading));
+                              IsWorthPruning(*pages_, tasks, limits));
       rewritten |= worthwhile;
-      return worthwhile ? Merge(tasks, limits, reading) : absl::OkStatus();
+      return worthwhile ? Merge(tasks, limits) : absl::OkStatus();
     };
     PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, prune));
   }
   return rewritten;
 }
 
-absl::Status RowStore::RunClaimed(
-    std::vector<MergeTask>& tasks,
-    absl::FunctionRef<absl::Status(const MergeTask*&)> merge) {
-  const MergeTask* reading = nullptr;
-  absl::Status status = tasks.empty() ? absl::OkStatus() : merge(reading);
-  for (const MergeTask& task : tasks) {
-    const bool damaged = &task == reading && absl::IsDataLoss(status);
-    directory_.ReleaseMerge(task, damaged);
-    if (!damaged) continue;
-    status = Annotate(status, absl::StrCat("merging table ", task.id.second,
-                                           " of shard ", task.id.first));
-  }
+absl::Status RowStore::RunClaimed(std::vector<MergeTask>& tasks,
+                                  absl::FunctionRef<absl::Status()> merge) {
+  absl::Status status = tasks.empty() ? absl::OkStatus() : merge();
+  for (const MergeTask& task : tasks) directory_.ReleaseMerge(task);
   tasks.clear();
   pages_->DeleteReleasedFiles();
   return status;
 }
 
-// After a read error, `reading` is the task whose input failed.
 absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
-                             const MergeLimits& limits,
-                             const MergeTask*& reading) {
+                             const MergeLimits& limits) {
   const bool cached = absl::c_any_of(
       tasks, [](const MergeTask& task) { return !task.resident; });
   PARAMO_ASSIGN_OR_RETURN(const auto file, pages_->NewFile({.cached = cached}));
@@ -160,7 +144,7 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
     writer.Begin(
         directory_.DensityFor(records, directory_.Get(task.id)->records()));
     PARAMO_RETURN_IF_ERROR(ForEachKept(
-        *pages_, task, limits.cancelled, reading,
+        *pages_, task, limits.cancelled,
         [&](absl::string_view record) { return writer.Add(record); }));
     PARAMO_ASSIGN_OR_RETURN(merged.emplace_back(), writer.End());
     if (merged.back()) bytes += merged.back()->extent.bytes;

@@ -68,7 +68,11 @@ void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
   if (!set) {
     entries_.erase(id);
     due_.erase(id);
-    return;
+    return SetDamaged(id, false);
+  }
+  if (set->runs.empty() || set->runs[0].sequence > entry.damaged_up_to) {
+    entry.damaged_up_to = 0;
+    SetDamaged(id, false);
   }
   entry.set = std::make_shared<const RunSet>(*std::move(set));
   Count(*entry.set, +1);
@@ -267,14 +271,37 @@ std::vector<MergeTask> RunDirectory::ClaimFile(uint64_t file) {
   return tasks;
 }
 
-void RunDirectory::ReleaseMerge(const MergeTask& task, bool damaged) {
+void RunDirectory::ReleaseMerge(const MergeTask& task) {
   MutexLock lock(mu_);
   claimed_.erase(claimed_.find({task.id, task.inputs.back().sequence}));
-  const auto entry = entries_.find(task.id);
-  if (!damaged || entry == entries_.end()) return;
-  entry->second.damaged_up_to =
-      std::max(entry->second.damaged_up_to, task.inputs.back().sequence);
-  Review(task.id, entry->second);
+}
+
+std::optional<TableShardId> RunDirectory::MarkDamaged(const RunExtent& run) {
+  MutexLock lock(mu_);
+  for (auto& [id, entry] : entries_) {
+    for (const Run& stored : entry.set->runs) {
+      if (stored.extent != run) continue;
+      entry.damaged_up_to = std::max(entry.damaged_up_to, stored.sequence);
+      SetDamaged(id, true);
+      Review(id, entry);
+      return id;
+    }
+  }
+  return std::nullopt;
+}
+
+void RunDirectory::SetDamaged(TableShardId id, bool damaged) {
+  if (damaged) {
+    damaged_.insert(id);
+  } else {
+    damaged_.erase(id);
+  }
+  has_damage_.store(!damaged_.empty(), std::memory_order_relaxed);
+}
+
+std::set<TableShardId> RunDirectory::damaged() const {
+  MutexLock lock(mu_);
+  return damaged_;
 }
 
 RunDirectory::Totals RunDirectory::totals() const {

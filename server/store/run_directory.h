@@ -1,6 +1,7 @@
 // The runs of all table shards of a store, in memory.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <map>
 #include <memory>
@@ -68,8 +69,17 @@ class RunDirectory {
   std::vector<uint64_t> FilesToPrune() const;
   // Claims each run of the file for pruning, or none if one is unavailable.
   std::vector<MergeTask> ClaimFile(uint64_t file);
-  // The inputs of a damaged task, and older runs, are not merged again.
-  void ReleaseMerge(const MergeTask& task, bool damaged);
+  void ReleaseMerge(const MergeTask& task);
+
+  // The run and older ones are not merged again, and their table shard counts
+  // as damaged until they are removed. Returns nullopt if no table shard has
+  // the run.
+  std::optional<TableShardId> MarkDamaged(const RunExtent& run);
+  std::set<TableShardId> damaged() const;
+  // Whether damaged() has an element; takes no lock.
+  bool has_damage() const {
+    return has_damage_.load(std::memory_order_relaxed);
+  }
 
   struct Totals {
     uint64_t runs = 0;
@@ -92,6 +102,8 @@ class RunDirectory {
     uint64_t live_bytes = 0;
   };
 
+  void SetDamaged(TableShardId id, bool damaged)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Count(const RunSet& set, int sign) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Review(TableShardId id, const Entry& entry)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
@@ -113,6 +125,8 @@ class RunDirectory {
   std::multiset<std::pair<TableShardId, uint64_t>> claimed_
       ABSL_GUARDED_BY(mu_);
   Totals totals_ ABSL_GUARDED_BY(mu_);
+  std::set<TableShardId> damaged_ ABSL_GUARDED_BY(mu_);
+  std::atomic<bool> has_damage_{false};  // written under mu_; relaxed
 };
 
 }  // namespace paramo

@@ -22,9 +22,7 @@ size_t PagesUpTo(const Run& run, Key key) {
 }
 
 absl::Status Mismatch() {
-  return absl::DataLossError(
-      "a page of rows does not belong to its run; restore the data directory "
-      "from a copy");
+  return absl::DataLossError("a page of rows does not belong to its run");
 }
 
 }  // namespace
@@ -100,7 +98,8 @@ absl::Status RunCursor::Advance(size_t index) {
       source.reader = nullptr;
       const bool complete =
           from_ > 0 || source.records_read == source.run.extent.records;
-      return complete ? absl::OkStatus() : Mismatch();
+      return complete ? absl::OkStatus()
+                      : pages_.ReportDamage(source.run.extent, Mismatch());
     }
     PARAMO_RETURN_IF_ERROR(ReadPage(index));
   }
@@ -110,6 +109,12 @@ absl::Status RunCursor::Advance(size_t index) {
 }
 
 absl::Status RunCursor::ReadPage(size_t index) {
+  const absl::Status read = TryReadPage(index);
+  return read.ok() ? read
+                   : pages_.ReportDamage(sources_[index].run.extent, read);
+}
+
+absl::Status RunCursor::TryReadPage(size_t index) {
   Source& source = sources_[index];
   PARAMO_ASSIGN_OR_RETURN(const absl::string_view bytes, source.reader->Next());
   PARAMO_ASSIGN_OR_RETURN(source.page, PageView::Parse(bytes));
@@ -143,17 +148,22 @@ absl::StatusOr<absl::string_view> RunLookup::FindWithTombstone(Key key) {
     const size_t number = pages - 1;
     LastPage& last = last_[i];
     if (std::exchange(last.number, SIZE_MAX) != number) {
-      PARAMO_RETURN_IF_ERROR(pages_.ReadPage(
-          run.extent.file, run.extent.first_page + number, last.bytes));
-      PARAMO_ASSIGN_OR_RETURN(last.view, PageView::Parse(last.bytes));
-      if (RecordKey(last.view[0]) != (*run.first_keys)[number]) {
-        return Mismatch();
-      }
+      const absl::Status read = ReadPage(run, number, last);
+      if (!read.ok()) return pages_.ReportDamage(run.extent, read);
     }
     last.number = number;
     if (const auto record = last.view.Find(key)) return *record;
   }
   return absl::string_view();
+}
+
+absl::Status RunLookup::ReadPage(const Run& run, size_t number,
+                                 LastPage& page) const {
+  PARAMO_RETURN_IF_ERROR(pages_.ReadPage(
+      run.extent.file, run.extent.first_page + number, page.bytes));
+  PARAMO_ASSIGN_OR_RETURN(page.view, PageView::Parse(page.bytes));
+  return RecordKey(page.view[0]) == (*run.first_keys)[number] ? absl::OkStatus()
+                                                              : Mismatch();
 }
 
 }  // namespace paramo

@@ -1,4 +1,5 @@
-// Reads runs: in key order, or by key.
+// Reads runs: in key order, or by key. Errors pass through
+// PageStore::ReportDamage, which may change their code.
 #pragma once
 
 #include <functional>
@@ -42,6 +43,7 @@ class RunCursor {
   absl::Status Start();
   absl::Status Advance(size_t index);
   absl::Status ReadPage(size_t index);
+  absl::Status TryReadPage(size_t index);
 
   const PageStore& pages_;
   const Key from_;
@@ -72,6 +74,8 @@ class RunLookup {
     std::string bytes;
     PageView view;
   };
+
+  absl::Status ReadPage(const Run& run, size_t number, LastPage& page) const;
 
   const PageStore& pages_;
   const std::shared_ptr<const RunSet> set_;

@@ -39,18 +39,16 @@ void TableShard::BeginSweep() {
   sweep_replaces_up_to_ = 0;
   rows_.BeginSweep();
   stubs_.BeginSweep();
-  if (store_ == nullptr || budgeted() || dirty_rows() == 0 ||
-      store_->disk_full()) {
-    return;
-  }
+  if (store_ == nullptr || budgeted() || store_->disk_full()) return;
+  // Writing all rows again also repairs a damaged run.
+  const bool damaged = store_->HasDamagedRun(config_.id, shard_);
+  if (!damaged && dirty_rows() == 0) return;
   const std::shared_ptr<const RunSet> runs = stored_runs();
   const uint64_t bytes = runs->bytes() + rows_.dirty() * rows_.record_bytes() +
                          stubs_.dirty() * stubs_.record_bytes();
-  if (runs->runs.empty() ||
-      static_cast<double>(bytes) <=
-          kRewriteRatio * static_cast<double>(use().live_bytes)) {
-    return;
-  }
+  const bool wasteful = static_cast<double>(bytes) >
+                        kRewriteRatio * static_cast<double>(use().live_bytes);
+  if (runs->runs.empty() || !(damaged || wasteful)) return;
   sweep_replaces_up_to_ = runs->newest_sequence();
   rows_.SetAllDirty();
   stubs_.ForEach([&](uint32_t stub) {

@@ -42,7 +42,7 @@ def start_with_flip(original, root, file, bit):
             assert cluster.processes["server-1"].returncode == 1
             assert re.search("DATA_LOSS|FAILED_PRECONDITION", str(failed))
             return "refused"
-        reported = "DATA_LOSS" in cluster.output("server-1")
+        reported = "is incomplete" in cluster.output("server-1")
         try:
             with paramo.connect(cluster.address, timeout=1 if reported else 30,
                                 deadline=1 if reported else 30) as client:
@@ -60,8 +60,8 @@ def test_random_flips_in_every_kind_of_file(original, tmp_path):
         if file.is_file() and file.stat().st_size > 0:
             name = str(file.relative_to(server))
             kinds[re.sub(r"\d[\da-f]*", "N", name)].append(file)
-    assert {"PARAMO", "log/buffer", "log/N-N.log", "meta.mark", "meta/N.log",
-            "meta/N.sst", "rows.mark", "rows/MANIFEST-N",
+    assert {"PARAMO", "log/buffer", "log/N-N.log", "marks/log", "marks/meta",
+            "marks/rows", "meta/N.log", "meta/N.sst", "rows/MANIFEST-N",
             "rows/N.sst"} <= set(kinds)
     rng = random.Random(SEED)
     for files in list(kinds.values()) * FLIPS:
@@ -73,10 +73,10 @@ def test_random_flips_in_every_kind_of_file(original, tmp_path):
         print(start_with_flip(original, tmp_path, file, bit))
 
 
-def test_a_torn_looking_metadata_log_is_refused(original, tmp_path):
+def test_a_torn_looking_metadata_log_is_detected(original, tmp_path):
     wal = max(original.glob("server-1/meta/*.log"))
     # Bytes 4 and 5 hold the length of the first record.
-    assert start_with_flip(original, tmp_path, wal, 5 * 8 + 6) == "refused"
+    assert start_with_flip(original, tmp_path, wal, 5 * 8 + 6) == "offline"
 
 
 def test_rolled_back_rows_are_served_by_the_other_replica(tmp_path):

@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <map>
 #include <string>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
@@ -23,6 +24,7 @@ struct RecoverFlags {
   ClusterFlags cluster;
   bool allow_missing_servers = false;
   bool lose_data = false;
+  bool allow_empty = false;
 };
 
 // What the command has found and done. It is printed after a failure too.
@@ -58,7 +60,7 @@ absl::Status CheckConsent(const RecoveryPlan& plan, const RecoverFlags& flags) {
   }
   if (plan.promotions.empty() || flags.lose_data) return absl::OkStatus();
   return absl::FailedPreconditionError(absl::StrCat(
-      plan.promotions.size(),
+      plan.promotions.size() + plan.without_replica.size(),
       " shards are still offline; to continue from the listed replicas and "
       "accept the listed losses, run again with --yes-lose-data"));
 }
@@ -86,7 +88,12 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
   const auto stats = FetchStats(*state, timeout, control.tls());
   // Servers may have registered or failed while FetchStats waited.
   PARAMO_ASSIGN_OR_RETURN(state, control.State(timeout));
-  const RecoveryPlan plan = PlanRecovery(*state, stats);
+  RecoveryPlan plan = PlanRecovery(*state, stats);
+  if (flags.allow_empty) {
+    for (const ShardId shard : std::exchange(plan.without_replica, {})) {
+      plan.promotions.push_back({.shard = shard});
+    }
+  }
   for (const RecoveryPlan::Promotion& one : plan.promotions) {
     report.shards.Add({one.shard, one.server, one.last_lsn, one.intact});
   }
@@ -105,8 +112,8 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
   return absl::DataLossError(absl::StrCat(
       "no running server has a replica of shard ",
       absl::StrJoin(plan.without_replica, ", "),
-      "; `paramo shard unsafe-promote SHARD --empty` restarts a shard without "
-      "its rows"));
+      "; add --allow-empty to restart them without their rows, or use `paramo "
+      "shard unsafe-promote SHARD --empty` for one"));
 }
 
 std::string ToText(const Report& report) {
@@ -154,6 +161,10 @@ int RunClusterRecover(const Args& args) {
   config
       .Switch("yes-lose-data", flags.lose_data,
               "recover offline shards, accepting the listed losses")
+      .FlagOnly();
+  config
+      .Switch("allow-empty", flags.allow_empty,
+              "restart shards of which no copy is left without their rows")
       .FlagOnly();
   flags.cluster.AddTo(config);
   config.Example("paramo cluster recover");

@@ -61,6 +61,10 @@ RecoveryPlan PlanRecovery(const v1::ClusterState& state,
 }
 
 std::string DescribeLoss(const RecoveryPlan& plan, const v1::TableSpec& table) {
+  if (absl::c_any_of(plan.promotions,
+                     [](const auto& one) { return one.server == 0; })) {
+    return "all rows of the shards that start empty (from_server 0)";
+  }
   if (!absl::c_all_of(plan.promotions,
                       [](const auto& one) { return one.intact; })) {
     return "any push that a lagging or damaged replica lacks";

@@ -21,7 +21,7 @@ namespace paramo::cli {
 struct RecoveryPlan {
   struct Promotion {
     ShardId shard = 0;
-    uint32_t server = 0;  // has the most advanced replica
+    uint32_t server = 0;  // has the most advanced replica; 0: starts empty
     Lsn last_lsn = 0;
     // That replica was in sync and its files are undamaged, so it lacks only
     // what had not reached the disk.

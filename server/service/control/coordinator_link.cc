@@ -46,6 +46,8 @@ constexpr int kBeatsPerReconnect = 4;
 // long.
 constexpr absl::Duration kPeerWatchTime = absl::Seconds(1);
 
+constexpr size_t kDamageTextBytes = 400;
+
 constexpr size_t kNoCoordinator = ~size_t{0};
 
 // So many beats with a newer state than the watch brought end the watch.
@@ -56,6 +58,20 @@ bool IsPassing(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status) ||
          absl::IsAborted(status) || absl::IsResourceExhausted(status) ||
          absl::IsAlreadyExists(status);
+}
+
+// Adds the report unless the cluster state already shows it.
+void ReportDamage(const Damage& damage, const v1::ClusterState& state,
+                  v1::HeartbeatRequest& beat) {
+  for (const v1::Server& server : state.servers()) {
+    if (server.id() == beat.server_id() &&
+        std::ranges::equal(server.damaged_shards(), damage.shards)) {
+      return;
+    }
+  }
+  v1::DamageReport& report = *beat.mutable_damage();
+  for (const uint32_t shard : damage.shards) report.add_shards(shard);
+  report.set_cause(Printable(damage.cause, kDamageTextBytes));
 }
 
 // Jobs are not recovered, and their members could exceed the message limit.
@@ -146,9 +162,11 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     for (const std::string& name : AdvertisedCapabilities()) {
       request.add_capabilities(name);
     }
-    for (const uint32_t shard : options_.damaged_shards) {
+    const Damage damage = options_.damage();
+    for (const uint32_t shard : damage.shards) {
       request.add_damaged_shards(shard);
     }
+    request.set_damage(Printable(damage.cause, kDamageTextBytes));
     request.set_continues(options_.continues);
     if (const auto last = LastState()) {
       ReportState(*last, *request.mutable_last_state());
@@ -267,6 +285,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
     const StateStamp seen = StampOf(*last);
     request.set_seen_version(seen.version);
     request.set_seen_run(seen.run);
+    ReportDamage(options_.damage(), *last, request);
     timeout = std::max(
         timeout,
         absl::Milliseconds(last->failure_detection().failure_timeout_ms()) / 2);

@@ -17,6 +17,7 @@
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
 #include "common/tls/credentials_ptr.h"
+#include "server/service/storage/damage.h"
 
 namespace paramo {
 
@@ -36,8 +37,9 @@ class CoordinatorLink {
     uint64_t incarnation = 0;
     uint64_t cluster_id = 0;  // from the data directory; 0 = none yet
     uint32_t server_id = 0;   // likewise
-    std::vector<uint32_t> damaged_shards = {};
-    // The incarnation before this one, of which nothing but damaged_shards can
+    // Called for each registration and heartbeat; must not block.
+    std::function<Damage()> damage = [] { return Damage(); };
+    // The incarnation before this one, of which nothing but damaged shards can
     // be missing; 0 where that is not known.
     uint64_t continues = 0;
     // Polled between attempts to register. May be null.

@@ -5,6 +5,7 @@
 #include <string>
 
 #include "absl/functional/function_ref.h"
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -132,6 +133,17 @@ class Copy {
   std::future<absl::Status> response_;
 };
 
+void NoteOutcome(health::Troubles& troubles, ShardId shard, uint32_t server,
+                 const absl::Status& sent) {
+  const health::Work work = {health::Activity::kCopy, shard, server};
+  if (sent.ok()) return troubles.NoteSuccess(work);
+  if (absl::IsCancelled(sent)) return;
+  troubles.NoteFailure(work,
+                       absl::StrCat("shard ", shard, " to server ", server,
+                                    ": ", sent.message()),
+                       health::kRetryPatience);
+}
+
 }  // namespace
 
 void CheckpointSender::Send(Shard& shard, const ReplicaId& learner) {
@@ -171,11 +183,14 @@ void CheckpointSender::Run(Shard& shard, const ReplicaId& learner) {
   const absl::Status sent =
       wanted ? Copy(shard, learner, term, links_, stopping_).Run(checkpoint)
              : absl::CancelledError();
+  if (troubles_ != nullptr) {
+    NoteOutcome(*troubles_, shard.id(), learner.server, sent);
+  }
   if (wanted && !sent.ok()) {
     LogInfo("the checkpoint of shard %d for server %d was not taken: %s",
             shard.id(), learner.server, ToString(sent));
   }
-  if (absl::IsResourceExhausted(sent)) {
+  if (absl::IsResourceExhausted(sent) || absl::IsDataLoss(sent)) {
     MutexLock lock(mu_);
     if (!stopping_.load(std::memory_order_relaxed)) {
       wake_.WaitFor(mu_, kFullDiskPause);

@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "common/base/mutex.h"
+#include "common/health/troubles.h"
 #include "server/replication/config.h"
 #include "server/service/peers/peer_links.h"
 #include "server/service/peers/worker_pool.h"
@@ -22,7 +23,10 @@ class Shard;
 // that one copy. Threads: any.
 class CheckpointSender {
  public:
-  explicit CheckpointSender(PeerLinks& links) : links_(links) {}
+  // `troubles` is told of copies that keep failing, and may be null.
+  explicit CheckpointSender(PeerLinks& links,
+                            health::Troubles* troubles = nullptr)
+      : links_(links), troubles_(troubles) {}
   ~CheckpointSender() { Stop(); }
 
   // On the shard's strand. The replica's OnCheckpointSent or OnCheckpointFailed
@@ -38,6 +42,7 @@ class CheckpointSender {
   void Run(Shard& shard, const ReplicaId& learner);
 
   PeerLinks& links_;
+  health::Troubles* const troubles_;
   std::atomic<bool> stopping_{false};  // written under mu_; copies poll it
 
   Mutex mu_;

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"
@@ -20,8 +21,9 @@ std::string PromiseKey(ShardId shard) {
 }
 
 // The value is empty, or says that the store has lost its rows.
+constexpr absl::string_view kStoppedPrefix = "stopped/";
 std::string StoppedKey(ShardId shard) {
-  return absl::StrCat("stopped/", shard);
+  return absl::StrCat(kStoppedPrefix, shard);
 }
 constexpr char kRowsLost[] = "rows lost";
 
@@ -63,6 +65,24 @@ absl::Status ReplicaIo::NoteRowsLost(MetaStore& meta,
   return meta.PutAll(notes);
 }
 
+absl::Status ReplicaIo::ForgetEnding(MetaStore& meta, ShardId shard) {
+  return meta.Delete(StoppedKey(shard));
+}
+
+absl::StatusOr<std::set<ShardId>> ReplicaIo::EndedShards(
+    const MetaStore& meta) {
+  std::set<ShardId> shards;
+  PARAMO_RETURN_IF_ERROR(
+      meta.Scan(kStoppedPrefix, [&](absl::string_view key, absl::string_view) {
+        ShardId shard = 0;
+        if (absl::SimpleAtoi(key.substr(kStoppedPrefix.size()), &shard)) {
+          shards.insert(shard);
+        }
+        return absl::OkStatus();
+      }));
+  return shards;
+}
+
 ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
                      PeerLinks& links,
                      std::function<void(absl::Status)> on_failed,
@@ -71,7 +91,7 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
       rows_(rows),
       log_(log),
       counters_(options.counters),
-      sender_(links),
+      sender_(links, options.troubles),
       taker_({.rows = &rows,
               .buffer_bytes = options.checkpoint_buffer_bytes,
               .post = std::bind_front(&ReplicaIo::Post, this),
@@ -176,7 +196,7 @@ absl::Status ReplicaIo::WipeNow(ShardId shard) {
           .status());
   PARAMO_RETURN_IF_ERROR(log_.SyncAndTell(shard));
   PARAMO_RETURN_IF_ERROR(rows_.DropShard(shard));
-  return meta_.Delete(StoppedKey(shard));
+  return ForgetEnding(meta_, shard);
 }
 
 void ReplicaIo::ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,

@@ -6,6 +6,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <thread>
 #include <vector>
@@ -31,7 +32,8 @@ class Shard;
 class ReplicaIo {
  public:
   struct Options {
-    ShardCounters* counters = nullptr;  // may be null
+    ShardCounters* counters = nullptr;     // may be null
+    health::Troubles* troubles = nullptr;  // may be null
     size_t checkpoint_buffer_bytes = size_t{64} << 20;
     std::function<absl::Status()> check_disk = absl::OkStatus;
   };
@@ -53,6 +55,9 @@ class ReplicaIo {
   static absl::StatusOr<Ending> HowEnded(const MetaStore& meta, ShardId shard);
   static absl::Status NoteRowsLost(MetaStore& meta,
                                    const std::vector<ShardId>& shards);
+  static absl::Status ForgetEnding(MetaStore& meta, ShardId shard);
+  // The shards whose ending is not kNone.
+  static absl::StatusOr<std::set<ShardId>> EndedShards(const MetaStore& meta);
 
   void Start(std::vector<Shard*> shards);
   void Stop();

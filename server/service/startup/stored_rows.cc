@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <bit>
 #include <optional>
 #include <utility>
 
@@ -16,7 +17,8 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/peers/replica_io.h"
 #include "server/service/startup/in_parallel.h"
-#include "server/store/replace_rows.h"
+#include "server/service/startup/startup_damage.h"
+#include "server/store/replace_database.h"
 #include "server/table/table_load.h"
 
 namespace paramo {
@@ -193,6 +195,12 @@ absl::StatusOr<std::vector<ShardId>> LostShards(const Reading& reading) {
   return lost;
 }
 
+std::string WhereKept(const std::string& aside) {
+  if (aside.empty()) return "";
+  return absl::StrCat(". The files as they were are kept in ", aside,
+                      "; delete them when the cluster is healthy");
+}
+
 // Puts a new store with the readable shards in the place of `old`, which is
 // null if it cannot even be opened.
 absl::Status Rebuild(const std::string& data_dir,
@@ -201,7 +209,8 @@ absl::Status Rebuild(const std::string& data_dir,
                      MetaStore& meta, StartupProgress& progress) {
   for (StoredShard& shard : reading.shards) shard.tables.clear();
   const bool migrating = old != nullptr && old->needs_migration();
-  PARAMO_ASSIGN_OR_RETURN(const std::string dir, PrepareNewRows(data_dir));
+  PARAMO_ASSIGN_OR_RETURN(const std::string dir,
+                          PrepareNewDatabase(data_dir, "rows"));
   PARAMO_ASSIGN_OR_RETURN(
       auto made,
       RowStore::Open(dir, {.index_bytes_max = options.index_bytes_max}));
@@ -212,7 +221,8 @@ absl::Status Rebuild(const std::string& data_dir,
     const absl::Status copied = CopyShards(*old, reading, *made, meter);
     if (!copied.ok()) {
       made.reset();
-      PrepareNewRows(data_dir).IgnoreError();  // frees the partial copy
+      // Frees the partial copy.
+      PrepareNewDatabase(data_dir, "rows").IgnoreError();
       return Annotate(copied, absl::StrCat("copying the rows into ", dir,
                                            ", which needs as much free space "
                                            "as the tables take"));
@@ -227,13 +237,73 @@ absl::Status Rebuild(const std::string& data_dir,
   old.reset();
   if (migrating && lost.empty()) return ReplaceMigratedRows(data_dir);
   // Noted before the damage is out of sight.
+  if (!lost.empty()) {
+    PARAMO_RETURN_IF_ERROR(
+        StartupDamage::Note(meta, StartupDamage::Kind::kRows,
+                            {{lost.begin(), lost.end()},
+                             std::string(reading.outcomes[lost[0]].message())}));
+  }
   PARAMO_RETURN_IF_ERROR(ReplicaIo::NoteRowsLost(meta, lost));
-  PARAMO_ASSIGN_OR_RETURN(const std::string aside, ReplaceRows(data_dir));
-  LogError(
-      "the store is damaged: of %d of %d shards nothing can be used (%s). The "
-      "damaged files are kept in %s; delete them when nobody needs them",
-      lost.size(), reading.shards.size(), absl::StrJoin(lost, ", "), aside);
+  PARAMO_ASSIGN_OR_RETURN(const std::string aside,
+                          ReplaceDatabase(data_dir, "rows"));
+  LogError("the store is damaged: of %d of %d shards nothing can be used (%s)%s",
+           lost.size(), reading.shards.size(), absl::StrJoin(lost, ", "),
+           WhereKept(aside));
   return absl::OkStatus();
+}
+
+// Continues with a store that opens without its mark, such as an older copy. It
+// is the best that an operator can accept if no other replica is left. Returns
+// false if there is no such store.
+absl::StatusOr<bool> KeepOlderRows(const std::string& data_dir,
+                                   const absl::Status& cause, uint32_t count,
+                                   MetaStore& meta) {
+  const absl::StatusOr<std::string> clone = CloneDatabase(data_dir, "rows");
+  if (!clone.ok() || !RowStore::Open(*clone, {.create = false}).ok()) {
+    return false;
+  }
+  PARAMO_RETURN_IF_ERROR(StartupDamage::Note(
+      meta, StartupDamage::Kind::kRows,
+      {StartupDamage::AllShards(count), std::string(cause.message())}));
+  PARAMO_ASSIGN_OR_RETURN(const std::string aside,
+                          ReplaceDatabase(data_dir, "rows"));
+  LogError("the store is damaged: its rows are out of date%s",
+           WhereKept(aside));
+  return true;
+}
+
+// A shard that was lost and has a state again has had its files put back.
+absl::Status NoteReturnedRows(const std::vector<StoredShard>& shards,
+                              MetaStore& meta) {
+  PARAMO_ASSIGN_OR_RETURN(const auto ended, ReplicaIo::EndedShards(meta));
+  for (const ShardId id : ended) {
+    PARAMO_ASSIGN_OR_RETURN(const auto ending, ReplicaIo::HowEnded(meta, id));
+    if (ending != ReplicaIo::Ending::kRowsLost || id >= shards.size() ||
+        shards[id].state == nullptr) {
+      continue;
+    }
+    PARAMO_RETURN_IF_ERROR(StartupDamage::Note(
+        meta, StartupDamage::Kind::kRows, {{id}, "lost rows were put back"}));
+    PARAMO_RETURN_IF_ERROR(ReplicaIo::ForgetEnding(meta, id));
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::unique_ptr<RowStore>> OpenRows(
+    const std::string& data_dir, const RowStoreOptions& options) {
+  if (!options.create) {
+    PARAMO_RETURN_IF_ERROR(CheckDatabaseExists(data_dir, "rows"));
+  }
+  return RowStore::Open(data_dir, options);
+}
+
+// For a server whose metadata, and so the cluster's shard count, is lost.
+absl::StatusOr<uint32_t> GuessShardCount(const RowStore* rows) {
+  const absl::StatusOr<uint32_t> stored =
+      rows == nullptr ? absl::DataLossError("") : rows->CountStoredShards();
+  if (absl::IsDataLoss(stored.status())) return kShardsMax;
+  PARAMO_RETURN_IF_ERROR(stored.status());
+  return *stored == 0 ? 0 : std::bit_ceil(*stored);
 }
 
 }  // namespace
@@ -252,19 +322,27 @@ absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
                                           const RowStoreOptions& options,
                                           MetaStore& meta, RowMemory& memory,
                                           StartupProgress& progress) {
-  PARAMO_RETURN_IF_ERROR(FinishReplacingRows(data_dir));
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(meta));
-  const uint32_t count = last.shard_count();
-  // A migration may be followed by a repair, if loading finds a bad row.
+  uint32_t count = last.shard_count();
+  // Older rows may need a migration, and that may be followed by a repair.
   for (int rebuilds = 0;; ++rebuilds) {
-    auto opened = RowStore::Open(data_dir, options);
+    auto opened = OpenRows(data_dir, options);
     if (!opened.ok() && !absl::IsDataLoss(opened.status())) {
       return opened.status();
     }
     std::unique_ptr<RowStore> rows = opened.ok() ? std::move(*opened) : nullptr;
+    if (rows == nullptr) LogError("%s", ToString(opened.status()));
+    if (rows == nullptr && rebuilds == 0) {
+      PARAMO_ASSIGN_OR_RETURN(
+          const bool kept,
+          KeepOlderRows(data_dir, opened.status(), count, meta));
+      if (kept) continue;
+    }
+    if (count == 0) {
+      PARAMO_ASSIGN_OR_RETURN(count, GuessShardCount(rows.get()));
+    }
     Reading reading;
     if (rows == nullptr) {
-      LogError("%s", ToString(opened.status()));
       reading.shards.resize(count);
       reading.outcomes.assign(count, opened.status());
     } else if (rows->needs_migration() || !rows->damage().ok()) {
@@ -274,11 +352,12 @@ absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
       reading = ReadAll(*rows, options, count, memory, progress);
       PARAMO_ASSIGN_OR_RETURN(const auto lost, LostShards(reading));
       if (lost.empty()) {
+        PARAMO_RETURN_IF_ERROR(NoteReturnedRows(reading.shards, meta));
         PARAMO_RETURN_IF_ERROR(DropUnusedRuns(*rows, reading.shards));
         return StoredRows{std::move(rows), std::move(reading.shards)};
       }
     }
-    if (rebuilds == 2) {
+    if (rebuilds == 3) {
       return absl::UnavailableError(
           absl::StrCat("rows written to ", data_dir,
                        " cannot be read back; replace the disk"));

@@ -39,7 +39,8 @@ inline constexpr char kLastStateKey[] = "cluster_state";
 // As this server last saw it; empty for a new server.
 absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta);
 
-// Shards that were lost are noted in `meta` (ReplicaIo::HowEnded).
+// Shards that were lost or are out of date are noted in `meta` (StartupDamage,
+// ReplicaIo::HowEnded).
 // Errors: of RowStore::Open and of reading; DATA_LOSS only where other files
 //         than those of the store are damaged
 absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,

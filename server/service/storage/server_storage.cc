@@ -10,8 +10,10 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/service/startup/stored_meta.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/memory_plan.h"
+#include "server/store/marks.h"
 
 namespace paramo {
 namespace {
@@ -25,22 +27,6 @@ bool AllTablesAreSynced(const v1::ClusterState& state) {
       });
 }
 
-// Without its promises a server must not be taken for the one that made them
-// (rule 3.5), so it comes back as another one, without data.
-absl::Status WithWayOut(const absl::Status& opened, const std::string& dir) {
-  if (!absl::IsDataLoss(opened)) return opened;
-  return absl::DataLossError(absl::StrCat(
-      opened.message(),
-      ". This server cannot know any more what it promised, "
-      "and must not go on as the one it was. Bring it back as a new, empty "
-      "one:\n  mv ",
-      dir, " ", dir,
-      ".damaged\nand start it again as before: "
-      "it gets shards from the servers that have them. What no other server "
-      "has (`paramo shard list`: offline) is only in ",
-      dir, ".damaged; keep that until all is served"));
-}
-
 }  // namespace
 
 ServerStorage::ServerStorage(Context context)
@@ -52,12 +38,16 @@ absl::Status ServerStorage::Open() {
   LogInfo("memory limit %d MiB, of which %d MiB for rows; %d threads",
           options_.memory_limit >> 20, row_memory_.capacity() >> 20,
           options_.threads);
-  PARAMO_ASSIGN_OR_RETURN(data_dir_, DataDir::Open({options_.data_dir, 0, 0}));
-  // A server that has joined a cluster has had both before.
+  PARAMO_RETURN_IF_ERROR(OpenDataDir());
+  // A server that has joined a cluster has had both stores before.
   const bool fresh = data_dir_->cluster_id() == 0;
-  auto opened = MetaStore::Open(options_.data_dir, fresh);
-  PARAMO_RETURN_IF_ERROR(WithWayOut(opened.status(), data_dir_->path()));
-  meta_ = *std::move(opened);
+  PARAMO_ASSIGN_OR_RETURN(meta_, OpenStoredMeta(options_.data_dir, fresh));
+  if (data_dir_->recreated()) {
+    PARAMO_RETURN_IF_ERROR(StartupDamage::Note(
+        *meta_, StartupDamage::Kind::kLog,
+        {StartupDamage::AllShards(0),
+         options_.data_dir + "/PARAMO is missing or empty"}));
+  }
   progress_.Set("loading rows");
   RowStoreOptions store;
   store.create = fresh;
@@ -66,6 +56,10 @@ absl::Status ServerStorage::Open() {
       StoredRows stored,
       OpenStoredRows(options_.data_dir, store, *meta_, row_memory_, progress_));
   rows_ = std::move(stored.store);
+  row_damage_ =
+      std::make_unique<RowDamage>(*rows_, [this](const absl::Status& cause) {
+        context_.on_fatal(RestartError(cause.message()));
+      });
   OpenRoundFile();
   shards_ = std::make_unique<ShardHost>(
       *rows_, std::move(stored.shards), *meta_, context_.clock,
@@ -76,6 +70,22 @@ absl::Status ServerStorage::Open() {
   if (fresh) return absl::OkStatus();
   progress_.Set("checking the log");
   return OpenLog();
+}
+
+// The log's mark repeats the server's identity.
+absl::Status ServerStorage::OpenDataDir() {
+  DataDirOptions opening = {options_.data_dir};
+  std::error_code error;
+  const uintmax_t bytes =
+      std::filesystem::file_size(options_.data_dir + "/PARAMO", error);
+  if (error || bytes == 0) {
+    if (const auto mark = LogMark::Read(MarkPath(options_.data_dir, "log"))) {
+      opening = {options_.data_dir, mark->cluster_id, mark->server_id,
+                 /*recreate=*/true};
+    }
+  }
+  PARAMO_ASSIGN_OR_RETURN(data_dir_, DataDir::Open(opening));
+  return absl::OkStatus();
 }
 
 // Without the file, open rounds stay in memory.
@@ -107,6 +117,7 @@ void ServerStorage::StartWriteBehind() {
   flush.may_write = [this](uint64_t bytes) { return MayWrite(bytes); };
   flush.on_failure = [this](const absl::Status& status) {
     if (absl::IsResourceExhausted(status)) ReportOutOfSpace();
+    if (absl::IsDataLoss(status)) row_damage_->OnStoreDamaged(status);
   };
   flush.between_rounds = [this] {
     DiskGuard* disk = watched_disk_.load(std::memory_order_acquire);
@@ -141,7 +152,18 @@ absl::Status ServerStorage::StartWatching() {
                                                   .on_change = on_change}));
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
-      *rows_, [this](uint64_t bytes) { return MayWrite(bytes); });
+      *rows_, [this](uint64_t bytes) { return MayWrite(bytes); },
+      // Successes are not noted, because they may be of other shards.
+      [this](const absl::Status& status) {
+        context_.troubles.NoteFailure({health::Activity::kMerge},
+                                      status.message(), health::kRetryPatience);
+      });
+  if (options_.scrub_interval > absl::ZeroDuration()) {
+    scrubber_ = std::make_unique<RowScrubber>(
+        *rows_, RowScrubber::Options{options_.scrub_interval,
+                                     std::bind_front(&RowDamage::OnStoreDamaged,
+                                                     row_damage_.get())});
+  }
   const auto replaying = [this] {
     return shards_->VersionInForce() == 0 || !progress_.Text().empty();
   };
@@ -163,6 +185,14 @@ absl::Status ServerStorage::StartWatching() {
 absl::Status ServerStorage::OpenLog() {
   LogOptions opening;
   opening.path = absl::StrCat(options_.data_dir, "/log");
+  PARAMO_ASSIGN_OR_RETURN(opening.mark_path,
+                          PrepareMark(options_.data_dir, "log"));
+  PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last,
+                          LastClusterState(*meta_));
+  opening.existed = last.version() > 0;
+  opening.on_recovered = [&](const LogRecovery& recovery) {
+    return NoteLogDamage(recovery, last.shard_count());
+  };
   opening.cluster_id = data_dir_->cluster_id();
   opening.server_id = data_dir_->server_id();
   opening.incarnation = data_dir_->incarnation();
@@ -190,6 +220,7 @@ absl::Status ServerStorage::OpenLog() {
   replica_io_ = std::make_unique<ReplicaIo>(
       *meta_, *rows_, *log_, context_.links, context_.on_fatal,
       ReplicaIo::Options{.counters = &context_.counters,
+                         .troubles = &context_.troubles,
                          .checkpoint_buffer_bytes = StoreBatchBytes(options_),
                          .check_disk = [this] { return disk_->Check(); }});
   shards_->SetWorld(*log_,
@@ -202,6 +233,22 @@ absl::Status ServerStorage::OpenLog() {
                      .pacer = &context_.pacer},
                     *round_memory_, &row_memory_);
   return absl::OkStatus();
+}
+
+absl::Status ServerStorage::NoteLogDamage(const LogRecovery& recovery,
+                                          uint32_t shard_count) {
+  Damage found;
+  for (const ShardId shard : StartupDamage::AllShards(shard_count)) {
+    const absl::Status damage = recovery.DamageOf(shard);
+    if (damage.ok()) continue;
+    found.Add({{shard},
+               recovery.corruptions().empty()
+                   ? std::string(damage.message())
+                   : "log: " + recovery.corruptions().back()});
+  }
+  PARAMO_RETURN_IF_ERROR(
+      StartupDamage::Note(*meta_, StartupDamage::Kind::kLog, found));
+  return shards_->startup_damage().Load();
 }
 
 // Rule 3.4: an incarnation survives a restart only with proof that nothing
@@ -223,11 +270,14 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   const bool kept_in_log = data_dir_->same_boot()
                                ? shards_->LogHoldsEverything()
                                : AllTablesAreSynced(last);
-  PARAMO_ASSIGN_OR_RETURN(const std::vector<ShardId> damaged,
-                          shards_->Damaged(recovery));
+  const Damage damaged = shards_->startup_damage().Get();
+  if (!damaged.shards.empty()) {
+    LogError("the data directory %s is incomplete: %s", options_.data_dir,
+             damaged.cause);
+  }
   const bool proven = (data_dir_->last_stop_was_clean() || kept_in_log) &&
                       shards_->IsLoggedInFull(recovery);
-  if (proven && recovery.corruptions().empty() && damaged.empty()) {
+  if (proven && recovery.corruptions().empty() && damaged.shards.empty()) {
     return data_dir_->KeepIncarnation();
   }
   // Of the last one the coordinator may never have heard.
@@ -243,6 +293,18 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   // a whole one. Rows that are lost are noted.
   return data_dir_->EndIncarnation(recovery.corruptions().empty() ? continues_
                                                                   : 0);
+}
+
+absl::Status ServerStorage::Apply(std::shared_ptr<const ClusterView> view,
+                                  const ReplicaId& self) {
+  row_damage_->OnView(view, self);
+  return shards_->Apply(std::move(view), self);
+}
+
+Damage ServerStorage::damage() {
+  Damage all = shards_->startup_damage().Get();
+  all.Add(row_damage_->Poll());
+  return all;
 }
 
 bool ServerStorage::restored() const {
@@ -268,6 +330,7 @@ absl::Status ServerStorage::Close() {
   if (!is_open()) return absl::OkStatus();
   if (monitor_ != nullptr) monitor_->Stop();
   merger_.reset();
+  scrubber_.reset();
   if (disk_ != nullptr) disk_->Stop();
   // What came last is applied, or counts as dirty, before anybody looks.
   shards_->ForEachShard([](Shard&) {});
@@ -275,10 +338,13 @@ absl::Status ServerStorage::Close() {
   // and the sooner the process ends, the sooner it is started again.
   absl::Status stored;
   if (log_ != nullptr) stored = log_->failure();
-  // On a full disk the rows stay in the log, and waiting would not help.
-  const bool full = disk_ != nullptr && disk_->full();
+  // With a full disk or a damaged store the rows stay in the log, and waiting
+  // would not help.
+  const bool stuck =
+      (disk_ != nullptr && disk_->full()) || row_damage_->store_damaged();
   if (stored.ok()) {
-    stored = write_behind_->FlushAll(full ? absl::Seconds(2) : kStoreAtStopMax);
+    stored =
+        write_behind_->FlushAll(stuck ? absl::Seconds(2) : kStoreAtStopMax);
   }
   write_behind_->Stop();
   write_behind_.reset();

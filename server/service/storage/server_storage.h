@@ -8,17 +8,20 @@
 
 #include "absl/status/status.h"
 #include "common/clock/clock.h"
+#include "common/health/troubles.h"
 #include "common/mem/budget.h"
 #include "server/service/peers/replica_io.h"
 #include "server/service/requests/push_pacer.h"
 #include "server/service/server.h"
 #include "server/service/shard_host.h"
 #include "server/service/startup/startup_progress.h"
+#include "server/service/storage/row_damage.h"
 #include "server/service/storage/server_log.h"
 #include "server/service/storage/storage_monitor.h"
 #include "server/store/data_dir.h"
 #include "server/store/disk_guard.h"
 #include "server/store/merger.h"
+#include "server/store/scrubber.h"
 #include "server/store/write_behind.h"
 
 namespace paramo {
@@ -36,6 +39,7 @@ class ServerStorage {
     PeerLinks& links;
     ReportBoard& reports;
     PushPacer& pacer;
+    health::Troubles& troubles;
     std::function<void()> on_in_force;  // see ShardHost
     std::function<void(absl::Status)> on_fatal;
   };
@@ -70,12 +74,19 @@ class ServerStorage {
   ReplicaIo* replica_io() { return replica_io_.get(); }
   // See CoordinatorLink::Options.
   uint64_t continues() const { return continues_; }
+  // Brings the shards to `view`; see ShardHost::Apply.
+  absl::Status Apply(std::shared_ptr<const ClusterView> view,
+                     const ReplicaId& self);
+  // The replicas that are damaged and not yet repaired.
+  Damage damage();
   // Whether the operator has marked the directory as a restored backup.
   bool restored() const;
   // Removes that mark, once the directory has a current cluster state.
   void EndRestore();
 
  private:
+  absl::Status OpenDataDir();
+  absl::Status NoteLogDamage(const LogRecovery& recovery, uint32_t shard_count);
   void OpenRoundFile();
   void StartWriteBehind();
   absl::Status StartWatching();
@@ -92,6 +103,7 @@ class ServerStorage {
   std::unique_ptr<DataDir> data_dir_;
   std::unique_ptr<MetaStore> meta_;
   std::unique_ptr<RowStore> rows_;
+  std::unique_ptr<RowDamage> row_damage_;
   std::unique_ptr<DiskGuard> disk_;
   // Set with the log, while other threads run. Release and acquire.
   std::atomic<DiskGuard*> watched_disk_{nullptr};
@@ -102,6 +114,7 @@ class ServerStorage {
   std::unique_ptr<ShardHost> shards_;
   std::unique_ptr<WriteBehind> write_behind_;
   std::unique_ptr<Merger> merger_;
+  std::unique_ptr<RowScrubber> scrubber_;  // or null
   std::unique_ptr<StorageMonitor> monitor_;
   uint64_t continues_ = 0;
   // The log was read, and the incarnation lacks no acknowledged push.

@@ -1,6 +1,6 @@
 // Data directories in which somebody has been at work (S3): a server that
-// cannot trust what it finds does not start, and says what to do. Rows alone it
-// can do without: it sets the damaged files aside.
+// cannot trust what it finds does not start, and says what to do. Damaged rows
+// and metadata it can do without: it sets their files aside.
 #include <fcntl.h>
 #include <rocksdb/db.h>
 #include <rocksdb/sst_file_writer.h>
@@ -89,8 +89,8 @@ class StoreTest : public ::testing::Test {
             "--coordinator=" + cluster_->coordinator().address(),
             "--data-dir=" + copy_.string()};
   }
-  // It starts without what it cannot read, which it keeps.
-  void ExpectSetAside() {
+  // Returns the output of a server that starts and is stopped.
+  std::string StartAndStop() {
     const std::string log = dir_.path() + "/log";
     fs::remove(log);  // of the start before
     const auto server = StartBinary("paramo-server", Arguments(), log);
@@ -101,9 +101,13 @@ class StoreTest : public ::testing::Test {
     server->Signal(SIGTERM);
     EXPECT_TRUE(server->WaitFor(kHangLimit));
     EXPECT_EQ(server->Outcome(), "exit status 0");
-    const std::string aside = copy_.string() + "/rows.damaged-1";
-    EXPECT_THAT(ReadWholeFile(log),
-                AllOf(HasSubstr("the store is damaged"), HasSubstr(aside)));
+    return ReadWholeFile(log);
+  }
+  // It starts without what it cannot read, which it keeps.
+  void ExpectSetAside(const std::string& name = "rows") {
+    const std::string aside = copy_ / (name + ".damaged-1");
+    EXPECT_THAT(StartAndStop(),
+                AllOf(HasSubstr("is incomplete"), HasSubstr(aside)));
     EXPECT_TRUE(fs::exists(aside));
   }
   // It ends by itself, with a line that has `what` and `advice`.
@@ -133,10 +137,7 @@ class DatabaseTest : public StoreTest,
                      public ::testing::WithParamInterface<const char*> {
  protected:
   fs::path database() const { return copy_ / GetParam(); }
-  void ExpectNotRead() {
-    if (database().filename() == "rows") return ExpectSetAside();
-    ExpectRefused(database(), "restore the data directory from a copy");
-  }
+  void ExpectNotRead() { ExpectSetAside(GetParam()); }
 };
 INSTANTIATE_TEST_SUITE_P(Both, DatabaseTest, ::testing::Values("rows", "meta"),
                          [](const auto& info) {
@@ -171,13 +172,13 @@ TEST_P(DatabaseTest, S3_AForeignDatabaseEndsTheStart) {
   ExpectRefused(database(), "check the data directory");
 }
 
-// Its rows would be taken for gone.
-TEST_P(DatabaseTest, S3_ADatabaseThatIsMissingEndsTheStart) {
+TEST_P(DatabaseTest, S3_AMissingDatabaseIsReportedAsALoss) {
   fs::remove_all(database());
-  ExpectRefused(database(), "check the data directory");
+  EXPECT_THAT(StartAndStop(), HasSubstr("is incomplete: " + database().string() +
+                                        " is missing"));
   StartOver();
   fs::remove(database() / "CURRENT");
-  ExpectRefused(database(), "check the data directory");
+  ExpectNotRead();
 }
 
 TEST_P(DatabaseTest, S3_AnOptionsFileThatDoesNotFitEndsTheStart) {

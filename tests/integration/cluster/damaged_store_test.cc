@@ -184,34 +184,17 @@ TEST_F(DamagedStoreTest, WhatEveryServerHasLostIsSaidWithTheWayOut) {
               Not(HasSubstr("unsafe-promote")));
 }
 
-// The metadata have a server's promises: nothing can stand in for them.
-TEST_F(DamagedStoreTest, WithoutItsMetadataAServerComesBackAsTheMessageSays) {
+// The metadata have a server's promises, so it returns as a new incarnation.
+TEST_F(DamagedStoreTest, AServerWithDamagedMetadataIsRepaired) {
   ASSERT_TRUE(WaitUntil([&] { return Whole(); }));
   Push(50);
   const std::string dir = cluster_.data_dir(0);
   ASSERT_EQ(cluster_.StopServer(0, SIGTERM), "exit status 0");
   FlipBit(LargestOf(dir + "/meta", "MANIFEST"));
-  const Ran refused = RunBinary(
-      "paramo-server",
-      {"--data-dir", dir, "--coordinator", cluster_.coordinator().address()});
-  EXPECT_THAT(refused.outcome, HasSubstr("exit status"));
-  EXPECT_NE(refused.outcome, "exit status 0");
-  const std::string command = absl::StrCat("mv ", dir, " ", dir, ".damaged");
-  ASSERT_THAT(refused.output, HasSubstr(command));
-  ASSERT_EQ(std::system(command.c_str()), 0);
   cluster_.StartServer(0);
+  EXPECT_THAT(cluster_.log(0), HasSubstr(dir + "/meta.damaged-1"));
   ASSERT_TRUE(WaitUntil([&] { return Whole(); })) << cluster_.log(0);
-  // It has everything. (The one that it was is down for good: were the other
-  // one to die, most would be, and nothing would be moved.)
-  const v1::ClusterState state = State();
-  for (const v1::Server& server : state.servers()) {
-    if (server.address() != cluster_.server(1).address()) continue;
-    EXPECT_THAT(
-        RunBinary("paramo", {"server", "drain", absl::StrCat(server.id()),
-                             "--address", cluster_.coordinator().address()})
-            .output,
-        HasSubstr("leads nothing"));
-  }
+  cluster_.StopServer(1, SIGKILL);
   EXPECT_THAT(Rows(), Each(-pushed()));
 }
 
@@ -331,7 +314,7 @@ TEST_F(DamagedLoneStoreTest, WithoutItsManifestNothingIsServed) {
   PromoteEmpty({0});
   EXPECT_TRUE(
       WaitUntil([&] { return cluster_.server(0).Stats().shards_size() == 1; }));
-  EXPECT_EQ(DamagedShards().size(), size_t{kShards});
+  EXPECT_TRUE(WaitUntil([&] { return DamagedShards().size() == kShards - 1; }));
 }
 
 }  // namespace

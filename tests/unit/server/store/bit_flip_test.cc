@@ -75,7 +75,7 @@ void ExpectDetectedOrHarmless(const std::string& dir, const ReadAll& read,
         EXPECT_TRUE(*found == expected);
         continue;
       }
-      EXPECT_NE(file.extension(), ".mark") << found.status();
+      EXPECT_NE(file.parent_path().filename(), "marks") << found.status();
       EXPECT_TRUE(absl::IsDataLoss(found.status()) ||
                   absl::IsFailedPrecondition(found.status()))
           << found.status();
@@ -113,10 +113,10 @@ TEST(BitFlip, RowStoreNeverReturnsStaleRows) {
 TEST(HighWaterMark, MayLagBehindTheDatabase) {
   const TempDir dir;
   auto store = *MetaStore::Open(dir.path());
-  const std::string mark = ReadWholeFile(dir.path() + "/meta.mark");
+  const std::string mark = ReadWholeFile(dir.path() + "/marks/meta");
   ASSERT_TRUE(store->Put("a", "b").ok());
   store.reset();
-  WriteWholeFile(dir.path() + "/meta.mark", mark);
+  WriteWholeFile(dir.path() + "/marks/meta", mark);
   EXPECT_EQ(ReadMeta(dir.path()).value_or(""), "a=b;format=paramo-meta-1;");
 }
 
