@@ -39,10 +39,12 @@ class ChunkCopier {
     } else if (!absl::IsNotFound(present)) {
       return present;
     }
-    progress_.done = finished_bytes_;
-    absl::Status copied =
-        CopyChunk(from_, to_, chunk,
-                  [this](absl::string_view block) { return Advance(block); });
+    absl::Status copied = RetryBlobConflicts([&] {
+      progress_.done = finished_bytes_;
+      return CopyChunk(from_, to_, chunk, [this](absl::string_view block) {
+        return Advance(block);
+      });
+    });
     // A concurrent copy was faster.
     if (absl::IsAlreadyExists(copied)) return Verify(to_, chunk);
     progress_.bytes_written += chunk.file_bytes();

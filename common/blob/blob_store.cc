@@ -59,9 +59,21 @@ absl::StatusOr<std::vector<BlobInfo>> BlobStore::List(
 }
 
 absl::Status BlobStore::Put(const std::string& key, absl::string_view bytes) {
-  PARAMO_ASSIGN_OR_RETURN(auto writer, Create(key));
-  PARAMO_RETURN_IF_ERROR(writer->Append(bytes));
-  return writer->Commit();
+  return RetryBlobConflicts([&]() -> absl::Status {
+    PARAMO_ASSIGN_OR_RETURN(auto writer, Create(key));
+    PARAMO_RETURN_IF_ERROR(writer->Append(bytes));
+    return writer->Commit();
+  });
+}
+
+absl::Status RetryBlobConflicts(absl::FunctionRef<absl::Status()> write) {
+  constexpr int kUploadsMax = 4;
+  absl::Status status;
+  for (int upload = 0; upload < kUploadsMax; ++upload) {
+    status = write();
+    if (!absl::IsAborted(status)) return status;
+  }
+  return absl::UnavailableError(status.message());
 }
 
 absl::StatusOr<std::string> BlobStore::Get(const std::string& key,

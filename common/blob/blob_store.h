@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
@@ -20,6 +21,8 @@ class BlobWriter {
   virtual absl::Status Append(absl::string_view bytes) = 0;
   // Makes the blob durable and visible, atomically.
   // Errors: ALREADY_EXISTS if the key is taken; the existing blob is kept.
+  //         ABORTED if a concurrent request for the key has ended the upload;
+  //         write the blob again.
   virtual absl::Status Commit() = 0;
 };
 
@@ -69,6 +72,10 @@ class BlobStore {
   absl::StatusOr<std::string> Get(const std::string& key, uint64_t bytes_max);
   std::string UrlOf(absl::string_view key) const;
 };
+
+// Calls `write`, which creates and commits one blob, again while it is ABORTED.
+// Errors: UNAVAILABLE after a few conflicts; others of `write`.
+absl::Status RetryBlobConflicts(absl::FunctionRef<absl::Status()> write);
 
 absl::Status CheckBlobKey(absl::string_view key);
 

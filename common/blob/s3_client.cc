@@ -83,12 +83,18 @@ absl::Status S3ResponseStatus(const S3Request& request,
   const pugi::xml_node error = document.child("Error");
   if (success && parsed && !error) return absl::OkStatus();
 
-  const absl::StatusCode code =
-      CodeOf(response.http_code, error.child_value("Code"));
+  const absl::string_view s3_code = error.child_value("Code");
+  // After a conflict, S3 requires a new upload instead of the same request.
+  const bool upload_is_lost =
+      request.method == "POST" && request.query.contains("uploadId") &&
+      (response.http_code == 409 || s3_code == "ConditionalRequestConflict");
+  const absl::StatusCode code = upload_is_lost
+                                    ? absl::StatusCode::kAborted
+                                    : CodeOf(response.http_code, s3_code);
   std::string message = absl::StrCat("HTTP ", response.http_code);
   if (error) {
-    absl::StrAppend(&message, " ", error.child_value("Code"), " (",
-                    error.child_value("Message"), ")");
+    absl::StrAppend(&message, " ", s3_code, " (", error.child_value("Message"),
+                    ")");
   }
   const auto region = response.headers.find("x-amz-bucket-region");
   if (code == absl::StatusCode::kPermissionDenied) {

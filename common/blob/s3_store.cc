@@ -56,10 +56,13 @@ class S3Writer final : public BlobWriter {
   absl::Status Commit() override {
     absl::Status status = upload_.empty() ? PutWhole() : CompleteUpload();
     // The retry of a request whose response was lost finds its own object.
-    if (absl::IsAlreadyExists(status) || absl::IsNotFound(status)) {
-      PARAMO_ASSIGN_OR_RETURN(
-          S3Response head, client_.Send({.method = "HEAD", .object = object_}));
-      if (head.headers[kWriterHeader] == id_) status = absl::OkStatus();
+    const bool conflicts = absl::IsAborted(status);
+    if (conflicts || absl::IsAlreadyExists(status) ||
+        absl::IsNotFound(status)) {
+      auto head = client_.Send({.method = "HEAD", .object = object_});
+      if (conflicts && absl::IsNotFound(head.status())) return status;
+      PARAMO_RETURN_IF_ERROR(head.status());
+      if (head->headers[kWriterHeader] == id_) status = absl::OkStatus();
     }
     if (status.ok()) upload_.clear();
     return status;

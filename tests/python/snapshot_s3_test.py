@@ -109,6 +109,27 @@ def test_errors_and_lost_responses_are_retried(cluster, large, store, proxy,
     assert any("partNumber=2" in target for _, target in attempts)
 
 
+@pytest.mark.parametrize("operation", ["create", "copy"])
+def test_a_conflict_starts_a_new_upload(cluster, large, store, proxy, tmp_path,
+                                        monkeypatch, operation):
+    completions = []
+
+    def fault(method, target):
+        if method != "POST" or "uploadId" not in target:
+            return None
+        completions.append(target)
+        return 409 if target == completions[0] else None
+
+    monkeypatch.setattr(proxy, "fault", fault)
+    if operation == "create":
+        cluster.snapshot("a", store, tables=large.name)
+    else:
+        cluster.snapshot("a", tmp_path, tables=large.name)
+        paramo.SnapshotStore(tmp_path).copy("a", store)
+    assert store.verify("a").rows == 5000
+    assert completions.count(completions[0]) == 1
+
+
 def test_listing_reads_all_pages(cluster, table, minio, proxy, monkeypatch):
     # MinIO's continuation token is a key in base64, where these tildes give
     # the `+` that some versions of libcurl sign wrongly.
