@@ -1,15 +1,16 @@
 # Faults in real processes, and the checker of what they promised.
 add_library(paramo_tests_chaos STATIC
-  client_load.cc clients.cc cluster.cc cluster_shape.cc faults.cc inspect.cc
-  isolation.cc judge.cc ledger.cc oracle.cc proxy.cc proxy_link.cc replay.cc
-  report.cc run.cc scalar_rule.cc shard_logs.cc socket_owner.cc
+  bulk_load.cc client_load.cc clients.cc cluster.cc cluster_shape.cc faults.cc
+  file_damage.cc health_watch.cc inspect.cc isolation.cc judge.cc ledger.cc
+  oracle.cc proxy.cc proxy_link.cc replay.cc report.cc request_checks.cc run.cc
+  scalar_rule.cc scene.cc shard_logs.cc socket_owner.cc storage_faults.cc
   storage_watch.cc)
 target_include_directories(paramo_tests_chaos PUBLIC ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_tests_chaos
   PUBLIC paramo::client_cli paramo::client_core paramo::client_include
     paramo::common_base paramo::common_config paramo::common_routing
     paramo::common_transport paramo::server_log paramo::tests_etcd
-    Threads::Threads
+    absl::synchronization Threads::Threads
   PRIVATE paramo::common_wire paramo::proto nlohmann_json::nlohmann_json)
 paramo_compile_quickly(paramo_tests_chaos)
 
@@ -36,6 +37,19 @@ add_test(NAME chaos.Replay
 add_test(NAME chaos.Evicting
   COMMAND paramo-chaos --evict --replicas 2 --faults 12 --seed 1
     --kinds kill9,stop,partition,disk_full)
+# With this timeout, a busy machine does not take the intact replica away.
+add_test(NAME chaos.Storage
+  COMMAND paramo-chaos --evict --replicas 2 --faults 5 --seed 1
+    --failure-timeout 5s
+    --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
 # Their clients push without a pause, so each takes two of CTest's slots.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
+  chaos.Storage
   PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100)
+
+foreach(seed 1 2 3)
+  add_test(NAME soak.storage_chaos_${seed} CONFIGURATIONS soak
+    COMMAND paramo-chaos --store etcd --evict --faults 60 --seed ${seed})
+  set_tests_properties(soak.storage_chaos_${seed}
+    PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2)
+endforeach()

@@ -47,7 +47,8 @@ void DeclareRun(Config& config, Options& options) {
       .Text("kinds", options.kinds,
             "faults to choose from, or all: kill9, stop, partition, "
             "blackhole, delay, reorder, duplicate, corrupt, half_open, "
-            "disk_full, coordinator_kill, etcd_kill, worker_kill")
+            "disk_full, coordinator_kill, etcd_kill, worker_kill, lost_files, "
+            "stale_files, bit_rot, over_budget, all_disks_full")
       .Unit("A,B");
   config.Int("seed", run.seed, {0, INT64_MAX}, "of every random choice");
   config.Choice("durability", run.durability,
@@ -61,6 +62,9 @@ void DeclareRun(Config& config, Options& options) {
   config.Switch("evict", run.evict,
                 "give the tables a tiny memory budget; fail unless rows were "
                 "flushed, evicted, fetched and merged");
+  config.Duration("failure-timeout", run.failure_timeout,
+                  {absl::ZeroDuration(), absl::Minutes(1)},
+                  "of the coordinator; 0 = its default");
   config
       .Text("old-server", run.old_server,
             "a released paramo-server, which every second server runs until "
@@ -100,6 +104,12 @@ void Explain(const Summary& summary, Report& report) {
                       "%d; checkpoints %d",
                       s.rows_flushed, s.rows_evicted, s.rows_fetched,
                       s.merged_bytes, s.checkpoints));
+  const HealthCounts& h = summary.health;
+  report.Text(absl::StrFormat(
+      "requests above the budget %d; requests that did not end %d\n"
+      "health read %d times, ok %d; while requests failed %d, ok %d",
+      summary.bulk_requests, summary.unended, h.samples, h.ok, h.while_failing,
+      h.ok_while_failing));
   if (!summary.error.empty()) report.Text("error: " + summary.error);
   report.Text(absl::StrFormat("%s: seed %d, %.1f s",
                               summary.pass() ? "PASS" : "FAIL", summary.seed,

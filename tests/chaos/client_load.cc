@@ -35,7 +35,6 @@ constexpr absl::Duration kStopGrace = absl::Seconds(60);
 constexpr uint64_t kImpatientOneIn = 8;
 // Of this many pushes, one also pulls its own row and one the constant tensor.
 constexpr uint64_t kReturningOneIn = 8;
-constexpr std::chrono::milliseconds kPatience(20'000);
 constexpr std::chrono::milliseconds kConnectWithin(5'000);
 
 struct Tables {
@@ -44,19 +43,6 @@ struct Tables {
   Table pairs;
   Tensor constant;
 };
-
-Outcome OutcomeOf(const Result<PushAck>& result) {
-  if (result.ok()) return Outcome::kAcked;
-  const Applied applied = result.status().applied().value_or(Applied::kUnknown);
-  if (applied == Applied::kYes) return Outcome::kAcked;
-  return applied == Applied::kNo ? Outcome::kFailed : Outcome::kUnknown;
-}
-
-// Errors after which no push of the session can succeed.
-bool EndsSession(const Status& status) {
-  return status.code() == Code::kFailedPrecondition ||
-         status.code() == Code::kDataLoss;
-}
 
 class Load {
  public:
@@ -145,13 +131,13 @@ void Load::SendOne() {
       PushPart(tables_->counter, push->counter, one),
       PushPart(tables_->pairs, push->pair, push->gradient)};
   PushOptions options;
-  options.deadline =
-      random_.Below(kImpatientOneIn) == 0 ? kImpatience : kPatience;
+  const bool impatient = random_.Below(kImpatientOneIn) == 0;
+  options.deadline = impatient ? kImpatience : kPatience;
   {
     MutexLock lock(mu_);
     ++in_flight_;
   }
-  ledger_.Begin(push->number);
+  ledger_.Begin(push->number, impatient);
   std::vector<PullPart> pulls;
   if (push->number % kReturningOneIn == 0) {
     push->returned.assign(1, 0);
@@ -166,7 +152,7 @@ void Load::SendOne() {
 }
 
 void Load::OnAnswer(const Push& push, const Result<PushAck>& result) {
-  ledger_.End(push.number, OutcomeOf(result));
+  ledger_.End(push.number, OutcomeOf(result.status()));
   // The push has changed its own row from zero; the tensor stays zero.
   const bool is_own_row = push.returned.size() == 1;
   for (const float value : push.returned) {
@@ -204,6 +190,18 @@ absl::Status Load::Run() {
 }
 
 }  // namespace
+
+Outcome OutcomeOf(const Status& status) {
+  if (status.ok()) return Outcome::kAcked;
+  const Applied applied = status.applied().value_or(Applied::kUnknown);
+  if (applied == Applied::kYes) return Outcome::kAcked;
+  return applied == Applied::kNo ? Outcome::kFailed : Outcome::kUnknown;
+}
+
+bool EndsSession(const Status& status) {
+  return status.code() == Code::kFailedPrecondition ||
+         status.code() == Code::kDataLoss;
+}
 
 TableSpec ChaosTable(const std::string& name, const std::string& durability,
                      const ScalarRule& rule) {

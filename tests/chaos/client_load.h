@@ -13,6 +13,7 @@
 
 #include "absl/status/status.h"
 #include "paramo/cluster.h"
+#include "tests/chaos/ledger.h"
 #include "tests/chaos/scalar_rule.h"
 
 namespace paramo::chaos {
@@ -28,6 +29,8 @@ inline constexpr uint64_t kConstantFloats = 64;
 
 // The shortest deadline of a push.
 inline constexpr std::chrono::milliseconds kImpatience(300);
+// The deadline of all other requests.
+inline constexpr std::chrono::milliseconds kPatience(20'000);
 
 struct LoadOptions {
   uint32_t client = 1;  // 1, 2, ...
@@ -37,6 +40,11 @@ struct LoadOptions {
   uint64_t seed = 1;
   int parent_fd = -1;
 };
+
+Outcome OutcomeOf(const Status& status);
+
+// Errors after which no push of the session can succeed.
+bool EndsSession(const Status& status);
 
 // What a table of the run is made from.
 TableSpec ChaosTable(const std::string& name, const std::string& durability,

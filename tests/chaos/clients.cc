@@ -149,6 +149,15 @@ std::map<uint32_t, const History*> Clients::histories() const {
   return all;
 }
 
+std::vector<const History*> Clients::live_histories() const {
+  std::vector<const History*> live;
+  live.reserve(live_.size());
+  for (uint32_t number : live_) {
+    live.push_back(&clients_.at(number).ledger->history());
+  }
+  return live;
+}
+
 uint64_t Clients::InFlight(int64_t at_ns, const Concerns& concerns) const {
   uint64_t count = 0;
   for (const auto& [number, client] : clients_) {

@@ -49,6 +49,7 @@ class Clients {
   absl::Status Poll();
   // By client number, of all that ever lived.
   std::map<uint32_t, const History*> histories() const;
+  std::vector<const History*> live_histories() const;
 
   // Pushes under way at `at_ns`.
   uint64_t InFlight(int64_t at_ns, const Concerns& concerns) const;

@@ -140,6 +140,10 @@ absl::Status ChaosCluster::PrepareCoordinator(int node) {
              ? std::vector<std::string>{"--data-dir", data_dir(node)}
              : std::vector<std::string>{"--store", etcd_->url(),
                                         "--cluster-name", "chaos"});
+  if (options_.failure_timeout > absl::ZeroDuration()) {
+    Append(coordinator.args, {"--failure-timeout",
+                              absl::FormatDuration(options_.failure_timeout)});
+  }
   PARAMO_ASSIGN_OR_RETURN(
       coordinator.front,
       Proxy::Start({Ip(3, host), Ip(4, host), options_.seed}));
@@ -180,6 +184,10 @@ absl::Status ChaosCluster::PrepareServer(int server, Isolation& isolation) {
                "--flush-log-bytes", "8MiB", "--log-segment-bytes",
                options_.short_log ? "128KiB" : "2MiB"};
   if (options_.keep_log) made.args.push_back("--keep-log");
+  if (options_.scrub_often) {
+    Append(made.args,
+           {"--scrub-interval", absl::FormatDuration(kScrubInterval)});
+  }
   if (options_.disk_bytes == 0) return absl::OkStatus();
   std::filesystem::create_directories(data_dir(server));
   return isolation.Mount(data_dir(server), options_.disk_bytes);

@@ -19,6 +19,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -40,6 +41,8 @@ class ClusterState;
 
 namespace paramo::chaos {
 
+inline constexpr absl::Duration kScrubInterval = absl::Seconds(1);
+
 struct ClusterOptions {
   int servers = 3;
   int replicas = 1;
@@ -51,6 +54,8 @@ struct ClusterOptions {
   bool keep_log = false;  // servers cut nothing of theirs
   // The log is cut within a short fault, so that learners need checkpoints.
   bool short_log = false;
+  bool scrub_often = false;  // every kScrubInterval
+  absl::Duration failure_timeout;  // zero: the coordinator's default
   // The absolute path of a released server. Every second server runs it, and is
   // upgraded at its third restart.
   std::string old_server;
@@ -59,9 +64,16 @@ struct ClusterOptions {
 // What the cluster says about itself.
 struct ClusterShape {
   // All servers up, all shards served by all their replicas, a coordinator
-  // leads and so does a member of etcd, if there is any; and none is missing.
+  // leads and so does a member of etcd, if there is any; and none is missing
+  // or damaged.
   bool whole = false;
   std::vector<int> server_of_shard;  // index of the primary; -1 none
+};
+
+// Of all tables, on their primaries.
+struct RowCounts {
+  uint64_t all = 0;
+  uint64_t resident = 0;
 };
 
 // Threads: one.
@@ -108,6 +120,10 @@ class ChaosCluster {
   std::vector<std::string> log_dirs() const;
 
   ClusterShape Shape();
+  // Whether every shard has an in-sync replica on another server.
+  bool IsDispensable(int server);
+  // Returns nothing unless the primary of every shard responds.
+  std::optional<RowCounts> FetchRowCounts();
   // An interrupt leaves it ten seconds more. CANCELLED: it was not whole then.
   absl::Status WaitUntilWhole(absl::Duration timeout);
   // FAILED_PRECONDITION with a log's tail when a process has ended.
@@ -120,6 +136,9 @@ class ChaosCluster {
   }
   // The lines with `text` in the logs of all servers.
   uint64_t CountLogLines(const char* text);
+  // A server's log continues across its restarts.
+  uint64_t LogBytes(int server) const;
+  std::string ReadLog(int server, uint64_t offset) const;
 
  private:
   struct Node {

@@ -1,6 +1,8 @@
 // What a cluster of a chaos run says about itself.
 #include <algorithm>
+#include <filesystem>
 #include <fstream>
+#include <iterator>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -8,6 +10,7 @@
 #include "absl/time/clock.h"
 #include "client/cli/local/local_cluster.h"
 #include "common/base/status.h"
+#include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "tests/chaos/cluster.h"
 
@@ -49,7 +52,8 @@ ClusterShape ChaosCluster::Shape() {
   int up = 0;
   std::vector<std::pair<uint32_t, int>> index_of_id;
   for (const v1::Server& server : state->servers()) {
-    up += server.status() == v1::SERVER_STATUS_UP ? 1 : 0;
+    up += server.status() == v1::SERVER_STATUS_UP &&
+          server.damaged_shards().empty();
     for (int i = 0; i < servers(); ++i) {
       if (server.address() != servers_[i].front->address()) continue;
       index_of_id.emplace_back(server.id(), i);
@@ -69,6 +73,37 @@ ClusterShape ChaosCluster::Shape() {
   shape.whole =
       served && up >= servers() && (etcd_ == nullptr || etcd_->IsWhole());
   return shape;
+}
+
+bool ChaosCluster::IsDispensable(int server) {
+  const auto state = AskLeader();
+  if (state == nullptr) return false;
+  const auto is_elsewhere = [&](const v1::Replica& replica) {
+    return std::ranges::any_of(state->servers(), [&](const v1::Server& one) {
+      return one.id() == replica.server() &&
+             one.address() != servers_[server].front->address();
+    });
+  };
+  return std::ranges::all_of(state->shards(), [&](const v1::Shard& shard) {
+    return std::ranges::any_of(shard.in_sync(), is_elsewhere);
+  });
+}
+
+std::optional<RowCounts> ChaosCluster::FetchRowCounts() {
+  RowCounts counts;
+  int primaries = 0;
+  for (const Node& server : servers_) {
+    const auto stats =
+        coordinators_[leader_].ask->Stats(server.address, kAskWithin);
+    if (!stats.ok()) return std::nullopt;
+    for (const v1::ShardStats& shard : (*stats)->shards()) {
+      ++primaries;
+      counts.all += shard.rows();
+      counts.resident += shard.resident_rows();
+    }
+  }
+  if (primaries != options_.shards) return std::nullopt;
+  return counts;
 }
 
 absl::Status ChaosCluster::WaitUntilWhole(absl::Duration timeout) {
@@ -124,6 +159,16 @@ uint64_t ChaosCluster::CountLogLines(const char* text) {
     }
   }
   return count;
+}
+
+uint64_t ChaosCluster::LogBytes(int server) const {
+  return std::filesystem::file_size(At(server).process->log_file());
+}
+
+std::string ChaosCluster::ReadLog(int server, uint64_t offset) const {
+  std::ifstream log(At(server).process->log_file());
+  log.seekg(static_cast<std::streamoff>(offset));
+  return {std::istreambuf_iterator<char>(log), {}};
 }
 
 }  // namespace paramo::chaos

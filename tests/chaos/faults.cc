@@ -1,17 +1,15 @@
 #include "tests/chaos/faults.h"
 
-#include <fcntl.h>
 #include <signal.h>
-#include <unistd.h>
 
 #include <algorithm>
-#include <cerrno>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/strings/str_split.h"
 #include "common/base/status.h"
+#include "tests/chaos/file_damage.h"
 
 namespace paramo::chaos {
 namespace {
@@ -28,7 +26,6 @@ constexpr uint64_t kDiskBytes = uint64_t{192} << 20;
 // 3,000 pushes from one fault to the next, four records of 250 bytes each, and
 // as much again.
 constexpr uint64_t kLogBytesPerFault = uint64_t{6} << 20;
-constexpr const char* kFiller = "/filler";
 
 struct Entry {
   FaultKind kind;
@@ -48,6 +45,11 @@ constexpr Entry kKinds[] = {
     {FaultKind::kCoordinatorKill, "coordinator_kill"},
     {FaultKind::kEtcdKill, "etcd_kill"},
     {FaultKind::kWorkerKill, "worker_kill"},
+    {FaultKind::kLostFiles, "lost_files"},
+    {FaultKind::kStaleFiles, "stale_files"},
+    {FaultKind::kBitRot, "bit_rot"},
+    {FaultKind::kOverBudget, "over_budget"},
+    {FaultKind::kAllDisksFull, "all_disks_full"},
 };
 
 ProxyFault ProxyFaultOf(FaultKind kind) {
@@ -70,27 +72,29 @@ ProxyFault ProxyFaultOf(FaultKind kind) {
   }
 }
 
-// Writes until there is no room.
-absl::Status FillDisk(const std::string& directory) {
-  const std::string path = directory + kFiller;
-  const int fd = ::open(path.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
-  if (fd < 0) return ErrnoStatus(errno, absl::StrCat("cannot make ", path));
-  // The second size takes what the first leaves.
-  for (size_t bytes : {size_t{1} << 20, size_t{4} << 10}) {
-    const std::string zeros(bytes, '\0');
-    while (::write(fd, zeros.data(), zeros.size()) > 0) {
-    }
-  }
-  const int error = errno;
-  ::close(fd);
-  if (error == ENOSPC) return absl::OkStatus();
-  return ErrnoStatus(error, absl::StrCat("cannot fill ", path));
+bool FillsDisks(FaultKind kind) {
+  return kind == FaultKind::kDiskFull || kind == FaultKind::kAllDisksFull;
 }
 
-absl::Status EmptyDisk(const std::string& directory) {
-  const std::string path = directory + kFiller;
-  if (::unlink(path.c_str()) == 0) return absl::OkStatus();
-  return ErrnoStatus(errno, absl::StrCat("cannot remove ", path));
+bool DamagesFiles(FaultKind kind) {
+  return kind == FaultKind::kLostFiles || kind == FaultKind::kStaleFiles ||
+         kind == FaultKind::kBitRot;
+}
+
+std::unique_ptr<StorageFault> MakeStorageFault(FaultKind kind, int server,
+                                               uint64_t seed) {
+  switch (kind) {
+    case FaultKind::kLostFiles:
+      return MakeLostFiles(server, seed);
+    case FaultKind::kStaleFiles:
+      return MakeStaleFiles(server, seed);
+    case FaultKind::kBitRot:
+      return MakeBitRot(server, seed);
+    case FaultKind::kOverBudget:
+      return MakeOverBudget();
+    default:
+      return MakeAllDisksFull();
+  }
 }
 
 }  // namespace
@@ -124,17 +128,28 @@ absl::StatusOr<std::vector<FaultKind>> ParseKinds(const std::string& list) {
   return absl::InvalidArgumentError("--kinds: write at least one, e.g. kill9");
 }
 
-absl::Status CanHave(FaultKind kind, const Isolation& isolation, bool etcd) {
-  if (kind == FaultKind::kEtcdKill && !etcd) {
+bool IsStorageFault(FaultKind kind) { return kind >= FaultKind::kLostFiles; }
+
+absl::Status CanHave(FaultKind kind, const Isolation& isolation,
+                     const ClusterOptions& cluster) {
+  if (kind == FaultKind::kEtcdKill && !cluster.etcd) {
     return absl::FailedPreconditionError("the store is embedded, not etcd");
   }
-  return kind == FaultKind::kDiskFull ? isolation.mounts() : absl::OkStatus();
+  if (IsStorageFault(kind) && cluster.keep_log) {
+    return absl::FailedPreconditionError("the rule is not sgd");
+  }
+  if (IsStorageFault(kind) && !cluster.old_server.empty()) {
+    return absl::FailedPreconditionError("some servers run an earlier release");
+  }
+  if (DamagesFiles(kind) && std::min(cluster.replicas, cluster.servers) < 2) {
+    return absl::FailedPreconditionError("a repair needs a second replica");
+  }
+  return FillsDisks(kind) ? isolation.mounts() : absl::OkStatus();
 }
 
 uint64_t DiskBytesFor(const std::vector<FaultKind>& kinds,
                       uint64_t logged_faults) {
-  const bool full =
-      std::count(kinds.begin(), kinds.end(), FaultKind::kDiskFull) > 0;
+  const bool full = std::ranges::any_of(kinds, FillsDisks);
   return full ? kDiskBytes + logged_faults * kLogBytesPerFault : 0;
 }
 
@@ -145,7 +160,14 @@ Fault::Fault(FaultKind kind, const Scene& scene, BitGen& random)
   if (harmless()) length_ += kHarmlessLonger;
   const int server = static_cast<int>(
       random.Below(static_cast<uint64_t>(scene.cluster.servers())));
+  if (IsStorageFault(kind)) {
+    storage_ = MakeStorageFault(kind, server, random.Next());
+  }
   switch (kind) {
+    case FaultKind::kOverBudget:
+    case FaultKind::kAllDisksFull:
+      target_ = "servers";
+      return;
     case FaultKind::kCoordinatorKill:
       target_ = "coordinator";
       return;
@@ -174,6 +196,7 @@ bool Fault::harmless() const {
 }
 
 std::string Fault::WhyNoEffect(Scene& scene) const {
+  if (storage_ != nullptr) return storage_->why_no_effect();
   if (node_ < 0) return "";
   const ProxyCounters now = scene.cluster.data_proxy(node_).counters();
   switch (kind_) {
@@ -192,6 +215,7 @@ std::string Fault::WhyNoEffect(Scene& scene) const {
 }
 
 absl::Status Fault::Inject(Scene& scene) {
+  if (storage_ != nullptr) return storage_->Inject(scene);
   if (node_ >= 0) before_ = scene.cluster.data_proxy(node_).counters();
   switch (kind_) {
     case FaultKind::kCoordinatorKill: {
@@ -225,6 +249,7 @@ absl::Status Fault::Inject(Scene& scene) {
 }
 
 absl::Status Fault::Heal(Scene& scene) {
+  if (storage_ != nullptr) return storage_->Heal(scene);
   switch (kind_) {
     case FaultKind::kKill9:
     case FaultKind::kCoordinatorKill:
@@ -245,6 +270,11 @@ absl::Status Fault::Heal(Scene& scene) {
       scene.cluster.data_proxy(node_).Heal();
       return absl::OkStatus();
   }
+}
+
+absl::Status Fault::Finish(Scene& scene) {
+  if (DamagesFiles(kind_)) RemoveDamagedFolders(scene.cluster.data_dir(node_));
+  return storage_ == nullptr ? absl::OkStatus() : storage_->Finish(scene);
 }
 
 // Packets vanish where there is a network of our own; bytes wait in the proxies

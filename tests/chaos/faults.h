@@ -1,7 +1,7 @@
 // The faults of a chaos run: what each does to what, and how it ends.
 #pragma once
 
-#include <map>
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -9,9 +9,10 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/random.h"
-#include "tests/chaos/clients.h"
-#include "tests/chaos/cluster.h"
 #include "tests/chaos/isolation.h"
+#include "tests/chaos/proxy.h"
+#include "tests/chaos/scene.h"
+#include "tests/chaos/storage_faults.h"
 
 namespace paramo::chaos {
 
@@ -29,6 +30,11 @@ enum class FaultKind {
   kCoordinatorKill,  // the one that leads gets SIGKILL, and is started again
   kEtcdKill,         // a member of etcd does
   kWorkerKill,       // a client gets SIGKILL; another takes its place
+  kLostFiles,        // storage_faults.h says what these do
+  kStaleFiles,
+  kBitRot,
+  kOverBudget,
+  kAllDisksFull,
 };
 
 const char* Name(FaultKind kind);
@@ -36,15 +42,12 @@ const char* Name(FaultKind kind);
 absl::StatusOr<std::vector<FaultKind>> ParseKinds(const std::string& list);
 std::vector<FaultKind> AllKinds();
 
-// What the faults happen to.
-struct Scene {
-  ChaosCluster& cluster;
-  Clients& clients;
-  Isolation& isolation;
-};
+// Whether the kind is one of storage_faults.h.
+bool IsStorageFault(FaultKind kind);
 
 // Why a kind cannot be had here; OK when it can.
-absl::Status CanHave(FaultKind kind, const Isolation& isolation, bool etcd);
+absl::Status CanHave(FaultKind kind, const Isolation& isolation,
+                     const ClusterOptions& cluster);
 
 // Bytes of each server's disk when it is to be filled; 0 otherwise. Its log has
 // to hold what is pushed during `logged_faults`.
@@ -58,6 +61,7 @@ class Fault {
 
   FaultKind kind() const { return kind_; }
   const std::string& target() const { return target_; }  // for people
+  std::string detail() const { return storage_ ? storage_->detail() : ""; }
   // The server it happens to; negative: none.
   int server() const { return node_; }
   // The client that was killed; 0: none.
@@ -67,12 +71,14 @@ class Fault {
   bool sudden() const;
   // It happens to nobody whom a push needs.
   bool harmless() const;
-  // After Heal: why it did nothing, though it was there; empty: it did.
+  // After Finish: why it did nothing, though it was there; empty: it did.
   std::string WhyNoEffect(Scene& scene) const;
 
   absl::Status Inject(Scene& scene);
   // Undoes it. The cluster may take its time to be whole again.
   absl::Status Heal(Scene& scene);
+  // Once the cluster is whole again.
+  absl::Status Finish(Scene& scene);
 
  private:
   absl::Status InjectInNetwork(Scene& scene);
@@ -86,6 +92,7 @@ class Fault {
   std::string target_;
   absl::Duration length_;
   ProxyCounters before_;  // of the target's data proxy
+  std::unique_ptr<StorageFault> storage_;  // null unless IsStorageFault
 };
 
 }  // namespace paramo::chaos

@@ -17,6 +17,7 @@ namespace paramo::chaos {
 namespace {
 
 constexpr size_t kReadBytes = 256 << 10;
+constexpr char kImpatientLetter = 'I';
 
 }  // namespace
 
@@ -36,8 +37,12 @@ absl::StatusOr<std::unique_ptr<LedgerWriter>> LedgerWriter::Create(
 
 LedgerWriter::~LedgerWriter() { ::close(fd_); }
 
-void LedgerWriter::Write(Outcome what, uint64_t number) {
-  const char letter = static_cast<char>(what);
+void LedgerWriter::Begin(uint64_t number, bool impatient) {
+  Write(impatient ? kImpatientLetter : static_cast<char>(Outcome::kOpen),
+        number);
+}
+
+void LedgerWriter::Write(char letter, uint64_t number) {
   const std::string line = absl::StrCat(absl::string_view(&letter, 1), " ",
                                         number, " ", MonotonicNanos(), "\n");
   // Evidence that cannot be written is worse than no run at all.
@@ -86,11 +91,13 @@ absl::Status LedgerReader::AddLine(absl::string_view line) {
       !absl::SimpleAtoi(words[2], &at_ns)) {
     return bad("not LETTER NUMBER NANOSECONDS");
   }
-  const Outcome what = static_cast<Outcome>(words[0][0]);
+  const bool impatient = words[0][0] == kImpatientLetter;
+  const Outcome what =
+      impatient ? Outcome::kOpen : static_cast<Outcome>(words[0][0]);
   switch (what) {
     case Outcome::kOpen:
       if (number != history_.size()) return bad("attempts are not in order");
-      history_.push_back({at_ns, 0, what});
+      history_.push_back({at_ns, 0, what, impatient});
       return absl::OkStatus();
     case Outcome::kAcked:
     case Outcome::kFailed:

@@ -3,6 +3,7 @@
 // One file per client process, one line per fact:
 //
 //   A 17 81200301   attempt 17 begins, at that many ns of the monotonic clock
+//   I 18 ...        the same, with a deadline so short that it may pass
 //   K 17 81202877   acknowledged
 //   F 18 ...        failed, and certainly not applied anywhere
 //   U 19 ...        failed, and may have been applied on some shard or all
@@ -34,6 +35,7 @@ struct Attempt {
   int64_t begin_ns = 0;
   int64_t end_ns = 0;  // 0 while open
   Outcome outcome = Outcome::kOpen;
+  bool impatient = false;
 };
 
 // Attempts of one client; the index is the attempt's number.
@@ -53,12 +55,14 @@ class LedgerWriter {
   LedgerWriter& operator=(const LedgerWriter&) = delete;
 
   // Before the push is sent. Numbers are 0, 1, 2, ...
-  void Begin(uint64_t number) { Write(Outcome::kOpen, number); }
-  void End(uint64_t number, Outcome outcome) { Write(outcome, number); }
+  void Begin(uint64_t number, bool impatient = false);
+  void End(uint64_t number, Outcome outcome) {
+    Write(static_cast<char>(outcome), number);
+  }
 
  private:
   explicit LedgerWriter(int fd) : fd_(fd) {}
-  void Write(Outcome what, uint64_t number);
+  void Write(char letter, uint64_t number);
 
   const int fd_;
 };

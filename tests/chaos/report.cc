@@ -54,6 +54,7 @@ bool Summary::pass() const {
   uint64_t landed = 0;
   for (const auto& [kind, count] : faults_landed) landed += count;
   return error.empty() && verdict.clean() && divergent_replicas == 0 &&
+         unended == 0 && health.ok_while_failing == 0 &&
          landed >= faults_requested && verdict.acked > 0;
 }
 
@@ -62,6 +63,7 @@ std::string ToJson(const FaultRecord& fault) {
   object["event"] = "fault";
   object["kind"] = fault.kind;
   object["target"] = fault.target;
+  if (!fault.detail.empty()) object["detail"] = fault.detail;
   object["landed"] = fault.not_landed.empty();
   if (!fault.not_landed.empty()) object["reason"] = fault.not_landed;
   object["in_flight"] = fault.in_flight;
@@ -106,6 +108,12 @@ std::string ToJson(const Summary& summary) {
                        {"rows_fetched", summary.storage.rows_fetched},
                        {"merged_bytes", summary.storage.merged_bytes},
                        {"checkpoints", summary.storage.checkpoints}};
+  object["bulk_requests"] = summary.bulk_requests;
+  object["unended"] = summary.unended;
+  object["health"] = {{"samples", summary.health.samples},
+                      {"ok", summary.health.ok},
+                      {"while_failing", summary.health.while_failing},
+                      {"ok_while_failing", summary.health.ok_while_failing}};
   object["outage_ms"] = Object::object();
   for (const auto& [kind, outages] : summary.outages) {
     Object& entry = object["outage_ms"][kind];

@@ -11,6 +11,7 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "tests/chaos/oracle.h"
+#include "tests/chaos/request_checks.h"
 
 namespace paramo::chaos {
 
@@ -18,12 +19,13 @@ namespace paramo::chaos {
 struct FaultRecord {
   std::string kind;
   std::string target;
+  std::string detail;      // the variant of a storage fault
   uint64_t in_flight = 0;  // requests on the target when it came
   absl::Duration length;
   absl::Duration outage;     // longest time without an acknowledgement there
   absl::Duration recovered;  // from healing to the first progress of everybody
   // Pushes that failed or waited for it, though what it happened to is nothing
-  // that a push needs.
+  // that a push needs. For bit_rot, requests that failed.
   uint64_t hurt = 0;
   std::string not_landed;  // why it does not count; empty: it landed
 };
@@ -46,6 +48,9 @@ struct Summary {
   Verdict verdict;
   uint64_t divergent_replicas = 0;
   StorageWork storage;
+  uint64_t bulk_requests = 0;  // above the memory budget
+  uint64_t unended = 0;        // see CountUnended
+  HealthCounts health;
   std::map<std::string, std::vector<absl::Duration>> outages;
   absl::Duration duration;
   std::string error;  // why the run is no proof, whatever it counted

@@ -11,11 +11,15 @@
 #include "absl/time/clock.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "tests/chaos/bulk_load.h"
 #include "tests/chaos/clients.h"
 #include "tests/chaos/cluster.h"
+#include "tests/chaos/health_watch.h"
 #include "tests/chaos/inspect.h"
 #include "tests/chaos/judge.h"
 #include "tests/chaos/ledger.h"
+#include "tests/chaos/request_checks.h"
+#include "tests/chaos/scene.h"
 #include "tests/chaos/storage_watch.h"
 
 namespace paramo::chaos {
@@ -27,9 +31,6 @@ constexpr absl::Duration kSettled = absl::Milliseconds(250);
 constexpr uint64_t kSettledAcks = 3;
 // Clients that are not answered so long after a fault have failed.
 constexpr absl::Duration kRecoverWithin = absl::Seconds(60);
-// So has a cluster that is not whole. A server that flaps gets no replicas for
-// up to 30 s behind its last flap, and on a starved machine it flaps by itself.
-constexpr absl::Duration kWholeWithin = absl::Minutes(3);
 constexpr absl::Duration kClientsStopWithin = absl::Seconds(60);
 // Faults that do not land are tried again, so many times in all.
 constexpr uint64_t kTriesPerFault = 4;
@@ -58,8 +59,11 @@ class Run {
   absl::Status Judge(Summary& summary);
 
  private:
-  std::vector<FaultKind> Usable(Summary& summary) const;
-  absl::StatusOr<FaultRecord> OneFault(FaultKind kind);
+  std::vector<FaultKind> Usable(const ClusterOptions& cluster,
+                                Summary& summary) const;
+  Scene MakeScene();
+  absl::StatusOr<FaultRecord> OneFault(FaultKind kind, Summary& summary);
+  absl::Status CheckRequests(int64_t whole_ns, Summary& summary);
   absl::Status WaitFor(absl::Duration duration);
   absl::Status WaitForAnswers(int64_t from_ns, const Concerns& target);
   Concerns On(const Fault& fault) const;
@@ -80,13 +84,16 @@ class Run {
   std::vector<int> server_of_shard_;
   std::unique_ptr<ChaosCluster> cluster_;
   std::unique_ptr<Clients> clients_;  // stopped before the cluster
+  std::unique_ptr<BulkLoad> bulk_;    // null without storage faults
+  std::unique_ptr<HealthWatch> health_;
+  int64_t health_judged_ns_ = 0;  // earlier samples are in the summary
 };
 
-std::vector<FaultKind> Run::Usable(Summary& summary) const {
+std::vector<FaultKind> Run::Usable(const ClusterOptions& cluster,
+                                   Summary& summary) const {
   std::vector<FaultKind> usable;
   for (FaultKind kind : options_.kinds) {
-    const absl::Status can =
-        CanHave(kind, isolation_, options_.store == "etcd");
+    const absl::Status can = CanHave(kind, isolation_, cluster);
     if (can.ok()) {
       usable.push_back(kind);
     } else {
@@ -97,7 +104,6 @@ std::vector<FaultKind> Run::Usable(Summary& summary) const {
 }
 
 absl::Status Run::Start(Summary& summary) {
-  kinds_ = Usable(summary);
   ClusterOptions cluster;
   cluster.servers = options_.servers;
   cluster.replicas = options_.replicas;
@@ -107,6 +113,9 @@ absl::Status Run::Start(Summary& summary) {
   cluster.short_log = options_.evict;
   cluster.old_server = options_.old_server;
   cluster.etcd = options_.store == "etcd";
+  cluster.failure_timeout = options_.failure_timeout;
+  kinds_ = Usable(cluster, summary);
+  cluster.scrub_often = absl::c_linear_search(kinds_, FaultKind::kBitRot);
   cluster.disk_bytes =
       DiskBytesFor(kinds_, cluster.keep_log ? options_.faults : 0);
   PARAMO_ASSIGN_OR_RETURN(
@@ -120,7 +129,24 @@ absl::Status Run::Start(Summary& summary) {
   for (int i = 0; i < options_.clients; ++i) {
     PARAMO_RETURN_IF_ERROR(clients_->Start());
   }
+  if (absl::c_any_of(kinds_, IsStorageFault)) {
+    PARAMO_ASSIGN_OR_RETURN(
+        bulk_, BulkLoad::Start(cluster_->address(), options_.durability,
+                               random_.Next()));
+  }
+  health_ = std::make_unique<HealthWatch>(cluster_->address());
   return absl::OkStatus();
+}
+
+Scene Run::MakeScene() {
+  return {.cluster = *cluster_,
+          .clients = *clients_,
+          .isolation = isolation_,
+          .interrupt = interrupt_,
+          .health = *health_,
+          .bulk = bulk_.get(),
+          .evicts_all = options_.evict,
+          .logs_all_pushes = options_.durability != "replicated"};
 }
 
 absl::Status Run::WaitFor(absl::Duration duration) {
@@ -170,7 +196,7 @@ Concerns Run::On(const Fault& fault) const {
   };
 }
 
-absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind) {
+absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind, Summary& summary) {
   const Concerns anybody = [](uint32_t, uint64_t) { return true; };
   PARAMO_RETURN_IF_ERROR(cluster_->WaitUntilWhole(kWholeWithin));
   storage_.Read(*cluster_);
@@ -179,33 +205,45 @@ absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind) {
   PARAMO_RETURN_IF_ERROR(WaitFor(
       absl::Milliseconds(static_cast<int64_t>(random_.Below(kPauseRangeMs)))));
   server_of_shard_ = cluster_->Shape().server_of_shard;
-  Scene scene{*cluster_, *clients_, isolation_};
+  Scene scene = MakeScene();
   Fault fault(kind, scene, random_);
 
   const int64_t begin_ns = MonotonicNanos();
-  PARAMO_RETURN_IF_ERROR(Annotate(fault.Inject(scene), Name(kind)));
+  const auto named = [&](const absl::Status& status) {
+    return Annotate(status, absl::StrCat(Name(kind), " of ", fault.target(),
+                                         fault.detail().empty() ? "" : ", ",
+                                         fault.detail()));
+  };
+  PARAMO_RETURN_IF_ERROR(named(fault.Inject(scene)));
   const int64_t injected_ns = MonotonicNanos();
   const absl::Status waited = WaitFor(fault.length());
   const int64_t healed_ns = MonotonicNanos();
-  PARAMO_RETURN_IF_ERROR(Annotate(fault.Heal(scene), Name(kind)));
+  PARAMO_RETURN_IF_ERROR(named(fault.Heal(scene)));
   PARAMO_RETURN_IF_ERROR(waited);
-  PARAMO_RETURN_IF_ERROR(cluster_->WaitUntilWhole(kWholeWithin));
+  PARAMO_RETURN_IF_ERROR(named(cluster_->WaitUntilWhole(kWholeWithin)));
+  const int64_t whole_again_ns = MonotonicNanos();
+  PARAMO_RETURN_IF_ERROR(named(fault.Finish(scene)));
   const Concerns on_target = On(fault);
   const Concerns& hurt = fault.victim() != 0 ? anybody : on_target;
-  PARAMO_RETURN_IF_ERROR(
-      Annotate(WaitForAnswers(MonotonicNanos(), hurt), Name(kind)));
+  PARAMO_RETURN_IF_ERROR(named(WaitForAnswers(whole_again_ns, hurt)));
   const int64_t end_ns = MonotonicNanos();
+  PARAMO_RETURN_IF_ERROR(named(CheckRequests(whole_again_ns, summary)));
 
   FaultRecord record;
   record.kind = Name(kind);
   record.target = fault.target();
+  record.detail = fault.detail();
   record.in_flight = InFlight(fault, begin_ns, injected_ns, healed_ns);
   record.length = fault.length();
   record.outage = clients_->LongestGap(begin_ns, end_ns, hurt);
   record.recovered = absl::Nanoseconds(end_ns - healed_ns);
   if (fault.harmless()) record.hurt = clients_->Hurt(whole_ns, end_ns);
+  if (kind == FaultKind::kBitRot) {
+    record.hurt = CountErrors(Requests(scene).histories(), whole_ns);
+  }
+  // A storage fault has its own proof, and is too slow to repeat for this.
   if (clients_->LeastAcked(Before(begin_ns, kSettled), begin_ns) == 0 &&
-      fault.victim() == 0) {
+      fault.victim() == 0 && !IsStorageFault(kind)) {
     record.not_landed = "a client was not being answered before";
   } else if (record.in_flight == 0) {
     record.not_landed = "nothing was in flight on its target";
@@ -213,6 +251,30 @@ absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind) {
     record.not_landed = fault.WhyNoEffect(scene);
   }
   return record;
+}
+
+// The next fault waits for all earlier requests, so that it cannot excuse one
+// that is stuck.
+absl::Status Run::CheckRequests(int64_t whole_ns, Summary& summary) {
+  Scene scene = MakeScene();
+  PARAMO_RETURN_IF_ERROR(WaitUntil(scene, "requests to end", [&] {
+    return !HasOpenRequest(Requests(scene).histories(), whole_ns);
+  }));
+  const std::vector<HealthSample> samples = health_->Samples(health_judged_ns_);
+  if (!samples.empty()) health_judged_ns_ = samples.back().end_ns;
+  // After the samples, so that no request looks open for longer than it was.
+  PARAMO_RETURN_IF_ERROR(clients_->Poll());
+  const Requests requests(scene);
+  summary.unended += CountUnended(requests.histories(), whole_ns);
+  summary.health += JudgeHealth(requests.histories(), samples);
+  if (summary.unended > 0) {
+    return absl::DeadlineExceededError(
+        "requests reached their deadline although the cluster was whole");
+  }
+  if (summary.health.ok_while_failing > 0) {
+    return absl::InternalError("health was ok while requests failed");
+  }
+  return bulk_ == nullptr ? absl::OkStatus() : bulk_->status();
 }
 
 // Requests that met it: when it came, or, if it lasts, while it lasted. A
@@ -233,9 +295,11 @@ uint64_t Run::InFlight(const Fault& fault, int64_t begin_ns,
 void Run::Tell(const FaultRecord& fault) {
   report_.Json(ToJson(fault));
   report_.Text(absl::StrFormat(
-      "%-16s %-12s %4d in flight, held %.2f s, outage %.0f ms%s%s", fault.kind,
-      fault.target, fault.in_flight, absl::ToDoubleSeconds(fault.length),
+      "%-16s %-12s %4d in flight, held %.2f s, outage %.0f ms%s%s%s%s",
+      fault.kind, fault.target, fault.in_flight,
+      absl::ToDoubleSeconds(fault.length),
       absl::ToDoubleMilliseconds(fault.outage),
+      fault.detail.empty() ? "" : "; ", fault.detail,
       fault.not_landed.empty() ? "" : "; does not count: ", fault.not_landed));
 }
 
@@ -256,7 +320,7 @@ absl::Status Run::Faults(Summary& summary) {
     }
     const FaultKind kind = round.back();
     round.pop_back();
-    PARAMO_ASSIGN_OR_RETURN(const FaultRecord fault, OneFault(kind));
+    PARAMO_ASSIGN_OR_RETURN(const FaultRecord fault, OneFault(kind, summary));
     summary.Add(fault);
     landed += fault.not_landed.empty() ? 1 : 0;
     Tell(fault);
@@ -269,6 +333,8 @@ absl::Status Run::Faults(Summary& summary) {
 }
 
 absl::Status Run::Judge(Summary& summary) {
+  health_.reset();
+  if (bulk_ != nullptr) bulk_->Stop();
   absl::Status status = clients_->StopAll(kClientsStopWithin);
   if (absl::Status polled = clients_->Poll(); status.ok()) status = polled;
   absl::Status whole = cluster_->WaitUntilWhole(kWholeWithin);
@@ -277,6 +343,11 @@ absl::Status Run::Judge(Summary& summary) {
   // Reading the tables back would count as fetches.
   storage_.Read(*cluster_);
   summary.storage = storage_.Total(*cluster_);
+  if (bulk_ != nullptr) {
+    summary.bulk_requests = bulk_->history().size();
+    status.Update(bulk_->PullAll());
+    status.Update(bulk_->status());
+  }
   // What cannot be read is not there.
   auto evidence = Gather(*cluster_, layout_, rule_);
   if (status.ok()) status = evidence.status();

@@ -33,6 +33,7 @@ struct RunOptions {
   std::string rule = "sgd";
   bool evict = false;      // tables do not fit into memory
   std::string old_server;  // see ClusterOptions
+  absl::Duration failure_timeout;
 };
 
 // Blocks until the run is over; its findings are in the summary, and so is what

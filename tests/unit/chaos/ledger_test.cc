@@ -29,12 +29,14 @@ TEST_F(LedgerTest, WhatIsWrittenIsReadWhileItGrows) {
   auto writer = LedgerWriter::Create(path());
   ASSERT_TRUE(writer.ok()) << writer.status();
   LedgerReader reader(path());
-  for (uint64_t n : {0, 1, 2, 3}) (*writer)->Begin(n);
+  for (uint64_t n : {0, 1, 2, 3}) (*writer)->Begin(n, /*impatient=*/n == 2);
   (*writer)->End(2, Outcome::kFailed);
   ASSERT_TRUE(reader.Poll().ok());
   ASSERT_EQ(reader.history().size(), 4u);
   EXPECT_EQ(reader.history()[2].outcome, Outcome::kFailed);
   EXPECT_EQ(reader.history()[0].outcome, Outcome::kOpen);
+  EXPECT_TRUE(reader.history()[2].impatient);
+  EXPECT_FALSE(reader.history()[0].impatient);
   (*writer)->End(0, Outcome::kAcked);
   (*writer)->End(1, Outcome::kUnknown);
   ASSERT_TRUE(reader.Poll().ok());

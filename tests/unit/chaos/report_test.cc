@@ -36,7 +36,8 @@ TEST(Report, TheLastLineHasTheseFieldsAndNoOthers) {
                   "seed", "faults_requested", "faults_landed", "skipped",
                   "attempted", "acked", "failed", "unknown", "found", "lost",
                   "duplicated", "recovered", "unexpected", "divergent_replicas",
-                  "storage", "outage_ms", "seconds", "pass"));
+                  "storage", "bulk_requests", "unended", "health", "outage_ms",
+                  "seconds", "pass"));
   EXPECT_EQ(json["faults_landed"]["stop"], 2);
   EXPECT_EQ(json["outage_ms"]["stop"]["n"], 2);
   EXPECT_EQ(json["outage_ms"]["stop"]["p50"], 20);
