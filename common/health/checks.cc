@@ -267,8 +267,8 @@ Result FindTroubles(const Observation& seen, bool affects_clients,
   std::map<std::string, std::pair<const Trouble*, Names>> by_activity;
   bool is_reported = false;
   for (const Process& process : seen.processes) {
-    is_reported |= process.metrics.contains(
-        R"(paramo_requests_failing{activity="push"})");
+    is_reported |=
+        process.metrics.contains(R"(paramo_requests_failing{activity="push"})");
     for (const Trouble& trouble : process.troubles) {
       if (trouble.affects_clients != affects_clients) continue;
       auto& [oldest, addresses] = by_activity[trouble.activity];
@@ -321,10 +321,10 @@ Result StorageFault(const Observation& seen, const std::string& metric,
 }
 
 Result Disks(const Observation& seen) {
-  return StorageFault(seen, "paramo_disk_full", "none is full",
-                      "full, so pushes are refused",
-                      "drop a table, delete rows or other files, or enlarge the "
-                      "disk or its quota");
+  return StorageFault(
+      seen, "paramo_disk_full", "none is full", "full, so pushes are refused",
+      "drop a table, delete rows or other files, or enlarge the "
+      "disk or its quota");
 }
 
 Result Flushes(const Observation& seen) {

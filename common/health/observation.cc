@@ -11,7 +11,7 @@
 namespace paramo::health {
 namespace {
 
-// A protobuf string must be valid UTF-8, and a cause may have been cut anywhere.
+// A protobuf string must be valid UTF-8, and a cause may be cut anywhere.
 std::string ToAscii(std::string text) {
   std::ranges::replace_if(text, std::not_fn(absl::ascii_isprint), '?');
   return text;

@@ -134,7 +134,9 @@ std::map<std::string, Fault> FaultsByAlert() {
         },
         "push on s1, s2: no memory"}},
       {"ParamoWorkStalled",
-       {[](Cluster& c) { c.seen.processes[0].troubles = {{"drain", "stuck"}}; },
+       {[](Cluster& c) {
+          c.seen.processes[0].troubles = {{"drain", "stuck"}};
+        },
         "drain on c: stuck"}},
       {"ParamoReplicasDamaged",
        {[](Cluster& c) { c.Set(2, "paramo_damaged_shards", 1); },

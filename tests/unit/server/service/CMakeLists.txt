@@ -9,6 +9,10 @@ paramo_test(server_allocations
   SOURCES allocations_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
   LABELS unit)
+paramo_test(server_health
+  SOURCES request_health_test.cc
+  DEPS paramo::server_service paramo::proto
+  LABELS unit)
 paramo_test(server_pacing
   SOURCES pacing_test.cc
   DEPS paramo::server_service
