@@ -7,6 +7,7 @@
 
 #include "client/core/calls/errors.h"
 #include "client/core/calls/wire_request.h"
+#include "client/core/control/tried.h"
 #include "common/base/limits.h"
 #include "common/routing/routing.h"
 #include "tests/unit/client/core/calls.h"
@@ -744,6 +745,52 @@ TEST_F(DeliveryTest, SaysWhatItWaitsForAfterFiveSeconds) {
             std::string::npos)
       << effects_.log[0];
   EXPECT_NE(effects_.log[0].find("server-"), std::string::npos);
+}
+
+TEST_F(DeliveryTest, AMissedDeadlineNamesTheRefusalBeforeTheLastTimeout) {
+  for (const bool server_times_out : {false, true}) {
+    auto call = Pull(absl::Seconds(1));
+    Reply(TakeOne(),
+          Refusal(absl::StatusCode::kResourceExhausted, Reason::kOverloaded));
+    AdvanceToNextWake();
+    if (server_times_out) {
+      SectionResult late =
+          Refusal(absl::StatusCode::kDeadlineExceeded, Reason::kDeadline);
+      late.message = "late";
+      Reply(TakeOne(), late);
+    } else {
+      delivery_.OnFailure(TakeOne().flight, absl::DeadlineExceededError("late"),
+                          false, now_, effects_);
+    }
+    Advance(absl::Seconds(1));
+    const Status status = MakeStatus(*call, now_);
+    EXPECT_EQ(status.code(), Code::kDeadlineExceeded);
+    EXPECT_NE(status.message().find("RESOURCE_EXHAUSTED: refused"),
+              std::string::npos)
+        << status.message();
+  }
+}
+
+TEST_F(DeliveryTest, APushBehindARefusedOneNamesThatRefusal) {
+  Push();
+  Reply(TakeOne(),
+        Refusal(absl::StatusCode::kResourceExhausted, Reason::kOverloaded));
+  auto behind = Push(absl::Milliseconds(10));
+  Advance(absl::Milliseconds(10));
+  ASSERT_TRUE(Done(behind));
+  EXPECT_NE(MakeStatus(*behind, now_).message().find("RESOURCE_EXHAUSTED"),
+            std::string::npos);
+}
+
+TEST(LastCause, AddsTheLastOtherErrorToATimeout) {
+  LastCause errors;
+  const absl::Status late = absl::DeadlineExceededError("late");
+  EXPECT_EQ(errors.Explain(late), late);
+  const absl::Status standby = absl::UnavailableError("not the leader");
+  EXPECT_EQ(errors.Explain(standby), standby);
+  EXPECT_EQ(errors.Explain(late),
+            absl::DeadlineExceededError(
+                "late; last error: UNAVAILABLE: not the leader"));
 }
 
 TEST_F(DeliveryTest, AFinalConnectionErrorFailsThePushAndFillsItsNumber) {

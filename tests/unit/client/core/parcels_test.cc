@@ -67,6 +67,14 @@ TEST_F(BundlesTest, EarlierServersGetASectionPerTable) {
               ElementsAre(ElementsAre(0), ElementsAre(1)));
 }
 
+TEST_F(BundlesTest, ASectionNeedsAtMost16MiBOfRowsOnItsServer) {
+  auto handle = std::make_shared<TableHandle>(*MakeHandle(1, 1));
+  handle->stored_row_bytes = 64 << 10;  // 256 of the 1,000 rows
+  call_.parts.push_back(PushOf(handle, keys_, values_, 1));
+  ASSERT_EQ(Parcels().size(), 4U);
+  EXPECT_EQ(call_.parcels[0].end, 256U);
+}
+
 TEST_F(BundlesTest, EachDurabilityHasItsOwn) {
   Push(1, 1, Durability::kSynced);
   Push(2);

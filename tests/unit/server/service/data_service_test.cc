@@ -251,8 +251,8 @@ TEST_F(DataServiceTest, BeyondTheBudgetIsRefusedAndNothingIsHeld) {
   auto push = Send(Push(keys, 1));  // 1.6 MB against a budget of 1 MiB
   EXPECT_EQ(push->reply->code,
             static_cast<uint32_t>(absl::StatusCode::kResourceExhausted));
-  EXPECT_THAT(push->reply->message, HasSubstr("try again"));
-  EXPECT_EQ(Refused(Reason::kOverloaded), 1u);
+  EXPECT_THAT(push->reply->message, HasSubstr("--held-bytes"));
+  EXPECT_EQ(Refused(Reason::kTooLarge), 1u);
   EXPECT_EQ(held_.held(), 0u);
   EXPECT_EQ(Send(Push({KeyOn(0)}, 1))->reply->push[0].header.code, 0u);
 }

@@ -83,6 +83,20 @@ TEST_F(RoundMemoryTest, WhatFindsNoRoomIsRefusedAndNamesTheWayOut) {
   EXPECT_THAT(h_.Row(keys_[0]), Each(-1));
 }
 
+TEST_F(RoundMemoryTest, AnOpenRoundThatNeverFindsRoomIsRefusedAsTooLarge) {
+  BudgetCharge rounds;
+  ASSERT_TRUE(held_.TryCharge(kBudget / 2 + 1, rounds));
+  const auto spilled = file_->Allocate(RoundFile::kChunkBytes);
+  const std::vector<float> ones(keys_.size() * kDim, 1);
+  wire::SectionHeader open = Step(h_, 100, 1, true);
+  wire::SectionHeader later = Step(h_, 101, 1, true);
+  later.clock = 1;
+  EXPECT_EQ(h_.Push(open, keys_, ones)->reason(), Reason::kOverloaded);
+  h_.clock().Advance(absl::Seconds(20));
+  EXPECT_EQ(h_.Push(open, keys_, ones)->reason(), Reason::kTooLarge);
+  EXPECT_EQ(h_.Push(later, keys_, ones)->reason(), Reason::kOverloaded);
+}
+
 TEST_F(RoundMemoryTest, DamageOnTheDiskIsFoundBeforeTheRoundCloses) {
   BudgetCharge requests;
   ASSERT_TRUE(held_.TryCharge(kBudget, requests));

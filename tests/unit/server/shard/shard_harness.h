@@ -86,12 +86,14 @@ class ShardHarness {
     options.round_memory = round_memory_;
     options.port = &port_;
     options.store = store_;
+    options.row_memory = row_memory_;
     shard_ = std::make_unique<Shard>(options);
     port_.SetShard(shard_.get());
   }
 
   // Of the shard that Restart or MakeShard makes next.
   void SetRoundMemory(RoundMemory* memory) { round_memory_ = memory; }
+  void SetRowMemory(RowMemory* memory) { row_memory_ = memory; }
 
   // Makes the view's table another version of itself; Apply brings it.
   void SetTable(const std::function<void(v1::TableSpec&)>& change) {
@@ -101,6 +103,7 @@ class ShardHarness {
   }
 
   Shard& shard() { return *shard_; }
+  FakeClock& clock() { return clock_; }
   InstantPort& port() { return port_; }
   // Another takeover, by this server.
   void NextTerm() {
@@ -434,6 +437,7 @@ class ShardHarness {
   Budget held_{kHeldBytesDefault};
   RoundMemory in_memory_{held_, nullptr};
   RoundMemory* round_memory_ = &in_memory_;
+  RowMemory* row_memory_ = nullptr;
   RoundBoard rounds_;
   v1::Table spec_;
   ClusterView view_;

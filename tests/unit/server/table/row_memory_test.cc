@@ -27,6 +27,36 @@ TEST(RowMemory, LargeTablesShareWhatSmallOnesLeave) {
   EXPECT_EQ(memory.used(), 100u);
 }
 
+TEST(RowMemory, OverheadAloneNeverOvercommitsIt) {
+  RowMemory memory(1000);
+  RowMemory::Account table(memory);
+  table.Set({.rows = 375, .overhead = 5000});  // 875 of the overhead count
+  EXPECT_FALSE(memory.overcommitted());
+  table.Set({.rows = 376, .overhead = 5000});
+  EXPECT_TRUE(memory.overcommitted());
+}
+
+TEST(LoadGate, GrantsTicketsOfAnySizeInOrder) {
+  LoadGate gate(/*limit_bytes=*/100);
+  std::atomic<bool> signal = false;
+  const auto enter = [&](uint64_t bytes) {
+    return std::make_unique<LoadGate::Ticket>(gate, bytes, signal);
+  };
+  auto first = enter(99), huge = enter(5000), gone = enter(1);
+  auto second = enter(100), third = enter(1);
+  EXPECT_TRUE(first->granted() && huge->granted());
+  gone.reset();
+  first.reset();
+  EXPECT_FALSE(signal || second->granted());
+  huge.reset();
+  EXPECT_TRUE(signal && second->granted());
+  EXPECT_FALSE(third->granted());
+  second.reset();
+  EXPECT_TRUE(third->granted());
+  third->Cover(100);
+  EXPECT_FALSE(enter(1)->granted());
+}
+
 TEST(RowMemory, ATableReleasesMemoryToALaterOne) {
   constexpr uint64_t kCapacity = 8 << 20;
   RowMemory memory(kCapacity);

@@ -89,6 +89,25 @@ TEST_P(TableScanTest, AListingHasTheRowsOfTheMomentItBegan) {
   }
 }
 
+TEST_P(TableScanTest, ListingsThatStopEarlyAddUpToAllRows) {
+  while (history_.lsn() < 100) history_.Step();
+  history_.stored().EvictAll();
+  Disturb(10);
+  std::vector<Key> expected, listed;
+  for (const auto& [key, record] : Records(history_.twin())) {
+    expected.push_back(key);
+  }
+  for (std::optional<Key> from = 0; from;) {
+    KeyListing listing(table_, *from, /*limit=*/1000);
+    const std::vector<Key> keys =
+        listing.Finish([&] { return random_.Below(2) == 0; }).value();
+    listed.insert(listed.end(), keys.begin(), keys.end());
+    ASSERT_TRUE(!listing.next() || *listing.next() > *from);
+    from = listing.next();
+  }
+  EXPECT_EQ(listed, expected);
+}
+
 // A record's last use is its lsn, unless it was assigned.
 TEST_P(TableScanTest, FindsTheStoredKeysThatWereNotUsedLately) {
   while (history_.lsn() < 100) history_.Step();
