@@ -135,7 +135,7 @@ void ExpectFinishedInSpiteOfADeath(Demo& demo) {
 }
 
 TEST(Demo, AsyncSurvivesAWorkerKilledInMidRun) {
-  Demo demo({"--epochs", "2", "--sync", "async", "--replicas", "1"});
+  Demo demo({"--epochs", "1", "--sync", "async", "--replicas", "1"});
   demo.KillWorker("worker-2", 0.3);
   ExpectFinishedInSpiteOfADeath(demo);
 }

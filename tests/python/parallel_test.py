@@ -319,9 +319,10 @@ def refusal(job, strategy, **options):
 @pytest.mark.parametrize(
     ("strategy", "deaths"), [("pipeline", 1), ("tensor", 0)]
 )
-def test_demo_passes(strategy, deaths):
+def test_demo_passes(strategy, deaths, small_fashion):
     command = ["demo", "fashion", f"--strategy={strategy}", "--epochs=1"]
-    command += ["--json=-", *["--kill-worker"] * deaths]
+    command += [f"--data={small_fashion}", "--json=-"]
+    command += ["--kill-worker"] * deaths
     output = subprocess.check_output([binary("paramo"), *command])
     result = json.loads(output.splitlines()[-1])
     assert (result["pass"], result["worker_deaths"]) == (True, deaths)

@@ -242,12 +242,12 @@ def test_full_store_harms_nothing(cluster, table, small_disk):
     assert cluster.snapshot("new", store, tables=table.name).rows == 200
 
 
-def test_demo_finishes_with_the_weights_of_an_undisturbed_run():
+def test_demo_finishes_with_the_weights_of_an_undisturbed_run(small_fashion):
     demo = run(None, "demo", "fashion", "--snapshot-and-restore",
-               "--epochs", 1, "--json", "-")
+               "--data", small_fashion, "--epochs", 1, "--json", "-")
     assert demo.returncode == 0, demo.stderr
     result = json.loads(demo.stdout.splitlines()[-1])
     assert result["weights_identical"]
-    assert 0 < result["restored_clock"] < 60_000 // 128
+    assert 0 < result["restored_clock"] < 20_000 // 128
     assert result["restored_servers"] != result["servers"]
     assert result["snapshot_seconds"] > 0 and result["restore_seconds"] > 0

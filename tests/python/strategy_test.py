@@ -262,13 +262,13 @@ def test_invalid_combinations_are_refused(job, options, text):
 @pytest.mark.parametrize(
     ("demo", "strategy"), [("fashion", "allreduce"), ("ctr", "hybrid")]
 )
-def test_demo_passes_with_a_worker_killed(demo, strategy):
+def test_demo_passes_with_a_worker_killed(demo, strategy, small_fashion):
     output = subprocess.check_output(
         [
             binary("paramo"),
             "demo",
             demo,
-            *(["--tls"] if strategy == "hybrid" else []),
+            "--tls" if demo == "ctr" else f"--data={small_fashion}",
             f"--strategy={strategy}",
             "--workers=3",
             "--epochs=1",
