@@ -64,7 +64,7 @@ rocksdb::Status SyncedDb::Reopen() {
   std::error_code ignored;  // Open reports the cause
   if (std::filesystem::space(dir_, ignored).available < needed ||
       !ReservedSpace(dir_).GrowTo(needed)) {
-    return rocksdb::Status::NoSpace(dir_);
+    return rocksdb::Status::NoSpace(dir_, "free space or raise the quota");
   }
   db_.reset();
   PARAMO_RETURN_IF_ERROR(Open());

@@ -18,6 +18,16 @@
 #include "server/shard/shard.h"
 
 namespace paramo {
+namespace {
+
+bool HasDirtyStubs(const ShardTables& tables) {
+  for (const auto& [id, table] : tables) {
+    if (table->pool(TableShard::Part::kStubs).dirty() > 0) return true;
+  }
+  return false;
+}
+
+}  // namespace
 
 // ---- Holding rows -----------------------------------------------------------
 
@@ -210,7 +220,10 @@ void Shard::KeepBudgets() {
       UpdateDirty();
     });
   }
-  wants_flush_.store(result.needs_flush && bootstrap_.may_flush(),
+  const bool needs_flush = options_.port->CheckDisk().ok()
+                               ? result.needs_flush
+                               : HasDirtyStubs(tables_);
+  wants_flush_.store(needs_flush && bootstrap_.may_flush(),
                      std::memory_order_relaxed);
   memory_pressure_.store(bootstrap_.may_flush() ? result.pressure : 0,
                          std::memory_order_relaxed);

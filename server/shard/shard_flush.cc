@@ -61,12 +61,21 @@ void Shard::Collect(size_t rows_max, std::function<void(ShardFlush)> done) {
 }
 
 // Rows may reach the store before a sweep comes past them: the state that goes
-// with the sweep is then older than they are, as it is of others.
+// with the sweep is then older than they are, as it is of others. On a full
+// disk only deletions do so, because storing them lets the store free space.
 void Shard::CollectLeaving(size_t rows_max,
                            std::function<void(ShardFlush)> done) {
   Post([this, rows_max, done = std::move(done)] {
     ShardFlush flush;
     flush.shard = options_.id;
+    if (!options_.port->CheckDisk().ok()) {
+      for (const auto& [id, table] : tables_) {
+        if (!bootstrap_.may_flush()) break;
+        flush_.CollectLeaving(*table, TableShard::Part::kStubs,
+                              rows_max - flush.rows.size(), flush);
+      }
+      return Give(std::move(flush), done);
+    }
     for (TableShard* table : evictor_.budgeted()) {
       for (const auto part : TableShard::kParts) {
         const size_t wanted = evictor_.RowsToStore(*table, part);

@@ -36,6 +36,16 @@ ShardFlush CollectFrom(FlushSource& source, Collecting collect,
   return flush.get();
 }
 
+// The largest batch that leaves `spare_bytes` of the disk's room; 0 if none.
+size_t LargestBatch(const WriteBehindOptions& options, size_t spare_bytes) {
+  size_t bytes = options.bytes_per_ingest;
+  while (options.may_write && !options.may_write(bytes + spare_bytes)) {
+    bytes -= bytes / 8 + 1;
+    if (bytes < kBatchBytesMin) return 0;
+  }
+  return bytes;
+}
+
 }  // namespace
 
 WriteBehind::WriteBehind(RowStore& store, const Clock& clock,
@@ -153,7 +163,12 @@ void WriteBehind::Run() {
 WriteBehind::Due WriteBehind::WhatIsDue(absl::Duration now) const {
   if (DirtyRows() == 0 || now < not_before_) return Due::kNothing;
   // The first round after a failure does not wait for its trigger again.
-  if (backoff_ > absl::ZeroDuration()) return Due::kAll;
+  // Deletions may fit on a full disk although the other rows do not.
+  if (backoff_ > absl::ZeroDuration()) {
+    const bool deletions_wait =
+        store_.disk_full() && last_due_ == Due::kAll && SomeWantFlush();
+    return deletions_wait ? Due::kLeaving : Due::kAll;
+  }
   const bool all = flush_all_waiters_ > 0 ||
                    UnstoredLogBytes() >= log_bytes_high_ ||
                    now - stored_until_ >= Interval();
@@ -229,7 +244,15 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
                         RowStore::Pace pace) {
   const Collecting collect =
       due == Due::kAll ? &FlushSource::Collect : &FlushSource::CollectLeaving;
-  const size_t bytes_max = BatchBytes();
+  size_t bytes_max = BatchBytes();
+  // Only the end of a pass releases the log. Any other batch leaves the last
+  // room of a full disk to deletes and to the merges that they make possible.
+  bool must_end_pass = false;
+  if (due == Due::kAll && store_.disk_full()) {
+    bytes_max = LargestBatch(options_, options_.bytes_per_ingest / 2);
+    must_end_pass = bytes_max == 0;
+    if (must_end_pass) bytes_max = LargestBatch(options_, /*spare_bytes=*/0);
+  }
   if (bytes_max == 0) {
     return NoteOutcome(0, 0, absl::ResourceExhaustedError("the disk is full"));
   }
@@ -252,7 +275,10 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
     given_by.push_back(source);
   }
   absl::Status status;
-  if (options_.before_ingest) status = options_.before_ingest();
+  if (must_end_pass && swept < sources.size()) {
+    status = absl::ResourceExhaustedError("the disk is full");
+  }
+  if (status.ok() && options_.before_ingest) status = options_.before_ingest();
   if (status.ok()) status = store_.Ingest(batch, pace);
   for (size_t i = 0; i < batch.size(); ++i) {
     given_by[i]->Flushed(batch[i], status);
