@@ -1,5 +1,7 @@
-"""On a full disk, servers refuse pushes, serve pulls and drops, and resume."""
+"""On a full disk, servers refuse pushes, serve pulls, deletes and drops, and
+resume. An exceeded quota is a full disk."""
 
+import contextlib
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -7,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from storage_cluster import StorageCluster, wait_until
+from storage_cluster import TIMEOUT, StorageCluster, wait_until
 
 import paramo
 
@@ -22,9 +24,11 @@ class Blocks:
     A lost push leaves its rows at 0, and one applied twice leaves them at 2.
     """
 
-    def __init__(self, client: paramo.Cluster, name: str) -> None:
+    def __init__(self, client: paramo.Cluster, name: str,
+                 memory_budget: int = 0) -> None:
         self.name = name
-        self.table = client.table(name, dim=DIM, rule=paramo.SGD(lr=1))
+        self.table = client.table(name, dim=DIM, rule=paramo.SGD(lr=1),
+                                  memory_budget=memory_budget)
         self.acknowledged: list[np.ndarray] = []
         self.next_key = 0
 
@@ -51,16 +55,13 @@ class Blocks:
         np.testing.assert_array_equal(np.unique(rows), [1])
 
 
-@pytest.fixture(params=[1, 2], ids=["one_server", "two_replicas"])
-def nodes(request: pytest.FixtureRequest,
-          tmp_path: Path) -> Iterator[StorageCluster]:
-    """A cluster in which each server has a tmpfs of its own."""
-    cluster = StorageCluster(tmp_path, servers=request.param,
-                             flags=["--flush-interval=200ms"])
-    disks = [tmp_path / f"{name}.disk" for name in cluster.servers]
+@contextlib.contextmanager
+def small_disks(root: Path, names: list[str], mib: int) -> Iterator[None]:
+    """Makes each of `names` in `root` a tmpfs of its own."""
+    disks = [root / f"{name}.disk" for name in names]
     for disk in disks:
         disk.mkdir()
-    script = (f'for disk; do mount -t tmpfs -o size={DISK_MIB}m none "$disk" '
+    script = (f'for disk; do mount -t tmpfs -o size={mib}m none "$disk" '
               "|| exit; done; echo ready; exec cat")
     with subprocess.Popen(["unshare", "--mount", "sh", "-c", script, "sh",
                            *disks], stdin=subprocess.PIPE,
@@ -68,12 +69,36 @@ def nodes(request: pytest.FixtureRequest,
         assert holder.stdout is not None
         if holder.stdout.readline() != b"ready\n":
             pytest.skip("mounting a file system needs root")
-        for name, disk in zip(cluster.servers, disks, strict=True):
-            (tmp_path / name).symlink_to(f"/proc/{holder.pid}/root{disk}")
-        with cluster:
+        for name, disk in zip(names, disks, strict=True):
+            (root / name).symlink_to(f"/proc/{holder.pid}/root{disk}")
+        yield
+
+
+@pytest.fixture(params=[1, 2], ids=["one_server", "two_replicas"])
+def nodes(request: pytest.FixtureRequest,
+          tmp_path: Path) -> Iterator[StorageCluster]:
+    """A cluster in which each server has a tmpfs of its own."""
+    cluster = StorageCluster(tmp_path, servers=request.param,
+                             flags=["--flush-interval=200ms"])
+    with small_disks(tmp_path, cluster.servers, DISK_MIB), cluster:
+        cluster.start()
+        wait_for_replicas(cluster)
+        yield cluster
+
+
+@contextlib.contextmanager
+def under_quota(root: Path, full: str,
+                *defines: str) -> Iterator[StorageCluster]:
+    """A cluster in which the process `full` has a quota of 256 MiB."""
+    library = root / "quota.so"
+    subprocess.run(["c++", "-shared", "-fPIC", *defines, "-o", library,
+                    Path(__file__).with_name("quota_preload.cc")], check=True)
+    cluster = StorageCluster(root, flags=["--flush-interval=200ms"])
+    with small_disks(root, [full], 256), cluster:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("LD_PRELOAD", str(library))
             cluster.start()
-            wait_for_replicas(cluster)
-            yield cluster
+        yield cluster
 
 
 @pytest.fixture
@@ -89,13 +114,17 @@ def wait_for_replicas(nodes: StorageCluster) -> None:
         for shard in nodes.cli("shard", "list")), period=0.1)
 
 
-def fill_disks(nodes: StorageCluster) -> None:
+def fill_disk(folder: Path) -> None:
     """Takes all the space that is free now."""
+    with open(folder / "filler", "ab", buffering=0) as filler:
+        with pytest.raises(OSError, match="No space left"):
+            while True:
+                filler.write(bytes(1 << 20))
+
+
+def fill_disks(nodes: StorageCluster) -> None:
     for name in nodes.servers:
-        with open(nodes.root / name / "filler", "ab", buffering=0) as filler:
-            with pytest.raises(OSError, match="No space left"):
-                while True:
-                    filler.write(bytes(1 << 20))
+        fill_disk(nodes.root / name)
 
 
 def delete_fillers(nodes: StorageCluster) -> None:
@@ -150,6 +179,116 @@ def test_dropping_a_table_resumes_pushes(nodes: StorageCluster,
     dropped.check()
     client.drop("dropped")
     expect_recovery(nodes, kept)
+
+
+@pytest.mark.parametrize(("nodes", "budget"), [(1, 4 << 20), (2, 0)],
+                         ids=["evicted", "two_replicas"], indirect=["nodes"])
+def test_deleting_rows_resumes_pushes(nodes: StorageCluster,
+                                      client: paramo.Cluster,
+                                      budget: int) -> None:
+    blocks = Blocks(client, "shrunk", budget)
+    blocks.push_until_refused(deadline=2)
+    # Every file keeps some of its rows.
+    keys = np.arange(blocks.next_key)
+    blocks.table.delete(keys[keys % 4 != 0])
+    blocks.acknowledged = [block[::4] for block in blocks.acknowledged]
+    expect_recovery(nodes, blocks)
+    assert not blocks.table.pull(keys[1::4]).any()
+
+
+@pytest.mark.parametrize("deleted", ["stored", "unstored"])
+def test_deletes_make_room_for_rows_that_do_not_fit(tmp_path: Path,
+                                                    deleted: str) -> None:
+    nodes = StorageCluster(tmp_path, flags=["--flush-interval=1h",
+                                            "--flush-log-bytes=1GiB",
+                                            "--log-segment-bytes=1MiB"])
+    with small_disks(tmp_path, nodes.servers, DISK_MIB), nodes:
+        blocks = {}
+        for name, pushes in [("stored", 80), ("unstored", 48)]:
+            if blocks:
+                nodes.stop()
+            nodes.start()
+            with paramo.connect(nodes.address, timeout=60) as client:
+                blocks[name] = Blocks(client, name)
+                for _ in range(pushes):
+                    blocks[name].push()
+        # The reserve adds 8 MiB, of which 4 are for control records. The
+        # 12 MiB of rows in the log do not fit.
+        filler = tmp_path / "server-1" / "filler"
+        filler.write_bytes(bytes(shutil.disk_usage(filler.parent).free
+                                 - (1 << 20)))
+        wait_until(lambda: "could not be stored" in nodes.output("server-1"))
+        with paramo.connect(nodes.address, timeout=60, deadline=60) as client:
+            gone = blocks.pop(deleted)
+            client.table(deleted).delete(np.arange(gone.next_key))
+            kept, = blocks.values()
+            kept.table = client.table(kept.name)
+            expect_recovery(nodes, kept)
+
+
+@pytest.mark.parametrize("nodes", [2], indirect=True)
+def test_a_flood_of_deletes_leaves_room_for_a_drop(
+        nodes: StorageCluster, client: paramo.Cluster) -> None:
+    kept, dropped = Blocks(client, "kept"), Blocks(client, "dropped")
+    kept.push()
+    dropped.push_until_refused(deadline=2)
+    for first in range(1, 41):  # 32 MB of keys, twice the free space
+        with contextlib.suppress(paramo.DeadlineExceeded):
+            kept.table.delete(np.arange(100_000) + (first << 32), deadline=0.1)
+    client.drop("dropped")
+    expect_recovery(nodes, kept)
+
+
+@pytest.mark.parametrize("remedy", ["raise", "delete"])
+def test_an_exceeded_quota_is_a_full_disk(tmp_path: Path, remedy: str) -> None:
+    with (under_quota(tmp_path, "server-1") as nodes,
+          paramo.connect(nodes.address, timeout=60, deadline=60) as client):
+        blocks = Blocks(client, "kept")
+        blocks.push()
+        if remedy == "raise":
+            fill_disks(nodes)
+        blocks.push_until_refused(deadline=2)
+        assert "quota exceeded" in nodes.output("server-1")
+        assert "raise the quota" in nodes.output("server-1")
+        blocks.check()
+        if remedy == "raise":
+            delete_fillers(nodes)
+        else:
+            blocks.table.delete(np.concatenate(blocks.acknowledged[1:]))
+            del blocks.acknowledged[1:]
+        expect_recovery(nodes, blocks)
+
+
+def test_the_reserve_is_real_where_fallocate_reserves_nothing(
+        tmp_path: Path) -> None:
+    with under_quota(tmp_path, "server-1", "-DSPARSE_FALLOCATE") as nodes:
+        files = Path(f"/proc/{nodes.processes['server-1'].pid}/fd")
+        reserved = []
+        for file in files.iterdir():
+            with contextlib.suppress(FileNotFoundError):  # closed since
+                if "/reserve-" in str(file.readlink()):
+                    reserved.append(file.stat().st_blocks * 512)
+        assert reserved == [64 << 20]
+
+
+def test_a_coordinator_restarts_intact_after_an_exceeded_quota(
+        tmp_path: Path) -> None:
+    with (under_quota(tmp_path, "coordinator", "-DSPARSE_FALLOCATE") as nodes,
+          paramo.connect(nodes.address, timeout=60, deadline=60) as client):
+        blocks = Blocks(client, "kept")
+        fill_disk(tmp_path / "coordinator")
+        # Until the last page of its write-ahead log is full.
+        with (paramo.connect(nodes.address, timeout=3, deadline=3) as hasty,
+              pytest.raises(paramo.ParamoError)):
+            for i in range(1000):
+                hasty.table(f"t{i}", dim=1)
+                hasty.drop(f"t{i}")
+        assert nodes.processes.pop("coordinator").wait(TIMEOUT) != 0
+        assert "No space left" in nodes.output("coordinator")
+        (tmp_path / "coordinator" / "filler").unlink()
+        nodes.start()
+        Blocks(client, "later").push()
+        expect_recovery(nodes, blocks)
 
 
 def test_a_kill_on_a_full_disk_loses_no_acknowledged_push(

@@ -169,6 +169,16 @@ TEST_F(DiskGuardTest, AllowsWritesThatLeaveRoomForControlRecords) {
   EXPECT_FALSE(guard_->MayWrite(1));
 }
 
+TEST_F(DiskGuardTest, AdmitsDeletesUntilTheyCouldFillTheDisk) {
+  Take(27 * kMiB);
+  Open();
+  guard_->Stop();  // so that the half second does not end
+  // 3 MiB may be written, and a delete counts four times its keys.
+  EXPECT_TRUE(guard_->AdmitDelete(kMiB / 2));
+  EXPECT_FALSE(guard_->AdmitDelete(kMiB / 4));
+  EXPECT_TRUE(guard_->AdmitDelete(kMiB / 8));
+}
+
 TEST_F(DiskGuardTest, ADropMayUseHalfOfTheControlSpace) {
   Open();
   Take(27 * kMiB);
