@@ -1,10 +1,10 @@
 # Faults in real processes, and the checker of what they promised.
 add_library(paramo_tests_chaos STATIC
-  bulk_load.cc client_load.cc clients.cc cluster.cc cluster_shape.cc faults.cc
-  file_damage.cc health_watch.cc inspect.cc isolation.cc judge.cc ledger.cc
-  oracle.cc proxy.cc proxy_link.cc replay.cc report.cc request_checks.cc run.cc
-  scalar_rule.cc scene.cc shard_logs.cc socket_owner.cc storage_faults.cc
-  storage_watch.cc)
+  bulk_load.cc bulk_model.cc client_load.cc clients.cc cluster.cc
+  cluster_shape.cc faults.cc file_damage.cc health_watch.cc inspect.cc
+  isolation.cc judge.cc ledger.cc oracle.cc proxy.cc proxy_link.cc replay.cc
+  report.cc request_checks.cc run.cc scalar_rule.cc scene.cc shard_logs.cc
+  socket_owner.cc storage_faults.cc storage_watch.cc)
 target_include_directories(paramo_tests_chaos PUBLIC ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_tests_chaos
   PUBLIC paramo::client_cli paramo::client_core paramo::client_include

@@ -8,7 +8,6 @@
 #include <functional>
 #include <memory>
 #include <optional>
-#include <set>
 #include <string>
 #include <thread>
 
@@ -18,25 +17,12 @@
 #include "common/base/mutex.h"
 #include "common/base/random.h"
 #include "paramo/cluster.h"
+#include "tests/chaos/bulk_model.h"
 #include "tests/chaos/ledger.h"
 
 namespace paramo::chaos {
 
 inline constexpr uint64_t kBulkRows = 4096;
-
-enum class BulkRequest { kPush, kAssign, kDelete, kPull };
-
-// The values that the rows of a range may have. Its rows can differ, because a
-// request that fails may have been applied on some shards.
-class PossibleValues {
- public:
-  // A push adds 1, an assign sets `assigned`, and a deleted row reads as 0.
-  void Apply(BulkRequest request, float assigned, Outcome outcome);
-  bool Contains(float value) const { return values_.contains(value); }
-
- private:
-  std::set<float> values_ = {0};
-};
 
 // Owns a thread, which Stop or the destructor joins. Threads: one.
 class BulkLoad {

@@ -1,4 +1,4 @@
-#include "tests/chaos/bulk_load.h"
+#include "tests/chaos/bulk_model.h"
 
 #include <gtest/gtest.h>
 
