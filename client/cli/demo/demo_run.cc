@@ -20,14 +20,15 @@ namespace {
 
 constexpr absl::Duration kAskEvery = absl::Milliseconds(250);
 constexpr absl::Duration kAskWithin = absl::Seconds(5);
-constexpr absl::Duration kFootprintWithin = absl::Seconds(30);
+// The demo fails if its cluster is silent or has no primary for this long. A
+// busy machine can stall a healthy process for many seconds.
+constexpr absl::Duration kGiveUpAfter = absl::Seconds(60);
 constexpr absl::Duration kStalenessEvery = absl::Seconds(1);
 constexpr absl::Duration kStopGrace = absl::Seconds(5);
 constexpr double kJsonLinesEvery = 1.0;  // seconds
 // When --kill-one kills: as a share of the run.
 constexpr double kKillAt = 0.4;
 constexpr double kKillWorkerAt = 0.2;
-constexpr absl::Duration kRecoverWithin = absl::Seconds(10);
 constexpr absl::Duration kRecoverPoll = absl::Milliseconds(5);
 constexpr size_t kReferenceBytesMax = 16 << 20;
 
@@ -181,6 +182,21 @@ absl::Status DemoRun::CheckSomeWorkerFinished() {
   return Annotate(EndedError(*workers_.back()), "no worker finished");
 }
 
+absl::StatusOr<std::unique_ptr<v1::JobReport>> DemoRun::FetchReport() {
+  const absl::Time deadline = absl::Now() + kGiveUpAfter;
+  while (true) {
+    auto report = control_->DescribeJob(job_.name, kAskWithin);
+    if (report.ok()) return report;
+    PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
+    const bool silent = absl::IsUnavailable(report.status()) ||
+                        absl::IsDeadlineExceeded(report.status());
+    if (!silent || absl::Now() >= deadline) {
+      return Annotate(report.status(), "asking for the job");
+    }
+    if (interrupt_.Wait(kAskEvery)) return Interrupted();
+  }
+}
+
 absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
   PARAMO_ASSIGN_OR_RETURN(
       auto witness,
@@ -194,13 +210,10 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
     PARAMO_RETURN_IF_ERROR(ReplaceKilledWorkers());
     PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     if (interrupt_.Wait(kAskEvery)) return Interrupted();
-    auto report = control_->DescribeJob(job_.name, kAskWithin);
-    if (!report.ok()) {
-      // The first worker creates the job; until then there is none.
-      if (absl::IsNotFound(report.status())) continue;
-      PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
-      return Annotate(report.status(), "asking for the job");
-    }
+    auto report = FetchReport();
+    // The first worker creates the job; until then there is none.
+    if (absl::IsNotFound(report.status())) continue;
+    PARAMO_RETURN_IF_ERROR(report.status());
     ProgressView view = meter_.Observe(**report, absl::Now() - start);
     if (absl::Now() - last_staleness >= kStalenessEvery) {
       last_staleness = absl::Now();
@@ -238,7 +251,7 @@ absl::Status DemoRun::TrainUntil(const std::string& job_file, double share) {
     PARAMO_RETURN_IF_ERROR(ReplaceKilledWorkers());
     PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     if (interrupt_.Wait(kAskEvery / 10)) return Interrupted();
-    auto report = control_->DescribeJob(job_.name, kAskWithin);
+    auto report = FetchReport();
     if (absl::IsNotFound(report.status())) continue;
     PARAMO_RETURN_IF_ERROR(report.status());
     const ProgressView view = meter_.Observe(**report, absl::Now() - start);
@@ -260,8 +273,9 @@ absl::Status DemoRun::KillServer(DemoResult& result) {
   result.killed = cluster_.KillServer();
   const absl::Time killed = absl::Now();
   printer_.Note(absl::StrCat("killed ", result.killed, " with signal 9"));
-  while (absl::Now() - killed < kRecoverWithin) {
+  while (absl::Now() - killed < kGiveUpAfter) {
     if (interrupt_.Wait(kRecoverPoll)) return Interrupted();
+    PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     auto state = control_->State(kAskWithin);
     if (!state.ok()) continue;
     uint32_t dead = 0;
@@ -282,13 +296,20 @@ absl::Status DemoRun::KillServer(DemoResult& result) {
   }
   return absl::DeadlineExceededError(
       absl::StrCat("the shards of ", result.killed, " have no primary ",
-                   absl::FormatDuration(kRecoverWithin), " after its death"));
+                   absl::FormatDuration(kGiveUpAfter), " after its death"));
 }
 
 absl::Status DemoRun::Finish(absl::Duration took, DemoResult& result) {
-  PARAMO_ASSIGN_OR_RETURN(auto report,
-                          control_->DescribeJob(job_.name, kAskWithin));
-  PARAMO_ASSIGN_OR_RETURN(auto state, control_->State(kAskWithin));
+  PARAMO_ASSIGN_OR_RETURN(auto report, FetchReport());
+  // If a worker could not tell the coordinator that it left, the job ends only
+  // when that worker's lease expires.
+  const absl::Time deadline = absl::Now() + kGiveUpAfter;
+  while (report->state().phase() == v1::JOB_PHASE_RUNNING &&
+         absl::Now() < deadline) {
+    if (interrupt_.Wait(kAskEvery)) return Interrupted();
+    PARAMO_ASSIGN_OR_RETURN(report, FetchReport());
+  }
+  PARAMO_ASSIGN_OR_RETURN(auto state, control_->State(kGiveUpAfter));
   ProgressView view = meter_.Observe(*report, took);
   view.staleness = AskStaleness(*control_, job_.name, kAskWithin);
   printer_.Finish(view);
@@ -321,7 +342,7 @@ absl::Status DemoRun::Finish(absl::Duration took, DemoResult& result) {
         report->metric_epoch(), " of ", job_.epochs));
   }
   PARAMO_ASSIGN_OR_RETURN(result.footprint,
-                          FetchFootprint(*control_, kFootprintWithin));
+                          FetchFootprint(*control_, kGiveUpAfter));
   result.footprint.rows -=
       std::min<uint64_t>(result.footprint.rows, Witness::kRows);
   return absl::OkStatus();

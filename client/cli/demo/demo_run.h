@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "absl/status/statusor.h"
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/demo/footprint.h"
 #include "client/cli/demo/progress.h"
@@ -106,6 +107,8 @@ class DemoRun {
   // Notes workers that have ended; false when none runs any more.
   bool WatchWorkers();
   absl::Status CheckSomeWorkerFinished();
+  // Asks the coordinator for the job, and asks again while it is slow.
+  absl::StatusOr<std::unique_ptr<v1::JobReport>> FetchReport();
   // Kills a server and waits until others lead its shards.
   absl::Status KillServer(DemoResult& result);
   absl::Status Finish(absl::Duration took, DemoResult& result);
