@@ -1,13 +1,17 @@
-// Tells ThreadSanitizer how the distribution's gRPC, which is not instrumented,
-// hands our objects from one thread to another. Each function here replaces the
-// library's function of the same name and then calls it.
+// Tells ThreadSanitizer how the distribution's gRPC and Abseil, which are not
+// instrumented, hand our objects from one thread to another. Each function here
+// replaces the library's function of the same name and then calls it.
 #include <dlfcn.h>
 #include <grpc/grpc.h>
 #include <grpc/slice.h>
 #include <sanitizer/tsan_interface.h>
 
+#include <array>
+#include <cstdint>
 #include <memory>
+#include <mutex>
 
+#include "absl/status/status.h"
 #include "common/base/check.h"
 
 namespace {
@@ -64,5 +68,16 @@ grpc_slice grpc_slice_new_with_user_data(void* p, size_t len,
   __tsan_release(owner);
   return original(p, len, DestroySlice, owner);
 }
+
+// All uses of a shared status happen before its last reference is dropped. The
+// locks are many, so that they rarely order unrelated threads.
+#if ABSL_LTS_RELEASE_VERSION < 20240116
+void absl::Status::UnrefNonInlined(uintptr_t rep) {
+  static const auto original = FindOriginal(UnrefNonInlined);
+  static std::array<std::mutex, 1021> locks;
+  const std::lock_guard lock(locks[rep % locks.size()]);
+  original(rep);
+}
+#endif
 
 // NOLINTEND(readability-identifier-naming)
