@@ -52,8 +52,8 @@ add_test(NAME soak.install CONFIGURATIONS soak
 set_tests_properties(soak.install PROPERTIES LABELS soak TIMEOUT 7200
   ENVIRONMENT "${python_environment}")
 add_test(NAME soak.upgrade CONFIGURATIONS soak
-  COMMAND ${pytest} ${CMAKE_CURRENT_SOURCE_DIR}/upgrade_soak.py)
-set_tests_properties(soak.upgrade PROPERTIES LABELS soak TIMEOUT 7200
+  COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
+set_tests_properties(soak.upgrade PROPERTIES LABELS "soak;upgrade" TIMEOUT 7200
   ENVIRONMENT "${python_environment}")
 add_test(NAME soak.federated CONFIGURATIONS soak
   COMMAND ${pytest} -s -o python_functions=soak_
