@@ -96,9 +96,9 @@ rocksdb::Status HighWaterMark::Verify(
     return rocksdb::Status::OK();
   }
   return rocksdb::Status::Corruption(absl::StrCat(
-      "the database has lost writes: at sequence number ", sequence,
-      " it does not have the content that ", path_, " recorded at ",
-      mark->sequence, " (check the data directory for replaced files)"));
+      "the database is an older copy or has lost writes: it is at sequence "
+      "number ",
+      sequence, ", and lacks what ", path_, " recorded at ", mark->sequence));
 }
 
 rocksdb::Status HighWaterMark::Attach(rocksdb::DB& db) {

@@ -21,6 +21,19 @@ bool IsInUse(const v1::ClusterState& state, const v1::Server& server) {
   return false;
 }
 
+bool HasRunningReplica(const v1::ClusterState& state, const v1::Shard& shard) {
+  for (const v1::Replica& replica : shard.in_sync()) {
+    for (const v1::Server& server : state.servers()) {
+      if (server.id() == replica.server() &&
+          server.incarnation() == replica.incarnation() &&
+          server.status() == v1::SERVER_STATUS_UP) {
+        return true;
+      }
+    }
+  }
+  return false;
+}
+
 }  // namespace
 
 absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
@@ -41,6 +54,7 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     location.id = server.id();
     location.incarnation = server.incarnation();
     location.address = server.address();
+    location.damage = server.damage();
     map->servers_.push_back(std::move(location));
     if (!HasCapability(server, Capability::kBundles) &&
         IsInUse(state, server)) {
@@ -78,7 +92,26 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     }
     map->shards_.push_back(location);
   }
+  for (const v1::Server& server : state.servers()) {
+    for (const uint32_t id : server.damaged_shards()) {
+      if (id < map->shards_.size() &&
+          !HasRunningReplica(state, state.shards(static_cast<int>(id)))) {
+        map->shards_[id].lost_by = server.id();
+      }
+    }
+  }
   return std::shared_ptr<const ShardMap>(std::move(map));
+}
+
+std::string ShardMap::DescribeLoss(ShardId id) const {
+  for (const ServerLocation& server : servers_) {
+    if (id >= shards_.size() || server.id != shards_[id].lost_by) continue;
+    return absl::StrFormat(
+        "shard %d is offline, because server %d has lost files (%s) and no "
+        "other replica is up; see `paramo shard describe %d`",
+        id, server.id, server.damage, id);
+  }
+  return "";
 }
 
 const std::string& ShardMap::address(ShardId id) const {

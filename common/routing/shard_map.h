@@ -23,12 +23,15 @@ struct ShardLocation {
   uint32_t server = 0;  // id of its primary; 0 = not placed yet
   // Index into ShardMap::servers(); kNoServer when not placed.
   uint32_t server_index = 0;
+  // While no in-sync replica is up: a server that has lost its copy, or 0.
+  uint32_t lost_by = 0;
 };
 
 struct ServerLocation {
   uint32_t id = 0;
   uint64_t incarnation = 0;
   std::string address;  // host:port of its data plane
+  std::string damage;   // see Server.damage
 };
 
 // One version of the shard map. Immutable, shared by all who route by it.
@@ -57,6 +60,9 @@ class ShardMap {
 
   // host:port of the shard's primary; empty when it has none.
   const std::string& address(ShardId id) const;
+
+  // Says why the shard is offline if a server has lost its files; else empty.
+  std::string DescribeLoss(ShardId id) const;
 
  private:
   ShardMap() = default;

@@ -1,6 +1,7 @@
 """A starting server notices every missing, emptied or older part of its files."""
 
 import shutil
+import subprocess
 
 import pytest
 from storage_cluster import StorageCluster, wait_until
@@ -14,12 +15,9 @@ from storage_faults import (
     wait_until_healthy,
 )
 
+import paramo
+
 FLAGS = ["--flush-interval=1h"]  # only a clean stop stores rows
-
-
-@pytest.fixture(autouse=True)
-def patient_coordinator(monkeypatch):
-    monkeypatch.setenv(*PATIENT)
 
 
 def remove(path):
@@ -71,7 +69,11 @@ FAULTS = {
 }
 
 
-def run_two_days(cluster, server):
+def all_are_down(cluster):
+    return all(one["status"] == "down" for one in cluster.cli("server", "list"))
+
+
+def run_three_days(cluster, server):
     """Pushes three times, with a copy of `server` after the first, and crashes."""
     yesterday = cluster.root / "yesterday"
     for day in range(3):
@@ -79,10 +81,13 @@ def run_two_days(cluster, server):
         wait_until_healthy(cluster)
         with counter(cluster, durability="synced") as table:
             add_one(table)
-        cluster.kill() if day == 2 else cluster.stop()
+        if day < 2:
+            cluster.stop()
         if day == 0:
             shutil.copytree(cluster.root / server, yesterday)
-    return yesterday
+    cluster.kill(*cluster.servers)
+    # Otherwise every test would wait for the coordinator to notice the crash.
+    wait_until(lambda: all_are_down(cluster), period=0.2)
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["alone", "replicated"])
@@ -93,14 +98,16 @@ def crashed(request, tmp_path_factory):
         with StorageCluster(
             root, servers=request.param, flags=FLAGS
         ) as cluster:
-            run_two_days(cluster, "server-1")
+            run_three_days(cluster, "server-1")
     return root, request.param
 
 
 @pytest.fixture
-def cluster(crashed, tmp_path):
+def cluster(crashed, tmp_path, monkeypatch):
     root, servers = crashed
-    shutil.copytree(root, tmp_path, dirs_exist_ok=True)
+    if servers > 1:
+        monkeypatch.setenv(*PATIENT)
+    subprocess.run(["cp", "-aT", "--sparse=always", root, tmp_path], check=True)
     with StorageCluster(tmp_path, servers=servers, flags=FLAGS) as cluster:
         yield cluster
 
@@ -123,9 +130,7 @@ def id_of_first(cluster):
 
 
 def expect_offline(cluster, named):
-    wait_until(
-        lambda: "shards" in cluster.output("server-1").split("incomplete")[-1]
-    )
+    wait_until(lambda: "paramo cluster recover" in cluster.output("server-1"))
     line = next(
         line
         for line in cluster.output("server-1").splitlines()
@@ -185,6 +190,9 @@ def test_alone_it_stays_offline_until_the_loss_is_accepted(
         assert "cluster recover --yes-lose-data" in cluster.output("server-1")
         cluster.stop()
     cluster.start()
+    with counter(cluster, durability="synced") as table:
+        with pytest.raises(paramo.DeadlineExceeded, match="has lost files"):
+            table.pull([1], deadline=0.2)
     accepted = run(cluster, "cluster", "recover", "--yes-lose-data")
     if left == {0}:
         assert accepted.returncode == 1

@@ -84,7 +84,7 @@ def snapshot(client, table, tmp_path):
 def bsp_round(client, table, tmp_path):
     with client.job("job", sync=paramo.BSP()) as job:
         add_one(table)
-        job.step()
+        job.clock()
     assert counts(table) == {2}
 
 

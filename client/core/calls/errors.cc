@@ -163,7 +163,8 @@ const absl::Status* CauseOf(const Call& call) {
   return best;
 }
 
-std::string DescribeWait(const Call& call, absl::Duration now) {
+std::string DescribeWait(const Call& call, absl::Duration now,
+                         const ShardMap* map) {
   std::set<ShardId> shards;
   std::set<std::string> endpoints;
   int attempts = 0;
@@ -192,6 +193,12 @@ std::string DescribeWait(const Call& call, absl::Duration now) {
   if (call.clock > 0) absl::StrAppend(&text, ", clock ", call.clock);
   if (queued > 0) {
     absl::StrAppend(&text, "; ", queued, " behind earlier pushes");
+  }
+  for (const ShardId shard : shards) {
+    const std::string loss = map != nullptr ? map->DescribeLoss(shard) : "";
+    if (loss.empty()) continue;
+    absl::StrAppend(&text, "; ", loss);
+    break;
   }
   absl::StrAppend(&text, " (", attempts,
                   attempts == 1 ? " attempt" : " attempts");

@@ -7,13 +7,15 @@
 #include "absl/time/time.h"
 #include "client/core/calls/call.h"
 #include "paramo/options.h"
+#include "common/routing/shard_map.h"
 #include "paramo/status.h"
 
 namespace paramo::client {
 
 // "push of table ads has waited 5.0 s for shards 3, 7 at 127.0.0.1:4001 (2
-// attempts; last: UNAVAILABLE: ...)".
-std::string DescribeWait(const Call& call, absl::Duration now);
+// attempts; last: UNAVAILABLE: ...)". `map` adds why a shard is offline.
+std::string DescribeWait(const Call& call, absl::Duration now,
+                         const ShardMap* map = nullptr);
 
 // The cause of some parcel that has not succeeded, or null. A server's limit
 // comes before other causes, and a change of primary last.

@@ -94,12 +94,13 @@ void Delivery::Tick(absl::Duration now, Effects& effects) {
     call->wake = absl::InfiniteDuration();
     if (now >= call->deadline) {
       InheritCause(*call);
-      GiveUp(call, absl::DeadlineExceededError(DescribeWait(*call, now)), now,
-             effects);
+      GiveUp(call,
+             absl::DeadlineExceededError(DescribeWait(*call, now, map_.get())),
+             now, effects);
       continue;
     }
     if (now >= call->next_log) {
-      effects.log.push_back(DescribeWait(*call, now));
+      effects.log.push_back(DescribeWait(*call, now, map_.get()));
       call->next_log = now + kLogEvery;
     }
     WakeBy(*call, std::min(call->deadline, call->next_log));
