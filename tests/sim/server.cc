@@ -240,6 +240,7 @@ void Server::BeginAnew(ShardId id) {
     acknowledged_[id].clear();
     if (world_.loop().Chance(0.1)) {
       ++world_.result().faults["killed while it wiped"];
+      disk_.stopped.insert(id);  // as ReplicaIo::WipeNow notes it
       Kill();
       world_.loop().After(100 * kMilli, [this] {
         if (!alive_) Start();

@@ -267,7 +267,8 @@ class ReplicaSets {
   absl::Status CheckExists(ShardId shard) const;
   void HandOver(ShardId shard, const ServerLife& successor);
   void Repair(ShardId shard, const ServerLife& damaged);
-  std::optional<ServerLife> ChooseIntact(ShardId shard) const;
+  std::optional<ServerLife> ChooseIntact(ShardId shard,
+                                         const ReplicaSet& set) const;
   void ReplaceLeavingPrimary(ShardId shard);
   void HandOverInSafeMode();
   bool IsStopping(const ServerLife& life) const;

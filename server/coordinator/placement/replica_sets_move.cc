@@ -71,20 +71,19 @@ void ReplicaSets::HandOver(ShardId shard, const ServerLife& successor) {
 // acknowledged, which allows that replica to delete its data.
 void ReplicaSets::Repair(ShardId shard, const ServerLife& damaged) {
   if (safe_mode() || !IsUp(damaged)) return;
-  servers_.at(damaged.server).damaged.insert(shard);
-  const std::optional<ServerLife> intact = ChooseIntact(shard);
-  if (!intact) return;  // a damaged replica still serves its other rows
   ReplicaSet set = sets_[shard];
   if (std::erase(set.in_sync, damaged) > 0) set.learners.push_back(damaged);
   if (!Names(set.learners, damaged)) return;
+  const std::optional<ServerLife> intact = ChooseIntact(shard, set);
+  if (!intact) return;  // a damaged replica still serves its other rows
   set.primary = intact->server;
   set.term = set.epoch + 1;
   Change(shard, std::move(set));
 }
 
 // The primary if it is intact, or else the backup that leads fewest shards.
-std::optional<ServerLife> ReplicaSets::ChooseIntact(ShardId shard) const {
-  const ReplicaSet& set = sets_[shard];
+std::optional<ServerLife> ReplicaSets::ChooseIntact(
+    ShardId shard, const ReplicaSet& set) const {
   const auto rank = [&](const ServerLife& life) {
     return std::tuple(life.server != set.primary, IsDrained(life),
                       counts_.Led(life.server));
