@@ -9,11 +9,13 @@
 
 #include "server/store/row_fetch.h"
 #include "server/store/row_store.h"
+#include "server/store/scrubber.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
 namespace {
 
+using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 
 std::vector<std::string> FilesWith(const std::string& dir,
@@ -159,15 +161,15 @@ TEST_F(RowStoreDamage, MergesLeaveOutADamagedRunAndContinueWithNewerOnes) {
   add_runs(1);
   const absl::Status status = MergeUntilDone(*store);
   EXPECT_TRUE(absl::IsDataLoss(status));
-  EXPECT_THAT(std::string(status.message()), HasSubstr("table 1 of shard 0"));
+  EXPECT_THAT(store->DamagedTables(), ElementsAre(TableShardId(0, 1)));
   EXPECT_EQ(MergeUntilDone(*store), absl::OkStatus());
-  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 13u);
+  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 2u);
   EXPECT_EQ(store->Runs(1, 1)->runs.size(), 1u);
   EXPECT_EQ(store->merge_debt(), 0);
 
   add_runs(0);
   EXPECT_EQ(MergeUntilDone(*store), absl::OkStatus());
-  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 14u);
+  EXPECT_EQ(store->Runs(1, 0)->runs.size(), 2u);
 
   // A copy of the shard repairs it, even if that has more runs.
   RowStore::Staged staged;
@@ -177,12 +179,45 @@ TEST_F(RowStoreDamage, MergesLeaveOutADamagedRunAndContinueWithNewerOnes) {
   ASSERT_TRUE(store->ReplaceShard(0, staged, "state").ok());
   EXPECT_EQ(MergeUntilDone(*store), absl::OkStatus());
   EXPECT_EQ(store->Runs(1, 0)->runs.size(), 1u);
+  EXPECT_FALSE(store->has_damaged_runs());
+}
+
+TEST_F(RowStoreDamage, TheHandlerGetsTheFileAndChoosesTheReadersError) {
+  auto store = MustOpen(dir_.path());
+  std::string reported;
+  store->SetDamageHandler(
+      [&](ShardId, const std::string& path, const absl::Status&) {
+        reported = path;
+        return absl::UnavailableError("ask another replica");
+      });
+  FlipABitInTheRows();
+  EXPECT_TRUE(absl::IsUnavailable(store->ScanShard(1, 0, IgnoreRecord)));
+  EXPECT_EQ(reported, RowsFile());
+}
+
+// The open store has the footer in memory, so only a restart would notice.
+TEST_F(RowStoreDamage, TheScrubFindsDamageThatNoReaderWould) {
+  auto store = MustOpen(dir_.path());
+  const RowScrubber scrubber(
+      *store, {absl::Milliseconds(1),
+               [](const absl::Status& cause) { ADD_FAILURE() << cause; }});
+  for (Lsn lsn = 2; lsn < 30; ++lsn) {  // files come and go meanwhile
+    const ShardFlush flush = MakeFlush(1, 1, 0, 100, lsn);
+    ASSERT_TRUE(store->Ingest({AsFullSweep(*store, flush)}).ok());
+  }
+  EXPECT_FALSE(store->has_damaged_runs());
+  std::fstream file(RowsFile(),
+                    std::ios::binary | std::ios::in | std::ios::out);
+  file.seekp(-4, std::ios::end) << "oops" << std::flush;
+  EXPECT_TRUE(WaitUntil([&] { return store->HasDamagedRun(1, 0); }));
+  EXPECT_FALSE(store->HasDamagedRun(1, 1));
+  EXPECT_TRUE(store->ScanShard(1, 0, IgnoreRecord).ok());
 }
 
 TEST_F(RowStoreDamage, TruncatedFileIsRefusedAtOpen) {
   std::filesystem::resize_file(RowsFile(), 1000);
   EXPECT_EQ(OpenStatus().code(), absl::StatusCode::kDataLoss);
-  EXPECT_THAT(std::string(OpenStatus().message()), HasSubstr("restore"));
+  EXPECT_THAT(std::string(OpenStatus().message()), HasSubstr(rows_dir()));
 }
 
 TEST_F(RowStoreDamage, MissingFileIsRefusedAtOpen) {
