@@ -39,9 +39,9 @@ std::vector<HealthSample> HealthWatch::Samples(int64_t from_ns) const {
 }
 
 void HealthWatch::Poll(const std::string& addresses) {
+  // One client for all samples, because each new connection delays a proxy.
+  client::Control control(absl::StrSplit(addresses, ','));
   do {
-    // A new client, as each command is, does not wait to reconnect.
-    client::Control control(absl::StrSplit(addresses, ','));
     HealthSample sample;
     sample.begin_ns = MonotonicNanos();
     sample.ok = FetchIsHealthy(control);
