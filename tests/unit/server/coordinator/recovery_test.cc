@@ -173,12 +173,14 @@ TEST_F(RecoveryTest, AForgottenServerIsNotBroughtBack) {
 
 TEST_F(RecoveryTest, KeepsTheCapabilitiesOfServersThatAreDown) {
   v1::ClusterState seen = *published_;
-  seen.mutable_servers(0)->add_capabilities("bundles");
+  v1::Server& absent = *seen.add_servers();
+  absent.set_id(2);
+  absent.add_capabilities("bundles");
   RestoreBackup({});
   EXPECT_CODE(kAborted, Report(seen));
   ASSERT_TRUE(Recover().ok());
-  ASSERT_EQ(published_->servers_size(), 1);
-  EXPECT_THAT(published_->servers(0).capabilities(), ElementsAre("bundles"));
+  ASSERT_EQ(published_->servers_size(), 2);
+  EXPECT_THAT(published_->servers(1).capabilities(), ElementsAre("bundles"));
 }
 
 TEST_F(RecoveryTest, TakesReportsFromAnyIdButOnlySoMany) {
