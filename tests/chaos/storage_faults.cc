@@ -18,7 +18,9 @@ namespace paramo::chaos {
 namespace {
 
 constexpr const char* kLossMessage = "is incomplete:";
-constexpr const char* kRepairMessage = "installed a checkpoint";
+constexpr const char* kRepairMessage = "the damaged rows have been replaced";
+// Damage to the file of a shard's state makes the server restart itself.
+constexpr const char* kRestartMessage = "serving on";
 // A bit in a page that no run uses any more is never read.
 constexpr int kFoundWithinScrubs = 3;
 
@@ -167,7 +169,9 @@ class BitRot final : public StorageFault {
   absl::Status Heal(Scene& scene) override {
     return WaitUntil(scene, "the repair", [&] {
       const std::string log = scene.cluster.ReadLog(server_, log_offset_);
-      return log.find(kRepairMessage, log.find(found_)) != std::string::npos;
+      const std::string since = log.substr(log.find(found_));
+      return absl::StrContains(since, kRepairMessage) ||
+             absl::StrContains(since, kRestartMessage);
     });
   }
 
@@ -175,8 +179,8 @@ class BitRot final : public StorageFault {
   bool IsFoundOrFlipAnother(Scene& scene) {
     const std::string log = scene.cluster.ReadLog(server_, log_offset_);
     for (const std::string& file : files_) {
-      if (!absl::StrContains(log, file + " is damaged")) continue;
-      found_ = file + " is damaged";
+      if (!absl::StrContains(log, file)) continue;
+      found_ = file;
       detail_ = absl::StrCat("rows/", file, ", flip ", files_.size());
       if (file != files_.back()) Restore();
       return true;
