@@ -8,6 +8,7 @@ import zlib
 from pathlib import Path
 
 import pytest
+import storage_16bit_sample as sample_16bit
 import storage_lifecycle as lifecycle
 import storage_sample as sample
 from storage_cluster import StorageCluster
@@ -15,9 +16,11 @@ from storage_cluster import StorageCluster
 import paramo
 
 ARCHIVES = Path(__file__).parent.parent / "compat"
-RELEASES = ["9063798", "a2f3b90"]
+RELEASES = ["9063798", "a2f3b90", "d2cd986c"]
 # These archives also hold the tables and snapshots of storage_lifecycle.py.
 LIFECYCLE_RELEASES = RELEASES[1:]
+# These also hold the tables of storage_16bit_sample.py.
+RELEASES_16BIT = RELEASES[2:]
 THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
 OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
 
@@ -58,9 +61,9 @@ def unpack(release, ending, root):
     return path
 
 
-def check_and_train(client, store):
+def check_and_train(client, store, other_tables):
     """Ends with a snapshot in the store that the release wrote."""
-    sample.check(client, lifecycle.NAMES)
+    sample.check(client, [*lifecycle.NAMES, *other_tables])
     lifecycle.check(client, lifecycle.PHASES)
     lifecycle.check_expiry(client)
     lifecycle.train(client, lifecycle.PHASES + 1)
@@ -95,8 +98,13 @@ def test_values_and_optimizer_state_survive_an_upgrade(
                 cluster.cli("shard", "unsafe-promote", str(shard), "--server=1",
                             "--yes-lose-data")
         with paramo.connect(cluster.address, timeout=60) as client:
-            if release in LIFECYCLE_RELEASES:
-                check_and_train(client, tmp_path / "snapshots")
+            if release in RELEASES_16BIT:
+                sample_16bit.check(client, tmp_path, "logged")
+                sample_16bit.check_one_more_step(client)
+                check_and_train(client, tmp_path / "snapshots",
+                                sample_16bit.NAMES)
+            elif release in LIFECYCLE_RELEASES:
+                check_and_train(client, tmp_path / "snapshots", [])
             else:
                 sample.check(client)
         for name in cluster.servers:
@@ -117,5 +125,7 @@ def test_snapshots_of_a_release_restore_exactly(cluster, tmp_path, release):
                                    overwrite=True)
         lifecycle.check_row_counts(restored, phase)
         lifecycle.check(cluster, phase)
+        if release in RELEASES_16BIT:
+            sample_16bit.check(cluster, tmp_path, "stored")
         lifecycle.train(cluster, phase + 1)
         lifecycle.check(cluster, phase + 1)

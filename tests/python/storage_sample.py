@@ -7,7 +7,8 @@ Python package of a release:
         python3 tests/python/storage_sample.py tests/compat/COMMIT
 
 Committed archives depend on the tables and gradients defined here. Archives
-since release 0.2.0 also hold the tables of storage_lifecycle.py.
+since release 0.2.0 also hold the tables of storage_lifecycle.py, and since
+0.3.0 those of storage_16bit_sample.py.
 """
 
 import sys
@@ -16,6 +17,7 @@ import tempfile
 from pathlib import Path
 
 import numpy as np
+import storage_16bit_sample as sample_16bit
 import storage_lifecycle as lifecycle
 from storage_cluster import StorageCluster
 
@@ -114,12 +116,21 @@ def _archived(member):
     return None if skip else member
 
 
+def _write_all(cluster, ending):
+    def write_logged(client):
+        lifecycle.write_logged(client)
+        sample_16bit.write_logged(client, cluster.root)
+
+    sample_16bit.write_stored(cluster)
+    lifecycle.write_stored(cluster)
+    write(cluster, ending, write_logged)
+
+
 def main(prefix):
     for ending in ENDINGS:
         with tempfile.TemporaryDirectory() as root:
             with StorageCluster(root, servers=2, flags=FLAGS) as cluster:
-                lifecycle.write_stored(cluster)
-                write(cluster, ending, lifecycle.write_logged)
+                _write_all(cluster, ending)
             with tarfile.open(f"{prefix}-{ending}.tar.xz", "x:xz") as archive:
                 for path in sorted(Path(root).iterdir()):
                     archive.add(path, path.name, filter=_archived)
