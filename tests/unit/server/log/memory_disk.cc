@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "absl/base/dynamic_annotations.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "server/log/buffer.h"
@@ -257,7 +258,10 @@ void MemoryDisk::Flip(const std::string& name, size_t byte, int bit) {
 
 void MemoryDisk::CopySharedTo(MemoryDisk& other) const {
   MutexLock lock(mu_);
+  // The copy stands for a kill, which does not wait for the log's threads.
+  ABSL_ANNOTATE_IGNORE_READS_BEGIN();
   auto copy = shared_ ? std::make_shared<Shared>(*shared_) : nullptr;
+  ABSL_ANNOTATE_IGNORE_READS_END();
   MutexLock other_lock(other.mu_);
   other.shared_ = std::move(copy);
 }
