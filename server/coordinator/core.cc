@@ -413,6 +413,7 @@ void Core::Tick(absl::Duration now) {
   }
   CheckReach(now);
   membership_->Tick(now);
+  duplicates_.Tick(now);
   groups_.Tick(now);
   jobs_.Tick(now, [this](uint32_t job) { return liveness_.OpenRound(job); });
   jobs_.Decide([this](uint32_t job) { return liveness_.OpenRound(job); },

@@ -90,6 +90,13 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
                 now);
 }
 
+void Duplicates::Tick(absl::Duration now) {
+  renewed_at_ = std::min(renewed_at_, now);
+  if (now - renewed_at_ < kRenewalTime) return;
+  renewed_at_ = now;
+  changes_.MarkStateChanged();
+}
+
 void Duplicates::OnRegistered(uint32_t server) {
   std::erase_if(claims_, [&](const auto& claim) {
     return std::get<0>(claim.first) == server;

@@ -39,6 +39,9 @@ class Duplicates {
   // Twice the longest delay with which Kubernetes restarts a failed container.
   static constexpr absl::Duration kRecentTime = absl::Minutes(10);
 
+  // Copies that are older than twice this time fall under rule 4.
+  static constexpr absl::Duration kRenewalTime = absl::Minutes(5);
+
   Duplicates(const Liveness& liveness, const StateVersion& versions,
              Changes& changes)
       : liveness_(liveness), versions_(versions), changes_(changes) {}
@@ -51,6 +54,10 @@ class Duplicates {
   absl::Status Check(const v1::ClusterState& state, const v1::Server* holder,
                      const v1::RegisterServerRequest& request,
                      absl::Duration now);
+
+  // Publishes a new version every kRenewalTime. Without it, yesterday's copy of
+  // a server in a quiet cluster would pass for the original.
+  void Tick(absl::Duration now);
 
   // A process has registered as `server`, so earlier arrivals prove nothing.
   void OnRegistered(uint32_t server);
@@ -86,6 +93,8 @@ class Duplicates {
   const Liveness& liveness_;
   const StateVersion& versions_;
   Changes& changes_;
+  absl::Duration renewed_at_ =
+      absl::InfiniteDuration();      // until the first tick
   std::map<Process, Claim> claims_;  // by id, incarnation and address
   std::map<Directory, absl::Duration> refused_;  // with the last refusal's time
 };

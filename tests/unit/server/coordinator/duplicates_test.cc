@@ -105,6 +105,17 @@ TEST_F(DuplicatesTest, AnOlderCopyReplacesAStoppedOriginalOnlyAsARestore) {
   EXPECT_CODE(kOk, Claim(kCopy, copy));
 }
 
+TEST_F(DuplicatesTest, AnOldCopyOfAServerInAQuietClusterIsRefused) {
+  const v1::ClusterState copy = *published_;
+  for (int i = 0; i < 3; ++i) {
+    BeatAfter(Duplicates::kRenewalTime);
+    core_->Tick(now_);
+    Commit();
+  }
+  StopHolder();
+  EXPECT_THAT(Claim(kOriginal, copy).message(), HasSubstr("older copy"));
+}
+
 TEST_F(DuplicatesTest, ARestartIsStoredWithoutAnyLaterStateChange) {
   const v1::ClusterState copy = *published_;
   StopHolder();
