@@ -8,7 +8,8 @@ paramo_library(server/service
     peers/peer_service.cc peers/replica_io.cc peers/replica_port.cc
     storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
     storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
-    startup/log_replayer.cc startup/replay_plan.cc startup/startup_progress.cc
+    startup/log_replayer.cc startup/mark_copies.cc
+    startup/replay_plan.cc startup/startup_progress.cc
     startup/startup_damage.cc startup/startup_reporter.cc startup/stored_meta.cc
     startup/stored_rows.cc
     control/coordinator_link.cc control/restart.cc

@@ -27,6 +27,12 @@ constexpr absl::Duration kIdleAfter = absl::Milliseconds(500);
 
 constexpr absl::Duration kDropAgainAfter = absl::Seconds(10);
 
+bool IsTakenOver(const ShardConfig& config, const ReplicaId& self) {
+  return !config.in_sync.empty() &&
+         std::ranges::count(config.in_sync, self.server, &ReplicaId::server) ==
+             0;
+}
+
 }  // namespace
 
 ShardHost::ShardHost(RowStore& rows, std::vector<StoredShard> stored,
@@ -79,14 +85,23 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
                   }),
       std::memory_order_relaxed);
   for (Shard* shard : shards()) {
-    RunOn(*shard, [&] { shard->ApplyView(view); });
+    const ShardConfig& config = view->shards[shard->id()].config;
+    if (std::ranges::count(config.in_sync, self) > 0) {
+      lost_.erase(shard->id());  // an operator has restarted it here
+    }
+    const bool wipes = IsTakenOver(config, self) && lost_.erase(shard->id()) > 0;
+    RunOn(*shard, [&] {
+      if (wipes) shard->OnVoid();
+      shard->ApplyView(view);
+    });
   }
   {
     MutexLock lock(mu_);
     active_.store(true, std::memory_order_relaxed);
     wake_.NotifyAll();
   }
-  return NoteVanishedTables(*view);
+  MutexLock lock(last_state_mu_);
+  return NoteVanishedTables(std::move(view));
 }
 
 void ShardHost::NotePeers(const v1::ClusterState& state) {
@@ -139,27 +154,24 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
 
 // ---- Loading ----------------------------------------------------------------
 
-// Replicas that stopped in an earlier run, or whose rows are lost: where others
-// have everything they are made anew.
+// Replicas that stopped in an earlier run, or whose rows are lost. They begin
+// empty once another replica has taken over. Until then their log is kept: the
+// others may be lost too, and the rows may be put back.
 absl::Status ShardHost::FindVoid(const ClusterView& view,
                                  const ReplicaId& self) {
-  const auto is_here = [&](const ReplicaId& id) {
-    return id.server == self.server;
-  };
   for (ShardId shard = 0; shard < view.shards.size(); ++shard) {
     PARAMO_ASSIGN_OR_RETURN(const ReplicaIo::Ending ending,
                             ReplicaIo::HowEnded(meta_, shard));
     if (ending == ReplicaIo::Ending::kNone) continue;
-    const std::vector<ReplicaId>& in_sync = view.shards[shard].config.in_sync;
-    const bool here = std::any_of(in_sync.begin(), in_sync.end(), is_here);
-    const bool elsewhere =
-        !std::all_of(in_sync.begin(), in_sync.end(), is_here);
+    const ShardConfig& config = view.shards[shard].config;
     const bool lost = ending == ReplicaIo::Ending::kRowsLost;
-    if (elsewhere && (lost || !here)) {
+    if (IsTakenOver(config, self)) {
       LogInfo("shard %d %s on this server; it begins empty", shard,
               lost ? "was lost" : "had stopped");
       anew_.insert(shard);
     } else if (lost) {
+      lost_.insert(shard);
+      if (config.in_sync.size() != 1) continue;
       LogError(
           "shard %d is not served: its rows here are lost, and no other "
           "replica is in sync. Stop this server and put its data directory "
@@ -167,7 +179,6 @@ absl::Status ShardHost::FindVoid(const ClusterView& view,
           "neither is left, `paramo shard unsafe-promote %d --empty` begins it "
           "without any data",
           shard, shard);
-      lost_.insert(shard);
     }
   }
   return absl::OkStatus();
@@ -299,6 +310,14 @@ absl::flat_hash_map<ShardId, Lsn> ShardHost::StoredLsns() const {
   return lsns;
 }
 
+Damage ShardHost::Stopped() const {
+  MutexLock lock(stopped_mu_);
+  if (stopped_.empty()) return {};
+  return {stopped_,
+          "a replica has stopped; read the cause in the server's log, and "
+          "restart the server to repair it"};
+}
+
 bool ShardHost::LogHoldsEverything() const {
   absl::StatusOr<v1::ClusterState> last = LastClusterState(meta_);
   if (!last.ok()) return false;
@@ -318,19 +337,23 @@ bool ShardHost::IsLoggedInFull(const LogRecovery& recovery) const {
 
 // Those of the last state seen, also when the drop happened while this server
 // was down. What is kept of the state has them until their rows are gone.
-absl::Status ShardHost::NoteVanishedTables(const ClusterView& view) {
-  MutexLock lock(last_state_mu_);
+absl::Status ShardHost::NoteVanishedTables(
+    std::shared_ptr<const ClusterView> view) {
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(meta_));
-  v1::ClusterState state = *view.state;
+  v1::ClusterState state = *view->state;
   vanished_.clear();
   for (const v1::Table& table : last.tables()) {
-    if (view.tables.contains(table.id())) continue;
+    if (view->tables.contains(table.id())) continue;
     vanished_.push_back(table.id());
     *state.add_tables() = table;
   }
   std::string now = state.SerializeAsString();
-  if (now == last.SerializeAsString()) return absl::OkStatus();
-  return meta_.Put(kLastStateKey, now);
+  absl::Status stored;
+  if (now != last.SerializeAsString()) stored = meta_.Put(kLastStateKey, now);
+  if (stored.ok()) stored_version_.store(view->version);
+  unstored_view_ = stored.ok() ? nullptr : std::move(view);
+  // The server keeps serving pulls on a full disk, and tries again.
+  return absl::IsResourceExhausted(stored) ? absl::OkStatus() : stored;
 }
 
 // A shard has the table until it applies the record of the drop. Pushes before
@@ -339,6 +362,9 @@ bool ShardHost::DropVanishedTables() {
   std::vector<TableId> unused;
   {
     MutexLock lock(last_state_mu_);
+    if (unstored_view_ != nullptr) {
+      NoteVanishedTables(unstored_view_).IgnoreError();
+    }
     unused = vanished_;
   }
   if (unused.empty() || clock_.Now() < drop_again_at_) return !unused.empty();
@@ -395,7 +421,7 @@ void ShardHost::ForEachShard(const std::function<void(Shard&)>& read) const {
 }
 
 uint64_t ShardHost::VersionInForce() const {
-  uint64_t version = ~uint64_t{0};
+  uint64_t version = stored_version_.load();
   const std::vector<Shard*> all = shards();
   for (const Shard* shard : all) {
     version = std::min(version, shard->version_in_force());
@@ -461,6 +487,10 @@ void ShardHost::TickShard(Shard& shard, bool waiting) {
     replica.SetDamaged(NeedsCopy(shard));
     replica.Tick(now);
   });
+  if (shard.replica().role() == Role::kStopped) {
+    MutexLock lock(stopped_mu_);
+    stopped_.insert(shard.id());
+  }
   if (waiting) shard.ExpireNow();
   shard.ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
 }

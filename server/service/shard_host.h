@@ -91,11 +91,15 @@ class ShardHost {
     return round_board_.Snapshot();
   }
 
-  // The newest cluster state that is in force on every shard. Never waits.
+  // The newest cluster state that is stored, and in force on every shard. Never
+  // waits.
   uint64_t VersionInForce() const;
 
   // Load it before the first Apply.
   StartupDamage& startup_damage() { return startup_damage_; }
+
+  // The replicas that have stopped since the start.
+  Damage Stopped() const;
 
   // Deletes the rows of tables that are no more, once no shard here needs them.
   // Called again and again, while nothing is being written to the store.
@@ -117,7 +121,8 @@ class ShardHost {
   absl::Status Load(Shard& shard, StoredShard read, const LogRecovery& recovery,
                     Shard::Stored stored) const;
   std::vector<const v1::ShardState*> StoredStates() const;
-  absl::Status NoteVanishedTables(const ClusterView& view);
+  absl::Status NoteVanishedTables(std::shared_ptr<const ClusterView> view)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(last_state_mu_);
   absl::Status ForgetTable(TableId table);
   void NotePeers(const v1::ClusterState& state);
   void StopBackgroundWork();
@@ -130,7 +135,7 @@ class ShardHost {
   MetaStore& meta_;
   StartupDamage startup_damage_{meta_};
   std::set<ShardId> anew_;   // what the store and the log had of them is void
-  std::set<ShardId> lost_;   // likewise, and nobody else has it
+  std::set<ShardId> lost_;   // likewise, but none has taken over yet
   std::set<ShardId> noted_;  // have an entry in LoadIncompleteNotes
   StartupProgress unreported_;
   StartupProgress* progress_ = &unreported_;
@@ -156,12 +161,21 @@ class ShardHost {
   absl::Duration drop_again_at_ = -absl::InfiniteDuration();  // after a failure
   Mutex last_state_mu_;  // of what meta_ has under kLastStateKey
   std::vector<TableId> vanished_ ABSL_GUARDED_BY(last_state_mu_);
+  // The newest view, while a full disk keeps it from being stored; else null.
+  std::shared_ptr<const ClusterView> unstored_view_
+      ABSL_GUARDED_BY(last_state_mu_);
+  // The coordinator refuses a restarted server that lacks a version which it
+  // has reported as in force. Sequentially consistent.
+  std::atomic<uint64_t> stored_version_{0};
 
   mutable Mutex mu_;
   CondVar wake_;
   std::vector<std::unique_ptr<ReplicaPort>> ports_;  // fixed by MakeShards
   std::vector<std::unique_ptr<Shard>> shards_ ABSL_GUARDED_BY(mu_);
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+
+  mutable Mutex stopped_mu_;  // taken on strands
+  std::set<ShardId> stopped_ ABSL_GUARDED_BY(stopped_mu_);
 
   std::thread ticking_;
 };

@@ -1,4 +1,4 @@
-"""A starting server notices every missing, emptied or older part of its files."""
+"""A starting server notices missing, emptied and older parts of its files."""
 
 import shutil
 import subprocess
@@ -40,10 +40,11 @@ def empty(pattern):
     return fault
 
 
-def restore(name):
+def restore(*names):
     def fault(server, yesterday):
-        remove(server / name)
-        shutil.copytree(yesterday / name, server / name)
+        for name in names:
+            remove(server / name)
+            shutil.copytree(yesterday / name, server / name)
 
     return fault
 
@@ -63,6 +64,8 @@ FAULTS = {
     "rows": (delete("rows*"), "rows is missing"),
     "emptied rows": (empty("rows/*"), "rows/CURRENT is missing"),
     "older rows": (restore("rows"), "rows"),
+    "older log and marks": (restore("log", "marks"), "log is an older copy"),
+    "older rows and marks": (restore("rows", "marks"), "is an older copy"),
     "meta": (delete("meta*"), "meta is missing"),
     "older meta": (restore("meta"), "meta"),
     "identity": (delete("PARAMO"), "PARAMO is missing"),
@@ -74,7 +77,7 @@ def all_are_down(cluster):
 
 
 def run_three_days(cluster, server):
-    """Pushes three times, with a copy of `server` after the first, and crashes."""
+    """Pushes three times, copies `server` after the first, and crashes."""
     yesterday = cluster.root / "yesterday"
     for day in range(3):
         cluster.start()
@@ -211,15 +214,16 @@ def test_alone_it_stays_offline_until_the_loss_is_accepted(
         assert counts(table) == {before + 1}
 
 
-@pytest.mark.parametrize("crashed", [1], indirect=True)
 @pytest.mark.parametrize("name", ["log", "rows"])
-def test_a_folder_that_is_put_back_loses_nothing(cluster, name):
-    folder, away = cluster.root / "server-1" / name, cluster.root / "away"
-    folder.rename(away)
+def test_folders_that_are_put_back_lose_nothing(cluster, name):
+    folders = [cluster.root / server / name for server in cluster.servers]
+    for folder in folders:
+        folder.rename(f"{folder.parent}.away")
     cluster.start()
     cluster.stop()
-    remove(folder)
-    away.rename(folder)
+    for folder in folders:
+        remove(folder)
+        shutil.move(f"{folder.parent}.away", folder)
     cluster.start()
     assert run(cluster, "cluster", "recover", "--yes-lose-data").returncode == 0
     with counter(cluster, durability="synced") as table:

@@ -17,6 +17,7 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/peers/replica_io.h"
 #include "server/service/startup/in_parallel.h"
+#include "server/service/startup/mark_copies.h"
 #include "server/service/startup/startup_damage.h"
 #include "server/store/replace_database.h"
 #include "server/table/table_load.h"
@@ -235,6 +236,7 @@ absl::Status Rebuild(const std::string& data_dir,
   }
   made.reset();
   old.reset();
+  PARAMO_RETURN_IF_ERROR(MarkCopies::ForgetRows(meta));
   if (migrating && lost.empty()) return ReplaceMigratedRows(data_dir);
   // Noted before the damage is out of sight.
   if (!lost.empty()) {
@@ -265,6 +267,7 @@ absl::StatusOr<bool> KeepOlderRows(const std::string& data_dir,
   PARAMO_RETURN_IF_ERROR(StartupDamage::Note(
       meta, StartupDamage::Kind::kRows,
       {StartupDamage::AllShards(count), std::string(cause.message())}));
+  PARAMO_RETURN_IF_ERROR(MarkCopies::ForgetRows(meta));
   PARAMO_ASSIGN_OR_RETURN(const std::string aside,
                           ReplaceDatabase(data_dir, "rows"));
   LogError("the store is damaged: its rows are out of date%s",

@@ -19,6 +19,7 @@ namespace paramo {
 namespace {
 
 constexpr char kRestoredMark[] = "/RESTORED";
+constexpr absl::Duration kCopyMarksEvery = absl::Seconds(10);
 
 bool AllTablesAreSynced(const v1::ClusterState& state) {
   return std::all_of(
@@ -48,6 +49,7 @@ absl::Status ServerStorage::Open() {
         {StartupDamage::AllShards(0),
          options_.data_dir + "/PARAMO is missing or empty"}));
   }
+  PARAMO_RETURN_IF_ERROR(MarkCopies::Restore(options_.data_dir, *meta_));
   progress_.Set("loading rows");
   RowStoreOptions store;
   store.create = fresh;
@@ -119,9 +121,15 @@ void ServerStorage::StartWriteBehind() {
     if (absl::IsResourceExhausted(status)) ReportOutOfSpace();
     if (absl::IsDataLoss(status)) row_damage_->OnStoreDamaged(status);
   };
-  flush.between_rounds = [this] {
+  flush.between_rounds = [this, copied_at = context_.clock.Now()]() mutable {
     DiskGuard* disk = watched_disk_.load(std::memory_order_acquire);
     if (shards_->DropVanishedTables() && disk != nullptr) disk->NoteDrop();
+    const absl::Duration now = context_.clock.Now();
+    if (disk != nullptr && !disk->full() &&
+        now - copied_at >= kCopyMarksEvery) {
+      copied_at = now;
+      mark_copies_->Save();
+    }
   };
   write_behind_ = std::make_unique<WriteBehind>(*rows_, context_.clock, flush);
 }
@@ -216,6 +224,8 @@ absl::Status ServerStorage::OpenLog() {
                                      context_.on_fatal);
   PARAMO_RETURN_IF_ERROR(ProveIncarnation(log_->recovery()));
   incarnation_proven_ = true;
+  mark_copies_ = std::make_unique<MarkCopies>(options_.data_dir, *meta_);
+  mark_copies_->Save();
   PARAMO_RETURN_IF_ERROR(StartWatching());
   replica_io_ = std::make_unique<ReplicaIo>(
       *meta_, *rows_, *log_, context_.links, context_.on_fatal,
@@ -304,6 +314,7 @@ absl::Status ServerStorage::Apply(std::shared_ptr<const ClusterView> view,
 Damage ServerStorage::damage() {
   Damage all = shards_->startup_damage().Get();
   all.Add(row_damage_->Poll());
+  all.Add(shards_->Stopped());
   return all;
 }
 
@@ -353,6 +364,7 @@ absl::Status ServerStorage::Close() {
   absl::Status logged;
   if (log_ != nullptr) logged = log_->Stop();
   if (stored.ok()) stored = logged;
+  if (mark_copies_ != nullptr) mark_copies_->Save();
   shards_.reset();
   log_.reset();
   rows_.reset();

@@ -14,6 +14,7 @@
 #include "server/service/requests/push_pacer.h"
 #include "server/service/server.h"
 #include "server/service/shard_host.h"
+#include "server/service/startup/mark_copies.h"
 #include "server/service/startup/startup_progress.h"
 #include "server/service/storage/row_damage.h"
 #include "server/service/storage/server_log.h"
@@ -102,6 +103,8 @@ class ServerStorage {
   RowMemory row_memory_;
   std::unique_ptr<DataDir> data_dir_;
   std::unique_ptr<MetaStore> meta_;
+  // Used by write-behind once the disk is watched, and until that stops.
+  std::unique_ptr<MarkCopies> mark_copies_;
   std::unique_ptr<RowStore> rows_;
   std::unique_ptr<RowDamage> row_damage_;
   std::unique_ptr<DiskGuard> disk_;

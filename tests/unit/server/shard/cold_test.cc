@@ -215,6 +215,16 @@ TEST_F(ColdBackupTest, Rule2_6_AFetchErrorOnACommittedRecordStopsTheReplica) {
   EXPECT_EQ(h_.port().reports().back().kind, ReplicaReport::Kind::kStopped);
 }
 
+// It would find none of its rows, and then differ from its primary and stop.
+TEST_F(ColdBackupTest, Rule3_13_AReplicaThatIsBeingDeletedAppliesNothing) {
+  bool ready = true;
+  h_.shard().Post([&] {
+    h_.shard().OnVoid();
+    ready = h_.shard().Ready(Record());
+  });
+  EXPECT_FALSE(ready);
+}
+
 // ---- Pushes and pulls -------------------------------------------------------
 
 TEST_F(ColdTest, WhatIsLostIsRefusedAndTheSessionGoesOn) {
