@@ -241,8 +241,10 @@ absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind, Summary& summary) {
   if (kind == FaultKind::kBitRot) {
     record.hurt = CountErrors(Requests(scene).histories(), whole_ns);
   }
+  // A longer failure timeout indicates slow servers, such as instrumented ones.
+  const absl::Duration settled = std::max(kSettled, options_.failure_timeout);
   // A storage fault has its own proof, and is too slow to repeat for this.
-  if (clients_->LeastAcked(Before(begin_ns, kSettled), begin_ns) == 0 &&
+  if (clients_->LeastAcked(Before(begin_ns, settled), begin_ns) == 0 &&
       fault.victim() == 0 && !IsStorageFault(kind)) {
     record.not_landed = "a client was not being answered before";
   } else if (record.in_flight == 0) {
