@@ -83,6 +83,16 @@ uint32_t SumRecords(const std::string& records) {
   return sum;
 }
 
+// Errors are left to the scan that follows.
+bool HasSeveralBatches(LogDisk& disk, const std::string& dir,
+                       const SegmentName& name) {
+  const auto bytes = disk.Map(dir, name.Format(), kNoEnd);
+  if (!bytes.ok()) return false;
+  const auto scan = ScanSegment(name, bytes->bytes, kNoEnd);
+  return scan.ok() && !scan->records.empty() &&
+         scan->records.front().batch != scan->records.back().batch;
+}
+
 }  // namespace
 
 Log::Log(LogOptions options)
@@ -250,6 +260,11 @@ uint64_t Log::EndOfNewest(const SegmentName& name) const {
   if (!IsOfBoot(header, options_.boot_id) || header.has_buffer == 0) {
     return kNoEnd;
   }
+  // The buffer notes each batch before the next one is written, so this one is
+  // an older copy.
+  if (written < body && HasSeveralBatches(disk_, options_.path, name)) {
+    return kNoEnd;
+  }
   return std::max(written, body);
 }
 
@@ -292,7 +307,7 @@ absl::Status Log::ReadSegment(const SegmentName& name, const SegmentName* next,
                               : buffer_ != nullptr && buffer_->found();
   if (same_boot && had_buffer && !scan->IsClosed()) {
     builder.AddMissing({builder.position(), builder.position()},
-                       "the missing or damaged file `buffer`");
+                       "the missing, damaged or older file `buffer`");
   }
   return absl::OkStatus();
 }

@@ -230,6 +230,20 @@ TEST_F(LogBufferTest, ABufferThatIsGoneIsMissed) {
   EXPECT_TRUE(AfterKill()->corruptions().empty());
 }
 
+TEST_F(LogBufferTest, AnOlderBufferDoesNotCutTheNewestSegment) {
+  ShardEnd shard(0);
+  AppendAlone(*Start(), shard);
+  MemoryDisk restored;
+  disk_.CopySharedTo(restored);
+  auto log = Start();
+  AppendAlone(*log, shard, 40, Durability::kSynced);
+  AppendAlone(*log, shard, 40, Durability::kSynced);
+  for (const auto& name : disk_.Names()) restored.Put(name, disk_.Bytes(name));
+  const auto recovery = Recover(restored, "boot-1").value();
+  EXPECT_FALSE(recovery->DamageOf(0).ok());
+  EXPECT_EQ(recovery->Shard(0).last_lsn, 3u);
+}
+
 TEST_F(LogBufferTest, AFlippedBitIsReportedOrHarmless) {
   LogOptions options = Options(disk_);
   options.kept_bytes = 2 * kLogBlockBytes;
