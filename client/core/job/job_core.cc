@@ -331,7 +331,11 @@ Status JobCore::Leave(const std::string& error) {
   request.set_error(settled.ok() ? error : settled.message());
   const StepLedger::Steps steps = ledger_->steps();
   if (steps.ended == steps.acknowledged) request.set_clock(steps.ended);
-  const Status left = FromAbsl(core_.control().LeaveJob(request, kLeaveTimeout),
+  // The last member waits here until the servers have applied the last round.
+  const absl::Duration timeout =
+      error.empty() ? std::max(kLeaveTimeout, core_.Deadline({}))
+                    : kLeaveTimeout;
+  const Status left = FromAbsl(core_.control().LeaveJob(request, timeout),
                                absl::StrCat("leave job ", spec_.name));
   // A caller that has failed, or the destructor, may ignore the result.
   if (!error.empty() && left.code() == Code::kFailedPrecondition) {
