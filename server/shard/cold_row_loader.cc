@@ -105,7 +105,13 @@ bool ColdRowLoader::LoadRecord(std::vector<HeldRows> rows) {
   loading_record_ = true;
   for (const HeldRows& held : record_rows_) Want(held.table, held.cold);
   StartFetch();
+  record_fetch_ = fetch_;
   return false;
+}
+
+bool ColdRowLoader::RecordMustWait() const {
+  if (record_ticket_ != nullptr && !record_ticket_->granted()) return true;
+  return loading_record_ && !fetching_.empty() && fetch_ == record_fetch_;
 }
 
 bool ColdRowLoader::ReleaseRecord() {

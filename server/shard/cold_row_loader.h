@@ -66,6 +66,9 @@ class ColdRowLoader {
   bool LoadRecord(std::vector<HeldRows> rows);
   // Whether the next record's rows are arriving.
   bool loading_record() const { return loading_record_; }
+  // Whether a fetch or a grant must come before the next record can be ready.
+  // Looking at its rows again before that costs as much as the first time.
+  bool RecordMustWait() const;
   // Returns whether the record had a ticket.
   bool ReleaseRecord();
   // Requests cold rows without a ticket, unless more than `bytes_max` of rows
@@ -124,6 +127,7 @@ class ColdRowLoader {
   std::vector<HeldRows> record_rows_;
   TicketPtr record_ticket_;
   bool loading_record_ = false;
+  uint64_t record_fetch_ = 0;  // was running when its rows were last requested
 };
 
 }  // namespace paramo

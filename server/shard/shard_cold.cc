@@ -72,6 +72,7 @@ bool Shard::HasRoomFor(const Record& record) const {
 bool Shard::Ready(const Record& record) {
   // Its stored rows are being deleted, and would be taken for new keys.
   if (bootstrap_.wiping()) return false;
+  if (cold_.RecordMustWait()) return false;
   evictor_.Refresh(tables_);
   if (evictor_.budgeted().empty() && !MustWaitForStore()) return true;
   const bool changes_rows = record.kind() == RecordKind::kPush ||
