@@ -328,10 +328,9 @@ std::string HintFor(Code code, uint32_t reason) {
       return "drop a table, raise the servers' --memory-limit, or use more "
              "servers";
     case Reason::kStore:
-      return "a row cannot be read from its server's disk: check that disk; "
-             "with "
-             "replicas, stop the server and start it with an empty data "
-             "directory";
+      return "a row cannot be read from its server's disk: check that disk, "
+             "and start any server that is down, which may have an intact "
+             "replica; `paramo doctor` says what else to do";
     default:
       break;
   }
@@ -350,7 +349,7 @@ std::string HintFor(Code code, uint32_t reason) {
       return "check the address and that the coordinator and the servers run "
              "(`paramo status`); then try again";
     case Code::kResourceExhausted:
-      return "push less at a time, or raise the limit the message names";
+      return "free or raise what the message names, or send less at a time";
     case Code::kFailedPrecondition:
       return "mend what the message names, then try again";
     case Code::kDataLoss:

@@ -248,9 +248,11 @@ absl::Status Rebuild(const std::string& data_dir,
   PARAMO_RETURN_IF_ERROR(ReplicaIo::NoteRowsLost(meta, lost));
   PARAMO_ASSIGN_OR_RETURN(const std::string aside,
                           ReplaceDatabase(data_dir, "rows"));
-  LogError("the store is damaged: of %d of %d shards nothing can be used (%s)%s",
-           lost.size(), reading.shards.size(), absl::StrJoin(lost, ", "),
-           WhereKept(aside));
+  // If the number of shards is unknown, `lost` has every possible shard.
+  std::string unusable = absl::StrJoin(lost, ", ");
+  if (lost.size() == reading.shards.size()) unusable = "all";
+  LogError("the store is damaged; unusable shards: %s%s",
+           lost.empty() ? "none" : unusable, WhereKept(aside));
   return absl::OkStatus();
 }
 

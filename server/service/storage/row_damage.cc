@@ -15,6 +15,9 @@ constexpr char kNoIntactReplica[] =
     "again; restore any other table from a snapshot. A restart before that "
     "loses the whole shard";
 
+constexpr char kRepairable[] =
+    "It is repaired as soon as an intact replica is up; check the disk";
+
 const v1::Server* FindServer(const ClusterView& view, uint32_t id) {
   for (const v1::Server& server : view.state->servers()) {
     if (server.id() == id) return &server;
@@ -37,9 +40,8 @@ absl::Status RowDamage::OnRunDamaged(ShardId shard, const std::string& path,
   const bool repairable = HasIntactPeer(shard, /*running=*/false);
   run_cause_ = std::string(cause.message());
   if (logged_paths_.insert(path).second) {
-    LogError(
-        "%s (shard %d). %s", cause.message(), shard,
-        repairable ? "It is being repaired; check the disk" : kNoIntactReplica);
+    LogError("%s (shard %d). %s", cause.message(), shard,
+             repairable ? kRepairable : kNoIntactReplica);
   }
   if (!repairable) return cause;
   return absl::UnavailableError(absl::StrCat(
