@@ -268,6 +268,11 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   for (const std::string& corruption : recovery.corruptions()) {
     LogError("log: %s", corruption);
   }
+  const Damage damaged = shards_->startup_damage().Get();
+  if (!damaged.shards.empty()) {
+    LogError("the data directory %s is incomplete: %s", options_.data_dir,
+             damaged.cause);
+  }
   if (restored()) {
     LogWarning(
         "the data directory is a restored backup: its shards are out of sync, "
@@ -280,11 +285,6 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   const bool kept_in_log = data_dir_->same_boot()
                                ? shards_->LogHoldsEverything()
                                : AllTablesAreSynced(last);
-  const Damage damaged = shards_->startup_damage().Get();
-  if (!damaged.shards.empty()) {
-    LogError("the data directory %s is incomplete: %s", options_.data_dir,
-             damaged.cause);
-  }
   const bool proven = (data_dir_->last_stop_was_clean() || kept_in_log) &&
                       shards_->IsLoggedInFull(recovery);
   if (proven && recovery.corruptions().empty() && damaged.shards.empty()) {

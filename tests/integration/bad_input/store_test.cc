@@ -168,8 +168,16 @@ TEST_P(DatabaseTest, S3_AMalformedCurrentIsNotRead) {
 
 TEST_P(DatabaseTest, S3_AForeignDatabaseEndsTheStart) {
   fs::remove_all(database());
+  fs::remove(copy_ / "marks" / GetParam());
   MakeForeignDatabase(database());
   ExpectRefused(database(), "check the data directory");
+}
+
+// The mark rejects it before its contents are read.
+TEST_F(StoreTest, S3_AForeignDatabaseInPlaceOfKnownMetadataIsSetAside) {
+  fs::remove_all(copy_ / "meta");
+  MakeForeignDatabase(copy_ / "meta");
+  ExpectSetAside("meta");
 }
 
 TEST_P(DatabaseTest, S3_AMissingDatabaseIsReportedAsALoss) {
