@@ -1,5 +1,6 @@
 """Directories written by released binaries open with all of their data."""
 
+import ctypes
 import fcntl
 import re
 import struct
@@ -34,6 +35,19 @@ def crc32c(data):
     return struct.pack("<I", crc ^ 0xFFFFFFFF)
 
 
+def xxh3(data):
+    function = ctypes.CDLL("libxxhash.so.0").XXH3_64bits
+    function.restype = ctypes.c_uint64
+    return struct.pack("<Q", function(data, ctypes.c_size_t(len(data))))
+
+
+def replace_marked_crc(mark, old_crc, new_crc):
+    fields = mark.read_bytes()[:48] if mark.exists() else b""
+    if fields[12:16] == old_crc:
+        fields = fields[:12] + new_crc + fields[16:]
+        mark.write_bytes(fields + xxh3(fields))
+
+
 def set_boot_id(server, boot_id):
     """Changes only the boot id and the checksums over it (docs/formats)."""
     text = (server / "PARAMO").read_bytes().rpartition(b"crc32 ")[0]
@@ -47,6 +61,7 @@ def set_boot_id(server, boot_id):
         old_crc = data[8:12]
         data[56:92] = boot_id
         data[8:12] = crc32c(data[12:128])
+        replace_marked_crc(server / "marks/log", old_crc, bytes(data[8:12]))
         at = 128
         while data[at + 28:at + 32] == old_crc:
             data[at + 28:at + 32] = data[8:12]
