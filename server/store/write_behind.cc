@@ -245,13 +245,14 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
   const Collecting collect =
       due == Due::kAll ? &FlushSource::Collect : &FlushSource::CollectLeaving;
   size_t bytes_max = BatchBytes();
-  // Only the end of a pass releases the log. Any other batch leaves the last
-  // room of a full disk to deletes and to the merges that they make possible.
-  bool must_end_pass = false;
+  // The last room of a full disk is for deletes and for the merges that they
+  // make possible. Rows get it only if all dirty rows fit, because a single
+  // one can keep the whole log.
+  bool takes_last_room = false;
   if (due == Due::kAll && store_.disk_full()) {
     bytes_max = LargestBatch(options_, options_.bytes_per_ingest / 2);
-    must_end_pass = bytes_max == 0;
-    if (must_end_pass) bytes_max = LargestBatch(options_, /*spare_bytes=*/0);
+    takes_last_room = bytes_max == 0;
+    if (takes_last_room) bytes_max = LargestBatch(options_, /*spare_bytes=*/0);
   }
   if (bytes_max == 0) {
     return NoteOutcome(0, 0, absl::ResourceExhaustedError("the disk is full"));
@@ -275,7 +276,7 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
     given_by.push_back(source);
   }
   absl::Status status;
-  if (must_end_pass && swept < sources.size()) {
+  if (takes_last_room && (swept < sources.size() || !AllFits(rows, bytes))) {
     status = absl::ResourceExhaustedError("the disk is full");
   }
   if (status.ok() && options_.before_ingest) status = options_.before_ingest();
@@ -288,6 +289,21 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
               clock_.Now() - began);
   }
   NoteOutcome(rows, bytes, status);
+}
+
+// Whether the disk has room for a collected batch and for the rows that became
+// dirty behind its sweep, which are assumed to be of the same average size.
+bool WriteBehind::AllFits(size_t batch_rows, size_t batch_bytes) const {
+  size_t dirty_rows = 0;
+  {
+    MutexLock lock(mu_);
+    dirty_rows = std::max(DirtyRows(), batch_rows);
+  }
+  const size_t row_bytes = batch_rows == 0 ? 0 : batch_bytes / batch_rows;
+  const size_t bytes = batch_bytes + (dirty_rows - batch_rows) * row_bytes;
+  // An eighth for the pages' offsets and indexes.
+  return !options_.may_write ||
+         options_.may_write(bytes + bytes / 8 + kBatchBytesMin);
 }
 
 void WriteBehind::NoteSwept(absl::Span<FlushSource* const> swept, Due due,

@@ -34,8 +34,9 @@ class FlushSource {
   virtual void Collect(size_t rows_max,
                        std::function<void(ShardFlush)> done) = 0;
 
-  // The same, of dirty rows that keep the shard above a memory budget; never
-  // state. Called when WantsFlush, between any two calls of Collect.
+  // The same, of dirty rows that keep the shard above a memory budget, or on a
+  // full disk of deletions only; never state. Called when WantsFlush, between
+  // any two calls of Collect.
   virtual void CollectLeaving(size_t rows_max,
                               std::function<void(ShardFlush)> done) = 0;
 
@@ -165,6 +166,7 @@ class WriteBehind {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   RowStore::Pace NextPace() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   size_t BatchBytes() const;
+  bool AllFits(size_t batch_rows, size_t batch_bytes) const;
   void Round(const std::vector<FlushSource*>& sources, Due due,
              RowStore::Pace pace);
   void NoteSwept(absl::Span<FlushSource* const> swept, Due due,

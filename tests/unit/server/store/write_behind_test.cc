@@ -186,6 +186,35 @@ TEST_F(WriteBehindTest, FlushAllStoresEveryRowAndState) {
   EXPECT_EQ(*store->LoadState(7), std::optional<std::string>("rows 300"));
 }
 
+// The rows of the second shard become dirty after the pass has begun.
+TEST_F(WriteBehindTest, TheLastRoomOfAFullDiskIsTakenOnlyIfAllRowsFit) {
+  MakeShards(2);
+  auto store = MustOpen(dir_.path());
+  store->SetDiskFull(true);
+  for (Key key = 0; key < 100; ++key) shards_[0]->Write(key, 1);
+  const uint64_t row_bytes = MakeRecord(0, 1).size();
+  std::atomic<uint64_t> room = uint64_t{1} << 20;
+  const Key late_rows = 2 * room / row_bytes;
+  WriteBehindOptions options;
+  options.interval = absl::ZeroDuration();
+  options.may_write = [&, first = true](uint64_t bytes) mutable {
+    for (Key key = 0; first && key < late_rows; ++key) {
+      shards_[1]->Write(key, 1);
+    }
+    first = false;
+    return bytes <= room;
+  };
+  auto behind = Start(*store, clock_, options);
+  ASSERT_TRUE(WaitUntil([&] { return behind->Stats().rounds > 0; }));
+  EXPECT_EQ(behind->Stats().rows, 0u);
+  room = 4 * room;
+  EXPECT_TRUE(WaitUntil([&] {
+    clock_.Advance(options.backoff_max);
+    return behind->Stats().dirty_rows == 0;
+  }));
+  ExpectStored(*store);
+}
+
 TEST_F(WriteBehindTest, MuchLogToReplayStartsARound) {
   MakeShards(2);
   auto store = MustOpen(dir_.path());
