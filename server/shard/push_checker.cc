@@ -56,7 +56,9 @@ Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
   Refusal refusal = evictor.CheckNewKeys(*table, added);
   // A push that has waited for its rows was admitted before they were loaded.
   if (refusal.refused() || task.fetch != 0) return refusal;
-  return evictor.CheckUnstoredRows(*table);
+  // On a full disk no flush would end this refusal. The check of the log's room
+  // names the real cause, and admits the deletes that free space.
+  return disk_full ? Refusal{} : evictor.CheckUnstoredRows(*table);
 }
 
 // In a round every contribution is computed at the same values: nothing to

@@ -27,6 +27,7 @@ struct PushChecker {
   const ShardTables& tables;
   const JobTable& jobs;
   const RowEvictor& evictor;
+  bool disk_full;
 
   // Also decodes the part's keys and rows.
   Refusal Check(const SectionTask& task, TablePart& part) const;

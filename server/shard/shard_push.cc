@@ -135,8 +135,9 @@ Refusal Shard::Validate(SectionTask& task) {
   } else {
     ListParts(task);
   }
-  const PushChecker checker{
-      options_.id, options_.shard_count, *view_, tables_, jobs_, evictor_};
+  const bool disk_full = !options_.port->CheckDisk().ok();
+  const PushChecker checker{options_.id, options_.shard_count, *view_, tables_,
+                            jobs_,       evictor_,             disk_full};
   for (TablePart& part : task.parts) {
     if (part.rejected()) continue;  // before the push waited for rows
     const Refusal refusal = checker.Check(task, part);

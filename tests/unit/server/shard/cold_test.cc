@@ -63,6 +63,17 @@ class ColdTest : public ::testing::Test {
   std::vector<Key> keys_ = KeysOf(2, 10);
 };
 
+TEST_F(ColdTest, AFullDiskIsNamedAndTakesDeletesAlthoughRowsWaitForIt) {
+  const std::vector<Key> keys = KeysOf(2, (size_t{2} << 20) / kRowBytes);
+  ASSERT_EQ(PushTo(keys, 1)->outcome(), Outcome::kApplied);
+  EXPECT_THAT(PushTo(keys_, 1)->reply.message, HasSubstr("reach the store"));
+  h_.port().FillDisk();
+  EXPECT_THAT(PushTo(keys_, 1)->reply.message, HasSubstr("the disk is full"));
+  wire::SectionHeader deleting = h_.Header();
+  deleting.codec = wire::Form::kDelete;
+  EXPECT_EQ(h_.Push(deleting, keys, {})->outcome(), Outcome::kApplied);
+}
+
 // ---- Rule 2.6 ---------------------------------------------------------------
 
 TEST_F(ColdTest, Rule2_6_RowsAreFetchedBeforeThePushIsAppended) {

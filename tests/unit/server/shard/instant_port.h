@@ -14,6 +14,11 @@ class InstantPort : public ShardPort {
  public:
   bool HasRoom(size_t) const override { return true; }
   bool IsShortOfLog() const override { return short_of_log_; }
+  absl::Status CheckDisk() const override {
+    return disk_full_ ? absl::ResourceExhaustedError("the disk is full")
+                      : absl::OkStatus();
+  }
+  bool AdmitDelete(size_t) const override { return true; }
   void Release(Lsn lsn) override { released_ = lsn; }
   void NoteStopped() override {}
   void Wipe() override {
@@ -52,6 +57,7 @@ class InstantPort : public ShardPort {
   }
 
   void SetShard(Shard* shard) { shard_ = shard; }
+  void FillDisk() { disk_full_ = true; }
   void SetShortOfLog(bool is_short) { short_of_log_ = is_short; }
   void SetCheckpointSender(std::function<void(const ReplicaId&)> send) {
     send_checkpoint_ = std::move(send);
@@ -100,6 +106,7 @@ class InstantPort : public ShardPort {
   Shard* shard_ = nullptr;
   bool held_ = false;
   bool short_of_log_ = false;
+  bool disk_full_ = false;
   std::function<void(const ReplicaId&)> send_checkpoint_;
   std::function<FetchedRows(const ColdTables&)> store_;
   bool fetches_held_ = false;
