@@ -7,12 +7,12 @@ from torch import nn, optim
 
 from paramo.cluster import Cluster
 from paramo.torch import combined, meta, peers, selection, translate
-from paramo.torch.embedding import Embedding, EmbeddingBag
+from paramo.torch.embedding import to_table
 from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.messages import invalid
 from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.registry import default_cluster, registry
-from paramo.torch.rows import Rows, find_table, table_name
+from paramo.torch.rows import find_table, table_name
 from paramo.torch.selection import Tables
 
 
@@ -105,22 +105,3 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         wrapped._share([*model.buffers(), *(
             p for p in model.parameters() if not p.requires_grad)])
     return wrapped
-
-
-def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
-    """Changes the objects themselves, so that references stay valid."""
-    is_bag = isinstance(module, nn.EmbeddingBag)
-    if is_bag:
-        options.update(mode=module.mode,
-                       include_last_offset=module.include_last_offset)
-    weight = module.weight
-    table = (EmbeddingBag if is_bag else Embedding)(
-        len(weight), weight.shape[1], padding_idx=module.padding_idx,
-        _weight=weight, device=weight.device, dtype=weight.dtype, **options)
-    rows = table._rows[""]
-    rows.is_uploaded = not weight.is_meta
-    rows.take_over(weight)
-    rows.is_bounded = True
-    module.__class__ = type(table)
-    vars(module).update(vars(table) | vars(module), _defers=defer)
-    return rows

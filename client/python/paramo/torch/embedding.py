@@ -204,3 +204,22 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
             input, offsets, per_sample_weights, mode=self.mode,
             padding_idx=self.padding_idx,
             include_last_offset=self.include_last_offset))
+
+
+def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
+    """Changes the objects themselves, so that references stay valid."""
+    is_bag = isinstance(module, nn.EmbeddingBag)
+    if is_bag:
+        options.update(mode=module.mode,
+                       include_last_offset=module.include_last_offset)
+    weight = module.weight
+    table = (EmbeddingBag if is_bag else Embedding)(
+        len(weight), weight.shape[1], padding_idx=module.padding_idx,
+        _weight=weight, device=weight.device, dtype=weight.dtype, **options)
+    rows = table._rows[""]
+    rows.is_uploaded = not weight.is_meta
+    rows.take_over(weight)
+    rows.is_bounded = True
+    module.__class__ = type(table)
+    vars(module).update(vars(table) | vars(module), _defers=defer)
+    return rows

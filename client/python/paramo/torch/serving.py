@@ -16,7 +16,8 @@ from paramo.errors import NotFound, ParamoError
 from paramo.local import LocalCluster
 from paramo.model_state import assign
 from paramo.snapshot import Location, SnapshotStore
-from paramo.torch import convert, meta, selection
+from paramo.torch import meta, selection
+from paramo.torch.embedding import to_table
 from paramo.torch.layout import Layout
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import default_cluster
@@ -150,8 +151,8 @@ def attach(model: nn.Module, name: str = "dense",
     attached = Attached(cluster, name, read, DenseTensors(model).__getitem__,
                         refresh_every)
     for path, table in tables.items():
-        convert.to_table(modules[path], cluster=cluster, name=table.name
-                         ).read_from(table)
+        to_table(modules[path], cluster=cluster, name=table.name
+                 ).read_from(table)
     model.eval().requires_grad_(False)
     return attached
 
