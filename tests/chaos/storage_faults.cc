@@ -19,6 +19,7 @@ namespace {
 
 constexpr const char* kLossMessage = "is incomplete:";
 constexpr const char* kRepairMessage = "the damaged rows have been replaced";
+constexpr const char* kUnusedMessage = "copy of the shard is not in use";
 // Damage to the file of a shard's state makes the server restart itself.
 constexpr const char* kRestartMessage = "serving on";
 // A bit in a page that no run uses any more is never read.
@@ -171,6 +172,7 @@ class BitRot final : public StorageFault {
       const std::string log = scene.cluster.ReadLog(server_, log_offset_);
       const std::string since = log.substr(log.find(found_));
       return absl::StrContains(since, kRepairMessage) ||
+             absl::StrContains(since, kUnusedMessage) ||
              absl::StrContains(since, kRestartMessage);
     });
   }

@@ -18,6 +18,10 @@ constexpr char kNoIntactReplica[] =
 constexpr char kRepairable[] =
     "It is repaired as soon as an intact replica is up; check the disk";
 
+constexpr char kUnusedCopy[] =
+    "This copy of the shard is not in use, and is replaced before any new use; "
+    "check the disk";
+
 const v1::Server* FindServer(const ClusterView& view, uint32_t id) {
   for (const v1::Server& server : view.state->servers()) {
     if (server.id() == id) return &server;
@@ -39,9 +43,13 @@ absl::Status RowDamage::OnRunDamaged(ShardId shard, const std::string& path,
   MutexLock lock(mu_);
   const bool repairable = HasIntactPeer(shard, /*running=*/false);
   run_cause_ = std::string(cause.message());
+  // A server keeps the rows of a shard that has moved away.
+  const bool unused = repairable && !IsNamed(shard);
+  awaits_repair_ |= !unused;
   if (logged_paths_.insert(path).second) {
+    const char* outlook = repairable ? kRepairable : kNoIntactReplica;
     LogError("%s (shard %d). %s", cause.message(), shard,
-             repairable ? kRepairable : kNoIntactReplica);
+             unused ? kUnusedCopy : outlook);
   }
   if (!repairable) return cause;
   return absl::UnavailableError(absl::StrCat(
@@ -86,11 +94,16 @@ Damage RowDamage::Poll() {
     for (const auto& [shard, table] : rows_.DamagedTables()) {
       damage.shards.insert(shard);
     }
-  } else if (!std::exchange(run_cause_, "").empty()) {
-    LogInfo("the damaged rows have been replaced");
+  } else {
+    run_cause_.clear();
   }
   for (auto it = damage.shards.begin(); it != damage.shards.end();) {
     it = IsNamed(*it) ? std::next(it) : damage.shards.erase(it);
+  }
+  if (view_ != nullptr && store_cause_.ok() &&
+      std::exchange(awaits_repair_, !damage.shards.empty()) &&
+      damage.shards.empty()) {
+    LogInfo("the damaged rows have been replaced");
   }
   return damage;
 }

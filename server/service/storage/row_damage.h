@@ -56,6 +56,7 @@ class RowDamage {
   ReplicaId self_ ABSL_GUARDED_BY(mu_);
   std::set<std::string> logged_paths_ ABSL_GUARDED_BY(mu_);
   std::string run_cause_ ABSL_GUARDED_BY(mu_);  // empty once all is repaired
+  bool awaits_repair_ ABSL_GUARDED_BY(mu_) = false;  // of a replica in use
   absl::Status store_cause_ ABSL_GUARDED_BY(mu_);
 };
 
