@@ -25,6 +25,7 @@ from paramo.group import Group
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
 from paramo.nccl import Nccl
+from paramo.records import Record, RecordInfo, Records
 from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
@@ -54,7 +55,8 @@ __all__ = [
     "Gossip", "GossipState", "Group",
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
-    "RMSprop", "ResourceExhausted", "RestorePlan", "Round", "RowBatch",
+    "RMSprop", "Record", "RecordInfo", "Records",
+    "ResourceExhausted", "RestorePlan", "Round", "RowBatch",
     "RowwiseAdagrad",
     "Rule", "SGD", "SSP", "Schedule", "SchemaMismatch", "SessionExpired",
     "Shard",

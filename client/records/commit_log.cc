@@ -1,0 +1,140 @@
+#include "client/records/commit_log.h"
+
+#include <algorithm>
+#include <numeric>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+
+namespace paramo::records {
+namespace {
+
+// Keeps the keys that a search probes far below those of chunks.
+constexpr uint64_t kEpochsMax = uint64_t{1} << 48;
+
+// Returns the highest of the commits `numbers`, ascending, that exists.
+Result<std::optional<CommitRow>> ReadLast(
+    const ByteRows& rows, const std::vector<uint64_t>& numbers) {
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, rows.ReadRows(numbers));
+  for (size_t i = numbers.size(); i-- > 0;) {
+    if (!DecodeFrameStart(stored[i]).has_value()) continue;
+    std::optional<CommitRow> commit = DecodeCommit(stored[i], numbers[i]);
+    if (commit.has_value()) return commit;
+    return rows.Damaged(absl::StrCat("commit ", numbers[i]));
+  }
+  return std::optional<CommitRow>();
+}
+
+// Markers exist without gaps, so each probe at doubling distances at least
+// halves the distance to the last one.
+Result<uint64_t> FindLastMarker(const ByteRows& rows, uint64_t marker) {
+  for (;;) {
+    std::vector<uint64_t> probes;
+    for (uint64_t step = 1; EpochOf(marker) + step < kEpochsMax; step *= 2) {
+      probes.push_back(marker + step * kEpochCommits);
+    }
+    PARAMO_ASSIGN_OR_RETURN(const auto later, ReadLast(rows, probes));
+    if (!later.has_value()) return marker;
+    marker = later->number;
+  }
+}
+
+// `known` is the number of an earlier head, or 0.
+Result<CommitRow> FindNewest(const ByteRows& rows, uint64_t known) {
+  for (;;) {
+    const uint64_t first = std::max<uint64_t>(known, 1);
+    const uint64_t marker = MarkerOf(EpochOf(known + 1));
+    std::vector<uint64_t> numbers(marker - first);
+    std::iota(numbers.begin(), numbers.end(), first);
+    PARAMO_ASSIGN_OR_RETURN(auto last, ReadLast(rows, numbers));
+    // Read afterwards, so that its absence vouches for `last` (invariant 2).
+    PARAMO_ASSIGN_OR_RETURN(const auto closed, ReadLast(rows, {marker}));
+    if (closed.has_value()) {
+      PARAMO_ASSIGN_OR_RETURN(known, FindLastMarker(rows, marker));
+    } else if (last.has_value()) {
+      return *std::move(last);
+    } else if (known == 0) {
+      return CommitRow();
+    } else {
+      known = 0;  // An operator accepted the loss of the newest rows.
+    }
+  }
+}
+
+// Returns nothing if the directory's chunks are gone.
+Result<std::optional<Directory>> ReadDirectory(const ByteRows& rows,
+                                               const Extent& extent) {
+  std::string bytes(extent.size, '\0');
+  const BytesToRead read = {extent.key, bytes};
+  PARAMO_RETURN_IF_ERROR(rows.Read({&read, 1}));
+  if (Checksum(bytes) != extent.checksum) return std::optional<Directory>();
+  return DecodeDirectory(bytes);
+}
+
+}  // namespace
+
+Result<std::shared_ptr<const Head>> CommitLog::FetchHead(const ByteRows& rows) {
+  std::shared_ptr<const Head> last;
+  {
+    MutexLock lock(mu_);
+    last = last_;
+  }
+  if (last == nullptr || last->table != rows.info().id) {
+    last = std::make_shared<Head>(Head{rows.info().id, {}, {}});
+  }
+  for (uint64_t known = last->commit.number, unreadable = 0;;) {
+    PARAMO_ASSIGN_OR_RETURN(CommitRow commit, FindNewest(rows, known));
+    if (commit.ids == last->commit.ids) return last;
+    if (commit.number == 0) return std::make_shared<const Head>();
+    if (commit.number == unreadable) return rows.Damaged("the directory");
+    PARAMO_ASSIGN_OR_RETURN(auto directory,
+                            ReadDirectory(rows, commit.directory));
+    if (directory.has_value()) {
+      auto head = std::make_shared<const Head>(
+          Head{rows.info().id, std::move(commit), *std::move(directory)});
+      Remember(head);
+      return head;
+    }
+    known = unreadable = commit.number;  // A newer commit may have deleted it.
+  }
+}
+
+Result<bool> CommitLog::TryAppend(const ByteRows& rows,
+                                  std::shared_ptr<const Head> next) {
+  const CommitRow& commit = next->commit;
+  PARAMO_RETURN_IF_ERROR(
+      rows.WriteIfAbsent(commit.number, EncodeCommit(commit)));
+  PARAMO_ASSIGN_OR_RETURN(auto witness, ReadLast(rows, {commit.number}));
+  if (!IsMarker(commit.number)) {
+    // Once the marker exists, the row may have been deleted before or after the
+    // write, and only the marker knows the winner (invariant 3).
+    PARAMO_ASSIGN_OR_RETURN(auto marker,
+                            ReadLast(rows, {MarkerOf(EpochOf(commit.number))}));
+    if (marker.has_value()) witness = std::move(marker);
+  }
+  if (!witness.has_value()) {
+    return rows.Damaged(absl::StrCat("commit ", commit.number));
+  }
+  const bool won = witness->ids[commit.ids.size() - 1] == commit.ids.back();
+  if (won) Remember(std::move(next));
+  return won;
+}
+
+void CommitLog::Remember(std::shared_ptr<const Head> head) {
+  MutexLock lock(mu_);
+  last_.swap(head);
+}
+
+CommitRow NextCommit(const CommitRow& previous, uint64_t id,
+                     const Extent& directory) {
+  CommitRow next = {previous.number + 1, directory, {}};
+  if (!IsMarker(previous.number)) next.ids = previous.ids;
+  next.ids.push_back(id);
+  return next;
+}
+
+}  // namespace paramo::records

@@ -1,0 +1,163 @@
+#include "client/records/format.h"
+
+#include <algorithm>
+#include <bit>
+#include <cstring>
+
+#include "common/hash/hash128.h"
+#include "paramo/records.h"
+
+namespace paramo::records {
+namespace {
+
+static_assert(std::endian::native == std::endian::little);
+
+constexpr uint8_t kFormatVersion = 1;
+constexpr int kChunkOffsetBits = 48;
+constexpr uint64_t kEpochMask = (uint64_t{1} << 15) - 1;
+constexpr uint64_t kDirectoryBytesMax =
+    kRecordsMax * (sizeof(uint16_t) + kRecordNameBytesMax + sizeof(Entry));
+
+template <typename T>
+void Append(const T& value, std::string& out) {
+  out.append(reinterpret_cast<const char*>(&value), sizeof(T));
+}
+
+template <typename T>
+bool Take(std::string_view& in, T& value) {
+  if (in.size() < sizeof(T)) return false;
+  std::memcpy(&value, in.data(), sizeof(T));
+  in.remove_prefix(sizeof(T));
+  return true;
+}
+
+bool IsValid(const Extent& extent, uint64_t size_max) {
+  return extent.size <= size_max && extent.key >= kFirstChunkKey &&
+         RowsFor(extent.size) <= ~extent.key;
+}
+
+}  // namespace
+
+void PackBytes(std::string_view bytes, std::span<float> floats) {
+  const auto* in = reinterpret_cast<const uint8_t*>(bytes.data());
+  const size_t whole = bytes.size() / kBytesPerFloat;
+  for (size_t i = 0; i < whole; ++i, in += kBytesPerFloat) {
+    floats[i] = static_cast<float>(in[0] | in[1] << 8 | in[2] << 16);
+  }
+  std::ranges::fill(floats.subspan(whole), 0.0F);
+  if (const size_t rest = bytes.size() % kBytesPerFloat; rest > 0) {
+    floats[whole] = static_cast<float>(in[0] | (rest > 1 ? in[1] << 8 : 0));
+  }
+}
+
+void UnpackBytes(std::span<const float> floats, std::span<char> bytes) {
+  const auto integer = [&](size_t i) {
+    const float value = floats[i];
+    return value >= 0 && value < 0x1p24F ? static_cast<int32_t>(value) : 0;
+  };
+  const size_t whole = bytes.size() / kBytesPerFloat;
+  for (size_t i = 0; i < whole; ++i) {
+    const int32_t value = integer(i);
+    std::memcpy(&bytes[i * kBytesPerFloat], &value, kBytesPerFloat);
+  }
+  if (const size_t rest = bytes.size() % kBytesPerFloat; rest > 0) {
+    const int32_t value = integer(whole);
+    std::memcpy(&bytes[whole * kBytesPerFloat], &value, rest);
+  }
+}
+
+uint64_t Checksum(std::string_view bytes) {
+  return HashBytes64(bytes.data(), bytes.size());
+}
+
+std::string EncodeFrameStart(std::string_view contents) {
+  std::string row;
+  Append(uint64_t{contents.size()}, row);
+  Append(Checksum(contents), row);
+  row.append(contents.substr(0, kFrameStartBytes));
+  return row;
+}
+
+std::optional<FrameStart> DecodeFrameStart(std::string_view row) {
+  FrameStart frame;
+  if (!Take(row, frame.size) || !Take(row, frame.checksum)) return std::nullopt;
+  // The checksum of an empty string is not 0.
+  if (frame.size == 0 && frame.checksum == 0) return std::nullopt;
+  frame.start = row.substr(0, frame.size);
+  return frame;
+}
+
+uint64_t MakeChunkKey(uint64_t last_epoch, uint64_t random) {
+  // The highest bit of the offset starts clear, so no range can overflow it.
+  return kFirstChunkKey | (last_epoch & kEpochMask) << kChunkOffsetBits |
+         random >> (65 - kChunkOffsetBits);
+}
+
+bool HasExpired(uint64_t chunk_key, uint64_t epoch) {
+  const uint64_t left = ((chunk_key >> kChunkOffsetBits) - epoch) & kEpochMask;
+  return left > 2 * kLeaseEpochsMax;
+}
+
+std::string EncodeCommit(const CommitRow& commit) {
+  std::string contents;
+  Append(kFormatVersion, contents);
+  Append(commit.number, contents);
+  Append(commit.directory, contents);
+  for (const uint64_t id : commit.ids) Append(id, contents);
+  return EncodeFrameStart(contents);
+}
+
+std::optional<CommitRow> DecodeCommit(std::string_view row, uint64_t number) {
+  const std::optional<FrameStart> frame = DecodeFrameStart(row);
+  if (!frame.has_value() || frame->size != frame->start.size() ||
+      frame->checksum != Checksum(frame->start)) {
+    return std::nullopt;
+  }
+  std::string_view in = frame->start;
+  uint8_t format = 0;
+  CommitRow commit;
+  commit.ids.resize((number - 1) % kEpochCommits + 1);
+  if (!Take(in, format) || format != kFormatVersion ||
+      !Take(in, commit.number) || commit.number != number ||
+      !Take(in, commit.directory) ||
+      !IsValid(commit.directory, kDirectoryBytesMax) ||
+      in.size() != commit.ids.size() * sizeof(uint64_t)) {
+    return std::nullopt;
+  }
+  std::memcpy(commit.ids.data(), in.data(), in.size());
+  return commit;
+}
+
+std::string EncodeDirectory(const Directory& directory) {
+  std::string bytes;
+  for (const auto& [name, entry] : directory) {
+    Append(static_cast<uint16_t>(name.size()), bytes);
+    bytes.append(name);
+    Append(entry, bytes);
+  }
+  return bytes;
+}
+
+std::optional<Directory> DecodeDirectory(std::string_view bytes) {
+  Directory directory;
+  std::string_view previous;
+  while (!bytes.empty()) {
+    uint16_t length = 0;
+    if (!Take(bytes, length) || length > kRecordNameBytesMax ||
+        length > bytes.size() || directory.size() == kRecordsMax) {
+      return std::nullopt;
+    }
+    const std::string_view name = bytes.substr(0, length);
+    bytes.remove_prefix(length);
+    Entry entry;
+    if (name <= previous || !Take(bytes, entry) || entry.version == 0 ||
+        !IsValid(entry.value, kRecordBytesMax)) {
+      return std::nullopt;
+    }
+    directory.emplace_hint(directory.end(), name, entry);
+    previous = name;
+  }
+  return directory;
+}
+
+}  // namespace paramo::records
