@@ -7,7 +7,7 @@
 # holds for the folders of tests/unit, such as server_replication.
 area(client client_core python.bundle python.errors python.instances
   python.lifetime python.pull_future python.table$ python.topk fuzz.wire_reply
-  cluster.*ClientModel cluster.SimpleClient)
+  python.records fuzz.records cluster.*ClientModel cluster.SimpleClient)
 area(collectives client_compression server_groups python.collective
   python.compression_reduce python.replica_ python.replica$ python.strategy
   fuzz.ring)

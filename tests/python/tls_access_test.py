@@ -154,6 +154,17 @@ def test_a_denied_push_changes_nothing_and_the_session_continues(
         assert not reader.table("feed.rows").pull(keys).any()
 
 
+def test_roles_cover_records(secure):
+    with secure.connect(ADS) as ads, secure.connect("reader") as reader:
+        notes = paramo.Records(reader, "ads.notes")
+        assert notes.get(["a"]) == {}
+        version = paramo.Records(ads, "ads.notes").commit({"a": b"1"})
+        for denied in (notes, paramo.Records(ads, "feed.notes")):
+            with pytest.raises(paramo.PermissionDenied):
+                denied.commit({"a": b"2"})
+        assert notes.get(["a"]) == {"a": (b"1", version)}
+
+
 def test_a_reader_ranks_rows(secure):
     with (secure.connect("trainer") as trainer,
           secure.connect("reader") as reader):

@@ -11,3 +11,8 @@ paramo_test(client
   DEPS paramo::tests_integration_client paramo::client_core paramo::common_transport paramo::proto_grpc
     gRPC::grpc++
   LABELS integration)
+
+paramo_test(client_records WHOLE
+  SOURCES records_test.cc
+  DEPS paramo::tests_integration_client paramo::client_records
+  LABELS integration)
