@@ -125,8 +125,9 @@ class Staging {
     // The time that rows spent in the snapshot does not count towards expiry.
     const int64_t age = absl::ToInt64Seconds(
         absl::Now() - absl::FromUnixMillis(manifest_.created_unix_ms()));
+    const bool expires = spec.expire_after_seconds() > 0 && age > 0;
     RowLoader loader(cluster_, *table,
-                     spec.expire_after_seconds() > 0 && age > 0 ? age : 0);
+                     {.age_seconds = expires ? static_cast<uint32_t>(age) : 0});
     const auto erase = [&](const char* key) { return loader.AddDeletion(key); };
     const auto assign = [&](const char* row) { return loader.AddRow(row); };
     for (const v1::ManifestLayer& layer : stored.layers()) {

@@ -1,6 +1,8 @@
 #include "client/snapshot/row_loader.h"
 
+#include <chrono>
 #include <cstring>
+#include <utility>
 
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
@@ -10,16 +12,17 @@ namespace paramo::client {
 namespace {
 
 constexpr size_t kBatchBytes = 4 << 20;  // the largest row has less than 1 MiB
+constexpr std::chrono::milliseconds kCheckInterval{50};
 
 }  // namespace
 
-RowLoader::RowLoader(Cluster& cluster, const Table& table, uint32_t age_seconds)
+RowLoader::RowLoader(Cluster& cluster, const Table& table, Options options)
     : cluster_(cluster),
       table_(table),
       dim_(table.dim()),
       slot_floats_(SlotFloats(table.info().spec)),
       batch_rows_(kBatchBytes / RowRecordBytes(dim_, slot_floats_)),
-      age_seconds_(age_seconds) {}
+      options_(std::move(options)) {}
 
 RowLoader::~RowLoader() {
   for (Batch& batch : batches_) {
@@ -34,10 +37,12 @@ absl::Status RowLoader::AddRow(const char* record) {
   RowBatch& rows = batches_[current_].rows;
   rows.keys.push_back(header.key);
   rows.values.insert(rows.values.end(), values, slots);
-  rows.slots.insert(rows.slots.end(), slots, slots + slot_floats_);
-  rows.counters.push_back({.step = header.step,
+  if (options_.moments) {
+    rows.slots.insert(rows.slots.end(), slots, slots + slot_floats_);
+  }
+  rows.counters.push_back({.step = options_.moments ? header.step : 0,
                            .count = header.count,
-                           .last_use = header.last_use + age_seconds_});
+                           .last_use = header.last_use + options_.age_seconds});
   return rows.keys.size() < batch_rows_ ? absl::OkStatus() : Rotate();
 }
 
@@ -65,6 +70,9 @@ absl::Status RowLoader::Rotate() {
   current_ = (current_ + 1) % batches_.size();
   Batch& next = batches_[current_];
   if (!next.pending) return absl::OkStatus();
+  while (options_.check && !next.pending->wait_for(kCheckInterval)) {
+    PARAMO_RETURN_IF_ERROR(options_.check());
+  }
   const Status status = next.pending->get().status();
   next.pending.reset();
   next.rows.keys.clear();

@@ -3,6 +3,7 @@
 
 #include <array>
 #include <cstdint>
+#include <functional>
 #include <optional>
 
 #include "absl/status/status.h"
@@ -14,8 +15,14 @@ namespace paramo::client {
 // Threads: one.
 class RowLoader {
  public:
-  // Adds `age_seconds` to each row's time of last use.
-  RowLoader(Cluster& cluster, const Table& table, uint32_t age_seconds);
+  struct Options {
+    uint32_t age_seconds = 0;  // added to each row's time of last use
+    bool moments = true;       // false gives the rows new optimizer state
+    // Polled while the loader waits for the servers. An error ends the wait.
+    std::function<absl::Status()> check = {};
+  };
+
+  RowLoader(Cluster& cluster, const Table& table, Options options);
   // Waits for the requests that still use the buffers.
   ~RowLoader();
   RowLoader(const RowLoader&) = delete;
@@ -40,7 +47,7 @@ class RowLoader {
   const size_t dim_;
   const size_t slot_floats_;
   const size_t batch_rows_;
-  const uint32_t age_seconds_;
+  const Options options_;
   std::array<Batch, 4> batches_;
   size_t current_ = 0;
 };

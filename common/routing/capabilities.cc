@@ -31,6 +31,7 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kBundles, "bundles", {0, 3, 0}},
     {Capability::k16BitStorage, "16_bit_storage", {0, 3, 0}},
     {Capability::kUncorrectedAdam, "uncorrected_adam", {0, 3, 0}},
+    {Capability::kTableCopies, "table_copies", {0, 4, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

@@ -21,6 +21,7 @@ enum class Capability {
   kBundles,       // sections of several tables
   k16BitStorage,
   kUncorrectedAdam,
+  kTableCopies,  // CutRequest.copies
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

@@ -83,6 +83,8 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Snapshots/DeleteSchedule", kAdmin, kAudited},
     {"paramo.v1.Snapshots/ListSchedules", kAdmin},
     {"paramo.v1.Snapshots/PublishRestore", kWriters, kScoped | kAudited},
+    {"paramo.v1.Snapshots/StartCopy", kWriters, kScoped | kAudited},
+    {"paramo.v1.Snapshots/PollCopy", kWriters, kScoped},
     {"paramo.v1.SnapshotAgent/Hold", kNode},
     {"paramo.v1.SnapshotAgent/Cut", kNode},
     {"paramo.v1.SnapshotAgent/Poll", kNode},

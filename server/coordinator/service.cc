@@ -286,10 +286,32 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                  const absl::Status allowed =
                      CheckStagingScope(caller, *request, *core.published());
                  if (!allowed.ok()) return done(allowed);
+                 // A run of `replicate` has only a group under its job's name.
+                 for (const std::string& job : request->remove_jobs()) {
+                   const absl::Status idle = core.groups().CheckIdle(job);
+                   if (request->dry_run() && !idle.ok()) return done(idle);
+                 }
                  reply->set_removes_jobs(true);
+                 reply->set_copies_tables(true);
                  reply->set_staging_prefix(caller.prefix);
                  core.PublishRestore(*request, reply, now, std::move(done));
                });
+  }
+  Reactor* StartCopy(Context* context, const v1::StartCopyRequest* request,
+                     v1::CopyId* reply) override {
+    return Run("StartCopy", context, request,
+               [=, this](Core& core, absl::Duration, const Core::Done& done) {
+                 done(driver_.copies().Start(CallerOf(*context), *request,
+                                             *core.published(), *reply));
+               });
+  }
+  Reactor* PollCopy(Context* context, const v1::CopyId* request,
+                    v1::SnapshotProgress* reply) override {
+    return Run(
+        "PollCopy", context, request,
+        [=, this](Core&, absl::Duration, const Core::Done& done) {
+          done(driver_.copies().Poll(CallerOf(*context), *request, *reply));
+        });
   }
 
  private:

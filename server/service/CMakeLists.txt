@@ -15,7 +15,7 @@ paramo_library(server/service
     control/coordinator_link.cc control/restart.cc
   DEPS paramo::common_health paramo::common_transport paramo::common_wire paramo::server_log
     paramo::server_shard paramo::server_store
-  PRIVATE_DEPS paramo::common_config paramo::common_routing
+  PRIVATE_DEPS paramo::common_config paramo::common_routing paramo::common_snapshot
     paramo::server_admin paramo::server_snapshot paramo::proto_grpc)
 paramo_binary(paramo-server
   SOURCES server_main.cc

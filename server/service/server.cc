@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <utility>
 
+#include "absl/strings/str_join.h"
 #include "common/base/log.h"
 #include "common/base/mutex.h"
 #include "common/base/status.h"
@@ -13,6 +14,7 @@
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
 #include "common/metrics/metrics_http.h"
+#include "common/tls/credentials.h"
 #include "common/transport/client/state_watch.h"
 #include "common/transport/server/advertise.h"
 #include "common/transport/server/data_server.h"
@@ -180,7 +182,9 @@ void Server::Parts::ReportStartup() {
       .shards = [this] { return storage.shards().shards(); },
       .counters = &counters,
       .clock = &clock,
-      .locations = options.snapshot_locations});
+      .locations = options.snapshot_locations,
+      .cluster = {.addresses = absl::StrJoin(options.coordinators, ","),
+                  .tls_dir = options.tls ? options.tls->directory() : ""}});
   DataServer::Options listening;
   // No client can know a port that the kernel has yet to choose.
   const absl::StatusOr<Address> bound = ParseAddress(options.listen);

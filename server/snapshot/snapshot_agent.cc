@@ -84,13 +84,7 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
 
 absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
                                 v1::CutReply& reply) {
-  PARAMO_RETURN_IF_ERROR(CheckStoreLocation(options_.locations, request.url()));
-  SnapshotWriter::Options work;
-  work.open_store = [allowed = options_.locations, url = request.url()] {
-    return OpenAllowedStore(allowed, url);
-  };
-  work.snapshot_id = request.snapshot_id();
-  work.counters = options_.counters;
+  PARAMO_ASSIGN_OR_RETURN(SnapshotWriter::Options work, PlanWriting(request));
 
   MutexLock lock(mu_);
   const uint64_t attempt = request.plan().attempt();
@@ -106,12 +100,14 @@ absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
         status.Update(cut.Cut(request, work.spool, work.tables, reply));
       }));
   EndHold();
-  for (const auto& [other, writing] : writers_) {
-    // Its coordinator has failed or given up.
-    if (writing.url == request.url()) writing.writer->Cancel();
+  if (work.copies.empty()) {
+    for (const auto& [other, writing] : writers_) {
+      // Its coordinator has failed or given up.
+      if (writing.url == request.url()) writing.writer->Cancel();
+    }
+    snapshot_ids_.push_back(request.snapshot_id());
+    if (snapshot_ids_.size() > kSnapshotIdsMax) snapshot_ids_.pop_front();
   }
-  snapshot_ids_.push_back(request.snapshot_id());
-  if (snapshot_ids_.size() > kSnapshotIdsMax) snapshot_ids_.pop_front();
   // Also after a failure: the writer finishes the captures that have started.
   const auto writer = std::make_shared<SnapshotWriter>(std::move(work));
   writers_[attempt] = {writer, request.url(),
@@ -148,6 +144,30 @@ absl::Status SnapshotAgent::Cancel(const v1::AttemptId& request,
   Poll(request, unused).IgnoreError();
   reply = request;
   return absl::OkStatus();
+}
+
+absl::StatusOr<SnapshotWriter::Options> SnapshotAgent::PlanWriting(
+    const v1::CutRequest& request) const {
+  SnapshotWriter::Options work;
+  work.counters = options_.counters;
+  if (request.copies().empty()) {
+    PARAMO_RETURN_IF_ERROR(
+        CheckStoreLocation(options_.locations, request.url()));
+    work.open_store = [allowed = options_.locations, url = request.url()] {
+      return OpenAllowedStore(allowed, url);
+    };
+    work.snapshot_id = request.snapshot_id();
+    return work;
+  }
+  work.cluster = options_.cluster;
+  for (const v1::TableCopy& copy : request.copies()) {
+    work.copies[copy.source_id()] = {copy.target(), copy.moments()};
+  }
+  for (const auto& [table, incremental] : request.plan().tables()) {
+    if (work.copies.contains(table)) continue;
+    return absl::InvalidArgumentError("a table of the copy has no target");
+  }
+  return work;
 }
 
 absl::Status SnapshotAgent::ForEachShard(const v1::CapturePlan& plan,

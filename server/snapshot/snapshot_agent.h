@@ -38,6 +38,7 @@ class SnapshotAgent {
     const ShardCounters* counters = nullptr;
     const Clock* clock = nullptr;
     StoreLocations locations = {};
+    OwnCluster cluster = {};
   };
 
   explicit SnapshotAgent(Options options);
@@ -50,7 +51,7 @@ class SnapshotAgent {
 
   struct Writing {
     std::shared_ptr<SnapshotWriter> writer;  // shared with Poll calls
-    std::string url;
+    std::string url;                         // empty for a copy
     absl::Duration expiry;
   };
 
@@ -59,6 +60,9 @@ class SnapshotAgent {
   absl::Status Poll(const v1::AttemptId& request, v1::PollReply& reply);
   absl::Status Cancel(const v1::AttemptId& request, v1::AttemptId& reply);
 
+  // Where the rows of a cut go.
+  absl::StatusOr<SnapshotWriter::Options> PlanWriting(
+      const v1::CutRequest& request) const;
   // Runs `step` on the strand of each planned shard in turn.
   absl::Status ForEachShard(const v1::CapturePlan& plan, ShardStep step)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);

@@ -98,7 +98,13 @@ absl::Status SnapshotWriter::Poll(absl::Duration timeout,
 void SnapshotWriter::Run() {
   absl::c_sort(options_.tables,
                [](const auto& a, const auto& b) { return a.table < b.table; });
-  if (const auto store = interrupter_.Open(options_.open_store); store.ok()) {
+  if (!options_.copies.empty()) {
+    InParallel(WriterThreads(), [&](size_t) {
+      Fail(CopyTables());
+      return absl::OkStatus();
+    });
+  } else if (const auto store = interrupter_.Open(options_.open_store);
+             store.ok()) {
     InParallel(WriterThreads(), [&](size_t) {
       Fail(WriteTables(**store));
       return absl::OkStatus();
@@ -144,6 +150,27 @@ absl::Status SnapshotWriter::WriteTables(BlobStore& store) {
     MutexLock lock(mu_);
     absl::c_copy(layer.rows, std::back_inserter(layers_[id].rows));
     absl::c_copy(layer.deletions, std::back_inserter(layers_[id].deletions));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status SnapshotWriter::CopyTables() {
+  Pacer pacer(*options_.counters, interrupter_);
+  TableSink sink(options_.cluster,
+                 [this] { return Pause(absl::ZeroDuration()); });
+  const auto append = [&](absl::string_view records) {
+    PARAMO_RETURN_IF_ERROR(Pause(pacer.NextPause()));
+    bytes_written_ += records.size();
+    return sink.Append(records);
+  };
+  for (const CapturedTable* next = TakeNext(); next != nullptr;) {
+    const TableId id = next->table;
+    PARAMO_RETURN_IF_ERROR(
+        sink.Open(options_.copies.at(id), next->record_bytes));
+    for (; next != nullptr && next->table == id; next = TakeNext()) {
+      PARAMO_RETURN_IF_ERROR(ReadRows(*next, append));
+    }
+    PARAMO_RETURN_IF_ERROR(sink.Close());
   }
   return absl::OkStatus();
 }

@@ -1,4 +1,5 @@
-// Writes one server's share of a snapshot to the blob store.
+// Writes one server's share of a snapshot to the blob store, or its share of a
+// copy to staging tables.
 #pragma once
 
 #include <atomic>
@@ -10,6 +11,7 @@
 #include "common/base/mutex.h"
 #include "common/blob/interruptible_store.h"
 #include "common/snapshot/chunk.h"
+#include "server/copy/table_sink.h"
 #include "server/shard/shard.h"
 #include "server/snapshot/capture_reader.h"
 
@@ -29,6 +31,9 @@ class SnapshotWriter {
   struct Options {
     StoreInterrupter::OpenStore open_store;
     uint64_t snapshot_id = 0;
+    // By source. If there are any, they take the place of the store.
+    std::map<TableId, TableSink::Target> copies;
+    OwnCluster cluster;
     std::map<ShardId, Source> shards;
     std::vector<CapturedTable> tables;
     std::shared_ptr<Spool> spool;  // shared with the captures
@@ -44,7 +49,7 @@ class SnapshotWriter {
   bool finished() const;
   // Waits up to `timeout` for the end, then reports the progress.
   // Errors: ABORTED  cancelled, a table was dropped or a shard moved
-  //         those of ReadCapture and BlobStore
+  //         those of ReadCapture, BlobStore and TableSink
   absl::Status Poll(absl::Duration timeout, v1::PollReply& reply);
 
  private:
@@ -55,6 +60,7 @@ class SnapshotWriter {
 
   void Run();
   absl::Status WriteTables(BlobStore& store);
+  absl::Status CopyTables();
   const CapturedTable* TakeNext();
   absl::Status ReadRows(const CapturedTable& table, EmitRecords emit);
   absl::Status RunStep(const CapturedTable& table, CaptureStep step);

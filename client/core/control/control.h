@@ -26,6 +26,7 @@ class BarrierRequest;
 class ChecksumReply;
 class ClusterState;
 class CreateJobReply;
+class CopyId;
 class CreateSnapshotRequest;
 class CreateTableReply;
 class JobReport;
@@ -46,6 +47,7 @@ class PublishRestoreRequest;
 class RecoverClusterReply;
 class SnapshotProgress;
 class SnapshotSchedule;
+class StartCopyRequest;
 class StatsReply;
 class Table;
 class TableSpec;
@@ -158,6 +160,11 @@ class Control {
       const v1::CreateSnapshotRequest& request, absl::Duration timeout);
   Answer<v1::PublishRestoreReply> PublishRestore(
       const v1::PublishRestoreRequest& request, absl::Duration timeout);
+  // Sent at most once.
+  Answer<v1::CopyId> StartCopy(const v1::StartCopyRequest& request,
+                               absl::Duration timeout);
+  Answer<v1::SnapshotProgress> PollCopy(const v1::CopyId& copy,
+                                        absl::Duration timeout);
   absl::Status SetSchedule(const v1::SnapshotSchedule& schedule,
                            absl::Duration timeout);
   absl::Status DeleteSchedule(const std::string& name, absl::Duration timeout);

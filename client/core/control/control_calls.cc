@@ -211,6 +211,18 @@ Answer<v1::PublishRestoreReply> Control::PublishRestore(
                                       request, timeout);
 }
 
+Answer<v1::CopyId> Control::StartCopy(const v1::StartCopyRequest& request,
+                                      absl::Duration timeout) {
+  return Ask<v1::CopyId>(&v1::Snapshots::Stub::StartCopy, request, timeout,
+                         Repeat::kNo);
+}
+
+Answer<v1::SnapshotProgress> Control::PollCopy(const v1::CopyId& copy,
+                                               absl::Duration timeout) {
+  return Ask<v1::SnapshotProgress>(&v1::Snapshots::Stub::PollCopy, copy,
+                                   timeout);
+}
+
 absl::Status Control::SetSchedule(const v1::SnapshotSchedule& schedule,
                                   absl::Duration timeout) {
   return Ask<v1::ScheduleStatus>(&v1::Snapshots::Stub::SetSchedule, schedule,

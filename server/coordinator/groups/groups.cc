@@ -99,6 +99,15 @@ void Groups::Tick(absl::Duration now) {
   });
 }
 
+absl::Status Groups::CheckIdle(const std::string& name) const {
+  const auto found = rosters_.find(name);
+  if (found == rosters_.end() || found->second->empty()) {
+    return absl::OkStatus();
+  }
+  return absl::FailedPreconditionError(
+      absl::StrCat("group ", name, " has live workers; stop them first"));
+}
+
 Groups::Pauses Groups::ListPauses() const {
   Pauses pauses;
   for (const auto& [name, roster] : rosters_) {

@@ -34,6 +34,9 @@ class Groups {
   // Removes expired members and empty groups.
   void Tick(absl::Duration now);
 
+  // Errors: FAILED_PRECONDITION if the group has members.
+  absl::Status CheckIdle(const std::string& name) const;
+
   // Asks the groups that join snapshots to save their state and pause, until
   // this is called with 0.
   void SetSnapshot(uint64_t snapshot) { snapshot_ = snapshot; }

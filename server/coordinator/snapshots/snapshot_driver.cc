@@ -2,7 +2,6 @@
 
 #include <unistd.h>
 
-#include <future>
 #include <set>
 #include <string>
 #include <utility>
@@ -56,24 +55,6 @@ v1::CreateSnapshotRequest RequestOf(const v1::SnapshotSchedule& schedule) {
 
 std::string LaneKey(const std::string& url) {
   return NormalizeStoreUrl(url).value_or(url);
-}
-
-// Runs `step` on the coordinator's loop and waits. Sets `deposed` if this
-// coordinator does not lead.
-absl::Status WithCore(const Leadership& leadership, bool& deposed,
-                      CoreStep step) {
-  const absl::StatusOr<std::shared_ptr<Term>> term = leadership.Current();
-  deposed |= !term.ok();
-  PARAMO_RETURN_IF_ERROR(term.status());
-  // Shared with the loop, which may still be in set_value when this returns.
-  auto result = std::make_shared<std::promise<absl::Status>>();
-  std::future<absl::Status> done = result->get_future();
-  const absl::Status posted =
-      (*term)->loop->Post([result, step](Core& core, absl::Duration) {
-        result->set_value(core.suspension().ok() ? step(core)
-                                                 : core.suspension());
-      });
-  return posted.ok() ? done.get() : absl::AbortedError(posted.message());
 }
 
 // Does nothing if this coordinator does not lead.
@@ -366,26 +347,26 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
     MutexLock lock(mu_);
     description = description_;
   }
+  const CutContext cut = {
+      .clock = clock_,
+      .attempts = attempts_,
+      .leveler = leveler_,
+      .tls = tls_,
+      .with_core = std::bind_front(WithCore, std::cref(leadership_),
+                                   std::ref(task.deposed)),
+      .report = std::bind_front(&SnapshotDriver::Report, this, std::ref(lane),
+                                std::ref(task))};
   const auto store = Open(lane);
   absl::StatusOr<TakenSnapshot> taken =
-      !store.ok()
-          ? store.status()
-          : TakeSnapshot(
-                {.request = task.request,
-                 .schedule = task.schedule,
-                 .caller = task.caller,
-                 .coordinator = description,
-                 .repository = SnapshotRepository(**store),
-                 .damage = lane.scrubber.damage(),
-                 .rewrite_after = rewrite_after,
-                 .clock = clock_,
-                 .attempts = attempts_,
-                 .leveler = leveler_,
-                 .tls = tls_,
-                 .with_core = std::bind_front(WithCore, std::cref(leadership_),
-                                              std::ref(task.deposed)),
-                 .report = std::bind_front(&SnapshotDriver::Report, this,
-                                           std::ref(lane), std::ref(task))});
+      !store.ok() ? store.status()
+                  : TakeSnapshot({.request = task.request,
+                                  .schedule = task.schedule,
+                                  .caller = task.caller,
+                                  .coordinator = description,
+                                  .repository = SnapshotRepository(**store),
+                                  .damage = lane.scrubber.damage(),
+                                  .rewrite_after = rewrite_after,
+                                  .cut = cut});
   Record(task, started, taken.status());
   if (taken.ok() && !taken->rewrite.empty()) {
     LogInfo("snapshot %s %s", task.request.name(), taken->rewrite);

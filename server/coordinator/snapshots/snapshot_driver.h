@@ -12,6 +12,7 @@
 #include "common/blob/store_locations.h"
 #include "common/metrics/metrics.h"
 #include "server/coordinator/leader/leadership.h"
+#include "server/coordinator/snapshots/copy_driver.h"
 #include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/snapshots/take_snapshot.h"
 
@@ -40,6 +41,8 @@ class SnapshotDriver {
                       v1::SnapshotProgress* progress);
 
   const StoreLocations& locations() const { return locations_; }
+  // Copies take turns with the snapshots.
+  CopyDriver& copies() { return copies_; }
 
  private:
   struct Task;
@@ -72,7 +75,8 @@ class SnapshotDriver {
 
   const StoreInterrupter interrupter_;
   AttemptQueue attempts_;
-  Leveler leveler_;  // see SnapshotContext
+  Leveler leveler_;  // see CutContext
+  CopyDriver copies_{leadership_, clock_, attempts_, leveler_, tls_};
 
   Mutex mu_;
   CondVar changed_;

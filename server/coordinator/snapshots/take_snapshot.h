@@ -2,27 +2,18 @@
 // See docs/internals/snapshots.md.
 #pragma once
 
-#include <functional>
 #include <string>
 #include <vector>
 
-#include "absl/functional/function_ref.h"
-#include "common/clock/clock.h"
 #include "common/snapshot/repository.h"
-#include "common/tls/credentials_ptr.h"
 #include "common/tls/identity.h"
-#include "server/coordinator/core.h"
-#include "server/coordinator/snapshots/attempt_queue.h"
-#include "server/coordinator/snapshots/leveler.h"
+#include "server/coordinator/snapshots/cluster_cut.h"
 #include "server/coordinator/snapshots/scrubber.h"
 
 namespace paramo {
 namespace v1 {
 class CreateSnapshotRequest;
-class SnapshotProgress;
 }  // namespace v1
-
-using CoreStep = absl::FunctionRef<absl::Status(Core&)>;
 
 struct SnapshotContext {
   const v1::CreateSnapshotRequest& request;
@@ -33,15 +24,7 @@ struct SnapshotContext {
   // The snapshot shares no damaged chunk and no older full copy.
   const Scrubber::Damage& damage;
   absl::Duration rewrite_after;
-  const Clock& clock;
-  AttemptQueue& attempts;
-  Leveler& leveler;  // used only by the attempt that has the turn
-  tls::CredentialsPtr tls;
-  // Runs a step on the coordinator's loop and waits. Fails when not leading.
-  std::function<absl::Status(CoreStep)> with_core;
-  // Publishes the progress, then waits. Fails when the snapshot is cancelled.
-  std::function<absl::Status(const v1::SnapshotProgress&, absl::Duration wait)>
-      report;
+  CutContext cut;
 };
 
 struct TakenSnapshot {

@@ -2,6 +2,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
+#include "common/snapshot/manifest.h"
 #include "common/tls/permissions.h"
 #include "common/wire/bundle.h"
 
@@ -12,6 +13,10 @@ absl::Status CheckTable(const tls::Identity& caller,
                         const wire::BundleEntry& entry,
                         const ClusterView& view) {
   if (const TableConfig* table = view.FindTable(entry.table)) {
+    // The servers fill the staging tables of a copy.
+    if (caller.role == tls::kNode && IsStagingTableName(table->name)) {
+      return absl::OkStatus();
+    }
     return caller.CheckName(table->name);
   }
   // The section must not reach its shard, which may already know the table.

@@ -1,0 +1,104 @@
+// Takes a consistent cut of some tables and waits until the servers have
+// written it out. Snapshots and copies share it (docs/internals/snapshots.md).
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "common/clock/clock.h"
+#include "common/tls/credentials_ptr.h"
+#include "server/coordinator/core.h"
+#include "server/coordinator/leader/leadership.h"
+#include "server/coordinator/snapshots/agents.h"
+#include "server/coordinator/snapshots/attempt_queue.h"
+#include "server/coordinator/snapshots/leveler.h"
+
+namespace paramo {
+namespace v1 {
+class SnapshotProgress;
+}
+
+using CoreStep = absl::FunctionRef<absl::Status(Core&)>;
+
+// Runs `step` on the coordinator's loop and waits. Sets `deposed` if this
+// coordinator does not lead.
+absl::Status WithCore(const Leadership& leadership, bool& deposed,
+                      CoreStep step);
+
+struct CutContext {
+  const Clock& clock;
+  AttemptQueue& attempts;
+  Leveler& leveler;  // used only by the attempt that has the turn
+  tls::CredentialsPtr tls;
+  // Runs a step on the coordinator's loop and waits. Fails when not leading.
+  std::function<absl::Status(CoreStep)> with_core;
+  // Publishes the progress, then waits. Fails when the work is cancelled.
+  std::function<absl::Status(const v1::SnapshotProgress&, absl::Duration wait)>
+      report;
+};
+
+// What a cut is taken for. Every hold calls Plan anew. If Plan or Accept
+// returns ABORTED, another hold follows.
+class CutSubject {
+ public:
+  // Says what the servers capture and where they write it.
+  virtual absl::Status Plan(const v1::ClusterState& state,
+                            v1::CutRequest& request) = 0;
+  // May change the plan after each round of reports.
+  virtual void Revise(const std::vector<v1::HoldReply>& /*reports*/,
+                      v1::CapturePlan& /*plan*/) {}
+  // Runs on the coordinator's loop while the shards are held and consistent.
+  // `waited` is the time since the first hold.
+  virtual absl::Status Accept(Core& core, const CutLevel& level,
+                              absl::Duration waited) = 0;
+  // The shards are released, and the servers have begun to write.
+  virtual void OnCut(const std::vector<v1::CutReply>& cuts) = 0;
+
+ protected:
+  ~CutSubject() = default;
+};
+
+// One attempt. Threads: one, which it blocks.
+class ClusterCut {
+ public:
+  // `id` is random and not 0.
+  ClusterCut(const CutContext& context, uint64_t id, CutSubject& subject,
+             v1::SnapshotProgress& progress);
+  ~ClusterCut();
+
+  // Returns the last response of each server.
+  // Errors: ABORTED      another attempt may succeed
+  //         UNAVAILABLE  no cut within a minute
+  //         those of Agents, the subject and the context's callbacks
+  absl::StatusOr<std::vector<v1::PollReply>> Run();
+
+ private:
+  absl::Duration Now() const { return context_.clock.Now(); }
+  absl::Status AwaitTurn();
+  absl::Status CutWhilePaused();
+  absl::Status PauseGroups();
+  void ResumeGroups() const;
+  absl::Status HoldConsistentState();
+  absl::Status TryHold(absl::Duration waited);
+  absl::StatusOr<CutLevel> LevelShards();
+  absl::Status Cut();
+  absl::StatusOr<std::vector<v1::PollReply>> AwaitWriters();
+
+  const CutContext& context_;
+  const uint64_t id_;
+  CutSubject& subject_;
+  v1::SnapshotProgress& progress_;
+  AttemptQueue::Entry entry_{context_.attempts, id_};
+  absl::Duration hold_limit_;
+  CutLevel last_level_;  // of the last hold that timed out
+
+  // Replaced by each TryHold.
+  std::shared_ptr<const v1::ClusterState> state_;  // shared with the Core
+  std::unique_ptr<v1::CutRequest> request_;
+  std::unique_ptr<Agents> agents_;
+  absl::Duration held_at_;
+};
+
+}  // namespace paramo
