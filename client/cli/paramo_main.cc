@@ -51,6 +51,11 @@ constexpr Command kCommands[] = {
      RunTableImport},
     {"table", "neighbours", "rows that point the same way as one",
      RunTableNeighbours},
+    {"model", "list", "list models", RunModelList},
+    {"model", "show", "show a model's parameters and buffers", RunModelShow},
+    {"model", "copy", "copy a model while training continues", RunModelCopy},
+    {"model", "rename", "rename a model", RunModelRename},
+    {"model", "delete", "delete a model's tables and its job", RunModelDelete},
     {"snapshot", "create", "save tables and jobs while training continues",
      RunSnapshotCreate},
     {"snapshot", "restore", "load a snapshot into a cluster",
@@ -110,6 +115,7 @@ std::string FullName(const Command& command) {
 
 // These groups take one line of the overview, which has to fit one screen.
 const char* GroupSummary(absl::string_view group) {
+  if (group == "model") return "list, show, copy, rename and delete models";
   if (group == "snapshot")
     return "create, restore, list, verify, schedule and more";
   if (group == "certs") return "issue and revoke TLS certificates";

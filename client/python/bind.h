@@ -16,6 +16,7 @@ void BindGossip(pybind11::module_& module);
 void BindGroup(pybind11::module_& module);
 void BindFederated(pybind11::module_& module);
 void BindSnapshot(pybind11::module_& module);
+void BindModel(pybind11::module_& module);
 void BindRecords(pybind11::module_& module);
 void BindGpu(pybind11::module_& module);  // arrays of a GPU, pinned memory
 

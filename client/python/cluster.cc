@@ -89,6 +89,10 @@ py::dict DictOf(const TableInfo& info) {
   out["schedule"] = py::make_tuple(
       kKinds.at(static_cast<size_t>(schedule.kind)), schedule.warmup,
       schedule.period, schedule.decay, schedule.floor);
+  const auto& initializer = spec.initializer;
+  out["initializer"] =
+      py::make_tuple(static_cast<int>(initializer.kind), initializer.a,
+                     initializer.fan_in, initializer.fan_out);
   py::dict slots;
   for (const Slot& slot : SlotsOf(spec)) slots[slot.name.c_str()] = slot.floats;
   out["slots"] = slots;

@@ -18,6 +18,7 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindGroup(module);
   paramo::python::BindFederated(module);
   paramo::python::BindSnapshot(module);
+  paramo::python::BindModel(module);
   paramo::python::BindRecords(module);
   paramo::python::BindGpu(module);
   module.def("column_key", [](const std::string& column, int version) {

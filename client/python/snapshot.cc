@@ -10,6 +10,7 @@
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/wait.h"
+#include "paramo/model.h"
 
 namespace py = pybind11;
 
@@ -80,30 +81,51 @@ py::dict CreateNamed(ClusterHandle& handle, Text name, Text url,
       arg("attempts") = done.attempts, arg("warnings") = done.warnings);
 }
 
+RestoreOptions WithModels(ClusterHandle& handle, Text name, Text url,
+                          const Names& models, RestoreOptions options) {
+  if (models.empty()) return options;
+  return ValueOrRaise(AwaitCoordinator(
+      handle, [=](Cluster& cluster) mutable -> Result<RestoreOptions> {
+        const Status status = SelectModels(cluster, name, url, models, options);
+        if (!status.ok()) return status;
+        return options;
+      }));
+}
+
 py::dict RestoreNamed(ClusterHandle& handle, Text name, Text url,
                       const Names& tables,
                       const std::map<std::string, std::string>& rename,
                       Text prefix, bool overwrite, bool jobs, int newer_jobs,
-                      const py::object& progress) {
+                      const Names& models, const py::object& progress) {
+  RestoreOptions options = WithModels(handle, name, url, models,
+                                      {tables,
+                                       rename,
+                                       prefix,
+                                       overwrite,
+                                       jobs,
+                                       {},
+                                       static_cast<NewerJobs>(newer_jobs)});
   const auto use = handle.Open();
   return InfoFields(RunWithProgress(progress, [&](const auto& fn) {
-    return RestoreSnapshot(**use, name, url,
-                           {tables, rename, prefix, overwrite, jobs, fn,
-                            static_cast<NewerJobs>(newer_jobs)});
+    options.progress = fn;
+    return RestoreSnapshot(**use, name, url, options);
   }));
 }
 
 py::tuple PlanNamed(ClusterHandle& handle, Text name, Text url,
                     const Names& tables,
                     const std::map<std::string, std::string>& rename,
-                    Text prefix, bool overwrite, bool jobs, int newer_jobs) {
-  const RestoreOptions options = {tables,
-                                  rename,
-                                  prefix,
-                                  overwrite,
-                                  jobs,
-                                  {},
-                                  static_cast<NewerJobs>(newer_jobs)};
+                    Text prefix, bool overwrite, bool jobs, int newer_jobs,
+                    const Names& models) {
+  const RestoreOptions options =
+      WithModels(handle, name, url, models,
+                 {tables,
+                  rename,
+                  prefix,
+                  overwrite,
+                  jobs,
+                  {},
+                  static_cast<NewerJobs>(newer_jobs)});
   const RestorePlan plan =
       ValueOrRaise(AwaitCoordinator(handle, [=](Cluster& cluster) {
         return PlanRestore(cluster, name, url, options);

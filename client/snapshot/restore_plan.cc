@@ -26,6 +26,11 @@ bool IsUnfinished(const v1::JobReport& job) {
          job.state().phase() == v1::JOB_PHASE_RUNNING;
 }
 
+bool Ignores(const RestoreOptions& options, const std::string& job) {
+  return !options.only_jobs.empty() &&
+         std::ranges::count(options.only_jobs, job) == 0;
+}
+
 class Planner {
  public:
   Planner(const RestoreSelection& selection, const RestoreOptions& options)
@@ -81,7 +86,7 @@ class Planner {
   void PlanJobs(const v1::ListJobsReply& jobs) {
     std::map<std::string, const v1::JobReport*> live;
     for (const v1::JobReport& job : jobs.jobs()) {
-      live[job.spec().name()] = &job;
+      if (!Ignores(options_, job.spec().name())) live[job.spec().name()] = &job;
     }
     if (selection_.with_jobs) {
       for (const auto& [name, clock] : selection_.stored.jobs) {
@@ -111,7 +116,7 @@ class Planner {
           "job delete ",
           name, "`")));
     }
-    if (stale_tables_.empty()) return;
+    if (stale_tables_.empty() || !options_.only_jobs.empty()) return;
     plan_.warnings.push_back(absl::StrCat(
         "job ", name, " returns to its saved position, but table ",
         stale_tables_.front(),
@@ -177,12 +182,18 @@ absl::StatusOr<RestoreSelection> SelectForRestore(const RestoreOptions& options,
     const std::string new_name = renamed != options.rename.end()
                                      ? renamed->second
                                      : options.prefix + name;
-    selection.with_jobs &= chosen && new_name == name;
+    selection.with_jobs &=
+        chosen ? new_name == name : !options.only_jobs.empty();
     if (!chosen) continue;
     selection.original[new_name] = name;
     new_names.push_back(new_name);
     *manifest.add_tables() = std::move(table);
   }
+  auto& jobs = *manifest.mutable_jobs();
+  const auto ignored = [&](const auto& job) {
+    return Ignores(options, job.name());
+  };
+  jobs.erase(std::remove_if(jobs.begin(), jobs.end(), ignored), jobs.end());
   PARAMO_ASSIGN_OR_RETURN(selection.stored, Summarize(manifest));
   for (int i = 0; i < manifest.tables_size(); ++i) {
     manifest.mutable_tables(i)->mutable_spec()->set_name(new_names[i]);

@@ -108,6 +108,18 @@ def test_users_text_stays_text(page, local, cluster, table, tmp_path):
     assert page.browser.get_log("browser") == []
 
 
+def test_models_are_listed_with_their_tables(page, local, cluster):
+    for name in ("shop", "shop.v2"):
+        paramo.Records(cluster, f"{name}.model").commit({"manifest": b"{}"})
+    for name in ("shop.rows.items", "shop.v2.0.0", "plain.model"):
+        cluster.table(name, dim=4)
+    page.open(local.dashboard_url)
+    page.expect("models", "shop\t2 tables shop.model, shop.rows.items")
+    page.expect("models", "shop.v2\t2 tables shop.v2.0.0, shop.v2.model")
+    assert page.count("#models tr") == 3
+    assert page.browser.get_log("browser") == []
+
+
 def test_failures_are_shown_for_a_tls_cluster(page):
     with paramo.LocalCluster(servers=2, tls=True) as local:
         page.open(local.dashboard_url)

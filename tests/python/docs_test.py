@@ -139,7 +139,7 @@ def test_introduction_runs_in_a_fresh_shell(terminal, page):
 @pytest.mark.parametrize(
     "page",
     ["tables", "python", "pytorch", "snapshots", "import_export",
-     "collectives", "compression", "security", "federated"],
+     "collectives", "compression", "security", "federated", "models"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
     if page in ("pytorch", "federated"):

@@ -1,6 +1,7 @@
 """What each role, prefix and session may do, and what is logged."""
 
 import contextlib
+import json
 import re
 
 import grpc
@@ -266,6 +267,35 @@ def test_snapshot_calls_stay_inside_the_prefix(secure):
                        {"remove_jobs": ["feed.rows"]}):
             with denied("not `feed.rows`"):
                 call(ads, "Snapshots/PublishRestore", overwrite=True, **fields)
+
+
+def test_a_trainer_copies_models_inside_its_prefix(secure):
+    entries = {"w": {"placement": "table", "table": "ads.m.w"}}
+    manifest = {"format": 1, "origin": "ads.m", "entries": entries}
+    with secure.connect(ADS) as ads, secure.connect("reader") as reader:
+        ads.table("ads.m.w", dim=1).assign([1], [[7]])
+        paramo.Records(ads, "ads.m.model").commit(
+            {"manifest": json.dumps(manifest).encode()})
+        ads.models.copy("ads.m", "ads.n")
+        assert reader.table("ads.n.w").pull([1]).item() == 7
+        assert [x["name"] for x in reader.models.list()] == ["ads.m", "ads.n"]
+        for client, target in (ads, "feed.n"), (reader, "ads.o"):
+            for change in client.models.copy, client.models.rename:
+                with pytest.raises(paramo.PermissionDenied):
+                    change("ads.m", target)
+        for name in "ads.m", "ads.n":
+            ads.models.delete(name)
+        staging = ads.table("ads.restoring.00000000000000aa.0", dim=1).name
+        with secure.channel(ADS) as channel:
+            with denied("not `feed.rows`"):
+                call(channel, "Snapshots/StartCopy", tables=[
+                    {"source_id": table_id(secure, "feed.rows"),
+                     "target": staging}])
+            with pytest.raises(grpc.RpcError, match="not a staging table"):
+                call(channel, "Snapshots/StartCopy", tables=[
+                    {"source_id": table_id(secure, staging),
+                     "target": "ads.rows"}])
+        ads.drop(staging)
 
 
 def test_a_name_cannot_add_a_log_line(secure):

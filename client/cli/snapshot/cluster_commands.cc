@@ -7,12 +7,19 @@
 #include "absl/strings/str_split.h"
 #include "client/cli/snapshot/support.h"
 #include "common/base/log.h"
+#include "paramo/model.h"
 
 namespace paramo::cli {
 namespace {
 
 void AddTablesFlag(Config& config, std::vector<std::string>& tables) {
   config.Texts("table", tables, "only this table; repeat for more")
+      .Unit("NAME")
+      .FlagOnly();
+}
+
+void AddModelsFlag(Config& config, std::vector<std::string>& models) {
+  config.Texts("model", models, "only this model; repeat for more")
       .Unit("NAME")
       .FlagOnly();
 }
@@ -128,12 +135,14 @@ int RunSnapshotCreate(const Args& args) {
   ClusterFlags flags;
   std::string name;
   std::string url;
+  std::vector<std::string> models;
   CreateSnapshotOptions options;
   Config config("paramo snapshot create",
                 "saves tables and jobs while training continues");
   config.Positional("name", name, "[a-z0-9][a-z0-9._-]*");
   AddStoreFlag(config, "to", url);
   AddTablesFlag(config, options.tables);
+  AddModelsFlag(config, models);
   config.Switch("full", options.full, "share no files with earlier snapshots")
       .FlagOnly();
   flags.AddTo(config);
@@ -143,6 +152,9 @@ int RunSnapshotCreate(const Args& args) {
   return WithProgress([&](const ProgressCallback& progress) {
     options.progress = progress;
     return WithCluster(flags, [&](Cluster& cluster) {
+      const auto found = FindModelTables(cluster, models);
+      if (!found.ok()) return Fail(found.status());
+      options.tables.insert(options.tables.end(), found->begin(), found->end());
       return ShowCreated(flags, name,
                          CreateSnapshot(cluster, name, url, options));
     });
@@ -153,6 +165,7 @@ int RunSnapshotRestore(const Args& args) {
   ClusterFlags flags;
   std::string name;
   std::string url;
+  std::vector<std::string> models;
   std::vector<std::string> renames;
   bool no_jobs = false;
   bool dry_run = false;
@@ -162,6 +175,7 @@ int RunSnapshotRestore(const Args& args) {
   config.Positional("name", name, "the snapshot");
   AddStoreFlag(config, "from", url);
   AddTablesFlag(config, options.tables);
+  AddModelsFlag(config, models);
   config.Texts("rename", renames, "restore a table under another name")
       .Unit("OLD=NEW")
       .FlagOnly();
@@ -186,14 +200,23 @@ int RunSnapshotRestore(const Args& args) {
   options.jobs = !no_jobs;
   if (newer_jobs == "remove") options.newer_jobs = NewerJobs::kRemove;
   if (newer_jobs == "keep") options.newer_jobs = NewerJobs::kKeep;
+  const auto add_models = [&](Cluster& cluster) {
+    return SelectModels(cluster, name, url, models, options);
+  };
   if (dry_run) {
     return WithCluster(flags, [&](Cluster& cluster) {
+      if (const Status found = add_models(cluster); !found.ok()) {
+        return Fail(found);
+      }
       return ShowPlan(flags, PlanRestore(cluster, name, url, options));
     });
   }
   return WithProgress([&](const ProgressCallback& progress) {
     options.progress = progress;
     return WithCluster(flags, [&](Cluster& cluster) {
+      if (const Status found = add_models(cluster); !found.ok()) {
+        return Fail(found);
+      }
       return ShowSnapshot(flags, "restored",
                           RestoreSnapshot(cluster, name, url, options));
     });

@@ -12,6 +12,7 @@
 #include "client/cli/interrupt.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
+#include "paramo/model.h"
 
 namespace paramo::cli {
 namespace {
@@ -134,6 +135,12 @@ int ShowSnapshot(const ClusterFlags& flags, const char* verb,
           : ", coordinator " + Printable(info->coordinator),
       info->pinned ? ", pinned" : "", RecordsCell(tables).text,
       RecordsCell(jobs).text);
+  const std::vector<std::string> models = ModelsOf(*info);
+  if (!models.empty()) {
+    absl::StrAppend(&text,
+                    "\nmodels: ", Printable(absl::StrJoin(models, ", "), 4096),
+                    "\n");
+  }
   text.pop_back();  // ShowDone ends the line
   return ShowDone(flags, text,
                   {{"name", info->name},
@@ -148,6 +155,7 @@ int ShowSnapshot(const ClusterFlags& flags, const char* verb,
                    {"new_bytes", info->new_bytes},
                    {"tables", RecordsCell(tables)},
                    {"jobs", RecordsCell(jobs)},
+                   {"models", ListCell(models)},
                    {"warnings", ListCell(info->warnings)}});
 }
 

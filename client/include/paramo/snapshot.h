@@ -106,6 +106,9 @@ struct RestoreOptions {
   bool jobs = true;
   ProgressCallback progress = {};
   NewerJobs newer_jobs = NewerJobs::kRefuse;
+  // If not empty, the restore ignores all other jobs, and `jobs` also applies
+  // to a restore of only some tables.
+  std::vector<std::string> only_jobs = {};
 };
 
 struct RestorePlan {

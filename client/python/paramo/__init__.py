@@ -24,6 +24,7 @@ from paramo.gossip import Gossip, GossipState
 from paramo.group import Group
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
+from paramo.models import Models
 from paramo.nccl import Nccl
 from paramo.records import Record, RecordInfo, Records
 from paramo.row_state import RowBatch
@@ -53,7 +54,8 @@ __all__ = [
     "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition",
     "Federation", "Future",
     "Gossip", "GossipState", "Group",
-    "Initializer", "InvalidArgument", "Job", "LocalCluster", "Momentum",
+    "Initializer", "InvalidArgument", "Job", "LocalCluster", "Models",
+    "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
     "RMSprop", "Record", "RecordInfo", "Records",
     "ResourceExhausted", "RestorePlan", "Round", "RowBatch",

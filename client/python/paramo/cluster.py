@@ -24,6 +24,7 @@ from paramo.futures import Future, PullFuture, PushPull
 from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
+from paramo.models import Models
 from paramo.rules import BSP, SGD, Initializer, Rule, Schedule, Sync, Zeros
 from paramo.snapshot import SnapshotMethods
 from paramo.step_meter import Phase, StepMeter
@@ -268,6 +269,11 @@ class Cluster(GroupMethods, SnapshotMethods):
         """Removes a table and its rows. Not undone by anything."""
         self._before_write()
         self._core.drop_table(name)
+
+    @property
+    def models(self) -> Models:
+        """Lists, shows, copies, renames and deletes the cluster's models."""
+        return Models(self)
 
     # ---- Jobs ---------------------------------------------------------------
 

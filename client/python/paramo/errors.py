@@ -132,7 +132,7 @@ class SchemaMismatch(InvalidArgument):
 
 
 class AlreadyExists(InvalidArgument):
-    """The name of a snapshot, or of a table or job to restore, is taken."""
+    """The name of a snapshot or model, or of what is restored, is taken."""
     default_code = "ALREADY_EXISTS"
 
 
@@ -200,7 +200,7 @@ def _of_core(**fields: Any) -> ParamoError:
     kind = _BY_CODE.get(fields["code"], ParamoError)
     kind = _BY_REASON.get(fields["reason"], kind)
     if kind is SchemaMismatch and fields["action"].startswith(
-            ("snapshot ", "federation ")):
+            ("snapshot ", "federation ", "model ")):
         kind = AlreadyExists
     # A server that made a pull wait for other workers says "job NAME waits".
     if (kind is DeadlineExceeded and fields["reason"] == "deadline"

@@ -16,6 +16,7 @@ exception from it cancels the operation, as does Ctrl-C.
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -192,6 +193,7 @@ class SnapshotMethods:
 
     def snapshot(self, name: str, url: Location | SnapshotStore, *,
                  tables: Tables = None, full: bool = False,
+                 models: Tables = None,
                  progress: Progress = None) -> CreatedSnapshot:
         """Takes a snapshot while pushes continue.
 
@@ -199,6 +201,7 @@ class SnapshotMethods:
 
         Args:
             tables: the names of the tables to save; all by default.
+            models: save the tables of these models, and those in `tables`.
             full: share no files with earlier snapshots.
 
         Raises:
@@ -206,15 +209,17 @@ class SnapshotMethods:
             ResourceExhausted: the store is full.
         """
         self._before_write()
+        chosen = _names(tables)
+        for model in _names(models, "models"):
+            chosen += json.loads(core.show_model(self._core, model))["tables"]
         with self._around_snapshot():
             return CreatedSnapshot(**core.create_snapshot(
-                self._core, name, _text(url), _names(tables), full,
-                _adapt(progress)))
+                self._core, name, _text(url), chosen, full, _adapt(progress)))
 
     def restore(self, name: str, url: Location | SnapshotStore, *,
                 tables: Tables = None, rename: Mapping[str, str] | None = None,
                 prefix: str = "", overwrite: bool = False, jobs: bool = True,
-                newer_jobs: NewerJobs = "refuse",
+                newer_jobs: NewerJobs = "refuse", models: Tables = None,
                 progress: Progress = None) -> SnapshotInfo:
         """Verifies a snapshot, loads it and publishes its tables at once.
 
@@ -223,6 +228,8 @@ class SnapshotMethods:
 
         Args:
             tables: the names of the tables to restore; all by default.
+            models: restore these models and the `tables`. No other jobs than
+                the models' own are restored or considered.
             rename: maps names in the snapshot to new names.
             prefix: prepended to the names that `rename` does not list.
             overwrite: replace existing tables and jobs.
@@ -241,20 +248,23 @@ class SnapshotMethods:
         self._before_write()
         return _info(core.restore_snapshot(
             self._core, name, _text(url), _names(tables), dict(rename or {}),
-            prefix, overwrite, jobs, _choice(newer_jobs), _adapt(progress)))
+            prefix, overwrite, jobs, _choice(newer_jobs),
+            _names(models, "models"), _adapt(progress)))
 
     def plan_restore(self, name: str, url: Location | SnapshotStore, *,
                      tables: Tables = None,
                      rename: Mapping[str, str] | None = None, prefix: str = "",
                      overwrite: bool = False, jobs: bool = True,
-                     newer_jobs: NewerJobs = "refuse") -> RestorePlan:
+                     newer_jobs: NewerJobs = "refuse",
+                     models: Tables = None) -> RestorePlan:
         """Says what `restore` would do, and changes nothing.
 
         It reads only the manifest, so it does not detect damaged rows.
         """
         steps, warnings, refusal = core.plan_restore(
             self._core, name, _text(url), _names(tables), dict(rename or {}),
-            prefix, overwrite, jobs, _choice(newer_jobs))
+            prefix, overwrite, jobs, _choice(newer_jobs),
+            _names(models, "models"))
         return RestorePlan([RestoreStep(*step) for step in steps], warnings,
                            refusal)
 
@@ -298,12 +308,13 @@ def _text(url: Location | SnapshotStore) -> str:
     return os.path.expanduser(url)
 
 
-def _names(tables: Tables) -> list[str]:
+def _names(tables: Tables, argument: str = "tables") -> list[str]:
     if tables is None:
         return []
     names = [tables] if isinstance(tables, str) else list(tables)
     if not names:
-        raise InvalidArgument("`tables` is empty", action="snapshot or restore",
+        raise InvalidArgument(f"`{argument}` is empty",
+                              action="snapshot or restore",
                               hint="pass None to select all tables")
     return names
 

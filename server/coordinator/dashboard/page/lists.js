@@ -1,6 +1,30 @@
-// Tables, snapshots and events.
-import {badge, bytes, clock, count, digits, duration, plural, show, span, table,
-  words} from './view.js';
+// Models, tables, snapshots and events.
+import {badge, byId, bytes, clock, count, digits, duration, plural, show, span,
+  table, words} from './view.js';
+
+// The model whose manifest the table holds, if any. See record_table.h, and
+// docs/formats/model_manifest.md for the tables of earlier releases.
+function modelOf({name, dim, seed}) {
+  const pattern = dim === 256 && +seed === 0x7265636f7264 ? /^(.+)\.model$/
+    : dim === 1024 && +seed === 1 ? /^(.+)\.(?:layout|run|replica)$/ : null;
+  return pattern?.exec(name)?.[1];
+}
+
+// The coordinator does not read manifests, so this goes by the tables' names.
+export function showModels({state}) {
+  const specs = state.tables.map(({spec}) => spec);
+  const models = new Map(specs.map(modelOf).filter(Boolean).sort().map(name => [name, []]));
+  const longestFirst = [...models.keys()].sort((a, b) => b.length - a.length);
+  for (const {name} of specs) {
+    models.get(longestFirst.find(model => name.startsWith(`${model}.`)))?.push(name);
+  }
+  byId('models').parentNode.hidden = !models.size;
+  show('models', table(['Name', 'Tables under its name'], [...models].map(([name, tables]) => [
+    span('text', name),
+    span('text', plural(tables.length, 'table'), span('muted',
+      ` ${tables.slice(0, 8).join(', ')}${tables.length > 8 ? ', …' : ''}`)),
+  ]), ''));
+}
 
 export function showTables({state}) {
   show('tables', table(['Name', 'Shape', 'Rule', 'Durability', 'Memory budget'],

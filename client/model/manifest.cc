@@ -1,0 +1,266 @@
+#include "client/model/manifest.h"
+
+#include <algorithm>
+#include <array>
+#include <nlohmann/json.hpp>
+#include <optional>
+#include <utility>
+
+#include "absl/strings/ascii.h"
+#include "absl/strings/str_cat.h"
+#include "client/model/names.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+
+namespace paramo::model {
+namespace {
+
+// Keeps the entries in the order of the program.
+using Json = nlohmann::ordered_json;
+
+constexpr uint64_t kFormat = 1;
+constexpr int kNestingMax = 64;  // copying and printing recurse
+
+absl::Status Malformed(absl::string_view problem) {
+  return absl::DataLossError(absl::StrCat("malformed manifest: ", problem));
+}
+
+bool IsTooDeep(const std::string& text) {
+  int depth = 0;
+  bool quoted = false;
+  for (size_t i = 0; i < text.size() && depth <= kNestingMax; ++i) {
+    const char c = text[i];
+    if (c == '"') quoted = !quoted;
+    if (quoted && c == '\\') ++i;
+    if (!quoted && (c == '[' || c == '{')) ++depth;
+    if (!quoted && (c == ']' || c == '}')) --depth;
+  }
+  return depth > kNestingMax;
+}
+
+// Returns null unless `text` is a JSON object.
+Json ParseObject(const std::string& text) {
+  if (IsTooDeep(text)) return nullptr;
+  Json json = Json::parse(text, nullptr, /*allow_exceptions=*/false);
+  if (!json.is_object()) return nullptr;
+  return json;
+}
+
+std::string Dump(const Json& json) {
+  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
+}
+
+// Returns null for an absent member, and for any member of a non-object.
+const Json& Member(const Json& object, const std::string& key) {
+  static const Json* const kNull = new Json();
+  const auto found = object.find(key);
+  return found == object.end() ? *kNull : *found;
+}
+
+std::string TextOf(const Json& json) {
+  return json.is_string() ? json.get<std::string>() : "";
+}
+
+absl::StatusOr<ModelEntry> ParseEntry(const std::string& name,
+                                      const Json& json) {
+  const auto malformed = [&](const char* problem) {
+    return Malformed(absl::StrCat("entry `", Printable(name), "` ", problem));
+  };
+  ModelEntry entry;
+  entry.name = name;
+  entry.kind = TextOf(Member(json, "kind"));
+  entry.dtype = TextOf(Member(json, "dtype"));
+  entry.placement = TextOf(Member(json, "placement"));
+  entry.table = TextOf(Member(json, "table"));
+  entry.unused = Member(json, "unused") == true;
+  if (entry.placement.empty()) return malformed("has no placement");
+  if (!Member(json, "table").is_null() && !IsTableName(entry.table)) {
+    return malformed("has an invalid table name");
+  }
+  const Json& shape = Member(json, "shape");
+  if (shape.is_null()) return entry;
+  if (!shape.is_array()) return malformed("has an invalid shape");
+  auto& extents = entry.shape.emplace();
+  for (const Json& extent : shape) {
+    if (extent.is_null()) {
+      extents.emplace_back();
+    } else if (extent.is_number_unsigned()) {
+      extents.emplace_back(extent.get<uint64_t>());
+    } else {
+      return malformed("has an invalid shape");
+    }
+  }
+  return entry;
+}
+
+// ORIGIN for a tensor named ORIGIN.<group>.<index>, or else "".
+std::string OriginOfTensor(absl::string_view table) {
+  for (int number = 0; number < 2; ++number) {
+    const size_t dot = table.rfind('.');
+    if (dot == absl::string_view::npos || dot + 1 == table.size() ||
+        !std::ranges::all_of(table.substr(dot + 1), absl::ascii_isdigit)) {
+      return "";
+    }
+    table = table.substr(0, dot);
+  }
+  return std::string(table);
+}
+
+std::string InferOrigin(const Json& layout, const std::string& name,
+                        const TableSpecs& tables) {
+  for (const Json& tensor : Member(layout, "tensors")) {
+    std::string origin = OriginOfTensor(TextOf(tensor));
+    if (!origin.empty()) return origin;
+  }
+  const Json& stored = Member(layout, "tables");
+  for (const Json& table : stored) {
+    const std::string text = TextOf(table);
+    const size_t rows = text.find(".rows.");
+    if (rows != std::string::npos && rows > 0) return text.substr(0, rows);
+  }
+  // All tables have names of their own. A restore may have prefixed them.
+  for (size_t size = 1; size < name.size() && !stored.empty(); ++size) {
+    const auto exists = [&](const Json& table) {
+      return tables.contains(name.substr(0, size) + TextOf(table));
+    };
+    if (std::all_of(stored.begin(), stored.end(), exists)) {
+      return name.substr(size);
+    }
+  }
+  return name;
+}
+
+Json ReleasedEntry(const char* placement) {
+  return {{"kind", "parameter"},
+          {"shape", nullptr},
+          {"dtype", "float32"},
+          {"placement", placement}};
+}
+
+Json OptionsOf(const TableSpec& spec) {
+  constexpr std::array kDurabilities = {"logged", "replicated", "synced"};
+  const auto durability = static_cast<size_t>(spec.durability);
+  return {{"dim", spec.dim},
+          {"seed", spec.seed},
+          {"storage", spec.storage},
+          {"codec", spec.codec},
+          {"durability",
+           durability < kDurabilities.size() ? kDurabilities[durability] : ""},
+          {"memory_budget", spec.memory_budget},
+          {"admit_after", std::max(spec.admit_after, 1U)},
+          {"expire_after", spec.expire_after_seconds},
+          {"clip_value", spec.clipping.value},
+          {"clip_norm", spec.clipping.norm}};
+}
+
+}  // namespace
+
+absl::StatusOr<Manifest> ParseManifest(std::string text) {
+  const Json json = ParseObject(text);
+  if (json.is_null()) return Malformed("it is not a JSON object");
+  const Json& format = Member(json, "format");
+  if (!format.is_number_unsigned() || format.get<uint64_t>() == 0) {
+    return Malformed("it has no format");
+  }
+  if (format.get<uint64_t>() > kFormat) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "the manifest has format ", Dump(format), "; upgrade this client"));
+  }
+  Manifest manifest;
+  manifest.text = std::move(text);
+  manifest.origin = TextOf(Member(json, "origin"));
+  manifest.part_of = TextOf(Member(json, "part_of"));
+  manifest.dense = TextOf(Member(json, "dense"));
+  if (manifest.origin.empty()) return Malformed("it has no origin");
+  if (!manifest.part_of.empty()) return manifest;
+  const Json& entries = Member(json, "entries");
+  if (!entries.is_object()) return Malformed("it has no entries");
+  for (const auto& item : entries.items()) {
+    PARAMO_ASSIGN_OR_RETURN(manifest.entries.emplace_back(),
+                            ParseEntry(item.key(), item.value()));
+  }
+  return manifest;
+}
+
+absl::StatusOr<Manifest> ParseLayout(const std::string& text,
+                                     const std::string& name,
+                                     const TableSpecs& tables) {
+  const Json layout = ParseObject(
+      text.empty() ? R"({"tensors": {}, "tables": {}, "replicated": true})"
+                   : text);
+  if (!Member(layout, "tensors").is_object() ||
+      !Member(layout, "tables").is_object()) {
+    return Malformed("the layout lacks its tensors or tables");
+  }
+  const Relocation relocation = {InferOrigin(layout, name, tables), name};
+  const auto find = [&](const Json& table) -> const TableSpec* {
+    const auto found =
+        tables.find(TableName(relocation.Resolve(TextOf(table))));
+    return found == tables.end() ? nullptr : &found->second.spec;
+  };
+  const bool replicated = Member(layout, "replicated") == true;
+  Json entries = Json::object();
+  for (const auto& item : Member(layout, "tables").items()) {
+    const std::string& path = item.key();
+    Json& entry = entries[path.empty() ? "weight" : path + ".weight"];
+    entry = ReleasedEntry("table");
+    entry["table"] = item.value();
+    if (const TableSpec* spec = find(item.value())) {
+      entry["shape"] =
+          Json::array({Member(Member(layout, "sizes"), path), spec->dim});
+    }
+  }
+  for (const auto& item : Member(layout, "tensors").items()) {
+    Json& entry = entries[item.key()];
+    if (item.value().is_null()) {
+      entry = ReleasedEntry(replicated ? "workers" : "stored");
+      continue;
+    }
+    entry = ReleasedEntry("servers");
+    entry["table"] = item.value();
+    if (const TableSpec* spec = find(item.value()))
+      entry["shape"] = spec->shape;
+  }
+  return ParseManifest(Dump({{"format", kFormat},
+                             {"origin", relocation.origin},
+                             {"dense", replicated ? "allreduce" : "servers"},
+                             {"entries", entries}}));
+}
+
+void ParseRun(const std::string& text, ModelInfo& info) {
+  const Json run = ParseObject(text);
+  info.phase = TextOf(Member(run, "phase"));
+  const Json& step = Member(run, "step");
+  if (step.is_number_unsigned()) info.step = step.get<uint64_t>();
+}
+
+std::string WithoutMoments(const std::string& run) {
+  Json json = ParseObject(run);
+  json["moments"] = false;
+  return Dump(json);
+}
+
+std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info) {
+  Json json = ParseObject(manifest.text);
+  json["name"] = info.name;
+  json["version"] = info.version;
+  json["released"] = info.released;
+  json["step"] = info.step ? Json(*info.step) : Json();
+  json["phase"] = info.phase.empty() ? Json() : Json(info.phase);
+  json["tables"] = info.tables;
+  for (const ModelEntry& entry : info.entries) {
+    if (entry.table.empty()) continue;
+    Json& out = json["entries"][entry.name];
+    out["table"] = entry.table;
+    if (!entry.spec) {
+      out["missing"] = true;
+      continue;
+    }
+    out["rule"] = entry.spec->rule.name;
+    out["rule_params"] = entry.spec->rule.params;
+    out["options"] = OptionsOf(*entry.spec);
+  }
+  return Dump(json);
+}
+
+}  // namespace paramo::model

@@ -1,0 +1,42 @@
+// The JSON documents of a model (docs/formats/model_manifest.md). These
+// functions are pure, and accept any bytes.
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "paramo/model.h"
+
+namespace paramo::model {
+
+using TableSpecs = std::map<std::string, TableInfo>;  // by name
+
+struct Manifest {
+  std::string text;
+  std::string origin;
+  std::string part_of;  // if set, it has no entries
+  std::string dense;
+  std::vector<ModelEntry> entries;  // with table names as of `origin`
+};
+
+// Errors: DATA_LOSS; FAILED_PRECONDITION for a newer format.
+absl::StatusOr<Manifest> ParseManifest(std::string text);
+
+// Converts the layout of a released model, which was found under `name`. An
+// empty `text` stands for a run of `replicate`, which has no layout.
+// Errors: DATA_LOSS
+absl::StatusOr<Manifest> ParseLayout(const std::string& text,
+                                     const std::string& name,
+                                     const TableSpecs& tables);
+
+// Sets the step and the phase from the record "run", as far as it has them.
+void ParseRun(const std::string& text, ModelInfo& info);
+// Returns the record "run", which may be empty, with "moments": false.
+std::string WithoutMoments(const std::string& run);
+
+// Returns ModelInfo::json.
+std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info);
+
+}  // namespace paramo::model

@@ -1,0 +1,135 @@
+// Rename and delete, which both remove a name with everything that it owns.
+#include <algorithm>
+#include <map>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "client/model/names.h"
+#include "client/model/operations.h"
+#include "client/model/publication.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+
+namespace paramo::model {
+namespace {
+
+// What else the cluster holds for a model, and what it shares.
+struct Surroundings {
+  std::vector<std::string> jobs;
+  std::vector<std::string> helpers;           // tables
+  std::map<std::string, std::string> shared;  // table -> another model
+};
+
+absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
+                                    const ModelInfo& model) {
+  PARAMO_ASSIGN_OR_RETURN(const auto all, catalog.ReadAll());
+  Surroundings found = {{JobName(model.name)}, {}, {}};
+  std::vector<std::string> parts;
+  for (const StoredModel& other : all) {
+    if (other.info.name == model.name) continue;
+    if (other.owner == model.name) {
+      found.jobs.push_back(JobName(other.info.name));
+      parts.push_back(TableName(other.info.name, kStoreSuffix));
+      continue;
+    }
+    for (const std::string& table : other.info.tables) {
+      found.shared[table] = other.info.name;
+    }
+  }
+  for (const auto& entry : catalog.tables()) {
+    const std::string& table = entry.first;
+    const auto helps_job = [&](const std::string& job) {
+      return table == job + ".exchange" || table == job + ".mail";
+    };
+    const auto helps_entry = [&](const ModelEntry& own) {
+      return !own.table.empty() && !found.shared.contains(own.table) &&
+             absl::StartsWith(table, own.table + ".initial-");
+    };
+    if (!found.shared.contains(table) &&
+        (std::ranges::any_of(found.jobs, helps_job) ||
+         std::ranges::any_of(model.entries, helps_entry) ||
+         IsStagingFor(table, model.name))) {
+      found.helpers.push_back(table);
+    }
+  }
+  found.helpers.insert(found.helpers.end(), parts.begin(), parts.end());
+  return found;
+}
+
+absl::Status DropAll(Cluster& cluster, const std::vector<std::string>& tables) {
+  for (const std::string& table : tables) {
+    PARAMO_RETURN_IF_ERROR(DropIfPresent(cluster, table));
+  }
+  return absl::OkStatus();
+}
+
+// Returns the model, or what a failed start or copy has left under its name.
+absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
+                                            const std::string& name) {
+  absl::StatusOr<StoredModel> model = catalog.Read(name);
+  if (model.ok() && !model->owner.empty() && catalog.Read(model->owner).ok()) {
+    return CheckNotPart(*model);
+  }
+  if (model.ok() && absl::IsFailedPrecondition(model->damage)) {
+    return model->damage;  // a newer client knows its tables
+  }
+  if (!absl::IsNotFound(model.status())) return model;
+  StoredModel remains;
+  remains.info.name = name;
+  remains.info.released = true;  // covers an empty layout as well
+  const auto is_staged = [&](const auto& table) {
+    return IsStagingFor(table.first, name);
+  };
+  if (std::ranges::count(CandidateNames(catalog.tables()), name) > 0 ||
+      std::ranges::any_of(catalog.tables(), is_staged)) {
+    return remains;
+  }
+  return model;
+}
+
+}  // namespace
+
+absl::Status Rename(Cluster& cluster, const std::string& source,
+                    const std::string& target) {
+  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
+  PARAMO_ASSIGN_OR_RETURN(const StoredModel model, catalog.Read(source));
+  PARAMO_ASSIGN_OR_RETURN(const auto moves, PlanMoves(catalog, model, target));
+  PARAMO_ASSIGN_OR_RETURN(const Surroundings around,
+                          Survey(catalog, model.info));
+  Publication publication = {{}, around.jobs};
+  publication.jobs.push_back(JobName(target));
+  for (const TableMove& move : moves) {
+    const auto other = around.shared.find(move.source.spec.name);
+    if (other != around.shared.end()) {
+      return absl::FailedPreconditionError(
+          absl::StrCat("model ", Printable(other->second), " also uses table ",
+                       other->first, "; copy the model instead"));
+    }
+    publication.tables[move.target] = move.source.id;
+  }
+  PARAMO_RETURN_IF_ERROR(CheckPublication(cluster, publication).status());
+  PARAMO_RETURN_IF_ERROR(Publish(cluster, publication));
+  return Annotate(DropAll(cluster, around.helpers),
+                  "the model is renamed, but a helper table remains");
+}
+
+absl::Status Delete(Cluster& cluster, const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
+  PARAMO_ASSIGN_OR_RETURN(const StoredModel model,
+                          ReadForDeletion(catalog, name));
+  PARAMO_ASSIGN_OR_RETURN(const Surroundings around,
+                          Survey(catalog, model.info));
+  const Publication removal = {{}, around.jobs};
+  PARAMO_RETURN_IF_ERROR(CheckPublication(cluster, removal).status());
+  PARAMO_RETURN_IF_ERROR(Publish(cluster, removal));
+  std::vector<std::string> tables = around.helpers;
+  for (const ModelTable& table : TablesUnder(model, name)) {
+    if (catalog.Has(table) && !around.shared.contains(table.name)) {
+      tables.push_back(table.name);
+    }
+  }
+  return Annotate(DropAll(cluster, tables),
+                  "the model may be partly deleted; delete it again");
+}
+
+}  // namespace paramo::model

@@ -1,0 +1,50 @@
+// The input is a model's manifest, a released layout or the record "run".
+#include <string>
+
+#include "client/model/manifest.h"
+#include "client/model/names.h"
+#include "tests/fuzz/fuzz_input.h"
+
+namespace paramo::model {
+namespace {
+
+// What `show` prints is itself a manifest, with valid table names.
+void CheckParsed(const absl::StatusOr<Manifest>& manifest, ModelInfo info) {
+  if (!manifest.ok()) {
+    PARAMO_CHECK(absl::IsDataLoss(manifest.status()) ||
+                 absl::IsFailedPrecondition(manifest.status()));
+    return;
+  }
+  info.entries = manifest->entries;
+  const Relocation relocation = {manifest->origin, "old.shop"};
+  for (ModelEntry& entry : info.entries) {
+    if (entry.table.empty()) continue;
+    entry.table = TableName(relocation.Resolve(entry.table));
+    if (entry.table.size() % 2 == 0) entry.spec.emplace();
+  }
+  const auto again = ParseManifest(DescribeAsJson(*manifest, info));
+  PARAMO_CHECK(again.ok() && again->entries.size() == info.entries.size());
+}
+
+void CheckInput(const std::string& text) {
+  PARAMO_CHECK(IsTableName(TableName(text)));
+  ModelInfo info;
+  ParseRun(text, info);
+  ModelInfo marked;
+  ParseRun(WithoutMoments(text), marked);
+  PARAMO_CHECK(marked.step == info.step && marked.phase == info.phase);
+  TableSpecs tables;
+  tables["old.shop.rows.items"].spec.dim = 4;
+  tables["old.shop.0.0"].spec.shape = {2, 3};
+  CheckParsed(ParseManifest(text), info);
+  CheckParsed(ParseLayout(text, "old.shop", tables), info);
+}
+
+}  // namespace
+}  // namespace paramo::model
+
+extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+  paramo::model::CheckInput(
+      std::string(paramo::fuzz::Input(data, size).Rest()));
+  return 0;
+}
