@@ -36,11 +36,13 @@ foreach(file ${files})
   file(CREATE_LINK ${file} ${package}/${name} SYMBOLIC)
 endforeach()
 file(REMOVE ${package}/torch.py)  # the link that a build of 0.1.0 leaves
-file(GLOB files CONFIGURE_DEPENDS paramo/torch/*.py)
-file(MAKE_DIRECTORY ${package}/torch)
+file(REMOVE_RECURSE ${package}/torch)  # it may link to files that have moved
+file(GLOB_RECURSE files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paramo
+  paramo/torch/*.py)
 foreach(file ${files})
-  get_filename_component(name ${file} NAME)
-  file(CREATE_LINK ${file} ${package}/torch/${name} SYMBOLIC)
+  get_filename_component(folder ${package}/${file} DIRECTORY)
+  file(MAKE_DIRECTORY ${folder})
+  file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paramo/${file} ${package}/${file} SYMBOLIC)
 endforeach()
 if(PARAMO_HAS_NCCL)
   file(CREATE_LINK ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/libparamo_nccl.so

@@ -105,6 +105,31 @@ def test_a_new_run_continues_from_a_checkpoint(
             close(run.train(2), expected)
 
 
+@pytest.mark.skipif(torch.__version__ < "2.5", reason="it lacks the protocol")
+@pytest.mark.parametrize("kind", ["hashed", "snapshots", "bags"])
+@pytest.mark.parametrize("background", [False, True])
+def test_a_direct_state_dict_loads_into_a_new_table(
+    address, name, tmp_path, kind, background
+):
+    first = Run(address, f"{name}-a", kind, optim.SGD, tmp_path)
+    second = Run(address, f"{name}-b", kind, optim.SGD, tmp_path)
+    with first.cluster, second.cluster:
+        expected = first.train(2)
+        saved, state = first.model.state_dict(), second.model.state_dict()
+        torch.save(saved, tmp_path / "file")
+        loaded = torch.load(tmp_path / "file", weights_only=True)
+        assert {type(x) for x in loaded.values()} == {torch.Tensor}
+        # The keys of EmbeddingBags contain the tables' names.
+        saved = dict(zip(state, saved.values(), strict=True))
+        if background:
+            dcp.async_save(saved, checkpoint_id=first.folder).result()
+        else:
+            dcp.save(saved, checkpoint_id=first.folder)
+        dcp.load(state, checkpoint_id=first.folder)
+        second.model.load_state_dict(state)
+        close(second.model().detach(), expected)
+
+
 def test_reading_the_state_takes_no_step(address, name, tmp_path):
     plain, ours = (
         Run(address, name, kind, optim.Adagrad, tmp_path)

@@ -37,4 +37,9 @@ if __name__ == "__main__":
     table(torch.tensor([distributed.get_rank()])).sum().backward()
     with pytest.warns(paramo.torch.DifferenceWarning, match="per used key"):
         distributed.all_reduce(table.weight.grad)
+    model = nn.Linear(2, 1)
+    with paramo.torch.distribute(model, torch.optim.SGD(model.parameters()),
+                                 existing="reset"), \
+            pytest.raises(paramo.InvalidArgument, match="already averages"):
+        nn.parallel.DistributedDataParallel(model)(torch.ones(2))
     distributed.destroy_process_group()

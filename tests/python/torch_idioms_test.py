@@ -2,8 +2,13 @@
 
 import copy
 import functools
+import gc
 import io
+import re
+import sys
+import weakref
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -223,6 +228,49 @@ def test_a_new_optimizer_warns_of_the_old_moments(loop):
         loop.train()
 
 
+@pytest.mark.filterwarnings("ignore:.*resets them")
+@pytest.mark.parametrize("closure", [False, True])
+def test_a_new_optimizer_has_fresh_moments(loop, closure):
+    def idiom(loop):
+        loop.start()
+        loop.train()
+        optimizer = optim.Adagrad(loop.parameters, lr=0.05)
+        for batch in BATCHES:
+            optimizer.zero_grad()
+            if closure:
+                optimizer.step(lambda x=batch: loop.loss(x).backward())
+            else:
+                loop.loss(batch).backward()
+                optimizer.step()
+
+    check_against_pytorch(loop, idiom)
+
+
+@pytest.mark.filterwarnings("ignore:.*(omits the|although the)")
+@pytest.mark.parametrize("loop", ["drop_in"], indirect=True)
+def test_a_new_optimizer_that_loads_the_state_keeps_the_moments(loop):
+    def idiom(loop):
+        loop.train()
+        saved = loop.optimizer.state_dict()
+        loop.optimizer = optim.Adagrad(loop.parameters, lr=0.1)
+        loop.optimizer.load_state_dict(saved)
+        loop.train()
+
+    check_against_pytorch(loop, idiom)
+
+
+def test_a_new_optimizer_of_another_kind_changes_nothing(loop):
+    def idiom(loop):
+        loop.start()
+        loop.train()
+        if loop.kind != "pytorch":
+            with pytest.raises(paramo.InvalidArgument, match="changed to"):
+                optim.RMSprop(loop.parameters).step()
+        loop.train()
+
+    check_against_pytorch(loop, idiom)
+
+
 @pytest.mark.parametrize("loop", ["drop_in"], indirect=True)
 def test_zeroing_the_plain_optimizers_moments_warns(loop):
     loop.train()
@@ -286,3 +334,127 @@ def test_clamping_on_each_worker_warns(address, name, index, clamp):
 
     with warns("average_gradients"), ThreadPoolExecutor() as pool:
         list(pool.map(work, [Loop("distribute"), Loop("distribute")]))
+
+
+@pytest.fixture
+def global_hooks(monkeypatch):
+    """PyTorch's hooks on all optimizers, as they are in a new process."""
+    from paramo.torch.legacy import plain_step
+
+    hooks = sys.modules["torch.optim.optimizer"]._global_optimizer_pre_hooks
+    earlier = dict(hooks)
+    hooks.clear()
+    monkeypatch.setattr(plain_step, "_hooks", [])
+    monkeypatch.setattr(plain_step, "_expected", weakref.WeakSet())
+    yield hooks
+    hooks.clear()
+    hooks.update(earlier)
+
+
+@pytest.fixture
+def process_group(monkeypatch):
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    torch.distributed.init_process_group(
+        "gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
+    yield
+    torch.distributed.destroy_process_group()
+
+
+PLACEMENTS = {
+    "servers": functools.partial(remote.distribute, sync=paramo.BSP()),
+    "allreduce": functools.partial(remote.distribute, dense="allreduce"),
+    "replicate": remote.replicate,
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*running statistics")
+@pytest.mark.parametrize("placement", PLACEMENTS)
+def test_the_main_path_inspects_and_hooks_nothing(
+        address, name, placement, global_hooks, process_group, monkeypatch):
+    uses = []
+    # Another test's import; see `callers.in_distributed_checkpoint`.
+    monkeypatch.delitem(sys.modules, "torch.distributed.checkpoint", False)
+    monkeypatch.setattr("paramo.torch.legacy.callers._stack",
+                        lambda: uses.append("stack") or iter(()))
+    monkeypatch.setattr(gc, "get_referrers",
+                        lambda *_: uses.append("heap") or [])
+
+    def build():
+        return nn.Sequential(nn.EmbeddingBag(5, 2), nn.BatchNorm1d(2))
+
+    def work(_):
+        model = build()
+        with paramo.connect(address) as cluster, PLACEMENTS[placement](
+                model, optim.Adagrad(model.parameters()), cluster, name=name,
+                workers=2) as optimizer:
+            for _ in range(2):
+                optimizer.zero_grad()
+                model(BATCHES).square().sum().backward()
+                optimizer.step()
+            model.load_state_dict(model.state_dict())
+            optimizer.load_state_dict(optimizer.state_dict())
+            copy.deepcopy(model)
+            for module in model.modules():
+                assert not module._forward_pre_hooks
+                list(module.parameters(recurse=False))
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(work, range(2)))
+    if placement != "replicate":
+        with paramo.connect(address) as cluster:
+            served = build()
+            remote.attach(served, name, cluster)
+            served(BATCHES), served.state_dict()
+    assert not uses and not global_hooks
+
+
+def test_only_legacy_code_can_inspect_or_hook_the_process():
+    pattern = re.compile(r"currentframe|_getframe|inspect\.stack|import gc|"
+                         r"instances_of|register_(optimizer|module)_\w+_hook")
+    assert not [path.name for path in Path(remote.__file__).parent.rglob("*.py")
+                if path.parent.name != "legacy"
+                and pattern.search(path.read_text())]
+
+
+@only_distribute
+@pytest.mark.filterwarnings("ignore:.*was wrapped")
+def test_only_an_unwrapped_optimizer_needs_the_global_hook(loop, global_hooks):
+    reference = Loop("pytorch")
+    reference.optimizer = optim.SGD(reference.parameters, lr=0.1)
+    loop.optimizer = optim.SGD(loop.parameters, lr=0.1)
+    wrapper = loop.wrap(loop.optimizer)
+    loop.train()
+    reference.train()
+    close(loop.model.state_dict(), reference.model.state_dict())
+    wrapper.close()
+    assert not global_hooks
+    second = optim.SGD(loop.parameters, lr=0.1)
+    assert global_hooks
+    with loop.wrap(second, existing="resume"):
+        assert not global_hooks
+
+
+@pytest.mark.parametrize("placement", PLACEMENTS)
+@pytest.mark.parametrize("passes", ["wrapper", "model"])
+def test_a_model_in_ddp_is_refused(address, name, process_group, placement,
+                                   passes):
+    model = Loop("pytorch").model
+    wrapper = nn.parallel.DistributedDataParallel(model)
+    with (
+        paramo.connect(address) as cluster,
+        pytest.raises(paramo.InvalidArgument, match="DistributedDataParallel"),
+        PLACEMENTS[placement](
+            wrapper if passes == "wrapper" else model,
+            optim.SGD(model.parameters()), cluster, name=name),
+    ):
+        wrapper(BATCHES)
+
+
+@only_distribute
+def test_a_later_ddp_ignores_the_tables(loop, process_group):
+    def idiom(loop):
+        loop.start()
+        loop.model = nn.parallel.DistributedDataParallel(loop.model)
+        loop.train()
+
+    check_against_pytorch(loop, idiom)

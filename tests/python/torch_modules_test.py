@@ -2,6 +2,7 @@
 
 import copy
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -84,6 +85,122 @@ def test_bags_accumulate_and_leave_in_one_push(cluster, name):
         optimizer.step()
         assert cluster.stats["pushes"] == before + 1
     assert bags.tables[name].pull([1, 2]).tolist() == [[-0.5], [0]]
+
+
+@pytest.mark.parametrize("batches", [1, 2])
+def test_bags_skip_the_steps_that_the_scaler_skips(cluster, name, batches):
+    results = []
+    for is_table in (False, True):
+        scaler = torch.amp.GradScaler("cpu", 1024.0)
+        weight = nn.Parameter(torch.ones(1))
+        bags = nn.EmbeddingBag.from_pretrained(torch.ones(4, 1), freeze=False,
+                                               mode="sum")
+        if is_table:
+            bags = remote.EmbeddingBags(cluster, {name: 1}, scaler=scaler,
+                                        rule=paramo.SGD(0.1),
+                                        init=paramo.Constant(1))
+        optimizer = optim.SGD([weight] if is_table else [weight, bags.weight],
+                              0.1)
+        for factor in (1, 100, 1):  # 100 overflows only the dense gradient
+            optimizer.zero_grad()
+            for _ in range(batches):
+                rows = bags({name: IDS})[name] if is_table else bags(IDS)
+                scaler.scale((rows + weight.half() * factor).sum()).backward()
+            scaler.step(optimizer)
+            scaler.update()
+        rows = bags.export({name: 4})[name] if is_table else bags
+        results.append([rows.weight, weight, scaler.get_scale()])
+    close(*results)
+    assert bags.skipped == batches
+    assert pickle.loads(pickle.dumps(scaler)).get_scale() == 512
+
+
+def test_bags_push_although_the_scaler_is_never_updated(address, cluster, name):
+    scaler = torch.amp.GradScaler("cpu")
+    with paramo.connect(address) as own:
+        bags = remote.EmbeddingBags(own, {name: 1}, rule=paramo.SGD(1),
+                                    scaler=scaler)
+        for count in range(2):
+            rows = bags({name: IDS[:1, :1]})[name]
+            assert rows == -count
+            scaler.scale(rows).backward()
+    assert cluster.table(name).pull([0]) == -2
+
+
+class Small:
+    """A library's addition to either embedding class."""
+
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        self.gain = nn.Parameter(torch.ones(()))
+
+    def reset_parameters(self):
+        self.weight.data.normal_(0, 0.01)
+        if self.padding_idx is not None:
+            self.weight.data[self.padding_idx].fill_(0)
+
+    def scaled(self, ids):
+        return self.gain * self(ids)
+
+
+class SmallEmbedding(Small, nn.Embedding):
+    pass
+
+
+class SmallBag(Small, nn.EmbeddingBag):
+    pass
+
+
+@pytest.mark.parametrize("kind", [SmallEmbedding, SmallBag])
+def test_a_subclass_becomes_a_table(cluster, name, kind):
+    theirs = kind(5, 2)
+    ours, served = copy.deepcopy(theirs), kind(5, 2, device="meta")
+    with remote.distribute(ours, optim.SGD(ours.parameters(), 0.1), cluster,
+                           name=name) as optimizer:
+        assert "5 rows of 2" in repr(optimizer) and isinstance(ours, kind)
+        for model, stepper in ((theirs, optim.SGD(theirs.parameters(), 0.1)),
+                               (ours, optimizer)):
+            step(model.scaled, stepper)
+            saved = copy.deepcopy(model.state_dict())
+            step(model.scaled, stepper)
+            model.load_state_dict(saved)
+            step(model.scaled, stepper)
+        close(ours.state_dict(), theirs.state_dict())
+        remote.attach(served, name, cluster)
+        for model in (served, copy.deepcopy(ours)):
+            close(model.scaled(IDS), theirs.scaled(IDS))
+
+
+def test_a_meta_subclass_keeps_its_initial_scale(cluster, name):
+    class Shifted(nn.Embedding):
+        def reset_parameters(self):
+            nn.init.normal_(self.weight).data.add_(1)
+
+    model = SmallEmbedding(10**9, 64, padding_idx=1, device="meta")
+    with remote.distribute(model, optim.SGD(model.parameters()), cluster,
+                           name=name):
+        assert 0.009 < model(torch.arange(2, 200)).std() < 0.011
+        assert not model(torch.tensor(1)).any()
+    model = Shifted(5, 2, device="meta")
+    with pytest.raises(paramo.InvalidArgument, match="cannot initialize"):
+        remote.distribute(model, optim.SGD(model.parameters()), cluster)
+
+
+def test_other_subclasses_stay_dense(cluster):
+    class Doubled(nn.Embedding):
+        def forward(self, ids):
+            return 2 * self.weight[ids]
+
+    class Clustered(nn.Embedding):
+        cluster = 3
+
+    normalized = nn.utils.parametrizations.weight_norm(nn.Embedding(5, 2))
+    for module, reason in ((Doubled(5, 2), "own forward"),
+                           (Clustered(5, 2), "attribute 'cluster'"),
+                           (normalized, "not an ordinary parameter")):
+        with pytest.raises(paramo.InvalidArgument, match=reason):
+            remote.distribute(module, optim.SGD(module.parameters()), cluster,
+                              tables=module)
 
 
 def test_existing_weights_are_resumed_or_reset(cluster, name):

@@ -473,3 +473,51 @@ def test_a_slip_in_keys_is_named(counting, keys, message):
     with pytest.raises(paramo.InvalidArgument, match=message):
         for _ in optimizer.prefetch([model] * 2, keys=keys):
             model.step(optimizer)
+
+
+def histories(seed):
+    """Returns jagged ids, one list of which is empty."""
+    generator = torch.Generator().manual_seed(seed)
+    ids = torch.randint(ROWS, (5 + seed,), generator=generator)
+    offsets = torch.tensor([0, 2, 2, len(ids)])
+    return torch.nested.nested_tensor_from_jagged(ids, offsets)
+
+
+@pytest.mark.skipif(torch.__version__ < "2.6", reason="torch.nn lacks this")
+@pytest.mark.parametrize("prefetch", [None, "learned", "keys"])
+def test_jagged_ids_match_pytorch(client, name, prefetch):
+    class History(nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.words = nn.Embedding(ROWS, 2)
+            self.bags = nn.EmbeddingBag(ROWS, 2, mode="sum")
+
+        def forward(self, ids):
+            bags = self.bags(ids, per_sample_weights=ids / ROWS)
+            words = self.words(ids)
+            assert words.shape[:2] == ids.shape
+            return words.values().square().sum() * bags.mean()
+
+    model, data = History(), [histories(seed) for seed in range(4)]
+    expected = plain_weights(model, data)
+    with distributed(model, client, name) as optimizer:
+        if prefetch == "keys":
+            data = optimizer.prefetch(
+                data, keys=lambda ids: {model.words: ids, model.bags: ids}
+            )
+        elif prefetch:
+            data = optimizer.prefetch(data)
+        counts = train(model, optimizer, data, client)
+        assert counts[-1]["calls"] == (1 if prefetch else 2)
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+def test_bags_take_jagged_ids(client, name):
+    bags = remote.EmbeddingBags(client, {name: 2}, init=paramo.Normal(1))
+    ids = histories(0)
+    torch.testing.assert_close(
+        bags({name: ids})[name],
+        bags({name: (ids.values(), ids.offsets()[:-1])})[name],
+    )
+    with pytest.raises(paramo.InvalidArgument, match="same offsets"):
+        bags({name: (ids, None, torch.ones(5))})

@@ -26,7 +26,7 @@ def client(address):
 def saved(value):
     stream = io.BytesIO()
     torch.save(value, stream)
-    return torch.load(io.BytesIO(stream.getvalue()))
+    return torch.load(io.BytesIO(stream.getvalue()), weights_only=True)
 
 
 def swap_rows(x):
@@ -158,6 +158,98 @@ def add_saved_gradient(module):
 )
 def test_gradients_match_pytorch(client, name, use):
     compare(client, name, lambda module, _: use(module))
+
+
+def swap_data(module):
+    weight = module.weight
+    kept, row = weight.data, weight.detach()[1]
+    weight.data = START.flip(0)
+    seen = [module(IDS[0]).detach().clone(), kept.clone(), row.clone()[None]]
+    kept.mul_(2)
+    weight.data = kept
+    row.add_(1)  # it is a view of the weight again
+    weight.data = weight.data.clamp_(max=2)
+    return torch.cat([*seen, kept])
+
+
+def swap_the_gradients_data(module):
+    grad = module.weight.grad
+    kept = grad.data
+    grad.data = START.clone()
+    seen = [module.weight.grad.clone(), kept.clone()]
+    module.weight.grad.data = kept
+    return torch.cat([*seen, grad])
+
+
+def keep_the_gradient(module):
+    kept = module.weight.grad
+    assert module.weight.grad is kept
+    module(IDS[0] + 3).sum().backward()
+    seen = [kept + torch.zeros(5, 2)]
+    module.zero_grad(set_to_none=False)
+    module(IDS[1]).sum().backward()
+    kept.mul_(3)
+    seen.append(module.weight.grad.clone())
+    module.zero_grad()
+    module(IDS[0]).sum().backward()
+    return torch.cat([*seen, kept])
+
+
+def accumulate_in_a_buffer(module):
+    buffer = torch.zeros(12)
+    module.weight.grad = buffer[2:].view(5, 2)
+    module(IDS).sum().backward()
+    buffer[-1] = 4
+    module(IDS[0]).sum().backward()
+    return buffer.mul_(0.5)
+
+
+@pytest.mark.parametrize("created", [False, True])
+def test_replacing_data_leaves_earlier_views_alone(client, name, created):
+    compare(client, name, lambda module, _: swap_data(module), created)
+
+
+@pytest.mark.parametrize(
+    "use", [swap_the_gradients_data, keep_the_gradient, accumulate_in_a_buffer]
+)
+def test_a_kept_gradient_matches_pytorch(client, name, use):
+    compare(client, name, lambda module, _: use(module))
+
+
+def test_a_kept_gradient_outlives_a_step(client, name):
+    def run(module, optimizer):
+        kept = module.weight.grad
+        optimizer.step()
+        module(IDS).sum().backward()
+        return kept.div_(2)
+
+    compare(client, name, run)
+
+
+def test_data_that_cannot_be_shared_is_refused(client, name):
+    module = remote.Embedding(5, 2, cluster=client, name=name)
+    local = nn.Parameter(START.clone())
+    with pytest.raises(paramo.InvalidArgument, match="no memory"):
+        local.data = module.weight.data
+    with pytest.raises(paramo.InvalidArgument, match="of a view"):
+        module.weight[0].data = START[0]
+    close(local, START)
+    module.weight.data = values = START.clone()
+    close(module(IDS), START[IDS])
+    values[0] = 0
+    with pytest.raises(paramo.InvalidArgument, match="holds a copy"):
+        module(IDS)
+
+
+@pytest.mark.parametrize("mode", [torch.enable_grad, torch.no_grad])
+def test_a_deferred_output_becomes_a_parameters_data(client, name, mode):
+    module = nn.Embedding.from_pretrained(START.clone(), False)
+    prompt = nn.Parameter(torch.zeros(2, 2))
+    optimizer = optim.SGD(module.parameters())
+    with remote.distribute(module, optimizer, client, name=name), mode():
+        output = module(IDS[1])
+        prompt.data = output
+        close(prompt.detach().clone(), START[IDS[1]])
 
 
 def test_averaging_the_weights_matches_pytorch(client, name):

@@ -3,11 +3,11 @@
 The rest of the package does not import PyTorch.
 """
 
-from paramo.torch.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.convert import distribute
 from paramo.torch.embedding import Embedding, EmbeddingBag
 from paramo.torch.gossip import Gossip
 from paramo.torch.hybrid import HybridOptimizer
+from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
 from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.replicated import ReplicatedOptimizer, replicate

@@ -26,9 +26,32 @@ def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
     return None
 
 
-def save_rows(rows: Rows, snapshots: str | None,
-              may_omit: bool = True) -> dict[str, Tensor]:
-    """Uses PyTorch's format where possible."""
+class Resizable(Tensor):
+    """An entry of a state_dict whose size depends on the stored rows.
+
+    `torch.distributed.checkpoint` loads a tensor in place, but replaces a value
+    that it stored as bytes. All other uses see an ordinary tensor.
+    """
+
+    __torch_function__: Any = torch._C._disabled_torch_function_impl
+
+    def __create_write_items__(self, name: str, _: Any) -> list[Any]:
+        from torch.distributed.checkpoint import metadata, planner
+
+        return [planner.WriteItem(metadata.MetadataIndex(name),
+                                  planner.WriteItemType.BYTE_IO)]
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        plain: Any = self.as_subclass(Tensor)
+        return plain.__reduce_ex__(protocol)
+
+    def new_empty(self, *args: Any, **kwargs: Any) -> Any:
+        """Keeps the class in the copies of `deepcopy` and `async_save`."""
+        return super().new_empty(*args, **kwargs).as_subclass(Resizable)
+
+
+def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
+    """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows."""
     if snapshots is not None and rows.source().name == rows.name:
         name = f"torch-{uuid.uuid4().hex}"
         rows.source()._await_steps(None)
@@ -39,12 +62,7 @@ def save_rows(rows: Rows, snapshots: str | None,
         reference = json.dumps([name, str(snapshots), rows.name]).encode()
         return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8)}
     stored = rows.stored(_INLINE_BYTES_MAX)
-    if stored is None and not may_omit:
-        raise invalid(f"{rows.name} exceeds 1 GiB", "pass snapshots=URL to the "
-                      'module, or table_options={"snapshots": URL}')
     if stored is None:
-        warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
-             "snapshots=URL to the module to save a snapshot reference")
         return {}
     keys, values = stored
     if (ids := _dense_keys(rows, keys)) is not None:
@@ -53,13 +71,15 @@ def save_rows(rows: Rows, snapshots: str | None,
             "seed": torch.tensor(rows.seed % 2**63)}
 
 
-def save_rows_in_one_entry(rows: Rows, snapshots: str | None) -> Any:
+def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
     """Returns PyTorch's weight, or else the entries as a tuple of pairs.
 
     `torch.distributed.checkpoint` loads only the keys and tensor sizes that the
     model already has, but it replaces a tuple as a whole.
     """
-    entries = save_rows(rows, snapshots, may_omit=False)
+    if not entries:
+        raise invalid(f"{rows.name} exceeds 1 GiB", "pass snapshots=URL to the "
+                      'module, or table_options={"snapshots": URL}')
     return entries.get("weight", tuple(entries.items()))
 
 
@@ -99,6 +119,7 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
         warn(f"{rows.name} has another seed than the saved table, so untrained "
              "keys differ; give both the same name, and the same nonzero seed= "
              "if they are EmbeddingBags")
+    rows.checks.watch_data(None)
     rows.replace(keys, values)
 
 
@@ -130,7 +151,7 @@ def _stored_moments(rows: Rows) -> dict[str, Tensor]:
 
 
 def save_moments_in_fixed_keys(rows: Rows) -> dict[str, Any]:
-    """Always has PyTorch's keys; see `save_rows_in_one_entry`."""
+    """Always has PyTorch's keys; see `in_one_entry`."""
     table = rows.source()
     names = list(translate.to_torch(table.rule, table.read([0]).state,
                                     torch.Size([1, rows.dim])))

@@ -1,5 +1,6 @@
 """Warns when a table's results differ from those of a local weight."""
 
+import weakref
 import zlib
 from typing import Any
 
@@ -7,7 +8,7 @@ from torch import Tensor
 
 from paramo.rules import Rule
 from paramo.torch import translate
-from paramo.torch.messages import RESET_MOMENTS, warn
+from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 
 
 class RowChecks:
@@ -18,6 +19,11 @@ class RowChecks:
         self._warned_of_rule = False
         self._state: tuple[dict[str, Any], int] | None = None
         self._saved: tuple[Tensor, int] | None = None
+        self._shared: tuple[weakref.ref[Tensor], int] | None = None
+
+    def has_other_state(self, state: dict[str, Any] | None) -> bool:
+        """Whether the last step had another entry; see `check_step`."""
+        return self._state is not None and self._state[0] is not state
 
     def check_step(self, state: dict[str, Any], rule: Rule,
                    group: translate.Group) -> None:
@@ -53,7 +59,23 @@ class RowChecks:
         """Holds the rows of a state_dict until the next `check_saved`."""
         self._saved = None if saved is None else (saved, _checksum(saved))
 
+    def watch_data(self, value: Tensor | None) -> None:
+        """Follows a tensor that PyTorch would share with the weight."""
+        self._shared = None
+        if value is not None and not value.is_inference():
+            base = value if value._base is None else value._base
+            self._shared = weakref.ref(base), base._version
+
     def check_saved(self) -> None:
+        """Reports a change to a copy that the program takes for the rows."""
+        if self._shared is not None:
+            value, version = self._shared[0](), self._shared[1]
+            if value is not None and value._version != version:
+                self._shared = None
+                raise invalid(
+                    f"the tensor assigned to the `data` of {self._name} has "
+                    "changed, but the table holds a copy of it",
+                    "assign it again, or change the weight itself")
         saved, self._saved = self._saved, None
         if saved and _checksum(saved[0]) != saved[1]:
             warn(f"state_dict() holds a copy of {self._name}, so modifying it "

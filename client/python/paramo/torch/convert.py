@@ -6,7 +6,7 @@ from typing import Any, Literal, overload
 from torch import nn, optim
 
 from paramo.cluster import Cluster
-from paramo.torch import combined, meta, peers, selection, translate
+from paramo.torch import combined, ddp, meta, peers, selection, translate
 from paramo.torch.embedding import to_table
 from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.messages import invalid
@@ -69,7 +69,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
-    peers.refuse_ddp_around(weights)
+    ddp.guard(model, weights, lambda: peers.uses_ddp(cluster))
     for parameter in meta.materialize(model, weights):
         optimizer.state.pop(parameter, None)
     functions = meta.initializers(model)

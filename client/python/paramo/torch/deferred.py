@@ -37,7 +37,7 @@ class Deferred(Tensor):
                            args: Any = (), kwargs: Any = None) -> Any:
         wait = args[0]._wait if func in _RESHAPES else None
         if wait is None:
-            _wait_for((*args, *kwargs.values()) if kwargs else args)
+            wait_for((*args, *kwargs.values()) if kwargs else args)
         if len(types) > 1:  # another subclass must see the operator too
             args, kwargs = tree_map_only(Deferred, Deferred._plain,
                                          (args, kwargs or {}))
@@ -92,11 +92,11 @@ class Deferred(Tensor):
         return plain
 
 
-def _wait_for(values: Any) -> None:
+def wait_for(values: Any) -> None:
     for value in values:
         if isinstance(value, Deferred):
             if value._wait is not None:
                 value._wait()
                 value._wait = None
         elif isinstance(value, (list, tuple)):
-            _wait_for(value)
+            wait_for(value)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import weakref
 from typing import Any
 
 import torch
@@ -9,7 +11,8 @@ from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.rules import Initializer, Normal, Rule
-from paramo.torch import averaging, plain_step
+from paramo.torch import averaging, data_setter, jagged  # noqa: F401
+from paramo.torch.legacy import plain_step
 from paramo.torch.lookup import Bags, Gradients, Output, check_keys
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import TableModule
@@ -31,7 +34,8 @@ class _SingleTable(TableModule):
                  *, cluster: Cluster | None = None, name: str | None = None,
                  rule: Rule | None = None, init: Initializer | None = None,
                  seed: int = 0, existing: str | None = None,
-                 snapshots: str | None = None, **options: Any) -> None:
+                 snapshots: str | None = None, _converts: bool = False,
+                 **options: Any) -> None:
         check_existing(existing)
         if max_norm is not None or scale_grad_by_freq:
             raise invalid("tables lack max_norm and scale_grad_by_freq",
@@ -41,6 +45,7 @@ class _SingleTable(TableModule):
             raise invalid(f"the weight has shape {_weight.shape}",
                           "pass [num_embeddings, embedding_dim]")
         super().__init__(cluster or default_cluster(), snapshots)
+        self._hides_from_ddp = not _converts
         if padding_idx is not None and padding_idx < 0 and num_embeddings:
             padding_idx += num_embeddings
         self.num_embeddings, self.embedding_dim = num_embeddings, embedding_dim
@@ -62,7 +67,8 @@ class _SingleTable(TableModule):
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)
-        plain_step.install_hooks()
+        if not _converts:
+            plain_step.expect(rows)
 
     @classmethod
     def from_pretrained(cls, embeddings: Tensor, freeze: bool = True,
@@ -107,6 +113,11 @@ class _SingleTable(TableModule):
         if not is_initial:
             super().reset_parameters()  # type: ignore[misc]
 
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        other = super().__deepcopy__(memo)
+        _expect_optimizers(other._rows[""])
+        return other
+
     def __getstate__(self) -> Any:
         raise invalid("a table cannot be pickled", "save the state_dict")
 
@@ -142,6 +153,18 @@ class _SingleTable(TableModule):
         return result
 
 
+def _expect_optimizers(rows: Rows) -> None:
+    """Lets an unwrapped optimizer that is built from now on step the table."""
+    rows.gradient.handle.when_optimized = functools.partial(
+        _on_new_optimizer, weakref.ref(rows))
+
+
+def _on_new_optimizer(ref: weakref.ref[Rows]) -> None:
+    # The first wrapper of a converted table is built before the table exists.
+    if (rows := ref()) and (rows.table or rows.is_closed or rows.is_copy):
+        plain_step.expect(rows)
+
+
 def _replaced() -> Exception:
     return invalid("a table's weight cannot be replaced or tied",
                    "use load_state_dict, or keep torch.nn's module")
@@ -173,9 +196,14 @@ class Embedding(_SingleTable, nn.Embedding):
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, input: Tensor) -> Tensor:
-        """Returns [..., dim] for integer keys of any shape."""
+        """Returns [..., dim] for integer keys of any shape, or nested ones."""
         check_keys(self._rows[""], input)
-        return self._look_up(input, Bags(input, padding_idx=self.padding_idx))
+        if input.is_nested:
+            return jagged.embed(input, self._embed)
+        return self._embed(input)
+
+    def _embed(self, ids: Tensor) -> Tensor:
+        return self._look_up(ids, Bags(ids, padding_idx=self.padding_idx))
 
 
 class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
@@ -198,8 +226,14 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, input: Tensor, offsets: Tensor | None = None,
                 per_sample_weights: Tensor | None = None) -> Tensor:
-        """Returns [bags, dim] for keys [n] with offsets, or [bags, length]."""
+        """Returns [bags, dim] for keys [n] with offsets, or [bags, length].
+
+        The length may be jagged.
+        """
         check_keys(self._rows[""], input)
+        if input.is_nested:
+            input, offsets, per_sample_weights = jagged.bags(
+                input, per_sample_weights, self.include_last_offset)
         return self._look_up(input, Bags(
             input, offsets, per_sample_weights, mode=self.mode,
             padding_idx=self.padding_idx,
@@ -215,11 +249,23 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     weight = module.weight
     table = (EmbeddingBag if is_bag else Embedding)(
         len(weight), weight.shape[1], padding_idx=module.padding_idx,
-        _weight=weight, device=weight.device, dtype=weight.dtype, **options)
+        _weight=weight, device=weight.device, dtype=weight.dtype,
+        _converts=True, **options)
     rows = table._rows[""]
     rows.is_uploaded = not weight.is_meta
     rows.take_over(weight)
     rows.is_bounded = True
-    module.__class__ = type(table)
+    _expect_optimizers(rows)
+    classes: Any = type(module), type(table)
+    module.__class__ = _table_class(*classes)
     vars(module).update(vars(table) | vars(module), _defers=defer)
     return rows
+
+
+@functools.cache
+def _table_class(own: Any, table: Any) -> Any:
+    """Returns a class with a subclass's methods, whose `super()` is a table."""
+    if own in (nn.Embedding, nn.EmbeddingBag):
+        return table
+    return type(own)(own.__name__, (own, table), {
+        "__module__": own.__module__, "__qualname__": own.__qualname__})

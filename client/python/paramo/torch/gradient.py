@@ -68,16 +68,19 @@ class RowGradient:
             self.handle.held.is_sent = True
 
     def set(self, value: Sparse | None) -> None:
-        self.handle.clear_gradient()
-        if value is not None:
-            self.handle.add_gradient(*value)
+        if value is None:
+            self.handle.clear_gradient()
+        else:
+            self.handle.gradient()  # drops what autograd has left
+            self.handle.replace_gradient(value[0],
+                                         value[1].to(self.handle.device))
 
     def add(self, keys: Tensor, rows: Tensor) -> None:
         self.handle.add_gradient(keys, rows)
 
     def modified(self) -> bool:
         """Whether the gradient was changed after the backward pass."""
-        held = self.handle.held
+        held = self.handle.gradient()
         return (held is not None and not held.is_sent and held.changed
                 and bool(held.values.any()))
 

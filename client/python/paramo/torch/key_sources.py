@@ -13,6 +13,8 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from paramo.torch import jagged
+
 _DEPTH_MAX = 5
 _CANDIDATES_MAX = 256  # of one dimension of one tensor
 
@@ -20,8 +22,8 @@ _CANDIDATES_MAX = 256  # of one dimension of one tensor
 def tensors_of(batch: Any, depth: int = 0) -> Iterator[Tensor]:
     """Yields the tensors in nested containers and in objects' attributes."""
     if isinstance(batch, Tensor):
-        if batch.layout == torch.strided and not (
-                batch.is_nested or batch.is_complex()):
+        batch = jagged.flat(batch)
+        if batch.layout == torch.strided and not batch.is_complex():
             yield batch.detach()
     elif isinstance(batch, np.ndarray):
         if batch.dtype.kind in "iuf" and batch.dtype.isnative:

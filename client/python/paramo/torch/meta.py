@@ -8,9 +8,12 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.utils._python_dispatch import TorchDispatchMode
 
 from paramo import rules
 from paramo.torch.messages import invalid
+from paramo.torch.virtual import written
+from paramo.torch.weight import equivalent_initializer
 
 
 def materialize(
@@ -66,8 +69,17 @@ def materialize(
 
 
 def initializers(model: nn.Module) -> dict[nn.Module, Any]:
-    """Returns the `init_fn` of each table in TorchRec's collections."""
-    found: dict[nn.Module, Any] = {}
+    """Returns the function that initializes each embedding that has its own.
+
+    That is a subclass's `reset_parameters`, or an `init_fn` of TorchRec.
+    """
+    found: dict[nn.Module, Any] = {
+        module: module.reset_parameters
+        for module in model.modules()
+        for base in (nn.Embedding, nn.EmbeddingBag)
+        if isinstance(module, base)
+        and type(module).reset_parameters is not base.reset_parameters
+    }
     for module in model.modules():
         for configs, tables in (
             ("embedding_bag_configs", "embedding_bags"),
@@ -84,11 +96,17 @@ def initializers(model: nn.Module) -> dict[nn.Module, Any]:
 
 
 def as_initializer(function: Any, path: str) -> rules.Initializer:
-    """Translates a `functools.partial` of a function of `nn.init`.
+    """Translates one of the `initializers`.
 
     Raises:
         InvalidArgument: the servers have no such initializer.
     """
+    if isinstance(module := getattr(function, "__self__", None), nn.Module):
+        writes = _Writes(module)
+        with writes:
+            function()
+        if writes.initializer is not None:
+            return writes.initializer
     partial = (
         function
         if isinstance(function, functools.partial)
@@ -109,3 +127,31 @@ def as_initializer(function: Any, path: str) -> rules.Initializer:
         f"the servers cannot initialize {path} with {function}",
         'pass table_options={"init": paramo.Uniform(bound)}',
     )
+
+
+class _Writes(TorchDispatchMode):
+    """Finds the initializer that equals the writes to a meta embedding."""
+
+    def __init__(self, module: Any) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._weight, self._padding_idx = module.weight, module.padding_idx
+        self.initializer: rules.Initializer | None = None
+
+    def __torch_dispatch__(
+        self, func: Any, types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        for target in written(func, args, kwargs or {}):
+            if torch.is_tensor(target) and target.is_meta:
+                self._note(target, equivalent_initializer(func, args))
+        return func(*args, **(kwargs or {}))
+
+    def _note(self, target: Tensor, value: rules.Initializer | None) -> None:
+        dim = self._weight.shape[1]
+        if target.shape == self._weight.shape:
+            self.initializer = value
+        elif (
+            value != rules.Constant(0)
+            or target.numel() != dim
+            or target.storage_offset() / dim != self._padding_idx
+        ):
+            self.initializer = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 from collections.abc import Iterator
 from typing import Any
@@ -10,7 +11,8 @@ import torch
 from torch import nn
 
 from paramo.cluster import Cluster
-from paramo.torch import callers, checkpoint
+from paramo.torch import checkpoint
+from paramo.torch.legacy import callers
 from paramo.torch.messages import invalid, warn
 from paramo.torch.reads import reads
 from paramo.torch.rows import Rows
@@ -19,6 +21,9 @@ from paramo.torch.weight import TableWeight
 
 class TableModule(nn.Module):
     """A module whose weights are tables."""
+
+    # False for a converted module, which `ddp.guard` keeps from DDP instead.
+    _hides_from_ddp = True
 
     def __init__(self, cluster: Cluster, snapshots: str | None) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
@@ -34,12 +39,13 @@ class TableModule(nn.Module):
                          ) -> Iterator[tuple[str, nn.Parameter]]:
         # DDP collects what it reduces with recurse=False, and must not wait
         # for gradients of the tables.
-        if recurse or not callers.reducer_lists_parameters():
+        if recurse or not (self._hides_from_ddp
+                           and callers.reducer_lists_parameters()):
             yield from super().named_parameters(prefix, recurse,
                                                 remove_duplicate)
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
-        if not callers.ddp_broadcasts_parameters():
+        if not (self._hides_from_ddp and callers.ddp_broadcasts_parameters()):
             yield from super().named_modules(*args, **kwargs)
 
     def _apply(self, fn: Any, recurse: bool = True) -> Any:
@@ -49,11 +55,17 @@ class TableModule(nn.Module):
             like = fn(torch.empty(0, dtype=weight.dtype, device=weight.device))
             weight.move(like.dtype, weight.device if like.is_meta
                         else like.device)
+        with self._without_tables():
+            return super()._apply(fn, recurse)  # type: ignore[no-untyped-call]
+
+    @contextlib.contextmanager
+    def _without_tables(self) -> Iterator[None]:
+        """Lets `nn.Module` handle the parameters that a subclass adds."""
         listed = self._parameters
         self._parameters = {name: p for name, p in listed.items()
                             if not isinstance(p, TableWeight)}
         try:
-            return super()._apply(fn, recurse)  # type: ignore[no-untyped-call]
+            yield
         finally:
             listed.update(self._parameters)
             self._parameters = listed
@@ -71,27 +83,37 @@ class TableModule(nn.Module):
         reads(self.cluster).settle()
 
     def _save_to_state_dict(self, destination: Any, prefix: str,
-                            *_: Any, **__: Any) -> None:
+                            keep_vars: bool = False) -> None:
+        self._save_tables(destination, prefix)
+        with self._without_tables():
+            nn.Module._save_to_state_dict(self, destination, prefix, keep_vars)
+
+    def _save_tables(self, destination: Any, prefix: str) -> None:
         if self.cluster.closed:
             warn("state_dict omits the embedding rows; call it before the "
                  "connection is closed")
             return
         self._settle()
-        packs = callers.in_distributed_checkpoint()
         for index, (name, rows) in enumerate(self._rows.items()):
             rows.checks.check_saved()
-            if packs:
-                destination[prefix + _parameter_name(name, index)] = (
-                    checkpoint.save_rows_in_one_entry(rows, self._snapshots))
-                continue
             entries = checkpoint.save_rows(rows, self._snapshots)
+            is_plain = "weight" in entries and not name  # as in torch.nn
+            if not is_plain and callers.in_distributed_checkpoint():
+                destination[prefix + _parameter_name(name, index)] = (
+                    checkpoint.in_one_entry(rows, entries))
+                continue
+            if not entries:
+                warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
+                     "snapshots=URL to the module to save a snapshot reference")
             rows.checks.watch(entries.get("weight", entries.get("values")))
             for key, value in entries.items():
-                destination[prefix + name + key] = value
+                destination[prefix + name + key] = (
+                    value if key in ("weight", "seed")
+                    else value.as_subclass(checkpoint.Resizable))
 
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
                               *results: Any, **_: Any) -> None:
-        missing, unexpected = results[2:4]
+        missing = results[2]
         self._settle()
         left = {key[len(prefix):]: value for key, value in state_dict.items()
                 if key.startswith(prefix)}
@@ -117,7 +139,10 @@ class TableModule(nn.Module):
                      "is unchanged")
             else:
                 missing.append(f"{prefix}{name}weight")
-        unexpected.extend(prefix + key for key in left)
+        with self._without_tables():
+            nn.Module._load_from_state_dict(
+                self, {prefix + key: x for key, x in left.items()}, prefix,
+                *results)
 
 
 def _parameter_name(prefix: str, index: int) -> str:

@@ -94,7 +94,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._startup = Startup(self._cluster, self.name, self._dense,
                                 self._tables)
         self._checks = StepChecks(self._cluster, self.name, optimizer,
-                                  self._dense, self._tables)
+                                  self._dense, self._tables, model)
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         self._registry.optimizers.append(weakref.ref(self))
         try:

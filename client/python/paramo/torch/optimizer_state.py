@@ -8,8 +8,9 @@ from typing import Any
 import torch
 
 from paramo.cluster import Cluster
-from paramo.torch import assigns, callers, checkpoint, peers, translate
+from paramo.torch import assigns, checkpoint, peers, translate
 from paramo.torch.dense_set import DenseSet
+from paramo.torch.legacy import callers
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.rows import by_handle
 from paramo.torch.table_set import TableSet

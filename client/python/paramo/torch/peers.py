@@ -2,20 +2,17 @@
 
 import io
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor, distributed
-from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
 from paramo.cluster import Cluster
-from paramo.instances import instances_of
 from paramo.job import Job
 from paramo.table import Table
-from paramo.torch.messages import invalid
 from paramo.torch.registry import registry
 
 _ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
@@ -56,25 +53,6 @@ def is_first(cluster: Cluster) -> bool:
     if job and os.getenv("WORLD_SIZE") == str(job._spec["workers"]):
         return os.getenv("RANK", str(job.rank)) == "0"
     return not rank(cluster)
-
-
-def under_ddp(parameters: Collection[Tensor]) -> bool:
-    """Whether DistributedDataParallel reduces one of these parameters."""
-    if not (parameters and distributed.is_available()
-            and distributed.is_initialized()):
-        return False
-    wanted = set(parameters)
-    return any(not wanted.isdisjoint(module.parameters())
-               for module in instances_of(DistributedDataParallel)
-               if "_modules" in vars(module))  # constructed
-
-
-def refuse_ddp_around(weights: Collection[Tensor]) -> None:
-    if under_ddp(weights):
-        raise invalid(
-            "DistributedDataParallel already holds the embeddings",
-            "remove it: distribute(..., sync=paramo.BSP(), workers=N) averages "
-            "the gradients itself")
 
 
 def once(cluster: Cluster, action: Callable[[], object]) -> None:

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.cluster import Cluster
-from paramo.torch import key_sources
+from paramo.torch import jagged, key_sources
 from paramo.torch.key_sources import Constant, KeySource
 from paramo.torch.lookup import Lookup, check_keys
 from paramo.torch.messages import invalid, warn
@@ -221,4 +221,4 @@ def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:
                 raise invalid(f"keys= returned a {type(ids).__name__} for "
                               f"{rows.name}", KEYS_HINT)
             check_keys(rows, ids)
-            yield rows, ids
+            yield rows, jagged.flat(ids)

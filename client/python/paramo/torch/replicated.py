@@ -15,7 +15,7 @@ from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
-from paramo.torch import peers
+from paramo.torch import ddp
 from paramo.torch.agenda import Kind
 from paramo.torch.backward import BackwardHooks
 from paramo.torch.buckets import Buckets
@@ -508,11 +508,7 @@ def _check_arguments(
             f"got a {type(model).__name__} and a {type(optimizer).__name__}",
             "pass a torch.nn.Module and then its torch.optim.Optimizer",
         )
-    if peers.under_ddp(list(model.parameters())):
-        raise invalid(
-            "DistributedDataParallel already averages this model's gradients",
-            "pass the plain model",
-        )
+    ddp.guard(model)
     if outer is not None and (local_steps is None or not callable(outer)):
         raise invalid(
             "outer= must be a function, and needs local_steps=",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fnmatch
 import warnings
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 from torch import Tensor, nn, optim
@@ -17,6 +17,9 @@ from paramo.torch.messages import DenseEmbeddingWarning, invalid
 Tables = str | nn.Module | Iterable[str | nn.Module]
 
 _WARN_BYTES = 1 << 20
+_PLAIN = (nn.Embedding, nn.EmbeddingBag)
+# A table adds these to its module.
+_TABLE_ATTRIBUTES = ("cluster", "flush", "_embed", "_look_up", "_settle")
 
 
 def plain_names(model: nn.Module) -> dict[str, str]:
@@ -56,9 +59,13 @@ def embeddings(model: nn.Module) -> Iterator[tuple[str, Any]]:
 
 def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     """Returns the reason why an embedding cannot be a table, if it has one."""
-    if type(module) not in (nn.Embedding, nn.EmbeddingBag):
-        return f"it is a {type(module).__name__}"
-    weight = module.weight
+    if all(type(module).forward is not x.forward for x in _PLAIN):
+        return f"{type(module).__name__} has its own forward"
+    weight = module._parameters.get("weight")
+    if type(weight) is not nn.Parameter:
+        return "its weight is not an ordinary parameter"
+    if taken := [x for x in _TABLE_ATTRIBUTES if hasattr(module, x)]:
+        return f"it has an attribute {taken[0]!r}, which a table needs"
     if uses[weight] > 1:
         return "its weight is tied"
     if module.max_norm is not None or module.scale_grad_by_freq:
@@ -112,8 +119,13 @@ def _matches(item: Any, path: str, module: nn.Module) -> bool:
 
 
 def choose(model: nn.Module, optimizer: optim.Optimizer,
-           tables: Tables | None) -> dict[Any, str | None]:
-    """Returns why each embedding stays dense, or None if it becomes a table."""
+           tables: Tables | None,
+           stored_dense: Collection[str] = ()) -> dict[Any, str | None]:
+    """Returns why each embedding stays dense, or None if it becomes a table.
+
+    `stored_dense` names the dense parameters of the model that is resumed.
+    Releases up to 0.3.0 converted no subclass, so those among them stay dense.
+    """
     groups = {parameter: group for group in optimizer.param_groups
               for parameter in group["params"]}
     wanted = None if tables is None else named(model, tables)
@@ -125,6 +137,9 @@ def choose(model: nn.Module, optimizer: optim.Optimizer,
         reason, could_be = obstacle(module, uses), False
         if wanted is not None and not weight.is_meta:
             reason = None if module in wanted else "tables= leaves it out"
+        elif type(module) not in _PLAIN and (
+                f"{plain[path]}.weight".lstrip(".") in stored_dense):
+            reason = "the cluster has it as a dense parameter"
         elif reason is None and not weight.is_meta:
             reason = _default_reason(module, optimizer, groups.get(weight))
             could_be = reason is not None

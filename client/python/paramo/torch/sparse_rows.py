@@ -12,7 +12,14 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid, warn
-from paramo.torch.virtual import Source, Virtual, aten, virtuals, written
+from paramo.torch.virtual import (
+    Source,
+    Virtual,
+    aten,
+    view_refuses_data,
+    virtuals,
+    written,
+)
 
 _ELEMENTWISE = {
     aten._to_copy,
@@ -99,6 +106,21 @@ class SparseRows(Source):
         self._align(torch.cat([self.keys, keys]).unique())
         self.values[torch.searchsorted(self.keys, keys)] = rows
         self.changed = True
+
+    def rebind(self, tensor: Virtual, value: Tensor) -> None:
+        if not tensor.is_matrix():
+            raise view_refuses_data()
+        if not (
+            isinstance(value, Virtual)
+            and isinstance(value.source, SparseRows)
+            and value.source.is_exact
+            and value.is_matrix()
+            and value.dtype == tensor.dtype
+        ):
+            empty = SparseRows(self.count, self.keys[:0], self.values[:0])
+            value = empty.tensor().copy_(value.detach())
+        source: Any = value.source  # type: ignore[attr-defined]
+        tensor.source, source.changed = source, True
 
     def stand_in(self) -> Tensor:
         warn(

@@ -6,9 +6,9 @@ import torch
 from torch import nn
 
 from paramo.cluster import Cluster
-from paramo.instances import instances_of
 from paramo.torch import peers, translate
 from paramo.torch.dense_set import DenseSet
+from paramo.torch.legacy import heap
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.rows import Rows
@@ -28,9 +28,10 @@ class StepChecks:
         optimizer: torch.optim.Optimizer,
         dense: DenseSet,
         tables: TableSet,
+        model: nn.Module | None,
     ) -> None:
         self._cluster, self._name, self._optimizer = cluster, name, optimizer
-        self._dense, self._tables = dense, tables
+        self._dense, self._tables, self._model = dense, tables, model
         self.averaged = self.buffers_checked = self._is_stale = False
         self._watched: Rows | None = None
 
@@ -48,8 +49,9 @@ class StepChecks:
             )
         if (
             is_first
+            and self._model is None
             and peers.uses_ddp(self._cluster)
-            and peers.under_ddp(remotes)
+            and heap.under_ddp(remotes)
         ):
             raise invalid(
                 "every rank would push the gradient that "
@@ -78,7 +80,7 @@ class StepChecks:
                 "decay; call optimizer.average_gradients() after backward()"
             )
         if not self.buffers_checked and any(
-            hasattr(x, "running_mean")  # constructed
+            isinstance(x, nn.modules.batchnorm._NormBase)
             and x.training
             and x.track_running_stats
             and (
@@ -86,7 +88,11 @@ class StepChecks:
                 or not x.weight.requires_grad
                 or x.weight in remotes
             )
-            for x in instances_of(nn.modules.batchnorm._NormBase)
+            for x in (
+                heap.normalizations()
+                if self._model is None
+                else self._model.modules()
+            )
         ):
             warn(
                 "running statistics differ between workers; call "

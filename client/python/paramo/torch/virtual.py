@@ -40,6 +40,10 @@ class Source:
     def write(self, keys: Tensor, rows: Tensor) -> None:
         raise NotImplementedError
 
+    def rebind(self, tensor: Virtual, value: Tensor) -> None:
+        """Runs `tensor.data = value`, which leaves other views unchanged."""
+        raise NotImplementedError
+
     def stand_in(self) -> Tensor:
         """Warns, and returns the matrix that release 0.2.0 had in its place."""
         raise NotImplementedError
@@ -129,7 +133,11 @@ class Virtual(Tensor):
                 f"the shape {list(value.shape)}",
                 "build the model with the new size, and resume",
             )
-        if value is not self:
+        if value is self:
+            return
+        if self.source.is_exact:
+            self.source.rebind(self, value)
+        else:
             self.data.copy_(value.detach())
 
     def _view(self, func: Any, args: Any, kwargs: Any) -> Any:
@@ -203,6 +211,13 @@ class Virtual(Tensor):
             saved: Tensor = constant.expand(self.shape)
             return saved
         return self.clone_rows(keep_grad=True)
+
+
+def view_refuses_data() -> Exception:
+    return invalid(
+        "the `data` of a view of a table or of its gradient cannot be replaced",
+        "use copy_ to change the rows, or clone the view first",
+    )
 
 
 def virtuals(values: Any) -> Iterator[Virtual]:

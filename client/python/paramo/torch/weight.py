@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -11,7 +12,13 @@ from torch import Tensor, nn
 from paramo import rules
 from paramo.torch.messages import invalid, warn
 from paramo.torch.sparse_rows import SparseRows, constant_like
-from paramo.torch.virtual import BASE, Source, Virtual, aten
+from paramo.torch.virtual import (
+    BASE,
+    Source,
+    Virtual,
+    aten,
+    view_refuses_data,
+)
 
 if TYPE_CHECKING:
     from paramo.torch.rows import Rows
@@ -26,13 +33,18 @@ _GATHERS = {
 
 
 class TableRows(Source):
-    """Reads and writes a table. One without a size has the shape [1, 1]."""
+    """Reads and writes a table. One without a size has the shape [1, 1].
+
+    It corresponds to a tensor's storage. When the weight's `data` is replaced,
+    the views that remain keep the earlier rows, in a local copy.
+    """
 
     def __init__(self, rows: Rows) -> None:
         self._rows, self.name = weakref.ref(rows), rows.name
         self.count = rows.count
         self.shape = (rows.count, rows.dim) if rows.count else (1, 1)
         self.is_exact = bool(rows.count)
+        self._copy: Tensor | None = None
 
     @property
     def rows(self) -> Rows:
@@ -46,6 +58,8 @@ class TableRows(Source):
         return rows
 
     def read(self, keys: Tensor, for_write: bool = False) -> Tensor:
+        if self._copy is not None:
+            return self._copy[keys]
         rows = self.rows
         if rows.has_outside_keys and len(keys) == self.count:
             warn(
@@ -59,7 +73,32 @@ class TableRows(Source):
         )
 
     def write(self, keys: Tensor, rows: Tensor) -> None:
-        self.rows.write(keys, rows.cpu().float())
+        if self._copy is None:
+            self.rows.write(keys, rows.cpu().float())
+        else:
+            self._copy.data[keys] = rows
+
+    def rebind(self, tensor: Virtual, value: Tensor) -> None:
+        if not isinstance(tensor, TableWeight):
+            raise view_refuses_data()
+        rows, new = self.rows, TableRows(self.rows)
+        is_view = isinstance(value, Virtual)
+        source = getattr(value, "source", None)
+        if isinstance(source, TableRows) and value.is_contiguous():
+            if source is self:
+                return
+            if source._rows() is rows:
+                new = source  # earlier rows return, and follow the table again
+        if not self.fits():
+            raise self.too_large(self.shape[0])
+        keys = torch.arange(self.shape[0], device="cpu")
+        with torch.inference_mode(False), torch.no_grad():
+            before = self.read(keys, for_write=True)
+            after = before.clone().copy_(value)
+        changed = (after != before).any(1)
+        self.write(keys[changed.cpu()], after[changed])
+        tensor.source, new._copy, self._copy = new, None, before
+        rows.checks.watch_data(None if is_view else value)
 
     def stand_in(self) -> Tensor:
         warn_of_placeholder()
@@ -111,7 +150,7 @@ class TableRows(Source):
             return NotImplemented
         if func in _GATHERS:
             return self._select(func, args, kwargs)
-        if not self.fits() and (init := _initializer(func, args)):
+        if not self.fits() and (init := equivalent_initializer(func, args)):
             return args[0] if self.rows.set_init(init) else NotImplemented
         return NotImplemented
 
@@ -148,7 +187,7 @@ class TableRows(Source):
         return args[0] if writes else result
 
 
-def _initializer(func: Any, args: Any) -> rules.Initializer | None:
+def equivalent_initializer(func: Any, args: Any) -> rules.Initializer | None:
     """Returns the initializer that is equivalent to a call of `nn.init`."""
     first, second = (*args[1:3], *(0.0, 1.0)[len(args) - 1 :])[:2]
     if func is aten.normal_.default and first == 0:
@@ -173,22 +212,38 @@ class TableWeight(Virtual, nn.Parameter):
 
     source: TableRows
     held: SparseRows | None = None
+    # The object that `grad` returns, once the program has read or assigned it.
+    _shown: Tensor | None = None
+    when_optimized: Callable[[], None] | None = None
+
+    @property
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def is_leaf(self) -> bool:  # type: ignore[override]
+        """An optimizer reads this when it gets a parameter."""
+        if self.when_optimized is not None:
+            self.when_optimized()
+        return True
 
     @property
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def grad(self) -> Any:
         held = self.gradient()
-        return None if held is None else held.tensor()
+        if held is not None and self._shown is None:
+            with torch.inference_mode(False):
+                self._shown = held.tensor()
+        return self._shown
 
     @grad.setter
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def grad(self, value: Tensor | None) -> None:
         BASE.grad.__set__(self, None)
-        source = getattr(value, "source", None)
+        source, is_same = getattr(value, "source", None), False
         if value is None or isinstance(source, SparseRows):
             self.held = source
+            is_same = isinstance(value, Virtual) and value.is_matrix()
         elif self.source.is_exact and value.shape == self.shape:
             self.held = self._from_dense(value.detach())
+            is_same = source is None and value.layout == torch.strided
         elif self.held is not None and value.shape == self.held.values.shape:
             self.held = SparseRows(self.source.count, self.held.keys, value)
         elif self.source.is_exact:
@@ -200,6 +255,7 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = None
             if value.any():
                 warn_of_placeholder()
+        self._shown = value if is_same else None
         if self.held is not None:
             self.held.changed = True
 
@@ -209,7 +265,16 @@ class TableWeight(Virtual, nn.Parameter):
 
     def clear_gradient(self) -> None:
         BASE.grad.__set__(self, None)
-        self.held = None
+        self.held = self._shown = None
+
+    def take_gradient(self) -> Any:
+        """Clears `grad`; `restore_gradient` brings back the same object."""
+        taken = self.gradient(), self._shown
+        self.clear_gradient()
+        return taken
+
+    def restore_gradient(self, taken: Any) -> None:
+        self.held, self._shown = taken
 
     def gradient(self) -> SparseRows | None:
         """Includes the gradient that operators on the weight have left."""
@@ -217,18 +282,47 @@ class TableWeight(Virtual, nn.Parameter):
             BASE.grad.__set__(self, None)
             if self.source.is_exact:
                 self.add_gradient(*self._from_dense(dense).nonzero())
+        self._follow_shown()
         return self.held
 
     def add_gradient(self, keys: Tensor, rows: Tensor) -> None:
         """Adds `rows`, [n, dim], to the gradient of distinct `keys`, [n]."""
-        rows = rows.to(self.device)
+        self._follow_shown()
+        rows, held = rows.to(self.device), self.held
+        if held is not None and held.is_sent:
+            held = self._shown = None
         # zero_grad(set_to_none=False) leaves zeros, whose keys are dropped.
-        held = self.held
-        if held is not None and not held.is_sent and held.nonzero()[1].any():
+        if held is not None and held.nonzero()[1].any():
             keys, rows = summed([held.nonzero(), (keys, rows)])
-        self.held = (
-            SparseRows(self.source.count, keys, rows) if len(keys) else None
-        )
+        self.replace_gradient(keys, rows)
+
+    def replace_gradient(self, keys: Tensor, rows: Tensor) -> None:
+        """Sets the gradient, in the tensor that the program may have kept."""
+        self._follow_shown()
+        held, shown, count = self.held, self._shown, self.source.count
+        self.held = SparseRows(count, keys, rows) if len(keys) else None
+        if held is None or shown is None:
+            return
+        if not count or ((keys < 0) | (keys >= count)).any():
+            self._shown = None  # its shape depends on the keys
+        elif not isinstance(shown, Virtual):
+            shown.data.zero_()[keys] = rows.to(shown)
+            self.held = SparseRows(count, keys, rows)
+        elif held.is_exact:
+            held.keys, held.values, held.rest = keys, rows.to(shown.dtype), None
+            held.changed = held.is_sent = False
+            self.held = held
+        else:
+            self._shown = None
+
+    def _follow_shown(self) -> None:
+        """Takes what the program has done to the tensor in `grad`."""
+        held, shown = self.held, self._shown
+        if isinstance(shown, Virtual):
+            self.held = shown.source  # type: ignore[assignment]
+        elif shown is not None and held is not None and not held.is_sent:
+            self.held = self._from_dense(shown.detach())
+            self.held.changed = held.changed
 
     def for_autograd(self, keys: Tensor, rows: Tensor) -> Tensor | None:
         """Returns a lookup's gradient as a tensor, if autograd must see it.

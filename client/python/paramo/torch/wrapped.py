@@ -7,6 +7,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from paramo.torch import selection
+from paramo.torch.legacy import plain_step
 from paramo.torch.messages import warn
 
 
@@ -35,7 +36,8 @@ def link(wrapper: Any) -> None:
     inner.register_state_dict_post_hook(show_tables)
     inner.register_load_state_dict_pre_hook(hide_tables)
     inner.register_load_state_dict_post_hook(show_tables)
-    inner.register_step_pre_hook(_warn_of_local_step)
+    inner.register_step_pre_hook(_before_local_step)
+    plain_step.release(wrapper._tables.groups())
     wrapper._optimizer_step_pre_hooks = inner._optimizer_step_pre_hooks
     wrapper._optimizer_step_post_hooks = inner._optimizer_step_post_hooks
 
@@ -63,8 +65,10 @@ def follow_loads(wrapper: Any, model: nn.Module) -> None:
                     _AfterLoad(wrapper))
 
 
-def _warn_of_local_step(optimizer: Optimizer, *_: Any) -> None:
-    if not hasattr(optimizer, "optimizer"):
-        warn("this optimizer was wrapped, and its own step() uses neither the "
-             "servers' moments nor the other workers' gradients; call step() "
-             "on the DistributedOptimizer")
+def _before_local_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
+    if hasattr(optimizer, "optimizer"):  # the wrapper shares this hook
+        return None
+    warn("this optimizer was wrapped, and its own step() uses neither the "
+         "servers' moments nor the other workers' gradients; call step() "
+         "on the DistributedOptimizer")
+    return plain_step.join_step(optimizer, args, kwargs)

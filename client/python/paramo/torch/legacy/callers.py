@@ -2,11 +2,13 @@
 
 PyTorch has no hook for these cases:
 - `EmbeddingBags` of release 0.1.0 has no parameters, and warns if that matters.
-- DDP must not reduce or broadcast the weight of a table inside it.
-- `torch.distributed.checkpoint` needs other keys than a released `state_dict`.
+- DDP must not reduce or broadcast a table that the program built itself.
+- Checkpoints that release 0.3.0 wrote through `torch.distributed.checkpoint`
+  have other keys than a direct `state_dict`.
 """
 
 import inspect
+import sys
 from collections.abc import Iterator
 from types import FrameType
 
@@ -49,7 +51,9 @@ def ddp_broadcasts_parameters() -> bool:
 
 
 def in_distributed_checkpoint() -> bool:
-    return any(_module(frame).startswith(_CHECKPOINT) for frame in _stack())
+    """Inspects the stack only in a program that has imported that package."""
+    return _CHECKPOINT[:-1] in sys.modules and any(
+        _module(frame).startswith(_CHECKPOINT) for frame in _stack())
 
 
 def _consumer() -> FrameType | None:

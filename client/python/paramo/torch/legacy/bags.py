@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -15,11 +16,13 @@ from paramo.cluster import Cluster
 from paramo.futures import Future
 from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
-from paramo.torch import callers
+from paramo.torch import jagged
+from paramo.torch.legacy import callers, scaled
 from paramo.torch.lookup import Bags as Pooling
 from paramo.torch.lookup import Gradients, Lookup, Output, check_keys, track
 from paramo.torch.messages import invalid, warn
 from paramo.torch.module import TableModule
+from paramo.torch.reads import reads
 from paramo.torch.registry import registry
 from paramo.torch.rows import Rows, digest, find_table, table_name
 
@@ -75,6 +78,7 @@ class EmbeddingBags(TableModule):
         mode: "sum" or "mean".
         scaler: the loop's GradScaler, if no optimizer drives the step. A batch
             with a non-finite gradient is counted in `skipped` and not pushed.
+            Pushes wait for its `update`, and are skipped if its step was.
         in_flight: the most pushes that may await a response.
         padding_idx, include_last_offset: as for `nn.EmbeddingBag`.
         snapshots: a URL; `state_dict` then holds snapshot references.
@@ -98,6 +102,13 @@ class EmbeddingBags(TableModule):
         self.include_last_offset = include_last_offset
         self._in_flight = in_flight
         self._pushes: deque[Future[Ack]] = deque()
+        self._held: list[list[Any]] = []  # pushes that wait for the scaler
+        self._awaits_scaler = isinstance(
+            scaler, torch.amp.GradScaler) and scaler.is_enabled()
+        self._scaler_updates = False
+        if self._awaits_scaler:
+            scaled.after_update(scaler, self._after_update)
+            reads(cluster).drains.append(weakref.WeakMethod(self._drain))
         for name, dim in dims.items():
             found = find_table(cluster, table_name(name))
             # 0.1.0 gave all tables of a module the same seed.
@@ -126,6 +137,9 @@ class EmbeddingBags(TableModule):
                     for name, x in bags.to_dict().items()}
         bags = {name: (bag,) if isinstance(bag, Tensor) else bag
                 for name, bag in bags.items()}
+        bags = {name: jagged.bags(bag[0], bag[2] if len(bag) > 2 else None,
+                                  self.include_last_offset)
+                if bag[0].is_nested else bag for name, bag in bags.items()}
         lookups = {}
         for name, (ids, *_) in bags.items():
             check_keys(self._feature(name), ids)
@@ -138,12 +152,15 @@ class EmbeddingBags(TableModule):
         """Returns float32 [bags, dim] by feature.
 
         `bags` is a KeyedJaggedTensor, or maps features to (values [n], offsets
-        [bags]) with optional weights [n], or to values [bags, length].
+        [bags]) with optional weights [n], or to values [bags, length], which
+        may be jagged.
         """
         if torch.is_grad_enabled():
             self._warn_of_omission()
+        if not self._scaler_updates:  # a loop may only scale
+            self._send_held()
         if not isinstance(bags, Pulled):
-            self.flush()
+            self._await_pushes()
             bags = self.fetch(bags)
         outputs = {name: Output(lookup, Pooling(
             _values(bags.bags[name]), *bags.bags[name][1:], mode=self.mode,
@@ -159,8 +176,8 @@ class EmbeddingBags(TableModule):
 
     def flush(self) -> None:
         """Waits for all pushes and raises the first error."""
-        while self._pushes:
-            self._pushes.popleft().result()
+        self._send_held()
+        self._await_pushes()
 
     def export(self, rows: Mapping[str, int]) -> nn.ModuleDict:
         """Returns `nn.EmbeddingBag`s with the keys 0 to rows[name] - 1."""
@@ -245,9 +262,37 @@ class EmbeddingBags(TableModule):
                     rows.table or rows.create(), lookup.keys, grad,
                     planned=lookup.planned()))
         if parts:
+            self._held.append(parts)
+        if not self._awaits_scaler:
+            self._send_held()
+
+    def _after_update(self, overflowed: bool) -> None:
+        self._scaler_updates = True
+        if overflowed:
+            self.skipped += len(self._held)
+            self._held.clear()
+        self._send_held()
+
+    def _send_held(self) -> None:
+        held, self._held = self._held, []
+        for parts in held:
             while len(self._pushes) >= self._in_flight:
                 self._pushes.popleft().result()
             self._pushes.append(self.cluster._push_before_close(parts))
+
+    def _await_pushes(self) -> None:
+        while self._pushes:
+            self._pushes.popleft().result()
+
+    def _drain(self) -> None:
+        """Sends what is held before another write, a job's clock or `close`."""
+        if self._held:
+            self.flush()
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        other: Any = super().__deepcopy__(memo)
+        other._awaits_scaler = False  # no loop updates the copy of the scaler
+        return other
 
 
 def prefetch(loader: Iterable[Any], embeddings: EmbeddingBags, depth: int = 2,

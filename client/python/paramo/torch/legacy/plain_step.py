@@ -1,28 +1,57 @@
-"""Lets an unwrapped PyTorch optimizer drive embeddings, also beside DDP."""
+"""Lets an unwrapped PyTorch optimizer drive embeddings, also beside DDP.
+
+This needs a hook on all optimizers of the process. It exists once the program
+has built a `paramo.torch.Embedding` itself, or has given the weight of a
+converted table to a further optimizer without wrapping that.
+"""
 
 import functools
 import weakref
+from collections.abc import Iterable
 from typing import Any
 
 import torch
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
+from torch.utils.hooks import RemovableHandle
 
 from paramo.cluster import Cluster
-from paramo.torch import peers
-from paramo.torch.gradient import Sparse
+from paramo.torch import assigns, checkpoint, peers, translate
 from paramo.torch.messages import invalid, warn
-from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.rows import Rows, all_rows, by_handle
 from paramo.torch.translate import Group
 
 # Gradients that are hidden from an optimizer while it steps.
-_hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Sparse | None]] = (
+_hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Any]] = (
     weakref.WeakKeyDictionary())
+# The tables that each optimizer has stepped.
+_stepped: weakref.WeakKeyDictionary[Optimizer, weakref.WeakSet[Rows]] = (
+    weakref.WeakKeyDictionary())
+_expected: weakref.WeakSet[Rows] = weakref.WeakSet()
+_hooks: list[RemovableHandle] = []
 
 
-@functools.cache
-def install_hooks() -> None:
-    register_optimizer_step_pre_hook(_surround_step)
+def expect(rows: Rows) -> None:
+    """Installs the hook, because an unwrapped optimizer may step this table."""
+    _expected.add(rows)
+    if not _hooks:
+        _hooks.append(register_optimizer_step_pre_hook(_surround_step))
+
+
+def release(tables: Iterable[Rows]) -> None:
+    """Undoes `expect` for converted tables whose new optimizer was wrapped."""
+    for rows in tables:
+        if rows.is_bounded:
+            _expected.discard(rows)
+    while _hooks and not _expected:
+        _hooks.pop().remove()
+
+
+def join_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
+    """A pre-hook that lets one optimizer step tables without the global one."""
+    if _before_step in optimizer._optimizer_step_pre_hooks.values():
+        return None
+    _follow_step(optimizer)
+    return _before_step(optimizer, args, kwargs)
 
 
 def _surround_step(optimizer: Any, *_: Any) -> None:
@@ -30,19 +59,26 @@ def _surround_step(optimizer: Any, *_: Any) -> None:
     post-hook, so that the program's hooks see the row gradients."""
     optimizer._optimizer_step_pre_hooks[__name__] = _before_step
     optimizer._optimizer_step_pre_hooks.move_to_end(__name__)
+    _follow_step(optimizer)
+
+
+def _follow_step(optimizer: Any) -> None:
     optimizer._optimizer_step_post_hooks[__name__] = _after_step
     optimizer._optimizer_step_post_hooks.move_to_end(__name__, last=False)
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
 def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
-    if isinstance(optimizer, DistributedOptimizer):
-        return None
+    if isinstance(getattr(optimizer, "optimizer", None), Optimizer):
+        return None  # a wrapper, such as DistributedOptimizer
     tables = {rows: group for group in optimizer.param_groups
               for parameter in group["params"]
               if (rows := by_handle.get(id(parameter)))}
     for rows, group in tables.items():
         rows.bind(optimizer, group)
+        if rows not in _stepped.setdefault(optimizer, weakref.WeakSet()):
+            _take_over(rows, optimizer, group)
+            _stepped[optimizer].add(rows)
         if rows.owner() is None and not rows.pushes_in_backward:
             rows.owner = weakref.ref(optimizer)
             if rows.source().slots:
@@ -71,6 +107,24 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
     return args[:1], {**kwargs, "closure": evaluate}
 
 
+def _take_over(rows: Rows, optimizer: Optimizer, group: Group) -> None:
+    """Gives a new optimizer the fresh moments that it has in PyTorch."""
+    state = optimizer.state
+    if (rows.rule is None or rows.has_own_rule or not rows.source().slots
+            or not rows.checks.has_other_state(state.get(rows.gradient.handle))
+            or any(x.get("step") or x.get("momentum_buffer") is not None
+                   for x in state.values())):
+        return
+    # This raises if the rule differs, before the moments are lost.
+    translate.lr_scale(rows.rule, translate.rule_of(optimizer, group), group)
+    warn(f"{rows.name} keeps its moments on the servers, so this new optimizer "
+         "resets them for all workers. To keep them, change the param_groups "
+         "of the earlier optimizer instead")
+    assigns.run(rows.cluster, lambda: checkpoint.load_moments(rows, {}))
+    rows.step_count.forget()
+    rows.checks.moments_loaded()
+
+
 def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
     # GradScaler leaves unscaling and skipping to a fused optimizer.
     scale = getattr(optimizer, "grad_scale", None)
@@ -83,9 +137,9 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
                 held[1].div_(float(scale))
             parts.setdefault(rows.cluster, []).extend(
                 rows.push_parts(optimizer, group))
+        taken = rows.gradient.handle.take_gradient()
         if rows.owner() is not None:
-            hidden[rows] = held
-        rows.gradient.set(None)
+            hidden[rows] = taken
     for cluster, request in parts.items():
         if peers.uses_ddp(cluster):
             peers.once(cluster, functools.partial(cluster._push, request, None))
@@ -96,4 +150,4 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
 def _after_step(optimizer: Optimizer, *_: Any) -> None:
     for rows, gradient in _hidden.pop(optimizer, {}).items():
-        rows.gradient.set(gradient)
+        rows.gradient.handle.restore_gradient(gradient)

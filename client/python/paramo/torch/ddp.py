@@ -1,0 +1,89 @@
+"""Refuses a model whose gradients DistributedDataParallel also averages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
+
+import torch
+from torch import Tensor, distributed, nn
+from torch.nn.parallel import DistributedDataParallel
+
+from paramo.torch.messages import invalid
+
+
+def guard(
+    model: nn.Module,
+    tables: Collection[Tensor] = (),
+    refuses_dense: Callable[[], bool] | None = None,
+) -> None:
+    """Refuses a wrapper in `model` now, and one around it when it is called.
+
+    Args:
+        tables: the weights that become tables. A later wrapper ignores them.
+        refuses_dense: tells at that call whether a wrapper of only other
+            parameters is an error. By default it is.
+
+    Raises:
+        InvalidArgument: the model contains such a wrapper.
+    """
+    if not (distributed.is_available() and distributed.is_initialized()):
+        return
+    _check(model.modules(), tables, refuses_dense is None)
+    if tables:
+        names = [name for name, p in model.named_parameters() if p in tables]
+        # DDP puts a dot before the names of the model's own parameters.
+        vars(model)["_ddp_params_and_buffers_to_ignore"] = [
+            *getattr(model, "_ddp_params_and_buffers_to_ignore", ()),
+            *names,
+            *(f".{name}" for name in names),
+        ]
+
+    def check(modules: Iterable[Any]) -> None:
+        _check(modules, tables, refuses_dense is None or refuses_dense())
+
+    _FirstCall(check).watch(model)
+
+
+def _check(
+    modules: Iterable[Any], tables: Collection[Tensor], refuses_dense: bool
+) -> None:
+    reduced = {
+        parameter
+        for module in modules
+        if isinstance(module, DistributedDataParallel)
+        for parameter in module._module_parameters
+    }
+    if not reduced.isdisjoint(tables):
+        raise invalid(
+            "DistributedDataParallel already holds the embeddings",
+            "remove it: distribute(..., sync=paramo.BSP(), workers=N) averages "
+            "the gradients itself",
+        )
+    if reduced and refuses_dense:
+        raise invalid(
+            "DistributedDataParallel already averages this model's gradients",
+            "remove it, and pass workers= instead; distribute also needs "
+            'sync=paramo.BSP() or dense="allreduce"',
+        )
+
+
+class _FirstCall:
+    """A forward hook for the first training call; a copy of it does nothing."""
+
+    def __init__(self, check: Callable[[Any], None] | None = None) -> None:
+        self._check = check
+
+    def watch(self, model: nn.Module) -> None:
+        self._handle = model.register_forward_pre_hook(self)
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def __call__(self, model: nn.Module, _: Any) -> None:
+        if self._check is None or not torch.is_grad_enabled():
+            return
+        wrapper = DistributedDataParallel._get_active_ddp_module()
+        self._check([wrapper, *model.modules()])
+        self._handle.remove()
+
+    def __reduce__(self) -> Any:
+        return _FirstCall, ()

@@ -1,0 +1,1 @@
+"""Behaviour and formats that only programs and data of earlier releases use."""
