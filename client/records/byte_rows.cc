@@ -9,6 +9,7 @@
 #include "client/core/core.h"
 #include "client/core/primary_call.h"
 #include "common/base/status.h"
+#include "common/codec/byte_floats.h"
 #include "paramo/v1/admin.pb.h"
 
 namespace paramo::records {

@@ -1,6 +1,5 @@
 #include "client/records/format.h"
 
-#include <algorithm>
 #include <bit>
 #include <cstring>
 
@@ -37,34 +36,6 @@ bool IsValid(const Extent& extent, uint64_t size_max) {
 }
 
 }  // namespace
-
-void PackBytes(std::string_view bytes, std::span<float> floats) {
-  const auto* in = reinterpret_cast<const uint8_t*>(bytes.data());
-  const size_t whole = bytes.size() / kBytesPerFloat;
-  for (size_t i = 0; i < whole; ++i, in += kBytesPerFloat) {
-    floats[i] = static_cast<float>(in[0] | in[1] << 8 | in[2] << 16);
-  }
-  std::ranges::fill(floats.subspan(whole), 0.0F);
-  if (const size_t rest = bytes.size() % kBytesPerFloat; rest > 0) {
-    floats[whole] = static_cast<float>(in[0] | (rest > 1 ? in[1] << 8 : 0));
-  }
-}
-
-void UnpackBytes(std::span<const float> floats, std::span<char> bytes) {
-  const auto integer = [&](size_t i) {
-    const float value = floats[i];
-    return value >= 0 && value < 0x1p24F ? static_cast<int32_t>(value) : 0;
-  };
-  const size_t whole = bytes.size() / kBytesPerFloat;
-  for (size_t i = 0; i < whole; ++i) {
-    const int32_t value = integer(i);
-    std::memcpy(&bytes[i * kBytesPerFloat], &value, kBytesPerFloat);
-  }
-  if (const size_t rest = bytes.size() % kBytesPerFloat; rest > 0) {
-    const int32_t value = integer(whole);
-    std::memcpy(&bytes[whole * kBytesPerFloat], &value, rest);
-  }
-}
 
 uint64_t Checksum(std::string_view bytes) {
   return HashBytes64(bytes.data(), bytes.size());

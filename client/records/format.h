@@ -6,27 +6,20 @@
 #include <cstdint>
 #include <map>
 #include <optional>
-#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
 
+#include "common/codec/byte_floats.h"
 #include "common/routing/record_table.h"
 
 namespace paramo::records {
 
-// A float holds three bytes as an integer, which is exact and finite.
-inline constexpr size_t kBytesPerFloat = 3;
 inline constexpr size_t kRowBytes = kBytesPerFloat * kRecordTableDim;
 
 constexpr uint64_t RowsFor(uint64_t bytes) {
   return (bytes + kRowBytes - 1) / kRowBytes;
 }
-
-// `floats` has room for all bytes; what remains of it is set to zero.
-void PackBytes(std::string_view bytes, std::span<float> floats);
-// A float that PackBytes cannot have written gives zeros.
-void UnpackBytes(std::span<const float> floats, std::span<char> bytes);
 
 // A byte string in consecutive rows.
 struct Extent {

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "client/records/format.h"
+#include "common/codec/byte_floats.h"
 #include "tests/fuzz/fuzz_input.h"
 
 namespace paramo::records {

@@ -196,6 +196,21 @@ def test_a_job_of_release_0_2_0_resumes_with_each_example_once(job, empty):
     assert count_updates(empty) == [1] * TRAINING_ROWS
 
 
+def test_a_job_of_release_0_3_0_resumes_with_its_survey(job, empty):
+    """The archive is a snapshot of this job after a few rounds."""
+    job.write_counting()
+    compat = Path(__file__).parent.parent / "compat"
+    with tarfile.open(compat / "d2cd986c-job.tar.xz") as archive:
+        archive.extractall(job.root)
+    empty.restore("mid", job.root / "store")
+    assert 0 < len(count_updates(empty)) < TRAINING_ROWS
+    logs = job.finish(job.start(3, f"--address={empty.address}"))
+    assert max(job.fractions_read(logs)) < 0.5
+    assert not any("has no schema" in log for log in logs)
+    assert count_updates(empty) == [1] * TRAINING_ROWS
+    assert "once.survey" not in table_names(empty)
+
+
 def test_a_restored_job_does_not_resume_without_its_tables(job, empty):
     """The snapshot is from the middle of the first data shard."""
     data = {"categorical": ["id"], "batches_per_data_shard": 65_536}

@@ -398,6 +398,17 @@ def test_a_snapshot_holds_the_schema(cluster, address, name):
     )
 
 
+def test_the_schema_has_the_layout_that_0_3_0_reads(cluster, address, name):
+    write(model={"kind": "logistic"}, job=name)
+    run("--job=job.yaml", "--address", address)
+    table = cluster.table(f"{name}.schema")
+    assert table.dim == 1024
+    area, rows = table.pull([0])[0, :2].astype(int)
+    floats = table.pull((area << 32) + np.arange(rows))
+    text = floats.astype("<u4").view(np.uint8).reshape(-1, 4)[:, :3].tobytes()
+    assert json.loads(text.rstrip(b"\0"))["key_version"] == 2
+
+
 def test_a_model_of_release_0_2_0_keeps_its_scores(cluster, address, name):
     # Its keys are those of the values as written, such as `1.0` and `True`.
     model = SOURCE / "tests/compat/a2f3b90-model.npz"

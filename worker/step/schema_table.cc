@@ -7,6 +7,7 @@
 
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/codec/byte_floats.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/job_tables.h"
@@ -16,7 +17,6 @@ namespace {
 
 constexpr char kSchemaSuffix[] = ".schema";
 constexpr uint32_t kSchemaDim = 1024;
-constexpr size_t kBytesPerFloat = 3;  // a float holds integers below 2^24
 constexpr float kIntegerEnd = 1 << 24;
 
 // The table's keys are an area in the upper half and a row in the lower half.
@@ -58,11 +58,8 @@ absl::StatusOr<std::string> ReadText(const Table& table) {
   PARAMO_ASSIGN_OR_RETURN(
       const auto floats,
       ReadArea(table, static_cast<uint64_t>(header[0]), rows * kSchemaDim));
-  std::string text;
-  for (const float value : floats) {
-    const auto bytes = static_cast<uint32_t>(value);
-    text.append(reinterpret_cast<const char*>(&bytes), kBytesPerFloat);
-  }
+  std::string text(floats.size() * kBytesPerFloat, '\0');
+  UnpackBytes(floats, text);
   text.resize(std::max<size_t>(1, std::strlen(text.c_str())));
   return text;
 }
@@ -72,12 +69,8 @@ absl::Status WriteText(const Table& table, absl::string_view text) {
   PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
   PARAMO_ASSIGN_OR_RETURN(const std::string stored, ReadText(table));
   if (stored == text) return absl::OkStatus();
-  std::vector<float> floats;
-  for (size_t at = 0; at < text.size(); at += kBytesPerFloat) {
-    uint32_t bytes = 0;
-    text.copy(reinterpret_cast<char*>(&bytes), kBytesPerFloat, at);
-    floats.push_back(static_cast<float>(bytes));
-  }
+  std::vector<float> floats(FloatsForBytes(text.size()));
+  PackBytes({text.data(), text.size()}, floats);
   const uint64_t area =
       static_cast<uint64_t>(header[0]) == kFirstText ? kSecondText : kFirstText;
   const size_t rows = AreaKeys(area, floats.size()).size();

@@ -1,120 +1,106 @@
 #include "worker/step/survey_table.h"
 
-#include <algorithm>
-#include <numeric>
+#include <functional>
 #include <optional>
 #include <utility>
 #include <vector>
 
-#include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "common/routing/record_table.h"
+#include "paramo/records.h"
 #include "worker/step/client_status.h"
+#include "worker/step/released_survey.h"
 
 namespace paramo {
 namespace {
 
-// A float holds three bytes as an integer, which is exact and finite.
-constexpr uint32_t kRowFloats = 1024;
-constexpr size_t kRowBytes = size_t{3} * kRowFloats;
-constexpr size_t kCallBytes = 1024 * kRowBytes;
 constexpr size_t kJobNameBytes = 120;
 constexpr absl::Duration kPoll = absl::Milliseconds(50);
 constexpr int kPollsPerMessage = 200;
-
-// Row 0 of a record. It is written after the rows of the record's bytes.
-struct Header {
-  uint64_t job = 0;  // a hash of its definition
-  uint64_t bytes = 0;
-  uint64_t checksum = 0;
-};
 
 std::string TableNameOf(const std::string& job) {
   return job.substr(0, kJobNameBytes) + ".survey";
 }
 
-uint64_t KeyOf(SurveyTopic topic, uint64_t share) {
-  return static_cast<uint64_t>(topic) << 56 | share << 32;
-}
+// The records of a job, as one of its workers sees them. They are only a cache,
+// so a dropped table is no error. Workers that write the same slot at once
+// write the same bytes.
+class SurveyRecords {
+ public:
+  struct Lookup {
+    std::optional<std::string> record;
+    bool shared = false;  // other workers can still publish the record
+  };
 
-std::vector<uint64_t> KeysFor(uint64_t first, size_t bytes) {
-  std::vector<uint64_t> keys((bytes + kRowBytes - 1) / kRowBytes);
-  std::iota(keys.begin(), keys.end(), first);
-  return keys;
-}
-
-absl::Status WriteRows(const Table& table, uint64_t key, const void* data,
-                       size_t size) {
-  for (size_t done = 0; done < size; done += kCallBytes) {
-    const auto* bytes = static_cast<const uint8_t*>(data) + done;
-    const size_t count = std::min(kCallBytes, size - done);
-    const std::vector<uint64_t> keys = KeysFor(key + done / kRowBytes, count);
-    std::vector<float> rows(keys.size() * kRowFloats);
-    for (size_t i = 0; i < count; ++i) {
-      rows[i / 3] += static_cast<float>(bytes[i] << i % 3 * 8);
+  static absl::StatusOr<SurveyRecords> Open(Cluster& cluster, const Job& job) {
+    SurveyRecords records(cluster, job);
+    const Result<Table> table = cluster.OpenTable(TableNameOf(job.spec().name));
+    if (table.ok() && IsReleasedSurvey(*table)) {
+      records.released_ = *table;
+    } else {
+      PARAMO_RETURN_IF_ERROR(
+          FromClient(records.mailbox_.Write(records.OpenedSlot(), "")));
     }
-    PARAMO_RETURN_IF_ERROR(FromClient(table.Assign(keys, rows).status()));
+    return records;
   }
-  return absl::OkStatus();
-}
-
-absl::Status ReadRows(const Table& table, uint64_t key, void* data,
-                      size_t size) {
-  for (size_t done = 0; done < size; done += kCallBytes) {
-    auto* bytes = static_cast<uint8_t*>(data) + done;
-    const size_t count = std::min(kCallBytes, size - done);
-    const std::vector<uint64_t> keys = KeysFor(key + done / kRowBytes, count);
-    std::vector<float> rows(keys.size() * kRowFloats);
-    PARAMO_RETURN_IF_ERROR(FromClient(table.Pull(keys, rows)));
-    for (size_t i = 0; i < count; ++i) {
-      const float value = std::clamp(rows[i / 3], 0.0F, 0x1p24F);
-      bytes[i] =
-          static_cast<uint8_t>(static_cast<uint32_t>(value) >> i % 3 * 8);
-    }
-  }
-  return absl::OkStatus();
-}
-
-// Records are only a cache, so a dropped table is no error for Put and Get.
-struct Records {
-  Table table;
-  uint64_t job;
 
   absl::Status Put(SurveyTopic topic, size_t share,
                    const std::string& record) const {
-    const uint64_t key = KeyOf(topic, share);
-    const Header header = {job, record.size(),
-                           HashBytes64(record.data(), record.size())};
-    absl::Status status =
-        WriteRows(table, key + 1, record.data(), record.size());
-    if (status.ok()) status = WriteRows(table, key, &header, sizeof(header));
-    return absl::IsNotFound(status) ? absl::OkStatus() : status;
+    if (released_.has_value()) return absl::OkStatus();
+    // A write would create a dropped table again.
+    const auto opened = mailbox_.Read({OpenedSlot()});
+    if (!opened.ok() || opened->empty()) return FromClient(opened.status());
+    return FromClient(
+        mailbox_.Write(SlotOf(static_cast<uint64_t>(topic), share), record));
   }
 
-  // Errors: NOT_FOUND if the table was dropped.
-  absl::StatusOr<std::optional<std::string>> Read(SurveyTopic topic,
-                                                  size_t share) const {
-    const uint64_t key = KeyOf(topic, share);
-    Header header;
-    PARAMO_RETURN_IF_ERROR(ReadRows(table, key, &header, sizeof(header)));
-    if (header.job != job) return std::nullopt;
-    std::string record(header.bytes, '\0');
-    PARAMO_RETURN_IF_ERROR(
-        ReadRows(table, key + 1, record.data(), record.size()));
-    if (HashBytes64(record.data(), record.size()) != header.checksum) {
-      return std::nullopt;
+  absl::StatusOr<Lookup> Find(SurveyTopic topic, size_t share) const {
+    Lookup lookup;
+    if (released_.has_value()) {
+      PARAMO_ASSIGN_OR_RETURN(
+          lookup.record, ReadReleasedSurvey(*released_, job_, topic, share));
+      return lookup;
     }
-    return record;
+    const uint64_t slot = SlotOf(static_cast<uint64_t>(topic), share);
+    auto found = mailbox_.Read({slot, OpenedSlot()});
+    PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+    if (found->contains(slot)) lookup.record = std::move(found->at(slot));
+    lookup.shared = found->contains(OpenedSlot());
+    return lookup;
   }
 
   absl::StatusOr<std::optional<std::string>> Get(SurveyTopic topic,
                                                  size_t share) const {
-    auto record = Read(topic, share);
-    if (absl::IsNotFound(record.status())) return std::nullopt;
-    return record;
+    PARAMO_ASSIGN_OR_RETURN(Lookup lookup, Find(topic, share));
+    return std::move(lookup.record);
   }
+
+ private:
+  static constexpr int kShareBits = 12;
+  static constexpr int kTopicBits = 3;
+  static constexpr uint64_t kOpenedTopic = 7;
+  static_assert(kWorkersPerJobMax <= 1 << kShareBits);
+
+  SurveyRecords(Cluster& cluster, const Job& job)
+      : mailbox_(cluster, TableNameOf(job.spec().name)),
+        job_(HashBytes64(job.spec().definition.data(),
+                         job.spec().definition.size())),
+        rank_(job.rank()) {}
+
+  uint64_t SlotOf(uint64_t topic, uint64_t share) const {
+    return ((job_ << kTopicBits | topic) << kShareBits | share) % kMailboxSlots;
+  }
+  // Written by Open, so it is empty if the table has been dropped since.
+  uint64_t OpenedSlot() const { return SlotOf(kOpenedTopic, rank_); }
+
+  Mailbox mailbox_;
+  uint64_t job_;  // a hash of its definition
+  uint64_t rank_;
+  std::optional<Table> released_;  // read instead of the mailbox
 };
 
 absl::Status Check(const Job& job, const std::atomic<bool>& stop) {
@@ -144,7 +130,7 @@ absl::StatusOr<size_t> FindSurveyor(Job& job, size_t share) {
 }
 
 absl::StatusOr<std::vector<std::string>> Gather(
-    const Records& records, Job& job, const std::atomic<bool>& stop,
+    const SurveyRecords& records, Job& job, const std::atomic<bool>& stop,
     SurveyTopic topic, const SurveyExchange::Compute& compute) {
   const size_t shares = job.spec().workers;
   std::vector<std::string> all(shares);
@@ -156,14 +142,12 @@ absl::StatusOr<std::vector<std::string>> Gather(
       PARAMO_RETURN_IF_ERROR(Check(job, stop));
       // In this order: a worker publishes before it starts to train.
       PARAMO_ASSIGN_OR_RETURN(const size_t rank, FindSurveyor(job, share));
-      auto record = records.Read(topic, share);
-      const bool dropped = absl::IsNotFound(record.status());
-      if (!record.ok() && !dropped) return record.status();
-      if (!dropped && record->has_value()) {
-        all[share] = **std::move(record);
+      PARAMO_ASSIGN_OR_RETURN(auto lookup, records.Find(topic, share));
+      if (lookup.record.has_value()) {
+        all[share] = *std::move(lookup.record);
         break;
       }
-      if (dropped || rank == job.rank()) {
+      if (!lookup.shared || rank == job.rank()) {
         PARAMO_ASSIGN_OR_RETURN(all[share], compute(share));
         PARAMO_RETURN_IF_ERROR(records.Put(topic, share, all[share]));
         break;
@@ -192,27 +176,23 @@ absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
     }
     absl::SleepFor(kPoll);
   }
-  TableSpec spec;
-  spec.name = TableNameOf(job.spec().name);
-  spec.dim = kRowFloats;
-  const Result<Table> table = cluster.CreateTable(spec);
-  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  const std::string& definition = job.spec().definition;
-  const Records records = {*table,
-                           HashBytes64(definition.data(), definition.size())};
+  PARAMO_ASSIGN_OR_RETURN(const SurveyRecords records,
+                          SurveyRecords::Open(cluster, job));
   return SurveyExchange{
       [records, &job, &stop](SurveyTopic topic, const auto& compute) {
         return Gather(records, job, stop, topic, compute);
       },
-      std::bind_front(&Records::Put, records),
-      std::bind_front(&Records::Get, records),
+      std::bind_front(&SurveyRecords::Put, records),
+      std::bind_front(&SurveyRecords::Get, records),
       [&job, &stop] { return Check(job, stop); }};
 }
 
 absl::Status DropSurveyTable(Cluster& cluster, const std::string& job) {
   const Result<Table> table = cluster.OpenTable(TableNameOf(job));
   absl::Status status = FromClient(table.status());
-  if (status.ok() && table->dim() == kRowFloats) {  // otherwise a user's table
+  // Any other table of that name is a user's.
+  if (status.ok() && (IsReleasedSurvey(*table) ||
+                      IsMailbox(table->dim(), table->info().spec.seed))) {
     status = FromClient(cluster.DropTable(table->name()));
   }
   return absl::IsNotFound(status) ? absl::OkStatus() : status;

@@ -1,4 +1,4 @@
-// Exchanges the survey of a job's data through the table JOB.survey, which
+// Exchanges the survey of a job's data through the mailbox JOB.survey, which
 // snapshots cover (docs/adr/0026-workers-survey-their-shares.md).
 #pragma once
 
