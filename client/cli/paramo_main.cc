@@ -118,6 +118,7 @@ const char* GroupSummary(absl::string_view group) {
   if (group == "model") return "list, show, copy, rename and delete models";
   if (group == "snapshot")
     return "create, restore, list, verify, schedule and more";
+  if (group == "shard") return "list, describe, transfer and promote shards";
   if (group == "certs") return "issue and revoke TLS certificates";
   if (group == "federation") return "describe and delete federations";
   return nullptr;

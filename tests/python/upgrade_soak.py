@@ -4,6 +4,7 @@ PARAMO_RELEASED_BUILD names the build directory of the release, with its
 coordinator, server and Python package.
 """
 
+import json
 import os
 import subprocess
 import sys
@@ -125,6 +126,31 @@ def test_mixed_replicas_are_identical(tmp_path, coordinator):
             train(client, seed=5)
             client.restore("mixed", tmp_path / "snapshots", overwrite=True)
             assert contents(client) == before
+
+
+@pytest.mark.parametrize("old", ["coordinator", "server-1"])
+def test_a_model_is_copied_once_all_are_upgraded(tmp_path, old):
+    entries = {name: {"placement": "table", "table": name} for name in TABLES}
+    manifest = {"format": 1, "origin": "m", "entries": entries}
+    coordinator, server = ("released" if name == old else "current"
+                           for name in ("coordinator", "server-1"))
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as(coordinator, [server, "current"], replicas=2)
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            train(client, seed=1)
+            paramo.Records(client, "m.model").commit(
+                {"manifest": json.dumps(manifest).encode()})
+            before = client.tables()
+            with pytest.raises(paramo.FailedPrecondition, match="cannot copy"):
+                client.models.copy("m", "n")
+            assert client.tables() == before
+            nodes.upgrade(old)
+            client.models.copy("m", "n")
+            client.models.rename("n", "o")
+            for name in TABLES:
+                np.testing.assert_array_equal(
+                    client.table(f"o.{name}").pull(KEYS),
+                    client.table(name).pull(KEYS))
 
 
 @pytest.mark.parametrize("source, target", [("released", "current"),

@@ -60,7 +60,8 @@ TEST(CapabilitiesTest, AListOverridesTheBuild) {
 TEST(CapabilitiesTest, AdvertisesTheNamesThatOtherReleasesExpect) {
   EXPECT_THAT(AdvertisedCapabilities(),
               testing::IsSupersetOf({"row_lifecycle", "bundles",
-                                     "16_bit_storage", "uncorrected_adam"}));
+                                     "16_bit_storage", "uncorrected_adam",
+                                     "table_copies"}));
 }
 
 }  // namespace
