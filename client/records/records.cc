@@ -130,7 +130,7 @@ Result<std::map<std::string, RecordInfo>> Records::GetInto(
     const std::vector<std::string>& names, const Allocate& allocate) const {
   std::vector<std::string> distinct = names;
   std::ranges::sort(distinct);
-  distinct.erase(std::ranges::unique(distinct).begin(), distinct.end());
+  distinct.erase(std::unique(distinct.begin(), distinct.end()), distinct.end());
   records::RecordInfos found;
   const auto read = [&](const records::ByteRows& rows) {
     return records::ReadConsistently(rows, *log_, distinct, allocate, found);
