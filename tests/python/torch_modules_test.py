@@ -203,6 +203,25 @@ def test_other_subclasses_stay_dense(cluster):
                               tables=module)
 
 
+def test_the_padding_row_outlives_its_expiry(cluster, name):
+    model = nn.Embedding(5, 2, padding_idx=1)
+    served = copy.deepcopy(model)
+    with remote.distribute(model, optim.SGD(model.parameters()), cluster,
+                           name=name, table_options={"expire_after": 3600}
+                           ) as optimizer:
+        table = model._rows[""].table
+        table.delete([1])  # as expiry does
+        step(model, optimizer)
+        assert table.pull([1]).all()
+        remote.attach(served, name, cluster)
+        for module in (model, served, copy.deepcopy(model)):
+            assert not module(IDS)[0, 1].any() and module(IDS)[0, 0].all()
+        assert not model.state_dict()["weight"][1].any()
+        model.weight.data[1] = 7
+        table.delete([1])
+        assert model(IDS)[0, 1].eq(7).all()
+
+
 def test_existing_weights_are_resumed_or_reset(cluster, name):
     def run(lr, **options):
         model = nn.Sequential(nn.Embedding(1, 1), nn.Linear(1, 1, bias=False))

@@ -16,6 +16,7 @@ from paramo.torch.legacy import plain_step
 from paramo.torch.lookup import Bags, Gradients, Output, check_keys
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import TableModule
+from paramo.torch.padding import Padding
 from paramo.torch.reads import reads
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows, digest
@@ -64,6 +65,10 @@ class _SingleTable(TableModule):
             rows.staged = (torch.tensor([padding_idx], device="cpu"),
                            torch.zeros(1, embedding_dim, dtype=torch.float32,
                                        device="cpu"))
+        if padding_idx is not None and rows.staged is not None:
+            rows.padding = Padding(padding_idx, torch.zeros(
+                embedding_dim, dtype=torch.float32, device="cpu"))
+            rows.padding.note(*rows.staged)
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)

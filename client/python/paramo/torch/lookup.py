@@ -84,7 +84,7 @@ class Lookup:
         return self.table._core, self.plan, self.array
 
     def receive(self) -> None:
-        if not self.arrived and self.rows.staged is not None:
+        if not self.arrived and (self.rows.staged or self.rows.padding):
             self.rows.overlay(self.keys, self.values)
         self.arrived = True
 

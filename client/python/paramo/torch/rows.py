@@ -28,6 +28,7 @@ from paramo.torch import assigns, peers, translate
 from paramo.torch.checks import RowChecks
 from paramo.torch.gradient import RowGradient, Sparse
 from paramo.torch.messages import invalid, warn, warn_resumed
+from paramo.torch.padding import Padding
 from paramo.torch.sparse_adam import StepCount
 from paramo.torch.translate import Group, array, key_array
 from paramo.torch.virtual import Virtual
@@ -95,6 +96,7 @@ class Rows:
         self.existing: str | None = None
         self.table: Table | None = None
         self.staged: Sparse | None = None  # sorted by key
+        self.padding: Padding | None = None
         # Returns the optimizer that pushes the gradient, if it is known.
         self.owner: Callable[[], Any] = lambda: None
         self.pushes_in_backward = False  # while it has no owner
@@ -126,6 +128,7 @@ class Rows:
         other.staged, other.is_copy = self.stored(), True
         other.pushes_in_backward = self.pushes_in_backward
         other.is_bounded = self.is_bounded
+        other.padding = copy.deepcopy(self.padding)
         handle = self.gradient.handle
         memo[id(handle)] = other.gradient.handle.requires_grad_(
             handle.requires_grad)
@@ -281,6 +284,8 @@ class Rows:
 
     def overlay(self, keys: Tensor, rows: Tensor) -> Tensor:
         """Replaces pulled rows with staged ones."""
+        if self.padding is not None:
+            self.padding.overlay(self.table or self._initial, keys, rows)
         if self.staged is not None and len(self.staged[0]):
             known, values = self.staged
             at = torch.searchsorted(known, keys.cpu()).clamp(max=len(known) - 1)
@@ -302,12 +307,14 @@ class Rows:
             keys.append(torch.from_numpy(batch.keys.view("int64")))
             values.append(torch.from_numpy(batch.values))
         ordered, order = torch.cat(keys).sort()
-        return ordered, torch.cat(values)[order]
+        return ordered, self.overlay(ordered, torch.cat(values)[order])
 
     def replace(self, keys: Tensor, values: Tensor) -> None:
         """Makes these the only stored rows."""
         keys, order = keys.cpu().sort()
         values = values.detach().cpu().float()[order]
+        if self.padding is not None:
+            self.padding.note(keys, values)
         if self.is_closed:  # the cluster's dense layers would not follow
             self.staged, self._initial = (keys, values), self._blank()
             self.table = self.existing = None
@@ -334,6 +341,8 @@ class Rows:
     def write(self, keys: Tensor, values: Tensor) -> None:
         """Sets some rows; before the first step, the rows to start from."""
         self.check_writable()
+        if self.padding is not None:
+            self.padding.note(keys, values)
         if self.table is not None and self.staged is None:
             table = self.table
             assigns.run(self.cluster,

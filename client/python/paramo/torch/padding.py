@@ -1,0 +1,37 @@
+"""Keeps the row of `padding_idx` in a table whose rows expire."""
+
+from __future__ import annotations
+
+from torch import Tensor
+
+from paramo.table import Table
+
+
+class Padding:
+    """The value that this process last gave to the padding row.
+
+    No gradient changes that row. Once it has expired, the servers would return
+    an initial value for it.
+    """
+
+    def __init__(self, key: int, row: Tensor) -> None:
+        self._key, self._row = key, row.clone()
+        self._table: Table | None = None
+        self._expires = False
+
+    def note(self, keys: Tensor, rows: Tensor) -> None:
+        """Call this with all rows that the program writes or loads."""
+        found = rows[keys == self._key]
+        if len(found):
+            self._row = found[-1]
+
+    def overlay(self, table: Table | None, keys: Tensor, rows: Tensor) -> None:
+        """Corrects `rows`, [n, dim], which were read from `table`."""
+        if table is not self._table:
+            self._table = table
+            self._expires = bool(table and table._core.info["expire_after"])
+        if self._expires:
+            rows[keys.cpu() == self._key] = self._row
+
+    def __deepcopy__(self, memo: object) -> Padding:
+        return Padding(self._key, self._row)
