@@ -32,8 +32,10 @@ class Deferred(Tensor):
         tensor._wait = wait
         return tensor
 
+    # PyTorch 2.4 would compile this method when a compiled function calls it.
     @classmethod
-    def __torch_dispatch__(cls, func: Any, types: Any,  # type: ignore[override]
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def __torch_dispatch__(cls, func: Any, types: Any,
                            args: Any = (), kwargs: Any = None) -> Any:
         wait = args[0]._wait if func in _RESHAPES else None
         if wait is None:
