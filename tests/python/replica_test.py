@@ -29,7 +29,6 @@ from torch.utils.checkpoint import checkpoint  # noqa: E402
 
 import paramo  # noqa: E402
 from paramo.torch import DifferenceWarning, attach, replicate  # noqa: E402
-from paramo.torch.run_store import ReplicaStore  # noqa: E402
 
 torch.set_num_threads(1)
 both = pytest.mark.parametrize("hybrid", [False, True])
@@ -678,24 +677,6 @@ def test_a_hybrid_by_hand_that_hangs_names_distribute(address, name):
         with pytest.raises(paramo.DeadlineExceeded, match='dense="allreduce"'):
             with cluster.job(name, workers=2) as job:
                 job.barrier("never", deadline=0.05)
-
-
-def test_a_damaged_checkpoint_is_never_loaded(cluster, name):
-    store, draw = ReplicaStore(cluster, name), random.Random(0)
-    saves = [([draw.randbytes(x), draw.randbytes(9)], x) for x in (7000, 3072)]
-    for _ in range(20):
-        for save in saves:
-            store.save(*save)
-        assert store.load() == saves[1]
-        table = cluster.table(store.table)
-        keys = sorted(int(key) for batch in table.scan() for key in batch.keys)
-        junk = draw.choice([0, -1, 1e30, draw.randrange(1 << 24)])
-        table.assign([draw.choice(keys)], np.full((1, table.dim), junk, "f4"))
-        assert store.load() in saves
-    store.save(*saves[0])
-    table.delete(keys[2:])
-    with pytest.raises(paramo.DataLoss, match="no intact copy"):
-        store.load()
 
 
 @pytest.mark.parametrize(

@@ -235,7 +235,7 @@ def test_a_run_without_a_layout_resumes_by_position(start, client, name):
     model = Shop()
     with start(model) as optimizer:
         train(model, optimizer)
-    client.drop(f"{name}.layout")  # releases up to 0.2.0 wrote none
+    client.drop(f"{name}.model")  # releases up to 0.2.0 wrote none
     model = Shop()
     with start(model, existing="resume") as optimizer:
         torch.testing.assert_close(train(model, optimizer), plain_result(6))

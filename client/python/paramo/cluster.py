@@ -117,8 +117,9 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._awaited: set[Future[Ack]] = set()  # by close()
         # Completes the reads that paramo.torch has put off or begun early.
         self._before_write: Callable[[], None] = lambda: None
-        # Saves the dense layers of a hybrid run that this process trains.
+        # These save the state that a model's workers hold in this process.
         self._around_snapshot = contextlib.nullcontext
+        self._before_close: Callable[[], None] = lambda: None
         self.address = address
         _open.add(self)
 
@@ -326,6 +327,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         if not (self._core.forked or self.closed):
             try:
                 self._before_write()
+                self._before_close()
             except ParamoError as failed:
                 warnings.warn(f"a pending lookup or step failed: {failed}",
                               RuntimeWarning, stacklevel=2)

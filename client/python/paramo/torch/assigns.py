@@ -14,6 +14,9 @@ from paramo.torch import peers
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
 
+# Release 0.3.0 chose these, for a table that also held messages.
+_MARK_DIM, _MARK_KEY = 1024, (1 << 62) + 1
+
 # The empty steps of each job, and the step at which it refused a change.
 _empty_steps: weakref.WeakKeyDictionary[Job, int] = weakref.WeakKeyDictionary()
 _refused_at: weakref.WeakKeyDictionary[Job, int] = weakref.WeakKeyDictionary()
@@ -72,12 +75,12 @@ def prepare(cluster: Cluster) -> bool:
 
 def _end_empty_step(cluster: Cluster, job: Job) -> int:
     """Returns the number of workers that have announced an empty step too."""
-    table = peers.exchange_table(cluster, job)
-    keys = np.arange(job._spec["workers"]) + peers.MARK_KEY
+    table = cluster.table(f"{job.name}.exchange", _MARK_DIM, seed=1)
+    keys = np.arange(job._spec["workers"]) + _MARK_KEY
     step = job.step + 1
     mark = np.zeros((1, table.dim), np.float32)
     mark[0, :2] = divmod(step, 1 << 16)
-    table.assign([peers.MARK_KEY + job.rank], mark)
+    table.assign([_MARK_KEY + job.rank], mark)
     job._skip_to(step)
     marks = table.pull(keys, codec="f32").astype(np.int64)
     return int(((marks[:, 0] << 16) + marks[:, 1] >= step).sum())

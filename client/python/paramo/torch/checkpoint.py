@@ -12,7 +12,8 @@ from paramo.rules import Constant, Zeros
 from paramo.snapshot import SnapshotStore
 from paramo.torch import peers, translate
 from paramo.torch.messages import invalid, warn
-from paramo.torch.rows import Rows, step_count_name
+from paramo.torch.names import step_count_name
+from paramo.torch.rows import Rows
 
 ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
 _INLINE_BYTES_MAX = 1 << 30

@@ -7,12 +7,15 @@ from torch import nn, optim
 
 from paramo.cluster import Cluster
 from paramo.torch import combined, ddp, meta, peers, selection, translate
+from paramo.torch import table_options as per_table
 from paramo.torch.embedding import to_table
 from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.messages import invalid
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.names import find_table, table_name
+from paramo.torch.naming import positional_tensors
 from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.registry import default_cluster, registry
-from paramo.torch.rows import find_table, table_name
 from paramo.torch.selection import Tables
 
 
@@ -48,7 +51,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             or their names with wildcards. A module stands for all embeddings
             in it. Only the rows that a step uses advance.
         table_options: further arguments of each `Embedding`, such as the `init`
-            of those on the meta device.
+            of those on the meta device. A mapping among them applies only to
+            the embeddings that its key names, as in `tables`.
         defer: a table pulls when an output is first used, so that all tables
             called until then share one request. With False, each call pulls.
         dense: with "allreduce", the workers keep the dense layers and run
@@ -64,8 +68,12 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     optimizer = combined.unwrap(optimizer)
     for group in optimizer.param_groups if dense == "servers" else ():
         translate.rule_of(optimizer, group)
-    reasons = selection.choose(model, optimizer, tables)
+    bound = BoundModel.of(cluster, name, model, dense)
+    resets = options.get("existing") == "reset"
+    reasons = selection.choose(model, optimizer, tables,
+                               () if resets else _stored_dense(bound))
     weights = {x.weight for x, reason in reasons.items() if reason is None}
+    extras = per_table.by_module(model, table_options or {}, weights)
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
@@ -82,16 +90,21 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         if own is None and module.weight not in held:
             raise invalid(f"the optimizer does not hold {plain[path]!r}",
                           "give it model.parameters(), frozen ones included")
-        extra = dict(table_options or {})
+        extra = extras[module]
         if module.weight.is_meta:
             (own or optimizer).state.pop(module.weight, None)
             if module in functions and "init" not in extra:
                 extra["init"] = meta.as_initializer(functions[module], path)
-        # Releases up to 0.2.0 kept the names of wrappers.
-        stored = table_name(f"{name}.rows.{path}")
-        if path == plain[path] or find_table(cluster, stored) is None:
-            stored = f"{name}.rows.{plain[path]}"
+        # Earlier releases kept the names of wrappers and of each optimizer.
+        earlier = [] if bound.is_copy else [f"{name}.rows.{path}",
+                                            f"{name}.rows.{plain[path]}"]
+        stored = f"{bound.name}.rows.{plain[path]}"
+        stored = next((x for x in earlier if x != stored
+                       and find_table(cluster, table_name(x))), stored)
+        starts_empty = per_table.choose_init(module, plain[path], extra)
         rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
+        if starts_empty:
+            per_table.discard_values(rows, module.padding_idx)
         if own is not None:
             rows.follow(own)
         if tables is not None:
@@ -105,3 +118,11 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         wrapped._share([*model.buffers(), *(
             p for p in model.parameters() if not p.requires_grad)])
     return wrapped
+
+
+def _stored_dense(model: BoundModel) -> list[str]:
+    """Release 0.2.0 recorded no names, so there any parameter may be dense."""
+    if model.stored is None and positional_tensors(model.cluster, model.name):
+        return list(model.parts.names.values())
+    return [name for name, entry in model.entries.items()
+            if entry.placement in ("servers", "workers")]

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
 from paramo.cluster import Cluster
-from paramo.dense import Dense
+from paramo.rules import Rule
 from paramo.torch import assigns, translate
-from paramo.torch.layout import Layout
+from paramo.torch.legacy import stored_run
 from paramo.torch.messages import invalid
-from paramo.torch.naming import Naming
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import ModelStore
+from paramo.torch.model.values import open_tensor
+from paramo.torch.names import drop_table
+from paramo.torch.naming import Naming, positional_tensors
 from paramo.torch.parameter import RemoteParameter
-from paramo.torch.run_store import ReplicaStore
 from paramo.torch.steps import Steps
 from paramo.torch.translate import Group
 
@@ -33,12 +35,14 @@ class DenseSet:
         cluster: Cluster,
         name: str,
         optimizer: torch.optim.Optimizer,
-        model: nn.Module | None,
+        model: BoundModel | None,
         options: dict[str, Any],
     ) -> None:
         self._cluster, self._name = cluster, name
         self._optimizer, self._options = optimizer, options
-        self.naming = Naming(cluster, name, model)
+        self.model, self.naming = model, Naming(name, model)
+        self.is_first = self.naming.is_first
+        self.load_names = self.naming.load
         self.remotes: dict[Tensor, RemoteParameter] = {}
 
     def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
@@ -55,36 +59,73 @@ class DenseSet:
             if parameter in self.remotes and "compress" in self._options
         }
 
-    def stored_names(self) -> list[str]:
-        """Lists the tensors that the cluster has under the optimizer's name."""
-        pattern = re.compile(re.escape(self._name) + r"\.\d+\.\d+")
-        return [
-            table["name"]
-            for table in self._cluster.tables()
-            if pattern.fullmatch(table["name"])
-        ]
+    def rules(self) -> dict[Tensor, Rule]:
+        return {
+            parameter: translate.rule_of(self._optimizer, group)
+            for _, parameter, group in self.listed()
+        }
+
+    def stored_names(self) -> set[str]:
+        """Lists the tensors that the cluster has of this optimizer."""
+        present = {table["name"] for table in self._cluster.tables()}
+        names = {name for name, _, _ in self.listed()} & present
+        if self.is_first:
+            names |= positional_tensors(self._cluster, self._name)
+        return names
 
     def was_trained(self) -> bool:
         """Whether a stored tensor has changed since its creation."""
-        for name in self.stored_names():
-            tensor = {"": self._cluster._core.open_tensor(name)}
-            if (
-                Dense(self._cluster, name, tensor).read()[1][""]["count"].max()
-                > 1
-            ):
-                return True
-        return False
+        return any(
+            open_tensor(self._cluster, name).read()[1][""]["count"].max() > 1
+            for name in self.stored_names()
+        )
 
-    def drop(self) -> None:
+    def drop(self, everything: bool) -> None:
+        """Leaves the tensors of the model's other optimizers, by default."""
         if self._options:  # invalid ones must raise before anything is lost
             probe = {"probe": torch.zeros(1, device="cpu")}
             self._cluster.dense(self._name, probe, **self._options)
             self._cluster.drop(f"{self._name}.probe")
-        layout = Layout.table_for(self._name)
-        replica = ReplicaStore.table_for(self._name)
-        present = {table["name"] for table in self._cluster.tables()}
-        for name in [*present & {layout, replica}, *self.stored_names()]:
-            self._cluster.drop(name)
+        self._cluster._before_write()
+        for name in self.stored_names():
+            drop_table(self._cluster, name)
+        if self.model is None:
+            store = ModelStore(self._cluster, self._name)
+            for name in (*stored_run.tables(self._name), store.table):
+                drop_table(self._cluster, name)
+            return
+        held = set(map(self.naming.key, self.parameters()))
+        own = [
+            key
+            for key, entry in self.model.entries.items()
+            if key in held
+            or everything
+            or (
+                self.is_first
+                and entry.placement == "servers"
+                and not entry.optimizer
+            )
+        ]
+        self.model.reset(own, with_state=self.is_first)
+
+    def load_values(self) -> None:
+        """Resumes the parts of the model that no pull of this set updates."""
+        if (model := self.model) is None:
+            return
+        present = self.stored_names()
+        pulled = {
+            parameter
+            for name, parameter, _ in self.listed()
+            if parameter.requires_grad and name in present
+        }
+        pulled |= model.trained
+        held = set(self.parameters())
+        names = [
+            name
+            for name, tensor in model.parts.dense()
+            if tensor not in pulled and (not model.users or tensor in held)
+        ]
+        model.values.load(model.parts, model.entries, names)
 
     def open(self) -> list[RemoteParameter]:
         """Opens and returns the parameters that have become trainable."""
@@ -120,9 +161,17 @@ class DenseSet:
                 )
             if rates.get(name):
                 rule = translate.with_lr(rule, rates[name])
+            if parameter.dtype != torch.float32:
+                raise invalid(
+                    f"parameter {self.naming.key(parameter) or name} has type "
+                    f"{parameter.dtype}",
+                    "keep parameters in float32 and use torch.autocast",
+                )
             self.remotes[parameter] = RemoteParameter(
                 self._cluster, name, parameter, rule, self._options
             )
+            if self.model:
+                self.model.trained.add(parameter)
         return [self.remotes[parameter] for _, parameter, _ in new]
 
     def record_names(self) -> None:
@@ -196,3 +245,8 @@ class DenseSet:
     def close(self) -> None:
         for remote in self.remotes.values():
             remote.close()
+        if model := self.model:
+            model.trained -= self.remotes.keys()
+            for parameter in self.remotes if model.users else ():
+                if name := model.parts.names.get(parameter):
+                    model.values.mark_saved(name, parameter)

@@ -19,7 +19,8 @@ from paramo.torch.module import TableModule
 from paramo.torch.padding import Padding
 from paramo.torch.reads import reads
 from paramo.torch.registry import default_cluster, registry
-from paramo.torch.rows import Rows, digest
+from paramo.torch.names import digest
+from paramo.torch.rows import Rows
 
 
 class _SingleTable(TableModule):

@@ -19,15 +19,14 @@ from paramo.job import Job
 from paramo.rules import BSP, Sync
 from paramo.torch import combined, optimizer_state
 from paramo.torch.agenda import Agenda, Kind
-from paramo.torch.dense_set import DenseSet
 from paramo.torch.gradient import sample
 from paramo.torch.hybrid_run import HybridRun
 from paramo.torch.loop_checks import read_ahead_error
 from paramo.torch.member import Request
-from paramo.torch.messages import check_existing, invalid, warn
+from paramo.torch.messages import invalid, warn
+from paramo.torch.model.values import decode, encode
 from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.torch.registry import registry
-from paramo.torch.replica import decode, encode
 from paramo.torch.replicated import ReplicatedOptimizer
 from paramo.torch.steps import Steps
 from paramo.torch.table_set import TableSet
@@ -62,7 +61,6 @@ class HybridOptimizer(ReplicatedOptimizer):
         checkpoint_steps: int | None = 200,
         **options: Any,
     ) -> None:
-        check_existing(existing)
         given = [f"{x}=" for x in _UNSUPPORTED if options.get(x) is not None]
         if sync not in (None, BSP()):
             given.append(f"sync={sync!r}")
@@ -80,6 +78,7 @@ class HybridOptimizer(ReplicatedOptimizer):
             model,
             optimizer,
             cluster,
+            existing=existing,
             checkpoint_steps=checkpoint_steps,
             **options,
         )
@@ -183,30 +182,24 @@ class HybridOptimizer(ReplicatedOptimizer):
     def _save_moments(self) -> dict[str, Any]:
         self._steps.drain()
         return optimizer_state.save(
-            self._cluster, self.optimizer, self._dense, self._tables
+            self._cluster, self.optimizer, None, self._tables
         )
 
     def _load_moments(self, state_dict: dict[str, Any]) -> None:
         self._steps.drain()
         optimizer_state.load(
-            self._cluster, self.optimizer, self._dense, self._tables, state_dict
+            self._cluster, self.optimizer, None, self._tables, state_dict
         )
 
     def _make_run(
-        self, model: nn.Module, checkpoint_steps: int | None
+        self, existing: str | None, checkpoint_steps: int | None
     ) -> HybridRun:
-        # It is never opened, and only names the tensors.
-        self._dense = DenseSet(
-            self._cluster, self.name, self.optimizer, model, {}
-        )
-        self._dense.naming.is_replicated = True
-        self._tables.converted = set(self._dense.naming.tables.values())
+        self._tables.converted = set(self._model.parts.tables.values())
         return HybridRun(
-            self._cluster,
-            self.name,
+            self._model,
             self._replica,
+            existing,
             checkpoint_steps,
-            self._dense,
             self._tables,
             is_scaled=self._scaler is not None,
         )
@@ -233,11 +226,9 @@ class HybridOptimizer(ReplicatedOptimizer):
         shared.names.add(self.name)
         shared.optimizers.append(weakref.ref(self))
         shared.before_assign = self._before_assign
-        self._cluster._around_snapshot = self._around_snapshot
         try:
             yield
         finally:
-            self._cluster._around_snapshot = contextlib.nullcontext
             shared.before_assign = None
             shared.optimizers.remove(weakref.ref(self))
             shared.names.discard(self.name)
@@ -249,6 +240,9 @@ class HybridOptimizer(ReplicatedOptimizer):
         self._cluster._before_write()
         super()._finish()
         self._run.is_finished = True
+
+    def _save_training(self) -> None:
+        """A save needs the peers, so only `close` and `leave` make one."""
 
     def _end_step(self, is_finite: bool, examples: int | None) -> None:
         """Waits until all have pushed, and then updates the dense layers."""

@@ -7,18 +7,19 @@ import threading
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from paramo.cluster import Cluster
 from paramo.errors import Cancelled, SchemaMismatch
 from paramo.group import Group
 from paramo.job import Job
 from paramo.rules import BSP
-from paramo.torch import translate
-from paramo.torch.dense_set import DenseSet
 from paramo.torch.messages import warn, warn_resumed
-from paramo.torch.replica import Replica, decode
-from paramo.torch.rows import Rows, all_rows, table_name
-from paramo.torch.run import Run
-from paramo.torch.run_store import Phase
+from paramo.torch.model.adapt import Adaptation
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.decision import Action
+from paramo.torch.model.store import Phase
+from paramo.torch.names import table_name
+from paramo.torch.replica import Replica
+from paramo.torch.rows import Rows, all_rows
+from paramo.torch.run import Run, Save, steps_of
 from paramo.torch.table_set import TableSet
 
 _JOB_LEASE = 3.0
@@ -38,16 +39,15 @@ class HybridRun(Run):
 
     def __init__(
         self,
-        cluster: Cluster,
-        name: str,
+        model: BoundModel,
         replica: Replica,
+        existing: str | None,
         checkpoint_steps: int | None,
-        dense: DenseSet,
         tables: TableSet,
         is_scaled: bool,
     ) -> None:
-        super().__init__(cluster, name, replica, checkpoint_steps)
-        self._dense, self._tables, self._is_scaled = dense, tables, is_scaled
+        super().__init__(model, replica, existing, checkpoint_steps)
+        self._tables, self._is_scaled = tables, is_scaled
         self._job_options: dict[str, Any] = {}
         self.is_finished = False
 
@@ -58,13 +58,10 @@ class HybridRun(Run):
             "timeout": options["timeout"],
             "lease": lease,
         }
-        for rows, group in sorted(
-            self._tables.groups().items(), key=lambda item: item[0].name
-        ):
-            rule = rows.rule or translate.rule_of(
-                self._replica.optimizer, group
-            )
-            signature += f"{rows.name}: {rows.count}x{rows.dim} {rule.name}\n"
+        rules = self._tables.rules()
+        for rows in sorted(rules, key=lambda rows: rows.declared):
+            rule = (rows.rule or rules[rows]).name
+            signature += f"{rows.declared}: {rows.count}x{rows.dim} {rule}\n"
         # The job gives up on a silent worker before the group replaces it.
         longer = {"lease": 1.5 * lease, "_joins_snapshots": True}
         self._group = super().join(signature, {**options, **longer})
@@ -108,46 +105,31 @@ class HybridRun(Run):
         return self._replica.progress.steps - (1 << 62)
 
     def lead(self) -> None:
-        tables, naming = self._tables, self._dense.naming
-        phase = self.status.read()
-        is_asked = tables.existing == "reset" and phase != Phase.CONTINUED
-        resets = phase == Phase.RESET or (is_asked and phase is None)
-        saved = None if resets else self._store.load()
-        state = list(map(decode, saved[0])) if saved else []
-        if is_asked and not (
-            state and (self.job._core.first_clock or _steps_of(state))
-        ):
-            resets, saved = True, None
+        model, phase = self._model, self._store.phase()
         with self._outside_job():
-            if resets:
-                tables.existing = "reset"
-                for rows in tables.groups():
-                    rows.check_options()
-                self._dense.drop()
-            elif tables.existing == "reset" or phase == Phase.CONTINUED:
-                tables.existing = "resume"
-            naming.load()
-            naming.check_tables()
+            action, saved = self._begin()
+            if action.keeps:
+                model.resume_tables()
+                if self._existing or phase is Phase.CONTINUED:
+                    self._tables.existing = "resume"
             if not saved and self._replica.progress.steps:
                 self._check_own_rows()
-            if saved and not self._resume(state, saved[1], phase):
+            if saved and not self._resume(saved, phase):
                 saved = None
-            if saved and is_asked:
-                warn(
-                    f'run {self._name!r} is unfinished, so existing="reset" '
-                    "resumes it. To start anew, stop all workers and call "
-                    + self._call("reset_run")
-                )
-            tables.bind()
-            if not saved or self.clock < saved[1]:  # the job has begun anew
+            elif action.keeps and not saved:
+                self._load_values()
+            self._tables.bind()
+            model.record()
+            if not saved or self.clock < saved[2]:  # the job has begun anew
                 self.save()
-            self._dense.record_names()
-            self.status.write(Phase.UNFINISHED)
+            self._store.write(run={"phase": Phase.UNFINISHED.value})
 
     def open_tables(self) -> None:
         """Opens the tables that the leader has created."""
         self._keep_rows()
         with self._outside_job():
+            self._model.reload()
+            self._model.resume_tables()
             self._tables.bind()
 
     def at_boundary(self, is_leader: bool) -> None:
@@ -188,25 +170,38 @@ class HybridRun(Run):
                 )
             raise
 
-    def _resume(
-        self, state: list[Any], clock: int, phase: Phase | None
-    ) -> bool:
+    def _has_steps(self) -> bool:
+        return bool(self.job._core.first_clock)
+
+    def _reset(self, action: Action) -> None:
+        if action is Action.RESET:
+            self._tables.existing = "reset"
+            for rows in self._tables.groups():
+                rows.check_options()
+            self._tables.reset_moments()
+        elif self._existing == "adapt":
+            self._tables.existing = "resume"
+        super()._reset(action)
+
+    def _adapt(self, adaptation: Adaptation) -> None:
+        adaptation.run({}, self._tables.rules(), self._fits)
+
+    def _resume(self, saved: Save, phase: Phase | None) -> bool:
         """Loads the save, unless this worker's own checkpoint is newer.
 
         The tables stay either way, because a checkpoint may lack them.
         """
-        self._check_model(state[1])
-        steps, own = _steps_of(state), self._replica.progress.steps
-        now = self.job._core.first_clock
+        steps, own = steps_of(saved), self._replica.progress.steps
+        now, clock = self.job._core.first_clock, saved[2]
         tables: int | None = None  # their step, if it is known
         if own and any(map(_is_restored, self._own_rows())):
             tables = own
-        elif phase == Phase.CONTINUED:
+        elif phase is Phase.CONTINUED or (self._model.is_copy and not now):
             tables = steps
         elif now >= max(clock, 1):
             tables = steps + now - clock
         if own <= steps:
-            self._replica.load(*state)
+            self._load(saved)
         if self._tables.existing is None:
             warn_resumed(self._name)
         if tables != max(own, steps):
@@ -261,10 +256,6 @@ class HybridRun(Run):
             yield
         finally:
             self._cluster._job = self.job
-
-
-def _steps_of(state: list[Any]) -> int:
-    return int(state[1]["progress"]["steps"])
 
 
 def _is_restored(rows: Rows) -> bool:

@@ -10,7 +10,7 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 from torch.utils._pytree import tree_leaves
 
-from paramo.torch.replica import Progress, Replica
+from paramo.torch.replica import Position, Replica
 
 
 class Iteration:
@@ -28,7 +28,7 @@ class Iteration:
         self._other_steps: collections.Counter[Any] = collections.Counter()
         self._is_settled = True  # the loop has finished the last iteration
         self._is_torn = False  # this one has updated parameters
-        self._before_epoch_end: tuple[Progress, list[Any]] | None = None
+        self._before_epoch_end: tuple[Position, list[Any]] | None = None
 
     def is_complete(self) -> bool:
         return not self._is_torn and (

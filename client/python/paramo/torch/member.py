@@ -13,7 +13,8 @@ from paramo.group import Group
 from paramo.torch.agenda import Agenda, Header, Kind
 from paramo.torch.buckets import Buckets
 from paramo.torch.messages import invalid, warn
-from paramo.torch.replica import Replica, decode
+from paramo.torch.model.values import decode
+from paramo.torch.replica import Replica
 from paramo.torch.rounds import Bytes, Rounds
 from paramo.torch.run import Run
 from paramo.torch.shared_buffers import SharedBuffers

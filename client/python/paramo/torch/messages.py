@@ -1,11 +1,15 @@
 """Warnings and errors of the PyTorch integration."""
 
+import numbers
 import warnings
+from typing import Any
 
 from paramo.errors import InvalidArgument
 
 RESET_MOMENTS = ("to reset them, call load_state_dict({**optimizer.state_dict()"
                  ', "state": {}}) on the DistributedOptimizer')
+ADAPT = ('pass existing="adapt" to keep what still fits, or existing="reset" to '
+         "start anew")
 
 
 class DifferenceWarning(UserWarning):
@@ -30,6 +34,14 @@ def warn_resumed(name: str) -> None:
          "to start from the model's weights")
 
 
-def check_existing(existing: str | None) -> None:
-    if existing not in (None, "resume", "reset"):
-        raise invalid(f"existing is {existing!r}", 'use "resume" or "reset"')
+def check_existing(existing: str | None, *others: str) -> None:
+    choices = ("resume", "reset", *others)
+    if existing not in (None, *choices):
+        raise invalid(f"existing is {existing!r}",
+                      "use " + " or ".join(f'"{x}"' for x in choices))
+
+
+def check_count(name: str, value: Any, least: int = 1) -> int:
+    if not isinstance(value, numbers.Integral) or int(value) < least:
+        raise invalid(f"{name} is {value!r}", f"pass an integer from {least}")
+    return int(value)

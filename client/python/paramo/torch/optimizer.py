@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
+import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
 import torch
@@ -12,12 +14,14 @@ from torch import Tensor, nn
 
 from paramo import _core
 from paramo.cluster import Cluster
-from paramo.errors import PermissionDenied
+from paramo.errors import ParamoError, PermissionDenied
 from paramo.job import Job
 from paramo.rules import Sync
 from paramo.torch import combined, optimizer_state, peers, translate, wrapped
 from paramo.torch.dense_set import DenseSet
-from paramo.torch.messages import check_existing, invalid, warn
+from paramo.torch.messages import check_count, check_existing, invalid, warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.saves import Saves
 from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows
@@ -47,11 +51,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
         name: of the job and the tensors. A connection's open optimizers are
             called "dense", "dense-2" and so on by default.
         workers, timeout: as for `Cluster.job`.
-        existing: "resume" or "reset" weights that the cluster already has. The
-            default resumes with a warning.
+        existing: "resume" or "reset" weights that the cluster already has, or
+            "adapt" them to a changed `model`. The default resumes with a
+            warning.
         compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
             then includes this worker's residuals.
-        model: matches parameters by their names in it, instead of by position.
+        model: makes this module a model in the cluster, with its buffers and
+            frozen parameters. Without it, parameters are matched by position.
+        checkpoint_steps: steps between saves of the buffers, the frozen
+            parameters and `steps`. They are also saved by `close`.
         options: `durability` and `codec`, as for `Cluster.dense`.
 
     Raises:
@@ -64,8 +72,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  name: str | None = None, workers: int = 1,
                  timeout: float = 1800.0, existing: str | None = None,
                  compress: str | None = None, model: nn.Module | None = None,
-                 **options: Any) -> None:
-        check_existing(existing)
+                 checkpoint_steps: int | None = 200, **options: Any) -> None:
+        check_existing(existing, *["adapt"] * (model is not None))
+        if checkpoint_steps is not None:
+            check_count("checkpoint_steps", checkpoint_steps)
         if unknown := options.keys() - _DENSE_OPTIONS:
             raise invalid(f"{min(unknown)}= is not an option of the optimizer",
                           "pass options of tables in table_options={...}")
@@ -87,16 +97,20 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._registry.names.add(self.name)
         self._job: Job | None = None
         self._steps = Steps(self._cluster)
-        self._dense = DenseSet(self._cluster, self.name, optimizer, model,
+        bound = self._model = None if model is None else BoundModel.of(
+            self._cluster, self.name, model, "servers")
+        self._dense = DenseSet(self._cluster, self.name, optimizer, bound,
                                options)
+        self._saves = Saves(bound, checkpoint_steps, self._dense.is_first)
         self._tables = TableSet(self._cluster, self, optimizer, existing)
-        self._tables.converted = set(self._dense.naming.tables.values())
         self._startup = Startup(self._cluster, self.name, self._dense,
                                 self._tables)
         self._checks = StepChecks(self._cluster, self.name, optimizer,
                                   self._dense, self._tables, model)
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         self._registry.optimizers.append(weakref.ref(self))
+        self._is_started = False
+        self._thread = threading.get_ident()
         try:
             if sync is not None:
                 self._join(sync, workers, timeout)
@@ -107,6 +121,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if model is not None:
                 wrapped.follow_loads(self, model)
         except BaseException as error:
+            if bound and isinstance(error, ParamoError):
+                bound.name_parameter(error)
             if isinstance(error, PermissionDenied):
                 error.hint += ("; to predict without training, call "
                                "paramo.torch.attach")
@@ -117,6 +133,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def job(self) -> Job | None:
         """The job that the steps belong to, for `timed` and `measure`."""
         return self._cluster._job
+
+    @property
+    def steps(self) -> int:
+        """The model's steps so far, over all its runs."""
+        return self._saves.steps
 
     @property
     def state(self) -> Any:
@@ -155,7 +176,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  if is_valid else [])
         if job := self._cluster._job:
             job._examples = examples
-        ack = self._steps.send(parts, list(self._dense.remotes.values()), loss)
+        try:
+            ack = self._steps.send(parts, list(self._dense.remotes.values()),
+                                   loss)
+        except ParamoError as error:
+            if self._model:
+                self._model.name_parameter(error)
+            raise
+        self._saves.after_step()
         for rows in self._tables.adopted:  # the program may never zero them
             rows.gradient.mark_sent()
         # A scheduler of the wrapped optimizer checks that it has stepped.
@@ -239,23 +267,34 @@ class DistributedOptimizer(torch.optim.Optimizer):
         optimizer_state.load(self._cluster, self.optimizer, self._dense,
                              self._tables, state_dict)
 
+    def checkpoint(self) -> None:
+        """Saves the model's buffers, frozen parameters and step.
+
+        It saves nothing while dense parameters have changes that only the next
+        step uploads, because the saved values would not belong to the others.
+        """
+        self._steps.drain()
+        if not any(x.modified() for x in self._dense.remotes.values()):
+            self._saves.save()
+
     def close(self) -> None:
-        """Releases the name and leaves the job that `sync` joined."""
+        """Saves, releases the name and leaves the job that `sync` joined."""
         self.__exit__(None, None, None)
 
     def __repr__(self) -> str:
         """Lists which parameters are tables and which are dense, and why."""
         lines = [f"DistributedOptimizer {self.name!r} of "
                  f"{type(self.optimizer).__name__}"]
-        naming = self._dense.naming
-        paths = {name: path for path, name in naming.tables.items()}
+        tables = self._model.parts.tables if self._model else {}
+        paths = {rows: name.removesuffix("weight").rstrip(".")
+                 for name, rows in tables.items()}
         for rows in self._tables.groups():
-            lines.append(f"  table {paths.get(rows.name) or rows.name}: "
+            lines.append(f"  table {paths.get(rows) or rows.name}: "
                          f"{rows.count or 'any number of'} rows of {rows.dim}")
         for parameter, remote in self._dense.remotes.items():
             why = self._reasons.get(parameter)
             lines.append(
-                f"  dense {naming.paths.get(parameter, remote.name)}: "
+                f"  dense {self._dense.naming.key(parameter) or remote.name}: "
                 f"{4 * parameter.numel():,} bytes each way per step"
                 + (f"; not a table, because {why}" if why else ""))
         return "\n".join(lines)
@@ -270,6 +309,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if error[0] is None and not self._cluster.closed:
                 self._cluster._before_write()
                 self._after_load()
+                self._save_training()
+            elif error[0] in (KeyboardInterrupt, SystemExit):
+                with contextlib.suppress(ParamoError):  # keep the first error
+                    self._save_training()
         except BaseException as failed:
             error = (type(failed), failed, None)
             raise
@@ -280,6 +323,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._registry.optimizers.remove(weakref.ref(self))
         self._registry.names.discard(self.name)
         unsent = self._tables.close()
+        if self._model and self._is_started:
+            self._model.users -= 1
         self._dense.close()
         for module in self._registry.bags:
             module._attach()
@@ -303,6 +348,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _start(self) -> None:
         resumed = self._startup.open(self._job)
+        if model := self._model:
+            self._tables.converted = set(model.parts.tables.values())
         if self._job is not None:
             self._job.barrier("begin")
             self._share([p for p in self._dense.parameters()
@@ -315,15 +362,30 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if not self._startup.holds_own:
             self._dense.upload_changes(self._steps)
         self._dense.record_names()
+        if model:
+            self._saves.start(self._startup.action, self._startup.holds_own)
+            model.users += 1
+        self._is_started = True
         wrapped.link(self)
 
     def _share(self, tensors: list[Tensor]) -> None:
         """Gives all workers the same initial values of untrained tensors."""
         if not peers.is_rejoining(self._cluster):
             self.broadcast(tensors)
-        elif not all(isinstance(x, Virtual) for x in tensors):
-            warn("a worker that rejoins a job keeps its own buffers and frozen "
-                 "parameters; load them from a checkpoint or use a fixed seed")
+        elif not (self._model or all(isinstance(x, Virtual) for x in tensors)):
+            warn("without model=, a worker that rejoins a job keeps its own "
+                 "frozen parameters; pass model= or use a fixed seed")
+
+    def _save_training(self) -> None:
+        """A process that only predicts writes nothing."""
+        if self._steps.count and self._model and not self._cluster.closed:
+            self.checkpoint()
+
+    @contextlib.contextmanager
+    def _around_snapshot(self) -> Iterator[None]:
+        if threading.get_ident() == self._thread:
+            self._save_training()
+        yield
 
     def _after_load(self) -> None:
         """Uploads the dense parameters that belong to newly loaded rows."""
@@ -332,7 +394,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             rows.was_loaded = False
         if loaded:
             self._startup.settle()
-            self._dense.upload_changes(self._steps)
+            if self._dense.upload_changes(self._steps):
+                self._saves.save()
 
     def _before_prediction(self, rows: Rows) -> None:
         if not self._steps.count:

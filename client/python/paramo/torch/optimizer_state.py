@@ -63,7 +63,7 @@ class AbsentState(defaultdict[Any, Any]):
 def save(
     cluster: Cluster,
     optimizer: torch.optim.Optimizer,
-    dense: DenseSet,
+    dense: DenseSet | None,
     tables: TableSet,
 ) -> dict[str, Any]:
     """Returns PyTorch's format, with further keys where that has no place."""
@@ -80,7 +80,7 @@ def save(
                     if plain
                     else checkpoint.save_moments(rows)
                 )
-            elif remote := dense.remotes.get(parameter):
+            elif dense and (remote := dense.remotes.get(parameter)):
                 state = remote.moments()
             else:
                 state = optimizer.state.get(parameter, {})
@@ -96,7 +96,7 @@ def save(
         saved["tables"] = {
             rows.name: checkpoint.save_moments(rows) for rows in others
         }
-    if compressed := dense.compressed():
+    if compressed := dense.compressed() if dense else {}:
         saved["residuals"] = {
             "rank": peers.rank(cluster),
             "values": {
@@ -114,7 +114,7 @@ def save(
 def load(
     cluster: Cluster,
     optimizer: torch.optim.Optimizer,
-    dense: DenseSet,
+    dense: DenseSet | None,
     tables: TableSet,
     state_dict: dict[str, Any],
 ) -> None:
@@ -138,7 +138,7 @@ def load(
             state = state_dict["state"].get(key, {})
             if rows := by_handle.get(id(parameter)):
                 checkpoint.load_moments(rows, state)
-            elif remote := dense.remotes.get(parameter):
+            elif dense and (remote := dense.remotes.get(parameter)):
                 remote.assign(state)
             else:
                 optimizer.state[parameter] = state
@@ -154,5 +154,5 @@ def load(
     # If all workers load one checkpoint, its residuals must count once.
     residuals = state_dict.get("residuals", {"rank": None, "values": {}})
     own = peers.rank(cluster) in (None, residuals["rank"] or 0)
-    for index, remote in dense.compressed().items():
+    for index, remote in dense.compressed().items() if dense else ():
         remote.set_residual(residuals["values"].get(index) if own else None)

@@ -9,7 +9,6 @@ from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch import peers, translate
 from paramo.torch.gradient import Fingerprint
-from paramo.torch.messages import invalid
 from paramo.torch.translate import Group, array
 
 
@@ -18,9 +17,6 @@ class RemoteParameter:
 
     def __init__(self, cluster: Cluster, name: str, parameter: Tensor,
                  rule: Rule, options: dict[str, Any]) -> None:
-        if parameter.dtype != torch.float32:
-            raise invalid(f"parameter {name} has type {parameter.dtype}",
-                          "keep parameters in float32 and use torch.autocast")
         self._parameter = parameter
         self.name = name
         self._rule = rule

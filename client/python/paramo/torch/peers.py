@@ -5,18 +5,14 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor, distributed
 from torch.utils._pytree import tree_map_only
 
 from paramo.cluster import Cluster
 from paramo.job import Job
-from paramo.table import Table
+from paramo.records import Mailbox
 from paramo.torch.registry import registry
-
-_ROW_BYTES = 2048  # of a message; a float32 carries two bytes exactly
-MARK_KEY = (1 << 62) + 1  # the first of the keys that belong to no message
 
 
 def shared_job(cluster: Cluster) -> Job | None:
@@ -73,11 +69,6 @@ def once(cluster: Cluster, action: Callable[[], object]) -> None:
         action()
 
 
-def exchange_table(cluster: Cluster, job: Job) -> Table:
-    """Returns the table through which a job's workers pass messages."""
-    return cluster.table(f"{job.name}.exchange", _ROW_BYTES // 2, seed=1)
-
-
 def gather(cluster: Cluster, value: Any) -> list[Any]:
     """Returns the live workers' values (containers of tensors) by rank."""
     if job := shared_job(cluster):
@@ -92,30 +83,14 @@ def gather(cluster: Cluster, value: Any) -> list[Any]:
 
 
 def _gather_in_job(cluster: Cluster, job: Job, value: Any) -> list[Any]:
-    # A key is rank << 32 | index. A message starts with its length and step.
-    table = exchange_table(cluster, job)
-    stream = io.BytesIO()
-    torch.save(value, stream)
-    data = np.array([stream.tell(), job.step], "<u8").tobytes()
-    data += stream.getvalue()
-    data += bytes(-len(data) % _ROW_BYTES)
-    rows = np.frombuffer(data, "<u2").reshape(-1, table.dim).astype("f4")
-    keys = np.arange(len(rows)) + (job.rank << 32)
-    table.assign(keys, rows)
-    job.barrier("torch-written")
-    messages: dict[int, bytearray] = {}
-    stored = {int(key): batch.values[index] for batch in table.scan()
-              for index, key in enumerate(batch.keys)}
-    for key in sorted(stored):
-        if key % 2**32 == 0 or key >> 32 in messages:
-            messages.setdefault(key >> 32, bytearray()).extend(
-                stored[key].astype("<u2").tobytes())
-    job.barrier("torch-read")
-    table.delete(keys)
-    values = []
-    for message in messages.values():
-        size, step = np.frombuffer(message[:16], "<u8").tolist()
-        if step == job.step:  # a crashed worker may have left an older one
-            values.append(torch.load(io.BytesIO(message[16:16 + size]),
-                                     map_location="cpu", weights_only=True))
-    return values
+    mailbox, stream = Mailbox(cluster, f"{job.name}.mail"), io.BytesIO()
+    torch.save((job.step, value), stream)
+    mailbox.write(job.rank, stream.getvalue())
+    job.barrier("mail-written")
+    messages = mailbox.read(range(job._spec["workers"]))
+    job.barrier("mail-read")
+    mailbox.delete(job.rank)
+    loaded = (torch.load(io.BytesIO(messages[sender]), map_location="cpu",
+                         weights_only=True) for sender in sorted(messages))
+    # A crashed worker may have left a message of an earlier step.
+    return [value for step, value in loaded if step == job.step]

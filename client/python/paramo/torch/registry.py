@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from paramo.cluster import Cluster, connect
@@ -34,13 +35,29 @@ class Registry:
     def open_optimizers(self) -> list[Any]:
         return [optimizer for ref in self.optimizers if (optimizer := ref())]
 
+    def save_training(self) -> None:
+        """Saves what open optimizers would save when they close."""
+        for optimizer in self.open_optimizers():
+            optimizer._save_training()
+
+    @contextlib.contextmanager
+    def around_snapshot(self) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            for optimizer in self.open_optimizers():
+                stack.enter_context(optimizer._around_snapshot())
+            yield
+
 
 _registries: weakref.WeakKeyDictionary[Cluster, Registry] = (
     weakref.WeakKeyDictionary())
 
 
 def registry(cluster: Cluster) -> Registry:
-    return _registries.setdefault(cluster, Registry())
+    if cluster not in _registries:
+        shared = _registries.setdefault(cluster, Registry())
+        cluster._around_snapshot = shared.around_snapshot
+        cluster._before_close = shared.save_training
+    return _registries[cluster]
 
 
 @functools.cache

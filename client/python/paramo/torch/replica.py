@@ -3,72 +3,27 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import pickle
 import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 
-import numpy as np
-import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
-from torch.utils._pytree import tree_map_only
 
 from paramo.model_state import ModelState, assign
-from paramo.torch import selection
 from paramo.torch.gradient import sample
 from paramo.torch.messages import invalid
+from paramo.torch.model.parts import DenseTensors
+from paramo.torch.model.values import decode, encode
 from paramo.torch.rows import by_handle
 
 POSITION = "paramo_position"  # a key of the first parameter group
 
 
-def encode(value: Any) -> bytes:
-    """Serializes containers of tensors and numbers."""
-    stream = io.BytesIO()
-    torch.save(tree_map_only(np.generic, lambda x: x.item(), value), stream)
-    return stream.getvalue()
-
-
-def decode(data: Any) -> Any:
-    """Reverses `encode`, with tensors on the CPU. It runs no code of `data`."""
-    return torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
-
-
-class DenseTensors(Mapping[str, Tensor]):
-    """A model's parameters and persistent buffers, without its tables.
-
-    It avoids `state_dict`, which would download the tables. Each access looks
-    the tensor up again, because modules reassign buffers.
-    """
-
-    def __init__(self, model: nn.Module) -> None:
-        plain = selection.plain_names(model)
-        self._places: dict[str, tuple[Any, str]] = {
-            f"{plain[path]}.{key}".lstrip("."): (held, key)
-            for path, module in model.named_modules()
-            for held in (module._parameters, module._buffers)
-            for key, tensor in held.items()
-            if tensor is not None
-            and id(tensor) not in by_handle
-            and key not in module._non_persistent_buffers_set
-        }
-
-    def __getitem__(self, name: str) -> Any:
-        held, key = self._places[name]
-        return held[key]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._places)
-
-    def __len__(self) -> int:
-        return len(self._places)
-
-
 @dataclass
-class Progress:
+class Position:
     """The position of a run."""
 
     steps: int = 0
@@ -83,13 +38,13 @@ class Progress:
         return state_dict
 
     @staticmethod
-    def found_in(groups: list[dict[str, Any]]) -> Progress | None:
+    def found_in(groups: list[dict[str, Any]]) -> Position | None:
         """Reverses `add_to`, given the parameter groups."""
         if not groups or POSITION not in groups[0]:
             return None
         steps, *known = map(int, groups[0][POSITION])
         epoch, batch = known or (0, 0)
-        return Progress(steps, epoch, batch, bool(known))
+        return Position(steps, epoch, batch, bool(known))
 
 
 class Replica:
@@ -114,7 +69,7 @@ class Replica:
         self.tensors = DenseTensors(model)
         self.state = ModelState(self.tensors, kinds)
         self.optimizer, self.extras = optimizer, extras
-        self.progress = Progress()
+        self.progress = Position()
         self._positions = {p: i for i, p in enumerate(model.parameters())}
         tensors = self.state.tensors()
         shared = set(tensors.values())
@@ -205,7 +160,9 @@ class Replica:
             tensors |= self.buffers
         return [encode(tensors), encode(training)]
 
-    def load(self, tensors: dict[str, Tensor], training: Any) -> None:
+    def load(
+        self, tensors: dict[str, Tensor], training: Any, moments: bool = True
+    ) -> None:
         """Takes the decoded parts of `save`."""
         listed = list(self._positions)
         with self.dense_optimizer() as optimizer:
@@ -214,7 +171,8 @@ class Replica:
                 optimizer.add_param_group(
                     {"params": [listed[i] for i in added]}
                 )
-            optimizer.load_state_dict(training["optimizer"])
+            own = {} if moments else {"state": optimizer.state_dict()["state"]}
+            optimizer.load_state_dict(training["optimizer"] | own)
         for name, values in tensors.items():
             assign(self.tensors[name], values)
         for name, buffer in self.buffers.items():
@@ -222,7 +180,7 @@ class Replica:
         for index, trained in enumerate(training["trained"]):
             self.parameters[index].requires_grad_(trained)
         self._load_extras(training["extras"])
-        self.progress = Progress(**training["progress"])
+        self.progress = Position(**training["progress"])
 
     def save_schedule(self) -> bytes:
         """Returns the options of the parameter groups, and the extras."""

@@ -22,11 +22,12 @@ from paramo.torch.buckets import Buckets
 from paramo.torch.local_steps import LocalSteps, Outer
 from paramo.torch.loop_checks import LoopChecks
 from paramo.torch.member import Member, Outcome, Request
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import check_count, check_existing, invalid, warn
+from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import default_cluster
-from paramo.torch.replica import POSITION, Progress, Replica
+from paramo.torch.replica import POSITION, Position, Replica
 from paramo.torch.rows import by_handle
-from paramo.torch.run import Run, check_count, check_group_options
+from paramo.torch.run import Run, check_group_options
 
 T = TypeVar("T")
 
@@ -46,7 +47,9 @@ class ReplicatedOptimizer(Optimizer):
         workers: how many must be present for the run to start.
         min_workers, max_workers: bound their number later. Workers beyond
             `max_workers`, which is `workers` by default, wait as spares.
-        name: of the run.
+        name: of the model in the cluster.
+        existing: "resume", "reset" or "adapt" what the cluster has of it. The
+            default resumes. A reset spares an unfinished run that has a save.
         scheduler, scaler: a learning-rate scheduler and a `GradScaler`.
         state: further objects with `state_dict` and `load_state_dict`.
         steps, epoch: of a checkpoint that the program has loaded, unless the
@@ -88,6 +91,7 @@ class ReplicatedOptimizer(Optimizer):
         min_workers: int = 1,
         max_workers: int | None = None,
         name: str = "model",
+        existing: str | None = None,
         scheduler: Any = None,
         scaler: Any = None,
         state: Iterable[Any] = (),
@@ -104,6 +108,7 @@ class ReplicatedOptimizer(Optimizer):
     ) -> None:
         # The base class would copy what this one shares with `optimizer`.
         _check_arguments(model, optimizer, local_steps, outer)
+        check_existing(existing, "adapt")
         check_group_options(network)
         check_count("bucket_bytes", bucket_bytes)
         self.optimizer, self.name, self._scaler = optimizer, name, scaler
@@ -120,7 +125,8 @@ class ReplicatedOptimizer(Optimizer):
         self._joined_at = 0  # the run's steps then
         self._is_stepping = False
         self._checks = LoopChecks()
-        self._run = self._make_run(model, checkpoint_steps)
+        self._model = BoundModel(self._cluster, name, model, "allreduce")
+        self._run = self._make_run(existing, checkpoint_steps)
         devices = sorted({p.device.type for p in replica.parameters})
         with contextlib.ExitStack() as cleanup:
             group = self._run.join(
@@ -147,7 +153,8 @@ class ReplicatedOptimizer(Optimizer):
             self._member = Member(
                 group, self._run, replica, buckets, not self._local
             )
-            self._start(cleanup)
+            with self._model.naming_errors():
+                self._start(cleanup)
             self._joined_at = self.steps
             optimizer.param_groups[0].pop(POSITION, None)
             self._backward = BackwardHooks(
@@ -282,7 +289,7 @@ class ReplicatedOptimizer(Optimizer):
         """All workers load the same state. The position never moves back."""
         self._load_moments(state_dict)
         self.param_groups[0].pop(POSITION, None)
-        if found := Progress.found_in(state_dict["param_groups"]):
+        if found := Position.found_in(state_dict["param_groups"]):
             if found.steps > self.steps and self._takes_loads():
                 self._replica.progress = found
             elif found.steps != self.steps and not self._checks.steps:
@@ -340,13 +347,15 @@ class ReplicatedOptimizer(Optimizer):
     def __getstate__(self) -> Any:
         raise invalid("a worker cannot be pickled", "save the state_dict")
 
-    def _make_run(self, model: nn.Module, checkpoint_steps: int | None) -> Run:
-        if any(id(p) in by_handle for p in model.parameters()):
+    def _make_run(
+        self, existing: str | None, checkpoint_steps: int | None
+    ) -> Run:
+        if any(id(p) in by_handle for p in self._model.module.parameters()):
             raise invalid(
                 "the model has tables",
                 'call paramo.torch.distribute(..., dense="allreduce")',
             )
-        return Run(self._cluster, self.name, self._replica, checkpoint_steps)
+        return Run(self._model, self._replica, existing, checkpoint_steps)
 
     def _start(self, cleanup: contextlib.ExitStack) -> None:
         self._member.start()
@@ -488,14 +497,14 @@ replicate = ReplicatedOptimizer
 
 def _own_progress(
     optimizer: Optimizer, steps: int | None, epoch: int | None
-) -> Progress:
+) -> Position:
     """The arguments overrule the position that the optimizer has loaded."""
-    own = Progress.found_in(optimizer.param_groups) or Progress()
+    own = Position.found_in(optimizer.param_groups) or Position()
     if steps is not None and check_count("steps", steps, 0) != own.steps:
-        own = Progress(int(steps), knows_epoch=not steps)
+        own = Position(int(steps), knows_epoch=not steps)
     if epoch is not None:
         if check_count("epoch", epoch, 0) != own.epoch:
-            own = Progress(own.steps, int(epoch))
+            own = Position(own.steps, int(epoch))
         own.knows_epoch = True
     return own
 

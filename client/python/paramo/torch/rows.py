@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import copy
-import hashlib
-import re
 import uuid
 import weakref
 from collections.abc import Callable
@@ -15,20 +13,16 @@ from torch import Tensor
 
 from paramo import _core
 from paramo.cluster import Cluster
-from paramo.errors import (
-    FailedPrecondition,
-    InvalidArgument,
-    NotFound,
-    SchemaMismatch,
-)
+from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.row_state import with_lr_scale
-from paramo.rules import Initializer, Rule, UncorrectedAdam
+from paramo.rules import Initializer, Normal, Rule, UncorrectedAdam
 from paramo.table import Table
 from paramo.torch import assigns, peers, translate
 from paramo.torch.checks import RowChecks
 from paramo.torch.gradient import RowGradient, Sparse
 from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.padding import Padding
+from paramo.torch.names import digest, find_table, step_count_name, table_name
 from paramo.torch.sparse_adam import StepCount
 from paramo.torch.translate import Group, array, key_array
 from paramo.torch.virtual import Virtual
@@ -45,27 +39,8 @@ def all_rows() -> list[Rows]:
             if (rows := ref()) and not rows.cluster.closed]
 
 
-def digest(text: str) -> int:
-    return int(hashlib.sha256(text.encode()).hexdigest()[:15], 16)
-
-
-def table_name(name: str) -> str:
-    """Maps any feature name to a valid, distinct table name."""
-    if re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,127}", name):
-        return name
-    stem = re.sub(r"[^a-z0-9._-]", "_", name.lower()).lstrip("._-")
-    return f"{stem[:80] or 't'}-{digest(name):x}"
-
-
-def step_count_name(table: str) -> str:
-    return table_name(f"{table}.steps")
-
-
-def find_table(cluster: Cluster, name: str) -> Table | None:
-    try:
-        return cluster.table(name)
-    except NotFound:
-        return None
+class ModelScale(Normal):
+    """Measured on a module's weight; an existing table keeps its own."""
 
 
 class PlannedKeys(NamedTuple):
@@ -88,7 +63,7 @@ class Rows:
                  rule: Rule | None, options: dict[str, Any],
                  count: int | None = None) -> None:
         self.cluster = cluster
-        self.name = table_name(name)
+        self.name = self.declared = table_name(name)  # see `redirect`
         self.dim = dim
         self.options = options
         self.rule = rule
@@ -144,6 +119,30 @@ class Rows:
         self._followed, self.has_own_rule = optimizer, True
         self.rule = translate.rule_of(optimizer, optimizer.param_groups[0])
 
+    def redirect(self, name: str) -> None:
+        """Uses another table from now on, such as that of a model's copy."""
+        if self.is_closed and self.is_replaced():
+            self.existing = None
+        elif self.is_closed and name != self.name:
+            self.staged, self.existing = self.stored(), None
+        self.name, self.table, self._initial = name, None, None
+        self.step_count = StepCount(self.cluster, step_count_name(name))
+        self.checks.moments_loaded()
+        if self.pushes_in_backward:
+            self.open()
+
+    def is_replaced(self) -> bool:
+        """Whether its table was dropped, renamed or restored since it opened."""
+        if self.table is None:
+            return False
+        found = find_table(self.cluster, self.name)
+        return not found or found._core.info["id"] != self.table._core.info["id"]
+
+    def stage_first(self, weight: Tensor) -> None:
+        """Starts the rows from key 0 on with `weight`, [n, dim]."""
+        weight = weight[:self.count].float()
+        self.write(torch.arange(len(weight)), weight)
+
     def read_from(self, table: Table) -> None:
         self.table, self.staged, self.is_read_only = table, None, True
 
@@ -173,8 +172,17 @@ class Rows:
             found = find_table(self.cluster, self.name)
             if found is not None and self._resumes(found):
                 self._initial, self.staged = found, None
+            elif not (awaited or self.is_bounded) and self.existing == "resume":
+                self._warn_of_similar_tables()
         self._initial = self._initial or self._blank()
         return self._initial
+
+    def _warn_of_similar_tables(self) -> None:
+        if names := [x["name"] for x in self.cluster.tables()
+                     if x["name"].endswith(f".rows.{self.name}")]:
+            warn(f"the cluster has no table {self.name!r} to resume, so all "
+                 f"rows have initial values. It has {', '.join(names)}; to "
+                 "read a model that distribute trains, call attach")
 
     def _blank(self) -> Table:
         """Returns an empty table with this one's initial rows."""
@@ -193,6 +201,8 @@ class Rows:
         options = copy.copy(self.options)
         if found := find_table(self.cluster, self.name):
             options.setdefault("schedule", found.schedule)
+            if isinstance(options.get("init"), ModelScale):
+                options["init"] = Normal(found._core.info["initializer"][1])
             if self.has_sparse_adam and found.rule == "adam":
                 self.rule = translate.with_row_steps(self.rule)
             if not self.has_own_rule:
@@ -202,7 +212,7 @@ class Rows:
             self.table = self.cluster.table(self.name, self.dim, rule=self.rule,
                                             **options)
         except SchemaMismatch:
-            if options.get("init") is self._given_init:
+            if self.options.get("init") is self._given_init:
                 raise
             # Release 0.2.0 ignored the call that `set_init` stands for.
             self.options["init"] = self._given_init

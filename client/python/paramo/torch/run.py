@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import numbers
 import os
 import re
+import time
 import zlib
 from collections.abc import Mapping
 from typing import Any, cast
@@ -23,23 +23,27 @@ from paramo.errors import (
 from paramo.group import Group
 from paramo.model_state import difference
 from paramo.torch.iteration import Iteration
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import check_count, invalid, warn
+from paramo.torch.model import checks
+from paramo.torch.model.adapt import Adaptation
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.decision import Action, Progress, decide
+from paramo.torch.model.store import ModelStore, Phase
+from paramo.torch.model.values import decode
+from paramo.torch.names import drop_table, table_name
+from paramo.torch.naming import positional_tensors
 from paramo.torch.registry import default_cluster
-from paramo.torch.replica import Replica, decode
-from paramo.torch.rows import table_name
-from paramo.torch.run_store import Phase, ReplicaStore, RunStatus
+from paramo.torch.replica import Position, Replica
 
 _GROUP_OPTIONS = {"rank", "lease", "listen", "advertise", "insecure_listen"}
+_POLL_SECONDS = 1.0
 
-
-def check_count(name: str, value: Any, least: int = 1) -> int:
-    if not isinstance(value, numbers.Integral) or int(value) < least:
-        raise invalid(f"{name} is {value!r}", f"pass an integer from {least}")
-    return int(value)
+# The decoded parts of `Replica.save`, and the clock.
+Save = tuple[Any, Any, int]
 
 
 def continue_run(name: str, cluster: Cluster | None = None) -> None:
-    """Lets the next workers resume a run of `replicate` or of the hybrid.
+    """Lets the next workers resume a run.
 
     The run may be finished, and the workers may have another `workers=` or
     `lease=`. Call it once, while no worker runs.
@@ -48,18 +52,20 @@ def continue_run(name: str, cluster: Cluster | None = None) -> None:
         NotFound: there is no such run.
         FailedPrecondition: it has no save, or its job has live workers.
     """
-    cluster = cluster or default_cluster()
-    status = _status_of(cluster, name)
-    if not ReplicaStore(cluster, name).exists():
+    store = _store_of(cluster or default_cluster(), name)
+    phase = store.phase()
+    if phase and not (store.has_replica() or store.versions()):
         raise FailedPrecondition(
             f"run {name!r} has no save, because it had no checkpoint_steps=",
             action=f"continue run {name}",
             hint=f"call paramo.torch.reset_run({name!r}), and load your own "
             "checkpoint in the workers",
         )
-    _delete_job(cluster, name)
-    was_finished = status.read() in (Phase.FINISHED, Phase.CONTINUED)
-    status.write(Phase.CONTINUED if was_finished else Phase.UNFINISHED)
+    _delete_job(store.cluster, name)
+    if phase:
+        was_finished = phase in (Phase.FINISHED, Phase.CONTINUED)
+        phase = Phase.CONTINUED if was_finished else Phase.UNFINISHED
+        store.write(run={"phase": phase.value})
 
 
 def reset_run(name: str, cluster: Cluster | None = None) -> None:
@@ -71,21 +77,20 @@ def reset_run(name: str, cluster: Cluster | None = None) -> None:
         NotFound: there is no such run.
         FailedPrecondition: its job has live workers.
     """
-    cluster = cluster or default_cluster()
-    status = _status_of(cluster, name)
-    _delete_job(cluster, name)
-    status.write(Phase.RESET)
+    store = _store_of(cluster or default_cluster(), name)
+    _delete_job(store.cluster, name)
+    store.write(run={"phase": Phase.RESET.value})
 
 
-def _status_of(cluster: Cluster, name: str) -> RunStatus:
-    status = RunStatus(cluster, name)
-    if status.read() is None:
+def _store_of(cluster: Cluster, name: str) -> ModelStore:
+    store = ModelStore(cluster, name)
+    if store.phase() is None and store.manifest() is None:
         raise NotFound(
             f"the cluster has no run {name!r}",
             action=f"open run {name}",
             hint="pass the `name` of the optimizer that Paramo returned",
         )
-    return status
+    return store
 
 
 def _delete_job(cluster: Cluster, name: str) -> None:
@@ -98,6 +103,38 @@ def _delete_job(cluster: Cluster, name: str) -> None:
         raise
 
 
+class RunStatus:
+    """Tells a worker that its run is finished."""
+
+    def __init__(self, store: ModelStore) -> None:
+        self._store = store
+        self._polled_at = time.monotonic()
+
+    def is_finished(self) -> bool:
+        action = decide(None, self._store.phase(), Progress.TRAINED)
+        return action is Action.REFUSE
+
+    def is_set(self) -> bool:
+        """Cancels the wait of a spare worker when the run finishes."""
+        if time.monotonic() < self._polled_at + _POLL_SECONDS:
+            return False
+        self._polled_at = time.monotonic()
+        try:
+            return self.is_finished()
+        except ParamoError:  # the wait reports an outage itself
+            return False
+
+    def refusal(self) -> FailedPrecondition:
+        name = self._store.name
+        return FailedPrecondition(
+            f"run {name!r} is finished",
+            action=f"join run {name}",
+            hint="before starting the workers, call "
+            f"paramo.torch.continue_run({name!r}) to train it further, "
+            f"or paramo.torch.reset_run({name!r}) to start anew",
+        )
+
+
 class Run:
     """A run without tables. `HybridRun` adds the job that trains those.
 
@@ -107,16 +144,16 @@ class Run:
 
     def __init__(
         self,
-        cluster: Cluster,
-        name: str,
+        model: BoundModel,
         replica: Replica,
+        existing: str | None,
         checkpoint_steps: int | None,
     ) -> None:
         if checkpoint_steps is not None:
             check_count("checkpoint_steps", checkpoint_steps)
-        self._cluster, self._name, self._replica = cluster, name, replica
-        self.status = RunStatus(cluster, name)
-        self._store = ReplicaStore(cluster, name)
+        self._model, self._replica, self._existing = model, replica, existing
+        self._cluster, self._name = model.cluster, model.name
+        self._store, self.status = model.store, RunStatus(model.store)
         self._checkpoint_steps = checkpoint_steps
         self._boundary: int | None = None  # the steps at the last one
         self.iteration = Iteration(replica, bool(checkpoint_steps))
@@ -171,14 +208,12 @@ class Run:
 
     def lead(self) -> None:
         """Sets the state that all start from, when no member has one."""
-        if self.status.read() in (None, Phase.RESET):
-            self._store.clear()
-        elif saved := self._store.load():
-            tensors, training = map(decode, saved[0])
-            if training["progress"]["steps"] > self._replica.progress.steps:
-                self._check_model(training)
-                self._replica.load(tensors, training)
-        self.status.write(Phase.UNFINISHED)
+        action, saved = self._begin()
+        if saved and steps_of(saved) > self._replica.progress.steps:
+            self._load(saved)
+        elif action.keeps and not saved:
+            self._load_values()
+        self._model.record(run={"phase": Phase.UNFINISHED.value})
 
     def at_boundary(self, is_leader: bool) -> None:
         """Called when the replica has the state with which a step begins."""
@@ -214,19 +249,99 @@ class Run:
             return
         replica.buffers.update(replica.earlier_buffers)
         try:
-            if self._store.clock() < self._step_clock:
-                self._store.save(replica.save(in_step=True), self._step_clock)
+            if self._store.run().get("clock", 0) < self._step_clock:
+                self._write(replica.save(in_step=True), self._step_clock)
         except ParamoError as error:
             warn(f"step {replica.progress.steps} was not saved: {error}")
 
     def save(self) -> None:
-        self._store.save(self._replica.save(in_step=False), self.clock)
+        self._write(self._replica.save(in_step=False), self.clock)
 
     def finish(self) -> None:
         """Called on one member when all have finished."""
-        if self._checkpoint_steps or self._store.exists():
+        store = self._store
+        if self._checkpoint_steps or store.has_replica() or store.versions():
             self.save()
-        self.status.write(Phase.FINISHED)
+        steps = self._replica.progress.steps
+        store.write(run={"phase": Phase.FINISHED.value, "step": steps})
+
+    def _begin(self) -> tuple[Action, Save | None]:
+        """Resets, adapts or checks the stored model. Returns its last save."""
+        model, phase = self._model, self._store.phase()
+        model.reload()
+        saved = None if phase is Phase.RESET else self._read()
+        progress = Progress.TRAINED
+        if not (model.stored or phase):
+            progress = Progress.NOTHING
+        elif phase and not (saved and (steps_of(saved) or self._has_steps())):
+            progress = Progress.UNTRAINED
+        action = decide(self._existing, phase, progress)
+        if not action.keeps:
+            self._reset(action)
+            return action, None
+        if self._existing == "reset" and phase is Phase.UNFINISHED:
+            warn(
+                f'run {self._name!r} is unfinished, so existing="reset" '
+                "resumes it. To start anew, stop all workers and call "
+                f"paramo.torch.reset_run({self._name!r})"
+            )
+        if self._existing == "adapt" and model.stored:
+            self._adapt(Adaptation(model))
+            saved = self._read()
+        if model.stored:
+            checks.check_fit(model.stored, model.parts, "allreduce", ())
+        if saved and (found := self._difference(saved[1])):
+            raise invalid(
+                f"run {self._name!r} has a checkpoint of another model: "
+                + found,
+                'pass existing="adapt" to keep what still fits, or discard it '
+                f"with paramo.torch.reset_run({self._name!r})",
+            )
+        return action, saved
+
+    def _has_steps(self) -> bool:
+        """Whether the run has trained since its last save."""
+        return False
+
+    def _reset(self, action: Action) -> None:
+        if action is Action.RESET:
+            for name in positional_tensors(self._cluster, self._name):
+                drop_table(self._cluster, name)
+            self._model.reset(list(self._model.entries), with_state=True)
+
+    def _adapt(self, adaptation: Adaptation) -> None:
+        adaptation.run({}, {}, self._fits)
+
+    def _fits(self, training: Any) -> bool:
+        return not self._difference(training)
+
+    def _difference(self, training: Any) -> str | None:
+        ours = self._replica.signature()
+        return difference(ours, training["signature"], "the checkpoint")
+
+    def _read(self) -> Save | None:
+        saved = self._store.replica()
+        return saved and (decode(saved[0][0]), decode(saved[0][1]), saved[1])
+
+    def _load(self, saved: Save) -> None:
+        moments = self._store.run().get("moments", True)
+        self._replica.load(saved[0], saved[1], moments)
+
+    def _load_values(self) -> None:
+        """Starts from what an adaptation has kept, if there was one."""
+        model, replica, run = self._model, self._replica, self._store.run()
+        if run.get("adapted") and not replica.progress.steps:
+            names = [name for name, _ in model.parts.dense()]
+            model.values.load(model.parts, {}, names)
+            model.values.forget_loads()
+            for name, buffer in replica.buffers.items():
+                buffer.copy_(replica.tensors[name])
+            position = run.get("progress", {"steps": run.get("step", 0)})
+            replica.progress = Position(**position)
+
+    def _write(self, parts: list[bytes], clock: int) -> None:
+        steps = self._replica.progress.steps
+        self._store.save_replica(parts, clock=clock, step=steps)
 
     def _is_due(self) -> bool:
         every, last = self._checkpoint_steps, self._boundary
@@ -240,22 +355,16 @@ class Run:
         checksums = [self.clock, *map(zlib.crc32, parts)]
         try:
             if checksums != self._early:
-                self._store.save(parts, self.clock)
+                self._write(parts, self.clock)
         except (DeadlineExceeded, Unavailable) as error:
             steps = self._replica.progress.steps
             warn(f"skipping the checkpoint of step {steps}: {error}")
             return []
         return checksums
 
-    def _check_model(self, training: Any) -> None:
-        ours = self._replica.signature()
-        if found := difference(ours, training["signature"], "the checkpoint"):
-            raise invalid(
-                f"run {self._name!r} has a checkpoint of another model: "
-                + found,
-                "pass another name=, or discard the checkpoint with "
-                f"paramo.torch.reset_run({self._name!r})",
-            )
+
+def steps_of(saved: Save) -> int:
+    return int(saved[1]["progress"]["steps"])
 
 
 def check_group_options(options: Mapping[str, Any]) -> None:

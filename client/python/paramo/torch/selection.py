@@ -95,7 +95,7 @@ def named(model: nn.Module, tables: Tables) -> list[nn.Module]:
                   if isinstance(module, (nn.Embedding, nn.EmbeddingBag))}
     for item in [tables] if isinstance(tables, (str, nn.Module)) else tables:
         found = [(plain[path], module) for path, module in candidates.items()
-                 if _matches(item, plain[path], module)]
+                 if matches(item, plain[path], module)]
         if not found:
             label = repr(item) if isinstance(item, str) else type(item).__name__
             raise invalid(
@@ -111,7 +111,7 @@ def named(model: nn.Module, tables: Tables) -> list[nn.Module]:
     return chosen
 
 
-def _matches(item: Any, path: str, module: nn.Module) -> bool:
+def matches(item: Any, path: str, module: nn.Module) -> bool:
     if isinstance(item, str):
         return (fnmatch.fnmatchcase(path, item)
                 or fnmatch.fnmatchcase(path, f"{item}.*"))

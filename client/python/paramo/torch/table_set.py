@@ -10,6 +10,8 @@ import torch
 from torch import Tensor
 
 from paramo.cluster import Cluster
+from paramo.rules import Rule
+from paramo.torch import checkpoint, translate
 from paramo.torch.messages import invalid
 from paramo.torch.rows import Rows, all_rows, by_handle
 from paramo.torch.translate import Group
@@ -19,7 +21,7 @@ class TableSet:
     """Attributes:
     adopted: tables with their own rule that the program gave to no
         optimizer.
-    converted: the names of the tables in its model.
+    converted: the tables in its model.
     existing: the default for tables that have none.
     """
 
@@ -33,7 +35,7 @@ class TableSet:
         self._cluster, self._optimizer = cluster, optimizer
         self._owner = weakref.ref(owner)
         self.existing = existing
-        self.converted: Collection[str] = ()
+        self.converted: Collection[Rows] = ()
         self.adopted: list[Rows] = []
 
     def groups(self) -> dict[Rows, Group]:
@@ -75,9 +77,22 @@ class TableSet:
                 and rows.has_own_rule
                 and not rows.pushes_in_backward
                 and not rows.is_copy
-                and (not rows.is_bounded or rows.name in self.converted)
+                and (not rows.is_bounded or rows in self.converted)
             ):
                 self.adopt(rows)
+
+    def rules(self) -> dict[Rows, Rule]:
+        return {
+            rows: (rows.has_own_rule and rows.rule)
+            or translate.rule_of(self._optimizer, group)
+            for rows, group in self.groups().items()
+        }
+
+    def reset_moments(self) -> None:
+        """Tables that an earlier optimizer has left keep only their values."""
+        for rows in self.groups():
+            if rows.is_closed and rows.table is not None:
+                checkpoint.load_moments(rows, {})
 
     def adopt(self, rows: Rows) -> None:
         """Drives a table that has its own rule and no optimizer."""

@@ -24,7 +24,8 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.module import TableModule
 from paramo.torch.reads import reads
 from paramo.torch.registry import registry
-from paramo.torch.rows import Rows, digest, find_table, table_name
+from paramo.torch.names import digest, find_table, table_name
+from paramo.torch.rows import Rows
 
 # The arguments of nn.EmbeddingBag.forward, by feature.
 Bags = Mapping[str, tuple[Any, ...]]

@@ -1,0 +1,202 @@
+"""Changes a stored model to fit a changed program: `existing="adapt"`.
+
+New tables are filled first, and one commit then switches the model to them. A
+worker that is killed before that commit leaves the model as it was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import numpy as np
+from torch import Tensor
+
+from paramo.errors import SchemaMismatch
+from paramo.rules import Rule
+from paramo.table import Table
+from paramo.torch.model import values
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.parts import shape_of
+from paramo.torch.model.store import REPLICA, VALUE
+from paramo.torch.names import (
+    drop_table,
+    find_table,
+    step_count_name,
+    table_name,
+)
+from paramo.torch.rows import Rows
+from paramo.torch.sparse_adam import StepCount
+
+
+class Adaptation:
+    """One worker runs it, while no worker trains."""
+
+    def __init__(self, model: BoundModel) -> None:
+        self._model, self._cluster = model, model.cluster
+        self._entries = dict(model.entries)
+        self._saved: dict[str, Tensor] = {}  # by workers, and no longer usable
+        self._records: dict[str, bytes | None] = {}
+        self._replaced: set[str] = set()  # entries
+        self._report: dict[str, list[str]] = {
+            outcome: []
+            for outcome in ("kept", "converted", "initialized", "removed")
+        }
+
+    def run(
+        self,
+        dense: Mapping[Tensor, Rule],
+        tables: Mapping[Rows, Rule],
+        save_fits: Callable[[Any], bool] = lambda _: False,
+    ) -> None:
+        """Adapts the model, and prints what happened to each parameter.
+
+        Args:
+            dense, tables: the rules of what the optimizer trains on servers.
+            save_fits: whether the workers can load a save's training state.
+        """
+        model, parts = self._model, self._model.parts
+        run: dict[str, Any] = {"adapted": True}
+        kept: set[str] = set()
+        if saved := model.store.replica():
+            tensors, training = map(values.decode, saved[0])
+            if save_fits(training):
+                kept = set(tensors)
+            else:
+                self._saved = tensors
+                self._records |= dict.fromkeys(REPLICA)
+                run |= {"clock": None, "progress": training["progress"]}
+        if model.dense == "servers":
+            run |= {"phase": None, "progress": None}
+        for name, tensor in parts.dense():
+            if name in kept:
+                self._note("kept", name)
+            else:
+                self._adapt_dense(name, tensor, dense.get(tensor))
+        model.resume_tables()
+        for name, rows in parts.tables.items():
+            self._adapt_table(name, rows, tables.get(rows))
+        own = {*parts.tensors, *parts.tables}
+        for name in self._entries.keys() - own:
+            if name[0] not in "@~":
+                self._note("removed", name)
+        model.record(forget=self._replaced, values=self._records, run=run)
+        model.drop_unused()
+        print(f"paramo: adapted the cluster's {model.name!r} to this model")
+        for outcome, names in self._report.items():
+            if names:
+                print(f"  {outcome}: {', '.join(names)}", flush=True)
+
+    def _adapt_dense(self, name: str, tensor: Any, rule: Rule | None) -> None:
+        entry, model = self._entries.get(name), self._model
+        shape = shape_of(tensor)
+        table = entry and entry.table and find_table(self._cluster, entry.table)
+        if entry and table and model.dense == "servers":
+            fits = (entry.shape or [1]) == (shape or [1]) or shape == [None]
+            if fits and (
+                rule is None
+                or (entry.placement == "servers" and _has_rule(table, rule))
+            ):
+                return self._note("kept", name)
+        self._replaced.add(name)
+        self._records[VALUE + name] = None
+        old = self._read(name)
+        if old is None:
+            return self._note("initialized", name)
+        if (list(old.shape) or [1]) != (shape or [1]) and shape != [None]:
+            change = f"{list(old.shape)} to {shape}"
+            return self._note("initialized", name, change)
+        self._records[VALUE + name] = values.encode_tensor(old)
+        had_moments = table or name in self._saved
+        if had_moments and tensor in model.parts.names:
+            return self._note("converted", name, "new moments")
+        return self._note("kept", name)
+
+    def _adapt_table(self, name: str, rows: Rows, rule: Rule | None) -> None:
+        entry = self._entries.get(name)
+        is_table = entry is not None and entry.placement == "table"
+        old = find_table(self._cluster, rows.name)
+        weight = None if is_table else self._read(name)
+        if old is None and weight is None:
+            self._replaced.add(name)
+            return self._note("initialized", name)
+        if rule is None:  # another optimizer trains it
+            return self._note("kept", name)
+        rows.rule = rule
+        shrinks = rows.is_bounded and (rows.count or 0) < (
+            (entry and entry.shape[0]) or 0
+        )
+        if old and weight is None and not shrinks and _opens(rows):
+            return self._note("kept", name)
+        self._replaced.add(name)
+        self._records[VALUE + name] = None
+        rows.redirect(self._free_name(rows))
+        if weight is not None and weight.shape[1:] == (rows.dim,):
+            rows.stage_first(weight)
+            rows.create()
+            self._note("converted", name, "to a table, new moments")
+        elif old is not None and weight is None and old.dim == rows.dim:
+            self._note("converted", name, _copy_rows(old, rows))
+        else:
+            self._note("initialized", name, f"now {rows.dim} wide")
+        rows.redirect(rows.name)  # the optimizer opens it
+
+    def _read(self, name: str) -> Tensor | None:
+        if name in self._saved:
+            return self._saved[name]
+        return values.read(self._model.store, self._entries, [name]).get(name)
+
+    def _free_name(self, rows: Rows) -> str:
+        """An interrupted adaptation may have left a table of that name."""
+        taken = {entry.table for entry in self._entries.values()} | {rows.name}
+        stem = rows.name.removesuffix("--b")
+        if not rows.is_bounded and not stem.startswith(f"{self._model.name}."):
+            stem = f"{self._model.name}.{stem}"
+        name = table_name(stem)
+        while name in taken:
+            name = table_name(f"{name}--b")
+        drop_table(self._cluster, name)
+        drop_table(self._cluster, step_count_name(name))
+        return name
+
+    def _note(self, outcome: str, name: str, detail: str = "") -> None:
+        self._report[outcome].append(f"{name} ({detail})" if detail else name)
+
+
+def _has_rule(table: Table, rule: Rule) -> bool:
+    """The rate does not count, because each push scales it."""
+    return table.rule == rule.name and all(
+        key == "lr" or table.rule_params.get(key) == value
+        for key, value in rule.params().items()
+    )
+
+
+def _opens(rows: Rows) -> bool:
+    try:
+        rows.open()
+    except SchemaMismatch:
+        return False
+    rows.redirect(rows.name)
+    return True
+
+
+def _copy_rows(old: Table, rows: Rows) -> str:
+    """Fills the new table of `rows`, and describes the change."""
+    new = rows.open()
+    keeps_moments = old.rule == new.rule
+    for keys, stored, state in old.scan(state=True):
+        inside = keys < rows.count if rows.is_bounded else slice(None)
+        if not keeps_moments:
+            state = {"step": 0 * state["step"], "count": state["count"]}
+        state["count"] = np.maximum(
+            state["count"], new._core.info["admit_after"]
+        )
+        if len(keys[inside]):
+            kept = {key: x[inside] for key, x in state.items()}
+            new.assign(keys[inside], stored[inside], kept)
+    if keeps_moments and rows.has_sparse_adam:
+        steps = StepCount(rows.cluster, step_count_name(old.name)).read()
+        rows.step_count.load({"step": steps})
+    changes = [f"{old.storage} to {new.storage}"] * (old.storage != new.storage)
+    changes += [f"{old.rule} to {new.rule}, new moments"] * (not keeps_moments)
+    return ", ".join(changes) or "other size or options"

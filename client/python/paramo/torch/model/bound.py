@@ -1,0 +1,272 @@
+"""Binds a program's module to the model of the same name in the cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import re
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.errors import ParamoError, SchemaMismatch
+from paramo.torch.messages import ADAPT
+from paramo.torch.model import values
+from paramo.torch.model.manifest import Entry, Manifest, retire
+from paramo.torch.model.parts import Parts, shape_of
+from paramo.torch.model.store import VALUE, ModelStore
+from paramo.torch.names import drop_table, step_count_name, table_name
+from paramo.torch.registry import registry
+from paramo.torch.rows import Rows
+
+
+class BoundModel:
+    """All optimizers of one module share it, under the first one's name.
+
+    Attributes:
+        dense: the placement of the dense layers.
+        stored: the manifest as last read or written.
+        trained: the parameters that open optimizers keep on the servers.
+        users: the number of open optimizers.
+    """
+
+    def __init__(
+        self, cluster: Cluster, name: str, module: nn.Module, dense: str
+    ) -> None:
+        self.cluster, self.module, self.dense = cluster, module, dense
+        self.parts = Parts(module)
+        self.store = ModelStore(cluster, name)
+        self.stored = self.store.manifest()
+        if self.stored and self.stored.name != name:
+            listed = {*self.parts.names.values(), *self.parts.tables}
+            if listed <= self.stored.entries.keys():
+                self.store = ModelStore(cluster, self.stored.name)
+            else:  # the name was that of another model's second optimizer
+                self.stored = None
+        self.name = self.store.name
+        self.is_copy = bool(self.stored and self.stored.origin != self.name)
+        self.values = values.Values(self.store)
+        self.trained: set[Tensor] = set()
+        self.users = 0
+
+    @staticmethod
+    def of(
+        cluster: Cluster, name: str, module: nn.Module, dense: str
+    ) -> BoundModel:
+        """Returns that of an open optimizer of the same module, or a new one."""
+        parameters = Parts(module).all_parameters()
+        for optimizer in registry(cluster).open_optimizers():
+            model: BoundModel | None = optimizer._model
+            if model and model.dense == dense == "servers":
+                if Parts(model.module).all_parameters() == parameters:
+                    return model
+        return BoundModel(cluster, name, module, dense)
+
+    def table_for(self, path: str) -> str:
+        """Returns the default name of the table of a converted module."""
+        return table_name(f"{self.name}.rows.{path}")
+
+    @property
+    def entries(self) -> dict[str, Entry]:
+        return self.stored.entries if self.stored else {}
+
+    def reload(self) -> None:
+        """Reads the manifest, and points the module's tables at its tables."""
+        found = self.store.manifest()
+        self.stored = found if found and found.name == self.name else None
+        self.parts = Parts(self.module)
+        for name, rows in self.parts.tables.items():
+            target = self._table_of(name, rows)
+            if target != rows.name or (rows.is_closed and rows.is_replaced()):
+                rows.redirect(target)
+
+    def resume_tables(self) -> None:
+        """Takes the seeds of existing tables, which a copy has from its source,
+        and the values of embeddings that were stored as frozen parameters."""
+        seeds = {x["name"]: x["seed"] for x in self.cluster.tables()}
+        for name, rows in self.parts.tables.items():
+            entry = self.entries.get(name)
+            if entry and rows.name == entry.table and rows.name in seeds:
+                rows.options["seed"] = seeds[rows.name]
+            elif entry and rows.is_bounded and rows.name not in seeds:
+                for weight in values.read(self.store, {}, [name]).values():
+                    if weight.shape[1:] == (rows.dim,):
+                        rows.stage_first(weight)
+
+    def record(
+        self,
+        tensors: Mapping[str, Entry] | None = None,
+        forget: Collection[str] = (),
+        **others: Any,
+    ) -> None:
+        """Writes the manifest, if the module or `tensors` change it.
+
+        Args:
+            tensors: the entries of parameters that are on the servers.
+            forget: entries to start anew. Their tables stay until
+                `drop_unused`.
+            others: arguments of `ModelStore.write`.
+        """
+
+        def merge(old: Manifest | None) -> dict[str, Entry]:
+            entries = dict(old.entries if old else {})
+            for name in entries.keys() & forget:
+                retire(entries, name)
+            merged = self._merged(entries, tensors or {})
+            self.stored = Manifest(self.name, self.name, self.dense, merged)
+            return merged
+
+        self.store.write(entries=merge, dense=self.dense, **others)
+
+    def save(
+        self,
+        run: Mapping[str, Any],
+        *,
+        thorough: bool = True,
+        has_stepped: bool = True,
+        if_changed: bool = False,
+    ) -> None:
+        """Saves the changed values that no optimizer trains, and `run`.
+
+        Args:
+            has_stepped: before that, parameters that need a gradient may still
+                get an optimizer, and are left out.
+            if_changed: `run` alone is not worth a request.
+        """
+        skipped = set(self.trained)
+        if not has_stepped:
+            skipped |= {p for p in self.parts.names if p.requires_grad}
+        changed = self.values.changed(self.parts, skipped, thorough)
+        tensors, replaced = {}, []
+        for name in changed:
+            if (entry := self.entries.get(name)) and entry.table:
+                if entry.placement == "servers" and (entry.shape or [1]) == (
+                    shape_of(self.parts.tensors[name]) or [1]
+                ):
+                    tensors[name] = entry.table
+                else:
+                    replaced.append(name)
+        if changed or not if_changed:
+            self.values.write(self.parts, changed, tensors, run=run)
+        if replaced:
+            self.record(forget=replaced)
+        if thorough and has_stepped:
+            self._drop_outdated_values()
+
+    def reset(self, names: Collection[str], with_state: bool) -> None:
+        """Drops the tables of these entries, except the module's own tables.
+
+        Args:
+            with_state: also deletes the stored values, the saves and the step.
+        """
+        if self.stored:
+            self.record(forget=names)
+            self.drop_unused()
+        if with_state:
+            self.store.discard_state()
+
+    def drop_unused(self) -> None:
+        """Drops the tables of unused entries, unless the program named them."""
+        unused = {k: x for k, x in self.entries.items() if x.unused}
+        used = {x.table for x in self.entries.values() if not x.unused}
+        used |= {rows.name for rows in self.parts.tables.values()}
+        for entry in unused.values():
+            if (table := entry.table) is None or table in used:
+                continue
+            is_inside = table.startswith(f"{self.name}.")
+            if entry.placement == "servers" or (
+                is_inside and table != entry.declared
+            ):
+                drop_table(self.cluster, step_count_name(table))
+                drop_table(self.cluster, table)
+        if unused:
+            self.store.write(
+                dict.fromkeys(VALUE + name for name in unused),
+                entries=lambda old: old.used() if old else {},
+            )
+            self.stored = self.store.manifest()
+
+    @contextlib.contextmanager
+    def naming_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except ParamoError as error:
+            self.name_parameter(error)
+            raise
+
+    def name_parameter(self, error: ParamoError) -> None:
+        """Adds the program's name for the table that an error is about."""
+        words = {error.table, *re.findall(r"[\w.-]*\w", error.message)}
+        names = {x.table: name for name, x in self.entries.items() if x.table}
+        names |= {rows.name: name for name, rows in self.parts.tables.items()}
+        for table in sorted(words & names.keys())[:1]:
+            if not error.message.startswith(names[table]):
+                error.message = f"{names[table]}: {error.message}"
+            if isinstance(error, SchemaMismatch):
+                error.message = error.message.partition("; open it as")[0]
+                error.hint = ADAPT
+
+    def _table_of(self, name: str, rows: Rows) -> str:
+        entry = self.entries.get(name)
+        if entry and entry.table and entry.placement == "table":
+            if rows.is_bounded or entry.declared == rows.declared:
+                return entry.table
+            # Released layouts do not say what the program called the table.
+            if not entry.declared and entry.table.endswith(rows.declared):
+                return entry.table
+        if rows.is_closed:  # its table may be that of another model
+            return self.table_for(name.removesuffix("weight").rstrip("."))
+        return rows.name if rows.is_bounded else rows.declared
+
+    def _merged(
+        self, old: Mapping[str, Entry], tensors: Mapping[str, Entry]
+    ) -> dict[str, Entry]:
+        new: dict[str, Entry] = {}
+        local = "stored" if self.dense == "servers" else "workers"
+        for name, tensor in self.parts.dense():
+            if (entry := old.get(name)) and entry.table:
+                new[name] = dataclasses.replace(entry, unused=False)
+            else:
+                kind = "parameter" if tensor in self.parts.names else "buffer"
+                new[name] = describe(tensor, kind, local)
+        new |= tensors
+        for name, rows in self.parts.tables.items():
+            new[name] = Entry(
+                "parameter",
+                [rows.count if rows.is_bounded else None, rows.dim],
+                "float32",
+                "table",
+                rows.name,
+                None if rows.is_bounded else rows.declared,
+                name in self.parts.features,
+            )
+        taken = {entry.table for entry in new.values()}
+        for name, entry in old.items():
+            if name.startswith("@"):  # outside the module
+                new.setdefault(name, entry)
+            elif entry.table and entry.table not in taken:
+                key = f"~{entry.table}" if name in new else name
+                new[key] = dataclasses.replace(entry, unused=True)
+            elif entry.placement == "stored" and name not in new:
+                new[name] = dataclasses.replace(entry, unused=True)
+        return new
+
+    def _drop_outdated_values(self) -> None:
+        """Deletes the records of values that have since got a table."""
+        live = {self.parts.names.get(p) for p in self.trained}
+        live |= {k for k, x in self.parts.tables.items() if x.table is not None}
+        if outdated := live & self.store.versions().keys():
+            self.store.write({f"{VALUE}{name}": None for name in outdated})
+
+
+def describe(
+    tensor: Tensor,
+    kind: str,
+    placement: str,
+    table: str | None = None,
+    optimizer: str | None = None,
+) -> Entry:
+    dtype, shape = str(tensor.dtype).removeprefix("torch."), shape_of(tensor)
+    return Entry(kind, shape, dtype, placement, table, optimizer=optimizer)

@@ -1,0 +1,99 @@
+"""Refuses to resume a stored model that the program no longer matches."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from torch import Tensor
+
+from paramo.errors import SchemaMismatch
+from paramo.torch.messages import ADAPT, invalid
+from paramo.torch.model.manifest import Manifest
+from paramo.torch.model.parts import Parts, module_of, shape_of
+
+
+def check_fit(
+    stored: Manifest, parts: Parts, dense: str, held: Collection[Tensor]
+) -> None:
+    """Raises if resuming would omit trained values.
+
+    Args:
+        held: the parameters of the optimizer that is starting.
+    """
+    model, entries = f"the cluster's {stored.name!r}", stored.entries
+    if stored.dense != dense:
+        raise invalid(f'{model} was trained with dense="{stored.dense}"', ADAPT)
+    for name, rows in parts.tables.items():
+        if (entry := entries.get(name)) is None:
+            continue
+        if entry.placement in ("servers", "workers"):
+            raise invalid(
+                f"{model} has {name} as a dense parameter, and this run makes "
+                "it a table",
+                ADAPT,
+            )
+        size = entry.shape[0] or 0
+        if entry.table and rows.is_bounded and (rows.count or 0) < size:
+            raise invalid(
+                f"{module_of(name)} has {rows.count} rows, but {model} has "
+                f"{size}",
+                f"give it at least that size, or {ADAPT}",
+            )
+    for parameter, name in parts.names.items():
+        if (entry := entries.get(name)) is None or entry.table is None:
+            continue
+        if entry.placement == "table":
+            if parameter in held or dense != "servers":
+                raise invalid(
+                    f"{model} has {name} as a table, and this run keeps it "
+                    "dense",
+                    ADAPT,
+                )
+        elif (shape := shape_of(parameter)) != [None] and (shape or [1]) != (
+            entry.shape or [1]
+        ):
+            raise SchemaMismatch(
+                f"{name} has shape {shape}, but {model} has {entry.shape}",
+                action=f"resume {stored.name}",
+                table=entry.table,
+                hint=ADAPT,
+            )
+
+
+def check_complete(
+    stored: Manifest,
+    parts: Parts,
+    held: Collection[Tensor],
+    present: Collection[str],
+) -> None:
+    """Raises InvalidArgument if the cluster has only a part of the model.
+
+    Args:
+        present: the cluster's tables.
+    """
+    labels = {
+        name: module_of(name) if entry.placement == "table" else name
+        for name, entry in stored.used().items()
+        if entry.table in present
+    }
+
+    def lacks(name: str) -> bool:
+        entry = stored.entries.get(name)
+        return entry is None or bool(entry.table and entry.table not in present)
+
+    missing = [
+        module_of(name)
+        for name, rows in parts.tables.items()
+        if lacks(name) and rows.name not in present
+    ]
+    missing += [
+        name
+        for parameter, name in parts.names.items()
+        if parameter in held and parameter.requires_grad and lacks(name)
+    ]
+    if missing:
+        raise invalid(
+            f"the cluster's {stored.name!r} has no {', '.join(missing)}; it "
+            f"has {', '.join(labels.values()) or 'nothing'}",
+            f"resume the same model, or {ADAPT}",
+        )

@@ -1,0 +1,92 @@
+"""Lists a module's parameters, buffers and tables by their names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from torch import Tensor, nn
+
+from paramo.torch import selection
+from paramo.torch.module import TableModule
+from paramo.torch.rows import Rows, by_handle
+
+
+class DenseTensors(Mapping[str, Tensor]):
+    """A model's parameters and persistent buffers, without its tables.
+
+    It avoids `state_dict`, which would download the tables. Each access looks
+    the tensor up again, because modules reassign buffers.
+    """
+
+    def __init__(self, model: nn.Module) -> None:
+        plain = selection.plain_names(model)
+        self._places: dict[str, tuple[Any, str]] = {
+            f"{plain[path]}.{key}".lstrip("."): (held, key)
+            for path, module in model.named_modules()
+            for held in (module._parameters, module._buffers)
+            for key, tensor in held.items()
+            if tensor is not None
+            and id(tensor) not in by_handle
+            and key not in module._non_persistent_buffers_set
+        }
+
+    def __getitem__(self, name: str) -> Any:
+        held, key = self._places[name]
+        return held[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._places)
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+
+class Parts:
+    """A tied parameter has its first name. Wrappers add nothing to names.
+
+    Attributes:
+        tensors: the dense parameters and the buffers.
+        names: of the dense parameters.
+        tables: by the name of their weight.
+        features: the names of those that belong to `EmbeddingBags`.
+    """
+
+    def __init__(self, model: nn.Module) -> None:
+        self.tensors = DenseTensors(model)
+        self.names: dict[Tensor, str] = {
+            parameter: name
+            for parameter, name in selection.parameter_names(model).items()
+            if id(parameter) not in by_handle
+        }
+        self.buffers = [
+            name for name, x in self.tensors.items() if x not in self.names
+        ]
+        self.tables: dict[str, Rows] = {}
+        self.features: set[str] = set()
+        plain = selection.plain_names(model)
+        for path, module in model.named_modules():
+            if isinstance(module, TableModule):
+                for feature, rows in module._rows.items():
+                    name = f"{plain[path]}.{feature}weight".lstrip(".")
+                    self.tables[name] = rows
+                    self.features |= {name} if feature else set()
+
+    def dense(self) -> Iterator[tuple[str, Tensor]]:
+        """Yields the dense parameters and the buffers."""
+        for name in (*self.names.values(), *self.buffers):
+            if (tensor := self.tensors[name]) is not None:
+                yield name, tensor
+
+    def all_parameters(self) -> set[Tensor]:
+        handles = (rows.gradient.handle for rows in self.tables.values())
+        return {*self.names, *handles}
+
+
+def shape_of(tensor: Any) -> list[int | None]:
+    """A lazy module's tensors have none before its first forward pass."""
+    return [None] if nn.parameter.is_lazy(tensor) else list(tensor.shape)
+
+
+def module_of(weight: str) -> str:
+    return weight.removesuffix("weight").rstrip(".") or "the model"

@@ -1,0 +1,75 @@
+"""Decides when a run with dense layers on the servers saves its other state."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paramo.torch import peers
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.decision import Action
+
+
+class Saves:
+    """The first worker saves. Another one takes over if the saves stop.
+
+    Attributes:
+        steps: of the model, over all its runs.
+    """
+
+    def __init__(
+        self, model: BoundModel | None, every: int | None, is_first: bool
+    ) -> None:
+        """Only the first of a model's optimizers records its steps."""
+        self._model, self._every, self._is_first = model, every, is_first
+        self.steps = self._own_steps = 0
+
+    def start(self, action: Action, is_held: bool) -> None:
+        """Continues from the last save, or makes the first one.
+
+        Args:
+            is_held: the model's values must not be written before a step.
+        """
+        if (model := self._model) is None:
+            return
+        job = model.cluster._job
+        if action.keeps:
+            run = model.store.run()
+            self.steps = run.get("step", 0)
+            if job and run.get("job") == job.name:
+                since = job._joined().first_clock - run["job_step"]
+                self.steps += max(since, 0)
+        elif not is_held and self._is_first and peers.is_first(model.cluster):
+            model.save({**self._run(), "phase": None}, has_stepped=False)
+
+    def after_step(self) -> None:
+        self.steps += 1
+        self._own_steps = own = self._own_steps + 1
+        if (model := self._model) is None:
+            return
+        model.values.forget_loads()
+        if self._every and self.steps % self._every == 0:
+            self.save(thorough=False)
+        elif self._every and own < self._every and own & (own - 1) == 0:
+            # Running statistics change most in the first steps.
+            if peers.is_first(model.cluster):
+                model.save(self._run(), thorough=False, if_changed=True)
+
+    def save(self, thorough: bool = True) -> None:
+        if (model := self._model) is None:
+            return
+        if not peers.is_first(model.cluster):
+            behind = self.steps - model.store.run().get("step", 0)
+            if not self._every or behind < 2 * self._every:
+                return
+        model.save(self._run(), thorough=thorough)
+
+    def _run(self) -> dict[str, Any]:
+        if not (self._model and self._is_first):
+            return {}
+        job = self._model.cluster._job
+        job = job if job and job._core else None
+        return {
+            "step": self.steps,
+            "job": job.name if job else None,
+            "job_step": job.step if job else None,
+        }

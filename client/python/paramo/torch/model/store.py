@@ -1,0 +1,178 @@
+"""The records of one model: its manifest, its run and its saved values."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from paramo.cluster import Cluster
+from paramo.errors import NotFound
+from paramo.records import Records
+from paramo.torch.legacy import stored_run
+from paramo.torch.model.manifest import Entry, Manifest
+from paramo.torch.names import drop_table, find_table, table_name
+
+VALUE = "value/"
+REPLICA = ("replica/model", "replica/training")
+
+Changes = Mapping[str, bytes | None]
+
+
+class Phase(enum.Enum):
+    """Of a run whose dense layers are on the workers; any run can be RESET."""
+
+    UNFINISHED = "unfinished"
+    FINISHED = "finished"
+    CONTINUED = "continued"  # it was finished, and has had no leader since
+    RESET = "reset"  # the next workers discard the model
+
+
+class ModelStore:
+    """Reads need only the reader role. Each write is one commit.
+
+    Tables of release 0.3.0 take precedence over the records, because only a
+    rollback brings them back. The first write moves their contents.
+    """
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self.cluster, self.name = cluster, name
+        self.table = table_name(f"{name}.model")
+        self._records = Records(cluster, self.table)
+
+    def manifest(self) -> Manifest | None:
+        """Returns that of the model of which this name is a part, if any."""
+        try:
+            return Manifest.parse(self.cluster.models.show(self.name))
+        except NotFound:
+            return None
+
+    def run(self) -> dict[str, Any]:
+        """Returns the fields of the run's record; none before the first run."""
+        found = self._records.get(["run"])
+        return json.loads(found["run"].value) if found else {}
+
+    def phase(self) -> Phase | None:
+        phase = stored_run.phase(self.cluster, self.name)
+        phase = phase or self.run().get("phase")
+        return Phase(phase) if phase else None
+
+    def versions(self) -> dict[str, int]:
+        """Returns the version of each stored value, by its tensor's name."""
+        return {
+            name.removeprefix(VALUE): info.version
+            for name, info in self._records.list(VALUE).items()
+        }
+
+    def values(self, names: Iterable[str]) -> dict[str, bytes]:
+        found = self._records.get([VALUE + name for name in names])
+        return {k.removeprefix(VALUE): x.value for k, x in found.items()}
+
+    def replica(self, count: int = 2) -> tuple[list[bytes], int] | None:
+        """Returns the first parts of the workers' last save, and its clock."""
+        if saved := stored_run.replica(self.cluster, self.name, count):
+            return saved
+        found = self._records.get(["run", *REPLICA[:count]])
+        if REPLICA[0] not in found:
+            return None
+        clock = json.loads(found["run"].value)["clock"]
+        return [found[name].value for name in REPLICA[:count]], clock
+
+    def has_replica(self) -> bool:
+        return bool(self._records.list(REPLICA[0]) or self.replica(count=0))
+
+    def save_replica(self, parts: Sequence[bytes], **run: Any) -> None:
+        """Replaces all saved values with the result of `Replica.save`."""
+        values = dict.fromkeys(VALUE + name for name in self.versions())
+        saved = dict(zip(REPLICA, parts, strict=True))
+        run |= {"moments": None, "progress": None}
+        self.write({**values, **saved}, run=run)
+
+    def write(
+        self,
+        values: Changes | None = None,
+        *,
+        run: Mapping[str, Any] | None = None,
+        entries: Callable[[Manifest | None], dict[str, Entry]] | None = None,
+        dense: str | None = None,
+    ) -> None:
+        """Commits records, and changes to the run and the manifest.
+
+        Args:
+            values, run: None deletes a record or a field.
+            entries: derives the entries from the manifest. It is called again
+                if another process changes that meanwhile.
+        """
+        self._adopt()
+        while True:
+            changes, expect = dict(values or {}), {}
+            if entries is not None:
+                old = self.manifest()
+                expect["manifest"] = self._version("manifest")
+                if old and old.name != self.name:  # it was a part of that one
+                    old = None
+                elif (old.version if old else 0) not in (0, expect["manifest"]):
+                    continue
+                place = dense or (old.dense if old else "servers")
+                new = Manifest(self.name, self.name, place, entries(old))
+                if old != dataclasses.replace(new, version=expect["manifest"]):
+                    changes["manifest"] = new.encode()
+            if run:
+                found = self._records.get(["run"]).get("run")
+                expect["run"] = found.version if found else 0
+                fields = (json.loads(found.value) if found else {}) | dict(run)
+                changes["run"] = json.dumps(
+                    {k: v for k, v in fields.items() if v is not None}
+                ).encode()
+            if not changes or self._records.commit(changes, expect):
+                return
+
+    def discard_state(self) -> None:
+        """Deletes all but the manifest, and a reset that is yet to finish."""
+        self._adopt()
+        changes = dict.fromkeys(self._records.list().keys() - {"manifest"})
+        if self.phase() is Phase.RESET:
+            changes["run"] = json.dumps({"phase": Phase.RESET.value}).encode()
+        if changes:
+            self._records.commit(changes)
+
+    def make_part_of(self, owner: str) -> None:
+        """Makes this name, that of a further optimizer, refer to `owner`."""
+        self._adopt()
+        fields = {"format": 1, "origin": self.name, "part_of": owner}
+        self._records.commit({"manifest": json.dumps(fields).encode()})
+
+    def _version(self, name: str) -> int:
+        found = self._records.list(name).get(name)
+        return found.version if found else 0
+
+    def _adopt(self) -> None:
+        released = [
+            table
+            for table in stored_run.tables(self.name)
+            if find_table(self.cluster, table)
+        ]
+        if not released:
+            return
+        # Whichever process commits first has read all of the released tables.
+        expect = {name: self._version(name) for name in ("manifest", "run")}
+        changes: dict[str, bytes | None] = {}
+        run = self.run()
+        if (manifest := self.manifest()) and manifest.released:
+            changes = dict.fromkeys(VALUE + name for name in self.versions())
+            changes["manifest"], run = manifest.encode(), {}
+        if phase := self.phase():
+            run["phase"] = phase.value
+        if saved := stored_run.replica(self.cluster, self.name, 2):
+            changes |= dict(zip(REPLICA, saved[0], strict=True))
+            run |= {"clock": saved[1], "step": stored_run.steps(saved[0][1])}
+        elif "clock" not in run:
+            changes |= dict.fromkeys(REPLICA)
+        changes["run"] = json.dumps(run).encode()
+        if not all(find_table(self.cluster, table) for table in released):
+            return self._adopt()
+        self._records.commit(changes, expect)
+        for table in released:
+            drop_table(self.cluster, table)

@@ -1,0 +1,172 @@
+"""Saves and loads the tensors of a model that no optimizer keeps current."""
+
+from __future__ import annotations
+
+import io
+import zlib
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_map_only
+
+from paramo.cluster import Cluster
+from paramo.dense import Dense
+from paramo.model_state import assign
+from paramo.torch.messages import warn
+from paramo.torch.model.manifest import Entry
+from paramo.torch.model.parts import Parts
+from paramo.torch.model.store import VALUE, ModelStore
+from paramo.torch.names import find_table
+
+
+def encode(value: Any) -> bytes:
+    """Serializes containers of tensors and numbers."""
+    stream = io.BytesIO()
+    torch.save(tree_map_only(np.generic, lambda x: x.item(), value), stream)
+    return stream.getvalue()
+
+
+def decode(data: Any) -> Any:
+    """Reverses `encode`, with tensors on the CPU. It runs no code of `data`."""
+    return torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
+
+
+def encode_tensor(tensor: Tensor) -> bytes | None:
+    """Returns None for a tensor that has no plain values of its own."""
+    if nn.parameter.is_lazy(tensor) or tensor.is_meta:
+        return None
+    plain = tensor.detach().cpu().clone()  # a view would save all its storage
+    return encode(plain) if type(plain) is Tensor else None
+
+
+def open_tensor(cluster: Cluster, name: str) -> Dense:
+    return Dense(cluster, name, {"": cluster._core.open_tensor(name)})
+
+
+def read(
+    store: ModelStore, entries: Mapping[str, Entry], names: Iterable[str]
+) -> dict[str, Tensor]:
+    """Returns those of the named values that the cluster has."""
+    cluster, found, others = store.cluster, {}, []
+    for name in names:
+        entry = entries.get(name)
+        table = find_table(cluster, entry.table) if entry and entry.table else None
+        if entry is None or table is None:
+            others.append(name)
+        elif entry.placement == "servers":
+            values = open_tensor(cluster, table.name).pull(codec="f32")[""]
+            found[name] = torch.from_numpy(values)
+            if not entry.shape:
+                found[name] = found[name].reshape(())
+        elif count := entry.shape[0]:
+            keys = np.arange(count, dtype=np.uint64)
+            found[name] = torch.from_numpy(table.pull(keys, codec="f32"))
+    stored = store.values(others) if others else {}
+    return found | {name: decode(data) for name, data in stored.items()}
+
+
+def put(name: str, tensor: Any, values: Tensor) -> None:
+    """Copies a stored value into the program's tensor, if it fits."""
+    if nn.parameter.is_lazy(tensor):
+        tensor.materialize(values.shape)
+    if tensor.shape == values.shape or tensor.numel() == values.numel() == 1:
+        if tensor.layout == torch.strided:
+            assign(tensor, values.reshape(tensor.shape))
+        else:
+            tensor.detach().copy_(values)
+    else:
+        warn(
+            f"{name} has shape {list(tensor.shape)}, but the cluster has "
+            f"{list(values.shape)}, so it keeps the program's values"
+        )
+
+
+class Values:
+    """Buffers, frozen parameters, and parameters outside all optimizers.
+
+    Each is a record, unless it has a tensor from earlier training.
+    """
+
+    def __init__(self, store: ModelStore) -> None:
+        self._store = store
+        self._checksums: dict[str, int] = {}  # of what the cluster has
+        self._versions: dict[str, tuple[int, int]] = {}
+        # The program's values of parameters that another optimizer may reset.
+        self._displaced: dict[Tensor, Tensor] = {}
+
+    def load(
+        self, parts: Parts, entries: Mapping[str, Entry], names: Iterable[str]
+    ) -> None:
+        """Skips the values that this process has loaded or saved before."""
+        wanted = [name for name in names if name not in self._checksums]
+        for name, values in read(self._store, entries, wanted).items():
+            tensor = parts.tensors[name]
+            if tensor.requires_grad and not nn.parameter.is_lazy(tensor):
+                self._displaced[tensor] = tensor.detach().cpu().clone()
+            put(name, tensor, values)
+            if tensor.shape == values.shape:
+                self.mark_saved(name, tensor)
+
+    def undo_load(self, parameters: Iterable[Tensor]) -> None:
+        for parameter in parameters:
+            if parameter in self._displaced:
+                assign(parameter, self._displaced.pop(parameter))
+
+    def forget_loads(self) -> None:
+        self._displaced.clear()
+
+    def mark_saved(self, name: str, tensor: Tensor) -> None:
+        if data := encode_tensor(tensor):
+            self._checksums[name] = zlib.crc32(data)
+            self._versions[name] = _version(tensor)
+
+    def changed(
+        self, parts: Parts, skipped: Collection[Tensor], thorough: bool
+    ) -> dict[str, bytes]:
+        """Returns the values that differ from the cluster's, encoded.
+
+        Without `thorough`, it misses writes to a parameter through `.data`.
+        """
+        changed = {}
+        for name, tensor in parts.dense():
+            if tensor in skipped:
+                self._checksums.pop(name, None)
+            elif (
+                thorough
+                or tensor not in parts.names
+                or name not in self._checksums
+                or self._versions[name] != _version(tensor)
+            ):
+                data = encode_tensor(tensor)
+                if data and zlib.crc32(data) != self._checksums.get(name):
+                    changed[name] = data
+        return changed
+
+    def write(
+        self,
+        parts: Parts,
+        changed: Mapping[str, bytes],
+        tensors: Mapping[str, str],
+        **others: Any,
+    ) -> None:
+        """Saves the result of `changed`.
+
+        Args:
+            tensors: the table of each value that has one.
+            others: arguments of `ModelStore.write`.
+        """
+        for name in changed.keys() & tensors.keys():
+            values = torch.atleast_1d(decode(changed[name])).float()
+            open_tensor(self._store.cluster, tensors[name]).assign({"": values})
+        records = {VALUE + k: x for k, x in changed.items() if k not in tensors}
+        self._store.write(records, **others)
+        for name, data in changed.items():
+            self._checksums[name] = zlib.crc32(data)
+            self._versions[name] = _version(parts.tensors[name])
+
+
+def _version(tensor: Tensor) -> tuple[int, int]:
+    return id(tensor), 0 if tensor.is_inference() else tensor._version

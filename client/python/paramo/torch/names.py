@@ -1,0 +1,41 @@
+"""Names of tables."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+
+from paramo.cluster import Cluster
+from paramo.errors import NotFound
+from paramo.table import Table
+
+
+def digest(text: str) -> int:
+    return int(hashlib.sha256(text.encode()).hexdigest()[:15], 16)
+
+
+def table_name(name: str) -> str:
+    """Maps any feature name to a valid, distinct table name."""
+    if re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,127}", name):
+        return name
+    stem = re.sub(r"[^a-z0-9._-]", "_", name.lower()).lstrip("._-")
+    return f"{stem[:80] or 't'}-{digest(name):x}"
+
+
+def step_count_name(table: str) -> str:
+    return table_name(f"{table}.steps")
+
+
+def find_table(cluster: Cluster, name: str) -> Table | None:
+    try:
+        return cluster.table(name)
+    except NotFound:
+        return None
+
+
+def drop_table(cluster: Cluster, name: str) -> None:
+    """Drops a table, unless another process has."""
+    try:
+        cluster._core.drop_table(name)
+    except NotFound:
+        return
