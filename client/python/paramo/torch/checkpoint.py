@@ -97,13 +97,7 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
     if "snapshot" in entries:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
         peers.once(rows.cluster, lambda: _restore(rows, name, url, table))
-        rows.step_count.forget()
-        rows.was_loaded = True
-        restored = rows.cluster.table(rows.name)
-        rows.options["seed"] = restored._core.info["seed"]
-        rows.staged, rows._initial, rows.existing = None, restored, "resume"
-        if rows.table is not None:
-            rows.open()
+        rows.note_restore()
         return
     values = entries.get("weight", entries.get("values", torch.empty(0)))
     keys = entries.get("keys", torch.arange(len(values)))

@@ -104,7 +104,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         starts_empty = per_table.choose_init(module, plain[path], extra)
         rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
         if starts_empty:
-            per_table.discard_values(rows, module.padding_idx)
+            rows.discard_staged(kept=module.padding_idx)
         if own is not None:
             rows.follow(own)
         if tables is not None:

@@ -16,7 +16,6 @@ from paramo.torch.legacy import plain_step
 from paramo.torch.lookup import Bags, Gradients, Output, check_keys
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.module import TableModule
-from paramo.torch.padding import Padding
 from paramo.torch.reads import reads
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.names import digest
@@ -57,19 +56,16 @@ class _SingleTable(TableModule):
         name = name or registry(self.cluster).unused_name("embedding")
         rows = self._rows[""] = Rows(self.cluster, name, embedding_dim, rule, {
             **options, "init": init or Normal(1),
-            "seed": digest(f"{seed} {name}")}, num_embeddings)
-        rows.existing = existing
+            "seed": digest(f"{seed} {name}")}, num_embeddings, existing=existing)
         if _weight is not None and not _weight.is_meta:
-            rows.staged = (torch.arange(len(_weight), device="cpu"),
-                           _weight.detach().cpu().float())
+            rows.stage((torch.arange(len(_weight), device="cpu"),
+                        _weight.detach().cpu().float()))
         elif padding_idx is not None:
-            rows.staged = (torch.tensor([padding_idx], device="cpu"),
-                           torch.zeros(1, embedding_dim, dtype=torch.float32,
-                                       device="cpu"))
-        if padding_idx is not None and rows.staged is not None:
-            rows.padding = Padding(padding_idx, torch.zeros(
-                embedding_dim, dtype=torch.float32, device="cpu"))
-            rows.padding.note(*rows.staged)
+            rows.stage((torch.tensor([padding_idx], device="cpu"),
+                        torch.zeros(1, embedding_dim, dtype=torch.float32,
+                                    device="cpu")))
+        if padding_idx is not None:
+            rows.keep_padding(padding_idx)
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)
@@ -258,9 +254,7 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
         _weight=weight, device=weight.device, dtype=weight.dtype,
         _converts=True, **options)
     rows = table._rows[""]
-    rows.is_uploaded = not weight.is_meta
     rows.take_over(weight)
-    rows.is_bounded = True
     _expect_optimizers(rows)
     classes: Any = type(module), type(table)
     module.__class__ = _table_class(*classes)

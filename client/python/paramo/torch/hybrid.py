@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import weakref
 import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
@@ -17,7 +16,7 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition
 from paramo.job import Job
 from paramo.rules import BSP, Sync
-from paramo.torch import combined, optimizer_state
+from paramo.torch import combined
 from paramo.torch.agenda import Agenda, Kind
 from paramo.torch.gradient import sample
 from paramo.torch.hybrid_run import HybridRun
@@ -25,11 +24,10 @@ from paramo.torch.loop_checks import read_ahead_error
 from paramo.torch.member import Request
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model.values import decode, encode
-from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
+from paramo.torch.pipeline import Pipeline
+from paramo.torch.prefetcher import KeysOf, PrefetchedLoader
 from paramo.torch.registry import registry
 from paramo.torch.replicated import ReplicatedOptimizer
-from paramo.torch.steps import Steps
-from paramo.torch.table_set import TableSet
 
 T = TypeVar("T")
 
@@ -71,8 +69,8 @@ class HybridOptimizer(ReplicatedOptimizer):
                 f'dense="allreduce" does not support {given[0]}',
                 "see the hybrid in docs/collectives.md",
             )
-        self._tables = TableSet(cluster, self, optimizer, existing)
-        self._steps = Steps(cluster)
+        self._pipeline = Pipeline(cluster, self, optimizer, existing)
+        self._tables = self._pipeline.tables
         self._thread = threading.get_ident()
         super().__init__(
             model,
@@ -113,7 +111,7 @@ class HybridOptimizer(ReplicatedOptimizer):
             closure, examples = None, closure
         with torch.enable_grad():
             result = closure() if closure else None
-        self._steps.catch_up()
+        self._pipeline.steps.catch_up()
         self._backward.before_step()
         if not self._member.is_current:
             self._count_step()
@@ -121,20 +119,16 @@ class HybridOptimizer(ReplicatedOptimizer):
         is_finite = self._unscale()
         self._tables.bind()
         weight = self._backward.weight if self._backward.is_counted else 0
-        parts = self._tables.push_parts() if is_finite and weight else []
-        self._run.job._examples = _round_weight(weight)
         self._checks.is_pushing = True
         try:
-            self._steps.send(
-                parts,
-                [],
+            self._pipeline.push(
+                bool(is_finite and weight),
+                _round_weight(weight),
                 result if loss is None else loss,
                 lambda: self._end_step(is_finite, examples),
             )
         finally:
             self._checks.is_pushing = False
-        for rows in self._tables.adopted:  # the program may never zero them
-            rows.gradient.mark_sent()
         self._run.save_early()
         return result
 
@@ -151,12 +145,11 @@ class HybridOptimizer(ReplicatedOptimizer):
         """
         if getattr(loader, "gi_code", None) is self._batches.__code__:
             raise read_ahead_error()
-        return prefetched(self._cluster, self._steps, loader, staleness, keys)
+        return self._pipeline.prefetch(loader, staleness, keys)
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def zero_grad(self, set_to_none: bool = True) -> None:
-        self._steps.catch_up()
-        self._tables.zero_grad(set_to_none)
+        self._pipeline.zero_grad(set_to_none)
         super().zero_grad(set_to_none)
 
     def average_gradients(self, examples: int | None = None) -> None:
@@ -166,30 +159,22 @@ class HybridOptimizer(ReplicatedOptimizer):
         are those of `weigh`; `examples` is accepted as in `step`.
         """
         self._backward.before_step()
-        tables = {rows.name: rows.gradient for rows in self._tables.groups()}
         weight = self._backward.weight if self._backward.is_counted else 0
-        own = {name: x.get() if weight else None for name, x in tables.items()}
+        own = self._pipeline.gradients() if weight else {}
         request = Request(Kind.ROWS, weight=weight, data=encode(own))
         if outcome := self._perform(request):
             ranks, agenda = list(map(decode, outcome.parts)), outcome.agenda
-            weights: Any = [agenda.headers[x].weight for x in agenda.ranks]
-            for name, gradient in tables.items():
-                gradient.set_mean([rank.get(name) for rank in ranks], weights)
+            weights = [agenda.headers[x].weight for x in agenda.ranks]
+            self._pipeline.set_mean(ranks, weights)
 
     def _takes_loads(self) -> bool:
         return bool(self._checks.steps) or not self._joined_at
 
     def _save_moments(self) -> dict[str, Any]:
-        self._steps.drain()
-        return optimizer_state.save(
-            self._cluster, self.optimizer, None, self._tables
-        )
+        return self._pipeline.save_moments()
 
     def _load_moments(self, state_dict: dict[str, Any]) -> None:
-        self._steps.drain()
-        optimizer_state.load(
-            self._cluster, self.optimizer, None, self._tables, state_dict
-        )
+        self._pipeline.load_moments(state_dict)
 
     def _make_run(
         self, existing: str | None, checkpoint_steps: int | None
@@ -217,24 +202,17 @@ class HybridOptimizer(ReplicatedOptimizer):
                 hint="to continue from the checkpoint, restart all workers",
             )
         self._run.open_tables()
-        for module in registry(self._cluster).bags:
-            module._attach()
+        self._pipeline.adopt_bags()
 
     @contextlib.contextmanager
     def _registered(self) -> Iterator[None]:
-        shared = registry(self._cluster)
-        shared.names.add(self.name)
-        shared.optimizers.append(weakref.ref(self))
-        shared.before_assign = self._before_assign
+        self._pipeline.open(self.name)
+        registry(self._cluster).before_assign = self._before_assign
         try:
             yield
         finally:
-            shared.before_assign = None
-            shared.optimizers.remove(weakref.ref(self))
-            shared.names.discard(self.name)
-            self._tables.close()
-            for module in shared.bags:
-                module._attach()
+            registry(self._cluster).before_assign = None
+            self._pipeline.close(self.name)
 
     def _finish(self) -> None:
         self._cluster._before_write()

@@ -194,7 +194,7 @@ class HybridRun(Run):
         steps, own = steps_of(saved), self._replica.progress.steps
         now, clock = self.job._core.first_clock, saved[2]
         tables: int | None = None  # their step, if it is known
-        if own and any(map(_is_restored, self._own_rows())):
+        if own and any(rows.is_restored for rows in self._own_rows()):
             tables = own
         elif phase is Phase.CONTINUED or (self._model.is_copy and not now):
             tables = steps
@@ -223,7 +223,7 @@ class HybridRun(Run):
     def _check_own_rows(self) -> None:
         """Warns of tables that this worker's checkpoint does not give."""
         for rows in self._own_rows():
-            if rows.staged is None and not _is_restored(rows):
+            if rows.staged is None and not rows.is_restored:
                 warn(
                     "the dense layers start from this worker's checkpoint of "
                     f"step {self._replica.progress.steps}, but {rows.name} "
@@ -243,7 +243,7 @@ class HybridRun(Run):
     def _keep_rows(self) -> None:
         self._tables.existing = "resume"
         for rows in self._own_rows():
-            rows.existing = "resume"
+            rows.resume()
 
     def _call(self, function: str) -> str:
         return f"paramo.torch.{function}({self._name!r})"
@@ -256,8 +256,3 @@ class HybridRun(Run):
             yield
         finally:
             self._cluster._job = self.job
-
-
-def _is_restored(rows: Rows) -> bool:
-    """Whether `load_state_dict` has restored the table from a snapshot."""
-    return rows.existing == "resume" and rows._initial is not None

@@ -72,7 +72,7 @@ class Lookup:
         count = self.rows.count
         if not count or self._highest < count:
             return
-        self.rows.has_outside_keys = not self.rows.is_bounded
+        self.rows.note_outside_key()
         if self.rows.is_bounded:
             key = self._highest - (self._highest >> 63 << 64)
             raise IndexError(
@@ -93,8 +93,7 @@ class Lookup:
 
     def add_gradient(self, grad: Tensor) -> None:
         """Accumulates `grad`, [u, dim], for the table's next step."""
-        self.rows.gradient.add(self.keys, grad)
-        self.rows.planned = self.planned()
+        self.rows.add_gradient(self.keys, grad, self.planned())
 
     def planned(self) -> PlannedKeys:
         return PlannedKeys(self.keys, self.table, self.plan)

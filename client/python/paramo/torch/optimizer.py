@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import inspect
 import threading
-import weakref
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
@@ -22,13 +21,12 @@ from paramo.torch.dense_set import DenseSet
 from paramo.torch.messages import check_count, check_existing, invalid, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.saves import Saves
-from paramo.torch.prefetcher import KeysOf, PrefetchedLoader, prefetched
+from paramo.torch.pipeline import Pipeline
+from paramo.torch.prefetcher import KeysOf, PrefetchedLoader
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.rows import Rows
 from paramo.torch.startup import Startup
 from paramo.torch.step_checks import StepChecks
-from paramo.torch.steps import Steps
-from paramo.torch.table_set import TableSet
 from paramo.torch.virtual import Virtual
 
 T = TypeVar("T")
@@ -94,21 +92,21 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._cluster = cluster or default_cluster()
         self._registry = registry(self._cluster)
         self.name = name or self._registry.unused_name("dense")
-        self._registry.names.add(self.name)
         self._job: Job | None = None
-        self._steps = Steps(self._cluster)
         bound = self._model = None if model is None else BoundModel.of(
             self._cluster, self.name, model, "servers")
         self._dense = DenseSet(self._cluster, self.name, optimizer, bound,
                                options)
         self._saves = Saves(bound, checkpoint_steps, self._dense.is_first)
-        self._tables = TableSet(self._cluster, self, optimizer, existing)
+        pipeline = self._pipeline = Pipeline(self._cluster, self, optimizer,
+                                             existing, self._dense)
+        self._tables, self._steps = pipeline.tables, pipeline.steps
         self._startup = Startup(self._cluster, self.name, self._dense,
                                 self._tables)
         self._checks = StepChecks(self._cluster, self.name, optimizer,
                                   self._dense, self._tables, model)
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
-        self._registry.optimizers.append(weakref.ref(self))
+        pipeline.open(self.name)
         self._is_started = False
         self._thread = threading.get_ident()
         try:
@@ -172,20 +170,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._tables.bind()
         is_valid = self._dense.upload_changes(self._steps)
         self._checks.before_step(is_first=not self._steps.count)
-        parts = ([*self._tables.push_parts(), *self._dense.push_parts()]
-                 if is_valid else [])
-        if job := self._cluster._job:
-            job._examples = examples
-        try:
-            ack = self._steps.send(parts, list(self._dense.remotes.values()),
-                                   loss)
-        except ParamoError as error:
-            if self._model:
-                self._model.name_parameter(error)
-            raise
+        ack = self._pipeline.push(is_valid, examples, loss)
         self._saves.after_step()
-        for rows in self._tables.adopted:  # the program may never zero them
-            rows.gradient.mark_sent()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = True
         return result if closure else ack
@@ -206,12 +192,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: `staleness` is not an integer from 0 to 16.
         """
-        return prefetched(self._cluster, self._steps, loader, staleness, keys)
+        return self._pipeline.prefetch(loader, staleness, keys)
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def zero_grad(self, set_to_none: bool = True) -> None:
-        self._steps.catch_up()
-        self._tables.zero_grad(set_to_none)
+        self._pipeline.zero_grad(set_to_none)
         self.optimizer.zero_grad(set_to_none)
 
     def average_gradients(self, examples: int = 1) -> None:
@@ -220,18 +205,16 @@ class DistributedOptimizer(torch.optim.Optimizer):
         All workers call it before they clip or unscale.
         """
         dense = self._dense.parameters()
-        tables = {rows.name: rows.gradient for rows in self._tables.groups()}
         ranks = peers.gather(self._cluster, (
             int(examples),
             [None if p.grad is None else p.grad.to_dense() for p in dense],
-            {name: gradient.get() for name, gradient in tables.items()}))
+            self._pipeline.gradients()))
         counts = [rank[0] for rank in ranks]
         for index, parameter in enumerate(dense):
             terms = [grads[index].to(parameter.device) * (count / sum(counts))
                      for count, grads, _ in ranks if grads[index] is not None]
             parameter.grad = torch.stack(terms).sum(0) if terms else None
-        for name, gradient in tables.items():
-            gradient.set_mean([rank[2].get(name) for rank in ranks], counts)
+        self._pipeline.set_mean([rank[2] for rank in ranks], counts)
         self._checks.averaged = True
 
     def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
@@ -249,10 +232,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def state_dict(self) -> dict[str, Any]:
         """Returns PyTorch's format, with the moments from the servers."""
-        self._steps.drain()
-        self._tables.bind()
-        return optimizer_state.save(self._cluster, self.optimizer, self._dense,
-                                    self._tables)
+        return self._pipeline.save_moments()
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Loads the state of this class or of the wrapped one.
@@ -263,9 +243,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._steps.drain()
         self._startup.settle()
         self._startup.has_loaded_moments = True
-        self._tables.bind()
-        optimizer_state.load(self._cluster, self.optimizer, self._dense,
-                             self._tables, state_dict)
+        self._pipeline.load_moments(state_dict)
 
     def checkpoint(self) -> None:
         """Saves the model's buffers, frozen parameters and step.
@@ -303,7 +281,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         return self
 
     def __exit__(self, *error: Any) -> None:
-        if weakref.ref(self) not in self._registry.optimizers:
+        if not self._pipeline.is_open:
             return
         try:
             if error[0] is None and not self._cluster.closed:
@@ -320,14 +298,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._leave(error)
 
     def _leave(self, error: tuple[Any, ...]) -> None:
-        self._registry.optimizers.remove(weakref.ref(self))
-        self._registry.names.discard(self.name)
-        unsent = self._tables.close()
+        unsent = self._pipeline.close(self.name)
         if self._model and self._is_started:
             self._model.users -= 1
         self._dense.close()
-        for module in self._registry.bags:
-            module._attach()
         if self._job is not None:
             self._registry.job_users[self._job] -= 1
             if not self._registry.job_users[self._job]:
@@ -355,8 +329,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._share([p for p in self._dense.parameters()
                          if not p.requires_grad])
         self._startup.load()
-        for module in self._registry.bags:
-            module._attach()
+        self._pipeline.adopt_bags()
         for parameter in self._dense.remotes if resumed else ():
             self.optimizer.state.pop(parameter, None)
         if not self._startup.holds_own:
@@ -389,10 +362,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _after_load(self) -> None:
         """Uploads the dense parameters that belong to newly loaded rows."""
-        loaded = [rows for rows in self._tables.groups() if rows.was_loaded]
-        for rows in loaded:
-            rows.was_loaded = False
-        if loaded:
+        if sum(rows.take_load() for rows in self._tables.groups()):
             self._startup.settle()
             if self._dense.upload_changes(self._steps):
                 self._saves.save()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import enum
 import uuid
 import weakref
 from collections.abc import Callable
@@ -51,38 +52,50 @@ class PlannedKeys(NamedTuple):
     plan: _core.KeyPlan
 
 
-class Rows:
-    """One table with its gradient.
+class State(enum.Enum):
+    """A table cannot be created before its rule is known, which may be at the
+    first step. Until then it is STAGED: loaded rows are in this process, and
+    other keys are read from an empty table with the same initializer.
+    """
 
-    A table cannot be created before its rule is known, which may be at the
-    first step. Until then, loaded rows are `staged` in this process, and other
-    keys are read from an empty table with the same initializer.
+    STAGED = enum.auto()
+    BOUND = enum.auto()  # to a table in the cluster
+    CLOSED = enum.auto()  # converted, and its optimizer is closed
+    READ_ONLY = enum.auto()  # attached
+
+
+class Rows:
+    """One table with its gradient. Other code only reads its attributes.
+
+    Args:
+        existing: what to do with rows that the cluster has.
+        pushes_in_backward: while it has no owner.
+        unscaled: the module removes the loss scale itself.
     """
 
     def __init__(self, cluster: Cluster, name: str, dim: int,
                  rule: Rule | None, options: dict[str, Any],
-                 count: int | None = None) -> None:
-        self.cluster = cluster
+                 count: int | None = None, *, existing: str | None = None,
+                 pushes_in_backward: bool = False,
+                 unscaled: bool = False) -> None:
+        self.cluster, self.state = cluster, State.STAGED
         self.name = self.declared = table_name(name)  # see `redirect`
         self.dim = dim
         self.options = options
         self.rule = rule
         self.has_own_rule = rule is not None
-        self.existing: str | None = None
+        self.existing = existing
         self.table: Table | None = None
         self.staged: Sparse | None = None  # sorted by key
         self.padding: Padding | None = None
         # Returns the optimizer that pushes the gradient, if it is known.
         self.owner: Callable[[], Any] = lambda: None
-        self.pushes_in_backward = False  # while it has no owner
-        self.unscaled = False  # the module removes the loss scale itself
+        self.pushes_in_backward, self.unscaled = pushes_in_backward, unscaled
         self.is_copy = False
         self.count = count  # num_embeddings
         self.is_bounded = False  # keys must be below `count`
         self.has_outside_keys = False  # a lookup had one beyond `count`
         self.is_uploaded = False  # all its rows came from a local weight
-        self.is_read_only = False
-        self.is_closed = False  # converted, and its optimizer is closed
         self.was_loaded = False  # since its last step
         self.was_resumed = False  # and has not been trained here since
         # Has the rule and the rate, although another optimizer sends the steps.
@@ -111,6 +124,7 @@ class Rows:
 
     def take_over(self, weight: Tensor) -> None:
         """Makes a converted module's weight the weight of this table."""
+        self.is_bounded, self.is_uploaded = True, not weight.is_meta
         by_handle[id(weight)] = by_handle.pop(id(self.gradient.handle))
         self.gradient.handle = self.gradient.handle.replace(weight)
 
@@ -119,6 +133,74 @@ class Rows:
         self._followed, self.has_own_rule = optimizer, True
         self.rule = translate.rule_of(optimizer, optimizer.param_groups[0])
 
+    @property
+    def is_closed(self) -> bool:
+        return self.state is State.CLOSED
+
+    def drive(self, owner: Callable[[], Any], existing: str | None) -> None:
+        """Gives it to an optimizer, whose `existing` is the default."""
+        self.owner, self.existing = owner, self.existing or existing
+
+    def release(self, closes: bool = False) -> None:
+        """Takes it from its optimizer."""
+        self.owner = lambda: None
+        if closes and self.is_bounded:
+            self.state = State.CLOSED
+
+    def resume(self) -> None:
+        """Keeps the cluster's rows, whatever the program has asked for."""
+        self.existing = "resume"
+
+    def use_seed(self, seed: int) -> None:
+        self.options["seed"] = seed
+
+    def use_rule(self, rule: Rule) -> None:
+        self.rule = rule
+
+    def stage(self, rows: Sparse | None) -> Sparse | None:
+        """Replaces the rows that only this process has; returns the old ones."""
+        staged, self.staged = self.staged, rows
+        return staged
+
+    def discard_staged(self, kept: int | None) -> None:
+        """Starts a converted table without its module's rows, but for one."""
+        staged, self.is_uploaded = self.stage(None), False
+        if staged is not None and kept is not None:
+            keys = torch.tensor([kept], device="cpu")
+            self.staged = keys, staged[1][keys]
+
+    def keep_padding(self, key: int) -> None:
+        """Call this once the first rows are staged."""
+        if self.staged is not None:
+            self.padding = Padding(key, torch.zeros_like(self.staged[1][0]))
+            self.padding.note(*self.staged)
+
+    def note_restore(self) -> None:
+        """Follows a restore that has replaced the table."""
+        self.step_count.forget()
+        self._initial = self.cluster.table(self.name)
+        self.use_seed(self._initial._core.info["seed"])
+        self.staged, self.existing, self.was_loaded = None, "resume", True
+        if self.table is not None:
+            self.open()
+
+    @property
+    def is_restored(self) -> bool:
+        return self.existing == "resume" and self._initial is not None
+
+    def take_load(self) -> bool:
+        """Returns whether rows were loaded since the last step or call."""
+        loaded, self.was_loaded = self.was_loaded, False
+        return loaded
+
+    def note_outside_key(self) -> None:
+        self.has_outside_keys = not self.is_bounded
+
+    def add_gradient(self, keys: Tensor, grad: Tensor,
+                     planned: PlannedKeys | None) -> None:
+        self.gradient.add(keys, grad)
+        self.planned = planned
+
     def redirect(self, name: str) -> None:
         """Uses another table from now on, such as that of a model's copy."""
         if self.is_closed and self.is_replaced():
@@ -126,6 +208,8 @@ class Rows:
         elif self.is_closed and name != self.name:
             self.staged, self.existing = self.stored(), None
         self.name, self.table, self._initial = name, None, None
+        if self.state is State.BOUND:
+            self.state = State.STAGED
         self.step_count = StepCount(self.cluster, step_count_name(name))
         self.checks.moments_loaded()
         if self.pushes_in_backward:
@@ -144,10 +228,10 @@ class Rows:
         self.write(torch.arange(len(weight)), weight)
 
     def read_from(self, table: Table) -> None:
-        self.table, self.staged, self.is_read_only = table, None, True
+        self.table, self.staged, self.state = table, None, State.READ_ONLY
 
     def check_writable(self) -> None:
-        if self.is_read_only:
+        if self.state is State.READ_ONLY:
             raise invalid(f"{self.name} was opened read-only by attach",
                           "load or train a model that is not attached")
 
@@ -223,6 +307,8 @@ class Rows:
                 raise
             self.rule = translate.with_row_steps(self.rule)  # an older cluster
             return self.open()
+        if self.state is State.STAGED:
+            self.state = State.BOUND
         return self.table
 
     def check_options(self) -> None:
@@ -260,7 +346,7 @@ class Rows:
     def bind(self, optimizer: torch.optim.Optimizer, group: Group) -> None:
         """Creates the table for an optimizer. All workers call this."""
         self.check_writable()
-        self.is_closed = False
+        self.state = State.STAGED if self.table is None else State.BOUND
         if not self._first_lr:
             # A warm-up by hand has changed the group's rate before any step.
             default = translate.member(optimizer, group).defaults.get("lr")

@@ -141,7 +141,7 @@ def attach(model: nn.Module, name: str = "dense",
         entry = entries.get(key)
         if (entry and entry.table and entry.declared == rows.declared
                 and rows.cluster is cluster):
-            rows.options["seed"] = cluster.table(entry.table)._core.info["seed"]
+            rows.use_seed(cluster.table(entry.table)._core.info["seed"])
             rows.redirect(entry.table)
     model.eval().requires_grad_(False)
     return attached

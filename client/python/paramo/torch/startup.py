@@ -99,11 +99,11 @@ class Startup:
             if rows.staged is not None and rows.is_bounded
         }
         for rows in own:
-            rows.existing = rows.existing or "resume"
+            rows.drive(rows.owner, "resume")
         self._tables.bind()
         for rows, (keys, values) in own.items():
             if not rows.pull(keys).equal(values):
-                rows.staged = keys, values
+                rows.stage((keys, values))
         for remote, values in self._dense.pull():
             remote.take_as_base(values)
         self._holds_own = any(rows.staged for rows in own) or any(
@@ -138,7 +138,7 @@ class Startup:
         self._holds_own = False
         wins = self._is_untrained()  # another process may have begun since
         for rows in self._tables.groups():
-            staged, rows.staged = rows.staged, None
+            staged = rows.stage(None)
             if staged is not None and wins:
                 rows.replace(*staged)
         if not wins:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-import torch
 from torch import Tensor, nn
 
 from paramo.torch import selection
 from paramo.torch.messages import invalid, warn
-from paramo.torch.rows import ModelScale, Rows
+from paramo.torch.rows import ModelScale
 
 
 def by_module(
@@ -62,11 +61,3 @@ def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
                 "pretrained rows after distribute"
             )
     return admits
-
-
-def discard_values(rows: Rows, padding_idx: int | None) -> None:
-    """Keeps only the padding row of the values that a new table would get."""
-    staged, rows.staged, rows.is_uploaded = rows.staged, None, False
-    if staged is not None and padding_idx is not None:
-        keys = torch.tensor([padding_idx], device="cpu")
-        rows.staged = keys, staged[1][keys]

@@ -108,8 +108,8 @@ class TableSet:
             rows.gradient.handle for rows in self.adopted if not rows.unscaled
         ]
 
-    def release(self, rows: Rows) -> None:
-        rows.owner = lambda: None
+    def release(self, rows: Rows, closes: bool = False) -> None:
+        rows.release(closes)
         if rows in self.adopted:
             self.adopted.remove(rows)
             group = self._optimizer.param_groups[0]
@@ -133,11 +133,9 @@ class TableSet:
         unsent = any(rows.gradient.get() for rows in self.adopted)
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
-            rows.is_closed = rows.is_bounded and rows.owner() is self._owner()
-            self.release(rows)
+            self.release(rows, closes=rows.owner() is self._owner())
         return unsent
 
     def _drive(self, rows: Rows, group: Group) -> None:
-        rows.owner = self._owner
-        rows.existing = rows.existing or self.existing
+        rows.drive(self._owner, self.existing)
         rows.bind(self._optimizer, group)

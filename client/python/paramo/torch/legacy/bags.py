@@ -118,8 +118,8 @@ class EmbeddingBags(TableModule):
             rows = self._rows[f"{name}."] = Rows(
                 cluster, name, dim, rule or SGD(),
                 {**options, "init": init,
-                 "seed": seed if keep else digest(f"{seed} {name}")})
-            rows.pushes_in_backward, rows.unscaled = True, scaler is not None
+                 "seed": seed if keep else digest(f"{seed} {name}")},
+                pushes_in_backward=True, unscaled=scaler is not None)
             rows.open()
         registry(cluster).bags.add(self)
         self._attach()

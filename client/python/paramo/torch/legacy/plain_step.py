@@ -80,7 +80,7 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
             _take_over(rows, optimizer, group)
             _stepped[optimizer].add(rows)
         if rows.owner() is None and not rows.pushes_in_backward:
-            rows.owner = weakref.ref(optimizer)
+            rows.drive(weakref.ref(optimizer), None)
             if rows.source().slots:
                 optimizer.register_state_dict_pre_hook(lambda _: warn(
                     "this state_dict omits the embeddings' moments; pass "

@@ -122,7 +122,7 @@ class Adaptation:
             return self._note("initialized", name)
         if rule is None:  # another optimizer trains it
             return self._note("kept", name)
-        rows.rule = rule
+        rows.use_rule(rule)
         shrinks = rows.is_bounded and (rows.count or 0) < (
             (entry and entry.shape[0]) or 0
         )

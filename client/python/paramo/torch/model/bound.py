@@ -89,7 +89,7 @@ class BoundModel:
         for name, rows in self.parts.tables.items():
             entry = self.entries.get(name)
             if entry and rows.name == entry.table and rows.name in seeds:
-                rows.options["seed"] = seeds[rows.name]
+                rows.use_seed(seeds[rows.name])
             elif entry and rows.is_bounded and rows.name not in seeds:
                 for weight in values.read(self.store, {}, [name]).values():
                     if weight.shape[1:] == (rows.dim,):
