@@ -148,6 +148,6 @@ def test_a_table_over_the_limit_needs_snapshots(
     address, name, tmp_path, monkeypatch
 ):
     run = Run(address, name, "hashed", optim.SGD, tmp_path)
-    monkeypatch.setattr("paramo.torch.checkpoint._INLINE_BYTES_MAX", 9)
+    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 9)
     with run.cluster, pytest.raises(paramo.InvalidArgument, match="snapshots"):
         run.train(1)

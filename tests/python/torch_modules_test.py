@@ -274,7 +274,7 @@ def test_moments_move_both_ways(cluster, name, kind):
 def test_state_dict_warns_of_a_table_over_the_limit(cluster, name, monkeypatch):
     bags = remote.EmbeddingBags(cluster, {name: 2})
     bags({name: IDS})[name].sum().backward()
-    monkeypatch.setattr("paramo.torch.checkpoint._INLINE_BYTES_MAX", 23)
+    monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 23)
     with warns("pass snapshots=URL"):
         assert not bags.state_dict()
 

@@ -3,16 +3,16 @@
 The rest of the package does not import PyTorch.
 """
 
+from paramo.torch.allreduce.hybrid import HybridOptimizer
+from paramo.torch.allreduce.replicated import ReplicatedOptimizer, replicate
+from paramo.torch.allreduce.run import continue_run, reset_run
 from paramo.torch.convert import distribute
-from paramo.torch.embedding import Embedding, EmbeddingBag
 from paramo.torch.gossip import Gossip
-from paramo.torch.hybrid import HybridOptimizer
 from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
-from paramo.torch.optimizer import DistributedOptimizer
-from paramo.torch.replicated import ReplicatedOptimizer, replicate
-from paramo.torch.run import continue_run, reset_run
+from paramo.torch.servers.optimizer import DistributedOptimizer
 from paramo.torch.serving import Attached, attach
+from paramo.torch.table.embedding import Embedding, EmbeddingBag
 
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",

@@ -6,17 +6,19 @@ from typing import Any, Literal, overload
 from torch import nn, optim
 
 from paramo.cluster import Cluster
-from paramo.torch import combined, ddp, meta, peers, selection, translate
-from paramo.torch import table_options as per_table
-from paramo.torch.embedding import to_table
-from paramo.torch.hybrid import HybridOptimizer
+from paramo.torch import ddp, peers
+from paramo.torch.allreduce.hybrid import HybridOptimizer
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import find_table, table_name
-from paramo.torch.naming import positional_tensors
-from paramo.torch.optimizer import DistributedOptimizer
 from paramo.torch.registry import default_cluster, registry
-from paramo.torch.selection import Tables
+from paramo.torch.servers.naming import positional_tensors
+from paramo.torch.servers.optimizer import DistributedOptimizer
+from paramo.torch.step import combined, translate
+from paramo.torch.table import meta, selection
+from paramo.torch.table import table_options as per_table
+from paramo.torch.table.embedding import to_table
+from paramo.torch.table.selection import Tables
 
 
 @overload

@@ -8,8 +8,8 @@ from paramo.errors import InvalidArgument
 
 RESET_MOMENTS = ("to reset them, call load_state_dict({**optimizer.state_dict()"
                  ', "state": {}}) on the DistributedOptimizer')
-ADAPT = ('pass existing="adapt" to keep what still fits, or existing="reset" to '
-         "start anew")
+ADAPT = ('pass existing="adapt" to keep what still fits, or existing="reset" '
+         "to start anew")
 
 
 class DifferenceWarning(UserWarning):

@@ -15,8 +15,6 @@ from paramo.dense import Dense
 from paramo.errors import NotFound, ParamoError
 from paramo.local import LocalCluster
 from paramo.snapshot import Location, SnapshotStore
-from paramo.torch import meta, selection
-from paramo.torch.embedding import to_table
 from paramo.torch.legacy import stored_run
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import values
@@ -25,6 +23,8 @@ from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.model.store import ModelStore
 from paramo.torch.names import table_name
 from paramo.torch.registry import default_cluster, registry
+from paramo.torch.table import meta, selection
+from paramo.torch.table.embedding import to_table
 
 
 class Attached:
@@ -136,7 +136,8 @@ def attach(model: nn.Module, name: str = "dense",
     attached = Attached(cluster, name, reader.read, parts.tensors.__getitem__,
                         refresh_every)
     for key, table in opened.items():
-        to_table(modules[key], cluster=cluster, name=table.name).read_from(table)
+        rows = to_table(modules[key], cluster=cluster, name=table.name)
+        rows.read_from(table)
     for key, rows in parts.tables.items():
         entry = entries.get(key)
         if (entry and entry.table and entry.declared == rows.declared
@@ -197,7 +198,8 @@ class _Reader:
             name: cluster._core.open_tensor(entry.table)
             for name in self._names if (entry := entries.get(name))
             and entry.table and entry.placement == "servers"}
-        pulled = Dense(cluster, self._store.name, tensors).pull() if tensors else {}
+        dense = Dense(cluster, self._store.name, tensors)
+        pulled = dense.pull() if tensors else {}
         return {name: torch.from_numpy(x) for name, x in pulled.items()}
 
 

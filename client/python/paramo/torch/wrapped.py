@@ -6,9 +6,9 @@ from typing import Any
 from torch import nn
 from torch.optim import Optimizer
 
-from paramo.torch import selection
 from paramo.torch.legacy import plain_step
 from paramo.torch.messages import warn
+from paramo.torch.table import selection
 
 
 def link(wrapper: Any) -> None:

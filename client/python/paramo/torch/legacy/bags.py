@@ -16,16 +16,22 @@ from paramo.cluster import Cluster
 from paramo.futures import Future
 from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
-from paramo.torch import jagged
 from paramo.torch.legacy import callers, scaled
-from paramo.torch.lookup import Bags as Pooling
-from paramo.torch.lookup import Gradients, Lookup, Output, check_keys, track
 from paramo.torch.messages import invalid, warn
-from paramo.torch.module import TableModule
-from paramo.torch.reads import reads
-from paramo.torch.registry import registry
 from paramo.torch.names import digest, find_table, table_name
-from paramo.torch.rows import Rows
+from paramo.torch.registry import registry
+from paramo.torch.step.lookup import Bags as Pooling
+from paramo.torch.step.lookup import (
+    Gradients,
+    Lookup,
+    Output,
+    check_keys,
+    track,
+)
+from paramo.torch.step.reads import reads
+from paramo.torch.table.module import TableModule
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import jagged
 
 # The arguments of nn.EmbeddingBag.forward, by feature.
 Bags = Mapping[str, tuple[Any, ...]]

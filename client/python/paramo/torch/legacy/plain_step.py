@@ -15,10 +15,12 @@ from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 from torch.utils.hooks import RemovableHandle
 
 from paramo.cluster import Cluster
-from paramo.torch import assigns, checkpoint, peers, translate
+from paramo.torch import assigns, peers
 from paramo.torch.messages import invalid, warn
-from paramo.torch.rows import Rows, all_rows, by_handle
-from paramo.torch.translate import Group
+from paramo.torch.step import translate
+from paramo.torch.step.translate import Group
+from paramo.torch.table import checkpoint
+from paramo.torch.table.rows import Rows, all_rows, by_handle
 
 # Gradients that are hidden from an optimizer while it steps.
 _hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Any]] = (

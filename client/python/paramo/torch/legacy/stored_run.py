@@ -1,4 +1,4 @@
-"""Reads the runs that release 0.3.0 stored; see docs/formats/model_manifest.md."""
+"""Reads the runs of release 0.3.0; see docs/formats/model_manifest.md."""
 
 from __future__ import annotations
 

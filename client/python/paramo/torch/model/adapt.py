@@ -25,8 +25,8 @@ from paramo.torch.names import (
     step_count_name,
     table_name,
 )
-from paramo.torch.rows import Rows
-from paramo.torch.sparse_adam import StepCount
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.sparse_adam import StepCount
 
 
 class Adaptation:

@@ -19,7 +19,7 @@ from paramo.torch.model.parts import Parts, shape_of
 from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.names import drop_table, step_count_name, table_name
 from paramo.torch.registry import registry
-from paramo.torch.rows import Rows
+from paramo.torch.table.rows import Rows
 
 
 class BoundModel:
@@ -55,7 +55,7 @@ class BoundModel:
     def of(
         cluster: Cluster, name: str, module: nn.Module, dense: str
     ) -> BoundModel:
-        """Returns that of an open optimizer of the same module, or a new one."""
+        """Returns that of an open optimizer of the module, or a new one."""
         parameters = Parts(module).all_parameters()
         for optimizer in registry(cluster).open_optimizers():
             model: BoundModel | None = optimizer._model

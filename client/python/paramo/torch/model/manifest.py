@@ -77,7 +77,9 @@ class Manifest:
         return json.dumps({"format": 1, **fields}).encode()
 
     def used(self) -> dict[str, Entry]:
-        return {k: entry for k, entry in self.entries.items() if not entry.unused}
+        return {
+            k: entry for k, entry in self.entries.items() if not entry.unused
+        }
 
 
 def retire(entries: dict[str, Entry], name: str) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from paramo.torch import selection
-from paramo.torch.module import TableModule
-from paramo.torch.rows import Rows, by_handle
+from paramo.torch.table import selection
+from paramo.torch.table.module import TableModule
+from paramo.torch.table.rows import Rows, by_handle
 
 
 class DenseTensors(Mapping[str, Tensor]):

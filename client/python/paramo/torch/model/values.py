@@ -53,7 +53,9 @@ def read(
     cluster, found, others = store.cluster, {}, []
     for name in names:
         entry = entries.get(name)
-        table = find_table(cluster, entry.table) if entry and entry.table else None
+        table = (
+            find_table(cluster, entry.table) if entry and entry.table else None
+        )
         if entry is None or table is None:
             others.append(name)
         elif entry.placement == "servers":

@@ -1,0 +1,1 @@
+"""Runs whose dense layers are on the workers."""

@@ -1,0 +1,137 @@
+"""Averages the gradients during each backward pass."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+
+from torch import Tensor
+from torch.autograd import Variable
+
+from paramo.errors import Aborted
+from paramo.torch.allreduce.agenda import Agenda, Header, Kind
+from paramo.torch.allreduce.member import Member, Request
+
+
+class BackwardHooks:
+    """Reduces full buckets on a thread while the backward pass continues.
+
+    The pass ends with the rest of the round. Anything unusual, such as a
+    failure or a joiner, is left to that end.
+
+    Attributes:
+        weight: of this worker's gradients.
+        is_paused: backward passes only accumulate.
+        is_counted: the last round included this worker's gradients.
+        is_first: there was no round since the last step.
+        gradients: counts those that backward passes have produced.
+    """
+
+    def __init__(self, member: Member, parameters: Sequence[Tensor]) -> None:
+        self._member, self._buckets = member, member.buckets
+        self.weight, self.is_paused, self.is_counted = 1.0, False, True
+        self.is_first, self.gradients = True, 0
+        self._is_reduced = False
+        self._overlaps = True
+        self._in_pass = False
+        self._thread = ThreadPoolExecutor(1, "paramo-reduce")
+        self._tasks: list[Future[None]] = []
+        self._submitted = 0  # buckets
+        self._agenda: Agenda | None = None  # the thread's, while it has tasks
+        self._hooks = []
+        for index, parameter in enumerate(parameters):
+            if parameter.is_floating_point():
+                trained = parameter.requires_grad  # it may be unfrozen later
+                self._hooks.append(
+                    parameter.requires_grad_().register_post_accumulate_grad_hook(
+                        functools.partial(self._on_gradient, index)
+                    )
+                )
+                parameter.requires_grad_(trained)
+
+    def before_step(self) -> None:
+        """Reduces the gradients, unless the last backward pass has."""
+        self.cancel()
+        if not self._is_reduced:
+            self.reduce()
+
+    def after_step(self) -> None:
+        self.weight, self.is_first, self._is_reduced = 1.0, True, False
+
+    def reduce(self, agenda: Agenda | None = None) -> None:
+        outcome = self._member.perform(self._request(), agenda)
+        self.is_counted = outcome is not None and outcome.agenda.share > 0
+        self.is_first, self._is_reduced = False, True
+
+    def cancel(self) -> None:
+        """Abandons the round of a backward pass that raised an error."""
+        if self._in_pass:
+            self._abandon()
+            self._in_pass = False
+
+    def close(self) -> None:
+        self.cancel()
+        for hook in self._hooks:
+            hook.remove()
+        self._thread.shutdown()
+
+    def _request(self) -> Request:
+        return Request(Kind.GRADIENTS, self.is_first, self.weight)
+
+    def _on_gradient(self, index: int, _: Tensor) -> None:
+        self._is_reduced = False
+        self.gradients += 1
+        if self.is_paused:
+            return
+        if not self._in_pass:
+            self._in_pass = True
+            Variable._execution_engine.queue_callback(self._end_pass)
+        if not (self._overlaps and self._member.is_current):
+            return
+        buckets = self._buckets
+        if not buckets.fill(index):
+            # Reentrant checkpointing adds to a shared weight several times.
+            self._overlaps = False
+            self._abandon()
+        elif self._submitted < buckets.ready < len(buckets):
+            first = not self._tasks
+            header = self._member.header(self._request()) if first else None
+            self._submitted = buckets.ready
+            self._tasks.append(
+                self._thread.submit(self._reduce_early, header, buckets.ready)
+            )
+
+    def _reduce_early(self, header: Header | None, count: int) -> None:
+        if header is not None:
+            self._agenda = self._member.announce(header)
+        agenda = self._agenda
+        if (
+            agenda is not None
+            and agenda.kind == Kind.GRADIENTS
+            and self._member.layout(agenda) == self._buckets.layout
+        ):
+            self._buckets.reduce(agenda.scale, count)
+
+    def _end_pass(self) -> None:
+        agenda = self._collect()
+        self._in_pass = False
+        self.reduce(agenda)
+
+    def _abandon(self) -> None:
+        if self._tasks:
+            self._member.group.abort()
+        self._collect()
+        self._buckets.reset()
+
+    def _collect(self) -> Agenda | None:
+        """Waits for the thread. The next call raises Aborted again."""
+        for task in self._tasks:
+            task.exception()
+        tasks, agenda = self._tasks, self._agenda
+        self._tasks, self._agenda, self._submitted = [], None, 0
+        with contextlib.suppress(Aborted):
+            for task in tasks:
+                task.result()
+        return agenda

@@ -1,0 +1,95 @@
+"""Tracks whether the training loop is between two iterations."""
+
+from __future__ import annotations
+
+import collections
+from dataclasses import replace
+from typing import Any
+
+from torch import Tensor, nn
+from torch.optim import Optimizer
+from torch.utils._pytree import tree_leaves
+
+from paramo.torch.allreduce.replica import Position, Replica
+
+
+class Iteration:
+    """Knows whether the replica's state is that of a complete iteration.
+
+    An iteration does not end with `step`: the loop then updates the scheduler
+    and other extras. Those that have changed after every step so far are
+    expected to change after the next one too.
+    """
+
+    def __init__(self, replica: Replica, watches_extras: bool) -> None:
+        self._replica = replica
+        self._trailing = list(replica.extras) if watches_extras else []
+        self._marks: list[Any] | None = None  # of those, from step to backward
+        self._other_steps: collections.Counter[Any] = collections.Counter()
+        self._is_settled = True  # the loop has finished the last iteration
+        self._is_torn = False  # this one has updated parameters
+        self._before_epoch_end: tuple[Position, list[Any]] | None = None
+
+    def is_complete(self) -> bool:
+        return not self._is_torn and (
+            self._is_settled or self._changed() == self._trailing
+        )
+
+    def begin(self) -> None:
+        """Called in the first round of a step."""
+        self._trailing, self._marks = self._changed(), None
+        self.settle()
+
+    def settle(self) -> None:
+        """The loop has asked for its next batch."""
+        self._is_settled, self._before_epoch_end = True, None
+
+    def begin_update(self) -> None:
+        self._is_torn = True
+
+    def begin_other_update(self, other: Optimizer, *_: Any) -> None:
+        """A step hook of an optimizer among the extras."""
+        self._other_steps[other] += 1
+        self._is_torn |= self._marks is None
+
+    def end_step(self) -> None:
+        self._marks = list(map(self._mark, self._trailing))
+        self._is_settled = self._is_torn = False
+        self._before_epoch_end = None
+        self._replica.earlier_buffers.clear()
+
+    def end_epoch(self) -> None:
+        progress = self._replica.progress
+        marks = list(map(self._mark, self._replica.extras))
+        self._before_epoch_end = replace(progress), marks
+        progress.epoch, progress.batch = progress.epoch + 1, 0
+
+    def reopen_epoch(self) -> None:
+        """Undoes `end_epoch` after an exception, which looks like a `break`.
+
+        An epoch stays ended once the loop has stepped its scheduler.
+        """
+        if self._before_epoch_end:
+            progress, marks = self._before_epoch_end
+            if marks == list(map(self._mark, self._replica.extras)):
+                self._replica.progress = progress
+
+    def _changed(self) -> list[Any]:
+        if self._marks is None:
+            return self._trailing
+        pairs = zip(self._trailing, self._marks, strict=True)
+        return [extra for extra, mark in pairs if self._mark(extra) != mark]
+
+    def _mark(self, extra: Any) -> Any:
+        """Returns a value that changes with `extra`, and reads no tensor."""
+        if isinstance(extra, Optimizer):
+            return self._other_steps[extra]
+        leaves = (
+            [*extra.parameters(), *extra.buffers()]
+            if isinstance(extra, nn.Module)
+            else tree_leaves(extra.state_dict())
+        )
+        return [
+            x.is_inference() or x._version if isinstance(x, Tensor) else x
+            for x in leaves
+        ]

@@ -1,0 +1,90 @@
+"""Local steps with an outer optimizer: DiLoCo, by Douillard et al. (2023)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.optim import SGD, Optimizer
+
+from paramo.torch.allreduce.agenda import Kind
+from paramo.torch.allreduce.member import Member, Request
+from paramo.torch.allreduce.run import check_count
+
+Outer = Callable[[list[Tensor]], Optimizer]
+
+
+def _nesterov(anchors: list[Tensor]) -> Optimizer:
+    """The paper's outer optimizer."""
+    return SGD(anchors, lr=0.7, momentum=0.9, nesterov=True)
+
+
+class LocalSteps:
+    """The outer gradient is the mean of how far each worker has moved back.
+
+    Attributes:
+        anchors: the parameters after the last outer step, in at least float32.
+    """
+
+    def __init__(
+        self, parameters: Sequence[Tensor], period: int, outer: Outer | None
+    ) -> None:
+        self._period = check_count("local_steps", period)
+        self._parameters = [p for p in parameters if p.is_floating_point()]
+        self.anchors = [
+            p.detach()
+            .to(torch.promote_types(p.dtype, torch.float32), copy=True)
+            .requires_grad_(p.requires_grad)
+            for p in self._parameters
+        ]
+        self._outer = (outer or _nesterov)(list(self.anchors))
+        self._taken = 0  # steps since the last outer step
+        self._weight = 0.0  # their sum
+        self._is_open = True  # joining has begun the first period
+
+    def before_step(self, member: Member) -> bool:
+        """Admits joiners if a period begins; returns False to skip the step."""
+        if self._is_open and member.is_current:
+            return True
+        self._is_open = True
+        outcome = member.perform(Request(Kind.START, is_first=True))
+        return outcome is not None and outcome.agenda.share > 0
+
+    def after_step(self, member: Member, weight: float) -> None:
+        self._taken += 1
+        self._weight += weight
+        if self._taken >= self._period:
+            self.synchronize(member)
+
+    @torch.no_grad()
+    def synchronize(self, member: Member) -> None:
+        """Takes an outer step, unless there was no local one."""
+        if not self._taken:
+            return
+        pairs = list(zip(self.anchors, self._parameters, strict=True))
+        for anchor, parameter in pairs:
+            anchor.requires_grad_(parameter.requires_grad)
+            anchor.grad = anchor - parameter if anchor.requires_grad else None
+        if member.perform(Request(Kind.GRADIENTS, weight=self._weight)):
+            self._outer.step()
+            for anchor, parameter in pairs:
+                if anchor.grad is None:  # frozen; the program may change it
+                    anchor.copy_(parameter)
+                else:
+                    parameter.copy_(anchor)
+        self._taken, self._weight, self._is_open = 0, 0.0, False
+
+    def state_dict(self) -> dict[str, Any]:
+        return {
+            "anchors": [anchor.detach() for anchor in self.anchors],
+            "outer": self._outer.state_dict(),
+        }
+
+    @torch.no_grad()
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        for anchor, values in zip(self.anchors, state["anchors"], strict=True):
+            anchor.copy_(values)
+        self._outer.load_state_dict(state["outer"])
+        self._taken, self._weight = 0, 0.0

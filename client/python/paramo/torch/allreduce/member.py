@@ -1,0 +1,254 @@
+"""Runs one worker's part of each round."""
+
+from __future__ import annotations
+
+import zlib
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from paramo.errors import Aborted
+from paramo.group import Group
+from paramo.torch.allreduce.agenda import Agenda, Header, Kind
+from paramo.torch.allreduce.buckets import Buckets
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.allreduce.rounds import Bytes, Rounds
+from paramo.torch.allreduce.run import Run
+from paramo.torch.allreduce.shared_buffers import SharedBuffers
+from paramo.torch.messages import invalid, warn
+from paramo.torch.model.values import decode
+
+
+class Request(NamedTuple):
+    """What a worker asks of the group; the fields are as in `Header`."""
+
+    kind: Kind
+    is_first: bool = False
+    weight: float = 1.0
+    checksum: int = 0
+    data: bytes = b""
+
+
+class Outcome(NamedTuple):
+    agenda: Agenda
+    parts: list[Bytes]  # the `data` of `agenda.ranks`
+
+
+class Member:
+    """Takes part in rounds until its own request is served.
+
+    Meanwhile it contributes zeros to the rounds of others. If one of those
+    updates the model, this member stops being current until it gets a copy.
+    """
+
+    def __init__(
+        self,
+        group: Group,
+        run: Run,
+        replica: Replica,
+        buckets: Buckets,
+        in_lockstep: bool,
+    ) -> None:
+        self.group, self.buckets = group, buckets
+        self._run, self._replica = run, replica
+        self._in_lockstep = self._checks_weights = in_lockstep
+        self._buffers = SharedBuffers(replica)
+        self._parameters = len(buckets.trained())
+        # A trailer is `Buckets.held` and one byte for `Run.has_overflow`.
+        self._rounds = Rounds(group, self._parameters + 1)
+        self._is_new = True  # it has never had the group's state
+        self._joined_in = 0
+
+    @property
+    def is_current(self) -> bool:
+        return self._rounds.is_current
+
+    def start(self) -> None:
+        """Returns when this member has the state and may begin a step."""
+        self._recover(reform=False)
+        self.perform(Request(Kind.START, is_first=True))
+        self._joined_in = self.group.generation
+
+    def perform(
+        self, request: Request, agenda: Agenda | None = None
+    ) -> Outcome | None:
+        """Serves a request, and re-forms the group as often as necessary.
+
+        Args:
+            agenda: the result of `announce`, if the round has begun.
+
+        Returns:
+            None if the others went on without this member. It gets their state
+            with its next request that `is_first`.
+        """
+        while self.is_current or request.is_first or request.kind <= Kind.EPOCH:
+            trailer: Bytes | None
+            try:
+                agenda = agenda or self.announce(self.header(request))
+                parts = self._exchange(agenda, request.data)
+                trailer = self._rounds.commit(self._trailer(agenda))
+            except Aborted:
+                trailer = self._recover()
+            finally:
+                self.buckets.reset()
+            if agenda and trailer is not None:
+                self._apply(agenda, parts, trailer)
+                if agenda.kind == request.kind and agenda.rank in agenda.ranks:
+                    return Outcome(agenda, parts)
+                if agenda.rank in agenda.behind:  # its gradients are outdated
+                    request = request._replace(weight=0.0)
+            agenda = None
+        return None
+
+    def mean(
+        self, values: NDArray[np.float64], weight: float
+    ) -> NDArray[np.float64]:
+        """Averages over the members that ask for a mean in the same round."""
+        data = values.tobytes()
+        outcome = self.perform(Request(Kind.MEAN, weight=weight, data=data))
+        if outcome is None:
+            return values
+        if any(len(part) != len(data) for part in outcome.parts):
+            raise invalid(
+                "the workers' values have different sizes",
+                "pass tensors of one shape to mean()",
+            )
+        agenda = outcome.agenda
+        weights = np.array([agenda.headers[x].weight for x in agenda.ranks])
+        if not (counted := weights > 0).any():
+            return values
+        rows = np.stack(outcome.parts).view(np.float64)[counted]
+        mean = np.average(rows, 0, weights[counted])
+        return np.reshape(mean, values.shape)
+
+    def header(self, request: Request) -> Header:
+        kind, checksum = request.kind, request.checksum
+        if not self.is_current and kind > Kind.EPOCH:
+            kind = Kind.JOIN
+        flags, weights = bytes(self._parameters + len(self._buffers)), 0
+        if kind == Kind.GRADIENTS:
+            flags = self.buckets.trained() + self._buffers.changed()
+            groups = self._replica.optimizer.param_groups
+            rates = [float(group.get("lr") or 0) for group in groups]
+            checksum = zlib.crc32(repr(rates).encode())
+            weights = self._replica.checksum() if self._checks_weights else 0
+        return Header(
+            kind,
+            self.is_current,
+            request.is_first,
+            self._replica.progress.steps,
+            self._joined_in,
+            self._run.clock,
+            request.weight,
+            checksum,
+            weights,
+            len(request.data),
+            flags,
+        )
+
+    def announce(self, header: Header) -> Agenda:
+        """Begins a round. Threads: any one."""
+        while True:
+            rows = self.group.all_gather(header.pack())
+            headers = [Header.unpack(row) for row in rows]
+            agenda = Agenda(headers, self.group.rank, self._in_lockstep)
+            if not agenda.misfits:
+                return agenda
+            if agenda.rank in agenda.misfits:
+                self._run.is_leader = False  # its state is not worth saving
+                if len(agenda.misfits) < len(headers):
+                    self.group.close()  # the others go on without it
+                raise invalid(
+                    "the workers run different numbers of backward passes in "
+                    "one step",
+                    "run all but a step's last one under optimizer.no_sync(). "
+                    "Of several optimizers, wrap the one that steps last",
+                )
+
+    def layout(self, agenda: Agenda) -> bytes:
+        """Returns the parameters that any member of the round trains."""
+        return bytes(agenda.flags()[:, : self._parameters].max(0))
+
+    def _recover(self, reform: bool = True) -> Bytes | None:
+        steps = self._replica.progress.steps
+        was_current = self.is_current
+        trailer = self._rounds.recover(
+            self._run.own_steps() if self._is_new else steps, reform
+        )
+        if self._is_new and self._run.status.is_finished():
+            raise self._run.status.refusal()
+        if self.is_current and self._is_new:
+            self._is_new = False
+            self._run.lead()
+        elif self.is_current and not was_current:
+            warn(f"the workers that were ahead are gone; back to step {steps}")
+        return trailer
+
+    def _exchange(self, agenda: Agenda, data: bytes) -> list[Bytes]:
+        """The body of a round. It changes nothing in the replica."""
+        kind, is_root = agenda.kind, agenda.rank == agenda.root
+        self._run.advance(agenda.clock)
+        if kind == Kind.GRADIENTS:
+            self.buckets.arrange(self.layout(agenda))
+            self.buckets.reduce(agenda.scale)
+            if changed := len(self._buffers):
+                shares = agenda.flags()[:, -changed:].T * agenda.shares
+                self._buffers.exchange(self.group, shares)
+        elif kind in (Kind.ROWS, Kind.MEAN):
+            sizes = np.array([header.size for header in agenda.headers])
+            parts = self._rounds.gather(data, sizes)
+            return [parts[rank] for rank in agenda.ranks]
+        elif kind == Kind.SCHEDULE:
+            own = self._replica.save_schedule() if is_root else b""
+            return self._rounds.broadcast([own], agenda.root)
+        elif kind == Kind.FINISH and is_root:
+            self._run.finish()
+        if not agenda.behind:
+            return []
+        in_step = kind == Kind.ADMIT
+        state = self._replica.save(in_step) if is_root else [b"", b""]
+        return self._rounds.broadcast(state, agenda.root)
+
+    def _trailer(self, agenda: Agenda) -> bytes:
+        if agenda.kind == Kind.GRADIENTS and agenda.share:
+            return self.buckets.held() + bytes([self._run.has_overflow()])
+        return bytes(self._parameters + 1)
+
+    def _apply(
+        self, agenda: Agenda, parts: list[Bytes], trailer: Bytes
+    ) -> None:
+        kind, rank = agenda.kind, agenda.rank
+        own = agenda.headers[rank]
+        if rank in agenda.behind:
+            self._replica.load(*map(decode, parts))
+            self._rounds.is_current, self._is_new = True, False
+        elif kind == Kind.FINISH and own.kind == Kind.JOIN:
+            raise self._run.status.refusal()
+        elif kind == Kind.SCHEDULE and rank in agenda.ranks:
+            self._replica.load_schedule(*decode(parts[0]))
+            warn(
+                "the workers' learning rates differ, so all take those of the "
+                "lowest rank. Pass the scheduler as scheduler=, step it on "
+                "all workers, and give it optimizer.mean(metric)"
+            )
+        elif kind == own.kind and own.is_first:
+            self._run.at_boundary(rank == agenda.root)
+        if kind == Kind.GRADIENTS:
+            self._run.is_leader = rank == agenda.root
+            self._rounds.is_current = rank in agenda.ranks
+            self.buckets.deliver(trailer[:-1] if self.is_current else None)
+            if self.is_current:
+                self._buffers.deliver()
+                if trailer[-1]:
+                    self.buckets.mark_overflow()
+                self._compare_weights(agenda)
+
+    def _compare_weights(self, agenda: Agenda) -> None:
+        sums = {agenda.headers[x].weights_checksum for x in agenda.ranks}
+        if self._checks_weights and len(sums - {0}) > 1:
+            self._checks_weights = False
+            warn(
+                "the workers' parameters differ. Load checkpoints before "
+                "joining, and change parameters alike on all workers"
+            )

@@ -1,0 +1,224 @@
+"""The training state of which every worker holds a copy."""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+import zlib
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from paramo.model_state import ModelState, assign
+from paramo.torch.messages import invalid
+from paramo.torch.model.parts import DenseTensors
+from paramo.torch.model.values import decode, encode
+from paramo.torch.table.rows import by_handle
+from paramo.torch.tensor.gradient import sample
+
+POSITION = "paramo_position"  # a key of the first parameter group
+
+
+@dataclass
+class Position:
+    """The position of a run."""
+
+    steps: int = 0
+    epoch: int = 0
+    batch: int = 0  # of this epoch, up to the last step
+    knows_epoch: bool = True
+
+    def add_to(self, state_dict: dict[str, Any]) -> dict[str, Any]:
+        """Adds itself to an optimizer's state, where any optimizer keeps it."""
+        known = (self.epoch, self.batch) if self.knows_epoch else ()
+        state_dict["param_groups"][0][POSITION] = (self.steps, *known)
+        return state_dict
+
+    @staticmethod
+    def found_in(groups: list[dict[str, Any]]) -> Position | None:
+        """Reverses `add_to`, given the parameter groups."""
+        if not groups or POSITION not in groups[0]:
+            return None
+        steps, *known = map(int, groups[0][POSITION])
+        epoch, batch = known or (0, 0)
+        return Position(steps, epoch, batch, bool(known))
+
+
+class Replica:
+    """Saves and loads a worker's state.
+
+    Attributes:
+        state: the names and kinds of the shared `tensors`.
+        parameters: the shared ones, in the model's order.
+        buffers: the values on which the workers last agreed. The model's own
+            are ahead of these during a step.
+        earlier_buffers: those of `buffers` that this step has since changed.
+        extras: further objects with `state_dict` and `load_state_dict`.
+    """
+
+    def __init__(
+        self,
+        model: nn.Module,
+        optimizer: Optimizer,
+        extras: list[Any],
+        kinds: Mapping[str, str] | None,
+    ) -> None:
+        self.tensors = DenseTensors(model)
+        self.state = ModelState(self.tensors, kinds)
+        self.optimizer, self.extras = optimizer, extras
+        self.progress = Position()
+        self._positions = {p: i for i, p in enumerate(model.parameters())}
+        tensors = self.state.tensors()
+        shared = set(tensors.values())
+        self.parameters: list[Tensor] = [
+            p for p in self._positions if p in shared
+        ]
+        self.buffers: dict[str, Tensor] = {
+            name: tensor.detach().clone()
+            for name, tensor in tensors.items()
+            if tensor not in self._positions
+        }
+        self.earlier_buffers: dict[str, Tensor] = {}
+        for group in optimizer.param_groups:
+            self.check_group(group)
+        for extra in extras:
+            _check_extra(extra)
+
+    def check_group(self, group: dict[str, Any]) -> None:
+        """Raises InvalidArgument if it has a parameter outside the model."""
+        for parameter in group["params"]:
+            if not (parameter in self._positions or id(parameter) in by_handle):
+                raise invalid(
+                    f"the optimizer has a {list(parameter.shape)} parameter "
+                    "that the model lacks",
+                    "pass all trained modules, as in nn.ModuleList([model, "
+                    "loss])",
+                )
+
+    def signature(self) -> str:
+        """Returns `name: value` lines on which all workers must agree."""
+        kinds = [type(x).__name__ for x in (self.optimizer, *self.extras)]
+        names = {id(x): name for name, x in self.state.tensors().items()}
+        order = ",".join(names[id(p)] for p in self.parameters)
+        return (
+            f"{self.state.signature()}"
+            f"order of the parameters: {zlib.crc32(order.encode()):08x}\n"
+            f"optimizer, scheduler and state: {', '.join(kinds)}\n"
+        )
+
+    def checksum(self) -> int:
+        """Samples one parameter, another one in each step."""
+        if not self.parameters:
+            return 0
+        parameter = self.parameters[self.progress.steps % len(self.parameters)]
+        return zlib.crc32(sample(parameter.detach())[1])
+
+    @contextlib.contextmanager
+    def dense_optimizer(self) -> Iterator[Optimizer]:
+        """Hides the tables from the optimizer."""
+        optimizer = self.optimizer
+        lists = [group["params"] for group in optimizer.param_groups]
+        tables = {p for x in lists for p in x if id(p) in by_handle}
+        if not tables:
+            yield optimizer
+            return
+        state = {p: optimizer.state.pop(p, {}) for p in tables}
+        for group in optimizer.param_groups:
+            group["params"] = [p for p in group["params"] if p not in tables]
+        try:
+            yield optimizer
+        finally:
+            optimizer.state.update(state)
+            for group, full in zip(optimizer.param_groups, lists, strict=False):
+                group["params"] = full
+
+    def save(self, in_step: bool) -> list[bytes]:
+        """Returns two parts: the model, and what only training needs.
+
+        `in_step` leaves out the forward pass's changes to the buffers.
+        """
+        tensors = {
+            entry.name: self.tensors[entry.name].detach()
+            for entry in self.state.entries
+        }
+        with self.dense_optimizer() as optimizer:
+            training = {
+                "signature": self.signature(),
+                "groups": [
+                    [self._positions[p] for p in group["params"]]
+                    for group in optimizer.param_groups
+                ],
+                "optimizer": optimizer.state_dict(),
+                "extras": [extra.state_dict() for extra in self.extras],
+                "trained": [p.requires_grad for p in self.parameters],
+                "progress": asdict(self.progress),
+            }
+        if in_step:
+            tensors |= self.buffers
+        return [encode(tensors), encode(training)]
+
+    def load(
+        self, tensors: dict[str, Tensor], training: Any, moments: bool = True
+    ) -> None:
+        """Takes the decoded parts of `save`."""
+        listed = list(self._positions)
+        with self.dense_optimizer() as optimizer:
+            # The run may have unfrozen layers since the script's first lines.
+            for added in training["groups"][len(optimizer.param_groups) :]:
+                optimizer.add_param_group(
+                    {"params": [listed[i] for i in added]}
+                )
+            own = {} if moments else {"state": optimizer.state_dict()["state"]}
+            optimizer.load_state_dict(training["optimizer"] | own)
+        for name, values in tensors.items():
+            assign(self.tensors[name], values)
+        for name, buffer in self.buffers.items():
+            buffer.copy_(tensors[name])
+        for index, trained in enumerate(training["trained"]):
+            self.parameters[index].requires_grad_(trained)
+        self._load_extras(training["extras"])
+        self.progress = Position(**training["progress"])
+
+    def save_schedule(self) -> bytes:
+        """Returns the options of the parameter groups, and the extras."""
+        options = [
+            {key: value for key, value in group.items() if key != "params"}
+            for group in self.optimizer.param_groups
+        ]
+        return encode([options, [x.state_dict() for x in self.extras]])
+
+    def load_schedule(self, options: list[Any], extras: list[Any]) -> None:
+        groups = self.optimizer.param_groups
+        if len(groups) != len(options):
+            raise invalid(
+                f"the optimizer has {len(groups)} parameter groups here and "
+                f"{len(options)} on another worker",
+                "add a group at the same step on all workers",
+            )
+        for group, saved in zip(groups, options, strict=True):
+            group.update(saved)
+        self._load_extras(extras)
+
+    def _load_extras(self, states: list[Any]) -> None:
+        for extra, state in zip(self.extras, states, strict=True):
+            extra.load_state_dict(state)
+
+
+def _check_extra(extra: Any) -> None:
+    """Fails now rather than when a worker joins, perhaps hours later."""
+    name = type(extra).__name__
+    if not (hasattr(extra, "state_dict") and hasattr(extra, "load_state_dict")):
+        raise invalid(
+            f"a {name} lacks state_dict or load_state_dict",
+            "pass such objects in scheduler=, scaler= and state=",
+        )
+    try:
+        decode(encode(extra.state_dict()))
+    except (pickle.PickleError, AttributeError, TypeError) as error:
+        raise invalid(
+            f"the state_dict of {name} cannot be sent to other workers",
+            "keep only tensors, numbers, strings, lists and dicts in it",
+        ) from error

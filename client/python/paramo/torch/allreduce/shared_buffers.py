@@ -1,0 +1,99 @@
+"""Keeps the buffers of a model equal on all members of a group."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+from paramo.group import Group
+from paramo.model_state import assign
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.messages import invalid
+
+
+class SharedBuffers:
+    """Averages floating-point buffers over the members that changed them.
+
+    Any other buffer is copied from the first such member. A buffer that no
+    member changes, such as a mask, does not travel.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._model, self._agreed = replica.tensors, replica.buffers
+        self._earlier = replica.earlier_buffers
+        self._entries = replica.state.select(names=self._agreed).entries
+        self._varies: set[str] = set()  # BatchNorm's need no comparison
+        self._results: dict[str, Tensor] = {}
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def changed(self) -> bytes:
+        """Returns one byte per buffer; 1 if this member has to share it."""
+        flags = []
+        for entry in self._entries:
+            name, tensor = entry.name, self._model[entry.name]
+            if getattr(tensor, "shape", None) != entry.shape:
+                raise invalid(
+                    f"buffer {name!r} no longer has shape {list(entry.shape)}",
+                    f'pass kinds={{"{name}": "local"}} to leave it unshared',
+                )
+            flags.append(
+                name in self._varies or not tensor.equal(self._agreed[name])
+            )
+        return bytes(flags)
+
+    def exchange(self, group: Group, shares: NDArray[np.float64]) -> None:
+        """Computes the new values, and leaves the model alone.
+
+        Args:
+            shares: [buffers, size]: each member's fraction of the examples, or
+                0 if it has not changed the buffer.
+        """
+        self._results = {}
+        averaged: dict[str, float] = {}  # this member's weight in each mean
+        copied: dict[int, list[str]] = {}  # by the first rank with a change
+        for index in np.flatnonzero(shares.any(1)):
+            entry, row = self._entries[index], shares[index]
+            if "float" in entry.dtype and entry.kind != "constant":
+                averaged[entry.name] = float(row[group.rank] / row.sum())
+                if entry.kind == "statistic":
+                    self._varies.add(entry.name)
+            else:
+                copied.setdefault(int(row.nonzero()[0][0]), []).append(
+                    entry.name
+                )
+        if averaged:
+            # In float64, the mean of equal float32 values is that value.
+            parts = [x.double() for x in self._flat(averaged)]
+            for part, share in zip(parts, averaged.values(), strict=True):
+                if share:
+                    part.mul_(share)
+                else:
+                    part.zero_()  # it may be infinite
+            flat = group.all_reduce(torch.cat(parts))
+            means = flat.split([len(part) for part in parts])
+            self._results.update(zip(averaged, means, strict=True))
+        for root, names in copied.items():
+            parts = [x.view(torch.uint8) for x in self._flat(names)]
+            flat = group.broadcast(torch.cat(parts), root)
+            for index, raw in enumerate(flat.split([len(x) for x in parts])):
+                dtype = self._model[names[index]].dtype
+                self._results[names[index]] = raw.clone().view(dtype)
+
+    def deliver(self) -> None:
+        """Writes the results of `exchange` to the model."""
+        for name, values in self._results.items():
+            agreed = self._agreed[name]
+            if name not in self._earlier:
+                self._earlier[name] = agreed.clone()
+            agreed.copy_(values.view(agreed.shape))
+            # `data` keeps the version, which a retained graph would check.
+            assign(self._model[name].data, agreed)
+
+    def _flat(self, names: Iterable[str]) -> list[Tensor]:
+        return [self._model[x].detach().cpu().flatten().clone() for x in names]

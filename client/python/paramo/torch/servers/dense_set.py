@@ -1,0 +1,253 @@
+"""The dense parameters of a `DistributedOptimizer`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.cluster import Cluster
+from paramo.rules import Rule
+from paramo.torch import assigns
+from paramo.torch.legacy import stored_run
+from paramo.torch.messages import invalid
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import ModelStore
+from paramo.torch.model.values import open_tensor
+from paramo.torch.names import drop_table
+from paramo.torch.servers.naming import Naming, positional_tensors
+from paramo.torch.servers.parameter import RemoteParameter
+from paramo.torch.step import translate
+from paramo.torch.step.steps import Steps
+from paramo.torch.step.translate import Group
+
+
+class DenseSet:
+    """Opens each parameter's tensor, and uploads what the program changes.
+
+    Attributes:
+        remotes: of the parameters that are or were trainable.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        name: str,
+        optimizer: torch.optim.Optimizer,
+        model: BoundModel | None,
+        options: dict[str, Any],
+    ) -> None:
+        self._cluster, self._name = cluster, name
+        self._optimizer, self._options = optimizer, options
+        self.model, self.naming = model, Naming(name, model)
+        self.is_first = self.naming.is_first
+        self.load_names = self.naming.load
+        self.remotes: dict[Tensor, RemoteParameter] = {}
+
+    def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
+        """Yields the parameters with their names in the cluster."""
+        return self.naming.list(self._optimizer.param_groups)
+
+    def parameters(self) -> list[Tensor]:
+        return [parameter for _, parameter, _ in self.listed()]
+
+    def compressed(self) -> dict[int, RemoteParameter]:
+        return {
+            index: self.remotes[parameter]
+            for index, parameter in enumerate(self.parameters())
+            if parameter in self.remotes and "compress" in self._options
+        }
+
+    def rules(self) -> dict[Tensor, Rule]:
+        return {
+            parameter: translate.rule_of(self._optimizer, group)
+            for _, parameter, group in self.listed()
+        }
+
+    def stored_names(self) -> set[str]:
+        """Lists the tensors that the cluster has of this optimizer."""
+        present = {table["name"] for table in self._cluster.tables()}
+        names = {name for name, _, _ in self.listed()} & present
+        if self.is_first:
+            names |= positional_tensors(self._cluster, self._name)
+        return names
+
+    def was_trained(self) -> bool:
+        """Whether a stored tensor has changed since its creation."""
+        return any(
+            open_tensor(self._cluster, name).read()[1][""]["count"].max() > 1
+            for name in self.stored_names()
+        )
+
+    def drop(self, everything: bool) -> None:
+        """Leaves the tensors of the model's other optimizers, by default."""
+        if self._options:  # invalid ones must raise before anything is lost
+            probe = {"probe": torch.zeros(1, device="cpu")}
+            self._cluster.dense(self._name, probe, **self._options)
+            self._cluster.drop(f"{self._name}.probe")
+        self._cluster._before_write()
+        for name in self.stored_names():
+            drop_table(self._cluster, name)
+        if self.model is None:
+            store = ModelStore(self._cluster, self._name)
+            for name in (*stored_run.tables(self._name), store.table):
+                drop_table(self._cluster, name)
+            return
+        held = set(map(self.naming.key, self.parameters()))
+        own = [
+            key
+            for key, entry in self.model.entries.items()
+            if key in held
+            or everything
+            or (
+                self.is_first
+                and entry.placement == "servers"
+                and not entry.optimizer
+            )
+        ]
+        self.model.reset(own, with_state=self.is_first)
+
+    def load_values(self) -> None:
+        """Resumes the parts of the model that no pull of this set updates."""
+        if (model := self.model) is None:
+            return
+        present = self.stored_names()
+        pulled = {
+            parameter
+            for name, parameter, _ in self.listed()
+            if parameter.requires_grad and name in present
+        }
+        pulled |= model.trained
+        held = set(self.parameters())
+        names = [
+            name
+            for name, tensor in model.parts.dense()
+            if tensor not in pulled and (not model.users or tensor in held)
+        ]
+        model.values.load(model.parts, model.entries, names)
+
+    def open(self) -> list[RemoteParameter]:
+        """Opens and returns the parameters that have become trainable."""
+        new = [
+            (name, p, group)
+            for name, p, group in self.listed()
+            if p not in self.remotes
+            and p.numel()
+            and (p.requires_grad or p.grad is not None)
+        ]
+        rates = {
+            table["name"]: table["rule_params"].get("lr")
+            for table in (self._cluster.tables() if new else ())
+        }
+        for name, parameter, group in new:
+            if isinstance(
+                translate.member(self._optimizer, group), torch.optim.SparseAdam
+            ):
+                raise invalid(
+                    "SparseAdam holds a local parameter",
+                    "use Adam, or paramo.torch.distribute",
+                )
+            if any(name == other.name for other in self.remotes.values()):
+                raise invalid(
+                    "a parameter took the position of another one",
+                    "add parameters with add_param_group",
+                )
+            rule = translate.rule_of(self._optimizer, group)
+            if rule.name == "rowwise_adagrad":
+                raise invalid(
+                    "RowWiseAdagrad holds a dense parameter",
+                    "give it only embeddings that are tables",
+                )
+            if rates.get(name):
+                rule = translate.with_lr(rule, rates[name])
+            if parameter.dtype != torch.float32:
+                raise invalid(
+                    f"parameter {self.naming.key(parameter) or name} has type "
+                    f"{parameter.dtype}",
+                    "keep parameters in float32 and use torch.autocast",
+                )
+            self.remotes[parameter] = RemoteParameter(
+                self._cluster, name, parameter, rule, self._options
+            )
+            if self.model:
+                self.model.trained.add(parameter)
+        return [self.remotes[parameter] for _, parameter, _ in new]
+
+    def record_names(self) -> None:
+        self.naming.record({p: x.name for p, x in self.remotes.items()})
+
+    def pull(
+        self, remotes: Iterable[RemoteParameter] | None = None
+    ) -> list[tuple[RemoteParameter, Tensor]]:
+        """Returns the cluster's values; the parameters are unchanged."""
+        pulled = [
+            (remote, remote.buffer())
+            for remote in (
+                self.remotes.values() if remotes is None else remotes
+            )
+        ]
+        if pulled:
+            self._cluster._pull([x.pull_part(out) for x, out in pulled], None)
+        return pulled
+
+    def refresh(self) -> None:
+        for remote, values in self.pull():
+            remote.accept_pull(values)
+
+    def moved(self) -> bool:
+        """Whether the smallest tensor has changed since the last step."""
+        smallest = sorted(self.remotes, key=Tensor.numel)[:1]
+        return any(
+            remote.differs_from_base(values)
+            for remote, values in self.pull(
+                map(self.remotes.__getitem__, smallest)
+            )
+        )
+
+    def upload_changes(self, steps: Steps) -> bool:
+        """Uploads modified weights and the wrapped optimizer's state.
+
+        Returns False if it discarded them instead; see `assigns.prepare`.
+        """
+        if new := self.open():
+            self.record_names()
+        for remote, values in self.pull(new):
+            remote.take_as_base(values)
+        changed = []
+        for parameter, remote in self.remotes.items():
+            state = self._optimizer.state.pop(parameter, None)
+            if not state or not any(
+                torch.is_tensor(value) and value.any()
+                for value in state.values()
+            ):
+                state = None
+            if state or remote.modified():
+                changed.append((remote, state))
+        if changed:
+            steps.drain()
+            if not assigns.prepare(self._cluster):
+                self.refresh()
+                return False
+        for remote, state in changed:
+            remote.assign(state)
+        return True
+
+    def push_parts(self) -> list[Any]:
+        parts = []
+        for group in self._optimizer.param_groups:
+            rule = translate.rule_of(self._optimizer, group)
+            for parameter in group["params"]:
+                if remote := self.remotes.get(parameter):
+                    parts += remote.push_parts(rule, group)
+        return parts
+
+    def close(self) -> None:
+        for remote in self.remotes.values():
+            remote.close()
+        if model := self.model:
+            model.trained -= self.remotes.keys()
+            for parameter in self.remotes if model.users else ():
+                if name := model.parts.names.get(parameter):
+                    model.values.mark_saved(name, parameter)

@@ -1,0 +1,128 @@
+"""Names an optimizer's dense parameters in the cluster."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import re
+from collections.abc import Iterator, Mapping
+
+from torch import Tensor
+
+from paramo.cluster import Cluster
+from paramo.torch.messages import warn
+from paramo.torch.model.bound import BoundModel, describe
+from paramo.torch.model.store import ModelStore
+from paramo.torch.step.translate import Group
+from paramo.torch.table.rows import by_handle
+
+
+def positional_tensors(cluster: Cluster, prefix: str) -> set[str]:
+    pattern = re.compile(re.escape(prefix) + r"\.\d+\.\d+")
+    return {x["name"] for x in cluster.tables() if pattern.fullmatch(x["name"])}
+
+
+class Naming:
+    """Matches parameters by name if it has the model, and else by position.
+
+    A new tensor is called PREFIX.GROUP.INDEX.
+
+    Attributes:
+        is_first: the optimizer is the model's first, or has no model.
+    """
+
+    def __init__(self, name: str, model: BoundModel | None) -> None:
+        self._name, self._model = name, model
+        self.prefix = name
+        self.is_first = not model or (model.name == name and not model.users)
+        self._keys: dict[Tensor, str] = {}  # of the entries
+        self._assigned: dict[str, str] = {}  # tensor by entry
+        self._taken: set[str] = set()
+        if model and model.name != name:
+            self._join(model)
+
+    def load(self) -> None:
+        """Adopts the names that the cluster has recorded."""
+        if (model := self._model) is None:
+            return
+        model.reload()
+        self._keys |= model.parts.names
+        self._assigned = {
+            key: entry.table
+            for key, entry in model.entries.items()
+            if entry.table and entry.placement == "servers"
+        }
+        # If the model was renamed as a whole, positions are the better guide.
+        is_renamed = self._assigned.keys().isdisjoint(self._keys.values())
+        self._taken = set() if is_renamed else set(self._assigned.values())
+
+    def list(self, groups: list[Group]) -> Iterator[tuple[str, Tensor, Group]]:
+        """Yields the dense parameters with their names in the cluster."""
+        taken = set(self._taken)
+        for number, group in enumerate(groups):
+            dense = (p for p in group["params"] if id(p) not in by_handle)
+            for index, parameter in enumerate(dense):
+                if self._model and parameter not in self._keys:  # outside it
+                    owner = "" if self.is_first else f"{self._name}."
+                    self._keys[parameter] = f"@{owner}{number}.{index}"
+                name = self._assigned.get(self._keys.get(parameter, ""))
+                if name is None:
+                    name = next(
+                        x
+                        for i in itertools.count(index)
+                        if (x := f"{self.prefix}.{number}.{i}") not in taken
+                    )
+                    taken.add(name)
+                yield name, parameter, group
+
+    def key(self, parameter: Tensor) -> str | None:
+        """Returns the name of a parameter's entry in the manifest."""
+        return self._keys.get(parameter)
+
+    def record(self, opened: Mapping[Tensor, str]) -> None:
+        """Writes the manifest, if these tensors change it."""
+        if self._model is None:
+            return
+        optimizer = None if self.is_first else self._name
+        entries = {
+            self._keys[parameter]: describe(
+                parameter, "parameter", "servers", table, optimizer
+            )
+            for parameter, table in opened.items()
+        }
+        self._assigned |= {self._keys[p]: table for p, table in opened.items()}
+        self._taken |= set(opened.values())
+        self._model.record(entries)
+
+    def _join(self, model: BoundModel) -> None:
+        """Makes a further optimizer's name a part of the model.
+
+        Earlier releases stored its tensors and tables under that name alone.
+        """
+        store = ModelStore(model.cluster, self._name)
+        own = store.manifest()
+        self.prefix = f"{model.name}.{self._name}"
+        if own and own.name != self._name:
+            return
+        if model.is_copy and not (own and own.origin != own.name):
+            if own and own.released:
+                warn(
+                    f"the copy {model.name!r} lacks the parameters that "
+                    f"release 0.3.0 stored as {self._name!r}; copy that too, "
+                    "and give this optimizer the name of its copy"
+                )
+            return
+        if own is None and positional_tensors(model.cluster, self._name):
+            self.prefix = self._name
+        names = {*model.parts.tensors, *model.parts.tables}
+        if own and not own.used().keys() <= names:
+            return  # another model has that name
+        entries = {
+            key: dataclasses.replace(entry, optimizer=self._name)
+            for key, entry in (own.used() if own else {}).items()
+            if entry.table
+            and not (key in model.entries and model.entries[key].table)
+        }
+        if entries:
+            model.record(entries)
+        store.make_part_of(model.name)

@@ -1,0 +1,373 @@
+"""An optimizer whose updates run on the servers."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import threading
+from collections.abc import Iterable, Iterator
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor, nn
+
+from paramo import _core
+from paramo.cluster import Cluster
+from paramo.errors import ParamoError, PermissionDenied
+from paramo.job import Job
+from paramo.rules import Sync
+from paramo.torch import peers, wrapped
+from paramo.torch.messages import check_count, check_existing, invalid, warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.registry import default_cluster, registry
+from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.saves import Saves
+from paramo.torch.servers.startup import Startup
+from paramo.torch.servers.step_checks import StepChecks
+from paramo.torch.step import combined, optimizer_state, translate
+from paramo.torch.step.pipeline import Pipeline
+from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor.virtual import Virtual
+
+T = TypeVar("T")
+
+_DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()
+
+
+class DistributedOptimizer(torch.optim.Optimizer):
+    """Pushes all gradients and pulls the parameters in one call at `step`.
+
+    With `sync`, all workers start from the values of rank 0, which is $RANK if
+    $WORLD_SIZE is the number of workers.
+
+    Args:
+        optimizer: supplies the rule, the moments and the shared `param_groups`.
+            It may be TorchRec's `CombinedOptimizer`.
+        cluster: by default, a connection to $PARAMO_ADDRESS.
+        sync: joins a job with this policy. Without it, steps belong to the
+            enclosing `cluster.job`, if there is one.
+        name: of the job and the tensors. A connection's open optimizers are
+            called "dense", "dense-2" and so on by default.
+        workers, timeout: as for `Cluster.job`.
+        existing: "resume" or "reset" weights that the cluster already has, or
+            "adapt" them to a changed `model`. The default resumes with a
+            warning.
+        compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
+            then includes this worker's residuals.
+        model: makes this module a model in the cluster, with its buffers and
+            frozen parameters. Without it, parameters are matched by position.
+        checkpoint_steps: steps between saves of the buffers, the frozen
+            parameters and `steps`. They are also saved by `close`.
+        options: `durability` and `codec`, as for `Cluster.dense`.
+
+    Raises:
+        InvalidArgument: the servers have no rule for the optimizer.
+        SchemaMismatch: existing weights have another shape or rule.
+    """
+
+    def __init__(self, optimizer: torch.optim.Optimizer,
+                 cluster: Cluster | None = None, *, sync: Sync | None = None,
+                 name: str | None = None, workers: int = 1,
+                 timeout: float = 1800.0, existing: str | None = None,
+                 compress: str | None = None, model: nn.Module | None = None,
+                 checkpoint_steps: int | None = 200, **options: Any) -> None:
+        check_existing(existing, *["adapt"] * (model is not None))
+        if checkpoint_steps is not None:
+            check_count("checkpoint_steps", checkpoint_steps)
+        if unknown := options.keys() - _DENSE_OPTIONS:
+            raise invalid(f"{min(unknown)}= is not an option of the optimizer",
+                          "pass options of tables in table_options={...}")
+        if not isinstance(sync, Sync | None):
+            raise invalid(f"sync is {sync!r}", "pass sync=paramo.BSP()")
+        if compress not in (None, "none"):
+            _core.PushCompressor(str(compress), 0)  # raises before joining
+            options["compress"] = compress
+        optimizer = combined.unwrap(optimizer)
+        for group in optimizer.param_groups:
+            translate.rule_of(optimizer, group)
+        super().__init__(optimizer.param_groups, optimizer.defaults)
+        self.param_groups = optimizer.param_groups
+        vars(self)["state"] = optimizer_state.AbsentState(optimizer)
+        self.optimizer = optimizer
+        self._cluster = cluster or default_cluster()
+        self._registry = registry(self._cluster)
+        self.name = name or self._registry.unused_name("dense")
+        self._job: Job | None = None
+        bound = self._model = None if model is None else BoundModel.of(
+            self._cluster, self.name, model, "servers")
+        self._dense = DenseSet(self._cluster, self.name, optimizer, bound,
+                               options)
+        self._saves = Saves(bound, checkpoint_steps, self._dense.is_first)
+        pipeline = self._pipeline = Pipeline(self._cluster, self, optimizer,
+                                             existing, self._dense)
+        self._tables, self._steps = pipeline.tables, pipeline.steps
+        self._startup = Startup(self._cluster, self.name, self._dense,
+                                self._tables)
+        self._checks = StepChecks(self._cluster, self.name, optimizer,
+                                  self._dense, self._tables, model)
+        self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
+        pipeline.open(self.name)
+        self._is_started = False
+        self._thread = threading.get_ident()
+        try:
+            if sync is not None:
+                self._join(sync, workers, timeout)
+            elif workers != 1 and not peers.shared_job(self._cluster):
+                raise invalid(f"workers is {workers}, but there is no sync=",
+                              "add sync=paramo.BSP(), or omit workers=")
+            self._start()
+            if model is not None:
+                wrapped.follow_loads(self, model)
+        except BaseException as error:
+            if bound and isinstance(error, ParamoError):
+                bound.name_parameter(error)
+            if isinstance(error, PermissionDenied):
+                error.hint += ("; to predict without training, call "
+                               "paramo.torch.attach")
+            self.__exit__(type(error), error, None)
+            raise
+
+    @property
+    def job(self) -> Job | None:
+        """The job that the steps belong to, for `timed` and `measure`."""
+        return self._cluster._job
+
+    @property
+    def steps(self) -> int:
+        """The model's steps so far, over all its runs."""
+        return self._saves.steps
+
+    @property
+    def state(self) -> Any:
+        """Empty; `state_dict` returns the moments."""
+        return vars(self)["state"]
+
+    @state.setter
+    def state(self, value: Any) -> None:
+        if "state" in vars(self):
+            self.state._report()
+        else:
+            vars(self)["state"] = value
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def step(self, closure: Any = None, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any:
+        """Applies the gradients, which are a mean over `examples` examples.
+
+        Returns the closure's result, or the push's `Ack` without a closure. A
+        number as the first argument is taken as `examples`. In a job, `loss`
+        or the closure's result is shown on the dashboard.
+        """
+        if closure is not None and not callable(closure):
+            closure, examples = None, closure
+        with torch.enable_grad():
+            result = closure() if closure else None
+        if loss is None and (isinstance(result, float) or (
+                isinstance(result, Tensor) and result.numel() == 1)):
+            loss = result
+        self._steps.catch_up()
+        self._startup.before_step()
+        self._tables.bind()
+        is_valid = self._dense.upload_changes(self._steps)
+        self._checks.before_step(is_first=not self._steps.count)
+        ack = self._pipeline.push(is_valid, examples, loss)
+        self._saves.after_step()
+        # A scheduler of the wrapped optimizer checks that it has stepped.
+        vars(self.optimizer)["_opt_called"] = True
+        return result if closure else ack
+
+    def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
+                 keys: KeysOf | None = None) -> PrefetchedLoader[T]:
+        """Wraps a loader, so that each step pulls the next batch's rows.
+
+        Args:
+            staleness: with 0, results are the same as without prefetching, and
+                a step waits for the servers once. With k, `step` does not wait
+                for its own response: rows and dense parameters may lack the
+                last k steps, and it returns the `Ack` of an earlier step.
+            keys: returns `{embedding module: its input}` for a batch, or a list
+                of inputs for a module that is called repeatedly. It is needed
+                if an input is not a tensor of the batch, or a slice of one.
+
+        Raises:
+            InvalidArgument: `staleness` is not an integer from 0 to 16.
+        """
+        return self._pipeline.prefetch(loader, staleness, keys)
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        self._pipeline.zero_grad(set_to_none)
+        self.optimizer.zero_grad(set_to_none)
+
+    def average_gradients(self, examples: int = 1) -> None:
+        """Replaces the gradients with their mean over a BSP job's workers.
+
+        All workers call it before they clip or unscale.
+        """
+        dense = self._dense.parameters()
+        ranks = peers.gather(self._cluster, (
+            int(examples),
+            [None if p.grad is None else p.grad.to_dense() for p in dense],
+            self._pipeline.gradients()))
+        counts = [rank[0] for rank in ranks]
+        for index, parameter in enumerate(dense):
+            terms = [grads[index].to(parameter.device) * (count / sum(counts))
+                     for count, grads, _ in ranks if grads[index] is not None]
+            parameter.grad = torch.stack(terms).sum(0) if terms else None
+        self._pipeline.set_mean([rank[2] for rank in ranks], counts)
+        self._checks.averaged = True
+
+    def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
+        """Copies tensors, or a module's buffers and frozen parameters, from
+        rank 0, or the lowest rank left. All workers call it in one step."""
+        if isinstance(source, nn.Module):
+            self._checks.buffers_checked = True
+            source = [*source.buffers(),
+                      *(p for p in source.parameters() if not p.requires_grad)]
+        if tensors := [x.data for x in source if not isinstance(x, Virtual)]:
+            ranks = peers.gather(self._cluster,
+                                 (peers.is_first(self._cluster), tensors))
+            for index, value in enumerate(max(ranks, key=lambda x: x[0])[1]):
+                tensors[index].copy_(value)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns PyTorch's format, with the moments from the servers."""
+        return self._pipeline.save_moments()
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        """Loads the state of this class or of the wrapped one.
+
+        Raises:
+            InvalidArgument: the groups have other sizes.
+        """
+        self._steps.drain()
+        self._startup.settle()
+        self._startup.has_loaded_moments = True
+        self._pipeline.load_moments(state_dict)
+
+    def checkpoint(self) -> None:
+        """Saves the model's buffers, frozen parameters and step.
+
+        It saves nothing while dense parameters have changes that only the next
+        step uploads, because the saved values would not belong to the others.
+        """
+        self._steps.drain()
+        if not any(x.modified() for x in self._dense.remotes.values()):
+            self._saves.save()
+
+    def close(self) -> None:
+        """Saves, releases the name and leaves the job that `sync` joined."""
+        self.__exit__(None, None, None)
+
+    def __repr__(self) -> str:
+        """Lists which parameters are tables and which are dense, and why."""
+        lines = [f"DistributedOptimizer {self.name!r} of "
+                 f"{type(self.optimizer).__name__}"]
+        tables = self._model.parts.tables if self._model else {}
+        paths = {rows: name.removesuffix("weight").rstrip(".")
+                 for name, rows in tables.items()}
+        for rows in self._tables.groups():
+            lines.append(f"  table {paths.get(rows) or rows.name}: "
+                         f"{rows.count or 'any number of'} rows of {rows.dim}")
+        for parameter, remote in self._dense.remotes.items():
+            why = self._reasons.get(parameter)
+            lines.append(
+                f"  dense {self._dense.naming.key(parameter) or remote.name}: "
+                f"{4 * parameter.numel():,} bytes each way per step"
+                + (f"; not a table, because {why}" if why else ""))
+        return "\n".join(lines)
+
+    def __enter__(self) -> DistributedOptimizer:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        if not self._pipeline.is_open:
+            return
+        try:
+            if error[0] is None and not self._cluster.closed:
+                self._cluster._before_write()
+                self._after_load()
+                self._save_training()
+            elif error[0] in (KeyboardInterrupt, SystemExit):
+                with contextlib.suppress(ParamoError):  # keep the first error
+                    self._save_training()
+        except BaseException as failed:
+            error = (type(failed), failed, None)
+            raise
+        finally:
+            self._leave(error)
+
+    def _leave(self, error: tuple[Any, ...]) -> None:
+        unsent = self._pipeline.close(self.name)
+        if self._model and self._is_started:
+            self._model.users -= 1
+        self._dense.close()
+        if self._job is not None:
+            self._registry.job_users[self._job] -= 1
+            if not self._registry.job_users[self._job]:
+                self._job.__exit__(*error)
+        if unsent and error[0] is None:
+            warn("embedding gradients were discarded; while an optimizer is "
+                 "open, only its step() applies them")
+
+    def _join(self, sync: Sync, workers: int, timeout: float) -> None:
+        """A connection is in one job at a time, so its optimizers share it."""
+        job, users = self._cluster._job, self._registry.job_users
+        if (job is None or job not in users
+                or (job.sync, job._spec["workers"]) != (sync, workers)):
+            job = self._cluster.job(f"{self.name}-job", sync=sync,
+                                    workers=workers, timeout=timeout)
+            job.__enter__()
+        self._job, users[job] = job, users.get(job, 0) + 1
+
+    def _start(self) -> None:
+        resumed = self._startup.open(self._job)
+        if model := self._model:
+            self._tables.converted = set(model.parts.tables.values())
+        if self._job is not None:
+            self._job.barrier("begin")
+            self._share([p for p in self._dense.parameters()
+                         if not p.requires_grad])
+        self._startup.load()
+        self._pipeline.adopt_bags()
+        for parameter in self._dense.remotes if resumed else ():
+            self.optimizer.state.pop(parameter, None)
+        if not self._startup.holds_own:
+            self._dense.upload_changes(self._steps)
+        self._dense.record_names()
+        if model:
+            self._saves.start(self._startup.action, self._startup.holds_own)
+            model.users += 1
+        self._is_started = True
+        wrapped.link(self)
+
+    def _share(self, tensors: list[Tensor]) -> None:
+        """Gives all workers the same initial values of untrained tensors."""
+        if not peers.is_rejoining(self._cluster):
+            self.broadcast(tensors)
+        elif not (self._model or all(isinstance(x, Virtual) for x in tensors)):
+            warn("without model=, a worker that rejoins a job keeps its own "
+                 "frozen parameters; pass model= or use a fixed seed")
+
+    def _save_training(self) -> None:
+        """A process that only predicts writes nothing."""
+        if self._steps.count and self._model and not self._cluster.closed:
+            self.checkpoint()
+
+    @contextlib.contextmanager
+    def _around_snapshot(self) -> Iterator[None]:
+        if threading.get_ident() == self._thread:
+            self._save_training()
+        yield
+
+    def _after_load(self) -> None:
+        """Uploads the dense parameters that belong to newly loaded rows."""
+        if sum(rows.take_load() for rows in self._tables.groups()):
+            self._startup.settle()
+            if self._dense.upload_changes(self._steps):
+                self._saves.save()
+
+    def _before_prediction(self, rows: Rows) -> None:
+        if not self._steps.count:
+            self._checks.before_prediction(rows)

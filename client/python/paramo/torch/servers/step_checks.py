@@ -1,0 +1,118 @@
+"""Warns when an optimizer's results differ from those of plain PyTorch."""
+
+from __future__ import annotations
+
+import torch
+from torch import nn
+
+from paramo.cluster import Cluster
+from paramo.torch import peers
+from paramo.torch.legacy import heap
+from paramo.torch.messages import invalid, warn
+from paramo.torch.registry import registry
+from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.step import translate
+from paramo.torch.step.table_set import TableSet
+from paramo.torch.table.rows import Rows
+
+
+class StepChecks:
+    """Attributes:
+    averaged: `average_gradients` was called since the last step.
+    buffers_checked: the program knows that buffers differ among workers.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        name: str,
+        optimizer: torch.optim.Optimizer,
+        dense: DenseSet,
+        tables: TableSet,
+        model: nn.Module | None,
+    ) -> None:
+        self._cluster, self._name, self._optimizer = cluster, name, optimizer
+        self._dense, self._tables, self._model = dense, tables, model
+        self.averaged = self.buffers_checked = self._is_stale = False
+        self._watched: Rows | None = None
+
+    def before_step(self, is_first: bool) -> None:
+        averaged, self.averaged = self.averaged, False
+        remotes = self._dense.remotes
+        if (
+            self._tables.adopted
+            and len(registry(self._cluster).open_optimizers()) > 1
+        ):
+            warn(
+                f"of several optimizers, {self._name!r} drives the "
+                "embeddings; to choose, put their parameters() into a later "
+                "optimizer"
+            )
+        if (
+            is_first
+            and self._model is None
+            and peers.uses_ddp(self._cluster)
+            and heap.under_ddp(remotes)
+        ):
+            raise invalid(
+                "every rank would push the gradient that "
+                "DistributedDataParallel has averaged",
+                "remove it, and pass sync=paramo.BSP() and workers=",
+            )
+        if not peers.shared_job(self._cluster):
+            return
+        if not averaged and (
+            any(x.gradient_modified() for x in remotes.values())
+            or any(x.gradient.modified() for x in self._tables.groups())
+        ):
+            warn(
+                "each worker clips or scales its own gradient, not the mean; "
+                "call optimizer.average_gradients() after backward()"
+            )
+        if not averaged and any(
+            p.requires_grad
+            and p.grad is None
+            and group.get("weight_decay")
+            and translate.rule_of(self._optimizer, group).name != "adamw"
+            for _, p, group in self._dense.listed()
+        ):
+            warn(
+                "a parameter that only some workers use gets less weight "
+                "decay; call optimizer.average_gradients() after backward()"
+            )
+        if not self.buffers_checked and any(
+            isinstance(x, nn.modules.batchnorm._NormBase)
+            and x.training
+            and x.track_running_stats
+            and (
+                x.weight is None
+                or not x.weight.requires_grad
+                or x.weight in remotes
+            )
+            for x in (
+                heap.normalizations()
+                if self._model is None
+                else self._model.modules()
+            )
+        ):
+            warn(
+                "running statistics differ between workers; call "
+                "optimizer.broadcast(model) before evaluating or saving"
+            )
+        self.buffers_checked = True
+
+    def before_prediction(self, rows: Rows) -> None:
+        """Checks a lookup without gradients in a process that never stepped."""
+        self._watched = self._watched or rows  # one check per forward pass
+        if (
+            rows is self._watched
+            and not self._is_stale
+            and self._cluster._job is None
+            and self._dense.moved()
+        ):
+            self._is_stale = True
+            warn(
+                f"another process trains {self._name!r}, so this model mixes "
+                "current rows with old dense layers; to serve it, call "
+                "paramo.torch.attach and refresh()"
+            )

@@ -1,0 +1,1 @@
+"""A step's lookups, prefetch and push, for every placement."""

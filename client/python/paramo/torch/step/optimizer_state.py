@@ -1,0 +1,160 @@
+"""Saves and loads the state of a `DistributedOptimizer`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+import torch
+
+from paramo.cluster import Cluster
+from paramo.torch import assigns, peers
+from paramo.torch.legacy import callers
+from paramo.torch.messages import RESET_MOMENTS, invalid, warn
+from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.step import translate
+from paramo.torch.step.table_set import TableSet
+from paramo.torch.table import checkpoint
+from paramo.torch.table.rows import by_handle
+
+
+class AbsentState(defaultdict[Any, Any]):
+    """`optimizer.state`: it is empty, and reports each use.
+
+    It is true, because `torch.distributed.checkpoint` would otherwise take a
+    step to create the moments.
+    """
+
+    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
+        super().__init__(dict)
+        self._optimizer = optimizer
+
+    def _report(self) -> None:
+        if any(
+            translate.rule_of(self._optimizer, group).name != "sgd"
+            for group in self._optimizer.param_groups
+        ):
+            warn(
+                "optimizer.state is empty, because the servers have the "
+                f"moments. Read them with state_dict(); {RESET_MOMENTS}"
+            )
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __reduce__(self) -> Any:
+        return defaultdict, (dict,)
+
+    def __getattribute__(self, name: str) -> Any:
+        if not name.startswith("_"):
+            self._report()
+        return super().__getattribute__(name)
+
+    def __missing__(self, key: Any) -> dict[str, Any]:
+        self._report()
+        return {}
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        self._report()
+
+    def __iter__(self) -> Any:
+        self._report()
+        return iter(())
+
+
+def save(
+    cluster: Cluster,
+    optimizer: torch.optim.Optimizer,
+    dense: DenseSet | None,
+    tables: TableSet,
+) -> dict[str, Any]:
+    """Returns PyTorch's format, with further keys where that has no place."""
+    # torch.distributed.checkpoint drops those keys.
+    plain = callers.in_distributed_checkpoint()
+    saved: dict[str, Any] = {"state": {}, "param_groups": []}
+    first = 0
+    for group in optimizer.param_groups:
+        listed = group["params"] if plain else tables.given(group)
+        for index, parameter in enumerate(listed, first):
+            if rows := by_handle.get(id(parameter)):
+                state = (
+                    checkpoint.save_moments_in_fixed_keys(rows)
+                    if plain
+                    else checkpoint.save_moments(rows)
+                )
+            elif dense and (remote := dense.remotes.get(parameter)):
+                state = remote.moments()
+            else:
+                state = optimizer.state.get(parameter, {})
+            if state or plain:
+                saved["state"][index] = state
+        saved["param_groups"].append(
+            {**group, "params": list(range(first, first + len(listed)))}
+        )
+        first += len(listed)
+    if others := [
+        rows for rows in tables.adopted if rows.unscaled or not plain
+    ]:
+        saved["tables"] = {
+            rows.name: checkpoint.save_moments(rows) for rows in others
+        }
+    if compressed := dense.compressed() if dense else {}:
+        saved["residuals"] = {
+            "rank": peers.rank(cluster),
+            "values": {
+                index: remote.residual() for index, remote in compressed.items()
+            },
+        }
+    if plain and (others or compressed):
+        warn(
+            "get_state_dict omits the residuals of compress= and the moments "
+            "of EmbeddingBags with scaler=; save optimizer.state_dict()"
+        )
+    return saved
+
+
+def load(
+    cluster: Cluster,
+    optimizer: torch.optim.Optimizer,
+    dense: DenseSet | None,
+    tables: TableSet,
+    state_dict: dict[str, Any],
+) -> None:
+    """Accepts both forms of `save`, and the wrapped optimizer's own."""
+    groups, saved = optimizer.param_groups, state_dict["param_groups"]
+    sizes = [len(group["params"]) for group in saved]
+    listed = [group["params"] for group in groups]
+    if sizes != list(map(len, listed)):
+        listed = list(map(tables.given, groups))
+    if sizes != list(map(len, listed)):
+        raise invalid(
+            "the saved parameter groups have other sizes",
+            "build the optimizer as it was when it was saved",
+        )
+    for group, options in zip(groups, saved, strict=True):
+        group.update(options, params=group["params"])
+    if not assigns.prepare(cluster):
+        return
+    for options, parameters in zip(saved, listed, strict=True):
+        for key, parameter in zip(options["params"], parameters, strict=True):
+            state = state_dict["state"].get(key, {})
+            if rows := by_handle.get(id(parameter)):
+                checkpoint.load_moments(rows, state)
+            elif dense and (remote := dense.remotes.get(parameter)):
+                remote.assign(state)
+            else:
+                optimizer.state[parameter] = state
+    others = state_dict.get("tables", {})
+    names = [rows.name for rows in tables.adopted]
+    if len(names) == len(others) and others.keys().isdisjoint(names):
+        names = list(others)  # the run was saved under another name
+    for rows, name in zip(tables.adopted, names, strict=True):
+        if name in others:
+            checkpoint.load_moments(rows, others[name])
+    if unused := others.keys() - names:
+        warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
+    # If all workers load one checkpoint, its residuals must count once.
+    residuals = state_dict.get("residuals", {"rank": None, "values": {}})
+    own = peers.rank(cluster) in (None, residuals["rank"] or 0)
+    for index, remote in dense.compressed().items() if dense else ():
+        remote.set_residual(residuals["values"].get(index) if own else None)

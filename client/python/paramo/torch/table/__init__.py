@@ -1,0 +1,1 @@
+"""Tables, the modules that hold them, and the conversion of embeddings."""

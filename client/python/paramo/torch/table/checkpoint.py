@@ -1,0 +1,183 @@
+"""Saves and loads a table's rows and moments as entries of a state_dict."""
+
+import json
+import uuid
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from paramo.rules import Constant, Zeros
+from paramo.snapshot import SnapshotStore
+from paramo.torch import peers
+from paramo.torch.messages import invalid, warn
+from paramo.torch.names import step_count_name
+from paramo.torch.step import translate
+from paramo.torch.table.rows import Rows
+
+ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
+_INLINE_BYTES_MAX = 1 << 30
+
+
+def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
+    """Returns all of PyTorch's indices, if they cover `keys` and are few."""
+    if (rows.count and rows.count * rows.dim * 4 <= _INLINE_BYTES_MAX
+            and ((keys >= 0) & (keys < rows.count)).all()):
+        return torch.arange(rows.count)
+    return None
+
+
+class Resizable(Tensor):
+    """An entry of a state_dict whose size depends on the stored rows.
+
+    `torch.distributed.checkpoint` loads a tensor in place, but replaces a value
+    that it stored as bytes. All other uses see an ordinary tensor.
+    """
+
+    __torch_function__: Any = torch._C._disabled_torch_function_impl
+
+    def __create_write_items__(self, name: str, _: Any) -> list[Any]:
+        from torch.distributed.checkpoint import metadata, planner
+
+        return [planner.WriteItem(metadata.MetadataIndex(name),
+                                  planner.WriteItemType.BYTE_IO)]
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        plain: Any = self.as_subclass(Tensor)
+        return plain.__reduce_ex__(protocol)
+
+    def new_empty(self, *args: Any, **kwargs: Any) -> Any:
+        """Keeps the class in the copies of `deepcopy` and `async_save`."""
+        return super().new_empty(*args, **kwargs).as_subclass(Resizable)
+
+
+def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
+    """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows."""
+    if snapshots is not None and rows.source().name == rows.name:
+        name = f"torch-{uuid.uuid4().hex}"
+        rows.source()._await_steps(None)
+        tables = [rows.name]
+        if rows.source().rule == "uncorrected_adam":
+            tables.append(rows.step_count.open().name)
+        rows.cluster.snapshot(name, snapshots, tables=tables)
+        reference = json.dumps([name, str(snapshots), rows.name]).encode()
+        return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8)}
+    stored = rows.stored(_INLINE_BYTES_MAX)
+    if stored is None:
+        return {}
+    keys, values = stored
+    if (ids := _dense_keys(rows, keys)) is not None:
+        return {"weight": rows.pull(ids)}
+    return {"keys": keys, "values": values,
+            "seed": torch.tensor(rows.seed % 2**63)}
+
+
+def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
+    """Returns PyTorch's weight, or else the entries as a tuple of pairs.
+
+    `torch.distributed.checkpoint` loads only the keys and tensor sizes that the
+    model already has, but it replaces a tuple as a whole.
+    """
+    if not entries:
+        raise invalid(f"{rows.name} exceeds 1 GiB", "pass snapshots=URL to the "
+                      'module, or table_options={"snapshots": URL}')
+    return entries.get("weight", tuple(entries.items()))
+
+
+def _restore(rows: Rows, snapshot: str, url: str, table: str) -> None:
+    names = {table: rows.name}
+    if step_count_name(table) in SnapshotStore(url).describe(snapshot).tables:
+        names[step_count_name(table)] = rows.step_count.name
+    rows.cluster.restore(snapshot, url, tables=names, rename=names,
+                         overwrite=True, jobs=False)
+
+
+def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
+    rows.check_writable()
+    if "snapshot" in entries:
+        name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
+        peers.once(rows.cluster, lambda: _restore(rows, name, url, table))
+        rows.note_restore()
+        return
+    values = entries.get("weight", entries.get("values", torch.empty(0)))
+    keys = entries.get("keys", torch.arange(len(values)))
+    if values.shape != (len(keys), rows.dim):
+        raise invalid(f"the rows for {rows.name} have shape {values.shape}",
+                      f"load rows of shape [{len(keys)}, {rows.dim}]")
+    if rows.is_bounded and "weight" in entries and len(keys) != rows.count:
+        raise invalid(f"the checkpoint has {len(keys)} rows for {rows.name}, "
+                      f"which has {rows.count}",
+                      "build the model with the checkpoint's size")
+    init = rows.options["init"] or Zeros()
+    if ("seed" in entries and int(entries["seed"]) != rows.seed % 2**63
+            and not isinstance(init, (Zeros, Constant))):
+        warn(f"{rows.name} has another seed than the saved table, so untrained "
+             "keys differ; give both the same name, and the same nonzero seed= "
+             "if they are EmbeddingBags")
+    rows.checks.watch_data(None)
+    rows.replace(keys, values)
+
+
+def save_moments(rows: Rows) -> dict[str, Tensor]:
+    """Returns PyTorch's format where it is exact, or slots and steps by key."""
+    state = _stored_moments(rows)
+    return rows.step_count.saved(state) if rows.has_sparse_adam else state
+
+
+def _stored_moments(rows: Rows) -> dict[str, Tensor]:
+    table = rows.source()
+    batches, size = [], 0
+    for batch in table.scan(state=True) if table.slots else ():
+        batches.append({"keys": batch.keys.view("int64"), **batch.state,
+                        "step": batch.state["step"].astype("int64")})
+        size += batch.values.nbytes
+        if size > _INLINE_BYTES_MAX:
+            warn(f"the optimizer's state_dict omits {rows.name}, which exceeds "
+                 "1 GiB; a module with snapshots=URL saves its moments")
+            return {"omitted": torch.tensor(True)}
+    state = {name: torch.from_numpy(np.concatenate([b[name] for b in batches]))
+             for name in ("keys", "step", *table.slots) if batches}
+    # Adam counts steps per row, which PyTorch's format cannot hold.
+    if (state and not rows.has_own_rule and not state["step"].any()
+            and (ids := _dense_keys(rows, state["keys"])) is not None):
+        return translate.to_torch(table.rule, table.read(ids).state,
+                                  torch.Size([len(ids), rows.dim]))
+    return state
+
+
+def save_moments_in_fixed_keys(rows: Rows) -> dict[str, Any]:
+    """Always has PyTorch's keys; see `in_one_entry`."""
+    table = rows.source()
+    names = list(translate.to_torch(table.rule, table.read([0]).state,
+                                    torch.Size([1, rows.dim])))
+    state: dict[str, Any] = save_moments(rows)
+    if not names or state.keys() == set(names):
+        return state
+    return dict.fromkeys(names, ()) | {names[0]: tuple(state.items())}
+
+
+def load_moments(rows: Rows, state: dict[str, Any]) -> None:
+    """Accepts the result of a `save_moments` or PyTorch's own state."""
+    if any(isinstance(value, tuple) for value in state.values()):
+        state = dict(pair for pairs in state.values() for pair in pairs)
+    rows.checks.moments_loaded()
+    table = rows.source()
+    if rows.has_sparse_adam:
+        state = rows.step_count.load(state)
+    if not table.slots or "omitted" in state:
+        return
+    for keys, values, old in table.scan(state=True):
+        table.assign(keys, values, {name: np.zeros_like(old[name])
+                                    for name in ("step", *table.slots)})
+    if "keys" in state:
+        ids = state["keys"]
+        slots = {name: state[name].cpu().numpy()
+                 for name in ("step", *table.slots)}
+    elif state:
+        shape = next(v.shape for name, v in state.items() if name != "step")
+        ids = torch.arange(shape[0])
+        slots = translate.from_torch(table.rule, state, shape)
+    else:
+        return
+    table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)

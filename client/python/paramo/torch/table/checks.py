@@ -1,0 +1,86 @@
+"""Warns when a table's results differ from those of a local weight."""
+
+import weakref
+import zlib
+from typing import Any
+
+from torch import Tensor
+
+from paramo.rules import Rule
+from paramo.torch.messages import RESET_MOMENTS, invalid, warn
+from paramo.torch.step import translate
+
+
+class RowChecks:
+    """Remembers how the program has used one table."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._warned_of_rule = False
+        self._state: tuple[dict[str, Any], int] | None = None
+        self._saved: tuple[Tensor, int] | None = None
+        self._shared: tuple[weakref.ref[Tensor], int] | None = None
+
+    def has_other_state(self, state: dict[str, Any] | None) -> bool:
+        """Whether the last step had another entry; see `check_step`."""
+        return self._state is not None and self._state[0] is not state
+
+    def check_step(self, state: dict[str, Any], rule: Rule,
+                   group: translate.Group) -> None:
+        """Checks a step of a table that has the optimizer's rule.
+
+        `state` is the weight's entry in the optimizer's state. No step
+        changes it, so a change is an attempt to reset or load the moments.
+        """
+        writes = sum(getattr(x, "_version", 0) for x in state.values())
+        earlier, self._state = self._state, (state, writes)
+        if earlier and rule.name != "sgd" and (earlier[0] is not state
+                                               or earlier[1] != writes):
+            warn(f"{self._name} keeps its moments on the servers although the "
+                 f"optimizer or its state was replaced; {RESET_MOMENTS}")
+        if (not self._warned_of_rule
+                and translate.updates_unused_rows(rule, group)):
+            self._warned_of_rule = True
+            warn(f"{self._name}: moments and weight decay advance only in the "
+                 "rows that a step uses" + (
+                     ", and the bias correction counts each row's own steps"
+                     if rule.name in ("adam", "adamw") else "")
+                 + ". Pass rule= or tables= to accept this, or keep "
+                 "torch.nn's module as a dense parameter")
+
+    def accept_rule(self) -> None:
+        """The program knows that only the rows in use advance."""
+        self._warned_of_rule = True
+
+    def moments_loaded(self) -> None:
+        self._state = None
+
+    def watch(self, saved: Tensor | None) -> None:
+        """Holds the rows of a state_dict until the next `check_saved`."""
+        self._saved = None if saved is None else (saved, _checksum(saved))
+
+    def watch_data(self, value: Tensor | None) -> None:
+        """Follows a tensor that PyTorch would share with the weight."""
+        self._shared = None
+        if value is not None and not value.is_inference():
+            base = value if value._base is None else value._base
+            self._shared = weakref.ref(base), base._version
+
+    def check_saved(self) -> None:
+        """Reports a change to a copy that the program takes for the rows."""
+        if self._shared is not None:
+            value, version = self._shared[0](), self._shared[1]
+            if value is not None and value._version != version:
+                self._shared = None
+                raise invalid(
+                    f"the tensor assigned to the `data` of {self._name} has "
+                    "changed, but the table holds a copy of it",
+                    "assign it again, or change the weight itself")
+        saved, self._saved = self._saved, None
+        if saved and _checksum(saved[0]) != saved[1]:
+            warn(f"state_dict() holds a copy of {self._name}, so modifying it "
+                 "does not change the rows; pass it to load_state_dict")
+
+
+def _checksum(rows: Tensor) -> int:
+    return zlib.crc32(translate.array(rows.cpu().float()))

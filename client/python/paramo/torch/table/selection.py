@@ -1,0 +1,175 @@
+"""Decides which embeddings of a model become tables."""
+
+from __future__ import annotations
+
+import fnmatch
+import warnings
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any
+
+from torch import Tensor, nn, optim
+
+from paramo.torch.messages import DenseEmbeddingWarning, invalid
+from paramo.torch.step import translate
+
+# Patterns of module names as in `named_modules`, or the modules themselves.
+Tables = str | nn.Module | Iterable[str | nn.Module]
+
+_WARN_BYTES = 1 << 20
+_PLAIN = (nn.Embedding, nn.EmbeddingBag)
+# A table adds these to its module.
+_TABLE_ATTRIBUTES = ("cluster", "flush", "_embed", "_look_up", "_settle")
+
+
+def plain_names(model: nn.Module) -> dict[str, str]:
+    """Maps the name of each module to its name without wrappers.
+
+    `torch.compile` and the data-parallel classes add a level to all names.
+    """
+    wrappers = (nn.DataParallel, nn.parallel.DistributedDataParallel)
+    modules = dict(model.named_modules(remove_duplicate=False))
+    names = {"": ""}
+    for path in list(modules)[1:]:
+        parent, _, own = path.rpartition(".")
+        hidden = own == "_orig_mod" or (
+            own == "module" and isinstance(modules[parent], wrappers))
+        names[path] = (names[parent] if hidden
+                       else f"{names[parent]}.{own}".lstrip("."))
+    return names
+
+
+def parameter_names(model: nn.Module) -> dict[Tensor, str]:
+    """Returns the name of each parameter, without wrappers."""
+    plain = plain_names(model)
+    names: dict[Tensor, str] = {}
+    for path, parameter in model.named_parameters():
+        parent, _, own = path.rpartition(".")
+        names[parameter] = f"{plain.get(parent, parent)}.{own}".lstrip(".")
+    return names
+
+
+def embeddings(model: nn.Module) -> Iterator[tuple[str, Any]]:
+    """Yields the embeddings that are not tables, by their names."""
+    for path, module in list(model.named_modules()):
+        if (isinstance(module, (nn.Embedding, nn.EmbeddingBag))
+                and not hasattr(module, "_rows")):
+            yield path, module
+
+
+def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
+    """Returns the reason why an embedding cannot be a table, if it has one."""
+    if all(type(module).forward is not x.forward for x in _PLAIN):
+        return f"{type(module).__name__} has its own forward"
+    weight = module._parameters.get("weight")
+    if type(weight) is not nn.Parameter:
+        return "its weight is not an ordinary parameter"
+    if taken := [x for x in _TABLE_ATTRIBUTES if hasattr(module, x)]:
+        return f"it has an attribute {taken[0]!r}, which a table needs"
+    if uses[weight] > 1:
+        return "its weight is tied"
+    if module.max_norm is not None or module.scale_grad_by_freq:
+        return "it has max_norm or scale_grad_by_freq"
+    if (module._forward_hooks or module._forward_pre_hooks
+            or module._backward_hooks or weight._backward_hooks
+            or weight._post_accumulate_grad_hooks):
+        return "it has hooks"
+    return None
+
+
+def count_uses(model: nn.Module) -> Counter[Tensor]:
+    return Counter([parameter for module in model.modules()
+                    for parameter in module.parameters(recurse=False)])
+
+
+def named(model: nn.Module, tables: Tables) -> list[nn.Module]:
+    """Returns the embeddings that `tables` names or that its modules contain.
+
+    Raises:
+        InvalidArgument: an item names no embedding, or one that cannot be a
+            table.
+    """
+    plain, uses = plain_names(model), count_uses(model)
+    chosen: list[nn.Module] = []
+    candidates = {path: module for path, module in model.named_modules()
+                  if isinstance(module, (nn.Embedding, nn.EmbeddingBag))}
+    for item in [tables] if isinstance(tables, (str, nn.Module)) else tables:
+        found = [(plain[path], module) for path, module in candidates.items()
+                 if matches(item, plain[path], module)]
+        if not found:
+            label = repr(item) if isinstance(item, str) else type(item).__name__
+            raise invalid(
+                f"tables= has {label}, which names no embedding of the model",
+                "use one of " + ", ".join(repr(plain[x]) for x in candidates))
+        for path, module in found:
+            if hasattr(module, "_rows"):
+                continue
+            if reason := obstacle(module, uses):
+                raise invalid(f"{path!r} cannot be a table, because {reason}",
+                              "leave it out of tables=")
+            chosen.append(module)
+    return chosen
+
+
+def matches(item: Any, path: str, module: nn.Module) -> bool:
+    if isinstance(item, str):
+        return (fnmatch.fnmatchcase(path, item)
+                or fnmatch.fnmatchcase(path, f"{item}.*"))
+    return isinstance(item, nn.Module) and module in item.modules()
+
+
+def choose(model: nn.Module, optimizer: optim.Optimizer,
+           tables: Tables | None,
+           stored_dense: Collection[str] = ()) -> dict[Any, str | None]:
+    """Returns why each embedding stays dense, or None if it becomes a table.
+
+    `stored_dense` names the dense parameters of the model that is resumed.
+    Releases up to 0.3.0 converted no subclass, so those among them stay dense.
+    """
+    groups = {parameter: group for group in optimizer.param_groups
+              for parameter in group["params"]}
+    wanted = None if tables is None else named(model, tables)
+    plain, uses = plain_names(model), count_uses(model)
+    reasons: dict[nn.Module, str | None] = {}
+    large, fixable = [], []
+    for path, module in embeddings(model):
+        weight = module.weight
+        reason, could_be = obstacle(module, uses), False
+        if wanted is not None and not weight.is_meta:
+            reason = None if module in wanted else "tables= leaves it out"
+        elif type(module) not in _PLAIN and (
+                f"{plain[path]}.weight".lstrip(".") in stored_dense):
+            reason = "the cluster has it as a dense parameter"
+        elif reason is None and not weight.is_meta:
+            reason = _default_reason(module, optimizer, groups.get(weight))
+            could_be = reason is not None
+        reasons[module] = reason
+        size = 4 * weight.numel()
+        if (reason and wanted is None and weight in groups
+                and weight.requires_grad and size >= _WARN_BYTES):
+            large.append(f"{plain[path]!r} ({size / 1e6:.1f} MB; {reason})")
+            fixable += [plain[path]] * could_be
+    if large:
+        chosen = [plain[path] for path, module in embeddings(model)
+                  if reasons[module] is None]
+        warnings.warn(
+            "these embeddings stay dense parameters, so every step sends and "
+            f"receives all their rows: {', '.join(large)}. Pass tables="
+            f"{chosen + fixable!r} to " + (
+                "make tables, in which only the rows that a step uses advance"
+                if fixable else "accept this"),
+            DenseEmbeddingWarning, stacklevel=3)
+    return reasons
+
+
+def _default_reason(module: Any, optimizer: optim.Optimizer,
+                    group: translate.Group | None) -> str | None:
+    if own := translate.optimizer_in_backward(module.weight):
+        optimizer, group = own, own.param_groups[0]
+    if group is None:
+        return "the optimizer does not hold it"
+    rule = translate.rule_of(optimizer, group)
+    if own or module.sparse or not translate.updates_unused_rows(rule, group):
+        return None
+    return (f"{type(translate.member(optimizer, group)).__name__} also changes "
+            "unused rows")

@@ -1,0 +1,1 @@
+"""Tensors that stand for a table's weight, gradient and outputs."""

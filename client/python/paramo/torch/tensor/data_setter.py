@@ -1,0 +1,32 @@
+"""Makes `tensor.data = value` a use of a deferred or virtual value.
+
+That assignment shares the value's memory and reaches no `__torch_dispatch__`.
+Its only operator is a check of the two types, so this module registers a kernel
+for that check. The kernel's dispatch key belongs to tensor subclasses, so
+assignments between ordinary tensors do not run it.
+"""
+
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.torch.messages import invalid
+from paramo.torch.tensor.deferred import wait_for
+from paramo.torch.tensor.virtual import Virtual, aten
+
+_CHECK: Any = aten._has_compatible_shallow_copy_type.default
+
+
+def _check(target: Tensor, value: Tensor) -> Any:
+    if isinstance(value, Virtual) and not isinstance(target, Virtual):
+        raise invalid(
+            "a table's weight or gradient has no memory that `data` can share",
+            "use tensor.data.copy_(value)",
+        )
+    wait_for((target, value))
+    return _CHECK.decompose(target, value)
+
+
+_library = torch.library.Library("aten", "IMPL")
+_library.impl(_CHECK, _check, "PythonTLSSnapshot")

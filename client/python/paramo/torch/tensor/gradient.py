@@ -1,0 +1,91 @@
+"""Accumulates row gradients where PyTorch's utilities can see them."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.torch.tensor.weight import TableRows, TableWeight, summed
+
+Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
+
+
+class Fingerprint:
+    """Reveals a change to a gradient after the backward pass.
+
+    It samples the values, because writes through `data` keep the version.
+    Only a worker with peers needs that, which `wanted` tells.
+    """
+
+    def __init__(self, wanted: Callable[[], Any]) -> None:
+        self._wanted = wanted
+        self._recorded: tuple[int, bytes] | None = None
+
+    def record(self, grad: Tensor | None) -> None:
+        if grad is not None:
+            self._recorded = sample(grad) if self._wanted() else None
+
+    def differs(self, grad: Tensor | None) -> bool:
+        return (grad is not None and self._recorded is not None
+                and sample(grad) != self._recorded and bool(grad.any()))
+
+
+def sample(grad: Tensor) -> tuple[int, bytes]:
+    """Returns the version and about 256 of the values."""
+    values = grad._values() if grad.is_sparse else grad
+    step = values.numel() // 256 | 1
+    if values.is_cpu and values.dtype is torch.float32:
+        picked = values.numpy(force=True).reshape(-1)[::step]
+    else:
+        picked = values.reshape(-1)[::step].float().numpy(force=True)
+    return grad._version, picked.tobytes()
+
+
+class RowGradient:
+    """A table's gradient, stored as the `grad` of its weight.
+
+    Clipping, unscaling, freezing and `zero_grad` therefore work unchanged.
+    """
+
+    def __init__(self, source: TableRows) -> None:
+        self.handle: TableWeight = TableWeight.of(
+            source, torch.float32, torch.device("cpu")).requires_grad_()
+
+    def trains(self) -> bool:
+        return self.handle.requires_grad
+
+    def get(self) -> Sparse | None:
+        held = self.handle.gradient()
+        if held is None or held.is_sent:
+            return None
+        keys, rows = held.nonzero()
+        return (keys, rows) if len(keys) else None
+
+    def mark_sent(self) -> None:
+        """Keeps `grad` readable, but excludes it from later steps."""
+        if self.handle.held is not None:
+            self.handle.held.is_sent = True
+
+    def set(self, value: Sparse | None) -> None:
+        if value is None:
+            self.handle.clear_gradient()
+        else:
+            self.handle.gradient()  # drops what autograd has left
+            self.handle.replace_gradient(value[0],
+                                         value[1].to(self.handle.device))
+
+    def add(self, keys: Tensor, rows: Tensor) -> None:
+        self.handle.add_gradient(keys, rows)
+
+    def modified(self) -> bool:
+        """Whether the gradient was changed after the backward pass."""
+        held = self.handle.gradient()
+        return (held is not None and not held.is_sent and held.changed
+                and bool(held.values.any()))
+
+    def set_mean(self, values: Sequence[Sparse | None],
+                 weights: Sequence[int]) -> None:
+        parts = [(value[0], value[1] * (weights[rank] / sum(weights)))
+                 for rank, value in enumerate(values) if value]
+        self.set(summed(parts) if parts else None)

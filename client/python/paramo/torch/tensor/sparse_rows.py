@@ -1,0 +1,303 @@
+"""A matrix of a table's shape in which only a few rows differ from the rest.
+
+It holds a table's gradient, and the result of `zeros_like(weight)`.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.torch.messages import invalid, warn
+from paramo.torch.tensor.virtual import (
+    Source,
+    Virtual,
+    aten,
+    view_refuses_data,
+    virtuals,
+    written,
+)
+
+_ELEMENTWISE = {
+    aten._to_copy,
+    aten.clone,
+    aten.copy_,
+    aten.fill_,
+    aten.zero_,
+    aten.nan_to_num_,
+    aten.isinf,
+    aten.isnan,
+}
+_SUMS = {aten.sum, aten.mean, aten.linalg_vector_norm, aten.norm}
+_EXTREMES = {aten.any, aten.all, aten.max, aten.min, aten.amax, aten.amin}
+_CONSTANTS = {
+    aten.empty_like: 0,
+    aten.zeros_like: 0,
+    aten.ones_like: 1,
+    aten.full_like: None,
+}
+
+
+class SparseRows(Source):
+    """Attributes:
+    keys: [n] distinct int64, on the CPU.
+    values: [n, dim].
+    rest: [1, dim], the value of every other row; None stands for zeros.
+    changed: an operator has written to it.
+    is_sent: it is a gradient that a step has applied.
+    """
+
+    def __init__(
+        self,
+        count: int | None,
+        keys: Tensor,
+        values: Tensor,
+        rest: Tensor | None = None,
+    ) -> None:
+        self.count, self.keys = count, keys
+        self.values, self.rest = values, rest
+        self.changed = self.is_sent = False
+
+    def tensor(self, view: Tensor | None = None) -> Virtual:
+        """Has the table's shape, or one row per key if keys lie outside it."""
+        keys, count = self.keys, self.count or 0
+        self.is_exact = bool(count and ((keys >= 0) & (keys < count)).all())
+        self.shape = (
+            count if self.is_exact else len(keys),
+            self.values.shape[1],
+        )
+        made: Virtual = Virtual.of(
+            self, self.values.dtype, self.values.device, view
+        )
+        return made
+
+    def constant(self) -> Tensor | None:
+        """Returns [1, dim] if all rows are equal."""
+        return None if len(self.keys) else self._rest()
+
+    def nonzero(self) -> tuple[Tensor, Tensor]:
+        """Returns keys and values, with the rest if that is not zero."""
+        # A rest that is not finite comes from a factor that `values` got too.
+        if (
+            self.rest is not None
+            and self.rest.any()
+            and self.rest.isfinite().all()
+        ):
+            if not self.is_exact:
+                return self.keys, self.stand_in()
+            if not self.fits():
+                raise self.too_large(self.shape[0])
+            self._align(torch.arange(self.shape[0], device="cpu"))
+            self.rest = None
+        return self.keys, self.values
+
+    def read(self, keys: Tensor, for_write: bool = False) -> Tensor:
+        rows = self._rest().repeat(len(keys), 1)
+        if len(keys):  # they ascend
+            at = torch.searchsorted(keys, self.keys).clamp(max=len(keys) - 1)
+            found = keys[at] == self.keys
+            rows[at[found]] = self.values[found]
+        return rows
+
+    def write(self, keys: Tensor, rows: Tensor) -> None:
+        self._align(torch.cat([self.keys, keys]).unique())
+        self.values[torch.searchsorted(self.keys, keys)] = rows
+        self.changed = True
+
+    def rebind(self, tensor: Virtual, value: Tensor) -> None:
+        if not tensor.is_matrix():
+            raise view_refuses_data()
+        if not (
+            isinstance(value, Virtual)
+            and isinstance(value.source, SparseRows)
+            and value.source.is_exact
+            and value.is_matrix()
+            and value.dtype == tensor.dtype
+        ):
+            empty = SparseRows(self.count, self.keys[:0], self.values[:0])
+            value = empty.tensor().copy_(value.detach())
+        source: Any = value.source  # type: ignore[attr-defined]
+        tensor.source, source.changed = source, True
+
+    def stand_in(self) -> Tensor:
+        warn(
+            "this embedding's grad has one row per used key, so this "
+            "operation differs from PyTorch's; scale, clamp or reduce the "
+            "gradient, or register a hook on the embedding's output"
+        )
+        return self.values
+
+    def too_large(self, count: int) -> Exception:
+        return invalid(
+            f"this operation needs {count:,} rows of an embedding's gradient "
+            "at once, which exceed 1 GiB",
+            "scale, clamp or reduce the "
+            "gradient, or register a hook on the embedding's output",
+        )
+
+    def shortcut(self, func: Any, args: Any, kwargs: Any) -> Any:
+        kind = func.overloadpacket
+        if kind in _CONSTANTS:
+            return constant_like(func, args, kwargs)
+        if kind is aten._amp_foreach_non_finite_check_and_unscale_:
+            return func([_unscaled(x) for x in args[0]], *args[1:])
+        if kind.__name__.startswith("_foreach_") and len(args[0]) > 1:
+            results = [
+                func(
+                    *(
+                        [x[i]] if isinstance(x, (list, tuple)) else x
+                        for x in args
+                    ),
+                    **kwargs,
+                )
+                for i in range(len(args[0]))
+            ]
+            return None if results[0] is None else [x[0] for x in results]
+        if kind is aten._foreach_norm:
+            return [torch.linalg.vector_norm(args[0][0], *args[1:], **kwargs)]
+        if kind in (
+            aten._foreach_mul_,
+            aten._foreach_div_,
+            aten._foreach_zero_,
+            aten._foreach_clamp_min_,
+            aten._foreach_clamp_max_,
+        ):
+            first, *others = (
+                x[0] if isinstance(x, (list, tuple)) else x for x in args
+            )
+            getattr(first, kind.__name__.removeprefix("_foreach_"))(*others)
+            return None
+        if kind in _ELEMENTWISE or torch.Tag.pointwise in func.tags:
+            return self._map(func, args, kwargs)
+        if kind in _SUMS or kind in _EXTREMES:
+            return self._reduce(func, args, kwargs)
+        return NotImplemented
+
+    def _map(self, func: Any, args: Any, kwargs: Any) -> Any:
+        """Applies an elementwise operator to the values and to the rest."""
+        operands = list(virtuals((args, kwargs)))
+        sources: list[Any] = [x.source for x in operands]
+        targets = written(func, args, kwargs)
+        if not (
+            all(
+                isinstance(x, SparseRows)
+                and x.count == self.count
+                and x.shape[1] == self.shape[1]
+                for x in sources
+            )
+            and (
+                all(x.is_matrix() for x in operands)
+                or (
+                    len(operands) == 1
+                    and operands[0].is_whole()
+                    and (targets or operands[0].is_contiguous())
+                )
+            )
+            and all(
+                isinstance(x, Virtual) or not x.dim()
+                for x in (*args, *kwargs.values())
+                if torch.is_tensor(x)
+            )
+            and all(x is operands[0] for x in targets)
+        ):
+            return NotImplemented
+        keys = self.keys
+        if not all(x.keys is keys or x.keys.equal(keys) for x in sources):
+            if not all(x.is_exact for x in sources):
+                return NotImplemented
+            keys = torch.cat([x.keys for x in sources]).unique()
+
+        def run(part: Any) -> Any:
+            def real(x: Any) -> Any:
+                return part(x.source) if isinstance(x, Virtual) else x
+
+            return func(
+                *map(real, args),
+                **{name: real(x) for name, x in kwargs.items()},
+            )
+
+        values = run(lambda x: x.values if keys is self.keys else x.read(keys))
+        if not torch.is_tensor(values):
+            return NotImplemented
+        rest = run(lambda x: x._rest())
+        if targets:
+            self.keys, self.values, self.rest = keys, values, rest
+            self.changed = True
+            return targets[0]
+        return SparseRows(self.count, keys, values, rest).tensor(
+            None if operands[0].is_matrix() else operands[0]
+        )
+
+    def _reduce(self, func: Any, args: Any, kwargs: Any) -> Any:
+        """Reduces all elements to one."""
+        kind, tensor = func.overloadpacket, args[0]
+        named = (
+            dict(
+                zip(
+                    (x.name for x in func._schema.arguments), args, strict=False
+                )
+            )
+            | kwargs
+        )
+        if not (
+            isinstance(tensor, Virtual)
+            and tensor.is_whole()
+            and named.get("dim") in (None, [])
+            and not named.get("keepdim")
+            and not any(map(torch.is_tensor, (*args[1:], *kwargs.values())))
+        ):
+            return NotImplemented
+        rows = self.values
+        if not (self.is_exact and len(rows) == self.count):
+            order = named.get("ord", named.get("p"))
+            if (
+                kind in _SUMS
+                and (self._rest().any() or (order or 0) < 0)
+                and (self._rest().isfinite().all())
+            ):
+                return NotImplemented
+            rows = torch.cat([rows, self._rest()])
+        if kind is not aten.mean:
+            return func(rows, *args[1:], **kwargs)
+        if not self.is_exact:
+            return NotImplemented
+        return rows.sum(dtype=named.get("dtype")) / math.prod(self.shape)
+
+    def _rest(self) -> Tensor:
+        if self.rest is None:
+            return self.values.new_zeros(1, self.values.shape[1])
+        return self.rest
+
+    def _align(self, keys: Tensor) -> None:
+        """Gives each of these ascending keys a row of its own."""
+        self.keys, self.values = keys, self.read(keys)
+
+
+def constant_like(func: Any, args: Any, kwargs: Any) -> Any:
+    """Runs `zeros_like` or a similar operator without allocating its result."""
+    tensor = args[0]
+    if func.overloadpacket not in _CONSTANTS or "out" in kwargs:
+        return NotImplemented
+    value = _CONSTANTS[func.overloadpacket]
+    row = torch.full(
+        (1, tensor.source.shape[1]),
+        args[1] if value is None else value,
+        dtype=kwargs.get("dtype") or tensor.dtype,
+        device=kwargs.get("device") or tensor.device,
+    )
+    if row.is_meta or not (tensor.source.is_exact and tensor.is_matrix()):
+        return row[0, 0].expand(tensor.shape).clone()
+    keys = torch.empty(0, dtype=torch.int64, device="cpu")
+    return SparseRows(len(tensor), keys, row[:0], row).tensor()
+
+
+def _unscaled(tensor: Tensor) -> Tensor:
+    """Returns the memory in which GradScaler divides a gradient."""
+    source = getattr(tensor, "source", None)
+    if not isinstance(source, SparseRows):
+        return tensor
+    source.changed = True
+    return source.nonzero()[1]
