@@ -27,7 +27,11 @@ MODELS_MAX = 3
 
 def assert_same(found, expected, what):
     torch.testing.assert_close(
-        found, expected, rtol=2e-3, atol=2e-4, msg=lambda text: f"{what}: {text}"
+        found,
+        expected,
+        rtol=2e-3,
+        atol=2e-4,
+        msg=lambda text: f"{what}: {text}",
     )
 
 
@@ -245,7 +249,10 @@ class Machine:
             if self.prefetch and self.oracle.placement != "replicate":
                 batches = optimizer.prefetch(
                     batches,
-                    keys=lambda x: {model.items: x[0], model.users: USERS[x[1]]},
+                    keys=lambda x: {
+                        model.items: x[0],
+                        model.users: USERS[x[1]],
+                    },
                 )
             for batch in batches:
                 optimizer.zero_grad()
@@ -308,7 +315,7 @@ class Machine:
         self.stop(lambda optimizer: optimizer.close())
 
     def kill(self):
-        """What the last save lacks is lost, so it saves unless each step has."""
+        """A kill loses unsaved state, so it saves unless each step has."""
         if self.every > 1:
             self.on_workers(lambda worker: worker.optimizer.checkpoint())
         if self.oracle.placement == "servers":
@@ -373,7 +380,9 @@ class Machine:
         name, snapshot = self.any_model(), self.new_name()
         with self.saved(name):
             self.admin.snapshot(snapshot, self.store, models=[name])
-        self.snapshots.append((snapshot, name, copy.deepcopy(self.oracles[name])))
+        self.snapshots.append(
+            (snapshot, name, copy.deepcopy(self.oracles[name]))
+        )
 
     def restore(self):
         if self.snapshots:

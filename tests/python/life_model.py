@@ -117,5 +117,7 @@ def build(cluster, oracle, seed):
     """Returns a new model for a worker's program."""
     if oracle.placement == "replicate":
         return Net(seed)
-    users = paramo.torch.Embedding(None, DIM, cluster=cluster, name=oracle.users)
+    users = paramo.torch.Embedding(
+        None, DIM, cluster=cluster, name=oracle.users
+    )
     return Net(seed, users)

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import random
 import threading
 
-import numpy as np
 import pytest
 
 torch = pytest.importorskip("torch")

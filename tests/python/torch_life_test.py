@@ -36,7 +36,7 @@ SETTINGS = [
     for prefetch in ([False] if placement == "replicate" else [False, True])
     for workers in (1, 2)
 ]
-# Each gives way to a check of the results.
+# The machine checks the results that these warn about.
 EXPECTED_WARNINGS = pytest.mark.filterwarnings(
     "ignore:.*of which a deleted job leaves no record",
     "ignore:.*so it keeps the program's values",
@@ -70,8 +70,7 @@ def client(address):
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("setting", SETTINGS, ids=str)
 def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
-    seed = int(os.environ.get("PARAMO_SEED", SETTINGS.index(setting)))
-    Machine(address, tmp_path, seed, *setting).run(actions=20)
+    Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(20)
 
 
 @EXPECTED_WARNINGS
@@ -90,7 +89,9 @@ class Shop(nn.Module):
     def __init__(self, seed=0, width=4, features=("goods",), rows=6, dim=4):
         super().__init__()
         torch.manual_seed(seed)
-        self.rows = nn.ModuleDict({x: nn.Embedding(rows, dim) for x in features})
+        self.rows = nn.ModuleDict(
+            {x: nn.Embedding(rows, dim) for x in features}
+        )
         self.norm = nn.BatchNorm1d(4)
         self.hidden = nn.Linear(4, width)
 
@@ -180,7 +181,9 @@ def test_a_closed_module_trains_under_another_name(client, name):
 
 @pytest.mark.parametrize("left_out", ["hidden", "rows"])
 @pytest.mark.parametrize("frozen", [False, True])
-def test_parameters_outside_the_optimizer_resume(client, name, left_out, frozen):
+def test_parameters_outside_the_optimizer_resume(
+    client, name, left_out, frozen
+):
     def rest(model):
         getattr(model, left_out).requires_grad_(not frozen)
         named = model.named_parameters()
@@ -279,7 +282,9 @@ def test_a_changed_model_keeps_what_fits(
 ):
     def run(model, existing, **options):
         continue_run(name, client)
-        return day(client, name, model, existing=existing, dense=dense, **options)
+        return day(
+            client, name, model, existing=existing, dense=dense, **options
+        )
 
     first = day(client, name, Shop(), dense=dense)[1]
     if named:
