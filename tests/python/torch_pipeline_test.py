@@ -15,6 +15,7 @@ EXAMPLES = Path(os.environ["PARAMO_SOURCE"]) / "client/python/examples"
 STEPS = 5
 
 
+@pytest.mark.skipif(torch.__version__ < "2.5", reason="an older PipelineStage")
 def test_two_pipelines_end_where_one_process_does(cluster, name, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
