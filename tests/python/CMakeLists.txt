@@ -59,6 +59,10 @@ add_test(NAME soak.upgrade CONFIGURATIONS soak
   COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
 set_tests_properties(soak.upgrade PROPERTIES LABELS "soak;upgrade" TIMEOUT 7200
   ENVIRONMENT "${python_environment}")
+add_test(NAME soak.torch_oldest CONFIGURATIONS soak
+  COMMAND ${PROJECT_SOURCE_DIR}/deploy/oldest_torch)
+set_tests_properties(soak.torch_oldest PROPERTIES LABELS "soak;oldest" TIMEOUT 7200
+  ENVIRONMENT "${python_environment}")
 add_test(NAME soak.federated CONFIGURATIONS soak
   COMMAND ${pytest} -s -o python_functions=soak_
     ${CMAKE_CURRENT_SOURCE_DIR}/federated_fault_test.py
