@@ -1,6 +1,6 @@
 paramo_library(client/model COLD
   SOURCES catalog.cc copy.cc manifest.cc model.cc names.cc publication.cc remove.cc
-    snapshots.cc
+    snapshots.cc table_batch.cc
   DEPS paramo::client_snapshot
   PRIVATE_DEPS paramo::client_records paramo::common_hash paramo::common_snapshot
     paramo::proto nlohmann_json::nlohmann_json absl::cleanup OpenSSL::Crypto)

@@ -10,6 +10,7 @@
 #include "client/model/names.h"
 #include "client/model/operations.h"
 #include "client/model/publication.h"
+#include "client/model/table_batch.h"
 #include "client/snapshot/results.h"
 #include "common/base/status.h"
 #include "common/snapshot/manifest.h"
@@ -37,9 +38,10 @@ class CopyAttempt {
         number_(number) {}
 
   ~CopyAttempt() {
-    for (const auto& [source, staging] : staged_) {
-      if (absl::IsUnavailable(DropIfPresent(cluster_, staging))) break;
-    }
+    std::vector<std::string> tables;
+    tables.reserve(staged_.size());
+    for (const auto& [source, staging] : staged_) tables.push_back(staging);
+    DropTables(cluster_, tables).IgnoreError();
   }
 
   absl::Status Run(const std::string& source) {
@@ -94,11 +96,11 @@ class CopyAttempt {
 
   // Those of a client that was killed while it copied to the same target.
   absl::Status DropLeftovers(const Catalog& catalog) {
+    std::vector<std::string> leftovers;
     for (const auto& [name, table] : catalog.tables()) {
-      if (!IsStagingFor(name, target_)) continue;
-      PARAMO_RETURN_IF_ERROR(DropIfPresent(cluster_, name));
+      if (IsStagingFor(name, target_)) leftovers.push_back(name);
     }
-    return absl::OkStatus();
+    return DropTables(cluster_, leftovers);
   }
 
   // The coordinator's own specs also have the fields that the SDK lacks.
@@ -106,21 +108,23 @@ class CopyAttempt {
     PARAMO_ASSIGN_OR_RETURN(const auto list,
                             core_.control().ListTables(timeout()));
     const uint64_t id = MakeStagingId(target_);
+    std::vector<v1::TableSpec> specs;
     for (const TableMove& move : moves) {
       const auto source =
           std::ranges::find(list->tables(), move.source.id, &v1::Table::id);
       if (source == list->tables().end()) return SourceChanged();
-      v1::TableSpec spec = source->spec();
+      v1::TableSpec& spec = specs.emplace_back(source->spec());
       spec.set_name(StagingTableName(prefix_, id, request_.tables_size()));
       staged_[move.source.spec.name] = spec.name();
-      PARAMO_ASSIGN_OR_RETURN(const auto created,
-                              core_.control().CreateTable(spec, timeout()));
-      publication_.tables[move.target] = created->table().id();
       v1::TableCopy& copy = *request_.add_tables();
       copy.set_source_id(move.source.id);
       copy.set_target(spec.name());
       copy.set_moments(options_.moments ||
                        move.role != ModelTable::Role::kParameter);
+    }
+    PARAMO_ASSIGN_OR_RETURN(const auto ids, CreateTables(cluster_, specs));
+    for (size_t i = 0; i < moves.size(); ++i) {
+      publication_.tables[moves[i].target] = ids[i];
     }
     return absl::OkStatus();
   }

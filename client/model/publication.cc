@@ -7,7 +7,6 @@
 #include "absl/time/clock.h"
 #include "client/core/core.h"
 #include "client/model/names.h"
-#include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -135,11 +134,6 @@ absl::Status Publish(Cluster& cluster, const Publication& publication) {
     absl::SleepFor(kViewPollPeriod);
   }
   return absl::OkStatus();
-}
-
-absl::Status DropIfPresent(Cluster& cluster, const std::string& table) {
-  const absl::Status status = client::ToAbsl(cluster.DropTable(table));
-  return absl::IsNotFound(status) ? absl::OkStatus() : status;
 }
 
 // The upper half is a checksum of the name, and the lower half is random.

@@ -49,9 +49,6 @@ absl::StatusOr<PublicationTerms> CheckPublication(
 // Errors: those of Snapshots.PublishRestore
 absl::Status Publish(Cluster& cluster, const Publication& publication);
 
-// Succeeds if the table is gone already.
-absl::Status DropIfPresent(Cluster& cluster, const std::string& table);
-
 // Returns an id for staging tables from which IsStagingFor recognizes them.
 uint64_t MakeStagingId(const std::string& model);
 bool IsStagingFor(const std::string& table, const std::string& model);

@@ -7,6 +7,7 @@
 #include "client/model/names.h"
 #include "client/model/operations.h"
 #include "client/model/publication.h"
+#include "client/model/table_batch.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -56,13 +57,6 @@ absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
   return found;
 }
 
-absl::Status DropAll(Cluster& cluster, const std::vector<std::string>& tables) {
-  for (const std::string& table : tables) {
-    PARAMO_RETURN_IF_ERROR(DropIfPresent(cluster, table));
-  }
-  return absl::OkStatus();
-}
-
 // Returns the model, or what a failed start or copy has left under its name.
 absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
                                             const std::string& name) {
@@ -109,7 +103,7 @@ absl::Status Rename(Cluster& cluster, const std::string& source,
   }
   PARAMO_RETURN_IF_ERROR(CheckPublication(cluster, publication).status());
   PARAMO_RETURN_IF_ERROR(Publish(cluster, publication));
-  return Annotate(DropAll(cluster, around.helpers),
+  return Annotate(DropTables(cluster, around.helpers),
                   "the model is renamed, but a helper table remains");
 }
 
@@ -122,14 +116,19 @@ absl::Status Delete(Cluster& cluster, const std::string& name) {
   const Publication removal = {{}, around.jobs};
   PARAMO_RETURN_IF_ERROR(CheckPublication(cluster, removal).status());
   PARAMO_RETURN_IF_ERROR(Publish(cluster, removal));
-  std::vector<std::string> tables = around.helpers;
+  // The manifest goes last, so that a repeat still finds the other tables.
+  std::vector<std::vector<std::string>> batches = {around.helpers};
   for (const ModelTable& table : TablesUnder(model, name)) {
-    if (catalog.Has(table) && !around.shared.contains(table.name)) {
-      tables.push_back(table.name);
-    }
+    if (!catalog.Has(table) || around.shared.contains(table.name)) continue;
+    if (table.role == ModelTable::Role::kManifest) batches.emplace_back();
+    batches.back().push_back(table.name);
   }
-  return Annotate(DropAll(cluster, tables),
-                  "the model may be partly deleted; delete it again");
+  for (const std::vector<std::string>& batch : batches) {
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(DropTables(cluster, batch),
+                 "the model may be partly deleted; delete it again"));
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo::model

@@ -6,6 +6,7 @@
 #include "client/model/names.h"
 #include "client/model/operations.h"
 #include "client/model/publication.h"
+#include "client/model/table_batch.h"
 #include "client/snapshot/results.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -33,7 +34,7 @@ absl::StatusOr<std::vector<std::string>> FindTablesInSnapshot(
   }
   const absl::Cleanup drop = [&] {
     for (const auto& [table, staging] : options.rename) {
-      DropIfPresent(cluster, staging).IgnoreError();
+      DropTables(cluster, {staging}).IgnoreError();
     }
   };
   if (!options.tables.empty()) {

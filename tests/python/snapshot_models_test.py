@@ -270,7 +270,7 @@ def test_a_killed_client_leaves_no_model(servers, cluster):
     assert table_names(cluster) == {"held.model", "new.model"}
 
 
-@pytest.mark.parametrize("victim", ["server-2", "coordinator"])
+@pytest.mark.parametrize("victim", ["coordinator", "server-2"])
 def test_a_copy_starts_again_after_a_crash(servers, cluster, victim):
     def has_begun():
         try:
