@@ -11,7 +11,7 @@ from torch.optim import SGD, Optimizer
 
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.member import Member, Request
-from paramo.torch.allreduce.run import check_count
+from paramo.torch.messages import check_count
 
 Outer = Callable[[list[Tensor]], Optimizer]
 

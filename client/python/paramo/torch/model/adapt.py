@@ -184,8 +184,9 @@ def _copy_rows(old: Table, rows: Rows) -> str:
     """Fills the new table of `rows`, and describes the change."""
     new = rows.open()
     keeps_moments = old.rule == new.rule
+    count = rows.count if rows.is_bounded else None
     for keys, stored, state in old.scan(state=True):
-        inside = keys < rows.count if rows.is_bounded else slice(None)
+        inside = keys < count if count else slice(None)
         if not keeps_moments:
             state = {"step": 0 * state["step"], "count": state["count"]}
         state["count"] = np.maximum(
