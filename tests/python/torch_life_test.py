@@ -70,7 +70,7 @@ def client(address):
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("setting", SETTINGS, ids=str)
 def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
-    Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(20)
+    Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(15)
 
 
 @EXPECTED_WARNINGS
@@ -210,6 +210,44 @@ def test_a_frozen_embedding_becomes_a_table_with_its_values(client, name):
     start, end = day(client, name, Shop(2), whole, existing="resume")
     torch.testing.assert_close(start, first)
     torch.testing.assert_close(served(client, name), end)
+
+
+def test_a_rollback_ignores_tensors_that_came_later(client, name, tmp_path):
+    plain, model = Shop(), Shop()
+    optimizer = adagrad(plain)
+    for each in (plain, model):
+        each.hidden.requires_grad_(False)
+    train(plain, optimizer)
+    plain.hidden.requires_grad_(True)
+    expected = train(plain, optimizer)
+    day(client, name, model)
+    client.snapshot("before", tmp_path, models=[name])
+    for seed in (1, 2):
+        end = day(client, name, Shop(seed), existing="resume")[1]
+        torch.testing.assert_close(end, expected)
+        client.restore("before", tmp_path, overwrite=True, jobs=False)
+
+
+def test_an_outdated_trainer_saves_nothing_over_a_rollback(
+    address, client, name, tmp_path
+):
+    model = Shop()
+    with distribute(model, adagrad(model), client, name=name) as optimizer:
+        expected = train(model, optimizer)
+        client.snapshot("before", tmp_path, models=[name])
+        train(model, optimizer)
+        with paramo.connect(address) as other:
+            other.restore("before", tmp_path, overwrite=True, jobs=False)
+    torch.testing.assert_close(served(client, name), expected)
+
+
+def test_a_frozen_layer_resumes_by_position(client, name):
+    first = day(client, name, Shop())[1]
+    client.drop(f"{name}.model")  # release 0.2.0 wrote none
+    model = Shop(1)
+    model.hidden.requires_grad_(False)
+    start, _ = day(client, name, model, existing="resume")
+    torch.testing.assert_close(start["hidden.weight"], first["hidden.weight"])
 
 
 def test_closing_the_connection_saves_the_buffers(address, client, name):

@@ -115,6 +115,8 @@ class Adaptation:
     def _adapt_table(self, name: str, rows: Rows, rule: Rule | None) -> None:
         entry = self._entries.get(name)
         is_table = entry is not None and entry.placement == "table"
+        if rows.is_bounded and not is_table:  # a rollback may have left one
+            drop_table(self._cluster, rows.name)
         old = find_table(self._cluster, rows.name)
         weight = None if is_table else self._read(name)
         if old is None and weight is None:

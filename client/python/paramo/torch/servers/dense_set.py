@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 import torch
@@ -15,9 +15,8 @@ from paramo.torch.legacy import stored_run
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import ModelStore
-from paramo.torch.model.values import open_tensor
 from paramo.torch.names import drop_table
-from paramo.torch.servers.naming import Naming, positional_tensors
+from paramo.torch.servers.naming import Naming, is_trained, positional_tensors
 from paramo.torch.servers.parameter import RemoteParameter
 from paramo.torch.step import translate
 from paramo.torch.step.steps import Steps
@@ -76,10 +75,7 @@ class DenseSet:
 
     def was_trained(self) -> bool:
         """Whether a stored tensor has changed since its creation."""
-        return any(
-            open_tensor(self._cluster, name).read()[1][""]["count"].max() > 1
-            for name in self.stored_names()
-        )
+        return any(is_trained(self._cluster, x) for x in self.stored_names())
 
     def drop(self, everything: bool) -> None:
         """Leaves the tensors of the model's other optimizers, by default."""
@@ -128,14 +124,18 @@ class DenseSet:
         ]
         model.values.load(model.parts, model.entries, names)
 
-    def open(self) -> list[RemoteParameter]:
-        """Opens and returns the parameters that have become trainable."""
+    def open(self, frozen: Collection[str] = ()) -> list[RemoteParameter]:
+        """Opens and returns the parameters that have become trainable.
+
+        Args:
+            frozen: tensors to open in any case.
+        """
         new = [
             (name, p, group)
             for name, p, group in self.listed()
             if p not in self.remotes
             and p.numel()
-            and (p.requires_grad or p.grad is not None)
+            and (p.requires_grad or p.grad is not None or name in frozen)
         ]
         rates = {
             table["name"]: table["rule_params"].get("lr")

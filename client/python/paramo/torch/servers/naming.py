@@ -12,14 +12,21 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel, describe
+from paramo.torch.model.manifest import Entry
 from paramo.torch.model.store import ModelStore
 from paramo.torch.step.translate import Group
+from paramo.torch.model.values import open_tensor
 from paramo.torch.table.rows import by_handle
 
 
 def positional_tensors(cluster: Cluster, prefix: str) -> set[str]:
     pattern = re.compile(re.escape(prefix) + r"\.\d+\.\d+")
     return {x["name"] for x in cluster.tables() if pattern.fullmatch(x["name"])}
+
+
+def is_trained(cluster: Cluster, tensor: str) -> bool:
+    """Whether a tensor has changed since its creation."""
+    return bool(open_tensor(cluster, tensor).read()[1][""]["count"].max() > 1)
 
 
 class Naming:
@@ -38,6 +45,7 @@ class Naming:
         self._keys: dict[Tensor, str] = {}  # of the entries
         self._assigned: dict[str, str] = {}  # tensor by entry
         self._taken: set[str] = set()
+        self._left_over: set[str] = set()
         if model and model.name != name:
             self._join(model)
 
@@ -55,6 +63,16 @@ class Naming:
         # If the model was renamed as a whole, positions are the better guide.
         is_renamed = self._assigned.keys().isdisjoint(self._keys.values())
         self._taken = set() if is_renamed else set(self._assigned.values())
+        # A rollback leaves the tensors that were created after the snapshot.
+        # An untrained one may be that of a peer which is about to record it.
+        unknown = positional_tensors(model.cluster, self.prefix)
+        unknown -= set(self._assigned.values())
+        self._left_over = {
+            name
+            for name in (unknown if model.stored else ())
+            if is_trained(model.cluster, name)
+        }
+        self._taken |= self._left_over
 
     def list(self, groups: list[Group]) -> Iterator[tuple[str, Tensor, Group]]:
         """Yields the dense parameters with their names in the cluster."""
@@ -90,6 +108,10 @@ class Naming:
             )
             for parameter, table in opened.items()
         }
+        unused = Entry("parameter", [], "float32", "servers", unused=True)
+        for table in self._left_over:
+            entries[f"~{table}"] = dataclasses.replace(unused, table=table)
+        self._left_over = set()
         self._assigned |= {self._keys[p]: table for p, table in opened.items()}
         self._taken |= set(opened.values())
         self._model.record(entries)

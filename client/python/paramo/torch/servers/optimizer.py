@@ -249,11 +249,17 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def checkpoint(self) -> None:
         """Saves the model's buffers, frozen parameters and step.
 
-        It saves nothing while dense parameters have changes that only the next
-        step uploads, because the saved values would not belong to the others.
+        It saves nothing if they would not belong to the cluster's other values:
+        while dense parameters have changes that only the next step uploads, and
+        after another process has replaced the model.
         """
         self._steps.drain()
-        if not any(x.modified() for x in self._dense.remotes.values()):
+        remotes = self._dense.remotes.values()
+        own = {x.table_id for x in remotes} | {
+            rows.table._core.info["id"] for rows in self._tables.groups()
+            if rows.table is not None}
+        if (own <= {table["id"] for table in self._cluster.tables()}
+                and not any(x.modified() for x in remotes)):
             self._saves.save()
 
     def close(self) -> None:

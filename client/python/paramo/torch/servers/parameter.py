@@ -38,6 +38,10 @@ class RemoteParameter:
         if self._hook is not None:
             self._hook.remove()
 
+    @property
+    def table_id(self) -> int:
+        return int(self._dense._tensors[self._key].info["id"])
+
     def buffer(self) -> Tensor:
         """Returns memory for a pull, which may fail halfway."""
         spare, self._spare = self._spare, None

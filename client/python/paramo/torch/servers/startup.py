@@ -73,6 +73,8 @@ class Startup:
             tables.existing = existing and "resume"
             if model and model.stored:
                 self._resume(model, existing)
+            elif dense.was_trained():  # only positions name its frozen layers
+                dense.open(frozen=dense.stored_names())
         if job is not None and action is not Action.REJOIN:
             peers.once(cluster, self._create)
             dense.load_names()

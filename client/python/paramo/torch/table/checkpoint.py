@@ -47,8 +47,12 @@ class Resizable(Tensor):
         plain: Any = self.as_subclass(Tensor)
         return plain.__reduce_ex__(protocol)
 
+    def __deepcopy__(self, memo: Any) -> Any:
+        """PyTorch takes an empty subclass for a wrapper, and refuses it."""
+        return self.clone().as_subclass(Resizable)
+
     def new_empty(self, *args: Any, **kwargs: Any) -> Any:
-        """Keeps the class in the copies of `deepcopy` and `async_save`."""
+        """Keeps the class in the copies of `async_save`."""
         return super().new_empty(*args, **kwargs).as_subclass(Resizable)
 
 
