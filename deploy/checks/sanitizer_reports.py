@@ -33,9 +33,11 @@ def is_library_race(report: str) -> bool:
     # The sanitizer may have forgotten the stack of the earlier access.
     sides = [is_library_access(stack) or "failed to restore the stack" in stack
              for stack in report.split("\n\n")[:2]]
-    # It does not see gRPC close descriptors (tsan.supp), so a reused number
-    # looks like the same file.
-    return any(sides) if "Location is file descriptor" in report else all(sides)
+    if "Location is file descriptor" not in report:
+        return all(sides)
+    # It sees neither gRPC close descriptors (tsan.supp) nor memfd_create open
+    # them, so a reused number looks like the same file.
+    return any(sides) or "paramo::SharedMemory::Make(" in report
 
 
 def main(directory: Path) -> int:
