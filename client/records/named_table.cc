@@ -49,8 +49,6 @@ Result<bool> NamedTable::Use(IfMissing if_missing,
   for (int attempt = 1;; ++attempt) {
     if (!table.has_value()) {
       PARAMO_ASSIGN_OR_RETURN(table, AskCoordinator(if_missing));
-      MutexLock lock(mu_);
-      table_ = table;
     }
     if (!table.has_value()) return false;
     const Status status = call(ByteRows(cluster_, *table, cancelled_));
@@ -66,18 +64,13 @@ bool NamedTable::Matches(const sdk::Table& table) const {
   return table.dim() == spec_.dim && table.info().spec.seed == spec_.seed;
 }
 
-// Works while no coordinator is running.
+// Works while no coordinator is running. A kept handle would follow a table
+// that is renamed.
 std::optional<sdk::Table> NamedTable::FindKnown() {
-  {
-    MutexLock lock(mu_);
-    if (table_.has_value()) return table_;
-  }
   auto handle = cluster_.core().view().FindTable(name());
   if (!handle.ok()) return std::nullopt;
   sdk::Table table = client::Core::MakeTable(*std::move(handle));
   if (!Matches(table)) return std::nullopt;
-  MutexLock lock(mu_);
-  table_ = table;
   return table;
 }
 

@@ -1,5 +1,5 @@
-// The table that currently has a given name. A drop or a restore can replace it
-// at any time.
+// The table that currently has a given name. A drop, a rename or a restore can
+// replace it at any time.
 #pragma once
 
 #include <functional>
@@ -9,7 +9,6 @@
 
 #include "absl/functional/function_ref.h"
 #include "client/records/byte_rows.h"
-#include "common/base/mutex.h"
 #include "paramo/cluster.h"
 
 namespace paramo::records {
@@ -41,9 +40,6 @@ class NamedTable {
   const Kind kind_;
   const TableSpec spec_;
   const std::function<bool()> cancelled_;
-
-  Mutex mu_;
-  std::optional<sdk::Table> table_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::records

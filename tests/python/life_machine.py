@@ -345,8 +345,7 @@ class Machine:
                 worker.end()
             self.workers = []
         else:
-            # The cluster has nothing to lose of a layer that never trained.
-            assert oracle.placement == "servers" and "unused" in oracle.frozen
+            raise AssertionError("a wider layer was resumed")
 
     def adapt(self):
         """Changes the optimizer, and perhaps the place of the dense layers."""
@@ -357,11 +356,10 @@ class Machine:
             oracle.placement = self.random.choice(PLACEMENTS[:2])
         oracle.checkpoint = None
         oracle.forget_moments()
-        self.served.pop(name, None)
         self.start(name, oracle, self.seed(), existing="adapt")
 
     def reset(self):
-        users = self.forget(name := self.any_model()).users
+        users = self.oracles[name := self.any_model()].users
         paramo.torch.reset_run(name, self.admin)
         self.start_anew(name, users)
 
@@ -396,16 +394,22 @@ class Machine:
             snapshot, name, oracle = self.random.choice(self.snapshots)
             if name in self.oracles:
                 self.allow_restart(name)
-                self.forget(name)
                 self.admin.restore(
                     snapshot, self.store, overwrite=True, jobs=False
                 )
                 self.oracles[name] = copy.deepcopy(oracle)
 
     def rename(self):
-        source, target = self.any_model(), self.new_name()
-        self.admin.models.rename(source, target)
-        self.oracles[target] = self.forget(source)
+        """Another model may take the old name, whose readers then follow."""
+        old, new = self.any_model(), self.new_name()
+        self.admin.models.rename(old, new)
+        successor = self.any_model()
+        self.oracles[new] = self.oracles[old]
+        if successor == old:
+            self.forget(old)
+        else:
+            self.admin.models.rename(successor, old)
+            self.oracles[old] = self.forget(successor)
 
     def delete_open(self):
         """A model with live workers is not deleted."""

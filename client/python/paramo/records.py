@@ -30,8 +30,9 @@ class Records:
     """A store of named byte strings in one table; use it from any thread.
 
     A missing table is an empty store, and only `commit` creates it. The store
-    follows the table's name through drops and restores. Its calls belong to no
-    job. They raise FailedPrecondition if the table is not a record store.
+    follows the table's name through drops, renames and restores. Its calls
+    belong to no job. They raise FailedPrecondition if the table is not a record
+    store.
 
     >>> import paramo
     >>> with paramo.connect(getfixture("address")) as cluster:

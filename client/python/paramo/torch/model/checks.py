@@ -49,15 +49,8 @@ def check_fit(
                     "dense",
                     ADAPT,
                 )
-        elif (shape := shape_of(parameter)) != [None] and (shape or [1]) != (
-            entry.shape or [1]
-        ):
-            raise SchemaMismatch(
-                f"{name} has shape {shape}, but {model} has {entry.shape}",
-                action=f"resume {stored.name}",
-                table=entry.table,
-                hint=ADAPT,
-            )
+        else:
+            _check_shape(stored, name, parameter)
 
 
 def check_complete(
@@ -66,11 +59,15 @@ def check_complete(
     held: Collection[Tensor],
     present: Collection[str],
 ) -> None:
-    """Raises InvalidArgument if the cluster has only a part of the model.
+    """Raises if the cluster has only a part of the model, or other shapes.
 
     Args:
         present: the cluster's tables.
     """
+    for parameter, name in parts.names.items():
+        entry = stored.entries.get(name)
+        if entry and entry.placement == "stored" and not stored.released:
+            _check_shape(stored, name, parameter)
     labels = {
         name: module_of(name) if entry.placement == "table" else name
         for name, entry in stored.used().items()
@@ -96,4 +93,16 @@ def check_complete(
             f"the cluster's {stored.name!r} has no {', '.join(missing)}; it "
             f"has {', '.join(labels.values()) or 'nothing'}",
             f"resume the same model, or {ADAPT}",
+        )
+
+
+def _check_shape(stored: Manifest, name: str, parameter: Tensor) -> None:
+    entry, shape = stored.entries[name], shape_of(parameter)
+    is_known = [None] not in (shape, entry.shape)
+    if is_known and (shape or [1]) != (entry.shape or [1]):
+        raise SchemaMismatch(
+            f"{name} has shape {shape}, but the cluster's {stored.name!r} has "
+            f"{entry.shape}",
+            action=f"resume {stored.name}",
+            hint=ADAPT,
         )

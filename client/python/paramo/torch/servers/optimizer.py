@@ -251,14 +251,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
         It saves nothing if they would not belong to the cluster's other values:
         while dense parameters have changes that only the next step uploads, and
-        after another process has replaced the model.
+        after the model has been replaced or renamed.
         """
         self._steps.drain()
         remotes = self._dense.remotes.values()
-        own = {x.table_id for x in remotes} | {
-            rows.table._core.info["id"] for rows in self._tables.groups()
-            if rows.table is not None}
-        if (own <= {table["id"] for table in self._cluster.tables()}
+        own = [x.info for x in remotes] + [
+            rows.table._core.info for rows in self._tables.groups()
+            if rows.table is not None]
+        ids = {table["name"]: table["id"] for table in self._cluster.tables()}
+        if (all(ids.get(info["name"]) == info["id"] for info in own)
                 and not any(x.modified() for x in remotes)):
             self._saves.save()
 

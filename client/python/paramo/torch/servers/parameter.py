@@ -39,8 +39,8 @@ class RemoteParameter:
             self._hook.remove()
 
     @property
-    def table_id(self) -> int:
-        return int(self._dense._tensors[self._key].info["id"])
+    def info(self) -> Any:
+        return self._dense._tensors[self._key].info
 
     def buffer(self) -> Tensor:
         """Returns memory for a pull, which may fail halfway."""

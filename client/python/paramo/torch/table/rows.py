@@ -231,6 +231,7 @@ class Rows:
 
     def read_from(self, table: Table) -> None:
         self.table, self.staged, self.state = table, None, State.READ_ONLY
+        self.name = table.name
 
     def check_writable(self) -> None:
         if self.state is State.READ_ONLY:
