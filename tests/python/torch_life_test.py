@@ -341,6 +341,50 @@ def test_a_changed_model_keeps_what_fits(
     assert tables == set(client.models.show(name)["tables"])
 
 
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_a_dense_embedding_keeps_its_rows_as_it_grows(client, name, dense):
+    options = {"dense": dense, "tables": []}
+    first = day(client, name, Shop(), **options)[1]["rows.goods.weight"]
+    continue_run(name, client)
+    own = state(model := Shop(1, rows=9))["rows.goods.weight"]
+    start, _ = day(client, name, model, existing="adapt", **options)
+    assert start["rows.goods.weight"].equal(torch.cat([first, own[6:]]))
+
+
+def test_workers_adapt_to_an_optimizer_of_fewer_parameters(client, name):
+    def run(model, trained, **options):
+        options |= {"name": name, "checkpoint_steps": 9}
+        with replicate(model, adagrad(trained), client, **options) as optimizer:
+            result = state(model), train(model, optimizer)
+        continue_run(name, client)
+        return result
+
+    first = run(model := Shop(), model)[1]
+    with pytest.raises(paramo.InvalidArgument, match="groups have other"):
+        run(model := Shop(1), model.hidden)
+    start, _ = run(model := Shop(1), model.hidden, existing="adapt")
+    torch.testing.assert_close(start, first)
+
+
+def test_workers_match_moments_by_name_and_adapt_options(client, name):
+    def run(model, order, eps, existing):
+        plain = optim.Adagrad(list(model.parameters())[::order], 0.1, eps=eps)
+        options = {"dense": "allreduce", "existing": existing, "name": name}
+        with distribute(model, plain, client, tables=[], **options) as wrapped:
+            result = train(model, wrapped)
+        continue_run(name, client)
+        return result
+
+    oracle = adagrad(plain := Shop())
+    train(plain, oracle)
+    run(Shop(), 1, 1e-2, None)
+    expected = train(plain, oracle)
+    torch.testing.assert_close(run(Shop(1), -1, 1e-2, "resume"), expected)
+    oracle.param_groups[0]["eps"] = 0.5
+    expected = train(plain, oracle)
+    torch.testing.assert_close(run(Shop(2), 1, 0.5, "adapt"), expected)
+
+
 def test_an_unchanged_model_adapts_without_a_difference(client, name):
     plain = Shop()
     expected = train(plain, adagrad(plain), steps=6)

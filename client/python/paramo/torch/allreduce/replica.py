@@ -109,6 +109,13 @@ class Replica:
             f"optimizer, scheduler and state: {', '.join(kinds)}\n"
         )
 
+    def groups(self) -> list[list[int]]:
+        """Returns the positions of each group's dense parameters."""
+        return [
+            [self._positions[p] for p in x["params"] if id(p) not in by_handle]
+            for x in self.optimizer.param_groups
+        ]
+
     def checksum(self) -> int:
         """Samples one parameter, another one in each step."""
         if not self.parameters:
@@ -147,10 +154,7 @@ class Replica:
         with self.dense_optimizer() as optimizer:
             training = {
                 "signature": self.signature(),
-                "groups": [
-                    [self._positions[p] for p in group["params"]]
-                    for group in optimizer.param_groups
-                ],
+                "groups": self.groups(),
                 "optimizer": optimizer.state_dict(),
                 "extras": [extra.state_dict() for extra in self.extras],
                 "trained": [p.requires_grad for p in self.parameters],
@@ -171,7 +175,17 @@ class Replica:
                 optimizer.add_param_group(
                     {"params": [listed[i] for i in added]}
                 )
-            own = {} if moments else {"state": optimizer.state_dict()["state"]}
+            own: dict[str, Any] = {}
+            own["param_groups"] = self._in_own_order(training)
+            if not moments:
+                fresh = optimizer.state_dict()
+                own["state"] = fresh["state"]
+                own["param_groups"] = [
+                    saved | {"params": group["params"]}
+                    for saved, group in zip(
+                        own["param_groups"], fresh["param_groups"], strict=True
+                    )
+                ]
             optimizer.load_state_dict(training["optimizer"] | own)
         for name, values in tensors.items():
             assign(self.tensors[name], values)
@@ -201,6 +215,18 @@ class Replica:
         for group, saved in zip(groups, options, strict=True):
             group.update(saved)
         self._load_extras(extras)
+
+    def _in_own_order(self, training: Any) -> list[dict[str, Any]]:
+        """Returns the saved groups, whose moments PyTorch matches by order."""
+        groups = list(training["optimizer"]["param_groups"])
+        for index, (own, saved) in enumerate(
+            zip(self.groups(), training["groups"], strict=False)
+        ):
+            if own != saved and set(own) == set(saved):
+                keys = dict(zip(saved, groups[index]["params"], strict=True))
+                ordered = [keys[position] for position in own]
+                groups[index] = groups[index] | {"params": ordered}
+        return groups
 
     def _load_extras(self, states: list[Any]) -> None:
         for extra, state in zip(self.extras, states, strict=True):

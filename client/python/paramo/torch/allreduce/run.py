@@ -209,7 +209,9 @@ class Run:
     def lead(self) -> None:
         """Sets the state that all start from, when no member has one."""
         action, saved = self._begin()
-        if saved and steps_of(saved) > self._replica.progress.steps:
+        own = self._replica.progress.steps
+        # A save of step 0 gives way to the module's values, unless requested.
+        if saved and steps_of(saved) + bool(self._existing and not own) > own:
             self._load(saved)
         elif action.keeps and not saved:
             self._load_values()
@@ -321,7 +323,12 @@ class Run:
 
     def _difference(self, training: Any) -> str | None:
         ours = self._replica.signature()
-        return difference(ours, training["signature"], "the checkpoint")
+        found = difference(ours, training["signature"], "the checkpoint")
+        groups = self._replica.groups()  # the run may have added more
+        stored = training["groups"][: len(groups)]
+        if not found and list(map(set, groups)) != list(map(set, stored)):
+            return "the optimizer's groups have other parameters"
+        return found
 
     def _read(self) -> Save | None:
         saved = self._store.replica()
@@ -329,7 +336,16 @@ class Run:
 
     def _load(self, saved: Save) -> None:
         moments = self._store.run().get("moments", True)
+        optimizer = self._replica.optimizer
+        own = [dict(group) for group in optimizer.param_groups]
         self._replica.load(saved[0], saved[1], moments)
+        if self._existing == "adapt":  # only the rate is state of the run
+            for group, options in zip(
+                optimizer.param_groups, own, strict=False
+            ):
+                for key in options.keys() - {"params", "lr", "initial_lr"}:
+                    group[key] = options[key]
+            self.save()
 
     def _load_values(self) -> None:
         """Starts from what an adaptation has kept, if there was one."""

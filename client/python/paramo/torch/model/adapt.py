@@ -25,6 +25,7 @@ from paramo.torch.names import (
     step_count_name,
     table_name,
 )
+from paramo.torch.table import selection
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
 
@@ -35,6 +36,9 @@ class Adaptation:
     def __init__(self, model: BoundModel) -> None:
         self._model, self._cluster = model, model.cluster
         self._entries = dict(model.entries)
+        self._embeddings = {
+            module.weight for _, module in selection.embeddings(model.module)
+        }
         self._saved: dict[str, Tensor] = {}  # by workers, and no longer usable
         self._records: dict[str, bytes | None] = {}
         self._replaced: set[str] = set()  # entries
@@ -105,6 +109,11 @@ class Adaptation:
             return self._note("initialized", name)
         if (list(old.shape) or [1]) != (shape or [1]) and shape != [None]:
             change = f"{list(old.shape)} to {shape}"
+            if tensor in self._embeddings and old.shape[1:] == tensor.shape[1:]:
+                rows = tensor.detach().cpu().clone()
+                rows[: len(old)] = old[: len(rows)]
+                self._records[VALUE + name] = values.encode_tensor(rows)
+                return self._note("converted", name, f"{change}, new moments")
             return self._note("initialized", name, change)
         self._records[VALUE + name] = values.encode_tensor(old)
         had_moments = table or name in self._saved
