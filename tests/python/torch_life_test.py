@@ -241,6 +241,52 @@ def test_an_outdated_trainer_saves_nothing_over_a_rollback(
     torch.testing.assert_close(served(client, name), expected)
 
 
+def test_a_trainer_never_writes_to_the_successor_of_its_name(client, name):
+    promoted = day(client, f"{name}-b", Shop(1))[1]
+    model = Shop()
+    options = {"name": name, "checkpoint_steps": 1}
+    with distribute(model, adagrad(model), client, **options) as optimizer:
+        train(model, optimizer)
+        client.models.rename(name, f"{name}-old")
+        client.models.rename(f"{name}-b", name)
+        with pytest.raises(paramo.FailedPrecondition, match="was renamed"):
+            train(model, optimizer)
+    torch.testing.assert_close(served(client, name), promoted)
+
+
+def test_a_deleted_model_does_not_block_its_connection(client, name):
+    model = Shop()
+    with distribute(model, adagrad(model), client, name=name):
+        client.models.delete(name)
+        rows = model.rows["goods"](IDS)
+        for _ in range(2):
+            with pytest.raises(paramo.NotFound, match="dropped or replaced"):
+                rows.sum()
+    plain = Shop()
+    end = day(client, f"{name}-b", Shop())[1]
+    torch.testing.assert_close(end, train(plain, adagrad(plain)))
+
+
+def test_adaptations_can_be_rolled_back(client, name, tmp_path):
+    first = day(client, name, Shop())[1]
+    client.snapshot("before", tmp_path, models=[name])
+    for size in (8, 16):
+        day(client, name, Shop(width=size, dim=size), sgd, existing="adapt")
+    client.restore("before", tmp_path, models=[name], overwrite=True)
+    start, _ = day(client, name, Shop(1), existing="resume")
+    torch.testing.assert_close(start, first)
+    start, _ = day(client, name, Shop(1, width=32), existing="adapt")
+    assert start["hidden.weight"].equal(Shop(1, width=32).hidden.weight)
+
+
+def test_resuming_nothing_names_similar_models(client, name, capsys):
+    day(client, f"{name}-ranker", Shop())
+    day(client, f"{name}-rankr", Shop(), existing="resume")
+    assert (
+        f"starts anew; the cluster has {name}-ranker" in capsys.readouterr().err
+    )
+
+
 def test_a_frozen_layer_resumes_by_position(client, name):
     first = day(client, name, Shop())[1]
     client.drop(f"{name}.model")  # release 0.2.0 wrote none

@@ -278,6 +278,8 @@ class Run:
         elif phase and not (saved and (steps_of(saved) or self._has_steps())):
             progress = Progress.UNTRAINED
         action = decide(self._existing, phase, progress)
+        if action is Action.START and self._existing:
+            model.note_start()
         if not action.keeps:
             self._reset(action)
             return action, None

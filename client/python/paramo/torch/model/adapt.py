@@ -6,6 +6,8 @@ worker that is killed before that commit leaves the model as it was.
 
 from __future__ import annotations
 
+import itertools
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -85,7 +87,7 @@ class Adaptation:
             if name[0] not in "@~":
                 self._note("removed", name)
         model.record(forget=self._replaced, values=self._records, run=run)
-        model.drop_unused()
+        model.drop_unused(keep_names=True)
         print(f"paramo: adapted the cluster's {model.name!r} to this model")
         for outcome, names in self._report.items():
             if names:
@@ -160,12 +162,11 @@ class Adaptation:
     def _free_name(self, rows: Rows) -> str:
         """An interrupted adaptation may have left a table of that name."""
         taken = {entry.table for entry in self._entries.values()} | {rows.name}
-        stem = rows.name.removesuffix("--b")
+        stem = re.sub(r"--\d+$", "", rows.name)
         if not rows.is_bounded and not stem.startswith(f"{self._model.name}."):
             stem = f"{self._model.name}.{stem}"
-        name = table_name(stem)
-        while name in taken:
-            name = table_name(f"{name}--b")
+        names = (table_name(f"{stem}--{i}") for i in itertools.count(2))
+        name = next(x for x in names if x not in taken)
         drop_table(self._cluster, name)
         drop_table(self._cluster, step_count_name(name))
         return name

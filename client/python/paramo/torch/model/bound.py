@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import difflib
 import re
+import sys
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
@@ -63,6 +65,18 @@ class BoundModel:
                 if Parts(model.module).all_parameters() == parameters:
                     return model
         return BoundModel(cluster, name, module, dense)
+
+    def note_start(self) -> None:
+        """Says that there is nothing to resume, which may be a misspelling."""
+        tables = (table["name"] for table in self.cluster.tables())
+        names = [x[:-6] for x in tables if x.endswith(".model")]
+        similar = difflib.get_close_matches(self.name, names)
+        print(
+            f"paramo: there is no model {self.name!r} to resume, so it starts "
+            "anew"
+            + (f"; the cluster has {', '.join(similar)}" if similar else ""),
+            file=sys.stderr,
+        )
 
     def table_for(self, path: str) -> str:
         """Returns the default name of the table of a converted module."""
@@ -167,8 +181,23 @@ class BoundModel:
         if with_state:
             self.store.discard_state()
 
-    def drop_unused(self) -> None:
-        """Drops the tables of unused entries, unless the program named them."""
+    def drop_unused(self, keep_names: bool = False) -> None:
+        """Drops the tables of unused entries, unless the program named them.
+
+        Args:
+            keep_names: no later table gets one of their names. A rollback
+                could not replace such a table if it had another shape.
+        """
+
+        def remaining(old: Manifest | None) -> dict[str, Entry]:
+            entries = dict(old.entries if old else {})
+            for name in entries.keys() & unused.keys():
+                if keep_names:
+                    retire(entries, name)
+                else:
+                    del entries[name]
+            return entries
+
         unused = {k: x for k, x in self.entries.items() if x.unused}
         used = {x.table for x in self.entries.values() if not x.unused}
         used |= {rows.name for rows in self.parts.tables.values()}
@@ -184,7 +213,7 @@ class BoundModel:
         if unused:
             self.store.write(
                 dict.fromkeys(VALUE + name for name in unused),
-                entries=lambda old: old.used() if old else {},
+                entries=remaining,
             )
             self.stored = self.store.manifest()
 

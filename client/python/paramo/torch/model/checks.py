@@ -47,7 +47,9 @@ def check_fit(
                 raise invalid(
                     f"{model} has {name} as a table, and this run keeps it "
                     "dense",
-                    ADAPT,
+                    ADAPT
+                    if parameter.requires_grad
+                    else "give the optimizer its weight, although it is frozen",
                 )
         else:
             _check_shape(stored, name, parameter)

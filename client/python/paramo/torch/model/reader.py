@@ -17,7 +17,6 @@ from paramo.torch.model import values
 from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.model.store import ModelStore
-from paramo.torch.names import find_table
 from paramo.torch.table import selection
 
 _READ_ATTEMPTS = 5  # each further one needs another rename or restore
@@ -67,15 +66,16 @@ class ModelReader:
 
     def read(self) -> Version:
         """Returns parts of one model, even if another one takes the name."""
+        store = ModelStore(self.cluster, self.name)
         for _ in range(_READ_ATTEMPTS):
-            before = self._identity()
+            before = store.identity()
             try:
                 version = self._read()
             except NotFound:
-                if before == self._identity():
+                if before == store.identity():
                     raise
                 continue
-            if before == self._identity():
+            if before == store.identity():
                 return version
         raise Unavailable(f"model {self.name!r} keeps being replaced")
 
@@ -101,12 +101,6 @@ class ModelReader:
             if name not in version.values
             and (name in self._parameters or name.endswith("running_mean"))
         ]
-
-    def _identity(self) -> int | None:
-        table = find_table(
-            self.cluster, ModelStore(self.cluster, self.name).table
-        )
-        return table._core.info["id"] if table else None
 
     def _read(self) -> Version:
         manifest = find_manifest(self.cluster, self.name)

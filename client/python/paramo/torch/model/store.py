@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from paramo.cluster import Cluster
-from paramo.errors import NotFound
+from paramo.errors import FailedPrecondition, NotFound
 from paramo.records import Records
 from paramo.torch.legacy import stored_run
 from paramo.torch.model.manifest import Entry, Manifest
@@ -41,6 +41,16 @@ class ModelStore:
         self.cluster, self.name = cluster, name
         self.table = table_name(f"{name}.model")
         self._records = Records(cluster, self.table)
+        self._pinned: int | None = None
+
+    def identity(self) -> int | None:
+        """Changes when the model is restored, renamed or deleted."""
+        table = find_table(self.cluster, self.table)
+        return table._core.info["id"] if table else None
+
+    def pin(self) -> None:
+        """Makes `write` raise once the name is no longer this model's."""
+        self._pinned = self.identity()
 
     def manifest(self) -> Manifest | None:
         """Returns that of the model of which this name is a part, if any."""
@@ -105,6 +115,13 @@ class ModelStore:
             entries: derives the entries from the manifest. It is called again
                 if another process changes that meanwhile.
         """
+        if self._pinned not in (None, self.identity()):
+            raise FailedPrecondition(
+                f"model {self.name!r} was renamed, restored or deleted while "
+                "this worker trained it",
+                action=f"save model {self.name}",
+                hint="start the worker again, with the model's present name",
+            )
         self._adopt()
         while True:
             changes, expect = dict(values or {}), {}

@@ -160,11 +160,11 @@ class Values:
             tensors: the table of each value that has one.
             others: arguments of `ModelStore.write`.
         """
+        records = {VALUE + k: x for k, x in changed.items() if k not in tensors}
+        self._store.write(records, **others)
         for name in changed.keys() & tensors.keys():
             values = torch.atleast_1d(decode(changed[name])).float()
             open_tensor(self._store.cluster, tensors[name]).assign({"": values})
-        records = {VALUE + k: x for k, x in changed.items() if k not in tensors}
-        self._store.write(records, **others)
         for name, data in changed.items():
             self._checksums[name] = zlib.crc32(data)
             self._versions[name] = _version(parts.tensors[name])

@@ -137,6 +137,8 @@ class DenseSet:
             and p.numel()
             and (p.requires_grad or p.grad is not None or name in frozen)
         ]
+        if new and self.model:
+            self.model.store.write()  # raises if the name has moved
         rates = {
             table["name"]: table["rule_params"].get("lr")
             for table in (self._cluster.tables() if new else ())

@@ -62,7 +62,11 @@ class Naming:
         }
         # If the model was renamed as a whole, positions are the better guide.
         is_renamed = self._assigned.keys().isdisjoint(self._keys.values())
-        self._taken = set() if is_renamed else set(self._assigned.values())
+        self._taken = {
+            table
+            for key, table in self._assigned.items()
+            if key.startswith("~") or not is_renamed
+        }
         # A rollback leaves the tensors that were created after the snapshot.
         # An untrained one may be that of a peer which is about to record it.
         unknown = positional_tensors(model.cluster, self.prefix)

@@ -346,6 +346,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if model:
             self._saves.start(self._startup.action, self._startup.holds_own)
             model.users += 1
+            model.store.pin()
         self._is_started = True
         wrapped.link(self)
 

@@ -75,6 +75,8 @@ class Startup:
                 self._resume(model, existing)
             elif dense.was_trained():  # only positions name its frozen layers
                 dense.open(frozen=dense.stored_names())
+            elif model and existing and peers.is_first(cluster):
+                model.note_start()
         if job is not None and action is not Action.REJOIN:
             peers.once(cluster, self._create)
             dense.load_names()

@@ -10,6 +10,7 @@ from typing import Protocol
 from torch import Tensor
 
 from paramo.cluster import Cluster
+from paramo.errors import NotFound
 from paramo.torch.step.lookup import Lookup, Output
 from paramo.torch.table.rows import Rows
 
@@ -51,13 +52,30 @@ class Reads:
             if len(self._waiting) >= _WAITING_MAX:
                 self.pull()
 
+    def wait(self, lookup: Lookup) -> None:
+        """Pulls all waiting lookups, and raises if this one has no table."""
+        self.pull()
+        if not lookup.arrived:
+            raise NotFound(
+                f"table {lookup.rows.name} was dropped or replaced",
+                action="look up rows", table=lookup.rows.name,
+                hint="start the trainer again, or refresh an attached model")
+
     def pull(self) -> None:
-        """Pulls all waiting lookups. After an error they keep waiting."""
+        """Pulls all waiting lookups. After an error they keep waiting, except
+        those of a table that is gone, which would block all others for ever."""
         with self.lock:
             if not self._waiting:
                 return
             lookups = [output.lookup for output in self._waiting]
-            lookups[0].rows.cluster._pull([x.part() for x in lookups], None)
+            try:
+                lookups[0].rows.cluster._pull([x.part() for x in lookups], None)
+            except NotFound:
+                self._waiting = [
+                    x for x in self._waiting if not x.lookup.rows.is_replaced()]
+                if len(self._waiting) == len(lookups):
+                    raise
+                return self.pull()
             for output in self._waiting:
                 output.lookup.receive()
                 output.fill()

@@ -151,7 +151,7 @@ class _SingleTable(TableModule):
         output = Output(lookup, bags, handle.dtype)
         if lookup.arrived:
             return output.tensor(_accumulate)
-        output.wait = shared.pull
+        output.wait = functools.partial(shared.wait, lookup)
         result = output.tensor(_accumulate)
         shared.add(output)
         return result
