@@ -316,7 +316,7 @@ class Machine:
 
     def kill(self):
         """A kill loses unsaved state, so it saves unless each step has."""
-        if self.every > 1:
+        if self.every > 1 or not self.oracle.steps:
             self.on_workers(lambda worker: worker.optimizer.checkpoint())
         if self.oracle.placement == "servers":
             self.stop(lambda x: x.__exit__(OSError, OSError("killed"), None))
