@@ -58,10 +58,10 @@ TEST(CapabilitiesTest, AListOverridesTheBuild) {
 }
 
 TEST(CapabilitiesTest, AdvertisesTheNamesThatOtherReleasesExpect) {
-  EXPECT_THAT(AdvertisedCapabilities(),
-              testing::IsSupersetOf({"row_lifecycle", "bundles",
-                                     "16_bit_storage", "uncorrected_adam",
-                                     "table_copies"}));
+  EXPECT_THAT(
+      AdvertisedCapabilities(),
+      testing::IsSupersetOf({"row_lifecycle", "bundles", "16_bit_storage",
+                             "uncorrected_adam", "table_copies"}));
 }
 
 }  // namespace
