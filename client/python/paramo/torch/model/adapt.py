@@ -126,7 +126,8 @@ class Adaptation:
     def _adapt_table(self, name: str, rows: Rows, rule: Rule | None) -> None:
         entry = self._entries.get(name)
         is_table = entry is not None and entry.placement == "table"
-        if rows.is_bounded and not is_table:  # a rollback may have left one
+        is_own = rows.name.startswith(f"{self._model.name}.rows.")
+        if rows.is_bounded and is_own and not is_table:  # left by a rollback
             drop_table(self._cluster, rows.name)
         old = find_table(self._cluster, rows.name)
         weight = None if is_table else self._read(name)
