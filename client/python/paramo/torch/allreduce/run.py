@@ -210,8 +210,9 @@ class Run:
         """Sets the state that all start from, when no member has one."""
         action, saved = self._begin()
         own = self._replica.progress.steps
-        # A save of step 0 gives way to the module's values, unless requested.
-        if saved and steps_of(saved) + bool(self._existing and not own) > own:
+        # An untrained save gives way to the module's values, unless requested.
+        is_wanted = bool(self._existing or self._store.run().get("adapted"))
+        if saved and steps_of(saved) + (is_wanted and not own) > own:
             self._load(saved)
         elif action.keeps and not saved:
             self._load_values()
@@ -360,6 +361,7 @@ class Run:
                 buffer.copy_(replica.tensors[name])
             position = run.get("progress", {"steps": run.get("step", 0)})
             replica.progress = Position(**position)
+            self.save()  # only a save is checked against the next program
 
     def _write(self, parts: list[bytes], clock: int) -> None:
         steps = self._replica.progress.steps
