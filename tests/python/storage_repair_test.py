@@ -153,9 +153,15 @@ def test_damaged_shard_states_restart_the_server_in_place(tmp_path):
                 entries.write(b"damaged")
         with counter(cluster, **EVICTED) as table:
             pushes = 1
-            while "is incomplete" not in cluster.output("server-1"):
+
+            # No shard is unusable if the damaged ones were deleted before.
+            def push_until_rebuilt():
+                nonlocal pushes
                 add_one(table)
                 pushes += 1
+                return "unusable shards" in cluster.output("server-1")
+
+            wait_until(push_until_rebuilt, period=0)
             wait_until_healthy(cluster)
             cluster.kill("server-2")
             assert counts(table) == {pushes}
