@@ -128,9 +128,15 @@ TEST_F(DiskGuardTest, ReleasesTheReserveWhenFullAndResumesWithIt) {
 }
 
 TEST_F(DiskGuardTest, KeepsHalfOfTheReserveFromAProcessThatFillsTheDisk) {
-  const auto take_the_rest = [this](bool) { Take(Free()); };
+  const auto take_the_rest = [this](bool) {
+    MutexLock lock(mu_);
+    Take(Free());
+  };
   guard_ = DiskGuard::Open({dir_.path(), take_the_rest}).value();
-  Take(27 * kMiB);
+  {
+    MutexLock lock(mu_);  // the disk can be full before all of it is taken
+    Take(27 * kMiB);
+  }
   EXPECT_TRUE(WaitForFreeBytes(2 * kMiB));
   EXPECT_EQ(fs::file_size(disk_.ballast()), 30 * kMiB);
 }
