@@ -183,7 +183,8 @@ install_python_tools() {
       "$venv/bin/python" -m pip install --no-cache-dir --no-compile \
         --no-deps -r "$torchrec" &&
       PYTHONDONTWRITEBYTECODE='' "$venv/bin/python" -c \
-        'import torch, torchrec; torch.optim.SGD([torch.zeros(1)]).step()'
+        'import accelerate, pytorch_lightning, torch, torchrec
+torch.optim.SGD([torch.zeros(1)]).step()'
   } >"$log" 2>&1 || die_with_log "installing $requirements failed"
   echo "$wanted" >"$venv/installed"
 }

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from paramo import _core
 from paramo.errors import FailedPrecondition, InvalidArgument
-from paramo.model_state import ModelState
+from paramo.model_state import ModelState, is_running_statistic
 
 _open: weakref.WeakSet[Gossip] = weakref.WeakSet()
 
@@ -200,6 +200,10 @@ class _PeerModel:
                            f"of type {state.entries[0].dtype}")
         self.values = np.empty(self._mixed.size, np.float32)
         self.statistics = statistics.size
+        self._running = parameters.size + np.flatnonzero(np.repeat(
+            [is_running_statistic(entry.name) for entry in statistics.entries],
+            np.array([entry.size for entry in statistics.entries], int)))
+        self._last_running: NDArray[np.float32] | None = None
         self.signature = self.definition = state.signature(kinds=True)
         # Counters and masks may change, so a joiner needs their latest values.
         self._integers = state.select(floating=False)
@@ -216,6 +220,10 @@ class _PeerModel:
 
     def pack(self, copies: bool) -> None:
         self._mixed.read(self.values)
+        # A GradScaler skips an overflow, but it stays in BatchNorm's buffers.
+        if self._last_running is not None and not np.isfinite(
+                self.values[self._running]).all():
+            self.values[self._running] = self._last_running
         part = self._copied if copies else self._integers
         if part.entries:
             self.constants[:part.nbytes] = part.read_bytes()
@@ -224,6 +232,7 @@ class _PeerModel:
         if copies:  # first, so that float64 stays exact unless it was mixed
             self._copied.load_bytes(self.constants)
         self._mixed.load(self.values)
+        self._last_running = self.values[self._running]
 
 
 def _invalid(message: str) -> InvalidArgument:

@@ -223,6 +223,11 @@ def difference(ours: str, theirs: str, other: str = "the group") -> str:
     return "; ".join(found)
 
 
+def is_running_statistic(name: str) -> bool:
+    """Whether it is a normalization layer's mean or variance, by its name."""
+    return name.rpartition(".")[2] in _NORM_BUFFERS[:2]
+
+
 def named_tensors(model: Any) -> dict[str, Any]:
     """Returns a model's current tensors, local and tied ones included."""
     return {name: tensor for name, tensor, _ in _walk(model, "")}

@@ -1,7 +1,8 @@
 """Moves an existing model and its optimizer to a cluster."""
 
+import functools
 from collections.abc import Mapping
-from typing import Any, Literal, overload
+from typing import Any, Literal, cast, overload
 
 from torch import nn, optim
 
@@ -14,7 +15,7 @@ from paramo.torch.names import find_table, table_name
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.servers.naming import positional_tensors
 from paramo.torch.servers.optimizer import DistributedOptimizer
-from paramo.torch.step import combined, translate
+from paramo.torch.step import accelerated, combined, translate
 from paramo.torch.table import meta, selection
 from paramo.torch.table import table_options as per_table
 from paramo.torch.table.embedding import to_table
@@ -48,6 +49,9 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     weights, hooks or options that tables lack, stay dense parameters. Dense
     modules on the meta device are allocated, and call `reset_parameters`.
 
+    An optimizer that Accelerate has prepared is returned itself. It then drives
+    Paramo's optimizer, and has all its attributes.
+
     Args:
         tables: the embeddings to convert instead, under any optimizer: modules,
             or their names with wildcards. A module stands for all embeddings
@@ -65,6 +69,12 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         raise invalid(f"dense is {dense!r}", 'use "servers" or "allreduce"')
     if not isinstance(defer, bool):
         raise invalid(f"defer is {defer!r}", "use True or False")
+    if accelerated.is_prepared(optimizer):
+        wrap: Any = functools.partial(
+            distribute, model, cluster=cluster, name=name, tables=tables,
+            table_options=table_options, defer=defer, dense=dense)
+        return cast(DistributedOptimizer,
+                    accelerated.insert(optimizer, wrap, options))
     cluster = cluster or default_cluster()
     name = name or registry(cluster).unused_name("dense")
     optimizer = combined.unwrap(optimizer)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 import torch
@@ -56,6 +56,7 @@ class Buckets:
     Attributes:
         layout: one byte per parameter; 1 if the buckets include it.
         ready: the number of leading buckets that are full.
+        deliveries: the number of successful attempts.
     """
 
     def __init__(
@@ -73,11 +74,15 @@ class Buckets:
         self._buckets: list[_Bucket] = []
         self._bucket_of: dict[int, _Bucket] = {}
         self.layout = b""
-        self.ready = self._reduced = self._deliveries = 0
+        self.ready = self._reduced = self.deliveries = 0
         self.arrange(self.trained())
 
     def __len__(self) -> int:
         return len(self._buckets)
+
+    @property
+    def is_compressed(self) -> bool:
+        return self._compress is not None
 
     def trained(self) -> bytes:
         """Returns the layout that this worker needs."""
@@ -146,7 +151,7 @@ class Buckets:
             elif scale != 1:
                 bucket.flat.mul_(scale)
             if bucket.compressor is not None:
-                bucket.compressor.average(bucket.arrays, self._deliveries)
+                bucket.compressor.average(bucket.arrays, self.deliveries)
             elif self._group.size > 1:
                 self._collective(bucket.flat).all_reduce(bucket.flat, "mean")
             self._reduced += 1
@@ -166,7 +171,7 @@ class Buckets:
             held: the maximum of the contributors' `held()`; None to leave the
                 gradients alone.
         """
-        self._deliveries += 1
+        self.deliveries += 1
         kinds = [] if held is None else held.tolist()
         for index, bucket in self._bucket_of.items() if kinds else ():
             parameter, kind = self._parameters[index], kinds[index]
@@ -187,6 +192,35 @@ class Buckets:
         self.ready = self._reduced = 0
         for bucket in self._buckets:
             bucket.missing = set(bucket.views)
+
+    def factors(self) -> dict[str, Tensor]:
+        """Returns PowerSGD's right factors, which all workers share."""
+        return {k: x[size:].clone() for k, _, x, size in self._states()}
+
+    def residuals(self) -> dict[str, Tensor]:
+        return {k: x[:size].clone() for k, _, x, size in self._states()}
+
+    def load_factors(self, factors: dict[str, Tensor]) -> None:
+        """Skips those of other buckets or of another rank of PowerSGD."""
+        for key, compressor, state, size in self._states():
+            if key in factors and factors[key].shape == state[size:].shape:
+                state[size:] = factors[key]
+                compressor.load_state(state.numpy(), self.deliveries)
+
+    def add_residuals(self, residuals: dict[str, Tensor]) -> None:
+        for key, compressor, state, size in self._states():
+            if key in residuals and len(residuals[key]) == size:
+                state[:size] += residuals[key]
+                compressor.load_state(state.numpy(), self.deliveries)
+
+    def _states(self) -> Iterator[tuple[str, CompressedAllReduce, Tensor, int]]:
+        """Yields each bucket's key, compressor, state and residual's length."""
+        for bucket in self._buckets:
+            if (compressor := bucket.compressor) is not None:
+                state = torch.from_numpy(compressor.state(self.deliveries))
+                if len(state):
+                    key = ",".join(map(str, bucket.views))
+                    yield key, compressor, state, len(bucket.flat)
 
     def _collective(self, flat: Tensor) -> Group | Nccl:
         group = self._group

@@ -20,8 +20,10 @@ from paramo.torch.allreduce.agenda import Agenda, Kind
 from paramo.torch.allreduce.hybrid_run import HybridRun
 from paramo.torch.allreduce.loop_checks import read_ahead_error
 from paramo.torch.allreduce.member import Request
+from paramo.torch.allreduce.replica import POSITION
 from paramo.torch.allreduce.replicated import ReplicatedOptimizer
 from paramo.torch.messages import invalid, warn
+from paramo.torch.model import extras
 from paramo.torch.model.values import decode, encode
 from paramo.torch.registry import registry
 from paramo.torch.step import combined
@@ -86,6 +88,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         """The job that the steps belong to, for `timed` and `measure`."""
         return self._run.job
 
+    @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def step(
         self,
@@ -174,7 +177,11 @@ class HybridOptimizer(ReplicatedOptimizer):
         return self._pipeline.save_moments()
 
     def _load_moments(self, state_dict: dict[str, Any]) -> None:
-        self._pipeline.load_moments(state_dict)
+        first, *others = state_dict["param_groups"]
+        first = {key: x for key, x in first.items() if key != POSITION}
+        moments = {**state_dict, "param_groups": [first, *others]}
+        if not self._pipeline.is_just_saved(moments):
+            self._pipeline.load_moments(state_dict)
 
     def _make_run(
         self, existing: str | None, checkpoint_steps: int | None

@@ -26,6 +26,7 @@ class LocalSteps:
 
     Attributes:
         anchors: the parameters after the last outer step, in at least float32.
+        is_torn: an outer step was interrupted.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class LocalSteps:
         self._taken = 0  # steps since the last outer step
         self._weight = 0.0  # their sum
         self._is_open = True  # joining has begun the first period
+        self.is_torn = False
 
     def before_step(self, member: Member) -> bool:
         """Admits joiners if a period begins; returns False to skip the step."""
@@ -68,6 +70,7 @@ class LocalSteps:
             anchor.requires_grad_(parameter.requires_grad)
             anchor.grad = anchor - parameter if anchor.requires_grad else None
         if member.perform(Request(Kind.GRADIENTS, weight=self._weight)):
+            self.is_torn = True
             self._outer.step()
             for anchor, parameter in pairs:
                 if anchor.grad is None:  # frozen; the program may change it
@@ -75,11 +78,13 @@ class LocalSteps:
                 else:
                     parameter.copy_(anchor)
         self._taken, self._weight, self._is_open = 0, 0.0, False
+        self.is_torn = False
 
     def state_dict(self) -> dict[str, Any]:
         return {
             "anchors": [anchor.detach() for anchor in self.anchors],
             "outer": self._outer.state_dict(),
+            "period": (self._taken, self._weight),
         }
 
     @torch.no_grad()
@@ -87,4 +92,4 @@ class LocalSteps:
         for anchor, values in zip(self.anchors, state["anchors"], strict=True):
             anchor.copy_(values)
         self._outer.load_state_dict(state["outer"])
-        self._taken, self._weight = 0, 0.0
+        self._taken, self._weight = state.get("period", (0, 0.0))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import pickle
 import zlib
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
@@ -13,9 +12,12 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from paramo.model_state import ModelState, assign
+from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.messages import invalid
+from paramo.torch.model.extras import check as check_extra
 from paramo.torch.model.parts import DenseTensors
-from paramo.torch.model.values import decode, encode
+from paramo.torch.model.statistics import overflowed
+from paramo.torch.model.values import encode
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor.gradient import sample
 
@@ -57,6 +59,7 @@ class Replica:
             are ahead of these during a step.
         earlier_buffers: those of `buffers` that this step has since changed.
         extras: further objects with `state_dict` and `load_state_dict`.
+        buckets: have the state of the compression; set after joining.
     """
 
     def __init__(
@@ -70,6 +73,7 @@ class Replica:
         self.state = ModelState(self.tensors, kinds)
         self.optimizer, self.extras = optimizer, extras
         self.progress = Position()
+        self.buckets: Buckets | None = None
         self._positions = {p: i for i, p in enumerate(model.parameters())}
         tensors = self.state.tensors()
         shared = set(tensors.values())
@@ -85,7 +89,7 @@ class Replica:
         for group in optimizer.param_groups:
             self.check_group(group)
         for extra in extras:
-            _check_extra(extra)
+            check_extra(extra)
 
     def check_group(self, group: dict[str, Any]) -> None:
         """Raises InvalidArgument if it has a parameter outside the model."""
@@ -160,8 +164,10 @@ class Replica:
                 "trained": [p.requires_grad for p in self.parameters],
                 "progress": asdict(self.progress),
             }
-        if in_step:
-            tensors |= self.buffers
+        if self.buckets and (factors := self.buckets.factors()):
+            training["factors"] = factors
+        agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
+        tensors |= {name: self.buffers[name] for name in agreed}
         return [encode(tensors), encode(training)]
 
     def load(
@@ -194,6 +200,9 @@ class Replica:
         for index, trained in enumerate(training["trained"]):
             self.parameters[index].requires_grad_(trained)
         self._load_extras(training["extras"])
+        if self.buckets is not None and moments and "factors" in training:
+            self.buckets.arrange(self.buckets.trained())
+            self.buckets.load_factors(training["factors"])
         self.progress = Position(**training["progress"])
 
     def save_schedule(self) -> bytes:
@@ -231,20 +240,3 @@ class Replica:
     def _load_extras(self, states: list[Any]) -> None:
         for extra, state in zip(self.extras, states, strict=True):
             extra.load_state_dict(state)
-
-
-def _check_extra(extra: Any) -> None:
-    """Fails now rather than when a worker joins, perhaps hours later."""
-    name = type(extra).__name__
-    if not (hasattr(extra, "state_dict") and hasattr(extra, "load_state_dict")):
-        raise invalid(
-            f"a {name} lacks state_dict or load_state_dict",
-            "pass such objects in scheduler=, scaler= and state=",
-        )
-    try:
-        decode(encode(extra.state_dict()))
-    except (pickle.PickleError, AttributeError, TypeError) as error:
-        raise invalid(
-            f"the state_dict of {name} cannot be sent to other workers",
-            "keep only tensors, numbers, strings, lists and dicts in it",
-        ) from error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import numbers
 import threading
@@ -25,15 +26,17 @@ from paramo.torch.allreduce.member import Member, Outcome, Request
 from paramo.torch.allreduce.replica import POSITION, Position, Replica
 from paramo.torch.allreduce.run import Run, check_group_options
 from paramo.torch.messages import check_count, check_existing, invalid, warn
+from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import default_cluster
+from paramo.torch.step import accelerated
 from paramo.torch.table.rows import by_handle
 
 T = TypeVar("T")
 
 
 class ReplicatedOptimizer(Optimizer):
-    """Trains a model on a changing set of workers; `replicate` is an alias.
+    """Trains a model on a changing set of workers; `replicate` makes one.
 
     As under DistributedDataParallel, `backward()` leaves the workers' mean
     gradient in each `grad`. If a worker fails, the others average again
@@ -113,9 +116,10 @@ class ReplicatedOptimizer(Optimizer):
         check_count("bucket_bytes", bucket_bytes)
         self.optimizer, self.name, self._scaler = optimizer, name, scaler
         self._cluster = cluster or default_cluster()
-        listed = [state] if hasattr(state, "state_dict") else list(state)
-        extras = [x for x in (scheduler, scaler, *listed) if x is not None]
-        replica = self._replica = Replica(model, optimizer, extras, kinds)
+        listed = extras.listed(state)
+        given = map(accelerated.plain_scheduler, (scheduler, scaler, *listed))
+        objects = [x for x in given if x is not None]
+        replica = self._replica = Replica(model, optimizer, objects, kinds)
         replica.progress = _own_progress(optimizer, steps, epoch)
         self._local = None
         if local_steps is not None:
@@ -150,12 +154,16 @@ class ReplicatedOptimizer(Optimizer):
             except InvalidArgument as error:
                 error.action = error.action or f"join run {name}"
                 raise
+            replica.buckets = buckets
             self._member = Member(
                 group, self._run, replica, buckets, not self._local
             )
             with self._model.naming_errors():
                 self._start(cleanup)
             self._joined_at = self.steps
+            if self._local:  # its first update may come after it has left
+                self._run.is_leader = self.rank == 0
+            cleanup.enter_context(extras.attached(self, objects))
             optimizer.param_groups[0].pop(POSITION, None)
             self._backward = BackwardHooks(
                 self._member, [] if self._local else replica.parameters
@@ -247,12 +255,14 @@ class ReplicatedOptimizer(Optimizer):
         dtype = value.dtype if value.is_floating_point() else torch.float64
         return own.to(value.device, dtype)
 
+    @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def step(self, closure: Callable[[], Any] | None = None) -> Any:
         """Steps the wrapped optimizer, and returns the closure's mean loss."""
         self._check_open()
         if self._local:
             takes = self._local.before_step(self._member)
+            self._run.iteration.begin()
         else:
             if closure is None:
                 self._backward.before_step()
@@ -301,6 +311,7 @@ class ReplicatedOptimizer(Optimizer):
     def checkpoint(self) -> None:
         """Saves the state in the cluster. Any workers call it between steps."""
         if outcome := self._perform(Request(Kind.MEET)):
+            self._run.residuals.save()
             if outcome.agenda.rank == outcome.agenda.root:
                 self._run.save()
             self._perform(Request(Kind.MEET))
@@ -320,8 +331,11 @@ class ReplicatedOptimizer(Optimizer):
         cleanup, self._cleanup = self._cleanup, None
         if cleanup is not None:
             with cleanup:
-                if self._member.is_current and not self._local:
-                    self._run.save_last_step()
+                local = self._local
+                if self._member.is_current and not (local and local.is_torn):
+                    if self._backward.is_first:
+                        self._run.save_last_residuals()
+                    self._run.save_last_step(shares_buffers=not local)
 
     def __enter__(self) -> ReplicatedOptimizer:
         return self
@@ -492,7 +506,21 @@ class ReplicatedOptimizer(Optimizer):
             )
 
 
-replicate = ReplicatedOptimizer
+def replicate(
+    model: nn.Module,
+    optimizer: Optimizer,
+    cluster: Cluster | None = None,
+    **options: Any,
+) -> ReplicatedOptimizer:
+    """Returns the `ReplicatedOptimizer` to use in place of `optimizer`.
+
+    An optimizer that Accelerate has prepared is returned itself. It then drives
+    a `ReplicatedOptimizer`, and has all its attributes.
+    """
+    wrap = functools.partial(ReplicatedOptimizer, model, cluster=cluster)
+    if accelerated.is_prepared(optimizer):
+        return accelerated.insert(optimizer, wrap, options)
+    return wrap(optimizer, **options)
 
 
 def _own_progress(

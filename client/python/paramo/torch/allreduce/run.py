@@ -24,6 +24,7 @@ from paramo.group import Group
 from paramo.model_state import difference
 from paramo.torch.allreduce.iteration import Iteration
 from paramo.torch.allreduce.replica import Position, Replica
+from paramo.torch.allreduce.residuals import Residuals
 from paramo.torch.messages import check_count, invalid, warn
 from paramo.torch.model import checks
 from paramo.torch.model.adapt import Adaptation
@@ -157,7 +158,9 @@ class Run:
         self._checkpoint_steps = checkpoint_steps
         self._boundary: int | None = None  # the steps at the last one
         self.iteration = Iteration(replica, bool(checkpoint_steps))
+        self.residuals = Residuals(model.store, replica)
         self.is_leader = False
+        self._has_moments = False  # of a save in the cluster
         self._step_clock = 0  # before this step's pushes
         self._early: list[int] = []  # checksums of a save since the last step
 
@@ -221,6 +224,8 @@ class Run:
     def at_boundary(self, is_leader: bool) -> None:
         """Called when the replica has the state with which a step begins."""
         self.iteration.begin()
+        if self._is_due():
+            self.residuals.save()
         if is_leader and self._is_due():
             self._try_save()
         self._boundary, self._early = self._replica.progress.steps, []
@@ -235,12 +240,28 @@ class Run:
 
         `at_boundary` repeats it if the loop still changes something.
         """
+        if self._is_due():
+            self.residuals.save()
         if self.is_leader and self._is_due() and not self._early:
             if self.iteration.is_complete():
                 self._early = self._try_save()
 
-    def save_last_step(self) -> None:
-        """Called before leaving, while the peers cannot begin another save."""
+    def save_last_residuals(self) -> None:
+        """Called on each worker that leaves between two steps."""
+        if not self.residuals.exist or self._cluster.closed:
+            return
+        try:
+            if self._checkpoint_steps or self._store.has_replica():
+                self.residuals.save()
+        except ParamoError as error:
+            warn(f"the residuals were not saved: {error}")
+
+    def save_last_step(self, shares_buffers: bool = True) -> None:
+        """Called before leaving, while the peers cannot begin another save.
+
+        Args:
+            shares_buffers: the workers have agreed on them in the last step.
+        """
         replica = self._replica
         if not (
             self._checkpoint_steps
@@ -253,7 +274,7 @@ class Run:
         replica.buffers.update(replica.earlier_buffers)
         try:
             if self._store.run().get("clock", 0) < self._step_clock:
-                self._write(replica.save(in_step=True), self._step_clock)
+                self._write(replica.save(shares_buffers), self._step_clock)
         except ParamoError as error:
             warn(f"step {replica.progress.steps} was not saved: {error}")
 
@@ -306,6 +327,7 @@ class Run:
                 "resumes it. To start anew, stop all workers and call "
                 f"paramo.torch.reset_run({self._name!r})"
             )
+        self.residuals.resume(self._has_moments)
         self._model.record(run={"phase": Phase.UNFINISHED.value})
 
     def _has_steps(self) -> bool:
@@ -342,6 +364,7 @@ class Run:
         optimizer = self._replica.optimizer
         own = [dict(group) for group in optimizer.param_groups]
         self._replica.load(saved[0], saved[1], moments)
+        self._has_moments = moments
         if self._existing == "adapt":  # only the rate is state of the run
             for group, options in zip(
                 optimizer.param_groups, own, strict=False
@@ -366,6 +389,7 @@ class Run:
     def _write(self, parts: list[bytes], clock: int) -> None:
         steps = self._replica.progress.steps
         self._store.save_replica(parts, clock=clock, step=steps)
+        self.residuals.drop_outdated()
 
     def _is_due(self) -> bool:
         every, last = self._checkpoint_steps, self._boundary

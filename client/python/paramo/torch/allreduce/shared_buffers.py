@@ -13,13 +13,15 @@ from paramo.group import Group
 from paramo.model_state import assign
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.messages import invalid
+from paramo.torch.model.statistics import overflowed
 
 
 class SharedBuffers:
     """Averages floating-point buffers over the members that changed them.
 
     Any other buffer is copied from the first such member. A buffer that no
-    member changes, such as a mask, does not travel.
+    member changes, such as a mask, does not travel. A member whose running
+    statistics have overflowed counts as not having changed them.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -28,6 +30,7 @@ class SharedBuffers:
         self._entries = replica.state.select(names=self._agreed).entries
         self._varies: set[str] = set()  # BatchNorm's need no comparison
         self._results: dict[str, Tensor] = {}
+        self._overflowed: set[str] = set()
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -35,6 +38,7 @@ class SharedBuffers:
     def changed(self) -> bytes:
         """Returns one byte per buffer; 1 if this member has to share it."""
         flags = []
+        self._overflowed = overflowed(self._model, self._agreed)
         for entry in self._entries:
             name, tensor = entry.name, self._model[entry.name]
             if getattr(tensor, "shape", None) != entry.shape:
@@ -43,7 +47,10 @@ class SharedBuffers:
                     f'pass kinds={{"{name}": "local"}} to leave it unshared',
                 )
             flags.append(
-                name in self._varies or not tensor.equal(self._agreed[name])
+                name not in self._overflowed
+                and (
+                    name in self._varies or not tensor.equal(self._agreed[name])
+                )
             )
         return bytes(flags)
 
@@ -94,6 +101,8 @@ class SharedBuffers:
             agreed.copy_(values.view(agreed.shape))
             # `data` keeps the version, which a retained graph would check.
             assign(self._model[name].data, agreed)
+        for name in self._overflowed - self._results.keys():
+            assign(self._model[name].data, self._agreed[name])
 
     def _flat(self, names: Iterable[str]) -> list[Tensor]:
         return [self._model[x].detach().cpu().flatten().clone() for x in names]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from paramo.cluster import Cluster
@@ -16,6 +16,8 @@ from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.names import drop_table, find_table, table_name
 
 VALUE = "value/"
+EXTRAS = "extras/"
+RESIDUAL = "residual/"
 REPLICA = ("replica/model", "replica/training")
 
 Changes = Mapping[str, bytes | None]
@@ -79,6 +81,20 @@ class ModelStore:
     def values(self, names: Iterable[str]) -> dict[str, bytes]:
         found = self._records.get([VALUE + name for name in names])
         return {k.removeprefix(VALUE): x.value for k, x in found.items()}
+
+    def names(self, prefix: str) -> list[str]:
+        return list(self._records.list(prefix))
+
+    def read(self, names: Iterable[str]) -> dict[str, bytes]:
+        return {k: x.value for k, x in self._records.get(names).items()}
+
+    def take(self, names: Collection[str]) -> dict[str, bytes]:
+        """Reads and deletes records, so that only one process gets each."""
+        while found := self._records.get(names) if names else {}:
+            expect = {name: x.version for name, x in found.items()}
+            if self._records.commit(dict.fromkeys(found), expect):
+                break
+        return {name: x.value for name, x in found.items()}
 
     def replica(self, count: int = 2) -> tuple[list[bytes], int] | None:
         """Returns the first parts of the workers' last save, and its clock."""

@@ -18,9 +18,12 @@ from paramo.job import Job
 from paramo.rules import Sync
 from paramo.torch import peers, wrapped
 from paramo.torch.messages import check_count, check_existing, invalid, warn
+from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.extras import Extras
+from paramo.torch.servers.residuals import Residuals
 from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
@@ -54,11 +57,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
             "adapt" them to a changed `model`. The default resumes with a
             warning.
         compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
-            then includes this worker's residuals.
+            then includes this worker's residuals, and `close` stores them.
         model: makes this module a model in the cluster, with its buffers and
             frozen parameters. Without it, parameters are matched by position.
         checkpoint_steps: steps between saves of the buffers, the frozen
             parameters and `steps`. They are also saved by `close`.
+        scheduler, scaler, state: a learning-rate scheduler, a `GradScaler` and
+            further objects with a `state_dict`. They are saved with `model`,
+            and loaded when it resumes.
         options: `durability` and `codec`, as for `Cluster.dense`.
 
     Raises:
@@ -71,7 +77,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  name: str | None = None, workers: int = 1,
                  timeout: float = 1800.0, existing: str | None = None,
                  compress: str | None = None, model: nn.Module | None = None,
-                 checkpoint_steps: int | None = 200, **options: Any) -> None:
+                 checkpoint_steps: int | None = 200, scheduler: Any = None,
+                 scaler: Any = None, state: Iterable[Any] = (),
+                 **options: Any) -> None:
         check_existing(existing, *["adapt"] * (model is not None))
         if checkpoint_steps is not None:
             check_count("checkpoint_steps", checkpoint_steps)
@@ -86,6 +94,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
         optimizer = combined.unwrap(optimizer)
         for group in optimizer.param_groups:
             translate.rule_of(optimizer, group)
+        given = Extras(optimizer, scheduler, scaler, state)
+        if given.objects and model is None:
+            raise invalid("scheduler=, scaler= and state= are saved with a "
+                          "model", "pass model=, or call distribute")
         super().__init__(optimizer.param_groups, optimizer.defaults)
         self.param_groups = optimizer.param_groups
         vars(self)["state"] = optimizer_state.AbsentState(optimizer)
@@ -98,7 +110,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._cluster, self.name, model, "servers")
         self._dense = DenseSet(self._cluster, self.name, optimizer, bound,
                                options)
-        self._saves = Saves(bound, checkpoint_steps, self._dense.is_first)
+        self._saves = Saves(bound, checkpoint_steps,
+                            None if self._dense.is_first else self.name, given)
+        self._residuals = bound and Residuals(bound, self._dense)
+        self._existing, self._cleanup = existing, contextlib.ExitStack()
         pipeline = self._pipeline = Pipeline(self._cluster, self, optimizer,
                                              existing, self._dense)
         self._tables, self._steps = pipeline.tables, pipeline.steps
@@ -117,6 +132,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 raise invalid(f"workers is {workers}, but there is no sync=",
                               "add sync=paramo.BSP(), or omit workers=")
             self._start()
+            self._cleanup.enter_context(
+                extras.attached(self, list(given.objects.values())))
             if model is not None:
                 wrapped.follow_loads(self, model)
         except BaseException as error:
@@ -150,6 +167,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         else:
             vars(self)["state"] = value
 
+    @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def step(self, closure: Any = None, examples: int = 1, *,
              loss: Tensor | float | None = None) -> Any:
@@ -171,10 +189,13 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._tables.bind()
         is_valid = self._dense.upload_changes(self._steps)
         self._checks.before_step(is_first=not self._steps.count)
+        if self._residuals and not self._steps.count:
+            self._residuals.take(discard=self._startup.has_loaded_moments)
+        self._saves.before_step()
         ack = self._pipeline.push(is_valid, examples, loss)
         self._saves.after_step()
         # A scheduler of the wrapped optimizer checks that it has stepped.
-        vars(self.optimizer)["_opt_called"] = True
+        vars(self.optimizer)["_opt_called"] = vars(self)["_opt_called"] = True
         return result if closure else ack
 
     def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
@@ -223,6 +244,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         rank 0, or the lowest rank left. All workers call it in one step."""
         if isinstance(source, nn.Module):
             self._checks.buffers_checked = True
+            self._saves.statistics.check()
             source = [*source.buffers(),
                       *(p for p in source.parameters() if not p.requires_grad)]
         if tensors := [x.data for x in source if not isinstance(x, Virtual)]:
@@ -241,26 +263,21 @@ class DistributedOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: the groups have other sizes.
         """
+        if self._pipeline.is_just_saved(state_dict):
+            return
         self._steps.drain()
         self._startup.settle()
         self._startup.has_loaded_moments = True
         self._pipeline.load_moments(state_dict)
 
     def checkpoint(self) -> None:
-        """Saves the model's buffers, frozen parameters and step.
+        """Saves the model's buffers, frozen parameters, step and `state`.
 
         It saves nothing if they would not belong to the cluster's other values:
         while dense parameters have changes that only the next step uploads, and
         after the model has been replaced or renamed.
         """
-        self._steps.drain()
-        remotes = self._dense.remotes.values()
-        own = [x.info for x in remotes] + [
-            rows.table._core.info for rows in self._tables.groups()
-            if rows.table is not None]
-        ids = {table["name"]: table["id"] for table in self._cluster.tables()}
-        if (all(ids.get(info["name"]) == info["id"] for info in own)
-                and not any(x.modified() for x in remotes)):
+        if self._matches_cluster():
             self._saves.save()
 
     def close(self) -> None:
@@ -295,10 +312,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if error[0] is None and not self._cluster.closed:
                 self._cluster._before_write()
                 self._after_load()
-                self._save_training()
+                self._save_training(is_last=True)
             elif error[0] in (KeyboardInterrupt, SystemExit):
                 with contextlib.suppress(ParamoError):  # keep the first error
-                    self._save_training()
+                    self._save_training(is_last=True)
         except BaseException as failed:
             error = (type(failed), failed, None)
             raise
@@ -306,6 +323,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._leave(error)
 
     def _leave(self, error: tuple[Any, ...]) -> None:
+        self._cleanup.close()
         unsent = self._pipeline.close(self.name)
         if self._model and self._is_started:
             self._model.users -= 1
@@ -344,7 +362,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._dense.upload_changes(self._steps)
         self._dense.record_names()
         if model:
-            self._saves.start(self._startup.action, self._startup.holds_own)
+            self._saves.start(self._startup.action, self._startup.holds_own,
+                              adapts=self._existing == "adapt")
             model.users += 1
             model.store.pin()
         self._is_started = True
@@ -358,10 +377,23 @@ class DistributedOptimizer(torch.optim.Optimizer):
             warn("without model=, a worker that rejoins a job keeps its own "
                  "frozen parameters; pass model= or use a fixed seed")
 
-    def _save_training(self) -> None:
+    def _save_training(self, is_last: bool = False) -> None:
         """A process that only predicts writes nothing."""
-        if self._steps.count and self._model and not self._cluster.closed:
-            self.checkpoint()
+        if (self._steps.count and self._model and not self._cluster.closed
+                and self._matches_cluster()):
+            self._saves.save()
+            if is_last and self._residuals:
+                self._residuals.store()
+
+    def _matches_cluster(self) -> bool:
+        self._steps.drain()
+        remotes = self._dense.remotes.values()
+        own = [x.info for x in remotes] + [
+            rows.table._core.info for rows in self._tables.groups()
+            if rows.table is not None]
+        ids = {table["name"]: table["id"] for table in self._cluster.tables()}
+        return (all(ids.get(info["name"]) == info["id"] for info in own)
+                and not any(x.modified() for x in remotes))
 
     @contextlib.contextmanager
     def _around_snapshot(self) -> Iterator[None]:

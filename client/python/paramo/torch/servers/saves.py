@@ -7,6 +7,9 @@ from typing import Any
 from paramo.torch import peers
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.decision import Action
+from paramo.torch.model.statistics import FiniteStatistics
+from paramo.torch.model.store import EXTRAS
+from paramo.torch.servers.extras import Extras
 
 
 class Saves:
@@ -17,13 +20,21 @@ class Saves:
     """
 
     def __init__(
-        self, model: BoundModel | None, every: int | None, is_first: bool
+        self,
+        model: BoundModel | None,
+        every: int | None,
+        name: str | None,
+        extras: Extras,
     ) -> None:
-        """Only the first of a model's optimizers records its steps."""
-        self._model, self._every, self._is_first = model, every, is_first
+        """`name` is None for the model's first optimizer, which alone records
+        the steps."""
+        self._model, self._every, self._is_first = model, every, name is None
+        self._extras, self._extras_record = extras, EXTRAS + (name or "first")
+        self._are_extras_due = False
+        self.statistics = FiniteStatistics(model.parts.tensors if model else {})
         self.steps = self._own_steps = 0
 
-    def start(self, action: Action, is_held: bool) -> None:
+    def start(self, action: Action, is_held: bool, adapts: bool) -> None:
         """Continues from the last save, or makes the first one.
 
         Args:
@@ -32,14 +43,27 @@ class Saves:
         if (model := self._model) is None:
             return
         job = model.cluster._job
+        self.statistics.check()
         if action.keeps:
             run = model.store.run()
             self.steps = run.get("step", 0)
             if job and run.get("job") == job.name:
                 since = job._joined().first_clock - run["job_step"]
                 self.steps += max(since, 0)
+            names = [self._extras_record] if self._extras.objects else []
+            for data in model.store.read(names).values() if names else ():
+                self._extras.load(data, self.steps, adapts)
         elif not is_held and self._is_first and peers.is_first(model.cluster):
             model.save({**self._run(), "phase": None}, has_stepped=False)
+
+    def before_step(self) -> None:
+        """The loop has by now updated the extras for the last step."""
+        self.statistics.check()
+        if (model := self._model) is None or not self._extras.objects:
+            return
+        is_wrong = self._extras.observe(self.steps)
+        if self._are_extras_due or (is_wrong and peers.is_first(model.cluster)):
+            self._save_extras(model)
 
     def after_step(self) -> None:
         self.steps += 1
@@ -61,7 +85,16 @@ class Saves:
             behind = self.steps - model.store.run().get("step", 0)
             if not self._every or behind < 2 * self._every:
                 return
+        self.statistics.check()
         model.save(self._run(), thorough=thorough)
+        self._are_extras_due = True
+        if thorough and self._extras.objects:
+            self._save_extras(model)
+
+    def _save_extras(self, model: BoundModel) -> None:
+        records = {self._extras_record: self._extras.save()}
+        model.store.write(records, run=self._run())
+        self._are_extras_due = False
 
     def _run(self) -> dict[str, Any]:
         if not (self._model and self._is_first):

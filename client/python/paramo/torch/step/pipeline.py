@@ -14,6 +14,7 @@ from paramo.errors import ParamoError
 from paramo.torch.registry import registry
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.step import optimizer_state
+from paramo.torch.step.accelerated import RoundTrip
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet
@@ -41,6 +42,7 @@ class Pipeline:
         self._optimizer, self._dense = optimizer, dense
         self.tables = TableSet(cluster, owner, optimizer, existing)
         self.steps = Steps(cluster)
+        self._round_trip = RoundTrip()
 
     @property
     def is_open(self) -> bool:
@@ -110,9 +112,15 @@ class Pipeline:
     def save_moments(self) -> dict[str, Any]:
         self.steps.drain()
         self.tables.bind()
-        return optimizer_state.save(
+        state = optimizer_state.save(
             self._cluster, self._optimizer, self._dense, self.tables
         )
+        self._round_trip.after_save(state, bool(self.steps.count))
+        return state
+
+    def is_just_saved(self, state: dict[str, Any]) -> bool:
+        """Whether Accelerate hands back the moments that it has read."""
+        return self._round_trip.is_completed_by(state, bool(self.steps.count))
 
     def load_moments(self, state: dict[str, Any]) -> None:
         self.steps.drain()

@@ -1,0 +1,74 @@
+"""Saves what PowerSGD has not sent yet, which differs among the workers."""
+
+from __future__ import annotations
+
+import uuid
+
+from paramo.errors import DeadlineExceeded, Unavailable
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.messages import warn
+from paramo.torch.model.store import ModelStore
+from paramo.torch.model.values import decode, encode
+
+_PREFIX = "replica/residual/"  # followed by STEPS/WORKER
+
+
+class Residuals:
+    """Each worker writes its own record, so a save needs no further round.
+
+    PowerSGD is linear: its results depend only on the sum of the residuals. The
+    worker that loads a save takes that sum, whatever the number of workers. A
+    record that a kill has prevented is missing from it; none counts twice.
+    """
+
+    def __init__(self, store: ModelStore, replica: Replica) -> None:
+        self._store, self._replica = store, replica
+        self._worker = uuid.uuid4().hex  # ranks change
+        self._saved: tuple[int, int] | None = None  # steps and deliveries
+
+    @property
+    def exist(self) -> bool:
+        buckets = self._replica.buckets
+        return buckets is not None and buckets.is_compressed
+
+    def save(self) -> None:
+        """Called between steps, on all workers."""
+        steps, buckets = self._replica.progress.steps, self._replica.buckets
+        # Before its first reduction, a worker has only what is already stored.
+        if not (buckets and buckets.deliveries):
+            return
+        now = steps, buckets.deliveries
+        if now != self._saved and (residuals := buckets.residuals()):
+            name = f"{_PREFIX}{steps}/{self._worker}"
+            try:
+                self._store.write({name: encode(residuals)})
+                self._saved = now
+            except (DeadlineExceeded, Unavailable) as error:
+                warn(f"skipping the residuals of step {steps}: {error}")
+
+    def drop_outdated(self) -> None:
+        """Called after a save of the replica."""
+        if self.exist:
+            steps = self._replica.progress.steps
+            self._drop([k for k, x in self._stored().items() if x < steps])
+
+    def resume(self, is_wanted: bool) -> None:
+        """Loads the records of the replica's step, and deletes the others."""
+        steps, buckets = self._replica.progress.steps, self._replica.buckets
+        stored = self._stored()
+        own = [k for k, x in stored.items() if is_wanted and x == steps]
+        if buckets and self.exist:
+            for name in own:  # one at a time, since each has the model's size
+                for data in self._store.read([name]).values():
+                    buckets.add_residuals(decode(data))
+        self._drop([name for name in stored if name not in own])
+
+    def _stored(self) -> dict[str, int]:
+        return {
+            name: int(name.removeprefix(_PREFIX).partition("/")[0])
+            for name in self._store.names(_PREFIX)
+        }
+
+    def _drop(self, names: list[str]) -> None:
+        if names:
+            self._store.write(dict.fromkeys(names))

@@ -1,0 +1,63 @@
+"""The objects that a program passes as `scheduler=`, `scaler=` and `state=`."""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
+
+from paramo.torch.messages import invalid
+from paramo.torch.model.values import decode, encode
+
+Step = TypeVar("Step", bound=Callable[..., Any])
+
+
+def listed(state: Any) -> list[Any]:
+    """`state=` is one object or several."""
+    return [state] if hasattr(state, "state_dict") else list(state)
+
+
+def check(extra: Any) -> None:
+    """Fails now rather than when a worker joins, perhaps hours later."""
+    name = type(extra).__name__
+    if not (hasattr(extra, "state_dict") and hasattr(extra, "load_state_dict")):
+        raise invalid(
+            f"a {name} lacks state_dict or load_state_dict",
+            "pass such objects in scheduler=, scaler= and state=",
+        )
+    try:
+        decode(encode(extra.state_dict()))
+    except (pickle.PickleError, AttributeError, TypeError) as error:
+        raise invalid(
+            f"the state_dict of {name} cannot be sent to other workers",
+            "keep only tensors, numbers, strings, lists and dicts in it",
+        ) from error
+
+
+def reports_to_schedulers(step: Step) -> Step:
+    """Marks a `step` that sets `_opt_called`, as a scheduler's patch would."""
+    vars(step)["_wrapped_by_lr_sched"] = True
+    return step
+
+
+@contextlib.contextmanager
+def attached(wrapper: Any, extras: list[Any]) -> Iterator[None]:
+    """Points the wrapped optimizer's schedulers at `wrapper`.
+
+    Both have the same parameter groups, but Lightning refuses a scheduler whose
+    optimizer is not the one that it steps.
+    """
+    schedulers = [
+        extra
+        for extra in extras
+        if hasattr(extra, "last_epoch")
+        and getattr(extra, "optimizer", None) is wrapper.optimizer
+    ]
+    for scheduler in schedulers:
+        scheduler.optimizer = wrapper
+    try:
+        yield
+    finally:
+        for scheduler in schedulers:
+            scheduler.optimizer = wrapper.optimizer

@@ -1,0 +1,97 @@
+"""The scheduler, scaler and `state=` of a run with dense layers on servers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import ReduceLROnPlateau
+
+from paramo.torch.messages import invalid
+from paramo.torch.model import extras
+from paramo.torch.model.values import decode, encode
+from paramo.torch.step.accelerated import plain_scheduler
+
+
+class Extras:
+    """The servers' weights are always current, but a save may be old.
+
+    A save therefore predicts the scheduler's count at later steps, as
+    `base + rate * steps` with a rate of 0 or 1. The owner saves again whenever
+    the prediction fails, and a load steps the scheduler up to it.
+
+    Attributes:
+        objects: by the name of their argument.
+    """
+
+    def __init__(
+        self, optimizer: Optimizer, scheduler: Any, scaler: Any, state: Any
+    ) -> None:
+        self._optimizer = optimizer
+        self._scheduler = plain_scheduler(scheduler)
+        given = {"scheduler": self._scheduler, "scaler": scaler}
+        for index, extra in enumerate(extras.listed(state)):
+            given[f"state[{index}]"] = plain_scheduler(extra)
+        self.objects = {k: x for k, x in given.items() if x is not None}
+        for extra in self.objects.values():
+            extras.check(extra)
+        self._line: tuple[int, int] | None = None  # base and rate
+        self._counts: list[int] = []  # before the last three steps
+
+    def observe(self, steps: int) -> bool:
+        """Called before each step. Returns whether the last save is wrong."""
+        count = getattr(self._scheduler, "last_epoch", 0)
+        counts = self._counts = [*self._counts[-2:], count]
+        if self._line and count == self._line[0] + self._line[1] * steps:
+            return False
+        rate = int(
+            len(set(counts)) == len(counts) > 1
+            and not isinstance(self._scheduler, ReduceLROnPlateau)
+        )
+        self._line = count - rate * steps, rate
+        return True
+
+    def save(self) -> bytes:
+        groups = self._optimizer.param_groups
+        return encode(
+            {
+                "objects": {
+                    key: (type(extra).__name__, extra.state_dict())
+                    for key, extra in self.objects.items()
+                },
+                "rates": [group["lr"] for group in groups],
+                "line": self._line,
+            }
+        )
+
+    def load(self, data: bytes, steps: int, adapts: bool) -> None:
+        """Objects that the save lacks keep the program's state.
+
+        Raises:
+            InvalidArgument: one has another class, unless the run `adapts`.
+        """
+        saved, states = decode(data), {}
+        for key in sorted(self.objects.keys() & saved["objects"].keys()):
+            kind, state = saved["objects"][key]
+            if kind == (own := type(self.objects[key]).__name__):
+                states[key] = state
+            elif not adapts:
+                raise invalid(
+                    f"{key} is a {own} here and a {kind} in the cluster",
+                    'pass existing="adapt" to start it anew',
+                )
+        for key, state in states.items():
+            self.objects[key].load_state_dict(state)
+        if "scheduler" in states:
+            groups = self._optimizer.param_groups
+            for group, rate in zip(groups, saved["rates"], strict=False):
+                group["lr"] = rate
+            self._catch_up(saved["line"], steps)
+
+    def _catch_up(self, line: tuple[int, int] | None, steps: int) -> None:
+        if not (line and line[1]):
+            return
+        self._line = line
+        vars(self._optimizer)["_opt_called"] = True  # or the scheduler warns
+        for _ in range(line[0] + steps - self._scheduler.last_epoch):
+            self._scheduler.step()

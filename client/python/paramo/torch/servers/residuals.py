@@ -1,0 +1,58 @@
+"""Hands the residuals of compressed pushes from one worker to its successor."""
+
+from __future__ import annotations
+
+from paramo.torch import peers
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import RESIDUAL
+from paramo.torch.model.values import decode, encode
+from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.parameter import RemoteParameter
+
+
+class Residuals:
+    """A worker stores them when it closes, and another takes them to step.
+
+    Taking deletes the record. The servers' weights move on from there, so a
+    second use of it would apply gradients twice.
+    """
+
+    def __init__(self, model: BoundModel, dense: DenseSet) -> None:
+        self._model, self._dense = model, dense
+        self._rank = 0
+
+    def take(self, discard: bool) -> None:
+        """Adds this rank's records, and its share of those of further ranks."""
+        cluster, store = self._model.cluster, self._model.store
+        self._rank = peers.rank(cluster) or 0
+        if not (remotes := self._remotes()):
+            return
+        job = peers.shared_job(cluster)
+        size = job._spec["workers"] if job else 1
+        keys = {}
+        for name in store.names(RESIDUAL):
+            rank, _, key = name.removeprefix(RESIDUAL).partition("/")
+            if key in remotes and int(rank) % size == self._rank:
+                keys[name] = key
+        if keys and not store.run().get("moments", True):
+            discard = True  # the model is a copy without moments
+        for name, data in store.take(keys).items():
+            remote, values = remotes[keys[name]], decode(data)
+            if not discard and values.shape == remote.residual().shape:
+                remote.set_residual(remote.residual() + values)
+
+    def store(self) -> None:
+        records = {
+            f"{RESIDUAL}{self._rank}/{key}": encode(remote.residual())
+            for key, remote in self._remotes().items()
+        }
+        if records:
+            self._model.store.write(records, run={"moments": None})
+
+    def _remotes(self) -> dict[str, RemoteParameter]:
+        parameters = self._dense.parameters()
+        return {
+            key: remote
+            for index, remote in self._dense.compressed().items()
+            if (key := self._dense.naming.key(parameters[index]))
+        }

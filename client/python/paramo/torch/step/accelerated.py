@@ -1,0 +1,103 @@
+"""Works with the optimizer wrapper of Hugging Face Accelerate.
+
+That wrapper decides which calls of `step` count and drives the `GradScaler`, so
+it is always the outer one. Paramo does not import Accelerate.
+"""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+
+import torch
+from torch import Tensor
+from torch.utils._pytree import tree_flatten
+
+T = TypeVar("T")
+
+
+def is_prepared(optimizer: Any) -> bool:
+    return _is_instance(optimizer, "optimizer", "AcceleratedOptimizer")
+
+
+def plain_scheduler(scheduler: Any) -> Any:
+    """A run is the same whether or not its scheduler was prepared."""
+    if _is_instance(scheduler, "scheduler", "AcceleratedScheduler"):
+        return scheduler.scheduler
+    return scheduler
+
+
+def insert(prepared: Any, wrap: Callable[..., T], options: dict[str, Any]) -> T:
+    """Puts `wrap(optimizer, **options)` beneath a prepared optimizer.
+
+    Returns the prepared one, which then has the attributes of both.
+    """
+    scaler = prepared.scaler
+    if scaler is not None and options.get("scaler") is None:
+        options = {**options, "scaler": scaler}
+    plain = prepared.optimizer
+    if isinstance(prepared, _Forwarding):  # that of an earlier run
+        plain = plain.optimizer
+    wrapper = wrap(plain, **options)
+    type(prepared).__init__(prepared, wrapper, False, scaler)
+    if not isinstance(prepared, _Forwarding):
+        kind = type(prepared)
+        prepared.__class__ = type(kind.__name__, (_Forwarding, kind), {})
+    return cast(T, prepared)
+
+
+class RoundTrip:
+    """Recognizes that `prepare` loads the state which it has just read.
+
+    That is meant to change nothing. Written to the servers, it would undo the
+    steps that other workers took in between, and take a step of the job.
+    """
+
+    def __init__(self) -> None:
+        self._digest: list[Any] | None = None
+
+    def after_save(self, state: Any, has_stepped: bool) -> None:
+        is_possible = "accelerate" in sys.modules and not has_stepped
+        self._digest = _digest(state) if is_possible else None
+
+    def is_completed_by(self, state: Any, has_stepped: bool) -> bool:
+        digest, self._digest = self._digest, None
+        return bool(digest) and not has_stepped and digest == _digest(state)
+
+
+class _Forwarding:
+    optimizer: Any
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "optimizer" or name.startswith("__"):
+            raise AttributeError(name)
+        return getattr(self.optimizer, name)
+
+    def __enter__(self) -> _Forwarding:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        self.optimizer.__exit__(*error)
+
+    def __repr__(self) -> str:
+        return repr(self.optimizer)
+
+
+def _is_instance(value: Any, module: str, name: str) -> bool:
+    found = sys.modules.get(f"accelerate.{module}")
+    return isinstance(value, getattr(found, name, ()))
+
+
+def _digest(state: Any) -> list[Any]:
+    """Compares by value, because `prepare` may move the tensors."""
+    leaves, structure = tree_flatten(state)
+    return [structure, *(_checksum(leaf) for leaf in leaves)]
+
+
+def _checksum(leaf: Any) -> Any:
+    if not isinstance(leaf, Tensor):
+        return repr(leaf)
+    flat = leaf.detach().to_dense().cpu().flatten().contiguous()
+    return leaf.shape, zlib.crc32(flat.view(torch.uint8).numpy().data)
