@@ -164,6 +164,7 @@ class RingGroup final : public RingCalls<Group> {
   uint32_t rank() const override { return current_.topology.rank; }
   uint32_t size() const override { return current_.topology.addresses.size(); }
   uint64_t generation() const override { return current_.generation; }
+  uint64_t incarnation() const override { return current_.incarnation; }
   uint64_t step() const override { return current_.step; }
   uint32_t source() const override { return current_.source; }
   uint64_t bytes_sent() const override { return member_->bytes_sent; }

@@ -35,6 +35,8 @@ Request FirstRequest(const GroupOptions& options, const std::string& address) {
   request.mutable_member()->set_address(address);
   request.set_order(options.rank.value_or(UINT32_MAX));
   request.set_step(options.step);
+  request.set_takes_over(options.takes_over);
+  request.set_resumes(options.resumes);
   if (const std::string& text = options.signature; !text.empty()) {
     request.set_signature_hash(HashBytes64(text.data(), text.size()) | 1);
   }
@@ -113,7 +115,7 @@ absl::StatusOr<Assignment> Rendezvous::TakeAssignment() {
     return absl::InternalError("the coordinator sent an invalid generation");
   }
   return Assignment{std::move(topology), generation.number(), generation.step(),
-                    generation.source()};
+                    generation.source(), generation.incarnation()};
 }
 
 absl::Status Rendezvous::status() const {
@@ -188,6 +190,7 @@ void Rendezvous::Apply(const Request& sent,
     request_.set_state(Request::ACTIVE);
   } else {
     obstacle_ = response.problem();
+    if (response.running() != 0) request_.set_awaits(response.running());
   }
 }
 

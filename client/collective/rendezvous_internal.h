@@ -21,6 +21,7 @@ struct Assignment {
   uint64_t generation = 0;
   uint64_t step = 0;
   uint32_t source = 0;
+  uint64_t incarnation = 0;
 };
 
 // Owns the thread that polls the coordinator. The destructor leaves the group.

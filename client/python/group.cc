@@ -143,6 +143,8 @@ std::unique_ptr<GroupHandle> JoinGroup(ClusterHandle& cluster,
   read("signature", options.signature);
   read("step", options.step);
   read("joins_snapshots", options.joins_snapshots);
+  read("takes_over", options.takes_over);
+  read("resumes", options.resumes);
   options.lease = std::chrono::milliseconds(given["lease_ms"].cast<int64_t>());
   options.timeout =
       std::chrono::milliseconds(given["timeout_ms"].cast<int64_t>());
@@ -183,6 +185,8 @@ void BindGroup(py::module_& module) {
              return std::tuple(group.rank(), group.size(), group.generation(),
                                group.step(), group.source());
            })
+      .def("incarnation",
+           [](GroupHandle& self) { return self.group().incarnation(); })
       .def("bytes_sent",
            [](GroupHandle& self) { return self.group().bytes_sent(); })
       .def("snapshot_pending",

@@ -290,6 +290,7 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
                  for (const std::string& job : request->remove_jobs()) {
                    const absl::Status idle = core.groups().CheckIdle(job);
                    if (request->dry_run() && !idle.ok()) return done(idle);
+                   if (!request->dry_run()) core.groups().Forget(job);
                  }
                  reply->set_removes_jobs(true);
                  reply->set_copies_tables(true);

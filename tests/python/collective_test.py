@@ -204,6 +204,20 @@ def test_refused_joiners_do_not_disturb_the_group(cluster, name):
         group.barrier()
 
 
+def test_a_joiner_does_not_start_a_finished_group_anew(cluster, name):
+    options = {"max_size": 2, "lease": 60}
+    with ThreadPoolExecutor(1) as pool:
+        with cluster.group(name, 1, **options) as group:
+            late = pool.submit(cluster.group, name, 1, **options)
+            with pytest.raises(paramo.Aborted, match="is joining"):
+                while True:
+                    group.barrier()
+        with pytest.raises(paramo.FailedPrecondition, match="ended while"):
+            late.result()
+    with cluster.group(name, 1) as group:  # the name is free for a new run
+        assert group.generation == 1
+
+
 @pytest.fixture
 def pair(cluster, name, request):
     timeout = getattr(request, "param", 60)

@@ -53,6 +53,7 @@ absl::Status GroupTrainer::Join(Cluster& cluster, GroupOptions options) {
   options.name = file_.job;
   options.max_size = file_.workers;
   options.joins_snapshots = true;
+  options.takes_over = true;
   options.rank = job_.rank();
   // The job fences a silent rank 0 before the group replaces it.
   options.lease = JobSpec().lease * 3 / 2;

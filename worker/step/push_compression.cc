@@ -14,6 +14,7 @@ absl::Status PushCompression::Start(const std::vector<Tensor>& tensors) {
   options.name = absl::StrCat(file_.job.substr(0, kJobNameBytesKept), ".rank-",
                               job_.rank());
   options.joins_snapshots = true;
+  options.takes_over = true;
   options.lease = JobSpec().lease * 3 / 2;  // outlasts the job's
   auto group = Group::Join(cluster_, std::move(options));
   PARAMO_RETURN_IF_ERROR(FromClient(group.status()));

@@ -52,6 +52,15 @@ struct GroupOptions {
   std::string signature = {};
   // The version of the state that this member brings, as from a checkpoint.
   uint64_t step = 0;
+
+  // For a member that can load the state from storage. If the group's last
+  // rank leaves while this member waits for a rank, it starts the group anew.
+  // Otherwise Join fails, because the state is gone.
+  bool takes_over = false;
+  // This member continues an earlier run. The first generation then needs only
+  // min_size members once none has arrived for two leases. A spare that takes
+  // over always resumes.
+  bool resumes = false;
 };
 
 // One membership. Ranks are fixed within a generation, which ends when a member
@@ -64,13 +73,15 @@ class Group : public Collective {
   //                            group's; the message has the difference
   //         DEADLINE_EXCEEDED  the group lacks members, or is full
   //         UNAVAILABLE        a live peer is unreachable
+  //         FAILED_PRECONDITION  the last rank left while this member waited
   static Result<std::unique_ptr<Group>> Join(Cluster& cluster,
                                              GroupOptions options);
 
   // Ends this generation and waits for the next. `step` is the version of this
   // member's state. Members may be a step apart after a failure, so broadcast
   // the state from source() and continue at step().
-  // Errors: as Join; FAILED_PRECONDITION  the leases of all members expired
+  // Errors: as Join; FAILED_PRECONDITION  the group ended or was replaced while
+  //                                       this member was silent
   virtual Status Reform(uint64_t step) = 0;
 
   // Returns the subgroup of the ranks that pass the same `color`, in rank
@@ -96,6 +107,10 @@ class Group : public Collective {
   // which returns once the snapshot's contents are fixed, or after 10 s.
   virtual bool snapshot_pending() const = 0;
   virtual void AwaitSnapshot(uint64_t step) = 0;
+
+  // The same in all generations; differs from that of any other group that has
+  // had this name.
+  virtual uint64_t incarnation() const = 0;
 };
 
 }  // namespace sdk

@@ -47,6 +47,7 @@ class GroupMethods:
               advertise: str = "", insecure_listen: bool = False,
               step: int = 0, kinds: Mapping[str, str] | None = None,
               signature: str = "", _joins_snapshots: bool = False,
+              _takes_over: bool = False, _resumes: bool = False,
               _cancel: threading.Event | None = None) -> Group:
         """Joins a group, and waits until it has formed.
 
@@ -77,6 +78,7 @@ class GroupMethods:
                 The running members are not disturbed.
             DeadlineExceeded: the group lacks members, or is full.
             Unavailable: a live peer is unreachable.
+            FailedPrecondition: the last member left while this one waited.
         """
         shared, self._has_grouped = GroupState(state, kinds), True
         core = _core.Group(self._core, {
@@ -94,6 +96,8 @@ class GroupMethods:
             # An empty signature would match any.
             "signature": f"{shared.signature()}{signature}\n",
             "joins_snapshots": _joins_snapshots,
+            "takes_over": _takes_over,
+            "resumes": _resumes,
             "cancel": _cancel,
         })
         return Group(core, shared, step)
@@ -201,8 +205,8 @@ class Group:
             The step to continue at: the highest of all members.
 
         Raises:
-            FailedPrecondition: the leases of all members have expired. Other
-                errors are those of `Cluster.group`.
+            FailedPrecondition: the group ended or was replaced while this
+                member was silent. Other errors are those of `Cluster.group`.
         """
         step = _unsigned(step, "step", bits=64)
         if self._just_replaced and step > self.step:

@@ -1,6 +1,8 @@
 #include "server/coordinator/groups/groups.h"
 
+#include <algorithm>
 #include <set>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
@@ -55,6 +57,25 @@ bool Supersedes(const v1::Generation& reported, const v1::Generation& known) {
          (known.number() == 0 || reported.incarnation() == known.incarnation());
 }
 
+// Whether the request is from a member of a group whose leases all expired.
+bool WasSilent(const v1::PollGroupRequest& request, const GroupEnding& ending) {
+  return !ending.left &&
+         request.generation().incarnation() == ending.generation.incarnation();
+}
+
+bool IsRank(const v1::GroupPeer& member, const v1::Generation& generation) {
+  return std::ranges::count(generation.peers(), member.id(),
+                            &v1::GroupPeer::id) > 0;
+}
+
+// Whether the request is from a spare that missed the state of the group.
+bool CameTooLate(const v1::PollGroupRequest& request,
+                 const GroupEnding& ending) {
+  return ending.left && !request.takes_over() &&
+         request.generation().number() == 0 &&
+         request.awaits() == ending.generation.incarnation();
+}
+
 }  // namespace
 
 Groups::Groups(uint64_t id) : id_(id), seeds_(id) {}
@@ -69,32 +90,38 @@ absl::Status Groups::Poll(const v1::PollGroupRequest& request,
         absl::StrCat("the cluster already has ", kGroupsMax, " groups"));
   }
   std::unique_ptr<Roster>& roster = rosters_[spec.name()];
-  if (roster != nullptr) roster->Expire(now);
-  // After a restart, running members outrank joiners that polled first.
-  if (roster == nullptr || roster->empty() ||
-      (roster->generation().number() == 0 && request.registry() != id_ &&
-       !request.generation().peers().empty())) {
+  if (roster != nullptr) Expire(*roster, now);
+  if (roster == nullptr || roster->empty()) {
     roster = std::make_unique<Roster>(spec, seeds_.Next());
   }
-  const bool adopt = request.registry() != id_ &&
-                     Supersedes(request.generation(), roster->generation());
-  response.set_needs_peers((adopt && request.generation().peers().empty()) ||
-                           roster->NeedsSignature(request));
-  if (response.needs_peers()) return absl::OkStatus();
-  if (Describe(spec) != Describe(roster->spec())) {
-    return absl::InvalidArgumentError(
-        absl::StrCat("group ", spec.name(), " has ", Describe(roster->spec()),
-                     "; this member asked for ", Describe(spec)));
+  GroupEnding* const ending = FindEnding(spec.name());
+  if (ending != nullptr && CameTooLate(request, *ending)) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "group ", spec.name(), " ended while this member waited for a rank"));
   }
-  if (adopt) roster->Adopt(request.generation(), now);
+  if (!Reinstate(request, now, roster, response)) return absl::OkStatus();
+
+  response.set_needs_peers(roster->NeedsSignature(request));
+  if (response.needs_peers()) return absl::OkStatus();
   response.set_registry(id_);
+  const v1::Generation& known = request.generation();
+  const bool is_outdated =
+      known.number() > 0 &&
+      known.incarnation() != roster->generation().incarnation();
+  if (!is_outdated && Describe(spec) != Describe(roster->spec())) {
+    return roster->Refuse(
+        request,
+        absl::StrCat("group ", spec.name(), " has ", Describe(roster->spec()),
+                     "; this member asked for ", Describe(spec)),
+        response);
+  }
   if (spec.joins_snapshots()) response.set_snapshot(snapshot_);
   return roster->Poll(request, now, response);
 }
 
 void Groups::Tick(absl::Duration now) {
-  std::erase_if(rosters_, [now](const auto& entry) {
-    entry.second->Expire(now);
+  std::erase_if(rosters_, [&](const auto& entry) {
+    Expire(*entry.second, now);
     return entry.second->empty();
   });
 }
@@ -108,6 +135,8 @@ absl::Status Groups::CheckIdle(const std::string& name) const {
       absl::StrCat("group ", name, " has live workers; stop them first"));
 }
 
+void Groups::Forget(const std::string& name) { endings_.erase(name); }
+
 Groups::Pauses Groups::ListPauses() const {
   Pauses pauses;
   for (const auto& [name, roster] : rosters_) {
@@ -116,6 +145,55 @@ Groups::Pauses Groups::ListPauses() const {
     }
   }
   return pauses;
+}
+
+// Continues the member's generation if an earlier coordinator formed it, or if
+// all its leases expired. Its ranks have the state, so they displace joiners
+// that polled first. Returns false if `response` is the answer to the poll.
+bool Groups::Reinstate(const v1::PollGroupRequest& request, absl::Duration now,
+                       std::unique_ptr<Roster>& roster,
+                       v1::PollGroupReply& response) {
+  const v1::GroupSpec& spec = request.spec();
+  const v1::Generation* continued = &request.generation();
+  GroupEnding* const ending =
+      roster->generation().number() == 0 ? FindEnding(spec.name()) : nullptr;
+  const v1::Generation& latest =
+      ending != nullptr ? ending->generation : roster->generation();
+  if (request.registry() != id_ && Supersedes(*continued, latest)) {
+    response.set_needs_peers(continued->peers().empty());
+    if (response.needs_peers()) return false;
+  } else if (ending == nullptr || !WasSilent(request, *ending)) {
+    return true;
+  } else if (IsRank(request.member(), latest)) {
+    continued = &latest;
+  } else {  // its state is outdated, so it can only wait for those ranks
+    const absl::Duration asked_at = ending->asked_at.value_or(now);
+    ending->asked_at = asked_at;
+    if (now - asked_at >= absl::Milliseconds(spec.lease_ms())) return true;
+    response.set_registry(id_);
+    response.set_problem("the members that went on are silent");
+    return false;
+  }
+  roster = std::make_unique<Roster>(spec, seeds_.Next());
+  roster->Adopt(*continued, now);
+  return true;
+}
+
+void Groups::Expire(Roster& roster, absl::Duration now) {
+  std::optional<GroupEnding> ending = roster.Expire(now);
+  if (!ending) return;
+  endings_[roster.spec().name()] =
+      std::make_unique<GroupEnding>(*std::move(ending));
+  if (endings_.size() <= kGroupsMax) return;
+  // Groups that may still come back are forgotten last.
+  endings_.erase(std::ranges::min_element(endings_, {}, [](const auto& entry) {
+    return std::pair(!entry.second->left, entry.second->time);
+  }));
+}
+
+GroupEnding* Groups::FindEnding(const std::string& name) {
+  const auto found = endings_.find(name);
+  return found == endings_.end() ? nullptr : found->second.get();
 }
 
 }  // namespace paramo

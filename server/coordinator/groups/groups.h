@@ -19,6 +19,7 @@ class PollGroupRequest;
 }  // namespace v1
 
 class Roster;
+struct GroupEnding;
 
 // Life: one term of a coordinator. Threads: the coordinator's loop.
 class Groups {
@@ -37,6 +38,9 @@ class Groups {
   // Errors: FAILED_PRECONDITION if the group has members.
   absl::Status CheckIdle(const std::string& name) const;
 
+  // Prevents the silent members of an idle group from continuing it.
+  void Forget(const std::string& name);
+
   // Asks the groups that join snapshots to save their state and pause, until
   // this is called with 0.
   void SetSnapshot(uint64_t snapshot) { snapshot_ = snapshot; }
@@ -46,10 +50,17 @@ class Groups {
   Pauses ListPauses() const;
 
  private:
+  bool Reinstate(const v1::PollGroupRequest& request, absl::Duration now,
+                 std::unique_ptr<Roster>& roster, v1::PollGroupReply& response);
+  void Expire(Roster& roster, absl::Duration now);
+  GroupEnding* FindEnding(const std::string& name);
+
   const uint64_t id_;
   BitGen seeds_;
   uint64_t snapshot_ = 0;
   std::map<std::string, std::unique_ptr<Roster>> rosters_;
+  // The latest of each name, so that silent members can continue their group.
+  std::map<std::string, std::unique_ptr<GroupEnding>> endings_;
 };
 
 }  // namespace paramo

@@ -6,7 +6,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/signature.h"
-#include "common/base/status.h"
 
 namespace paramo {
 namespace {
@@ -15,6 +14,8 @@ namespace {
 // learn of a silent peer within its lease.
 constexpr double kSilentShare = 0.8;
 constexpr size_t kSparesMax = 256;
+// How long a run that resumes waits for each further member.
+constexpr int kGraceLeases = 2;
 
 }  // namespace
 
@@ -25,20 +26,32 @@ std::string Roster::Member::Name() const {
 Roster::Roster(v1::GroupSpec spec, uint64_t seed)
     : spec_(std::move(spec)), tokens_(seed) {}
 
-void Roster::Expire(absl::Duration now) {
-  const absl::Duration lease = absl::Milliseconds(spec_.lease_ms());
+std::optional<GroupEnding> Roster::Expire(absl::Duration now) {
   std::erase_if(members_, [&](const Member& member) {
-    if (now - member.last_heard <= kSilentShare * lease) return false;
-    if (member.ranked()) End(member.Name() + " did not renew its lease");
+    if (now - member.last_heard <= kSilentShare * lease()) return false;
+    if (member.ranked()) {
+      End(member.Name() + " did not renew its lease");
+      last_rank_left_ = false;
+    }
     return true;
   });
-  // The group's state is gone with its last rank, so joiners start anew.
-  if (std::ranges::none_of(members_, &Member::ranked)) generation_.Clear();
+  if (generation_.number() == 0 ||
+      std::ranges::any_of(members_, &Member::ranked)) {
+    return std::nullopt;
+  }
+  // Members of the ended group, and those that needed its state, cannot be part
+  // of the next one.
+  std::erase_if(members_, [&](const Member& member) {
+    return member.had_state || (last_rank_left_ && member.needs_state);
+  });
+  grace_start_ = now;
+  return GroupEnding{std::exchange(generation_, {}), last_rank_left_, now};
 }
 
 void Roster::Adopt(const v1::Generation& generation, absl::Duration now) {
   generation_ = generation;
   ended_.clear();
+  has_leaver_ = false;
   members_.clear();
   for (const v1::GroupPeer& peer : generation.peers()) {
     members_.push_back({peer, now, static_cast<uint32_t>(members_.size())});
@@ -60,7 +73,9 @@ absl::Status Roster::Poll(const v1::PollGroupRequest& request,
   }
   if (request.state() == v1::PollGroupRequest::LEAVING) {
     // The generation goes on: peers may still be completing their last call.
-    if (member != members_.end()) members_.erase(member);
+    if (member == members_.end()) return absl::OkStatus();
+    if (member->ranked()) has_leaver_ = last_rank_left_ = true;
+    members_.erase(member);
     return absl::OkStatus();
   }
   const bool waiting = request.state() == v1::PollGroupRequest::WAITING;
@@ -74,31 +89,46 @@ absl::Status Roster::Poll(const v1::PollGroupRequest& request,
     response.set_problem("this member did not renew its lease in time");
     return absl::OkStatus();
   }
-  PARAMO_RETURN_IF_ERROR(MatchSignature(request));
+  if (const std::optional<std::string> difference = MatchSignature(request)) {
+    return Refuse(request, *difference, response);
+  }
   if (member == members_.end()) {
     if (members_.size() >= spec_.max_size() + kSparesMax) {
       return absl::ResourceExhaustedError(absl::StrCat(
           kSparesMax, " members already wait to join group ", spec_.name()));
     }
-    member = members_.insert(members_.end(), {request.member(), now});
+    member = members_.insert(members_.end(),
+                             {request.member(), -absl::InfiniteDuration()});
+    grace_start_ = now;
   }
-  member->last_heard = now;
-  member->order = request.order();
-  member->step = request.step();
-  member->paused_for = request.paused_for();
-  member->has_signature = request.signature_hash() != 0;
+  Renew(*member, request, now);
   member->waiting |=
       waiting && (!member->ranked() || known.token() == generation_.token());
-  Advance();
+  Advance(now);
 
   member = Find(request.member().id());
   if (member->waiting) {
-    response.set_problem(Obstacle());
+    response.set_problem(Obstacle(now));
+    if (!has_leaver_) response.set_running(generation_.incarnation());
   } else if (known.token() != generation_.token()) {
     *response.mutable_generation() = generation_;
   } else {
     response.set_problem(ended_);
   }
+  return absl::OkStatus();
+}
+
+absl::Status Roster::Refuse(const v1::PollGroupRequest& request,
+                            const std::string& difference,
+                            v1::PollGroupReply& response) {
+  const uint64_t id = request.member().id();
+  if (misfits_.size() >= kSparesMax && !misfits_.contains(id)) misfits_.clear();
+  if (request.state() != v1::PollGroupRequest::WAITING ||
+      request.generation().number() > 0 || misfits_[id]) {
+    misfits_.erase(id);
+    return absl::InvalidArgumentError(difference);
+  }
+  response.set_problem(difference + "; its members' leases have not expired");
   return absl::OkStatus();
 }
 
@@ -114,26 +144,49 @@ std::vector<Roster::Member>::iterator Roster::Find(uint64_t id) {
       members_, [id](const Member& member) { return member.peer.id() == id; });
 }
 
-absl::Status Roster::MatchSignature(const v1::PollGroupRequest& request) {
+// Returns the difference from the group's signature, if there is one.
+std::optional<std::string> Roster::MatchSignature(
+    const v1::PollGroupRequest& request) {
   const uint64_t hash = request.signature_hash();
-  if (hash == 0 || hash == signature_hash_) return absl::OkStatus();
+  if (hash == 0 || hash == signature_hash_) return std::nullopt;
   if (std::ranges::none_of(members_, &Member::has_signature)) {
     signature_hash_ = hash;
     signature_ = request.signature();
-    return absl::OkStatus();
+    return std::nullopt;
   }
   const std::string found = DescribeDifference(request.signature(), signature_);
-  return absl::InvalidArgumentError(absl::StrCat(
+  return absl::StrCat(
       "group ", spec_.name(), " has another model: ",
       found.empty() ? "its tensors have another order, or later ones differ"
-                    : found));
+                    : found);
+}
+
+void Roster::Renew(Member& member, const v1::PollGroupRequest& request,
+                   absl::Duration now) {
+  const bool is_spare =
+      request.awaits() != 0 || (generation_.number() > 0 && !has_leaver_);
+  // Whatever silenced a spare may have silenced the ranks, which have the
+  // state. They get one lease to come back before the spare replaces them.
+  if (is_spare && generation_.number() == 0 &&
+      now - member.last_heard > lease() / 2) {
+    held_until_ = now + lease();
+  }
+  member.last_heard = now;
+  member.order = request.order();
+  member.step = request.step();
+  member.paused_for = request.paused_for();
+  member.has_signature = request.signature_hash() != 0;
+  member.resumes = request.resumes() || (is_spare && request.takes_over());
+  member.needs_state = is_spare && !request.takes_over();
+  member.had_state = request.generation().number() > 0;
+  for (auto& [id, is_refused] : misfits_) is_refused = true;
 }
 
 void Roster::End(const std::string& cause) {
   if (ended_.empty()) ended_ = cause;
 }
 
-void Roster::Advance() {
+void Roster::Advance(absl::Duration now) {
   const auto first = std::ranges::find_if(members_, &Member::waiting);
   if (first == members_.end() || first - members_.begin() >= spec_.max_size()) {
     return;
@@ -141,13 +194,17 @@ void Roster::Advance() {
   End(first->ranked()
           ? first->Name() + " is re-forming the group"
           : absl::StrCat("a member at ", first->peer.address(), " is joining"));
-  if (Obstacle().empty()) Form();
+  if (Obstacle(now).empty()) Form();
 }
 
 // What prevents the next generation; empty if nothing does.
-std::string Roster::Obstacle() const {
-  const uint32_t needed =
-      generation_.number() == 0 ? spec_.size() : spec_.min_size();
+std::string Roster::Obstacle(absl::Duration now) const {
+  const bool is_first = generation_.number() == 0;
+  if (is_first && now < held_until_) return "its ranks may still come back";
+  const bool may_shrink =
+      !is_first || (now - grace_start_ >= kGraceLeases * lease() &&
+                    std::ranges::any_of(members_, &Member::resumes));
+  const uint32_t needed = may_shrink ? spec_.min_size() : spec_.size();
   if (members_.size() < needed) {
     return absl::StrCat(members_.size(), " of ", needed,
                         " members are present");
@@ -181,6 +238,7 @@ void Roster::Form() {
     *generation_.add_peers() = member.peer;
   }
   ended_.clear();
+  has_leaver_ = false;
 }
 
 }  // namespace paramo

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -14,6 +15,15 @@
 
 namespace paramo {
 
+// The last generation of a group that has no rank any more.
+struct GroupEnding {
+  v1::Generation generation;
+  bool left = false;  // the last rank left; otherwise its lease expired
+  absl::Duration time;
+  // When a member of an earlier generation first asked for the group.
+  std::optional<absl::Duration> asked_at = std::nullopt;
+};
+
 // Invariant: a generation forms only when every member of the previous one
 // waits for it, has left, or has lost its lease.
 class Roster {
@@ -24,10 +34,12 @@ class Roster {
   const v1::Generation& generation() const { return generation_; }
   bool empty() const { return members_.empty(); }
 
-  // Removes the members whose leases have expired.
-  void Expire(absl::Duration now);
+  // Removes the members whose leases have expired. Returns the ending if no
+  // rank remains; the members that wait then start another incarnation.
+  std::optional<GroupEnding> Expire(absl::Duration now);
 
-  // Takes over a generation that an earlier coordinator formed.
+  // Takes over a generation that an earlier coordinator formed, or whose leases
+  // have all expired. Every rank gets a fresh lease.
   void Adopt(const v1::Generation& generation, absl::Duration now);
 
   // Whether Poll needs the text of the request's signature, which it lacks.
@@ -36,6 +48,13 @@ class Roster {
   // Handles a validated request. Errors: see rendezvous.proto.
   absl::Status Poll(const v1::PollGroupRequest& request, absl::Duration now,
                     v1::PollGroupReply& response);
+
+  // Answers a request whose spec or signature differs from the group's, as
+  // `difference` says. A joiner is refused only once a member has polled after
+  // it, because the members may be dead processes that the joiner replaces.
+  absl::Status Refuse(const v1::PollGroupRequest& request,
+                      const std::string& difference,
+                      v1::PollGroupReply& response);
 
   // The step at which a member is pausing for `snapshot`, if one is.
   std::optional<uint64_t> PausedAt(uint64_t snapshot) const;
@@ -50,16 +69,23 @@ class Roster {
     uint64_t step = 0;
     uint64_t paused_for = 0;
     bool has_signature = false;  // which is then signature_
+    bool resumes = false;
+    bool needs_state = false;  // it waits for a group and cannot take over
+    bool had_state = false;    // it has been part of a generation
 
     bool ranked() const { return rank.has_value(); }
     std::string Name() const;
   };
 
   std::vector<Member>::iterator Find(uint64_t id);
-  absl::Status MatchSignature(const v1::PollGroupRequest& request);
+  absl::Duration lease() const { return absl::Milliseconds(spec_.lease_ms()); }
+  std::optional<std::string> MatchSignature(
+      const v1::PollGroupRequest& request);
+  void Renew(Member& member, const v1::PollGroupRequest& request,
+             absl::Duration now);
   void End(const std::string& cause);
-  void Advance();
-  std::string Obstacle() const;
+  void Advance(absl::Duration now);
+  std::string Obstacle(absl::Duration now) const;
   void Form();
 
   const v1::GroupSpec spec_;
@@ -70,6 +96,13 @@ class Roster {
   v1::Generation generation_;    // number 0 until the first one forms
   std::string ended_;            // why generation_ has ended, or empty
   std::vector<Member> members_;  // by rank, then joiners by arrival
+  bool has_leaver_ = false;      // a rank has left generation_
+  bool last_rank_left_ = false;  // the last one that was removed
+  // These delay the first generation.
+  absl::Duration grace_start_;
+  absl::Duration held_until_ = -absl::InfiniteDuration();
+  // Joiners that differ, by id; true once a member has polled after them.
+  std::map<uint64_t, bool> misfits_;
 };
 
 }  // namespace paramo

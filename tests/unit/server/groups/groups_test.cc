@@ -38,6 +38,7 @@ class GroupsTest : public ::testing::Test {
     const absl::Status status = groups_->Poll(member, now_, response);
     if (!status.ok()) return status.ToString();
     member.set_registry(response.registry());
+    if (response.running() != 0) member.set_awaits(response.running());
     if (response.has_generation()) {
       *member.mutable_generation() = response.generation();
       member.set_state(Request::ACTIVE);
@@ -48,6 +49,15 @@ class GroupsTest : public ::testing::Test {
   std::string Poll(Request& member, Request::State state) {
     member.set_state(state);
     return Poll(member);
+  }
+
+  // Lets time pass, during which only these members poll.
+  void Pass(int milliseconds, std::initializer_list<Request*> members = {}) {
+    for (int passed = 0; passed < milliseconds; passed += 100) {
+      now_ += absl::Milliseconds(100);
+      groups_->Tick(now_);
+      for (Request* member : members) Poll(*member);
+    }
   }
 
   std::unique_ptr<Groups> groups_ = std::make_unique<Groups>(1);
@@ -107,6 +117,8 @@ TEST_F(GroupsTest, RefusesAJoinerWithAnotherSignature) {
   EXPECT_EQ(Poll(a_), "");
   EXPECT_EQ(Poll(b_), "");  // no signature matches any
   Sign(spare_, "a: 1\nb: 1\nw: float32[5]\nx: 1\ny: 1\n");
+  EXPECT_THAT(Poll(spare_), HasSubstr("leases have not expired"));
+  EXPECT_EQ(Poll(a_), "");
   EXPECT_THAT(Poll(spare_),
               HasSubstr("'b' is 1 here and missing in the group; 'w' is "
                         "float32[5] here and float32[4] in the group; 2 more"));
@@ -120,12 +132,127 @@ TEST_F(GroupsTest, AWrongJoinerCannotDisplaceMembersAfterARestart) {
   EXPECT_EQ(Poll(spare_), "1 of 2 members are present");
   EXPECT_EQ(Poll(a_), "");
   EXPECT_THAT(Poll(spare_), HasSubstr("another model"));
+  EXPECT_EQ(Poll(a_), "");
+  EXPECT_THAT(Poll(spare_), HasSubstr("INVALID_ARGUMENT"));
 }
 
-TEST_F(GroupsTest, AnExpiredMemberCannotReviveItsGroup) {
-  now_ = absl::Seconds(1);
+TEST_F(GroupsTest, AGenerationContinuesAfterAllLeasesExpired) {
+  for (int outage = 0; outage < 2; ++outage) {
+    Pass(60'000);
+    EXPECT_TRUE(groups_->CheckIdle("g").ok());
+    EXPECT_EQ(Poll(a_), "");
+    EXPECT_EQ(Poll(b_), "");
+  }
+  EXPECT_EQ(a_.generation().number(), 1);
+}
+
+TEST_F(GroupsTest, ARankThatComesBackWaitsOneLeaseForTheOthers) {
+  Pass(5000);
+  EXPECT_THAT(Poll(a_, Request::WAITING), HasSubstr("rank 1"));
+  Pass(900, {&a_});
+  EXPECT_EQ(a_.generation().number(), 2);
+  EXPECT_EQ(a_.generation().peers_size(), 1);
+  EXPECT_THAT(Poll(b_), HasSubstr("this member did not renew"));
+}
+
+TEST_F(GroupsTest, SilentMembersCannotDisplaceANewerGroup) {
+  Pass(1000);
+  spare_.mutable_spec()->set_size(1);
+  EXPECT_EQ(Poll(spare_), "");
+  EXPECT_THAT(Poll(a_), HasSubstr("FAILED_PRECONDITION"));
+  EXPECT_EQ(Poll(spare_), "");
+  Pass(1000);  // nor once that group is silent too
+  EXPECT_THAT(Poll(b_), HasSubstr("FAILED_PRECONDITION"));
+  EXPECT_EQ(Poll(spare_), "");
+}
+
+TEST_F(GroupsTest, AnOutdatedMemberWaitsForTheRanksThatWentOn) {
+  a_.set_state(Request::WAITING);
+  Pass(900, {&a_});
+  ASSERT_EQ(a_.generation().number(), 2);
+  Pass(5000);
+  EXPECT_THAT(Poll(b_, Request::WAITING), HasSubstr("are silent"));
+  EXPECT_EQ(Poll(a_), "");
+  Poll(b_);
+  Poll(a_, Request::WAITING);
+  EXPECT_EQ(a_.generation().peers_size(), 2);
+}
+
+TEST_F(GroupsTest, AnOutdatedMemberCannotContinueTheGroupAlone) {
+  a_.set_state(Request::WAITING);
+  Pass(900, {&a_});
+  Pass(5000);
+  b_.set_state(Request::WAITING);
+  Pass(1000, {&b_});
+  Pass(100);
+  EXPECT_THAT(Poll(b_), HasSubstr("FAILED_PRECONDITION"));
+}
+
+TEST_F(GroupsTest, ASilentMemberCannotContinueAGroupThatHasFinished) {
+  Pass(900, {&a_});
+  Poll(a_, Request::LEAVING);
+  EXPECT_THAT(Poll(b_, Request::WAITING), HasSubstr("FAILED_PRECONDITION"));
+}
+
+TEST_F(GroupsTest, SilentMembersCannotContinueAForgottenGroup) {
+  Pass(1000);
+  groups_->Forget("g");
+  EXPECT_THAT(Poll(a_), HasSubstr("FAILED_PRECONDITION"));
+}
+
+TEST_F(GroupsTest, SparesThatWereSilentTooLetTheRanksComeBack) {
+  Request other = Member(4);
+  Pass(100, {&spare_, &other});
+  Pass(5000);
+  Pass(900, {&spare_, &other});
+  EXPECT_EQ(Poll(a_), "");
+  EXPECT_EQ(Poll(spare_), "all 2 ranks are taken");
+}
+
+TEST_F(GroupsTest, ASpareIsRefusedWhenTheLastRankLeaves) {
+  Poll(spare_);
+  Poll(a_, Request::LEAVING);
+  Request next = Member(4);  // such as a_, on its way to another run
+  Poll(next);
+  Poll(b_, Request::LEAVING);
+  EXPECT_EQ(Poll(next), "1 of 2 members are present");
+  EXPECT_THAT(Poll(spare_), HasSubstr("ended while this member waited"));
+}
+
+TEST_F(GroupsTest, ASpareThatTakesOverResumesAlone) {
+  spare_.set_takes_over(true);
+  Poll(spare_);
+  Poll(a_, Request::LEAVING);
+  Poll(b_, Request::LEAVING);
+  Pass(2100, {&spare_});
+  EXPECT_EQ(spare_.generation().peers_size(), 1);
+}
+
+TEST_F(GroupsTest, OnlyARunThatResumesStartsWithFewerMembers) {
+  Pass(1000);
+  Pass(5000, {&spare_});
   EXPECT_EQ(Poll(spare_), "1 of 2 members are present");
-  EXPECT_THAT(Poll(a_, Request::WAITING), HasSubstr("FAILED_PRECONDITION"));
+  Poll(spare_, Request::LEAVING);
+
+  Request again = Member(4);
+  again.set_resumes(true);
+  Pass(2000, {&again});  // it arrives after 100 ms; the grace is two leases
+  EXPECT_EQ(again.generation().number(), 0);
+  Pass(100, {&again});
+  EXPECT_EQ(again.generation().peers_size(), 1);
+}
+
+TEST_F(GroupsTest, AJoinerWithAnotherSizeReplacesOnlyDeadMembers) {
+  spare_.mutable_spec()->set_size(1);
+  Request refused = spare_;
+  refused.mutable_member()->set_id(4);
+  Poll(refused);
+  Poll(a_);
+  EXPECT_THAT(Poll(refused), HasSubstr("INVALID_ARGUMENT"));
+
+  EXPECT_THAT(Poll(spare_), HasSubstr("leases have not expired"));
+  Pass(900, {&spare_});
+  EXPECT_EQ(spare_.generation().peers_size(), 1);
 }
 
 TEST_F(GroupsTest, RejectsAnInconsistentGeneration) {
