@@ -390,7 +390,13 @@ class Cluster(GroupMethods, SnapshotMethods):
               **more: Any) -> None:
         caller, options = self._caller(deadline, **more)
         with Phase(self._meter(), "pull"):
-            caller.pull(parts, **options)
+            try:
+                caller.pull(parts, **options)
+            except FailedPrecondition as error:
+                if not (self._job and self._job._survives(error)):
+                    raise
+                caller, options = self._caller(deadline, **more)
+                caller.pull(parts, **options)
             gpu.deliver(parts)
 
     def _push(self, parts: list[Any], deadline: float | None,

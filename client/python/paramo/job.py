@@ -23,6 +23,8 @@ T = TypeVar("T")
 
 # Stands for an infinite timeout: about 30 years, in seconds.
 _FOREVER = 1e9
+# The reasons with which servers refuse a worker whose lease has expired.
+_EXPIRED = ("not_a_member", "session_expired", "session_fenced")
 
 
 class Shard(NamedTuple):
@@ -78,6 +80,8 @@ class Job:
         self._batch: tuple[int, int] | None = None
         self._meter: StepMeter | None = None  # while it is a member
         self._local_steps = 0  # calls of report() since the last clock()
+        self._is_renewable = False  # its owner calls _renew after an expiry
+        self._is_refused = False  # by a server, as no longer a member
         self._trace_dir = Path(trace_dir) if trace_dir else None
         if self._trace_dir:
             self._trace_dir.mkdir(parents=True, exist_ok=True)
@@ -132,6 +136,23 @@ class Job:
         else:
             with contextlib.suppress(ParamoError):  # keep the first error
                 core.leave(f"{kind.__name__}: {error}"[:500])
+
+    def _survives(self, error: ParamoError) -> bool:
+        """Whether `error` is an expiry that the owner will repair."""
+        survives = self._is_renewable and error.reason in _EXPIRED
+        self._is_refused |= survives
+        return survives
+
+    def _has_expired(self) -> bool:
+        return self._is_renewable and self._core is not None and (
+            self._is_refused or not self._core.member)
+
+    def _renew(self) -> None:
+        """Replaces an expired membership; the clock becomes the job's."""
+        if self._core is not None:
+            self._leave(TimeoutError, TimeoutError("its lease expired"))
+            self._cluster._job, self._is_refused = self, False
+        self._joined()
 
     @property
     def rank(self) -> int:
@@ -250,6 +271,8 @@ class Job:
     def _step_caller(self, options: dict[str, Any],
                      push: bool) -> tuple[Any, dict[str, Any]]:
         core = self._joined()
+        if not push and self._has_expired():  # it reads as a non-member does
+            return self._cluster._core, {**options, "clock": 0}
         self._pushed |= push
         options.update(clock=self._clock, examples=self._examples,
                        data_position=self._position)

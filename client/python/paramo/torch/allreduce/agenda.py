@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 class Kind(enum.IntEnum):
     """What a member waits for. A round serves the highest of these."""
 
-    JOIN = 0  # the state, at the beginning of a step
+    JOIN = 0  # the state, at the beginning of a step; nothing unless `is_first`
     FINISH = 1  # the end of the run
     EPOCH = 2  # the end of the epoch
     STEP = 3  # the pushes of a hybrid step
@@ -26,6 +26,11 @@ class Kind(enum.IntEnum):
     # Rounds that no member asks for, and that come before the one it wants.
     ADMIT = 9  # copies the state to the joiners
     SCHEDULE = 10  # copies the learning rates, because they differ
+    RENEW = 11  # members whose job has given up on them join it again
+    AWAY = 12  # does nothing, because a member's thread waits in another run
+
+
+EXPIRED = -1  # the clock of a member that has to join its job again
 
 
 class Header(NamedTuple):
@@ -80,7 +85,10 @@ class Agenda:
         self.clock = max(header.clock for header in headers)
         asking = [headers[rank] for rank in self.ranks]
         joiners = self._waiting_for(Kind.JOIN)
-        if self.kind <= Kind.EPOCH:
+        admitted = [rank for rank in joiners if headers[rank].is_first]
+        if any(header.clock == EXPIRED for header in headers):
+            self.kind = Kind.RENEW
+        elif self.kind <= Kind.EPOCH:
             standings = [(x.is_current, x.steps) for x in headers]
             self.root = standings.index(max(standings))
             self.behind = [
@@ -88,8 +96,8 @@ class Agenda:
                 for rank, standing in enumerate(standings)
                 if standing < standings[self.root] and rank not in joiners
             ]
-        elif joiners and all(header.is_first for header in asking):
-            self.kind, self.behind = Kind.ADMIT, joiners
+        elif admitted and all(header.is_first for header in asking):
+            self.kind, self.behind = Kind.ADMIT, admitted
         elif self.kind == Kind.GRADIENTS and in_lockstep:
             steps = [header.steps for header in asking]
             differ = len(set(steps)) > 1

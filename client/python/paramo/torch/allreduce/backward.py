@@ -35,7 +35,7 @@ class BackwardHooks:
         self.is_first, self.gradients = True, 0
         self._is_reduced = False
         self._overlaps = True
-        self._in_pass = False
+        self._in_pass = self._pass_overlaps = False
         self._thread = ThreadPoolExecutor(1, "paramo-reduce")
         self._tasks: list[Future[None]] = []
         self._submitted = 0  # buckets
@@ -59,6 +59,7 @@ class BackwardHooks:
 
     def after_step(self) -> None:
         self.weight, self.is_first, self._is_reduced = 1.0, True, False
+        self._member.seat.after_step()
 
     def reduce(self, agenda: Agenda | None = None) -> None:
         outcome = self._member.perform(self._request(), agenda)
@@ -70,6 +71,7 @@ class BackwardHooks:
         if self._in_pass:
             self._abandon()
             self._in_pass = False
+            self._member.seat.end_pass()
 
     def close(self) -> None:
         self.cancel()
@@ -87,8 +89,10 @@ class BackwardHooks:
             return
         if not self._in_pass:
             self._in_pass = True
+            self._pass_overlaps = self._member.seat.begin_pass()
             Variable._execution_engine.queue_callback(self._end_pass)
-        if not (self._overlaps and self._member.is_current):
+        overlaps = self._overlaps and self._pass_overlaps
+        if not (overlaps and self._member.is_current):
             return
         buckets = self._buckets
         if not buckets.fill(index):
@@ -117,18 +121,21 @@ class BackwardHooks:
     def _end_pass(self) -> None:
         agenda = self._collect()
         self._in_pass = False
+        self._member.seat.end_pass()
         self.reduce(agenda)
 
     def _abandon(self) -> None:
         if self._tasks:
             self._member.group.abort()
         self._collect()
-        self._buckets.reset()
+        if self._pass_overlaps:
+            self._buckets.reset()
 
     def _collect(self) -> Agenda | None:
         """Waits for the thread. The next call raises Aborted again."""
         for task in self._tasks:
-            task.exception()
+            with self._member.seat.waiting(Kind.GRADIENTS):
+                task.exception()
         tasks, agenda = self._tasks, self._agenda
         self._tasks, self._agenda, self._submitted = [], None, 0
         with contextlib.suppress(Aborted):

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from paramo.errors import Cancelled, SchemaMismatch
+from paramo.errors import Cancelled, FailedPrecondition, SchemaMismatch
 from paramo.group import Group
 from paramo.job import Job
 from paramo.rules import BSP
@@ -75,6 +75,7 @@ class HybridRun(Run):
         self.job = self._cluster.job(
             table_name(f"{self._name}-job"), sync=BSP(), **self._job_options
         ).__enter__()
+        self.job._is_renewable = True
         try:
             self._join_job()
             yield
@@ -90,9 +91,22 @@ class HybridRun(Run):
         return self.job.step
 
     def advance(self, clock: int) -> None:
-        if self.job.step < clock:
-            self.job._core.push([], clock=clock - 1, examples=0, ends_step=True)
-            self.job._begin_step(clock)
+        job = self.job
+        if job.step < clock:
+            try:
+                job._core.push([], clock=clock - 1, examples=0, ends_step=True)
+            except FailedPrecondition as error:
+                if not job._survives(error):
+                    raise
+            job._begin_step(clock)
+
+    def has_expired(self) -> bool:
+        return self.job._has_expired()
+
+    def renew(self) -> None:
+        """No peer pulls meanwhile, and the next round aligns the clocks."""
+        if self.has_expired():
+            self._patiently(self.job._renew)
 
     def has_overflow(self) -> bool:
         return self._is_scaled and any(

@@ -10,12 +10,13 @@ from numpy.typing import NDArray
 
 from paramo.errors import Aborted
 from paramo.group import Group
-from paramo.torch.allreduce.agenda import Agenda, Header, Kind
+from paramo.torch.allreduce.agenda import EXPIRED, Agenda, Header, Kind
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.rounds import Bytes, Rounds
 from paramo.torch.allreduce.run import Run
 from paramo.torch.allreduce.shared_buffers import SharedBuffers
+from paramo.torch.allreduce.siblings import Seat
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model.values import decode
 
@@ -59,16 +60,27 @@ class Member:
         self._rounds = Rounds(group, self._parameters + 1)
         self._is_new = True  # it has never had the group's state
         self._joined_in = 0
+        self.seat = Seat(run.status.name, self)
 
     @property
     def is_current(self) -> bool:
         return self._rounds.is_current
 
+    @property
+    def is_open(self) -> bool:
+        return not self.group._closed
+
     def start(self) -> None:
         """Returns when this member has the state and may begin a step."""
-        self._recover(reform=False)
+        with self.seat.waiting(Kind.JOIN):
+            self.recover(reform=False)
         self.perform(Request(Kind.START, is_first=True))
         self._joined_in = self.group.generation
+        self._run.guard_writes()
+        self.seat.open()
+
+    def fall_behind(self) -> None:
+        self._rounds.is_current = False
 
     def perform(
         self, request: Request, agenda: Agenda | None = None
@@ -82,14 +94,20 @@ class Member:
             None if the others went on without this member. It gets their state
             with its next request that `is_first`.
         """
+        if self.seat.is_rehearsing and not self.is_current:
+            request = request._replace(is_first=False)
         while self.is_current or request.is_first or request.kind <= Kind.EPOCH:
+            self.seat.reclaim(self._kind(request))
             trailer: Bytes | None
             try:
-                agenda = agenda or self.announce(self.header(request))
+                if agenda is None:
+                    with self.seat.waiting(self._kind(request)):
+                        agenda = self.announce(self.header(request))
                 parts = self._exchange(agenda, request.data)
                 trailer = self._rounds.commit(self._trailer(agenda))
             except Aborted:
-                trailer = self._recover()
+                with self.seat.waiting(self._kind(request)):
+                    trailer = self.recover()
             finally:
                 self.buckets.reset()
             if agenda and trailer is not None:
@@ -100,6 +118,33 @@ class Member:
                     request = request._replace(weight=0.0)
             agenda = None
         return None
+
+    def attend(self, sits_out: bool) -> Kind:
+        """Takes part in one round for a thread that waits in another run.
+
+        Args:
+            sits_out: lets the round take place, and so gives up the state.
+
+        Returns:
+            What the peers asked for, if the round did not take place.
+        """
+        if sits_out:
+            self.fall_behind()
+        header = self.header(Request(Kind.JOIN))
+        agenda = self.announce(
+            header if sits_out else header._replace(kind=Kind.AWAY)
+        )
+        try:
+            self._exchange(agenda, b"")
+            self._rounds.commit(self._trailer(agenda))
+        finally:
+            self.buckets.reset()
+        if agenda.kind == Kind.GRADIENTS:
+            self.buckets.deliver(None)
+        if agenda.kind != Kind.AWAY:
+            return Kind.JOIN
+        asked = {x.kind for x in agenda.headers if x.is_current} - {Kind.AWAY}
+        return Kind(max(asked, default=Kind.JOIN))
 
     def mean(
         self, values: NDArray[np.float64], weight: float
@@ -123,11 +168,12 @@ class Member:
         return np.reshape(mean, values.shape)
 
     def header(self, request: Request) -> Header:
-        kind, checksum = request.kind, request.checksum
-        if not self.is_current and kind > Kind.EPOCH:
-            kind = Kind.JOIN
+        kind, checksum = self._kind(request), request.checksum
+        weight = request.weight
         flags, weights = bytes(self._parameters + len(self._buffers)), 0
         if kind == Kind.GRADIENTS:
+            if self.seat.has_outdated_sibling():
+                weight = 0.0  # the gradients may depend on that run's model
             flags = self.buckets.trained() + self._buffers.changed()
             groups = self._replica.optimizer.param_groups
             rates = [float(group.get("lr") or 0) for group in groups]
@@ -139,8 +185,8 @@ class Member:
             request.is_first,
             self._replica.progress.steps,
             self._joined_in,
-            self._run.clock,
-            request.weight,
+            EXPIRED if self._run.has_expired() else self._run.clock,
+            weight,
             checksum,
             weights,
             len(request.data),
@@ -152,10 +198,18 @@ class Member:
         while True:
             rows = self.group.all_gather(header.pack())
             headers = [Header.unpack(row) for row in rows]
+            if not any(x.is_current for x in headers):
+                self.group.abort()  # recovery chooses whose state counts
+                raise Aborted("no worker has the current state")
             agenda = Agenda(headers, self.group.rank, self._in_lockstep)
             if not agenda.misfits:
                 return agenda
-            if agenda.rank in agenda.misfits:
+            if agenda.rank not in agenda.misfits:
+                continue
+            if self.seat.has_outdated_sibling():  # its loop is not aligned yet
+                self.fall_behind()
+                header = self.header(Request(Kind.JOIN))
+            else:
                 self._run.is_leader = False  # its state is not worth saving
                 if len(agenda.misfits) < len(headers):
                     self.group.close()  # the others go on without it
@@ -170,13 +224,15 @@ class Member:
         """Returns the parameters that any member of the round trains."""
         return bytes(agenda.flags()[:, : self._parameters].max(0))
 
-    def _recover(self, reform: bool = True) -> Bytes | None:
+    def recover(self, reform: bool = True) -> Bytes | None:
+        """Continues in the next generation; see `Rounds.recover`."""
         steps = self._replica.progress.steps
         was_current = self.is_current
         trailer = self._rounds.recover(
             self._run.own_steps() if self._is_new else steps, reform
         )
-        if self._is_new and self._run.status.is_finished():
+        inherits = self._is_new or (self.is_current and not was_current)
+        if inherits and self._run.status.is_finished():
             raise self._run.status.refusal()
         if self.is_current and self._is_new:
             self._is_new = False
@@ -185,9 +241,16 @@ class Member:
             warn(f"the workers that were ahead are gone; back to step {steps}")
         return trailer
 
+    def _kind(self, request: Request) -> Kind:
+        is_behind = not self.is_current and request.kind > Kind.EPOCH
+        return Kind.JOIN if is_behind else request.kind
+
     def _exchange(self, agenda: Agenda, data: bytes) -> list[Bytes]:
         """The body of a round. It changes nothing in the replica."""
         kind, is_root = agenda.kind, agenda.rank == agenda.root
+        if kind == Kind.RENEW:
+            self._run.renew()
+            return []
         self._run.advance(agenda.clock)
         if kind == Kind.GRADIENTS:
             self.buckets.arrange(self.layout(agenda))
@@ -222,6 +285,8 @@ class Member:
         own = agenda.headers[rank]
         if rank in agenda.behind:
             self._replica.load(*map(decode, parts))
+            if self._is_new:
+                self.seat.is_late = agenda.headers[agenda.root].joined_in > 0
             self._rounds.is_current, self._is_new = True, False
         elif kind == Kind.FINISH and own.kind == Kind.JOIN:
             raise self._run.status.refusal()

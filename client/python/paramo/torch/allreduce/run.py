@@ -7,7 +7,7 @@ import os
 import re
 import time
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from paramo.cluster import Cluster
@@ -22,6 +22,7 @@ from paramo.errors import (
 )
 from paramo.group import Group
 from paramo.model_state import difference
+from paramo.torch.allreduce import siblings
 from paramo.torch.allreduce.iteration import Iteration
 from paramo.torch.allreduce.replica import Position, Replica
 from paramo.torch.allreduce.residuals import Residuals
@@ -108,7 +109,7 @@ class RunStatus:
     """Tells a worker that its run is finished."""
 
     def __init__(self, store: ModelStore) -> None:
-        self._store = store
+        self._store, self.name = store, store.name
         self._polled_at = time.monotonic()
 
     def is_finished(self) -> bool:
@@ -163,6 +164,8 @@ class Run:
         self._has_moments = False  # of a save in the cluster
         self._step_clock = 0  # before this step's pushes
         self._early: list[int] = []  # checksums of a save since the last step
+        self._timeout = 0.0
+        self._incarnation = ""  # of its group
 
     def join(self, signature: str, options: Mapping[str, Any]) -> Group:
         """Joins the group; `options` are those of `Cluster.group`.
@@ -173,14 +176,19 @@ class Run:
         if self.status.is_finished():
             raise self.status.refusal()
         rank = os.getenv("RANK", "")
+        given = {"rank": int(rank) if rank.isdecimal() else None, **options}
+        has_begun = self._store.phase() in (Phase.UNFINISHED, Phase.CONTINUED)
         try:
-            group = self._cluster.group(
-                table_name(f"{self._name}-job"),
-                signature=signature,
-                _cancel=cast(Any, self.status),
-                **{"rank": int(rank) if rank.isdecimal() else None, **options},
-            )
-        except Cancelled:
+            with siblings.joining(self._name):
+                group = self._cluster.group(
+                    table_name(f"{self._name}-job"),
+                    signature=signature,
+                    _cancel=cast(Any, self.status),
+                    _takes_over=bool(self._checkpoint_steps),
+                    _resumes=has_begun or self._replica.progress.steps > 0,
+                    **given,
+                )
+        except (Cancelled, FailedPrecondition):
             if not self._cluster.closed and self.status.is_finished():
                 raise self.status.refusal() from None
             raise
@@ -191,6 +199,8 @@ class Run:
                 error.message,
             )
             raise
+        self._timeout = options["timeout"]
+        self._incarnation = f"{group._core.incarnation():016x}"
         return group
 
     @property
@@ -200,6 +210,13 @@ class Run:
 
     def advance(self, clock: int) -> None:
         """Ends the job's steps below `clock`, without waiting for peers."""
+
+    def has_expired(self) -> bool:
+        """Whether the job has given up on this worker."""
+        return False
+
+    def renew(self) -> None:
+        """Joins the job again if it has. All members are in one round."""
 
     def has_overflow(self) -> bool:
         """Whether a gradient that the group does not reduce is not finite."""
@@ -283,11 +300,43 @@ class Run:
 
     def finish(self) -> None:
         """Called on one member when all have finished."""
+        self._patiently(self._finish)
+
+    def _finish(self) -> None:
         store = self._store
         if self._checkpoint_steps or store.has_replica() or store.versions():
             self.save()
         steps = self._replica.progress.steps
         store.write(run={"phase": Phase.FINISHED.value, "step": steps})
+
+    def _patiently(self, action: Callable[[], None]) -> None:
+        """Repeats `action` while the cluster is unreachable."""
+        deadline = time.monotonic() + self._timeout
+        while True:
+            try:
+                return action()
+            except (DeadlineExceeded, Unavailable):
+                if time.monotonic() >= deadline:
+                    raise
+                time.sleep(_POLL_SECONDS)
+
+    def guard_writes(self) -> None:
+        """Called once the leader has recorded this group as the owner."""
+        self._store.check_run = self._check_owner
+
+    def _check_owner(self, run: Mapping[str, Any]) -> None:
+        """A worker that was stopped may write before it learns of others."""
+        owner = run.get("owner", self._incarnation)
+        if owner != self._incarnation or run.get("phase") == Phase.RESET.value:
+            raise FailedPrecondition(
+                f"run {self._name!r} was reset, or other workers took over, "
+                "while this one was silent",
+                action=f"save model {self._name}",
+                hint="start this worker again",
+            )
+        is_finished = run.get("phase") == Phase.FINISHED.value
+        if is_finished and run.get("step", 0) > self._replica.progress.steps:
+            raise self.status.refusal()
 
     def _begin(self) -> tuple[Action, Save | None]:
         """Resets, adapts or checks the stored model. Returns its last save."""
@@ -328,7 +377,9 @@ class Run:
                 f"paramo.torch.reset_run({self._name!r})"
             )
         self.residuals.resume(self._has_moments)
-        self._model.record(run={"phase": Phase.UNFINISHED.value})
+        self._model.record(
+            run={"phase": Phase.UNFINISHED.value, "owner": self._incarnation}
+        )
 
     def _has_steps(self) -> bool:
         """Whether the run has trained since its last save."""

@@ -44,6 +44,8 @@ class ModelStore:
         self.table = table_name(f"{name}.model")
         self._records = Records(cluster, self.table)
         self._pinned: int | None = None
+        # Raises if the run's record, which it gets, must not be changed.
+        self.check_run: Callable[[Mapping[str, Any]], None] | None = None
 
     def identity(self) -> int | None:
         """Changes when the model is restored, renamed or deleted."""
@@ -155,7 +157,10 @@ class ModelStore:
             if run:
                 found = self._records.get(["run"]).get("run")
                 expect["run"] = found.version if found else 0
-                fields = (json.loads(found.value) if found else {}) | dict(run)
+                fields = json.loads(found.value) if found else {}
+                if self.check_run:
+                    self.check_run(fields)
+                fields |= dict(run)
                 changes["run"] = json.dumps(
                     {k: v for k, v in fields.items() if v is not None}
                 ).encode()

@@ -45,6 +45,7 @@ class _Flight:
     examples: int
     dense: list[tuple[RemoteParameter, Tensor]]
     lookups: list[Lookup]
+    membership: Any = None  # the job's, when it was sent
     call: PushPull | None = None  # None: Ctrl-C came while it was being sent
     error: ParamoError | None = None  # of the push, if it was awaited early
 
@@ -93,7 +94,8 @@ class Steps:
         flight = _Flight(self.count, job, job.step if job else 0,
                          job._examples if job else 1,
                          [(remote, remote.buffer()) for remote in dense],
-                         ahead.plan(self.count) if ahead else [])
+                         ahead.plan(self.count) if ahead else [],
+                         job._core if job else None)
         pulls = [*(remote.pull_part(buffer) for remote, buffer in flight.dense),
                  *(lookup.part() for lookup in flight.lookups)]
         with self._reads.lock:
@@ -108,6 +110,8 @@ class Steps:
                     flight.call.ack()
                 except ParamoError as failed:
                     flight.error = failed
+                    if job:
+                        job._survives(failed)
                 after_push()
             self.receive(self.count - staleness, None if staleness else flight)
         if job:
@@ -129,6 +133,8 @@ class Steps:
                     self._take(flight, flight is fresh)
                 except ParamoError as failed:
                     self._flights.popleft()
+                    if self._outlives(flight, failed):
+                        continue
                     self._recover(flight, failed)
                     raise
                 self._flights.popleft()
@@ -169,6 +175,18 @@ class Steps:
             warn("the program changed a dense parameter while steps were in "
                  "flight, so the changed elements lack those steps. This loop "
                  "continues with staleness=0")
+
+    def _outlives(self, flight: _Flight, error: ParamoError) -> bool:
+        """Whether the step failed only because a renewable lease expired."""
+        job = flight.job
+        if not (job and job._is_renewable and job._core is not None):
+            return False
+        if job._core is flight.membership and not job._survives(error):
+            return False
+        if flight.error is not None:
+            warn(f"this worker's lease in job {job.name} expired during a "
+                 "push, so the tables may lack one of its batches")
+        return True
 
     def _recover(self, flight: _Flight, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
