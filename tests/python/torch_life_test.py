@@ -228,6 +228,19 @@ def test_a_rollback_ignores_tensors_that_came_later(client, name, tmp_path):
         client.restore("before", tmp_path, overwrite=True, jobs=False)
 
 
+def test_a_rollback_ignores_untrained_tensors_too(client, name, tmp_path):
+    def sgd(model):
+        return optim.SGD(model.parameters(), 0.1)
+
+    day(client, name, Shop())
+    client.snapshot("before", tmp_path, models=[name])
+    day(client, name, Shop(), sgd, steps=0, existing="adapt")
+    client.restore("before", tmp_path, overwrite=True, jobs=False)
+    trained = day(client, name, Shop(), existing="resume")[1]
+    start, _ = day(client, name, Shop(1), sgd, existing="adapt")
+    torch.testing.assert_close(start, trained)
+
+
 def test_an_outdated_trainer_saves_nothing_over_a_rollback(
     address, client, name, tmp_path
 ):

@@ -27,6 +27,13 @@ def is_rejoining(cluster: Cluster) -> bool:
     return job is not None and 0 < job.step == job._core.first_clock
 
 
+def may_have_started(cluster: Cluster) -> bool:
+    """Whether a peer can be past its setup, when this worker begins its own."""
+    if shared_job(cluster):
+        return is_rejoining(cluster)
+    return os.getenv("WORLD_SIZE", "1") != "1"
+
+
 def uses_ddp(cluster: Cluster) -> bool:
     return (cluster._job is None and distributed.is_available()
             and distributed.is_initialized()

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from torch import Tensor
 
 from paramo.cluster import Cluster
+from paramo.torch import peers
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel, describe
 from paramo.torch.model.manifest import Entry
@@ -46,6 +47,7 @@ class Naming:
         self._assigned: dict[str, str] = {}  # tensor by entry
         self._taken: set[str] = set()
         self._left_over: set[str] = set()
+        self._earlier: set[str] | None = None  # unknown since the first load
         if model and model.name != name:
             self._join(model)
 
@@ -68,13 +70,18 @@ class Naming:
             if key.startswith("~") or not is_renamed
         }
         # A rollback leaves the tensors that were created after the snapshot.
-        # An untrained one may be that of a peer which is about to record it.
+        # An untrained one may also be that of a peer which is about to record
+        # it, unless it existed before any worker had started.
         unknown = positional_tensors(model.cluster, self.prefix)
         unknown -= set(self._assigned.values())
+        if self._earlier is None:
+            is_sure = model.stored and not peers.may_have_started(model.cluster)
+            self._earlier = set(unknown if is_sure else ())
+        self._earlier &= unknown
         self._left_over = {
             name
             for name in (unknown if model.stored else ())
-            if is_trained(model.cluster, name)
+            if name in self._earlier or is_trained(model.cluster, name)
         }
         self._taken |= self._left_over
 
