@@ -99,6 +99,7 @@ std::vector<ModelTable> TablesUnder(const StoredModel& model,
     tables.push_back({table, Role::kParameter});
     tables.push_back({TableName(table, ".steps"), Role::kSteps});
   }
+  tables.push_back({TableName(name, ".position"), Role::kParameter});
   tables.push_back({TableName(name, kStoreSuffix), Role::kManifest});
   if (!model.info.released) return tables;
   for (const char* suffix : {kReplicaSuffix, kRunSuffix, kLayoutSuffix}) {

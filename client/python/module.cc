@@ -20,6 +20,7 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindSnapshot(module);
   paramo::python::BindModel(module);
   paramo::python::BindRecords(module);
+  paramo::python::BindTakeover(module);
   paramo::python::BindGpu(module);
   module.def("column_key", [](const std::string& column, int version) {
     return paramo::FeatureKey(column, paramo::KeyVersion{version});

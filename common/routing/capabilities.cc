@@ -32,6 +32,7 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::k16BitStorage, "16_bit_storage", {0, 3, 0}},
     {Capability::kUncorrectedAdam, "uncorrected_adam", {0, 3, 0}},
     {Capability::kTableCopies, "table_copies", {0, 4, 0}},
+    {Capability::kLatestRule, "latest_rule", {0, 4, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

@@ -22,6 +22,7 @@ enum class Capability {
   k16BitStorage,
   kUncorrectedAdam,
   kTableCopies,  // CutRequest.copies
+  kLatestRule,
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

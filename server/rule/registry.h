@@ -29,6 +29,9 @@ RuleEntry RowwiseAdagradEntry();
 RuleEntry SgdEntry();
 RuleEntry UncorrectedAdamEntry();
 
+// It trains nothing, so the registry does not list it.
+std::unique_ptr<Rule> MakeLatestRule();
+
 // The learning rate as every rule takes it.
 inline RuleParam LearningRate(double default_value) {
   return {.name = "lr",

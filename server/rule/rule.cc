@@ -5,6 +5,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "common/base/latest_rule.h"
 #include "common/base/log.h"
 #include "server/rule/registry.h"
 
@@ -103,6 +104,7 @@ std::string RuleInfo::SlotsText() const {
 
 absl::StatusOr<std::unique_ptr<Rule>> MakeRule(
     absl::string_view name, const std::map<std::string, double>& params) {
+  if (name == kLatestRule && params.empty()) return MakeLatestRule();
   std::vector<std::string> names;
   for (auto* entry_of : kRules) {
     const RuleEntry entry = entry_of();

@@ -100,7 +100,8 @@ void ListTerms(absl::Span<const Share> shares, Scratch& scratch) {
 }
 
 // `shares` are those of one table.
-void ApplyMean(uint32_t dim, absl::Span<const Share> shares, Scratch& scratch,
+void ApplyMean(uint32_t dim, absl::Span<const Share> shares, bool latest,
+               Scratch& scratch,
                absl::FunctionRef<void(const MeanGradient&)> apply) {
   const Contribution& first = *shares[0].part;
   const TableId table = first.table;
@@ -121,6 +122,7 @@ void ApplyMean(uint32_t dim, absl::Span<const Share> shares, Scratch& scratch,
     while (at < terms.size() && keys.size() < batch_rows) {
       size_t end = at + 1;
       while (end < terms.size() && terms[end].key == terms[at].key) ++end;
+      if (latest) at = end - 1;
       const auto of_key = absl::MakeConstSpan(terms).subspan(at, end - at);
       const double scale = MeanLrScale(of_key);
       if (!keys.empty() && scale != lr_scale) break;
@@ -171,7 +173,8 @@ void RoundBuffer::Forget(const WorkerStep& step) {
 void RoundBuffer::Close(WorkerClock round,
                         absl::FunctionRef<uint32_t(TableId)> dim_of,
                         absl::FunctionRef<void(const MeanGradient&)> apply,
-                        absl::FunctionRef<void(const Contribution&)> announce) {
+                        absl::FunctionRef<void(const Contribution&)> announce,
+                        absl::FunctionRef<bool(TableId)> takes_latest) {
   auto open = rounds_.find(round);
   if (open == rounds_.end()) return;
   uint64_t examples = 0;
@@ -180,11 +183,15 @@ void RoundBuffer::Close(WorkerClock round,
   }
   std::vector<Share> shares;
   for (const auto& [worker, step] : open->second) {
-    if (!step.ended || step.examples == 0) continue;
-    const float weight =
-        static_cast<float>(step.examples) / static_cast<float>(examples);
-    for (const Contribution& part : step.parts)
-      shares.push_back({&part, weight});
+    if (!step.ended) continue;
+    for (const Contribution& part : step.parts) {
+      if (takes_latest(part.table)) {
+        shares.push_back({&part, 1});
+      } else if (step.examples > 0) {
+        shares.push_back({&part, static_cast<float>(step.examples) /
+                                     static_cast<float>(examples)});
+      }
+    }
   }
   const auto table_of = [](const Share& share) { return share.part->table; };
   std::ranges::stable_sort(shares, {}, table_of);
@@ -195,8 +202,8 @@ void RoundBuffer::Close(WorkerClock round,
     const auto end =
         std::ranges::upper_bound(begin, shares.end(), table, {}, table_of);
     if (const uint32_t dim = dim_of(table); dim != 0) {  // 0: dropped meanwhile
-      ApplyMean(dim, {&*begin, static_cast<size_t>(end - begin)}, scratch,
-                apply);
+      ApplyMean(dim, {&*begin, static_cast<size_t>(end - begin)},
+                takes_latest(table), scratch, apply);
     }
     begin = end;
   }

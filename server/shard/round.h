@@ -66,11 +66,14 @@ class RoundBuffer {
   // (examples of the step / examples of the round) x gradient, each term added
   // with one fused multiply-add: the same bits whatever the arrival order.
   // Before that, `announce` gets each contribution in the order of its use.
+  // Of a table that `takes_latest`, `apply` gets each row's last term instead.
   void Close(
       WorkerClock round, absl::FunctionRef<uint32_t(TableId)> dim_of,
       absl::FunctionRef<void(const MeanGradient&)> apply,
       absl::FunctionRef<void(const Contribution&)> announce =
-          [](const Contribution&) {});
+          [](const Contribution&) {},
+      absl::FunctionRef<bool(TableId)> takes_latest =
+          [](TableId) { return false; });
 
   const std::map<WorkerClock, Steps>& rounds() const { return rounds_; }
   size_t bytes() const { return bytes_; }  // of all contributions

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/latest_rule.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -173,6 +174,11 @@ absl::Status ShardJob::CloseRound(Lsn lsn) {
       [&](const Contribution& part) {
         const TableShard* table = tables.Find(part.table);
         if (table != nullptr) ahead.Add(*table, part.keys);
+      },
+      [&](TableId id) {
+        const TableShard* table = tables.Find(id);
+        return table != nullptr &&
+               table->config().rule->info().name == kLatestRule;
       });
   policy_->CloseRound(round);
   policy_->PassEmptyRounds(rounds_.first());

@@ -5,6 +5,7 @@
 #include "absl/container/flat_hash_map.h"
 #include "absl/container/inlined_vector.h"
 #include "client/core/calls/call.h"
+#include "common/base/latest_rule.h"
 #include "common/base/limits.h"
 #include "common/wire/bundle.h"
 
@@ -15,6 +16,7 @@ namespace {
 struct PartShape {
   size_t row_bytes = 0;  // with its key
   uint32_t rows_max = 0;
+  size_t parcel_bytes_max = kRequestBytesTarget;
   // Slices of one group may share a parcel. A part without one is sent alone.
   std::optional<int> group;
   uint32_t same_table = Slice::kNoPart;  // the last earlier push to its table
@@ -22,6 +24,9 @@ struct PartShape {
 };
 
 constexpr int kPullGroup = 1 << 8;  // after those of all durabilities
+
+// Of the gradients for one shard, in a call that records a data position.
+constexpr size_t kWholeStepBytesMax = kMessageBytesMax / 2;
 
 using Shapes = absl::InlinedVector<PartShape, 4>;
 using Indices = absl::InlinedVector<uint32_t, kShardsDefault + 1>;
@@ -34,9 +39,17 @@ bool PullsOnlyTensors(std::span<const Part> parts) {
   });
 }
 
+bool RecordsPosition(std::span<const Part> parts) {
+  return std::ranges::any_of(parts, [](const Part& part) {
+    return !part.is_pull && !part.form.edits() &&
+           part.handle->info.spec.rule.name == kLatestRule;
+  });
+}
+
 Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
   Shapes shapes(parts.size());
   absl::flat_hash_map<TableId, uint32_t> pushed;
+  const bool whole = RecordsPosition(parts);
   for (uint32_t i = 0; i < parts.size(); ++i) {
     const Part& part = parts[i];
     PartShape& shape = shapes[i];
@@ -45,15 +58,17 @@ Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
     shape.row_bytes = std::max({sizeof(Key) + part.value_bytes(),
                                 sizeof(Key) + part.codec->row_bytes(part.dim()),
                                 part.handle->stored_row_bytes / 4});
+    if (whole && !part.is_pull) shape.parcel_bytes_max = kWholeStepBytesMax;
     shape.rows_max = static_cast<uint32_t>(
-        std::max<size_t>(1, kRequestBytesTarget / shape.row_bytes));
+        std::max<size_t>(1, shape.parcel_bytes_max / shape.row_bytes));
     if (!bundles || parts.size() == 1) continue;
     if (part.is_pull) {
       shape.group = kPullGroup;
       continue;
     }
     if (!part.form.edits()) {
-      shape.group = static_cast<int>(part.handle->info.spec.durability);
+      shape.group =
+          whole ? 0 : static_cast<int>(part.handle->info.spec.durability);
     }
     const auto [last, is_new] = pushed.try_emplace(part.handle->info.id, i);
     if (!is_new) shape.same_table = std::exchange(last->second, i);
@@ -130,7 +145,7 @@ void AddParcels(const Shapes& shapes, ShardId shard, uint32_t first,
           slice.part == call.slices[at - 1].part ||
           (shape.same_table != Slice::kNoPart && shape.same_table >= open.part);
       if (shape.group == shapes[open.part].group && !repeats &&
-          open.slices < kBundlePartsMax && joined <= kRequestBytesTarget) {
+          open.slices < kBundlePartsMax && joined <= shape.parcel_bytes_max) {
         ++open.slices;
         open.bytes = joined;
         continue;

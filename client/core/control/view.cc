@@ -194,6 +194,11 @@ std::shared_ptr<const ShardMap> View::map() {
   return map_;
 }
 
+void View::ReadState(const std::function<void(const v1::ClusterState&)>& read) {
+  MutexLock lock(mu_);
+  if (state_ != nullptr) read(*state_);
+}
+
 void View::Refresh() {
   MutexLock lock(mu_);
   if (absl::Now() < last_news_ + kRefreshEvery) return;

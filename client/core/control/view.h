@@ -48,6 +48,9 @@ class View {
 
   std::shared_ptr<const ShardMap> map();
 
+  // Calls `read` with the newest state, under the view's lock.
+  void ReadState(const std::function<void(const v1::ClusterState&)>& read);
+
   // The map seems old: looks elsewhere, at most every 250 ms, instead of where
   // it has looked for longest.
   void Refresh();

@@ -64,6 +64,24 @@ bool Job::IsAbandoned() const {
          !workers_.empty() && !HasLiveMembers();
 }
 
+WorkerClock Job::NextClock() const {
+  WorkerClock clock = std::max<WorkerClock>(
+      {stored_->start_clock(), stored_->left_clock(), open_round_});
+  for (const auto& [rank, worker] : workers_) {
+    if (!HasRounds()) {
+      clock = std::max<WorkerClock>(clock, worker->progress->clock());
+    } else if (worker->left_clock < kUndecidedRound) {
+      clock = std::max(clock, worker->left_clock);
+    }
+  }
+  return clock;
+}
+
+void Job::ContinueAt(WorkerClock clock) {
+  stored_->set_start_clock(clock);
+  stored_->set_resuming(clock > 0);
+}
+
 void Job::SetData(const v1::JobSpec& spec) {
   *spec_ = spec;
   data_ = DataShards(PlanOf(spec));

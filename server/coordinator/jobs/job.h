@@ -151,6 +151,10 @@ class Job {
   bool IsFinishing() const;
   // Its workers left before it ever ran, so it has no progress to lose.
   bool IsAbandoned() const;
+  // The first step that no member has ended, once all members are gone.
+  WorkerClock NextClock() const;
+  // Makes a new job continue another one's steps.
+  void ContinueAt(WorkerClock clock);
   // It has been over for so long that the cluster state omits it.
   bool retired() const { return retired_; }
   size_t member_count() const { return workers_.size() + gone_.size(); }

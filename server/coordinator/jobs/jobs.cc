@@ -41,6 +41,19 @@ absl::Status CheckMayOpen(const Job& job, const std::string& difference) {
       name, "`"));
 }
 
+// Whether a job with the spec `wanted` can continue the steps of `job`. Data
+// that the coordinator leases is planned for one number of workers.
+bool CanResize(const Job& job, const v1::JobSpec& wanted) {
+  if (job.over() || job.HasLiveMembers() || job.undecided() ||
+      HasData(job.spec())) {
+    return false;
+  }
+  v1::JobSpec resized = job.spec();
+  resized.set_workers(wanted.workers());
+  resized.set_lease_ms(wanted.lease_ms());
+  return DescribeDifference(resized, wanted).empty();
+}
+
 }  // namespace
 
 Jobs::Jobs(Changes& changes)
@@ -89,6 +102,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   v1::JobSpec wanted = spec;
   PARAMO_RETURN_IF_ERROR(NormaliseJobSpec(&wanted));
   absl::StatusOr<Job*> there = Find(wanted.name());
+  WorkerClock clock = 0;
   if (there.ok()) {
     Job& job = **there;
     if (!job.over() &&
@@ -105,7 +119,9 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
     std::string difference = DescribeDifference(job.spec(), wanted);
     const bool replaced = job.over() ? !job.HasLiveMembers()
                                      : job.IsAbandoned() && !difference.empty();
-    if (!replaced) {
+    if (!difference.empty() && CanResize(job, wanted)) {
+      clock = job.NextClock();
+    } else if (!replaced) {
       PARAMO_RETURN_IF_ERROR(CheckMayOpen(job, difference));
       if (HasData(wanted) && !HasData(job.spec())) job.SetData(wanted);
       reply->set_job(job.id());
@@ -120,6 +136,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   }
   uint32_t id = static_cast<uint32_t>(ids_.Take());
   jobs_[id] = std::make_unique<Job>(id, wanted, changes_);
+  jobs_[id]->ContinueAt(clock);
   jobs_[id]->StoreAll();
   reply->set_job(id);
   reply->set_created(true);

@@ -4,6 +4,7 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/latest_rule.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
@@ -37,7 +38,15 @@ std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
       !HasCapability(server, Capability::kUncorrectedAdam)) {
     return "rule uncorrected_adam";
   }
+  if (spec.rule().name() == kLatestRule &&
+      !HasCapability(server, Capability::kLatestRule)) {
+    return "data positions";
+  }
   return "";
+}
+
+const char* FirstReleaseWith(const v1::TableSpec& spec) {
+  return spec.rule().name() == kLatestRule ? "0.4.0" : "0.3.0";
 }
 
 }  // namespace
@@ -54,14 +63,16 @@ absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
     if (missing.empty() || IsRetired(state, server)) continue;
     return absl::FailedPreconditionError(absl::StrCat(
         "server ", server.id(), " runs ", server.build(), ", which lacks ",
-        missing, "; upgrade it to 0.3.0 or later, or drain and stop it"));
+        missing, "; upgrade it to ", FirstReleaseWith(spec),
+        " or later, or drain and stop it"));
   }
   return absl::OkStatus();
 }
 
 bool SupportsAllTables(const v1::RegisterServerRequest& server) {
   return HasCapability(server, Capability::k16BitStorage) &&
-         HasCapability(server, Capability::kUncorrectedAdam);
+         HasCapability(server, Capability::kUncorrectedAdam) &&
+         HasCapability(server, Capability::kLatestRule);
 }
 
 absl::Status CheckServerSupportsTables(
@@ -71,7 +82,8 @@ absl::Status CheckServerSupportsTables(
     if (missing.empty()) continue;
     return absl::FailedPreconditionError(absl::StrCat(
         "table ", table.spec().name(), " has ", missing, ", which ",
-        server.build(), " lacks; upgrade this server to 0.3.0 or later"));
+        server.build(), " lacks; upgrade this server to ",
+        FirstReleaseWith(table.spec()), " or later"));
   }
   return absl::OkStatus();
 }

@@ -54,6 +54,30 @@ TEST_F(JobsTest, RefusesAnotherSpecShowingTheDifference) {
               HasSubstr("sync: ASYNC there, BSP asked; epochs: 1 there, 5"));
 }
 
+TEST_F(JobsTest, AnIdleJobWithoutDataContinuesWithOtherWorkers) {
+  v1::JobSpec spec = TestJobSpec();
+  spec.clear_examples();
+  spec.clear_batch();
+  spec.set_workers(1);
+  spec.mutable_sync()->set_kind(v1::Sync::BSP);
+  ASSERT_TRUE(Create(spec).ok());
+  Job* job = *jobs_.Find("fashion");
+  v1::JoinJobReply member;
+  ASSERT_TRUE(job->Join({}, jobs_.sessions(), now_, &member).ok());
+  spec.set_workers(3);
+  EXPECT_CODE(kAlreadyExists, Create(spec));
+
+  auto leave = MemberRequest<v1::LeaveJobRequest>(member);
+  leave.set_error("preempted");
+  leave.set_clock(7);
+  ASSERT_TRUE(job->Leave(leave, now_).ok());
+  ASSERT_TRUE(Create(spec).ok());
+  job = *jobs_.Find("fashion");
+  EXPECT_EQ(job->spec().workers(), 3U);
+  ASSERT_TRUE(job->Join({}, jobs_.sessions(), now_, &member).ok());
+  EXPECT_EQ(member.first_clock(), 7U);
+}
+
 TEST_F(JobsTest, ReplacesOneThatIsOver) {
   ASSERT_TRUE(Create(TestJobSpec()).ok());
   ASSERT_TRUE((*jobs_.Find("fashion"))->Stop(now_).ok());

@@ -50,6 +50,27 @@ std::map<Key, std::vector<float>> CloseAll(RoundBuffer& buffer,
   return mean;
 }
 
+TEST(RoundTest, TheLatestRuleTakesEachRowsLastTermWhateverItsExamples) {
+  RoundBuffer buffer;
+  buffer.Add(0, 0, Part(1, {5, 6}, {1, 2, 3, 4}));
+  buffer.End(0, 0, 3);
+  buffer.Add(0, 1, Part(1, {5, 7}, {5, 6, 7, 8}));
+  buffer.End(0, 1, 0);
+  buffer.Add(0, 2, Part(1, {6}, {9, 9}));  // its step does not end
+  std::map<Key, std::vector<float>> rows;
+  buffer.Close(
+      0, [](TableId) { return kDim; },
+      [&](const MeanGradient& gradient) {
+        for (size_t i = 0; i < gradient.keys.size(); ++i) {
+          std::vector<float>& row = rows[gradient.keys[i]];
+          row.insert(row.end(), gradient.rows[i], gradient.rows[i] + kDim);
+        }
+      },
+      [](const Contribution&) {}, [](TableId) { return true; });
+  EXPECT_EQ(rows, (std::map<Key, std::vector<float>>{
+                      {5, {5, 6}}, {6, {3, 4}}, {7, {7, 8}}}));
+}
+
 // Two workers with 1 and 3 examples: mean = 1/4 a + 3/4 b.
 TEST(RoundTest, MeanIsWeightedByExamples) {
   RoundBuffer buffer;
