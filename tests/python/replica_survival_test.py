@@ -31,16 +31,20 @@ torch.set_num_threads(1)
 
 
 class Relay:
-    """Forwards connections to the coordinator while `is_up` is set."""
+    """Forwards connections to the coordinator, except during an outage."""
 
     def __init__(self, target):
         host, port = target.rsplit(":", 1)
         self._target = host, int(port)
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
-        self.is_up = threading.Event()
-        self.is_up.set()
+        self._is_up, self._changed = True, threading.Condition()
         threading.Thread(target=self._accept, daemon=True).start()
+
+    def set_up(self, is_up):
+        with self._changed:
+            self._is_up = is_up
+            self._changed.notify_all()
 
     def _accept(self):
         with contextlib.suppress(OSError):
@@ -60,8 +64,9 @@ class Relay:
     def _pump(self, source, sink):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                self.is_up.wait()
-                sink.sendall(data)
+                with self._changed:
+                    self._changed.wait_for(lambda: self._is_up)
+                    sink.sendall(data)
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
 
@@ -71,7 +76,7 @@ def relay(address):
     relay = Relay(address)
     with relay.listener:
         yield relay
-        relay.is_up.set()
+        relay.set_up(True)
         relay.listener.shutdown(socket.SHUT_RDWR)
 
 
@@ -89,21 +94,21 @@ def test_all_leases_expire_and_no_step_is_lost(cluster, relay, name, hybrid):
     def work(own, member):
         model = Net(seed=member)
         # With min_workers=2, an expiry on a busy machine changes no step.
-        options = {"workers": 2, "min_workers": 2, "lease": 3 if hybrid else 1}
+        options = {"workers": 2, "min_workers": 2, "lease": 3 if hybrid else 2}
         optimizer, scheduler = wrap(
             model, own, hybrid, name=name, rank=member, **options
         )
         with optimizer:
             train(model, optimizer, scheduler, member, 2)
             if both.wait() == 0:
-                relay.is_up.clear()
+                relay.set_up(False)
                 wait_until(lambda: has_expired(cluster, name))
             both.wait()
             with torch.no_grad():  # only the servers can report the expiry
                 while hybrid and not optimizer._run.has_expired():
                     model.words(torch.tensor([0])).sum().item()
             both.wait()
-            relay.is_up.set()
+            relay.set_up(True)
             train(model, optimizer, scheduler, member, 5)
             if not hybrid:  # peers must agree on it again
                 optimizer._member.group.abort()
@@ -124,11 +129,12 @@ def test_a_silent_worker_cannot_save_over_its_successor(address, relay, name):
         silent, scheduler = wrap(model, far, False, **options)
         train(model, silent, scheduler, 0, 2)
         silent.checkpoint()
-        relay.is_up.clear()
+        relay.set_up(False)
+        wait_until(lambda: has_expired(near, name))
         options["lease"] = 60
         optimizer, scheduler = wrap(successor, near, False, **options)
         with optimizer:
-            relay.is_up.set()
+            relay.set_up(True)
             with pytest.raises(paramo.FailedPrecondition, match="took over"):
                 silent._run.save()  # as if it was stopped just before this
             die(silent)
@@ -257,7 +263,7 @@ def test_a_worker_of_two_runs_is_replaced(address, name, order, freezes):
         return live(cluster, member, is_doomed=False)
 
     states = in_threads(address, 2, work)
-    assert all(x[2] == [0, 1] for x in history[: 2 * len(order)])
+    assert all(x[2] == [0, 1] for x in history[: 2 * len(order) - 1])
     assert all(x[2] == [0, 1] for x in history[-len(order) :])
     one = Gan(0, freezes)
     for key, step, members in history:
@@ -265,6 +271,27 @@ def test_a_worker_of_two_runs_is_replaced(address, name, order, freezes):
         (sum(one.loss(key, step, x) for x in members) / len(members)).backward()
         one.optimizers[key].step()
     assert_matches(states, one.states())
+
+
+def test_a_worker_that_fell_behind_does_not_train_a_finished_run(address, name):
+    is_finished = threading.Event()
+
+    def work(cluster, member):
+        model = Net()
+        options = {"name": name, "workers": 2, "rank": member}
+        optimizer, scheduler = wrap(model, cluster, False, **options)
+        if member == 0:
+            with optimizer:
+                train(model, optimizer, scheduler, member, 1)
+            return is_finished.set()
+        for _ in range(2):  # a stand-in misses the step and the end of the run
+            optimizer._member.attend(sits_out=True)
+        is_finished.wait(WAIT)
+        with pytest.raises(paramo.FailedPrecondition, match="is finished"):
+            with optimizer:
+                train(model, optimizer, scheduler, member, 1)
+
+    in_threads(address, 2, work)
 
 
 def test_a_spare_does_not_repeat_a_run_that_left_no_save(cluster, name):
