@@ -1,9 +1,9 @@
 #include "server/federated/blob_table.h"
 
 #include <algorithm>
-#include <cstring>
 
 #include "common/base/status.h"
+#include "common/codec/byte_floats.h"
 
 namespace paramo::federated {
 namespace {
@@ -88,11 +88,9 @@ absl::Status BlobTable::ReadRows(std::span<const uint64_t> keys,
 }
 
 std::vector<float> BlobTable::Pack(const std::string& message) {
-  std::vector<float> words(1 + (message.size() + 2) / 3);
+  std::vector<float> words(1 + FloatsForBytes(message.size()));
   words[0] = static_cast<float>(message.size());
-  for (size_t i = 0; i < message.size(); i += 3) {
-    message.copy(reinterpret_cast<char*>(&words[1 + i / 3]), 3, i);
-  }
+  PackBytes<IntegerIn::kBits>(message, std::span(words).subspan(1));
   return words;
 }
 
@@ -100,13 +98,10 @@ absl::StatusOr<std::string> BlobTable::ReadMessage(uint64_t first) const {
   PARAMO_ASSIGN_OR_RETURN(std::vector<float> words, Read(first, kRowValues));
   const auto size = static_cast<size_t>(std::clamp(words[0], 0.0F, 0x1p24F));
   if (size > kRowBytes) {
-    PARAMO_ASSIGN_OR_RETURN(words, Read(first, 1 + (size + 2) / 3));
+    PARAMO_ASSIGN_OR_RETURN(words, Read(first, 1 + FloatsForBytes(size)));
   }
-  std::string message;
-  for (size_t i = 1; message.size() < size; ++i) {
-    message.append(reinterpret_cast<const char*>(&words[i]), 3);
-  }
-  message.resize(size);
+  std::string message(size, '\0');
+  UnpackBytes<IntegerIn::kBits>(std::span(words).subspan(1), message);
   return message;
 }
 

@@ -45,8 +45,8 @@ class BlobTable {
   absl::Status ReadRows(std::span<const uint64_t> keys,
                         std::vector<float>& rows) const;
 
-  // A message is its length, followed by three bytes in each f32, which keeps
-  // the values finite.
+  // A message is its length, followed by its bytes in the bits of each f32
+  // (common/codec/byte_floats.h).
   static std::vector<float> Pack(const std::string& message);
   absl::StatusOr<std::string> ReadMessage(uint64_t first) const;
 

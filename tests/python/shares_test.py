@@ -170,6 +170,15 @@ def test_each_example_once_through_a_kill_and_a_restore(job, empty):
     assert count_updates(empty) == [1] * TRAINING_ROWS
 
 
+def stored_schema(cluster, name):
+    """Reads the table as a worker of release 0.3.0 does."""
+    table = cluster.table(name)
+    area, count = map(int, table.pull([0])[0, :2])
+    rows = table.pull([(area << 32) + row for row in range(count)])
+    raw = rows.astype("<u4").view(np.uint8).reshape(-1, 4)[:, :3]
+    return json.loads(raw.tobytes().rstrip(b"\0"))
+
+
 def test_the_share_of_a_worker_that_fails_in_the_survey_is_taken(job, empty):
     job.write_counting()
     address = f"--address={empty.address}"
@@ -182,6 +191,14 @@ def test_the_share_of_a_worker_that_fails_in_the_survey_is_taken(job, empty):
     job.finish(job.start(2, address))
     assert "a.csv" in job.finish(victim, status=1)[0]
     assert count_updates(empty) == [1] * TRAINING_ROWS
+
+    # Release 0.3.0 stored the schema of the same job.
+    written = stored_schema(empty, "once.schema")
+    compat = Path(__file__).parent.parent / "compat"
+    with tarfile.open(compat / "d2cd986c-job.tar.xz") as archive:
+        archive.extractall(job.root)
+    empty.restore("mid", job.root / "store", overwrite=True)
+    assert written == stored_schema(empty, "once.schema")
 
 
 def test_a_job_of_release_0_2_0_resumes_with_each_example_once(job, empty):
