@@ -291,8 +291,9 @@ absl::StatusOr<bool> JoinedSite::SendMasked(std::span<const float> update) {
     return Withdraw(Upload::NON_FINITE);
   }
   std::vector<uint32_t> words;
-  const size_t cut = EncodeUpdate(settings_, settings_.Weight(options_.weight),
-                                  task_, update, words);
+  const double weight = settings_.Weight(options_.weight);
+  const size_t cut =
+      EncodeUpdate(settings_, parts_, weight, task_, update, words);
   if (cut > 0) {
     Warn(absl::StrCat(cut, " values of the update were cut to secure.range, ",
                       settings_.secure->range));
@@ -314,6 +315,8 @@ absl::StatusOr<bool> JoinedSite::Send(v1::ContributeRequest request,
   request.mutable_contribution()->set_weight(
       settings_.privacy && options_.weight != 0 ? 1 : options_.weight);
   request.mutable_contribution()->set_extended(true);
+  request.mutable_contribution()->set_excess(
+      task_.phase() == v1::PHASE_SHARES || task_.excess());
   request.set_parameters(values.size() / sizeof(float));
   Upload reply;
   for (bool may_send = values.size() <= kSmallUpdateBytes;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "common/federated/excess.h"
 #include "common/federated/masking.h"
 #include "paramo/v1/federated.pb.h"
 
@@ -35,8 +36,9 @@ std::vector<float> RestrictUpdate(const Settings& settings,
   return values;
 }
 
-size_t EncodeUpdate(const Settings& settings, double weight,
-                    const v1::RoundTask& task, std::span<const float> update,
+size_t EncodeUpdate(const Settings& settings, const ModelParts& parts,
+                    double weight, const v1::RoundTask& task,
+                    std::span<const float> update,
                     std::vector<uint32_t>& words) {
   const size_t size = update.size();
   words.assign(task.low_bits() == 0 ? size : 2 * size, 0);
@@ -56,15 +58,32 @@ size_t EncodeUpdate(const Settings& settings, double weight,
   }
   const double range = settings.secure->range;
   const double low_scale = std::exp2(std::min(task.low_bits(), 29U));
+  // Sets the low word, and returns the integer that it corrects.
+  const auto round = [&](size_t i, double value) {
+    const double high = std::nearbyint(value * factor);
+    if (task.low_bits() != 0) {
+      words[size + i] = static_cast<int32_t>(
+          std::nearbyint((value * factor - high) * low_scale));
+    }
+    return high;
+  };
   size_t cut = 0;
   for (size_t i = 0; i < size; ++i) {
     const double value = std::clamp<double>(update[i], -range, range);
     cut += value != update[i];
-    const double high = std::nearbyint(value * factor);
-    words[i] = static_cast<int32_t>(high);
-    if (words.size() == size) continue;
-    words[size + i] = static_cast<int32_t>(
-        std::nearbyint((value * factor - high) * low_scale));
+    words[i] = static_cast<int32_t>(round(i, value));
+  }
+  if (!task.excess()) return cut;
+  const ExcessDigits digits(task.cohort());
+  for (const auto& [begin, end] : parts.statistics) {
+    for (size_t i = begin; i < end; ++i) {
+      const double excess =
+          round(i, update[i]) - static_cast<int32_t>(words[i]);
+      words.resize(words.size() + ExcessDigits::kWords);
+      const bool fits =
+          digits.Split(excess, std::span(words).last<ExcessDigits::kWords>());
+      cut -= fits && std::abs(update[i]) > range;
+    }
   }
   return cut;
 }

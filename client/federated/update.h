@@ -23,9 +23,10 @@ std::vector<float> RestrictUpdate(const Settings& settings,
 
 // Converts a finite update to weighted fixed-point integers for the UPDATE task
 // of a secure round. With privacy, it is clipped first. Returns how many
-// elements were cut to secure.range.
-size_t EncodeUpdate(const Settings& settings, double weight,
-                    const v1::RoundTask& task, std::span<const float> update,
+// elements were cut to secure.range, or to the far larger limit of an excess.
+size_t EncodeUpdate(const Settings& settings, const ModelParts& parts,
+                    double weight, const v1::RoundTask& task,
+                    std::span<const float> update,
                     std::vector<uint32_t>& words);
 
 }  // namespace paramo::federated

@@ -5,6 +5,7 @@
 #include <cmath>
 
 #include "common/base/status.h"
+#include "common/federated/excess.h"
 #include "common/federated/limits.h"
 #include "common/federated/shamir.h"
 #include "server/federated/privacy.h"
@@ -49,17 +50,25 @@ absl::Status RemoveMasks(const Round& round, size_t dealer, Masker& masker) {
   return absl::OkStatus();
 }
 
-Reduced SecureSum(const Round& round, const Updates& updates, double divisor) {
+Reduced SecureSum(const Round& round, const ModelParts& parts,
+                  const Updates& updates, double divisor) {
   PARAMO_ASSIGN_OR_RETURN(const auto words, UnmaskedSum(round, updates));
   divisor *= FixedPointScale(*round.settings().secure,
                              round.TotalWeight(v1::PHASE_SHARES));
   const bool wide = round.stored().low_bits() != 0;
   const double low_scale = std::exp2(round.stored().low_bits());
-  std::vector<double> sum(words.size() / round.Words(1));
+  std::vector<double> sum(parts.update_size);
   for (size_t i = 0; i < sum.size(); ++i) {
     const double low = wide ? ToSigned(words[sum.size() + i]) / low_scale : 0;
     sum[i] = (ToSigned(words[i]) + low) / divisor;
   }
+  if (!round.HasExcess()) return sum;
+  const ExcessDigits digits(round.size());
+  auto excess = std::span(words).subspan(round.Words(sum.size()));
+  ForEachIn(parts.statistics, sum, [&](double& value) {
+    value += digits.Join(excess.first<ExcessDigits::kWords>()) / divisor;
+    excess = excess.subspan(ExcessDigits::kWords);
+  });
   return sum;
 }
 
@@ -90,10 +99,11 @@ Reduced PrivateMean(const Round& round, const ModelParts& parts,
   const Settings& settings = round.settings();
   const PrivacySettings& privacy = *settings.privacy;
   PARAMO_ASSIGN_OR_RETURN(
-      auto sum, settings.secure ? SecureSum(round, updates, /*divisor=*/1)
-                                : ClippedSum(Select(updates, moving),
-                                             std::vector<double>(updates.size),
-                                             privacy.clip));
+      auto sum, settings.secure
+                    ? SecureSum(round, parts, updates, /*divisor=*/1)
+                    : ClippedSum(Select(updates, moving),
+                                 std::vector<double>(updates.size),
+                                 privacy.clip));
   AddGaussianNoise(round.stored().noise_seed(), privacy.noise * privacy.clip,
                    sum);
   for (double& value : sum) value /= settings.per_round;
@@ -125,7 +135,8 @@ Reduced Reduce(const Round& round, const ModelParts& parts,
   const ReducerSettings& reducer = settings.reducer;
   if (settings.privacy) return PrivateMean(round, parts, updates);
   if (settings.secure) {
-    return SecureSum(round, updates, round.TotalWeight(v1::PHASE_UPDATE));
+    return SecureSum(round, parts, updates,
+                     round.TotalWeight(v1::PHASE_UPDATE));
   }
   if (reducer.name == "median") return Median(updates);
   if (reducer.name == "trimmed_mean") {

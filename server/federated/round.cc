@@ -84,6 +84,22 @@ bool Round::AllExtended(int phase) const {
   });
 }
 
+bool Round::AsksForExcess() const {
+  return stored_.first_phase() == v1::PHASE_KEYS && !settings_.privacy &&
+         AllSetExcess(v1::PHASE_SHARES);
+}
+
+bool Round::HasExcess() const {
+  return AsksForExcess() && AllSetExcess(v1::PHASE_UPDATE);
+}
+
+bool Round::AllSetExcess(int phase) const {
+  return std::ranges::all_of(Survivors(phase), [&](size_t member) {
+    const v1::SiteContribution& given = contribution(member, phase);
+    return given.extended() && given.excess();
+  });
+}
+
 void Round::FillTask(size_t member, v1::RoundTask& task) const {
   task.set_phase(phase());
   task.set_round_id(id());
@@ -94,6 +110,7 @@ void Round::FillTask(size_t member, v1::RoundTask& task) const {
   if (phase() == v1::PHASE_UPDATE) {
     task.set_total_weight(TotalWeight(v1::PHASE_SHARES));
     task.set_low_bits(stored_.low_bits());
+    task.set_excess(AsksForExcess());
   }
   const MaskGraph ring = graph();
   for (size_t position = 0; position < ring.size(); ++position) {

@@ -1,6 +1,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/federated/excess.h"
 #include "common/federated/limits.h"
 #include "server/federated/aggregate.h"
 #include "server/federated/round_driver_internal.h"
@@ -198,9 +199,10 @@ absl::Status RoundDriver::Apply() {
     state_.KeepModel(parts_.size, settings_.ModelsKept(parts_.size));
     return absl::OkStatus();
   }
+  size_t words = round_->Words(parts_.update_size);
+  if (round_->HasExcess()) words += ExcessDigits::WordsFor(parts_);
   const Updates updates =
-      store_.Read(*round_, round_->Words(parts_.update_size),
-                  [this] { return state_.CheckCurrent(); });
+      store_.Read(*round_, words, [this] { return state_.CheckCurrent(); });
   PARAMO_ASSIGN_OR_RETURN(std::vector<double> update,
                           Aggregate(*round_, parts_, updates, state_.values));
   PARAMO_ASSIGN_OR_RETURN(state_.values,
@@ -316,7 +318,8 @@ absl::StatusOr<Verdict> RoundDriver::Receive(
   if (verdict != Reply::ACCEPTED || round_->phase() != v1::PHASE_UPDATE) {
     return verdict;
   }
-  const size_t words = round_->Words(parts_.update_size);
+  size_t words = round_->Words(parts_.update_size);
+  if (given.excess()) words += ExcessDigits::WordsFor(parts_);
   const size_t parameters =
       given.extended() ? words : round_->Words(parts_.base_size);
   if (request.parameters() != parameters) return Reply::MISSHAPEN;

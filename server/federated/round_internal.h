@@ -55,7 +55,13 @@ class Round {
   bool HasData() const;
   // Whether all survivors of the phase have set SiteContribution::extended.
   bool AllExtended(int phase) const;
-  // The stored length of an update of `values`.
+  // Whether the sites are asked for the excess of their statistics. Masks cancel
+  // only if all send it. Requires that PHASE_SHARES has ended.
+  bool AsksForExcess() const;
+  // Whether all updates have it. A coordinator of an earlier release, which
+  // does not ask for it, may have led a part of the phase.
+  bool HasExcess() const;
+  // The stored length of an update of `values`, without the excess.
   size_t Words(size_t values) const {
     return stored_.low_bits() == 0 ? values : 2 * values;
   }
@@ -75,6 +81,7 @@ class Round {
   absl::Status Advance();
 
  private:
+  bool AllSetExcess(int phase) const;
   bool HasValidShares(size_t member, int phase,
                       const v1::SiteContribution& given) const;
   size_t quorum() const {

@@ -1,5 +1,8 @@
 """Rounds, reducers, secure aggregation and privacy on a healthy cluster."""
 
+import tarfile
+from pathlib import Path
+
 import numpy as np
 import pytest
 from federated_support import Sites, random_updates
@@ -230,6 +233,58 @@ def test_values_beyond_the_secure_range_do_not_wrap(address, name, capfd):
         assert list(run.finish().warnings) == ["clipped_values"]
         assert_array_equal(run.model, [16, -16])
     assert "cut to secure.range" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("weights", [[1, 2, 3, 4], [1, 2, 3, 10_000]])
+def test_a_secure_sum_keeps_large_statistics(address, name, weights):
+    """The last site drops out, so the uneven weights need the low words."""
+    updates = np.array([[1e9, -1e4, 0.5], [3e9, 17, 0.25], [5, -3e4, -16],
+                        [7, 7, 7]])
+    with Sites(address, name, updates, weights, secure=True,
+               kinds={"0": "statistic"}) as run:
+        run.step()
+        run.step()
+        run.leave(3)
+        report = run.finish()
+        assert (report.aborted, report.warnings) == (0, {})
+        assert_allclose(run.model, np.average(updates[:3], 0, weights[:3]),
+                        rtol=1e-6)
+
+
+def test_a_statistic_beyond_the_excess_does_not_wrap(address, name):
+    with Sites(address, name, [[3e38, -3e38]] * 3, secure=True,
+               kinds={"0": "statistic"}) as run:
+        assert list(run.finish().warnings) == ["clipped_values"]
+        assert run.model[0] == -run.model[1] > 16 * 2.0**35
+
+
+def stored_checkpoint(cluster):
+    """Reads the header of federation "released" as release 0.3.0 does."""
+    table = cluster.table("federated.released.state")
+    (row,) = [row for batch in table.scan()
+              for key, row in zip(batch.keys, batch.values, strict=True)
+              if key % 2**20 == 2**19]
+    raw = row[1:].view(np.uint8).reshape(-1, 4)
+    assert not raw[:, 3].any()
+    return raw[:, :3].tobytes()[:int(row[0])]
+
+
+def test_the_state_table_has_the_format_of_release_0_3_0(cluster, address,
+                                                         tmp_path):
+    """That release ran the first round of this federation."""
+    compat = Path(__file__).parent.parent / "compat"
+    with tarfile.open(compat / "d2cd986c-federation.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    cluster.restore("done", tmp_path / "store")
+    released = stored_checkpoint(cluster)
+    with Sites(address, "released", [[2], [6]], rounds=2,
+               site_settings={"note": "abcdefg"}) as run:
+        run.finish()
+        assert (len(run.trained), run.model) == (2, [8])
+    for message in (released, stored_checkpoint(cluster)):
+        assert message.startswith(b"\x0a\x08released")
+        assert b"abcdefg" in message
+    assert stored_checkpoint(cluster) != released
 
 
 @pytest.mark.parametrize("secure", [False, True])

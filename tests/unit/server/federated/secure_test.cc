@@ -64,6 +64,8 @@ struct Cohort {
         if (!round.Awaits(i) || silent_from[i] == phase) continue;
         v1::SiteContribution out;
         out.set_weight(1);
+        out.set_extended(true);
+        out.set_excess(lacks_excess_in[i] != phase);
         PARAMO_RETURN_IF_ERROR(Respond(i, out));
         EXPECT_EQ(round.Check(i, phase, out), v1::UploadReply::ACCEPTED);
         round.Record(i, phase, out);
@@ -83,6 +85,7 @@ struct Cohort {
   Round round;
   std::vector<SecureRound> sites;
   std::map<size_t, int> silent_from;  // the phase, by member
+  std::map<size_t, int> lacks_excess_in;
   std::vector<float> masked;
   std::vector<uint32_t> expected = std::vector<uint32_t>(kWords);
 };
@@ -99,6 +102,17 @@ TEST(SecureAggregation, SumIsExactWithDropoutsInEveryPhase) {
     }
     ASSERT_EQ(cohort.Run(), absl::OkStatus());
     EXPECT_EQ(cohort.Sum().value(), cohort.expected);
+  }
+}
+
+TEST(SecureAggregation, ExcessCountsOnlyIfAllSitesSendIt) {
+  for (const int phase : {v1::PHASE_NONE, v1::PHASE_SHARES, v1::PHASE_UPDATE}) {
+    Cohort cohort(4);
+    cohort.lacks_excess_in[2] = phase;
+    ASSERT_TRUE(cohort.Run(v1::PHASE_SHARES).ok());
+    EXPECT_EQ(cohort.Task(0).excess(), phase != v1::PHASE_SHARES);
+    ASSERT_TRUE(cohort.Run().ok());
+    EXPECT_EQ(cohort.round.HasExcess(), phase == v1::PHASE_NONE);
   }
 }
 
