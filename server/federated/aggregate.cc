@@ -99,11 +99,11 @@ Reduced PrivateMean(const Round& round, const ModelParts& parts,
   const Settings& settings = round.settings();
   const PrivacySettings& privacy = *settings.privacy;
   PARAMO_ASSIGN_OR_RETURN(
-      auto sum, settings.secure
-                    ? SecureSum(round, parts, updates, /*divisor=*/1)
-                    : ClippedSum(Select(updates, moving),
-                                 std::vector<double>(updates.size),
-                                 privacy.clip));
+      auto sum,
+      settings.secure
+          ? SecureSum(round, parts, updates, /*divisor=*/1)
+          : ClippedSum(Select(updates, moving),
+                       std::vector<double>(updates.size), privacy.clip));
   AddGaussianNoise(round.stored().noise_seed(), privacy.noise * privacy.clip,
                    sum);
   for (double& value : sum) value /= settings.per_round;

@@ -55,8 +55,8 @@ class Round {
   bool HasData() const;
   // Whether all survivors of the phase have set SiteContribution::extended.
   bool AllExtended(int phase) const;
-  // Whether the sites are asked for the excess of their statistics. Masks cancel
-  // only if all send it. Requires that PHASE_SHARES has ended.
+  // Whether the sites are asked for the excess of their statistics. Masks
+  // cancel only if all send it. Requires that PHASE_SHARES has ended.
   bool AsksForExcess() const;
   // Whether all updates have it. A coordinator of an earlier release, which
   // does not ask for it, may have led a part of the phase.
