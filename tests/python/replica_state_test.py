@@ -291,9 +291,8 @@ def quiet_import(module):
 
 
 @placements
-@pytest.mark.filterwarnings("ignore:::pytorch_lightning")
-@pytest.mark.filterwarnings("ignore:optimizer.state is empty")
-def test_lightning_steps_a_scheduler_that_resumes(own, name, dense):
+def test_lightning_steps_a_scheduler_that_resumes(own, name, dense, recwarn):
+    """Lightning's own warnings depend on the machine."""
     lightning = quiet_import("pytorch_lightning")
 
     class Module(lightning.LightningModule):
@@ -321,6 +320,7 @@ def test_lightning_steps_a_scheduler_that_resumes(own, name, dense):
         if dense != "servers":
             paramo.torch.continue_run(name, own)
     assert module.bias.item() == -2 * (1 + 1 / 2 + 1 / 4 + 1 / 8)
+    assert not any("scheduler" in str(x.message) for x in recwarn)
 
 
 def train_accelerated(accelerator, model, optimizer, scheduler, loader):
