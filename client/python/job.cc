@@ -152,6 +152,9 @@ void BindJob(py::module_& module) {
           "first_clock",
           [](JobHandle& handle) { return handle.job()->first_clock(); })
       .def_property_readonly(
+          "has_data",
+          [](JobHandle& handle) { return handle.job()->spec().examples != 0; })
+      .def_property_readonly(
           "member", [](JobHandle& handle) { return handle.job()->member(); })
       .def_property_readonly("phase", [](JobHandle& handle) {
         return PhaseName(handle.job()->phase());

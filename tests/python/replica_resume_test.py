@@ -138,10 +138,9 @@ def test_another_lease_keeps_the_warning_about_later_tables(start, own, name):
     with pytest.raises(paramo.FailedPrecondition, match="live workers"):
         continue_run(name, own)
     die(worker[1])
-    with pytest.raises(paramo.SchemaMismatch, match="continue_run"):
-        start(True, lease=50)
-    continue_run(name, own)
-    with pytest.warns(DifferenceWarning, match="step 2, but the tables may"):
+    with pytest.warns(
+        DifferenceWarning, match="step 2, but the tables are at step 3"
+    ):
         start(True, lease=50)[1].close()
 
 

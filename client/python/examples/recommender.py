@@ -12,6 +12,7 @@ import os
 
 import torch
 from torch import Tensor, nn
+from torch.utils.data import DataLoader, Dataset
 
 import paramo
 import paramo.torch
@@ -39,10 +40,12 @@ def spread(numbers: Tensor) -> Tensor:
     return (numbers // GENRES * 48_271_133 * GENRES + numbers % GENRES) % ROWS
 
 
-def clicks(indices: Tensor) -> tuple[Tensor, Tensor]:
-    users = indices % USERS
-    choice = (indices // USERS * 7 + users // GENRES) % (ITEMS // GENRES)
-    return spread(users), spread(choice * GENRES + users % GENRES)
+class Clicks(Dataset[tuple[Tensor, Tensor]]):
+    def __getitem__(self, batch: list[int]) -> tuple[Tensor, Tensor]:
+        indices = torch.tensor(batch)
+        users = indices % USERS
+        choice = (indices // USERS * 7 + users // GENRES) % (ITEMS // GENRES)
+        return spread(users), spread(choice * GENRES + users % GENRES)
 
 
 def train(cluster: paramo.Cluster, examples: int) -> None:
@@ -57,22 +60,22 @@ def train(cluster: paramo.Cluster, examples: int) -> None:
         sync=paramo.BSP(),
         workers=int(os.getenv("WORLD_SIZE", "1")),
     ) as optimizer:
-        job = optimizer.job
-        assert job is not None
-        # The job remembers the trained examples, also through a restart.
-        for shard in job.shards(examples, batch=128):
-            users, items = clicks(torch.as_tensor(shard.indices).long())
-            loss = nn.functional.cross_entropy(
-                model(users, items), torch.arange(len(users))
-            )
-            optimizer.zero_grad()
-            loss.backward()
-            optimizer.step(examples=len(users), loss=loss)
-            if job.step % 100 == 0:
-                print(
-                    f"pid {os.getpid()}, step {job.step}: loss {loss:.2f}",
-                    flush=True,
+        sampler = paramo.torch.Sampler(examples, batch_size=128)
+        loader = DataLoader(Clicks(), sampler=sampler, batch_size=None)
+        # The model remembers the trained examples, also through a restart.
+        while optimizer.epoch < 1:
+            for users, items in optimizer.batches(optimizer.prefetch(loader)):
+                loss = nn.functional.cross_entropy(
+                    model(users, items), torch.arange(len(users))
                 )
+                optimizer.zero_grad()
+                loss.backward()
+                optimizer.step(examples=len(users), loss=loss)
+                if (step := optimizer.steps) % 100 == 0:
+                    print(
+                        f"pid {os.getpid()}, step {step}: loss {loss:.2f}",
+                        flush=True,
+                    )
 
 
 def serve(cluster: paramo.Cluster) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import warnings
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Iterable, Iterator, NamedTuple, Sized, TypeVar
@@ -80,6 +81,8 @@ class Job:
         self._batch: tuple[int, int] | None = None
         self._meter: StepMeter | None = None  # while it is a member
         self._local_steps = 0  # calls of report() since the last clock()
+        # Set by a PyTorch optimizer, whose model then keeps the data position.
+        self._feed: Callable[[Shards, Any], Iterator[Shard] | None] | None = None
         self._is_renewable = False  # its owner calls _renew after an expiry
         self._is_refused = False  # by a server, as no longer a member
         self._trace_dir = Path(trace_dir) if trace_dir else None
@@ -317,16 +320,17 @@ class Job:
                 f"{examples} examples in batches of {batch}, {epochs} epochs",
                 action=f"data of job {self.name}",
                 hint="each is a number from 1 on")
-        if self._core is not None:
-            if self._spec["examples"] or self._clock > self._core.first_clock:
-                raise FailedPrecondition(
-                    f"job {self.name!r} has already begun",
-                    action=f"data of job {self.name}",
-                    hint="call shards() once, before the job's first clock(); "
-                    "use epochs= for several passes")
-            self._core.set_data(examples, batch, epochs)
-        self._spec.update(examples=examples, batch=batch, epochs=epochs)
-        return Shards(self, examples, batch, epochs, seed)
+        if self._core is not None and (self._spec["examples"] or (
+                self._feed is None and self._clock > self._core.first_clock)):
+            raise FailedPrecondition(
+                f"job {self.name!r} has already begun",
+                action=f"data of job {self.name}",
+                hint="call shards() once, before the job's first clock(); "
+                "use epochs= for several passes")
+        shards = Shards(self, examples, batch, epochs, seed)
+        if self._feed is None:
+            shards._lease()
+        return shards
 
     def _data_shards(self) -> Iterator[int]:
         core = self._joined()
@@ -377,8 +381,20 @@ class Shards:
         return -(-total // int(self._job._spec["workers"]))
 
     def __iter__(self) -> Iterator[Shard]:
-        for number in self._job._data_shards():
-            yield self._begin(number)
+        feed = self._job._feed
+        if feed and (fed := feed(self, self)) is not None:
+            return fed
+        if not self._job._spec["examples"]:
+            self._lease()
+        return (self._begin(number) for number in self._job._data_shards())
+
+    def _lease(self) -> None:
+        """Lets the coordinator keep the position."""
+        job = self._job
+        if job._core is not None:
+            job._core.set_data(self._examples, self._batch, self._epochs)
+        job._spec.update(examples=self._examples, batch=self._batch,
+                         epochs=self._epochs)
 
     @property
     def _per_epoch(self) -> int:
@@ -386,12 +402,16 @@ class Shards:
 
     def _begin(self, number: int) -> Shard:
         epoch, at = divmod(number, self._per_epoch)
+        return self._at(epoch, slice(at * self._batch, (at + 1) * self._batch),
+                        number)
+
+    def _at(self, epoch: int, positions: Any, number: int) -> Shard:
         if self._order is None or epoch != self._order_epoch:
             generator = np.random.Generator(np.random.PCG64([self._seed,
                                                              epoch]))
             self._order = generator.permutation(self._examples)
             self._order_epoch = epoch
-        indices = self._order[at * self._batch:(at + 1) * self._batch]
+        indices = self._order[positions]
         self._job._position = number << 32 | 1
         self._job._examples = len(indices)
         return Shard(epoch, number, indices)

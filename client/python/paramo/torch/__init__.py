@@ -7,6 +7,8 @@ from paramo.torch.allreduce.hybrid import HybridOptimizer
 from paramo.torch.allreduce.replicated import ReplicatedOptimizer, replicate
 from paramo.torch.allreduce.run import continue_run, reset_run
 from paramo.torch.convert import distribute
+from paramo.torch.data.sampler import Sampler
+from paramo.torch.data.stream import Stream
 from paramo.torch.gossip import Gossip
 from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
@@ -17,5 +19,5 @@ from paramo.torch.table.embedding import Embedding, EmbeddingBag
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
-           "attach", "continue_run", "distribute", "prefetch", "replicate",
-           "reset_run"]
+           "Sampler", "Stream", "attach", "continue_run", "distribute",
+           "prefetch", "replicate", "reset_run"]

@@ -21,6 +21,8 @@ class Registry:
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users: weakref.WeakKeyDictionary[Job, int] = (
             weakref.WeakKeyDictionary())
+        # Adds the data position to every step, once an optimizer takes batches.
+        self.pushes: Any = None
         # Set by a hybrid optimizer, whose workers meet through their group.
         self.before_assign: Callable[[], bool] | None = None
 

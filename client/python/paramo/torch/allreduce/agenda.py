@@ -16,21 +16,24 @@ class Kind(enum.IntEnum):
 
     JOIN = 0  # the state, at the beginning of a step; nothing unless `is_first`
     FINISH = 1  # the end of the run
-    EPOCH = 2  # the end of the epoch
-    STEP = 3  # the pushes of a hybrid step
-    GRADIENTS = 4
-    START = 5  # nothing; it is at the beginning of a step
-    ROWS = 6  # the peers' row gradients
-    MEAN = 7  # the peers' values
-    MEET = 8  # the arrival of the peers
+    IDLE = 2  # any one round, because it has no batch
+    EPOCH = 3  # the end of the epoch
+    STEP = 4  # the pushes of a hybrid step
+    GRADIENTS = 5
+    START = 6  # nothing; it is at the beginning of a step
+    ROWS = 7  # the peers' row gradients
+    MEAN = 8  # the peers' values
+    MEET = 9  # the arrival of the peers
+    LEDGER = 10  # a change to the ledger of the data
     # Rounds that no member asks for, and that come before the one it wants.
-    ADMIT = 9  # copies the state to the joiners
-    SCHEDULE = 10  # copies the learning rates, because they differ
-    RENEW = 11  # members whose job has given up on them join it again
-    AWAY = 12  # does nothing, because a member's thread waits in another run
+    ADMIT = 11  # copies the state to the joiners
+    SCHEDULE = 12  # copies the learning rates, because they differ
+    RENEW = 13  # members whose job has given up on them join it again
+    AWAY = 14  # does nothing, because a member's thread waits in another run
 
 
 EXPIRED = -1  # the clock of a member that has to join its job again
+MARKS_BYTES = 64  # four pairs of a claim and an offset
 
 
 class Header(NamedTuple):
@@ -43,9 +46,14 @@ class Header(NamedTuple):
     joined_in: int  # the generation in which it first had the state
     clock: int  # of its job, if it has one
     weight: float
-    checksum: int  # of its learning rates; for STEP, of its gradients
+    # Of its learning rates; for STEP, of its gradients; for IDLE, 1 + the epoch
+    # that it knows to be unfinished, or 0.
+    checksum: int
     weights_checksum: int  # of a sample of its parameters
-    size: int  # of the bytes that it has for ROWS or MEAN
+    size: int  # of the bytes that it has for the round's body
+    identity: int  # under which it owns lanes of the data
+    stop: int  # see `preemption.level`
+    marks: bytes  # of the batches in its gradients
     flags: bytes  # the parameters that it trains, and the buffers it changed
 
     def pack(self) -> NDArray[np.uint8]:
@@ -57,7 +65,7 @@ class Header(NamedTuple):
         return Header._make((*_FIXED.unpack_from(data), data[_FIXED.size :]))
 
 
-_FIXED = struct.Struct("<B??qqqdIIq")
+_FIXED = struct.Struct(f"<B??qqqdIIqqB{MARKS_BYTES}s")
 
 
 class Agenda:
@@ -96,6 +104,8 @@ class Agenda:
                 for rank, standing in enumerate(standings)
                 if standing < standings[self.root] and rank not in joiners
             ]
+            if self.kind == Kind.IDLE:  # no step may come for a long time
+                self.behind += admitted
         elif admitted and all(header.is_first for header in asking):
             self.kind, self.behind = Kind.ADMIT, admitted
         elif self.kind == Kind.GRADIENTS and in_lockstep:

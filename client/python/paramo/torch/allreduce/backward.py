@@ -25,6 +25,7 @@ class BackwardHooks:
         weight: of this worker's gradients.
         is_paused: backward passes only accumulate.
         is_counted: the last round included this worker's gradients.
+        is_reduced: the gradients are the workers' mean.
         is_first: there was no round since the last step.
         gradients: counts those that backward passes have produced.
     """
@@ -33,7 +34,7 @@ class BackwardHooks:
         self._member, self._buckets = member, member.buckets
         self.weight, self.is_paused, self.is_counted = 1.0, False, True
         self.is_first, self.gradients = True, 0
-        self._is_reduced = False
+        self.is_reduced = False
         self._overlaps = True
         self._in_pass = self._pass_overlaps = False
         self._thread = ThreadPoolExecutor(1, "paramo-reduce")
@@ -54,17 +55,19 @@ class BackwardHooks:
     def before_step(self) -> None:
         """Reduces the gradients, unless the last backward pass has."""
         self.cancel()
-        if not self._is_reduced:
+        if not self.is_reduced:
             self.reduce()
 
     def after_step(self) -> None:
-        self.weight, self.is_first, self._is_reduced = 1.0, True, False
+        self.weight, self.is_first, self.is_reduced = 1.0, True, False
         self._member.seat.after_step()
 
     def reduce(self, agenda: Agenda | None = None) -> None:
         outcome = self._member.perform(self._request(), agenda)
-        self.is_counted = outcome is not None and outcome.agenda.share > 0
-        self.is_first, self._is_reduced = False, True
+        self.is_counted = outcome is not None and (
+            outcome.agenda.share > 0 or self._member.tally.offered.is_replay
+        )
+        self.is_first, self.is_reduced = False, True
 
     def cancel(self) -> None:
         """Abandons the round of a backward pass that raised an error."""
@@ -83,7 +86,7 @@ class BackwardHooks:
         return Request(Kind.GRADIENTS, self.is_first, self.weight)
 
     def _on_gradient(self, index: int, _: Tensor) -> None:
-        self._is_reduced = False
+        self.is_reduced = False
         self.gradients += 1
         if self.is_paused:
             return

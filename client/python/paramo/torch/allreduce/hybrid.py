@@ -17,11 +17,12 @@ from paramo.errors import FailedPrecondition
 from paramo.job import Job
 from paramo.rules import BSP, Sync
 from paramo.torch.allreduce.agenda import Agenda, Kind
+from paramo.torch.allreduce.batches import Batches, HybridBatches
 from paramo.torch.allreduce.hybrid_run import HybridRun
 from paramo.torch.allreduce.loop_checks import read_ahead_error
 from paramo.torch.allreduce.member import Request
-from paramo.torch.allreduce.replica import POSITION
 from paramo.torch.allreduce.replicated import ReplicatedOptimizer
+from paramo.torch.data.position import without_position
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import extras
 from paramo.torch.model.values import decode, encode
@@ -49,6 +50,7 @@ class HybridOptimizer(ReplicatedOptimizer):
     """
 
     _run: HybridRun
+    _batches: HybridBatches
 
     def __init__(
         self,
@@ -107,8 +109,8 @@ class HybridOptimizer(ReplicatedOptimizer):
         self._check_open()
         if self._run.job._spec["examples"]:
             raise invalid(
-                "in job.shards(), a worker without data would block the others",
-                "loop over optimizer.batches(loader)",
+                "job.shards() needs servers of release 0.4.0 in the hybrid",
+                "upgrade them, or loop over optimizer.batches(loader)",
             )
         if closure is not None and not callable(closure):
             closure, examples = None, closure
@@ -129,10 +131,12 @@ class HybridOptimizer(ReplicatedOptimizer):
                 _round_weight(weight),
                 result if loss is None else loss,
                 lambda: self._end_step(is_finite, examples),
+                counts=not self._member.tally.offered.is_void,
             )
         finally:
             self._checks.is_pushing = False
         self._run.save_early()
+        self._stop.after_step()
         return result
 
     def prefetch(
@@ -146,7 +150,7 @@ class HybridOptimizer(ReplicatedOptimizer):
 
         It goes inside `batches`: `batches(prefetch(loader))`.
         """
-        if getattr(loader, "gi_code", None) is self._batches.__code__:
+        if getattr(loader, "gi_code", None) is Batches.run.__code__:
             raise read_ahead_error()
         return self._pipeline.prefetch(loader, staleness, keys)
 
@@ -163,12 +167,16 @@ class HybridOptimizer(ReplicatedOptimizer):
         """
         self._backward.before_step()
         weight = self._backward.weight if self._backward.is_counted else 0
+        marks = self._pipeline.share_marks() if weight else []
         own = self._pipeline.gradients() if weight else {}
-        request = Request(Kind.ROWS, weight=weight, data=encode(own))
+        request = Request(Kind.ROWS, weight=weight, data=encode((own, marks)))
         if outcome := self._perform(request):
             ranks, agenda = list(map(decode, outcome.parts)), outcome.agenda
             weights = [agenda.headers[x].weight for x in agenda.ranks]
             self._pipeline.set_mean(ranks, weights)
+
+    def _make_batches(self, *options: Any) -> HybridBatches:
+        return HybridBatches(self, *options)
 
     def _takes_loads(self) -> bool:
         return bool(self._checks.steps) or not self._joined_at
@@ -177,10 +185,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         return self._pipeline.save_moments()
 
     def _load_moments(self, state_dict: dict[str, Any]) -> None:
-        first, *others = state_dict["param_groups"]
-        first = {key: x for key, x in first.items() if key != POSITION}
-        moments = {**state_dict, "param_groups": [first, *others]}
-        if not self._pipeline.is_just_saved(moments):
+        if not self._pipeline.is_just_saved(without_position(state_dict)):
             self._pipeline.load_moments(state_dict)
 
     def _make_run(

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from paramo.errors import Cancelled, FailedPrecondition, SchemaMismatch
+from paramo.errors import Cancelled, FailedPrecondition
 from paramo.group import Group
 from paramo.job import Job
 from paramo.rules import BSP
+from paramo.torch import peers
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.run import Run, Save, steps_of
 from paramo.torch.messages import warn, warn_resumed
@@ -50,6 +51,7 @@ class HybridRun(Run):
         self._tables, self._is_scaled = tables, is_scaled
         self._job_options: dict[str, Any] = {}
         self.is_finished = False
+        self.session: Callable[[], int] | None = None  # once it takes batches
 
     def join(self, signature: str, options: Mapping[str, Any]) -> Group:
         lease = options.get("lease", _JOB_LEASE)
@@ -77,7 +79,7 @@ class HybridRun(Run):
         ).__enter__()
         self.job._is_renewable = True
         try:
-            self._join_job()
+            peers.join(self.job)
             yield
         finally:
             if self.is_finished:
@@ -89,6 +91,10 @@ class HybridRun(Run):
     @property
     def clock(self) -> int:
         return self.job.step
+
+    @property
+    def identity(self) -> int:
+        return self.session() if self.session else -1 - self.job.rank
 
     def advance(self, clock: int) -> None:
         job = self.job
@@ -120,6 +126,7 @@ class HybridRun(Run):
 
     def lead(self) -> None:
         model, phase = self._model, self._store.phase()
+        self._start_job()
         with self._outside_job():
             action, saved = self._begin()
             if action.keeps:
@@ -172,17 +179,16 @@ class HybridRun(Run):
             done.set()
             thread.join()
 
-    def _join_job(self) -> None:
-        try:
-            self.job._joined()
-        except SchemaMismatch as error:
-            if " differs: " in error.message:
-                error.message = error.message.partition("; choose")[0]
-                error.hint = (
-                    "to change workers= or lease=, stop all workers and call "
-                    + self._call("continue_run")
-                )
-            raise
+    def _start_job(self) -> None:
+        """The group has stopped waiting for missing workers, so the job must.
+
+        It starts once all its ranks have joined, even if some leave at once.
+        """
+        with contextlib.ExitStack() as stack:
+            for _ in range(self._job_options["workers"] - self._group.size):
+                with contextlib.suppress(FailedPrecondition):  # a worker came
+                    stand_in = self._cluster._core.join(self.job._spec)
+                    stack.callback(stand_in.leave, "")
 
     def _has_steps(self) -> bool:
         return bool(self.job._core.first_clock)

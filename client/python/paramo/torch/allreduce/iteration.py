@@ -10,7 +10,8 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 from torch.utils._pytree import tree_leaves
 
-from paramo.torch.allreduce.replica import Position, Replica
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.data.position import Position
 
 
 class Iteration:

@@ -17,8 +17,10 @@ from paramo.torch.allreduce.rounds import Bytes, Rounds
 from paramo.torch.allreduce.run import Run
 from paramo.torch.allreduce.shared_buffers import SharedBuffers
 from paramo.torch.allreduce.siblings import Seat
+from paramo.torch.allreduce.tally import Tally
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model.values import decode
+from paramo.torch.step import preemption
 
 
 class Request(NamedTuple):
@@ -29,6 +31,7 @@ class Request(NamedTuple):
     weight: float = 1.0
     checksum: int = 0
     data: bytes = b""
+    is_outdated: bool = False  # its gradients belong to an earlier state
 
 
 class Outcome(NamedTuple):
@@ -60,7 +63,13 @@ class Member:
         self._rounds = Rounds(group, self._parameters + 1)
         self._is_new = True  # it has never had the group's state
         self._joined_in = 0
+        self.is_late = False  # it has joined peers that were already training
         self.seat = Seat(run.status.name, self)
+        self.tally = Tally(replica)
+
+    @property
+    def identity(self) -> int:
+        return self._run.identity
 
     @property
     def is_current(self) -> bool:
@@ -112,12 +121,20 @@ class Member:
                 self.buckets.reset()
             if agenda and trailer is not None:
                 self._apply(agenda, parts, trailer)
-                if agenda.kind == request.kind and agenda.rank in agenda.ranks:
+                if request.kind == Kind.IDLE or (
+                    agenda.kind == request.kind and agenda.rank in agenda.ranks
+                ):
                     return Outcome(agenda, parts)
-                if agenda.rank in agenda.behind:  # its gradients are outdated
-                    request = request._replace(weight=0.0)
+                if agenda.rank in agenda.behind:
+                    request = request._replace(weight=0.0, is_outdated=True)
             agenda = None
         return None
+
+    def sit_out(self, is_first: bool, checksum: int) -> Agenda:
+        """Takes part in one round without a request of its own."""
+        outcome = self.perform(Request(Kind.IDLE, is_first, checksum=checksum))
+        assert outcome is not None
+        return outcome.agenda
 
     def attend(self, sits_out: bool) -> Kind:
         """Takes part in one round for a thread that waits in another run.
@@ -169,11 +186,16 @@ class Member:
 
     def header(self, request: Request) -> Header:
         kind, checksum = self._kind(request), request.checksum
-        weight = request.weight
+        weight, size, marks = request.weight, len(request.data), b""
         flags, weights = bytes(self._parameters + len(self._buffers)), 0
         if kind == Kind.GRADIENTS:
-            if self.seat.has_outdated_sibling():
-                weight = 0.0  # the gradients may depend on that run's model
+            # The gradients may depend on the model of an outdated sibling.
+            marks = self.tally.offer(
+                request.is_outdated or self.seat.has_outdated_sibling()
+            )
+            size = len(self.tally.extra)
+            if self.tally.offered.is_void or self.tally.offered.is_replay:
+                weight = 0.0
             flags = self.buckets.trained() + self._buffers.changed()
             groups = self._replica.optimizer.param_groups
             rates = [float(group.get("lr") or 0) for group in groups]
@@ -189,7 +211,10 @@ class Member:
             weight,
             checksum,
             weights,
-            len(request.data),
+            size,
+            self.identity,
+            preemption.level(),
+            marks,
             flags,
         )
 
@@ -238,6 +263,8 @@ class Member:
             self._is_new = False
             self._run.lead()
         elif self.is_current and not was_current:
+            self.tally.note_state()
+            steps = self._run.load_newer_save()
             warn(f"the workers that were ahead are gone; back to step {steps}")
         return trailer
 
@@ -258,10 +285,13 @@ class Member:
             if changed := len(self._buffers):
                 shares = agenda.flags()[:, -changed:].T * agenda.shares
                 self._buffers.exchange(self.group, shares)
+            if any(agenda.headers[rank].size for rank in agenda.ranks):
+                is_own = agenda.rank in agenda.ranks
+                return self._gather(agenda, self.tally.extra * is_own)
         elif kind in (Kind.ROWS, Kind.MEAN):
-            sizes = np.array([header.size for header in agenda.headers])
-            parts = self._rounds.gather(data, sizes)
-            return [parts[rank] for rank in agenda.ranks]
+            return self._gather(agenda, data)
+        elif kind == Kind.LEDGER:
+            return self._rounds.broadcast([data * is_root], agenda.root)
         elif kind == Kind.SCHEDULE:
             own = self._replica.save_schedule() if is_root else b""
             return self._rounds.broadcast([own], agenda.root)
@@ -272,6 +302,11 @@ class Member:
         in_step = kind == Kind.ADMIT
         state = self._replica.save(in_step) if is_root else [b"", b""]
         return self._rounds.broadcast(state, agenda.root)
+
+    def _gather(self, agenda: Agenda, data: bytes) -> list[Bytes]:
+        sizes = np.array([header.size for header in agenda.headers])
+        parts = self._rounds.gather(data, sizes)
+        return [parts[rank] for rank in agenda.ranks]
 
     def _trailer(self, agenda: Agenda) -> bytes:
         if agenda.kind == Kind.GRADIENTS and agenda.share:
@@ -286,7 +321,8 @@ class Member:
         if rank in agenda.behind:
             self._replica.load(*map(decode, parts))
             if self._is_new:
-                self.seat.is_late = agenda.headers[agenda.root].joined_in > 0
+                self.is_late = agenda.headers[agenda.root].joined_in > 0
+                self.seat.is_late = self.is_late
             self._rounds.is_current, self._is_new = True, False
         elif kind == Kind.FINISH and own.kind == Kind.JOIN:
             raise self._run.status.refusal()
@@ -299,6 +335,7 @@ class Member:
             )
         elif kind == own.kind and own.is_first:
             self._run.at_boundary(rank == agenda.root)
+        self.tally.note_round(agenda, parts)
         if kind == Kind.GRADIENTS:
             self._run.is_leader = rank == agenda.root
             self._rounds.is_current = rank in agenda.ranks

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import zlib
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any
 
 from torch import Tensor, nn
@@ -13,6 +13,7 @@ from torch.optim import Optimizer
 
 from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce.buckets import Buckets
+from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
 from paramo.torch.model.extras import check as check_extra
 from paramo.torch.model.parts import DenseTensors
@@ -20,33 +21,6 @@ from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor.gradient import sample
-
-POSITION = "paramo_position"  # a key of the first parameter group
-
-
-@dataclass
-class Position:
-    """The position of a run."""
-
-    steps: int = 0
-    epoch: int = 0
-    batch: int = 0  # of this epoch, up to the last step
-    knows_epoch: bool = True
-
-    def add_to(self, state_dict: dict[str, Any]) -> dict[str, Any]:
-        """Adds itself to an optimizer's state, where any optimizer keeps it."""
-        known = (self.epoch, self.batch) if self.knows_epoch else ()
-        state_dict["param_groups"][0][POSITION] = (self.steps, *known)
-        return state_dict
-
-    @staticmethod
-    def found_in(groups: list[dict[str, Any]]) -> Position | None:
-        """Reverses `add_to`, given the parameter groups."""
-        if not groups or POSITION not in groups[0]:
-            return None
-        steps, *known = map(int, groups[0][POSITION])
-        epoch, batch = known or (0, 0)
-        return Position(steps, epoch, batch, bool(known))
 
 
 class Replica:

@@ -6,9 +6,10 @@ import contextlib
 import functools
 import math
 import numbers
+import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -19,20 +20,23 @@ from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.torch import ddp
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.backward import BackwardHooks
+from paramo.torch.allreduce.batches import Batches
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.allreduce.local_steps import LocalSteps, Outer
 from paramo.torch.allreduce.loop_checks import LoopChecks
 from paramo.torch.allreduce.member import Member, Outcome, Request
-from paramo.torch.allreduce.replica import POSITION, Position, Replica
+from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.run import Run, check_group_options
+from paramo.torch.allreduce.stop import Stop
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.position import POSITION, Position
 from paramo.torch.messages import check_count, check_existing, invalid, warn
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import default_cluster
-from paramo.torch.step import accelerated
+from paramo.torch.step import accelerated, preemption
 from paramo.torch.table.rows import by_handle
 
-T = TypeVar("T")
 
 
 class ReplicatedOptimizer(Optimizer):
@@ -125,7 +129,6 @@ class ReplicatedOptimizer(Optimizer):
         if local_steps is not None:
             self._local = LocalSteps(replica.parameters, local_steps, outer)
             replica.extras.append(self._local)
-        self._unstepped = 0  # batches since the last step
         self._joined_at = 0  # the run's steps then
         self._is_stepping = False
         self._checks = LoopChecks()
@@ -169,6 +172,12 @@ class ReplicatedOptimizer(Optimizer):
                 self._member, [] if self._local else replica.parameters
             )
             cleanup.callback(self._backward.close)
+            rank = network.get("rank", os.getenv("RANK", ""))
+            self._batches = self._make_batches(
+                workers, int(rank) if str(rank).isdecimal() else None, existing == "adapt"
+            )
+            self._stop = Stop(self)
+            cleanup.callback(self._stop.close)
             hook = optimizer.register_step_pre_hook(self._refuse_own_step)
             cleanup.callback(hook.remove)
             for index, other in enumerate(listed):
@@ -222,14 +231,13 @@ class ReplicatedOptimizer(Optimizer):
         finally:
             self._backward.is_paused = before
 
-    def batches(self, loader: Iterable[T]) -> Iterator[T]:
-        """Yields one epoch of this worker's batches.
+    def batches(self, loader: Iterable[Any], *, accumulate: int | None = None) -> Iterator[Any]:
+        """Yields this worker's batches of the rest of the current epoch.
 
-        The workers' loaders may differ in length: at its end, a worker waits
-        for the others and takes their state. A worker that joins skips as many
-        batches as the run has done in this epoch. `break` ends the epoch
-        without waiting. Nothing may read ahead of the result, so put any
-        prefetching inside `loader`.
+        See `DistributedOptimizer.batches`. A worker without batches waits for
+        the others and takes their state. For a loader that has neither a
+        `Sampler` nor a `state_dict`, the run only counts batches: a worker that
+        joins skips as many as the others have done in this epoch.
         """
         if not self._replica.progress.knows_epoch:
             self._replica.progress.knows_epoch = True
@@ -238,7 +246,12 @@ class ReplicatedOptimizer(Optimizer):
                 "counts epochs from 0. Pass epoch= with steps=, or save the "
                 "state_dict of the optimizer that Paramo returned"
             )
-        return self._batches(loader, threading.get_ident())
+        loop = Loop(loader, accumulate, self._replica.progress.batch)
+        return self._batches.run(loop, threading.get_ident())
+
+    def position(self) -> dict[str, Any]:
+        """As `DistributedOptimizer.position`."""
+        return self._batches.feed.position()
 
     def mean(self, value: Any, examples: float = 1) -> Any:
         """Averages a metric over the workers that call this at the same point.
@@ -274,8 +287,10 @@ class ReplicatedOptimizer(Optimizer):
         self._count_step()
         if self._local:
             self._local.after_step(self._member, weight)
+            self._member.tally.note_step()
         else:
             self._run.save_early()
+        self._stop.after_step()
         return result
 
     def zero_grad(self, set_to_none: bool = True) -> None:
@@ -293,7 +308,8 @@ class ReplicatedOptimizer(Optimizer):
         The wrapped optimizer loads it too, and hands the position on when it
         is wrapped again. In the hybrid it includes the tables' moments.
         """
-        return self._replica.progress.add_to(self._save_moments())
+        ledger = self._batches.feed.current()
+        return self._replica.progress.add_to(self._save_moments(), ledger)
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """All workers load the same state. The position never moves back."""
@@ -302,6 +318,7 @@ class ReplicatedOptimizer(Optimizer):
         if found := Position.found_in(state_dict["param_groups"]):
             if found.steps > self.steps and self._takes_loads():
                 self._replica.progress = found
+                self._batches.load(found.data)
             elif found.steps != self.steps and not self._checks.steps:
                 warn(
                     f"the run stays at step {self.steps}, but the loaded state "
@@ -310,6 +327,7 @@ class ReplicatedOptimizer(Optimizer):
 
     def checkpoint(self) -> None:
         """Saves the state in the cluster. Any workers call it between steps."""
+        self._batches.feed.record()
         if outcome := self._perform(Request(Kind.MEET)):
             self._run.residuals.save()
             if outcome.agenda.rank == outcome.agenda.root:
@@ -330,7 +348,8 @@ class ReplicatedOptimizer(Optimizer):
         """
         cleanup, self._cleanup = self._cleanup, None
         if cleanup is not None:
-            with cleanup:
+            with contextlib.ExitStack() as last, cleanup:
+                last.callback(preemption.forget, self)
                 local = self._local
                 if self._member.is_current and not (local and local.is_torn):
                     if self._backward.is_first:
@@ -374,7 +393,29 @@ class ReplicatedOptimizer(Optimizer):
     def _start(self, cleanup: contextlib.ExitStack) -> None:
         self._member.start()
 
+    def _make_batches(self, *options: Any) -> Batches:
+        return Batches(self, *options)
+
+    @property
+    def _is_open(self) -> bool:
+        return self._cleanup is not None
+
+    def _save_for_exit(self) -> None:
+        if self._is_open:
+            self._end_period()
+            self.checkpoint()
+
+    def _leave_for_exit(self) -> None:
+        self.leave()
+
+    def _end_period(self) -> None:
+        if self._local:
+            self._local.synchronize(self._member)
+            self._member.tally.note_step()
+
     def _finish(self) -> None:
+        self._end_period()
+        self._batches.feed.record()
         self._wait_for(Kind.FINISH)
 
     def _takes_loads(self) -> bool:
@@ -385,36 +426,6 @@ class ReplicatedOptimizer(Optimizer):
 
     def _load_moments(self, state_dict: dict[str, Any]) -> None:
         self.optimizer.load_state_dict(state_dict)
-
-    def _batches(self, loader: Iterable[T], thread: int) -> Iterator[T]:
-        checks, epoch, self._unstepped = self._checks, self.epoch, 0
-        work, skipped_first = (self._backward.gradients, checks.steps), False
-        checks.before_read(thread, skipped_first)
-        self._run.iteration.settle()
-        checks.is_in_epoch = True
-        try:
-            for index, batch in enumerate(loader):
-                if self.epoch != epoch:  # the others went on without it
-                    break
-                if index < self._replica.progress.batch + self._unstepped:
-                    continue
-                self._unstepped += 1
-                yield batch
-                if work == (self._backward.gradients, checks.steps):
-                    skipped_first = not self._local  # it counts no gradients
-                checks.before_read(thread, skipped_first)
-                self._run.iteration.settle()
-                if self._cleanup is not None and not self._local:
-                    self._run.save_early()
-        except GeneratorExit:
-            if self._cleanup is not None:
-                self._end_epoch()
-            raise
-        finally:
-            checks.is_in_epoch = False
-        if self.epoch == epoch:
-            self._wait_for(Kind.EPOCH)
-            self._end_epoch()
 
     def _watch(
         self, other: Optimizer, index: int, cleanup: contextlib.ExitStack
@@ -435,8 +446,7 @@ class ReplicatedOptimizer(Optimizer):
 
     def _wait_for(self, kind: Kind) -> None:
         if self._cleanup is not None:
-            if self._local:
-                self._local.synchronize(self._member)
+            self._end_period()
             self._perform(Request(kind))
 
     def _averaged(self, closure: Callable[[], Any]) -> Callable[[], Any]:
@@ -478,17 +488,13 @@ class ReplicatedOptimizer(Optimizer):
     def _count_step(self) -> None:
         if self._member.is_current:
             self._replica.progress.steps += 1
-            self._replica.progress.batch += self._unstepped
-        self._unstepped = 0
+            self._member.tally.note_step()
+        self._batches.after_step()
         self._backward.after_step()
         self._run.end_step()
         self._checks.after_step()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = True
-
-    def _end_epoch(self) -> None:
-        self._run.iteration.end_epoch()
-        self._unstepped = 0
 
     def _check_open(self) -> None:
         if self._cleanup is None:

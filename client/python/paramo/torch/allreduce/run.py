@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import secrets
 import time
 import zlib
 from collections.abc import Callable, Mapping
@@ -24,8 +25,10 @@ from paramo.group import Group
 from paramo.model_state import difference
 from paramo.torch.allreduce import siblings
 from paramo.torch.allreduce.iteration import Iteration
-from paramo.torch.allreduce.replica import Position, Replica
+from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.residuals import Residuals
+from paramo.torch.data.position import Position
+from paramo.torch.data.stored import RECORD, StoredKeeper
 from paramo.torch.messages import check_count, invalid, warn
 from paramo.torch.model import checks
 from paramo.torch.model.adapt import Adaptation
@@ -36,6 +39,7 @@ from paramo.torch.model.values import decode
 from paramo.torch.names import drop_table, table_name
 from paramo.torch.registry import default_cluster
 from paramo.torch.servers.naming import positional_tensors
+from paramo.torch.step import preemption
 
 _GROUP_OPTIONS = {"rank", "lease", "listen", "advertise", "insecure_listen"}
 _POLL_SECONDS = 1.0
@@ -161,6 +165,7 @@ class Run:
         self.iteration = Iteration(replica, bool(checkpoint_steps))
         self.residuals = Residuals(model.store, replica)
         self.is_leader = False
+        self._identity = secrets.randbits(62)
         self._has_moments = False  # of a save in the cluster
         self._step_clock = 0  # before this step's pushes
         self._early: list[int] = []  # checksums of a save since the last step
@@ -208,6 +213,11 @@ class Run:
         """The job's clock; without a job, the steps."""
         return self._replica.progress.steps
 
+    @property
+    def identity(self) -> int:
+        """The name under which this member owns lanes of the data."""
+        return self._identity
+
     def advance(self, clock: int) -> None:
         """Ends the job's steps below `clock`, without waiting for peers."""
 
@@ -236,7 +246,20 @@ class Run:
             self._load(saved)
         elif action.keeps and not saved:
             self._load_values()
+        if self._existing == "adapt" and not self._replica.progress.data:
+            self._take_stored_position()
         self._end_start(action)
+
+    def load_newer_save(self) -> int:
+        """For a member that sat out steps of peers that are now gone.
+
+        Returns the steps of the state that it then has.
+        """
+        with contextlib.suppress(DeadlineExceeded, Unavailable):
+            saved = self._read()
+            if saved and steps_of(saved) > self._replica.progress.steps:
+                self._replica.load(saved[0], saved[1])
+        return self._replica.progress.steps
 
     def at_boundary(self, is_leader: bool) -> None:
         """Called when the replica has the state with which a step begins."""
@@ -281,8 +304,7 @@ class Run:
         """
         replica = self._replica
         if not (
-            self._checkpoint_steps
-            and self.is_leader
+            ((self._checkpoint_steps and self.is_leader) or preemption.is_exiting())
             and self.iteration.is_complete()
             and not self._cluster.closed
             and all(p.isfinite().all() for p in replica.parameters)
@@ -437,9 +459,19 @@ class Run:
             replica.progress = Position(**position)
             self.save()  # only a save is checked against the next program
 
+    def _take_stored_position(self) -> None:
+        """Continues the data of a run that had tables."""
+        keeper = StoredKeeper(None, self._model)
+        if (ledger := keeper.read()).data:
+            keeper.fold(ledger, ledger.lanes)
+            progress = self._replica.progress
+            progress.epoch, progress.data = ledger.epoch, ledger.released().encode()
+
     def _write(self, parts: list[bytes], clock: int) -> None:
-        steps = self._replica.progress.steps
-        self._store.save_replica(parts, clock=clock, step=steps)
+        progress, records = self._replica.progress, {}
+        if progress.data:  # for a successor with another placement
+            records[RECORD] = progress.ledger().encode().encode()
+        self._store.save_replica(parts, records, clock=clock, step=progress.steps)
         self.residuals.drop_outdated()
 
     def _is_due(self) -> bool:

@@ -111,12 +111,14 @@ class ModelStore:
     def has_replica(self) -> bool:
         return bool(self._records.list(REPLICA[0]) or self.replica(count=0))
 
-    def save_replica(self, parts: Sequence[bytes], **run: Any) -> None:
+    def save_replica(
+        self, parts: Sequence[bytes], others: Changes, **run: Any
+    ) -> None:
         """Replaces all saved values with the result of `Replica.save`."""
         values = dict.fromkeys(VALUE + name for name in self.versions())
         saved = dict(zip(REPLICA, parts, strict=True))
         run |= {"moments": None, "progress": None}
-        self.write({**values, **saved}, run=run)
+        self.write({**values, **saved, **others}, run=run)
 
     def write(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
 import threading
 from collections.abc import Iterable, Iterator
@@ -17,17 +18,21 @@ from paramo.errors import ParamoError, PermissionDenied
 from paramo.job import Job
 from paramo.rules import Sync
 from paramo.torch import peers, wrapped
+from paramo.torch.data import shards
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.position import POSITION, Position, without_position
 from paramo.torch.messages import check_count, check_existing, invalid, warn
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import default_cluster, registry
+from paramo.torch.servers.batches import Batches
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.extras import Extras
 from paramo.torch.servers.residuals import Residuals
 from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
-from paramo.torch.step import combined, optimizer_state, translate
+from paramo.torch.step import combined, optimizer_state, preemption, translate
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
 from paramo.torch.table.rows import Rows
@@ -124,6 +129,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         pipeline.open(self.name)
         self._is_started = False
+        self._batches: Batches | None = None
         self._thread = threading.get_ident()
         try:
             if sync is not None:
@@ -154,6 +160,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def steps(self) -> int:
         """The model's steps so far, over all its runs."""
         return self._saves.steps
+
+    @property
+    def epoch(self) -> int:
+        """The model's completed loops over `batches`, over all its runs."""
+        return self._own_batches().epoch
 
     @property
     def state(self) -> Any:
@@ -196,7 +207,43 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._saves.after_step()
         # A scheduler of the wrapped optimizer checks that it has stepped.
         vars(self.optimizer)["_opt_called"] = vars(self)["_opt_called"] = True
+        preemption.watch(self)
+        if (preemption.level() and preemption.steps_last(self) and not (
+                self._registry.pushes and self._registry.pushes.is_in_loop)):
+            preemption.stop(self)
         return result if closure else ack
+
+    def batches(self, loader: Iterable[Any], *,
+                accumulate: int | None = None) -> Iterator[Any]:
+        """Yields this worker's batches of the rest of the current epoch.
+
+        Each `step` commits the batches since the last one, so a restart, a copy
+        or a restored snapshot continues with the first untrained batch. The loop
+        ends when all workers have run out. Of several optimizers, call it on
+        the one that steps last.
+
+        Args:
+            loader: a DataLoader whose `batch_sampler` is a `Sampler`, or a
+                `Stream`; the workers divide these among themselves, and `break`
+                keeps the position. Any other loader is this worker's own, and
+                `break` ends its epoch. `prefetch` goes inside `batches`.
+            accumulate: yields lists of at most so many batches, each for one
+                step. A list is shorter where the worker's data ends.
+
+        Raises:
+            InvalidArgument: the data set has changed in the middle of an epoch,
+                or the job's policy drops steps.
+            FailedPrecondition: a server runs a release before 0.4.0.
+        """
+        return self._own_batches().run(Loop(loader, accumulate))
+
+    def position(self) -> dict[str, Any]:
+        """Returns what all workers have trained through `batches`.
+
+        It has the first incomplete "epoch", and the "examples" of that epoch,
+        the "offsets" by partition, or the loaders' "batches" by rank.
+        """
+        return self._own_batches().feed.position()
 
     def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
                  keys: KeysOf | None = None) -> PrefetchedLoader[T]:
@@ -227,10 +274,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
         All workers call it before they clip or unscale.
         """
         dense = self._dense.parameters()
-        ranks = peers.gather(self._cluster, (
-            int(examples),
-            [None if p.grad is None else p.grad.to_dense() for p in dense],
-            self._pipeline.gradients()))
+        marks = self._pipeline.share_marks()
+        own = (int(examples),
+               [None if p.grad is None else p.grad.to_dense() for p in dense],
+               (self._pipeline.gradients(), marks))
+        # A worker without a batch sends None.
+        ranks = list(filter(None, peers.gather(self._cluster, own)))
+        if self._batches:
+            self._batches.averages = True
         counts = [rank[0] for rank in ranks]
         for index, parameter in enumerate(dense):
             terms = [grads[index].to(parameter.device) * (count / sum(counts))
@@ -254,8 +305,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 tensors[index].copy_(value)
 
     def state_dict(self) -> dict[str, Any]:
-        """Returns PyTorch's format, with the moments from the servers."""
-        return self._pipeline.save_moments()
+        """Returns PyTorch's format, with the moments from the servers.
+
+        Once the model has a data position, group 0 holds that too.
+        """
+        state = self._pipeline.save_moments()
+        if self._batches and (ledger := self._batches.feed.current()).data:
+            Position(self.steps, ledger.epoch).add_to(state, ledger)
+        return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Loads the state of this class or of the wrapped one.
@@ -263,12 +320,16 @@ class DistributedOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: the groups have other sizes.
         """
+        found = Position.found_in(state_dict["param_groups"])
+        state_dict = without_position(state_dict) if found else state_dict
         if self._pipeline.is_just_saved(state_dict):
             return
         self._steps.drain()
         self._startup.settle()
         self._startup.has_loaded_moments = True
         self._pipeline.load_moments(state_dict)
+        if self._batches and found and found.data:
+            self._batches.load(found.data)
 
     def checkpoint(self) -> None:
         """Saves the model's buffers, frozen parameters, step and `state`.
@@ -279,6 +340,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """
         if self._matches_cluster():
             self._saves.save()
+            self._record_position()
 
     def close(self) -> None:
         """Saves, releases the name and leaves the job that `sync` joined."""
@@ -320,7 +382,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
             error = (type(failed), failed, None)
             raise
         finally:
-            self._leave(error)
+            try:
+                self._leave(error)
+            finally:
+                preemption.forget(self)
 
     def _leave(self, error: tuple[Any, ...]) -> None:
         self._cleanup.close()
@@ -345,8 +410,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
                                     workers=workers, timeout=timeout)
             job.__enter__()
         self._job, users[job] = job, users.get(job, 0) + 1
+        peers.join(job)
 
     def _start(self) -> None:
+        if self._model:
+            self._batches = Batches(self, self._model, self._existing == "adapt")
         resumed = self._startup.open(self._job)
         if model := self._model:
             self._tables.converted = set(model.parts.tables.values())
@@ -366,6 +434,13 @@ class DistributedOptimizer(torch.optim.Optimizer):
                               adapts=self._existing == "adapt")
             model.users += 1
             model.store.pin()
+        found = Position.found_in(self.param_groups)
+        if self._batches and found and found.data:
+            del self.param_groups[0][POSITION]
+            self._batches.load(found.data, only_if_absent=True)
+        if (job := self._cluster._job) and model:
+            self._cleanup.callback(setattr, job, "_feed", None)
+            job._feed = functools.partial(shards.feed, self)
         self._is_started = True
         wrapped.link(self)
 
@@ -382,8 +457,26 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if (self._steps.count and self._model and not self._cluster.closed
                 and self._matches_cluster()):
             self._saves.save()
+            self._record_position()
             if is_last and self._residuals:
                 self._residuals.store()
+
+    def _record_position(self) -> None:
+        if self._batches:
+            self._batches.feed.record()
+
+    def _own_batches(self) -> Batches:
+        if self._batches is None:
+            raise invalid("the data position is saved with a model",
+                          "pass model=, or call distribute")
+        return self._batches
+
+    def _save_for_exit(self) -> None:
+        if self._pipeline.is_open:
+            self._save_training()
+
+    def _leave_for_exit(self) -> None:
+        self.__exit__(SystemExit, SystemExit("SIGTERM"), None)
 
     def _matches_cluster(self) -> bool:
         self._steps.drain()

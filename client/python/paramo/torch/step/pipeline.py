@@ -39,7 +39,7 @@ class Pipeline:
         dense: DenseSet | None = None,
     ) -> None:
         self._cluster, self._owner = cluster, weakref.ref(owner)
-        self._optimizer, self._dense = optimizer, dense
+        self._optimizer, self.dense = optimizer, dense
         self.tables = TableSet(cluster, owner, optimizer, existing)
         self.steps = Steps(cluster)
         self._round_trip = RoundTrip()
@@ -55,6 +55,9 @@ class Pipeline:
 
     def close(self, name: str) -> bool:
         """Returns whether it discarded a gradient of an adopted table."""
+        shared = registry(self._cluster)
+        if shared.pushes and shared.pushes.main is self._owner():
+            shared.pushes = None
         registry(self._cluster).optimizers.remove(self._owner)
         registry(self._cluster).names.discard(name)
         unsent = self.tables.close()
@@ -78,23 +81,40 @@ class Pipeline:
     def gradients(self) -> dict[str, Sparse | None]:
         return {x.name: x.gradient.get() for x in self.tables.groups()}
 
+    def share_marks(self) -> list[tuple[int, ...]]:
+        """Returns the batches in the gradients. Call it before `gradients`."""
+        pushes = registry(self._cluster).pushes
+        return pushes.share(self._owner()) if pushes else []
+
     def set_mean(
         self,
-        gradients: Sequence[Mapping[str, Sparse | None]],
+        shares: Sequence[tuple[Mapping[str, Sparse | None], Any]],
         weights: Sequence[Any],
     ) -> None:
-        """Takes the weighted mean of several workers' `gradients`."""
+        """Takes the weighted mean of workers' `gradients` and `share_marks`."""
         for rows in self.tables.groups():
-            own = [each.get(rows.name) for each in gradients]
+            own = [gradients.get(rows.name) for gradients, _ in shares]
             rows.gradient.set_mean(own, list(weights))
+        if pushes := registry(self._cluster).pushes:
+            pushes.take(marks for _, marks in shares)
 
     def push(
-        self, is_valid: bool, examples: int, loss: Any, after_push: Any = None
+        self,
+        is_valid: bool,
+        examples: int,
+        loss: Any,
+        after_push: Any = None,
+        counts: bool = True,
     ) -> Ack:
-        """Sends a step; see `Steps.send`. An invalid one has no gradients."""
-        dense, parts = self._dense, []
+        """Sends a step; see `Steps.send`. An invalid one has no gradients.
+
+        Args:
+            counts: its batches are then trained.
+        """
+        dense, pushes = self.dense, registry(self._cluster).pushes
+        parts = pushes.before_push(self._owner(), counts) if pushes else []
         if is_valid:
-            parts = self.tables.push_parts()
+            parts += self.tables.push_parts()
             parts += dense.push_parts() if dense else []
         if job := self._cluster._job:
             job._examples = examples
@@ -113,7 +133,7 @@ class Pipeline:
         self.steps.drain()
         self.tables.bind()
         state = optimizer_state.save(
-            self._cluster, self._optimizer, self._dense, self.tables
+            self._cluster, self._optimizer, self.dense, self.tables
         )
         self._round_trip.after_save(state, bool(self.steps.count))
         return state
@@ -126,5 +146,5 @@ class Pipeline:
         self.steps.drain()
         self.tables.bind()
         optimizer_state.load(
-            self._cluster, self._optimizer, self._dense, self.tables, state
+            self._cluster, self._optimizer, self.dense, self.tables, state
         )

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import copy
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import torch
 from torch import Tensor, nn
 
 from paramo.cluster import Cluster
+from paramo.job import Shards
 from paramo.torch.messages import invalid, warn
+from paramo.torch.registry import registry
 from paramo.torch.step import key_sources
 from paramo.torch.step.key_sources import Constant, KeySource
 from paramo.torch.step.lookup import Lookup, check_keys
@@ -28,32 +31,69 @@ T = TypeVar("T")
 
 # A table whose keys were mispredicted so often in a row is pulled on demand.
 _MISSES_MAX = 4
+# Of a step that accumulates gradients, so many batches are read ahead.
+_STEP_BATCHES_MAX = 64
 
 
 @dataclass
 class _Batch:
     value: Any
+    state: Any = None  # the loader's, before it read this batch
     step: int = 0  # that pulled its lookups; 0: none
     lookups: dict[Rows, list[tuple[KeySource | None, Lookup]]] = field(
         default_factory=dict)
 
 
 class PrefetchedLoader(Generic[T]):
-    """Has the loader's length and attributes; each loop is a new pass."""
+    """Has the loader's length and attributes; each loop is a new pass.
 
-    def __init__(self, loader: Any, start: Callable[[], Iterator[T]]) -> None:
+    Its `state_dict` is that of the loop's last batch, not of the last one read.
+    """
+
+    def __init__(self, loader: Any, start: Callable[[Any], Prefetcher]) -> None:
         self._loader, self._start = loader, start
+        self._pass: Prefetcher | None = None
 
     def __iter__(self) -> Iterator[T]:
-        return self._start()
+        loader = self._loader
+        if isinstance(loader, Shards) and (feed := loader._job._feed):
+            if (fed := feed(loader, self)) is not None:
+                return cast(Iterator[T], fed)
+        self._pass = self._start(loader)
+        return self._pass.run()
 
     def __len__(self) -> int:
         return len(self._loader)
 
+    def around(self, loader: Any) -> PrefetchedLoader[Any]:
+        """Wraps another loader with the same options."""
+        return PrefetchedLoader(loader, self._start)
+
+    def over(self, batches: Iterator[Any], are_lists: bool) -> Iterator[Any]:
+        """Prefetches other batches, or lists of them, with the same options."""
+        prefetcher = self._start(batches)
+        prefetcher.takes_lists, prefetcher.is_inner = are_lists, True
+        return prefetcher.run()
+
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        return getattr(self._loader, name)
+        found = getattr(self._loader, name)
+        own = {"state_dict": self._save, "load_state_dict": self._load}
+        return own.get(name, found)
+
+    def _save(self) -> Any:
+        if self._pass is not None and self._pass.state is not None:
+            return copy.deepcopy(self._pass.state)
+        return self._loader.state_dict()
+
+    def _load(self, state: Any) -> Any:
+        self._pass = None
+        return self._loader.load_state_dict(state)
+
+
+def unwrap(loader: Any) -> Any:
+    return loader._loader if isinstance(loader, PrefetchedLoader) else loader
 
 
 def prefetched(cluster: Cluster, steps: Steps, loader: Iterable[T],
@@ -64,23 +104,28 @@ def prefetched(cluster: Cluster, steps: Steps, loader: Iterable[T],
                       "pass a number of steps from 0 to 16")
     if keys is not None and not callable(keys):
         raise invalid(f"keys is a {type(keys).__name__}", KEYS_HINT)
-    return PrefetchedLoader(loader, lambda: Prefetcher(
-        cluster, steps, loader, staleness, keys).run())
+    return PrefetchedLoader(loader, lambda batches: Prefetcher(
+        cluster, steps, batches, staleness, keys))
 
 
 class Prefetcher:
     """One pass over a loader; see `DistributedOptimizer.prefetch`.
 
     The loader is advanced inside `step`, after the backward pass, so random
-    numbers are drawn in the same order as without prefetching.
+    numbers are drawn in the same order as without prefetching, unless a step
+    has several batches.
     """
 
     def __init__(self, cluster: Cluster, steps: Steps, loader: Iterable[Any],
                  staleness: int, keys: KeysOf | None) -> None:
-        self.staleness = staleness
+        self.staleness, self.takes_lists = staleness, False
+        self.is_inner = False  # `batches` reads it, and not the reverse
         self._cluster, self._steps, self._keys = cluster, steps, keys
         self._loader: Iterator[Any] | None = iter(loader)
+        self._save = getattr(loader, "state_dict", None)
         self._error: Exception | None = None  # of the loader
+        self._end: Any = None  # its state before it was found to have ended
+        self._taken = 0  # batches since the last step
         self._coming: deque[_Batch] = deque()
         self._current = _Batch(None)
         # Those of the current batch's lookups so far, and of an earlier batch.
@@ -88,6 +133,11 @@ class Prefetcher:
         self._earlier: list[tuple[Rows, KeySource]] = []
         self._missed: set[Rows] = set()  # mispredicted in the current batch
         self._misses: dict[Rows, int] = {}  # batches in a row
+
+    @property
+    def state(self) -> Any:
+        """The loader's after the loop's last batch, if it has read on."""
+        return self._coming[0].state if self._coming else self._end
 
     def run(self) -> Iterator[Any]:
         steps, shared = self._steps, reads(self._cluster)
@@ -110,6 +160,7 @@ class Prefetcher:
             self.invalidate()
             if not self._cluster.closed:
                 steps.drain_quietly()  # `break` would swallow an error
+        self._end = None
         steps.drain()
         if self._error is not None:
             raise self._error
@@ -117,16 +168,21 @@ class Prefetcher:
     def plan(self, step: int) -> list[Lookup]:
         """Returns the lookups to pull with `step`, for the coming batches."""
         self._current.lookups = {}
-        job = self._cluster._job
-        if job is not None and job._batch is not None:
-            warn("prefetch does not read ahead in job.shards(), which would "
-                 "count a batch as trained before its step")
+        job, pushes = self._cluster._job, registry(self._cluster).pushes
+        if (job is not None and job._batch is not None) or (
+                pushes and pushes.is_in_loop and not self.is_inner):
+            warn("prefetch does not read ahead of batches() or job.shards(), "
+                 "which would count a batch as trained before its step. Write "
+                 "optimizer.batches(optimizer.prefetch(loader))")
             return []
-        while len(self._coming) <= self.staleness and self._read():
+        # The coming steps are expected to have as many batches as this one.
+        each, self._taken = min(max(self._taken, 1), _STEP_BATCHES_MAX), 0
+        wanted = each * (self.staleness + 1)
+        while len(self._coming) < wanted and self._read(is_ahead=True):
             pass
         lookups = []
         for index, batch in enumerate(self._coming):
-            if batch.step and step + index - batch.step <= self.staleness:
+            if batch.step and step + index // each - batch.step <= self.staleness:
                 continue
             batch.step, batch.lookups = step, {}
             for rows, source, ids in self._predict(batch.value):
@@ -163,26 +219,38 @@ class Prefetcher:
                          if self._keys else
                          f"If the model computes its keys, {KEYS_HINT}"))
         self._current, self._missed = batch, set()
+        self._taken += 1
         self._earlier, self._sources = self._sources or self._earlier, []
 
-    def _read(self) -> bool:
+    def _read(self, is_ahead: bool = False) -> bool:
         """Appends the next batch. An error is raised in that batch's place."""
         if self._loader is not None:
+            state = None
             try:
-                self._coming.append(_Batch(next(self._loader)))
+                state = self._copy_state() if is_ahead else None
+                self._coming.append(_Batch(next(self._loader), state))
                 return True
             except StopIteration:
-                pass
+                self._end = state
             except Exception as error:
-                self._error = error
+                self._error, self._end = error, state
         self._loader = None
         return False
+
+    def _copy_state(self) -> Any:
+        """A loader without one raises its error only if the program asks."""
+        try:
+            return copy.deepcopy(self._save()) if self._save else None
+        except Exception:
+            self._save = None
+            return None
 
     def _predict(self, batch: Any
                  ) -> Iterator[tuple[Rows, KeySource | None, Tensor]]:
         if self._keys is not None:
-            for rows, ids in _named_inputs(self._keys(batch)):
-                yield rows, None, ids
+            for each in batch if self.takes_lists else [batch]:
+                for rows, ids in _named_inputs(self._keys(each)):
+                    yield rows, None, ids
             return
         tensors = list(key_sources.tensors_of(batch))
         for rows, source in self._sources or self._earlier:

@@ -22,6 +22,7 @@ from paramo.errors import (
 from paramo.futures import PushPull
 from paramo.job import Job, _loss_value
 from paramo.torch.messages import warn
+from paramo.torch.registry import registry
 from paramo.torch.servers.parameter import RemoteParameter
 from paramo.torch.step.lookup import Lookup
 from paramo.torch.step.reads import Source, reads
@@ -63,6 +64,7 @@ class Steps:
         self._ack = _NO_ACK
         self._unreported: ParamoError | None = None
         self.count = 0  # of steps sent
+        self.lead = 0  # the highest staleness so far
         self.lookahead: Lookahead | None = None
         self._reads = reads(cluster)
         self._reads.drains = [x for x in self._reads.drains if x()] + [
@@ -88,6 +90,7 @@ class Steps:
         else:
             self._reads.settle()
         if staleness := self.staleness:
+            self.lead = max(self.lead, staleness)
             # The program may change its gradients while they are in flight.
             parts = [(*part[:2], part[2].copy(), *part[3:]) for part in parts]
         self.count += 1
@@ -183,7 +186,7 @@ class Steps:
             return False
         if job._core is flight.membership and not job._survives(error):
             return False
-        if flight.error is not None:
+        if flight.error is not None and not registry(self._cluster).pushes:
             warn(f"this worker's lease in job {job.name} expired during a "
                  "push, so the tables may lack one of its batches")
         return True

@@ -1,0 +1,1 @@
+"""The data position: which worker takes which batch, and what is trained."""

@@ -1,0 +1,122 @@
+"""The division of a run's data into lanes; see docs/formats/position.md."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import json
+import secrets
+from dataclasses import dataclass, field
+from typing import Any
+
+from paramo.errors import FailedPrecondition
+
+FORMAT = 1
+CLAIM_BITS = 48
+WORKERS = -1  # the `part` that stands for dense layers on the workers
+
+
+@dataclass
+class Cover:
+    """Some of the model already has a lane's examples below `upto`.
+
+    Attributes:
+        source: the worker that was interrupted.
+        part: the number of an optimizer, or WORKERS.
+        layout: how the tables were sharded then.
+    """
+
+    upto: int
+    source: str
+    part: int
+    shards: list[int]
+    layout: dict[str, Any]
+
+
+@dataclass
+class Lane:
+    """A sequence of examples that one worker trains in order.
+
+    Attributes:
+        key: what its source needs to read it.
+        slot: selects the rows in which steps record their progress.
+        claim: marks that progress; each owner has another.
+        offset: the whole model has the examples below it. Steps may have
+            recorded more.
+        state: an offset, and the loader's state there.
+    """
+
+    key: Any
+    slot: int
+    claim: int
+    epoch: int
+    owner: str | None = None
+    offset: int = 0
+    covers: list[Cover] = field(default_factory=list)
+    state: list[Any] | None = None
+
+    def advance(self, offset: int) -> None:
+        self.offset = max(self.offset, offset)
+        self.covers = [x for x in self.covers if x.upto > self.offset]
+
+    def give(self, owner: str | None) -> None:
+        """Call it only when `offset` and `covers` hold all the progress."""
+        self.owner, self.claim = owner, secrets.randbits(CLAIM_BITS)
+
+
+@dataclass
+class Ledger:
+    """Attributes:
+    data: describes the source, whose lanes these are.
+    epoch: the first one that is not complete.
+    cursor: a data set's order is in lanes, or trained, up to here.
+    floor: the end of the last lane that was completed.
+    layout: how the tables are sharded, if steps record progress in one.
+    job: the last one in which `job.shards()` began anew.
+    """
+
+    data: dict[str, Any] = field(default_factory=dict)
+    epoch: int = 0
+    cursor: int = 0
+    floor: int = 0
+    lanes: list[Lane] = field(default_factory=list)
+    layout: dict[str, Any] = field(default_factory=dict)
+    job: str = ""
+
+    @staticmethod
+    def decode(text: str | bytes | None) -> Ledger:
+        """Raises FailedPrecondition for a later format."""
+        if not text:
+            return Ledger()
+        fields = json.loads(text)
+        if fields.pop("format") > FORMAT:
+            raise FailedPrecondition(
+                "a later release of Paramo wrote the data position",
+                action="read the data position",
+                hint="upgrade this worker",
+            )
+        ledger = Ledger(**fields)
+        ledger.lanes = [Lane(**lane) for lane in fields["lanes"]]
+        for lane, stored in zip(ledger.lanes, fields["lanes"], strict=True):
+            lane.covers = [Cover(**cover) for cover in stored["covers"]]
+        return ledger
+
+    def encode(self) -> str:
+        return json.dumps({"format": FORMAT, **dataclasses.asdict(self)})
+
+    def add(self, key: Any, owner: str | None) -> Lane:
+        taken = {lane.slot for lane in self.lanes}
+        slot = next(x for x in itertools.count() if x not in taken)
+        self.lanes.append(lane := Lane(key, slot, 0, self.epoch))
+        lane.give(owner)
+        return lane
+
+    def released(self) -> Ledger:
+        """Removes the owners, whose progress must be in the lanes."""
+        for lane in self.lanes:
+            lane.owner, lane.claim = None, 0
+        self.layout = {}
+        return self
+
+    def clear(self, epoch: int) -> None:
+        self.epoch, self.cursor, self.floor, self.lanes = epoch, 0, 0, []

@@ -1,0 +1,63 @@
+"""The arguments of one call of `batches`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from paramo.torch.data.loader import LoaderSource
+from paramo.torch.data.masks import mask_of
+from paramo.torch.data.sampler import DatasetSource, sampler_of
+from paramo.torch.data.source import Source, Ticket
+from paramo.torch.data.stream import Stream, StreamSource
+from paramo.torch.messages import check_count
+from paramo.torch.step.prefetcher import PrefetchedLoader, unwrap
+
+
+class Loop:
+    """Attributes:
+    loader: without its prefetching.
+    accumulate: the batches of a step, if the loop takes lists of them.
+    """
+
+    def __init__(
+        self, loader: Any, accumulate: int | None, first: int = 0
+    ) -> None:
+        """`first` is as for `LoaderSource`."""
+        if accumulate is not None:
+            check_count("accumulate", accumulate)
+        self._wrapped, self.loader = loader, unwrap(loader)
+        self.accumulate = accumulate
+        self.source: Source
+        if isinstance(self.loader, Stream):
+            self.source = StreamSource(self.loader)
+        elif sampler := sampler_of(self.loader):
+            self.source = DatasetSource(self.loader, sampler)
+        else:
+            self.source = LoaderSource(self.loader, first)
+
+    def group(
+        self, batches: Iterable[tuple[Ticket, Any]]
+    ) -> Iterator[tuple[list[Ticket], Any]]:
+        """Makes the loop's items. The same shards lack all batches of one."""
+        tickets: list[Ticket] = []
+        values: list[Any] = []
+        for ticket, batch in batches:
+            if self.accumulate is None:
+                yield [ticket], batch
+                continue
+            if tickets and mask_of(ticket.covers) != mask_of(tickets[0].covers):
+                yield tickets, values
+                tickets, values = [], []
+            tickets.append(ticket)
+            values.append(batch)
+            if len(values) == self.accumulate:
+                yield tickets, values
+                tickets, values = [], []
+        if values:
+            yield tickets, values
+
+    def prefetched(self, items: Iterator[Any]) -> Iterator[Any]:
+        if isinstance(self._wrapped, PrefetchedLoader):
+            return self._wrapped.over(items, self.accumulate is not None)
+        return items

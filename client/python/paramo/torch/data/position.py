@@ -1,0 +1,71 @@
+"""The position of a run, as an optimizer's `state_dict` carries it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from paramo.torch.data.ledger import Ledger
+
+POSITION = "paramo_position"  # a key of the first parameter group
+
+
+@dataclass
+class Position:
+    """Attributes:
+    batch: of a plain loader in this epoch, up to the last step.
+    workers: the run's `workers=` when those were counted, or 0.
+    data: the ledger, if the workers keep it.
+    marks: how far the dense layers on the workers have each lane, by claim.
+    """
+
+    steps: int = 0
+    epoch: int = 0
+    batch: int = 0
+    knows_epoch: bool = True
+    workers: int = 0
+    data: str | None = None
+    marks: dict[int, int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        # JSON turns the claims into strings.
+        self.marks = {int(claim): x for claim, x in self.marks.items()}
+
+    def ledger(self) -> Ledger:
+        """Returns `data` with all progress, and without owners."""
+        ledger = Ledger.decode(self.data)
+        for lane in ledger.lanes:
+            lane.advance(self.marks.get(lane.claim, 0))
+        return ledger.released()
+
+    def add_to(
+        self, state_dict: dict[str, Any], ledger: Ledger
+    ) -> dict[str, Any]:
+        """Adds itself to an optimizer's state, where any optimizer keeps it."""
+        known: tuple[Any, ...] = (self.epoch, self.batch)
+        if ledger.data:
+            known += (ledger.encode(),)
+        state_dict["param_groups"][0][POSITION] = (
+            self.steps,
+            *(known if self.knows_epoch else ()),
+        )
+        return state_dict
+
+    @staticmethod
+    def found_in(groups: list[dict[str, Any]]) -> Position | None:
+        """Reverses `add_to`, given the parameter groups."""
+        if not groups or POSITION not in groups[0]:
+            return None
+        fields = list(groups[0][POSITION])
+        steps, *known = map(int, fields[:3])
+        epoch, batch = known or (0, 0)
+        data = fields[3] if len(fields) > 3 else None
+        return Position(steps, epoch, batch, bool(known), data=data)
+
+
+def without_position(state_dict: dict[str, Any]) -> dict[str, Any]:
+    groups = [
+        {key: x for key, x in group.items() if key != POSITION}
+        for group in state_dict["param_groups"]
+    ]
+    return {**state_dict, "param_groups": groups}

@@ -1,0 +1,285 @@
+"""Data sets: examples in one seeded order, whatever the number of workers."""
+
+from __future__ import annotations
+
+import numbers
+from collections import deque
+from collections.abc import Iterable, Iterator, Sized
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from paramo.torch.data.ledger import Lane, Ledger
+from paramo.torch.data.order import Indices, Order
+from paramo.torch.data.source import Held, Ticket, Turn
+from paramo.torch.messages import check_count, invalid
+
+EXAMPLES_MAX = 2**62
+# Batches of a lane. Each new block of lanes costs one commit of the ledger.
+_LANE_BATCHES = 128
+_LANES_PER_WORKER_MAX = 4
+# The order is computed for so many examples at a time.
+_CHUNK_EXAMPLES = 16384
+_USE = (
+    "use DataLoader(dataset, batch_sampler=sampler), and loop over "
+    "optimizer.batches(loader)"
+)
+
+
+class Sampler:
+    """A `batch_sampler` whose position is part of the model.
+
+    `optimizer.batches(loader)` divides each epoch among the live workers, and
+    continues it after a restart with any number of them. Each batch is a list
+    of indices. `len` is the number of batches of all workers together.
+
+    Args:
+        dataset: anything with a length, or the length; at most 2**62.
+        batch_size: examples in one batch of one worker. It may change at a
+            restart.
+        shuffle, seed: the order depends only on the seed, the length and the
+            epoch.
+        drop_last: leaves out an epoch's last batch if it is incomplete.
+
+    Raises:
+        InvalidArgument: a number is out of range.
+    """
+
+    def __init__(
+        self,
+        dataset: Sized | int,
+        batch_size: int = 1,
+        *,
+        shuffle: bool = True,
+        seed: int = 0,
+        drop_last: bool = False,
+    ) -> None:
+        count = len(dataset) if isinstance(dataset, Sized) else dataset
+        self.batch_size = check_count("batch_size", batch_size)
+        least = self.batch_size if drop_last else 1
+        self.examples = check_count("the data set's length", count, least)
+        if self.examples > EXAMPLES_MAX:
+            raise invalid(f"the data set has {count} examples", "at most 2**62")
+        if not isinstance(seed, numbers.Integral):
+            raise invalid(f"seed is {seed!r}", "pass an integer")
+        self.shuffle, self.seed = bool(shuffle), int(seed)
+        self.drop_last = bool(drop_last)
+        self._indices: Iterator[list[int]] | None = None
+
+    def __len__(self) -> int:
+        whole, rest = divmod(self.examples, self.batch_size)
+        return whole + bool(rest and not self.drop_last)
+
+    def __iter__(self) -> Iterator[list[int]]:
+        if self._indices is None:
+            raise invalid("a Sampler is read outside optimizer.batches", _USE)
+        # `yield from` would close it with an iterator that DataLoader discards.
+        return iter(self._indices)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_indices": None}
+
+
+def sampler_of(loader: Any) -> Sampler | None:
+    """Returns the Sampler of which `loader` makes one batch per list."""
+    if isinstance(loader, Sampler):
+        return loader
+    batches = getattr(loader, "batch_sampler", None)
+    inner = batches or getattr(loader, "sampler", None)
+    if isinstance(inner, Sampler):
+        if not getattr(loader, "in_order", True):
+            raise invalid("the loader has in_order=False", "leave it True")
+        return inner
+    if any(
+        isinstance(getattr(inner, name, None), Sampler)
+        for name in ("sampler", "batch_sampler")
+    ):
+        raise invalid("the loader groups or splits a Sampler's batches", _USE)
+    return None
+
+
+class Span(NamedTuple):
+    """Runs of `width` positions, `stride` apart, from `start` to `end`."""
+
+    start: int
+    width: int
+    stride: int
+    end: int
+
+    @property
+    def size(self) -> int:
+        whole, rest = divmod(max(0, self.end - self.start), self.stride)
+        return whole * self.width + min(rest, self.width)
+
+    def position(self, offset: Any) -> Any:
+        run, within = divmod(offset, self.width)
+        return self.start + run * self.stride + within
+
+
+def examples_trained(ledger: Ledger) -> int:
+    """Of the current epoch."""
+    open_ = sum(Span(*lane.key).size - lane.offset for lane in ledger.lanes)
+    return ledger.cursor - open_
+
+
+class DatasetSource:
+    """Cuts the order into blocks, and each block into one lane per worker.
+
+    In lockstep the lanes are interleaved, so a step of N workers takes N
+    consecutive batches. Otherwise each worker cuts its own blocks.
+    """
+
+    break_ends_epoch = False
+
+    def __init__(self, loader: Iterable[Any], sampler: Sampler) -> None:
+        self._loader, self._sampler = loader, sampler
+        self._batch = sampler.batch_size
+        self._reserve = 0  # batches in hand, below which it needs a lane
+        self.data = {
+            "kind": "dataset",
+            "examples": sampler.examples,
+            "seed": sampler.seed if sampler.shuffle else None,
+        }
+
+    def plan(self, ledger: Ledger, turn: Turn) -> None:
+        if ledger.epoch < turn.epoch:
+            ledger.clear(turn.epoch)
+        if ledger.epoch > turn.epoch:
+            return
+        for lane in ledger.lanes:
+            if turn.is_idle and lane.claim in turn.held:
+                lane.advance(turn.held[lane.claim].handed)
+        self._drop_complete(ledger)
+        if ledger.lanes and not any(lane.owner for lane in ledger.lanes):
+            self._return_untouched(ledger)
+        loads = turn.team.loads(ledger.lanes)
+        for lane in ledger.lanes:
+            if lane.owner is None:
+                lane.give(owner := min(loads, key=loads.__getitem__))
+                loads[owner] += 1
+        self._open_block(ledger, turn, loads)
+        if not ledger.lanes:
+            ledger.clear(turn.epoch + 1)
+
+    def record(self, ledger: Ledger, turn: Turn) -> None:
+        pass
+
+    def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
+        left = sum(Span(*x.lane.key).size - x.handed for x in held)
+        return self._has_pool(ledger) and left <= self._reserve * self._batch
+
+    def read(
+        self, held: dict[int, Held], epoch: int
+    ) -> Iterator[tuple[Ticket, Any]]:
+        if self._next_lane(held) is None:
+            return
+        tickets: deque[Ticket] = deque()
+        is_empty = True
+        own = self._sampler._indices = self._indices(held, epoch, tickets)
+        try:
+            for batch in self._loader:
+                if not tickets:
+                    raise invalid(
+                        "the loader has more batches than its Sampler", _USE
+                    )
+                is_empty = False
+                yield tickets.popleft(), batch
+        finally:
+            if self._sampler._indices is own:
+                self._sampler._indices = None
+        if tickets or is_empty:
+            raise invalid("the loader has fewer batches than its Sampler", _USE)
+
+    def close(self) -> None:
+        pass
+
+    def _indices(
+        self, held: dict[int, Held], epoch: int, tickets: deque[Ticket]
+    ) -> Iterator[list[int]]:
+        order = Order(self._sampler.examples, self._sampler.seed, epoch)
+        chunk: Indices = np.zeros(0, np.uint64)
+        of, first = None, 0  # the chunk's lane and offset
+        while (own := self._next_lane(held)) is not None:
+            span, begin = Span(*own.lane.key), own.read
+            end = min(begin + self._batch, own.limit() or span.size)
+            if of is not own or end > first + len(chunk):
+                last = min(span.size, max(end, begin + _CHUNK_EXAMPLES))
+                chunk = span.position(np.arange(begin, last)).astype(np.uint64)
+                if self._sampler.shuffle:
+                    chunk = order.examples(chunk)
+                of, first = own, begin
+            tickets.append(own.take(end))
+            yield chunk[begin - first : end - first].tolist()
+
+    @staticmethod
+    def _next_lane(held: dict[int, Held]) -> Held | None:
+        return min(
+            (x for x in list(held.values()) if x.read < Span(*x.lane.key).size),
+            key=lambda x: (x.urgency(), x.lane.key[0]),
+            default=None,
+        )
+
+    def _end(self, ledger: Ledger) -> int:
+        examples = self._sampler.examples
+        rest = (examples - ledger.cursor) % self._batch
+        return examples - rest * self._sampler.drop_last
+
+    def _has_pool(self, ledger: Ledger) -> bool:
+        return ledger.cursor < self._end(ledger)
+
+    def _open_block(
+        self, ledger: Ledger, turn: Turn, loads: dict[str, int]
+    ) -> None:
+        team, batch, start = turn.team, self._batch, ledger.cursor
+        batches = max(_LANE_BATCHES, 16 * len(team.members))
+        owners = [team.me]
+        if team.in_lockstep:
+            owners = [
+                member
+                for member, load in loads.items()
+                if member == team.me or load < _LANES_PER_WORKER_MAX
+            ]
+        elif team.size > 1:  # the last lanes are shorter, so all end together
+            fair = -(-(self._end(ledger) - start) // (batch * team.size))
+            least = min(8, -(-len(self._sampler) // team.size))
+            batches = min(batches, max(fair, least))
+        self._reserve = batches // 2
+        left = sum(
+            Span(*lane.key).size - _handed(lane, turn)
+            for lane in ledger.lanes
+            if lane.owner == team.me
+        )
+        if left > self._reserve * batch or not self._has_pool(ledger):
+            return
+        stride = batch * len(owners)
+        ledger.cursor = min(start + batches * stride, self._end(ledger))
+        for index, owner in enumerate(owners):
+            span = Span(start + index * batch, batch, stride, ledger.cursor)
+            if span.size:
+                ledger.add(list(span), owner)
+
+    @staticmethod
+    def _drop_complete(ledger: Ledger) -> None:
+        for lane in list(ledger.lanes):
+            span = Span(*lane.key)
+            if lane.offset >= span.size:
+                ledger.lanes.remove(lane)
+                if span.size:
+                    end = span.position(span.size - 1) + 1
+                    ledger.floor = max(ledger.floor, end)
+
+    def _return_untouched(self, ledger: Ledger) -> None:
+        """Frees all after the last trained example, for any new division."""
+        ledger.cursor = ledger.floor
+        for lane in ledger.lanes:
+            if top := max([lane.offset, *(x.upto for x in lane.covers)]):
+                end = Span(*lane.key).position(top - 1) + 1
+                ledger.cursor = max(ledger.cursor, end)
+        for lane in ledger.lanes:
+            lane.key[-1] = min(lane.key[-1], ledger.cursor)
+        self._drop_complete(ledger)
+
+
+def _handed(lane: Lane, turn: Turn) -> int:
+    held = turn.held.get(lane.claim)
+    return held.handed if held else lane.offset

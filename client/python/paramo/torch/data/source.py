@@ -1,0 +1,119 @@
+"""What a feed needs of a data set, a stream or a loader."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
+
+from paramo.torch.data.ledger import Cover, Lane, Ledger
+
+
+class Team(NamedTuple):
+    """The live workers, by the names under which they own lanes.
+
+    Attributes:
+        members: in the order of their ranks.
+        size: the `workers=` of the run.
+        index: this worker's rank, as its launcher knows it if possible.
+        in_lockstep: they take batches at the same rate.
+    """
+
+    me: str
+    members: tuple[str, ...]
+    size: int
+    index: int
+    in_lockstep: bool
+
+    def loads(self, lanes: Iterable[Lane]) -> dict[str, int]:
+        counts = collections.Counter(lane.owner for lane in lanes)
+        return {member: counts[member] for member in self.members}
+
+
+@dataclass
+class Held:
+    """A lane of this worker: offset <= `handed` <= `read`.
+
+    Attributes:
+        handed: the end of the last batch that the loop has received.
+        stepped: the same at the last step.
+        is_drained: the lane has nothing after `read` in this epoch.
+        marked: the last `handed` that each optimizer has pushed.
+    """
+
+    lane: Lane
+    handed: int
+    read: int
+    stepped: int
+    is_drained: bool = False
+    marked: dict[int, int] = field(default_factory=dict)
+
+    def covers(self) -> list[Cover]:
+        """Returns those that have the next batch."""
+        return [x for x in self.lane.covers if x.upto > self.read]
+
+    def limit(self) -> int | None:
+        """A batch must end here, so that a shard has all of it or none."""
+        return min((x.upto for x in self.covers()), default=None)
+
+    def urgency(self) -> tuple[bool, str, int]:
+        """Sorts interrupted steps first, and each worker's in their order."""
+        covers = self.covers()
+        source = max((x.source for x in covers), default="")
+        return not covers, source, -sum(len(x.shards) for x in covers)
+
+    def take(self, end: int) -> Ticket:
+        ticket = Ticket(self, end, self.covers())
+        self.read = end
+        return ticket
+
+
+class Ticket(NamedTuple):
+    """Goes with a batch from its reading to the loop."""
+
+    held: Held
+    end: int
+    covers: list[Cover]
+
+
+class Turn(NamedTuple):
+    """The worker's side of a change to the ledger. Its steps are applied.
+
+    Attributes:
+        held: by claim.
+        is_idle: it has nothing more to read.
+        is_between_steps: each batch that the loop has received is in a step.
+    """
+
+    team: Team
+    held: dict[int, Held]
+    epoch: int
+    is_idle: bool
+    is_between_steps: bool
+
+
+class Source(Protocol):
+    """Attributes:
+    data: what must not change while an epoch is under way.
+    break_ends_epoch: the next loop begins a new pass.
+    """
+
+    data: dict[str, Any]
+    break_ends_epoch: bool
+
+    def plan(self, ledger: Ledger, turn: Turn) -> None:
+        """Assigns lanes without an owner, adds lanes, and ends the epoch."""
+
+    def record(self, ledger: Ledger, turn: Turn) -> None:
+        """Adds what a restart needs besides the offsets."""
+
+    def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
+        """Whether to `plan` again. `ledger` is as of the last time."""
+
+    def read(
+        self, held: dict[int, Held], epoch: int
+    ) -> Iterator[tuple[Ticket, Any]]:
+        """Yields the batches that exist now. `held` may grow meanwhile."""
+
+    def close(self) -> None: ...

@@ -1,0 +1,229 @@
+"""Streams: partitions that are read from an offset."""
+
+from __future__ import annotations
+
+import math
+import numbers
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from torch.utils.data import default_collate
+
+from paramo.torch.data.ledger import Lane, Ledger
+from paramo.torch.data.source import Held, Ticket, Turn
+from paramo.torch.messages import check_count, invalid
+
+Partition = str | int
+PARTITIONS_MAX = 4096
+_RETRY_SECONDS = 0.1  # until a partition without new records is read again
+_BALANCE_SECONDS = 0.2
+_LIST_SECONDS = 5.0
+
+
+class Stream:
+    """Partitions whose offsets are part of the model.
+
+    `optimizer.batches(stream)` assigns the partitions to the live workers, and
+    moves them when workers come and go. A batch has records of one partition,
+    and is shorter than `batch_size` if no more have arrived.
+
+    Args:
+        partitions: at most 4,096 names or numbers, or a function that lists
+            them, which is called again every 5 s.
+        read: `read(partition, offset)` yields `(record, next_offset)` from that
+            offset on, and always the same records. Offsets are integers below
+            2**63 that start at 0 and grow. When no record is ready, it returns,
+            or it yields None to stay open.
+        collate: makes a batch of a list of records.
+        follow: waits for new records for ever. With False, a loop ends once
+            `read` has returned for every partition, and the next loop continues
+            at those offsets.
+
+    Raises:
+        InvalidArgument: an argument has the wrong type. `batches` raises it for
+            a wrong partition or offset.
+    """
+
+    def __init__(
+        self,
+        partitions: Iterable[Any] | Callable[[], Iterable[Any]],
+        read: Callable[[Any, int], Iterable[tuple[Any, int] | None]],
+        batch_size: int = 1,
+        *,
+        collate: Callable[[list[Any]], Any] = default_collate,
+        follow: bool = True,
+    ) -> None:
+        if not (callable(read) and callable(collate)):
+            raise invalid(
+                "read or collate is no function", "see paramo.torch.Stream"
+            )
+        self._list = partitions if callable(partitions) else None
+        self._fixed = [] if callable(partitions) else _checked(partitions)
+        self.read, self.collate, self.follow = read, collate, bool(follow)
+        self.batch_size = check_count("batch_size", batch_size)
+
+    def partitions(self) -> list[Partition]:
+        """Lists the partitions that exist now."""
+        return _checked(self._list()) if self._list else self._fixed
+
+    def __iter__(self) -> Iterator[Any]:
+        raise invalid(
+            "a Stream is read outside optimizer.batches",
+            "loop over optimizer.batches(stream)",
+        )
+
+
+def _checked(partitions: Iterable[Any]) -> list[Partition]:
+    hint = f"pass a list of at most {PARTITIONS_MAX} strings or integers"
+    if isinstance(partitions, str) or not isinstance(partitions, Iterable):
+        raise invalid(f"partitions is {partitions!r}", hint)
+    names: dict[Partition, None] = {}
+    for name in partitions:
+        if not isinstance(name, str | numbers.Integral):
+            raise invalid(f"a partition is {name!r}", hint)
+        names[name if isinstance(name, str) else int(name)] = None
+        if len(names) > PARTITIONS_MAX:
+            raise invalid("there are too many partitions", hint)
+    return list(names)
+
+
+class _Reader:
+    """Keeps one call of `read` open from batch to batch."""
+
+    def __init__(self, stream: Stream, partition: Partition) -> None:
+        self._stream, self._partition = stream, partition
+        self._records: Iterator[Any] | None = None
+        self._offset = 0
+        self._retry_at = 0.0
+
+    def take(self, held: Held) -> tuple[list[Any], int]:
+        """Returns the next records, if there are any, and their end."""
+        if self._offset != held.read:
+            self.close()
+            self._offset, self._retry_at = held.read, 0.0
+        records: list[Any] = []
+        if time.monotonic() < self._retry_at:
+            return records, self._offset
+        if self._records is None:
+            self._records = iter(self._stream.read(self._partition, held.read))
+        limit = held.limit() or math.inf
+        while len(records) < self._stream.batch_size and self._offset < limit:
+            item = next(self._records, self)
+            if item is self:
+                self.close()
+                held.is_drained = not self._stream.follow
+            if item is self or item is None:
+                self._retry_at = time.monotonic() + _RETRY_SECONDS
+                break
+            records.append(self._accept(item))
+        return records, self._offset
+
+    def close(self) -> None:
+        records, self._records = self._records, None
+        if close := getattr(records, "close", None):
+            close()
+
+    def _accept(self, item: Any) -> Any:
+        is_pair = isinstance(item, tuple) and len(item) == 2
+        if not (is_pair and isinstance(item[1], numbers.Integral)):
+            raise invalid(
+                f"read({self._partition!r}, ...) yielded {item!r:.80}",
+                "yield (record, offset of the next record)",
+            )
+        if not self._offset < int(item[1]) < 2**63:
+            raise invalid(
+                f"read({self._partition!r}, ...) yielded offset {item[1]} "
+                f"after {self._offset}",
+                "begin at the given offset, and yield that of the next record",
+            )
+        self._offset = int(item[1])
+        return item[0]
+
+
+class StreamSource:
+    """A partition is a lane, which stays when it is no longer listed."""
+
+    break_ends_epoch = False
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+        self._readers: dict[int, _Reader] = {}  # by claim
+        self._turns: dict[int, int] = {}  # when each was last read
+        self._due_at = 0.0
+        self.data = {"kind": "stream"}
+
+    def plan(self, ledger: Ledger, turn: Turn) -> None:
+        me, epoch = turn.team.me, turn.epoch
+        ledger.epoch = max(ledger.epoch, epoch)
+        if ledger.epoch > epoch:
+            return
+        listed = self._stream.partitions()
+        known = {lane.key for lane in ledger.lanes}
+        for name in listed:
+            if name not in known:
+                ledger.add(name, None)
+        names = set(listed)
+        for lane in ledger.lanes:
+            held = turn.held.get(lane.claim)
+            if held and held.is_drained and turn.is_idle:
+                lane.advance(held.handed)
+                lane.epoch = epoch + 1
+            if lane.owner == me and lane.key not in names:
+                if turn.is_between_steps:
+                    lane.give(None)
+        active = [
+            lane
+            for lane in ledger.lanes
+            if lane.epoch <= epoch and (lane.owner or lane.key in names)
+        ]
+        is_even = self._balance(active, turn)
+        wait = _LIST_SECONDS if is_even else _BALANCE_SECONDS
+        self._due_at = time.monotonic() + wait
+        if not (active or self._stream.follow):
+            ledger.epoch = epoch + 1
+
+    def record(self, ledger: Ledger, turn: Turn) -> None:
+        pass
+
+    def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
+        return time.monotonic() >= self._due_at
+
+    def read(
+        self, held: dict[int, Held], epoch: int
+    ) -> Iterator[tuple[Ticket, Any]]:
+        while found := self._next_batch(held):
+            yield found
+
+    def close(self) -> None:
+        while self._readers:
+            self._readers.popitem()[1].close()
+
+    def _next_batch(self, held: dict[int, Held]) -> tuple[Ticket, Any] | None:
+        for claim in self._readers.keys() - held.keys():
+            self._readers.pop(claim).close()
+        turns = self._turns = {x: self._turns.get(x, 0) for x in held}
+        for claim in sorted(held, key=lambda x: (held[x].urgency(), turns[x])):
+            if (own := held[claim]).is_drained:
+                continue
+            if claim not in self._readers:
+                self._readers[claim] = _Reader(self._stream, own.lane.key)
+            records, end = self._readers[claim].take(own)
+            if records:
+                turns[claim] = max(turns.values()) + 1
+                return own.take(end), self._stream.collate(records)
+        return None
+
+    @staticmethod
+    def _balance(lanes: list[Lane], turn: Turn) -> bool:
+        """Only its owner gives a lane away. Returns whether all is settled."""
+        me, loads = turn.team.me, turn.team.loads(lanes)
+        for lane in sorted(lanes, key=lambda lane: lane.owner is not None):
+            least = min(loads, key=loads.__getitem__)
+            is_spare = lane.owner == me and loads[me] > loads[least] + 1
+            if lane.owner is None or (is_spare and turn.is_between_steps):
+                loads[me] -= is_spare
+                loads[least] += 1
+                lane.give(least)
+        is_owned = sum(loads.values()) == len(lanes)
+        return is_owned and max(loads.values()) <= min(loads.values()) + 1

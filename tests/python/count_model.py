@@ -1,0 +1,201 @@
+"""Worker processes of a model in which each weight counts one example."""
+
+import contextlib
+import ctypes
+import dataclasses
+import multiprocessing
+import os
+import re
+import signal
+import sys
+import threading
+import time
+import warnings
+
+import torch
+from torch import nn
+
+import paramo
+import paramo.torch
+
+WAIT = 300  # seconds; only a hang takes that long
+SPREAD = 64  # puts the dense counters into several blocks, and so shards
+BALLAST = 100_000  # rows of 256 bytes, which no socket buffer holds
+PARTITIONS = 3
+EXPIRED = 3  # the exit status of a worker whose job has given up on it
+_EXPIRY = re.compile(
+    "declared dead|a member|was removed|left its job|incarnation"
+)
+POLICIES = {"bsp": paramo.BSP(), "ssp": paramo.SSP(2), "async": paramo.Async()}
+PLACEMENTS = (*POLICIES, "hybrid", "replicate")
+
+context = multiprocessing.get_context("forkserver")
+context.set_forkserver_preload(["count_model"])
+torch.optim.SGD([torch.zeros(1)])  # loads PyTorch's lazy imports once
+
+
+class Counter(nn.Module):
+    def __init__(self, examples, has_tables):
+        super().__init__()
+        self.table = nn.Embedding(examples, 1, _weight=torch.zeros(examples, 1))
+        self.dense = nn.Parameter(torch.zeros(examples, SPREAD))
+        if has_tables:
+            self.ballast = nn.Embedding(BALLAST, 64, device="meta")
+
+    def forward(self, ids):
+        return -(self.table(ids).sum() + self.dense[ids, 0].sum())
+
+    def counts(self):
+        """Returns [2, examples]: those of the table and of the dense layer."""
+        with torch.no_grad():
+            rows = self.table(torch.arange(len(self.dense)))[:, 0]
+            return torch.stack([rows, self.dense[:, 0]]).round().int()
+
+
+@dataclasses.dataclass(frozen=True)
+class Program:
+    """A training script. Its optimizer adds 1 wherever there is a gradient."""
+
+    name: str
+    placement: str
+    source: str = "sampler"
+    staleness: int | None = None  # None: no prefetch
+    accumulate: int | None = None
+    averages: bool = False
+    examples: int = 600
+    batch: int = 3
+    epochs: int = 1
+    workers: int = 1
+    lease: float = 2.0
+
+    def open(self, cluster, **options):
+        model = Counter(self.examples, self.placement != "replicate")
+        plain = torch.optim.RMSprop(model.parameters(), 1, alpha=0, eps=1e-20)
+        options = {"existing": "resume", "timeout": WAIT, **options}
+        options |= {"name": self.name, "workers": self.workers}
+        if self.placement in POLICIES:
+            options |= {"sync": POLICIES[self.placement]}
+        else:
+            options |= {"lease": self.lease, "checkpoint_steps": 16}
+        if self.placement == "replicate":
+            return model, paramo.torch.replicate(
+                model, plain, cluster, **options
+            )
+        options |= {"dense": "allreduce"} if self.placement == "hybrid" else {}
+        options |= {"tables": ["table", "ballast"]}
+        return model, paramo.torch.distribute(model, plain, cluster, **options)
+
+    def read(self, partition, offset):
+        """A record takes three bytes."""
+        own = range(partition, self.examples, PARTITIONS)
+        for number in range(offset // 3, len(own)):
+            yield own[number], 3 * (number + 1)
+
+    def batches(self, model, optimizer):
+        if self.source == "stream":
+            data = paramo.torch.Stream(
+                range(PARTITIONS), self.read, self.batch, follow=False
+            )
+        else:
+            sampler = paramo.torch.Sampler(self.examples, self.batch)
+            data = torch.utils.data.DataLoader(
+                range(self.examples), batch_sampler=sampler
+            )
+        if self.staleness is not None and self.placement != "replicate":
+            data = optimizer.prefetch(
+                data, staleness=self.staleness, keys=lambda x: {model.table: x}
+            )
+        for item in optimizer.batches(data, accumulate=self.accumulate):
+            yield item if self.accumulate else [item]
+
+    def train(self, model, optimizer, before_step=lambda batches: None):
+        while optimizer.epoch < self.epochs:
+            for batches in self.batches(model, optimizer):
+                optimizer.zero_grad()
+                for ids in batches[:-1]:
+                    with getattr(
+                        optimizer, "no_sync", contextlib.nullcontext
+                    )():
+                        model(ids).backward()
+                model(batches[-1]).backward()
+                if self.averages:
+                    optimizer.average_gradients()
+                before_step(batches)
+                optimizer.step()
+
+    def counts(self, cluster, name=None):
+        model = Counter(self.examples, self.placement != "replicate")
+        paramo.torch.attach(model, name or self.name, cluster)
+        return model.counts()
+
+
+class Shared(ctypes.Structure):
+    """Attributes:
+    credit: the steps up to which the worker runs at full speed.
+    paused_server: its next step pauses this process, and it dies in the push.
+    went_back: it has lost steps that only killed workers had.
+    """
+
+    _fields_ = [
+        (name, ctypes.c_int64)
+        for name in ("steps", "credit", "paused_server", "is_open", "went_back")
+    ]
+
+
+class Worker:
+    def __init__(self, address, program):
+        self.shared = context.RawValue(Shared)
+        self.process = context.Process(
+            target=_work, args=(address, program, self.shared), daemon=True
+        )
+        self.process.start()
+
+    def allow(self, steps):
+        self.shared.credit = self.shared.steps + steps
+
+    def send(self, number):
+        with contextlib.suppress(ProcessLookupError):
+            if self.process.is_alive():
+                os.kill(self.process.pid, number)
+
+    def join(self):
+        self.process.join(WAIT)
+        assert self.process.exitcode is not None
+        return self.process.exitcode
+
+
+def _work(address, program, shared):
+    def before_step(_):
+        # Without credit it only slows down, since peers may need its steps.
+        if shared.steps >= shared.credit:
+            time.sleep(0.1)
+        shared.steps += 1
+        if shared.paused_server:
+            _die_in_push(model, shared.paused_server)
+
+    def note(message, *_):
+        shared.went_back |= "were ahead are gone" in str(message)
+
+    os.environ["PARAMO_SHM"] = "off"  # as for a worker on another host
+    torch.set_num_threads(1)
+    warnings.showwarning = note
+    with paramo.connect(address, timeout=WAIT, deadline=WAIT) as cluster:
+        try:
+            model, optimizer = program.open(cluster)
+            shared.is_open = True
+            with optimizer:
+                program.train(model, optimizer, before_step)
+        except (paramo.FailedPrecondition, paramo.NotFound) as error:
+            if "is finished" in error.message:
+                return
+            if program.placement not in POLICIES or not _EXPIRY.search(
+                str(error)
+            ):
+                raise
+            sys.exit(EXPIRED)
+
+
+def _die_in_push(model, server):
+    model.ballast(torch.arange(BALLAST)).sum().backward()
+    os.kill(server, signal.SIGSTOP)
+    threading.Timer(0.7, os.kill, (os.getpid(), signal.SIGKILL)).start()

@@ -1,0 +1,60 @@
+"""Each example is trained once, through kills, pauses and preemptions."""
+
+import itertools
+import os
+import random
+import signal
+import time
+
+import pytest
+from storage_cluster import StorageCluster, wait_until
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+
+from count_machine import Machine  # noqa: E402
+from count_model import WAIT, Program, Worker  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with StorageCluster(tmp_path_factory.mktemp("nodes"), servers=2) as nodes:
+        nodes.start()
+        yield nodes
+
+
+def soak_faults_leave_every_count_right(nodes, tmp_path):
+    end = time.monotonic() + float(os.environ.get("PARAMO_SOAK_SECONDS", 1800))
+    first = int(os.environ.get("PARAMO_SEED", random.randrange(10**6)))
+    print(f"PARAMO_SEED={first}")
+    for seed in itertools.count(first):
+        machine = Machine(nodes, tmp_path / str(seed), seed)
+        machine.run(actions=8)
+        print(machine.program, *machine.log, flush=True)
+        with paramo.connect(nodes.address) as cluster:
+            for table in cluster.tables():
+                cluster.drop(table["name"])
+        if time.monotonic() > end:
+            break
+
+
+def test_a_push_that_reached_one_server_is_completed():
+    with (
+        paramo.LocalCluster(servers=2, replicas=1) as local,
+        paramo.connect(local, timeout=WAIT, deadline=WAIT) as cluster,
+    ):
+        program = Program("torn", "async", examples=300, batch=100)
+        server, worker = (
+            local.processes[1]["pid"],
+            Worker(local.address, program),
+        )
+        worker.shared.paused_server = server
+        try:
+            assert worker.join() == -signal.SIGKILL
+        finally:
+            os.kill(server, signal.SIGCONT)
+        assert 0 < program.counts(cluster)[0].sum() < 100
+        worker = Worker(local.address, program)
+        assert worker.join() == 0
+        assert (program.counts(cluster) == 1).all()
