@@ -7,14 +7,15 @@ import signal
 import time
 
 import pytest
-from storage_cluster import StorageCluster, wait_until
+from storage_cluster import StorageCluster
 
 import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from count_machine import Machine  # noqa: E402
-from count_model import WAIT, Program, Worker  # noqa: E402
+import preempted_programs  # noqa: E402
+from count_model import PLACEMENTS, WAIT, Program, Worker  # noqa: E402
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +23,26 @@ def nodes(tmp_path_factory):
     with StorageCluster(tmp_path_factory.mktemp("nodes"), servers=2) as nodes:
         nodes.start()
         yield nodes
+
+
+@pytest.mark.parametrize(
+    ("placement", "source", "actions"),
+    [
+        ("bsp", "sampler", ["tear", "resize"]),
+        ("ssp", "stream", ["tear", "refill"]),
+        ("async", "sampler", ["snapshot", "branch"]),
+        ("hybrid", "sampler", ["tear", "preempt_all"]),
+        ("replicate", "stream", ["kill", "refill", "resize"]),
+    ],
+)
+def test_faults_leave_every_count_right(
+    nodes, tmp_path, placement, source, actions
+):
+    seed = PLACEMENTS.index(placement)
+    fields = {"placement": placement, "source": source, "workers": 2}
+    Machine(nodes, tmp_path, seed, examples=900, epochs=1, **fields).run(
+        actions
+    )
 
 
 def soak_faults_leave_every_count_right(nodes, tmp_path):
@@ -58,3 +79,37 @@ def test_a_push_that_reached_one_server_is_completed():
         worker = Worker(local.address, program)
         assert worker.join() == 0
         assert (program.counts(cluster) == 1).all()
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_sigterm_saves_one_step_of_all_workers(nodes, placement):
+    """The workers have plain loaders, a scheduler and no `checkpoint_steps`."""
+    program = preempted_programs.own_loaders
+    assert (
+        preempted_programs.run(program, 2, nodes.address, placement)
+        == [143] * 2
+    )
+    assert (
+        preempted_programs.run(program, 2, nodes.address, placement) == [0] * 2
+    )
+
+
+@pytest.mark.parametrize("placement", ["servers", "replicate"])
+def test_sigterm_waits_for_the_scheduler_and_calls_the_handler(
+    nodes, placement
+):
+    program = preempted_programs.with_handler
+    assert preempted_programs.run(program, 1, nodes.address, placement) == [7]
+    assert preempted_programs.run(program, 1, nodes.address, placement) == [0]
+
+
+def test_sigterm_to_the_process_group_saves(nodes):
+    program = preempted_programs.with_loader_workers
+    assert preempted_programs.run(program, 1, nodes.address) == [143]
+    assert preempted_programs.run(program, 1, nodes.address) == [0]
+
+
+def test_sigterm_ends_a_process_that_takes_no_step(nodes):
+    program = preempted_programs.stuck
+    assert preempted_programs.run(program, 1, nodes.address) == [143]
+    assert preempted_programs.run(program, 1, nodes.address) == [0]

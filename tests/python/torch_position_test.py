@@ -517,7 +517,7 @@ def test_break_gives_back_the_batch_that_was_not_trained(client):
 
 @pytest.mark.parametrize("placement", ["servers", "hybrid"])
 def test_job_shards_keep_their_order_under_prefetch(client, placement):
-    """A job without a model, whose data the coordinator leases, is the oracle."""
+    """The oracle is a job whose data the coordinator leases."""
     options = {"batch": 8, "epochs": 2, "seed": 3}
     with client.job(f"leased-{placement}") as job:
         shards = job.shards(50, **options)

@@ -62,11 +62,11 @@ Status FenceSession(Cluster& cluster, uint64_t session, const Table& table,
   for (size_t i = 0; i < keys.size(); ++i) {
     PushPart part(table, keys.subspan(i, 1), {});
     part.AsDelete();
-    fences.push_back(cluster.core().Push(
-        {&part, 1}, {},
-        std::make_shared<client::Session>(session, kFenceEpoch,
-                                          cluster.shard_count()),
-        {}));
+    fences.push_back(
+        cluster.core().Push({&part, 1}, {},
+                            std::make_shared<client::Session>(
+                                session, kFenceEpoch, cluster.shard_count()),
+                            {}));
   }
   Status result;
   for (auto& fence : fences) {

@@ -38,7 +38,6 @@ from paramo.torch.step import accelerated, preemption
 from paramo.torch.table.rows import by_handle
 
 
-
 class ReplicatedOptimizer(Optimizer):
     """Trains a model on a changing set of workers; `replicate` makes one.
 
@@ -174,7 +173,9 @@ class ReplicatedOptimizer(Optimizer):
             cleanup.callback(self._backward.close)
             rank = network.get("rank", os.getenv("RANK", ""))
             self._batches = self._make_batches(
-                workers, int(rank) if str(rank).isdecimal() else None, existing == "adapt"
+                workers,
+                int(rank) if str(rank).isdecimal() else None,
+                existing == "adapt",
             )
             self._stop = Stop(self)
             cleanup.callback(self._stop.close)
@@ -231,7 +232,9 @@ class ReplicatedOptimizer(Optimizer):
         finally:
             self._backward.is_paused = before
 
-    def batches(self, loader: Iterable[Any], *, accumulate: int | None = None) -> Iterator[Any]:
+    def batches(
+        self, loader: Iterable[Any], *, accumulate: int | None = None
+    ) -> Iterator[Any]:
         """Yields this worker's batches of the rest of the current epoch.
 
         See `DistributedOptimizer.batches`. A worker without batches waits for

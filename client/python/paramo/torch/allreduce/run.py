@@ -304,7 +304,10 @@ class Run:
         """
         replica = self._replica
         if not (
-            ((self._checkpoint_steps and self.is_leader) or preemption.is_exiting())
+            (
+                (self._checkpoint_steps and self.is_leader)
+                or preemption.is_exiting()
+            )
             and self.iteration.is_complete()
             and not self._cluster.closed
             and all(p.isfinite().all() for p in replica.parameters)
@@ -465,13 +468,18 @@ class Run:
         if (ledger := keeper.read()).data:
             keeper.fold(ledger, ledger.lanes)
             progress = self._replica.progress
-            progress.epoch, progress.data = ledger.epoch, ledger.released().encode()
+            progress.epoch, progress.data = (
+                ledger.epoch,
+                ledger.released().encode(),
+            )
 
     def _write(self, parts: list[bytes], clock: int) -> None:
         progress, records = self._replica.progress, {}
         if progress.data:  # for a successor with another placement
             records[RECORD] = progress.ledger().encode().encode()
-        self._store.save_replica(parts, records, clock=clock, step=progress.steps)
+        self._store.save_replica(
+            parts, records, clock=clock, step=progress.steps
+        )
         self.residuals.drop_outdated()
 
     def _is_due(self) -> bool:

@@ -158,7 +158,7 @@ class LoaderSource:
         by_index = {lane.key[0]: lane for lane in ledger.lanes}
         index = next(
             x
-            for x in itertools.chain([team.index], itertools.count())
+            for x in itertools.chain([team.rank], itertools.count())
             if x not in by_index or by_index[x].owner is None
         )
         if (found := by_index.get(index)) is None:

@@ -46,4 +46,5 @@ class Order:
         for key in self._keys:
             mixed = _mix(right + key) & np.uint64(2**high - 1)
             left, right, high, low = right, left ^ mixed, low, high
-        return left << np.uint64(low) | right
+        result: Indices = left << np.uint64(low) | right
+        return result

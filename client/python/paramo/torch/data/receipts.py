@@ -105,9 +105,10 @@ class Receipts:
         tags, values = self.read(np.concatenate(keys), in_job=False)
         claims, known = np.array([(x.claim, x.offset) for x in lanes]).T
         is_current = tags.reshape(shape) == claims[:, None, None]
-        return np.maximum(
+        found: NDArray[np.int64] = np.maximum(
             values.reshape(shape) * is_current, known[:, None, None]
         )
+        return found
 
     def read(
         self, keys: Keys, in_job: bool

@@ -62,8 +62,9 @@ class Sampler:
             raise invalid(f"the data set has {count} examples", "at most 2**62")
         if not isinstance(seed, numbers.Integral):
             raise invalid(f"seed is {seed!r}", "pass an integer")
-        self.shuffle, self.seed = bool(shuffle), int(seed)
-        self.drop_last = bool(drop_last)
+        self.shuffle: bool = bool(shuffle)
+        self.seed: int = int(seed)
+        self.drop_last: bool = bool(drop_last)
         self._indices: Iterator[list[int]] | None = None
 
     def __len__(self) -> int:

@@ -16,14 +16,14 @@ class Team(NamedTuple):
     Attributes:
         members: in the order of their ranks.
         size: the `workers=` of the run.
-        index: this worker's rank, as its launcher knows it if possible.
+        rank: this worker's, as its launcher knows it if possible.
         in_lockstep: they take batches at the same rate.
     """
 
     me: str
     members: tuple[str, ...]
     size: int
-    index: int
+    rank: int
     in_lockstep: bool
 
     def loads(self, lanes: Iterable[Lane]) -> dict[str, int]:

@@ -107,7 +107,7 @@ class StoredKeeper:
             )
 
     def is_supported(self) -> bool:
-        """Whether the policy and all releases in the cluster keep a position."""
+        """Whether the policy and the cluster's release keep a position."""
         if self._cluster._job and _drops_steps(self._cluster._job):
             return False
         try:

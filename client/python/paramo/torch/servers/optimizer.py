@@ -218,9 +218,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """Yields this worker's batches of the rest of the current epoch.
 
         Each `step` commits the batches since the last one, so a restart, a copy
-        or a restored snapshot continues with the first untrained batch. The loop
-        ends when all workers have run out. Of several optimizers, call it on
-        the one that steps last.
+        or a restored snapshot continues with the first untrained batch. The
+        loop ends when all workers have run out. Of several optimizers, call it
+        on the one that steps last.
 
         Args:
             loader: a DataLoader whose `batch_sampler` is a `Sampler`, or a
@@ -414,7 +414,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def _start(self) -> None:
         if self._model:
-            self._batches = Batches(self, self._model, self._existing == "adapt")
+            self._batches = Batches(self, self._model,
+                                    self._existing == "adapt")
         resumed = self._startup.open(self._job)
         if model := self._model:
             self._tables.converted = set(model.parts.tables.values())

@@ -79,7 +79,8 @@ class _Handler:
             self._timer.cancel()
 
     def remove(self) -> None:
-        if signal.getsignal(signal.SIGTERM) is self:
+        installed: object = signal.getsignal(signal.SIGTERM)
+        if installed is self:
             signal.signal(signal.SIGTERM, self._previous)
 
     def forward(self, frame: Any) -> None:

@@ -182,7 +182,8 @@ class Prefetcher:
             pass
         lookups = []
         for index, batch in enumerate(self._coming):
-            if batch.step and step + index // each - batch.step <= self.staleness:
+            age = step + index // each - batch.step  # when it is used
+            if batch.step and age <= self.staleness:
                 continue
             batch.step, batch.lookups = step, {}
             for rows, source, ids in self._predict(batch.value):
