@@ -55,6 +55,10 @@ add_test(NAME soak.model_life CONFIGURATIONS soak
   COMMAND ${pytest} -s -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/torch_life_test.py)
 set_tests_properties(soak.model_life PROPERTIES LABELS soak TIMEOUT 7200
   ENVIRONMENT "${python_environment}")
+add_test(NAME soak.example_counts CONFIGURATIONS soak
+  COMMAND ${pytest} -s -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/torch_faults_test.py)
+set_tests_properties(soak.example_counts PROPERTIES LABELS soak TIMEOUT 7200
+  ENVIRONMENT "${python_environment}")
 add_test(NAME soak.upgrade CONFIGURATIONS soak
   COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
 set_tests_properties(soak.upgrade PROPERTIES LABELS "soak;upgrade" TIMEOUT 7200

@@ -143,10 +143,13 @@ class Shared(ctypes.Structure):
 
 
 class Worker:
-    def __init__(self, address, program):
+    def __init__(self, address, program, paused_server=0, push_seconds=0.7):
         self.shared = context.RawValue(Shared)
+        self.shared.paused_server = paused_server
         self.process = context.Process(
-            target=_work, args=(address, program, self.shared), daemon=True
+            target=_work,
+            args=(address, program, self.shared, push_seconds),
+            daemon=True,
         )
         self.process.start()
 
@@ -164,14 +167,14 @@ class Worker:
         return self.process.exitcode
 
 
-def _work(address, program, shared):
+def _work(address, program, shared, push_seconds):
     def before_step(_):
         # Without credit it only slows down, since peers may need its steps.
         if shared.steps >= shared.credit:
             time.sleep(0.1)
         shared.steps += 1
         if shared.paused_server:
-            _die_in_push(model, shared.paused_server)
+            _die_in_push(model, shared.paused_server, push_seconds)
 
     def note(message, *_):
         shared.went_back |= "were ahead are gone" in str(message)
@@ -195,7 +198,7 @@ def _work(address, program, shared):
             sys.exit(EXPIRED)
 
 
-def _die_in_push(model, server):
+def _die_in_push(model, server, seconds):
     model.ballast(torch.arange(BALLAST)).sum().backward()
     os.kill(server, signal.SIGSTOP)
-    threading.Timer(0.7, os.kill, (os.getpid(), signal.SIGKILL)).start()
+    threading.Timer(seconds, os.kill, (os.getpid(), signal.SIGKILL)).start()

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 import threading
 import warnings
 
@@ -76,15 +77,15 @@ def own_loaders(rank, address, placement):
 
 
 def with_handler(_, address, placement):
-    signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
     optimizer, step, check = start(address, "handler", placement)
     assert optimizer.steps in (0, 6)
-    while optimizer.steps < 40:
-        if optimizer.steps == 5:
-            signal.raise_signal(signal.SIGTERM)
-        step([optimizer.steps])
-    check()
-    optimizer.close()
+    with optimizer:
+        while optimizer.steps < 40:
+            if optimizer.steps == 5:
+                signal.raise_signal(signal.SIGTERM)
+            step([optimizer.steps])
+        check()
 
 
 def with_loader_workers(_, address):

@@ -66,16 +66,17 @@ def test_a_push_that_reached_one_server_is_completed():
         paramo.connect(local, timeout=WAIT, deadline=WAIT) as cluster,
     ):
         program = Program("torn", "async", examples=300, batch=100)
-        server, worker = (
-            local.processes[1]["pid"],
-            Worker(local.address, program),
-        )
-        worker.shared.paused_server = server
-        try:
-            assert worker.join() == -signal.SIGKILL
-        finally:
-            os.kill(server, signal.SIGCONT)
-        assert 0 < program.counts(cluster)[0].sum() < 100
+        server = local.processes[1]["pid"]
+        # On a busy machine, the worker may die before its push begins.
+        for seconds in (0.7, 3, 10, 30):
+            worker = Worker(local.address, program, server, seconds)
+            try:
+                assert worker.join() == -signal.SIGKILL
+            finally:
+                os.kill(server, signal.SIGCONT)
+            if applied := program.counts(cluster)[0].sum():
+                break
+        assert 0 < applied < 100
         worker = Worker(local.address, program)
         assert worker.join() == 0
         assert (program.counts(cluster) == 1).all()

@@ -58,12 +58,14 @@ class _Handler:
     def finish(self, frame: Any) -> None:
         """Calls the program's handler, or else exits."""
         self.clear()
-        if callable(self._previous):
+        try:
+            if not callable(self._previous):
+                raise SystemExit(EXIT_STATUS)
             self._previous(signal.SIGTERM, frame)
-            return
-        self.is_exiting = True
-        atexit.register(self.leave)  # for a run outside a `with` block
-        raise SystemExit(EXIT_STATUS)
+        except SystemExit:
+            self.is_exiting = True
+            atexit.register(self.leave)  # for a run outside a `with` block
+            raise
 
     def leave(self) -> None:
         for run in reversed(self.open_runs()):
