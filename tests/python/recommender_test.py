@@ -1,22 +1,26 @@
-"""The recommender example trains through failures, and is served."""
+"""The recommender and click stream examples train through failures."""
 
 import contextlib
 import os
 import re
+import runpy
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 import paramo
 
-pytest.importorskip("torch", reason="torch is not installed")
+torch = pytest.importorskip("torch", reason="torch is not installed")
 
 EXAMPLE = (
     Path(os.environ["PARAMO_SOURCE"]) / "client/python/examples/recommender.py"
 )
+STREAM_EXAMPLE = EXAMPLE.with_name("click_stream.py")
+WAIT = 300  # seconds; only a hang takes that long
 TORCHRUN = [
     sys.executable,
     *("-m", "torch.distributed.run", "--nproc-per-node=2", "--max-restarts=1"),
@@ -55,3 +59,81 @@ def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items():
             [sys.executable, EXAMPLE, "serve"], env=env, text=True, timeout=300
         )
     assert int(re.search(r"(\d+)% of the top 5", served).group(1)) >= 95
+
+
+class ClickFiles:
+    """Line n is the only one of item n. Each file ends in half a line."""
+
+    def __init__(self, directory, count):
+        self.paths = [directory / f"{number}.csv" for number in range(count)]
+        self.lines = 0  # complete ones
+        for number, path in enumerate(self.paths):
+            path.write_text(f"{number},")
+
+    def grow(self):
+        for path in self.paths:
+            with path.open("a") as file:
+                file.write(f"{self.lines},{self.lines % 2}\n{self.lines % 7},")
+            self.lines += 1
+
+    def offsets(self):
+        return {x.name: x.read_bytes().rindex(b"\n") + 1 for x in self.paths}
+
+
+def test_growing_files_are_trained_once_by_two_three_and_one_worker(tmp_path):
+    example = runpy.run_path(str(STREAM_EXAMPLE))
+    files, workers = ClickFiles(tmp_path, 6), {}  # processes, with their logs
+
+    def start(rank, size):
+        log = tmp_path / f"{rank}-of-{size}.log"
+        env = {"RANK": str(rank), "WORLD_SIZE": str(size)}
+        process = subprocess.Popen(
+            [sys.executable, STREAM_EXAMPLE, tmp_path],
+            env={**os.environ, **env, "PARAMO_ADDRESS": local.address},
+            stdout=end.enter_context(log.open("w")),
+        )
+        workers[end.enter_context(process)] = log
+        end.callback(process.kill)
+        return process
+
+    def wait_until(condition, grows=True):
+        deadline = time.monotonic() + WAIT
+        while not condition():
+            assert time.monotonic() < deadline
+            assert not any(x.poll() not in (None, 143) for x in workers)
+            if grows:
+                files.grow()
+            time.sleep(0.02)
+
+    def all_have_trained():
+        return all("loss" in log.read_text() for log in workers.values())
+
+    def stop(*processes, grows=True):
+        for process in processes:
+            process.terminate()
+        wait_until(lambda: None not in [x.poll() for x in processes], grows)
+        assert all(x.returncode == 143 for x in processes)
+
+    def views():
+        return reader.views(torch.arange(files.lines))[:, 0]
+
+    with (
+        paramo.LocalCluster(shards=4) as local,
+        paramo.connect(local.address, timeout=WAIT, deadline=WAIT) as cluster,
+        contextlib.ExitStack() as end,
+    ):
+        first, second = (start(rank, 2) for rank in range(2))
+        wait_until(all_have_trained)
+        stop(first, second)
+        first, second, third = (start(rank, 3) for rank in range(3))
+        wait_until(all_have_trained)
+        stop(first, second)
+        files.grow()  # only the third worker can train these lines
+        reader = example["ClickModel"]()
+        paramo.torch.attach(reader, "clicks", cluster)
+        wait_until(lambda: views().all(), grows=False)
+        stop(third, grows=False)
+
+        assert views().tolist() == [1] * files.lines
+        with example["distribute"](example["ClickModel"](), cluster) as resumed:
+            assert resumed.position()["offsets"] == files.offsets()
