@@ -113,9 +113,7 @@ class Program:
             for batches in self.batches(model, optimizer):
                 optimizer.zero_grad()
                 for ids in batches[:-1]:
-                    with getattr(
-                        optimizer, "no_sync", contextlib.nullcontext
-                    )():
+                    with optimizer.no_sync():
                         model(ids).backward()
                 model(batches[-1]).backward()
                 if self.averages:

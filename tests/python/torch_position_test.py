@@ -539,3 +539,65 @@ def test_job_shards_keep_their_order_under_prefetch(client, placement):
             optimizer.close()
             paramo.torch.continue_run(name, client)
     assert taken == expected * 2
+
+
+@pytest.mark.parametrize("every", [1, 5])
+def test_a_worker_that_sits_out_keeps_the_schedule(address, every):
+    """An epoch has 9 batches, so one worker misses its last step."""
+
+    def work(cluster, _):
+        model = torch.nn.Embedding(36, 1)
+        plain = torch.optim.SGD(model.parameters(), 1)
+        scheduler = torch.optim.lr_scheduler.ExponentialLR(plain, 0.5)
+        options = {"sync": paramo.BSP(), "workers": 2, "timeout": WAIT}
+        options |= {"name": f"schedule{every}", "scheduler": scheduler}
+        with paramo.torch.distribute(model, plain, cluster, **options) as run:
+            while run.epoch < 3:
+                for ids in run.batches(Sampler(36, 4)):
+                    step(model, run, ids)
+                    if run.steps % every == 0:
+                        scheduler.step()
+            return run.steps, run.param_groups[0]["lr"]
+
+    assert in_threads(address, 2, work) == [(15, 0.5 ** (15 // every))] * 2
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid", "replicate"])
+def test_evaluation_through_batches_is_noticed(client, placement):
+    model, optimizer = plain_model(client, f"evaluated-{placement}", placement)
+    loader = DataLoader(range(50), batch_sampler=Sampler(50, 5))
+    with optimizer:
+        for ids in optimizer.batches(optimizer.prefetch(loader)):
+            with pytest.raises(paramo.InvalidArgument, match="plain loader"):
+                next(iter(loader))
+            step(model, optimizer, ids)
+        with pytest.warns(DifferenceWarning, match="took no step"):
+            list(optimizer.batches(DataLoader(range(50), 5)))
+        assert optimizer.position()["epoch"] == 2
+        assert model(torch.arange(50)).eq(1).all()
+
+
+@pytest.mark.parametrize(
+    ("placement", "options", "message"),
+    [
+        ("servers", {"batch_size": 10}, "began with batches of 5"),
+        ("servers", {"batch_size": 5, "shuffle": True}, "loader that shuffles"),
+        ("replicate", {"batch_size": 10}, "began with batches of 5"),
+        ("replicate", {"batch_size": 5, "shuffle": True}, "that shuffles"),
+        ("replicate", {"batch_sampler": Sampler(50, 5)}, "another kind"),
+    ],
+)
+def test_a_loader_that_cannot_continue_warns(
+    client, placement, options, message
+):
+    name = f"unsure{next(numbers)}"
+    model, optimizer = plain_model(client, name, placement)
+    batches = optimizer.batches(DataLoader(range(50), 5))
+    with pytest.raises(Stopped), optimizer:
+        step(model, optimizer, next(batches))
+        optimizer.checkpoint()
+        raise Stopped
+    model, optimizer = plain_model(client, name, placement)
+    with optimizer, pytest.warns(DifferenceWarning, match=message):
+        for ids in optimizer.batches(DataLoader(range(50), **options)):
+            step(model, optimizer, ids)

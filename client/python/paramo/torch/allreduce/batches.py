@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 from paramo.torch.allreduce.agenda import Kind
@@ -15,8 +15,15 @@ from paramo.torch.allreduce.tally import Offer
 from paramo.torch.data import shards
 from paramo.torch.data.feed import Feed, Keeper, Waited
 from paramo.torch.data.ledger import WORKERS, Ledger
-from paramo.torch.data.loader import USE_SAMPLER, LoaderSource, has_state
-from paramo.torch.data.loop import Loop
+from paramo.torch.data.loader import (
+    USE_SAMPLER,
+    LoaderSource,
+    batch_size_of,
+    has_state,
+    warn_if_shuffled,
+    warn_of_batch_size,
+)
+from paramo.torch.data.loop import Loop, warn_if_untrained
 from paramo.torch.data.masks import Mask
 from paramo.torch.data.pushes import Pushes
 from paramo.torch.data.seek import PATIENCE_SECONDS, Seek
@@ -56,6 +63,7 @@ class Batches:
         self.feed = Feed(self.keeper, self, adapts)
         self._tally.make_offer = self._offer
         self.unstepped = 0
+        self._has_looped = False
         self._rehearses = False  # see `Seat.open`
 
     def run(self, loop: Loop, thread: int) -> Iterator[Any]:
@@ -74,7 +82,12 @@ class Batches:
         optimizer._run.iteration.settle()
         preemption.watch(optimizer)
         checks.is_in_epoch = True
-        batches = (self._counted if is_counted else self._fed)(loop, epoch)
+        self._check_kind(loop, epoch, is_counted)
+        batches = warn_if_untrained(
+            (self._counted if is_counted else self._fed)(loop, epoch),
+            optimizer,
+            epoch,
+        )
         try:
             with preemption.stopping_on_error(optimizer):
                 for batch in batches:
@@ -157,12 +170,12 @@ class Batches:
     def _offer(self) -> Offer:
         return Offer(self.feed.handed())
 
-    def _fed(self, loop: Loop, epoch: int) -> Iterator[Any]:
+    def _fed(self, loop: Loop, epoch: int) -> Generator[Any, None, None]:
         return self.feed.run(loop, epoch)
 
-    def _counted(self, loop: Loop, epoch: int) -> Iterator[Any]:
+    def _counted(self, loop: Loop, epoch: int) -> Generator[Any, None, None]:
         optimizer, each = self._optimizer, loop.accumulate
-        self._check_size()
+        self._check_size(batch_size_of(loop.loader))
         start = self._replica.progress.batch
         batches = self._seek(loop.loader, start, epoch)
         # A joiner does not chase the batches that the run took meanwhile.
@@ -183,6 +196,8 @@ class Batches:
             optimizer._wait_for(Kind.EPOCH)
 
     def _seek(self, loader: Any, count: int, epoch: int) -> Iterator[Any]:
+        if count:
+            warn_if_shuffled(loader)
         seek = Seek(loader, count)
         wait = PATIENCE_SECONDS if self._member.is_late else None
         while (batches := seek.result(wait)) is None:
@@ -193,8 +208,30 @@ class Batches:
             self.resume()
         return batches
 
-    def _check_size(self) -> None:
+    def _check_kind(self, loop: Loop, epoch: int, is_counted: bool) -> None:
+        """A counted loader and the ledger do not know of each other."""
+        if self._has_looped:
+            return
+        self._has_looped, progress = True, self._replica.progress
+        if is_counted:
+            ledger = self.keeper.read()
+            has_changed = ledger.epoch == epoch and bool(
+                ledger.cursor or any(x.offset for x in ledger.lanes)
+            )
+        else:
+            is_loader = isinstance(loop.source, LoaderSource)
+            has_changed = bool(progress.batch) and not is_loader
+        if has_changed:
+            warn(
+                f"epoch {epoch} began with another kind of loader, so it is "
+                "repeated from its start"
+            )
+
+    def _check_size(self, batch_size: int) -> None:
         progress = self._replica.progress
+        if progress.batch and progress.batch_size not in (0, batch_size):
+            warn_of_batch_size(progress.epoch, progress.batch_size, batch_size)
+        progress.batch_size = batch_size
         if progress.batch and progress.workers not in (0, self._size):
             warn(
                 f"epoch {progress.epoch} began with the loaders of "
@@ -262,7 +299,7 @@ class HybridBatches(Batches):
     def _is_replay(self) -> bool:
         return any(piece.part == WORKERS for piece in self.feed.mask)
 
-    def _fed(self, loop: Loop, epoch: int) -> Iterator[Any]:
+    def _fed(self, loop: Loop, epoch: int) -> Generator[Any, None, None]:
         registry(self._optimizer._cluster).pushes = self.pushes
         self._optimizer._run.session = self.keeper.session
         return super()._fed(loop, epoch)

@@ -254,7 +254,16 @@ class ReplicatedOptimizer(Optimizer):
 
     def position(self) -> dict[str, Any]:
         """As `DistributedOptimizer.position`."""
-        return self._batches.feed.position()
+        found, progress = self._batches.feed.position(), self._replica.progress
+        if list(found) == ["epoch"] or found["epoch"] < self.epoch:
+            # The loader is only counted.
+            batches = dict.fromkeys(range(progress.workers), progress.batch)
+            return {"epoch": self.epoch, "batches": batches}
+        return found
+
+    def prefetch(self, loader: Iterable[Any], **_: Any) -> Iterable[Any]:
+        """Returns `loader`, since a run without tables pulls nothing."""
+        return loader
 
     def mean(self, value: Any, examples: float = 1) -> Any:
         """Averages a metric over the workers that call this at the same point.

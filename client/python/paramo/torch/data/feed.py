@@ -108,7 +108,7 @@ class Feed:
         """The name under which this worker got its lanes."""
         return self._team.me
 
-    def run(self, loop: Loop, epoch: int) -> Iterator[Any]:
+    def run(self, loop: Loop, epoch: int) -> Generator[Any, None, None]:
         """Yields this worker's batches until all workers end the epoch."""
         self._go_back({x: held.stepped for x, held in self._held.items()})
         source = self._source = loop.source

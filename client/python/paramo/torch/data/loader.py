@@ -10,6 +10,12 @@ import pickle
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from torch.utils.data import (
+    RandomSampler,
+    SubsetRandomSampler,
+    WeightedRandomSampler,
+)
+
 from paramo.torch.data.ledger import Lane, Ledger
 from paramo.torch.data.seek import PATIENCE_SECONDS, Seek
 from paramo.torch.data.source import Held, Ticket, Turn
@@ -25,6 +31,33 @@ def has_state(loader: Any) -> bool:
     """Accelerate's wrapper has the methods even if its loader lacks them."""
     loader = getattr(loader, "base_dataloader", loader)
     return hasattr(loader, "state_dict") and hasattr(loader, "load_state_dict")
+
+
+def batch_size_of(loader: Any) -> int:
+    """Returns 0 if the loader does not say."""
+    size = getattr(getattr(loader, "batch_sampler", None), "batch_size", 0)
+    return size if isinstance(size, int) else 0
+
+
+def warn_of_batch_size(epoch: int, before: int, now: int) -> None:
+    warn(
+        f"epoch {epoch} began with batches of {before} and continues at the "
+        f"same batch number with {now}, so examples are skipped or repeated. "
+        "A paramo.torch.Sampler works with any batch size"
+    )
+
+
+def warn_if_shuffled(loader: Any) -> None:
+    """Called before a loader without state skips its trained batches."""
+    sampler = getattr(getattr(loader, "batch_sampler", None), "sampler", None)
+    if isinstance(
+        sampler, RandomSampler | SubsetRandomSampler | WeightedRandomSampler
+    ):
+        warn(
+            "a loader that shuffles continues in the middle of an epoch. "
+            "Unless the program seeds it before each epoch, examples are "
+            "skipped and repeated. A paramo.torch.Sampler keeps its order"
+        )
 
 
 class LoaderSource:
@@ -128,6 +161,8 @@ class LoaderSource:
         elif stored and self._has_state:
             start = stored[0]
             self._loader.load_state_dict(decode(base64.b64decode(stored[1])))
+        elif held.read:
+            warn_if_shuffled(self._loader)
         self._states, self._batches = {}, None
         self._seek = Seek(self._loader, held.read - start)
         self._place = held.lane.claim, held.read
@@ -164,6 +199,10 @@ class LoaderSource:
         if (found := by_index.get(index)) is None:
             found = ledger.add([index, team.size], None)
             found.epoch, found.offset = turn.epoch, self._first
+        before, now = found.key[2:] or [0], batch_size_of(self._loader)
+        if found.offset and before[0] not in (0, now):
+            warn_of_batch_size(found.epoch, before[0], now)
+        found.key[2:] = [now]
         found.give(team.me)
         return found
 

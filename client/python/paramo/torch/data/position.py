@@ -15,6 +15,7 @@ class Position:
     """Attributes:
     batch: of a plain loader in this epoch, up to the last step.
     workers: the run's `workers=` when those were counted, or 0.
+    batch_size: of that loader, or 0.
     data: the ledger, if the workers keep it.
     marks: how far the dense layers on the workers have each lane, by claim.
     """
@@ -24,6 +25,7 @@ class Position:
     batch: int = 0
     knows_epoch: bool = True
     workers: int = 0
+    batch_size: int = 0
     data: str | None = None
     marks: dict[int, int] = field(default_factory=dict)
 

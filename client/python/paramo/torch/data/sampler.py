@@ -73,7 +73,10 @@ class Sampler:
 
     def __iter__(self) -> Iterator[list[int]]:
         if self._indices is None:
-            raise invalid("a Sampler is read outside optimizer.batches", _USE)
+            raise invalid(
+                "a Sampler is read outside optimizer.batches",
+                f"{_USE}. To evaluate, make a second, plain loader",
+            )
         # `yield from` would close it with an iterator that DataLoader discards.
         return iter(self._indices)
 
@@ -183,7 +186,8 @@ class DatasetSource:
                     raise invalid(
                         "the loader has more batches than its Sampler", _USE
                     )
-                is_empty = False
+                if is_empty:  # a second pass would take the run's batches
+                    is_empty, self._sampler._indices = False, None
                 yield tickets.popleft(), batch
         finally:
             if self._sampler._indices is own:

@@ -12,7 +12,7 @@ import numpy as np
 from paramo.job import Job
 from paramo.torch import peers
 from paramo.torch.data.feed import Feed, Waited
-from paramo.torch.data.loop import Loop
+from paramo.torch.data.loop import Loop, warn_if_untrained
 from paramo.torch.data.masks import Mask
 from paramo.torch.data.pushes import Notes, Pushes
 from paramo.torch.data.stored import StoredKeeper
@@ -22,6 +22,7 @@ from paramo.torch.step import preemption
 
 if TYPE_CHECKING:
     from paramo.torch.servers.optimizer import DistributedOptimizer
+    from paramo.torch.servers.saves import Saves
 
 _EPOCHS = 1 << 21  # a note has the epoch modulo this
 # The model's step is derived from the job's clock since the last save.
@@ -92,6 +93,8 @@ class Batches:
     def resume(self) -> None:
         if self._is_behind:
             self._is_behind = False
+            for saves in self._all_saves():
+                saves.catch_up()
             for optimizer in registry(self._cluster).open_optimizers():
                 dense = optimizer._pipeline.dense
                 for remote, values in dense.pull() if dense else ():
@@ -114,10 +117,14 @@ class Batches:
     def _run(self, loop: Loop) -> Iterator[Any]:
         registry(self._cluster).pushes = self.pushes
         preemption.watch(self._optimizer)
+        for saves in self._all_saves():
+            saves.leads = self._leads
         epoch = self.epoch
         try:
             with preemption.stopping_on_error(self._optimizer):
-                yield from self.feed.run(loop, epoch)
+                yield from warn_if_untrained(
+                    self.feed.run(loop, epoch), self._optimizer, epoch
+                )
         except GeneratorExit:
             self._epoch = epoch + loop.source.break_ends_epoch
             raise
@@ -128,6 +135,9 @@ class Batches:
         if self.averages or any(_Flag.AVERAGES in x for _, x in last):
             self.averages = True
             peers.gather(self._cluster, None)
+        if any(_Flag.STEPPED not in x for _, x in last) and self._leads():
+            for saves in self._all_saves():
+                saves.share_extras()
         clock, flags = job.step, _Flag.UNFINISHED if is_unfinished else _Flag(0)
         part = self.keeper.receipts.part([], 0, self._notes(job, epoch, flags))
         job._core.push(part, clock=clock, examples=0, ends_step=True)
@@ -135,7 +145,8 @@ class Batches:
         notes = self._last_round(job, in_job=True)
         has_stepped = any(_Flag.STEPPED in flags for _, flags in notes)
         self._is_behind |= has_stepped
-        self._optimizer._saves.steps += has_stepped
+        for saves in self._all_saves() if has_stepped else ():
+            saves.miss_step()
         self._empty_rounds += not has_stepped
         if self._empty_rounds >= _EMPTY_ROUNDS_PER_SAVE:
             self._empty_rounds = 0
@@ -145,6 +156,24 @@ class Batches:
             for of, flags in notes
         )
         return Waited(goes_on, has_stepped or not is_unfinished)
+
+    def _all_saves(self) -> list[Saves]:
+        optimizers = registry(self._cluster).open_optimizers()
+        return [x._saves for x in optimizers if hasattr(x, "_saves")]
+
+    def _leads(self) -> bool:
+        """Whether no lower rank took the last step, and this worker did."""
+        job = peers.shared_job(self._cluster)
+        if job is None or not job.sync.text().startswith("bsp"):
+            return False
+        ranks = np.arange(job.rank + 1, dtype=np.uint64)
+        tags, clocks = self.keeper.receipts.read(ranks, in_job=False)
+        stepped = (
+            (tags >> 24 == self._job_tag())
+            & (tags & _Flag.STEPPED.value > 0)
+            & (clocks >= clocks[-1])
+        )
+        return bool(stepped[-1] and not stepped[:-1].any())
 
     def _step_notes(self, is_main: bool) -> Notes:
         job, epoch = peers.shared_job(self._cluster), self.feed.epoch

@@ -51,7 +51,7 @@ class Extras:
         self._line = count - rate * steps, rate
         return True
 
-    def save(self) -> bytes:
+    def save(self, steps: int) -> bytes:
         groups = self._optimizer.param_groups
         return encode(
             {
@@ -61,6 +61,7 @@ class Extras:
                 },
                 "rates": [group["lr"] for group in groups],
                 "line": self._line,
+                "steps": steps,
             }
         )
 
@@ -70,7 +71,22 @@ class Extras:
         Raises:
             InvalidArgument: one has another class, unless the run `adapts`.
         """
-        saved, states = decode(data), {}
+        saved = decode(data)
+        if self._restore(saved, adapts):
+            self._catch_up(saved["line"], steps)
+
+    def follow(self, data: bytes | None, since: int, steps: int) -> None:
+        """Catches up with the steps that the peers took after `since`."""
+        saved = decode(data) if data else {}
+        if since < saved.get("steps", since) <= steps:
+            self._restore(saved, adapts=True)
+            self._line, since = saved["line"], saved["steps"]
+        if since < steps and self._scheduler is not None:
+            self._catch_up(self._line, steps)
+
+    def _restore(self, saved: dict[str, Any], adapts: bool) -> bool:
+        """Returns whether the save has the scheduler."""
+        states = {}
         for key in sorted(self.objects.keys() & saved["objects"].keys()):
             kind, state = saved["objects"][key]
             if kind == (own := type(self.objects[key]).__name__):
@@ -86,7 +102,7 @@ class Extras:
             groups = self._optimizer.param_groups
             for group, rate in zip(groups, saved["rates"], strict=False):
                 group["lr"] = rate
-            self._catch_up(saved["line"], steps)
+        return "scheduler" in states
 
     def _catch_up(self, line: tuple[int, int] | None, steps: int) -> None:
         if not (line and line[1]):

@@ -237,6 +237,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """
         return self._own_batches().run(Loop(loader, accumulate))
 
+    def no_sync(self) -> contextlib.AbstractContextManager[None]:
+        """Does nothing, since only `step` sends gradients. One loop then serves
+        every placement."""
+        return contextlib.nullcontext()
+
     def position(self) -> dict[str, Any]:
         """Returns what all workers have trained through `batches`.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from paramo.torch import peers
@@ -17,6 +18,8 @@ class Saves:
 
     Attributes:
         steps: of the model, over all its runs.
+        leads: whether this worker has the lowest rank that took the last step,
+            while others may sit out steps.
     """
 
     def __init__(
@@ -32,7 +35,8 @@ class Saves:
         self._extras, self._extras_record = extras, EXTRAS + (name or "first")
         self._are_extras_due = False
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
-        self.steps = self._own_steps = 0
+        self.steps = self._own_steps = self._missed = 0
+        self.leads: Callable[[], bool] = lambda: False
 
     def start(self, action: Action, is_held: bool, adapts: bool) -> None:
         """Continues from the last save, or makes the first one.
@@ -62,8 +66,27 @@ class Saves:
         if (model := self._model) is None or not self._extras.objects:
             return
         is_wrong = self._extras.observe(self.steps)
-        if self._are_extras_due or (is_wrong and peers.is_first(model.cluster)):
+        if self._are_extras_due or (
+            is_wrong and (peers.is_first(model.cluster) or self.leads())
+        ):
             self._save_extras(model)
+
+    def miss_step(self) -> None:
+        """The peers have taken a step without this worker."""
+        self.steps += 1
+        self._missed += 1
+
+    def share_extras(self) -> None:
+        """Saves them for the peers that have missed the last step."""
+        if self._model and self._extras.objects:
+            self._save_extras(self._model)
+
+    def catch_up(self) -> None:
+        missed, self._missed = self._missed, 0
+        if missed and self._model and self._extras.objects:
+            name = self._extras_record
+            data = self._model.store.read([name]).get(name)
+            self._extras.follow(data, self.steps - missed, self.steps)
 
     def after_step(self) -> None:
         self.steps += 1
@@ -86,13 +109,14 @@ class Saves:
             if not self._every or behind < 2 * self._every:
                 return
         self.statistics.check()
+        self.catch_up()
         model.save(self._run(), thorough=thorough)
         self._are_extras_due = True
         if thorough and self._extras.objects:
             self._save_extras(model)
 
     def _save_extras(self, model: BoundModel) -> None:
-        records = {self._extras_record: self._extras.save()}
+        records = {self._extras_record: self._extras.save(self.steps)}
         model.store.write(records, run=self._run())
         self._are_extras_due = False
 
