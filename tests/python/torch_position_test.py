@@ -601,3 +601,13 @@ def test_a_loader_that_cannot_continue_warns(
     with optimizer, pytest.warns(DifferenceWarning, match=message):
         for ids in optimizer.batches(DataLoader(range(50), **options)):
             step(model, optimizer, ids)
+
+
+def test_a_copy_between_two_saves_has_the_step_of_its_position(address, client):
+    model, optimizer = plain_model(client, "unsaved")
+    with optimizer, paramo.connect(address, deadline=WAIT) as other:
+        for ids in itertools.islice(optimizer.batches(Sampler(50, 5)), 3):
+            step(model, optimizer, ids)
+        other.models.copy("unsaved", "unsaved-copy")
+    with plain_model(client, "unsaved-copy")[1] as optimizer:
+        assert (optimizer.steps, optimizer.position()["examples"]) == (3, 15)

@@ -261,7 +261,9 @@ class ReplicatedOptimizer(Optimizer):
             return {"epoch": self.epoch, "batches": batches}
         return found
 
-    def prefetch(self, loader: Iterable[Any], **_: Any) -> Iterable[Any]:
+    def prefetch(
+        self, loader: Iterable[Any], *, staleness: int = 0, keys: Any = None
+    ) -> Iterable[Any]:
         """Returns `loader`, since a run without tables pulls nothing."""
         return loader
 

@@ -20,6 +20,7 @@ Keys = NDArray[np.uint64]
 
 # A float holds an integer of 24 bits: two for the tag, and three for the value.
 _SHIFTS = np.array([0, 24, 0, 24, 48], np.uint64)
+STEPS_KEY = 2**24 - 1  # of the row that has the model's step
 _FENCE = 255  # a part that no optimizer has
 
 
@@ -142,6 +143,14 @@ class Receipts:
 
     def _unused_keys(self) -> Keys:
         return _keys(self.id, self._shards, 0, _FENCE)
+
+
+def recorded_steps(cluster: Cluster, model: str) -> int:
+    """Returns the step of the last batch, which a save may lack, or 0."""
+    if all(table["name"] != table_of(model) for table in cluster.tables()):
+        return 0
+    keys = np.array([STEPS_KEY], np.uint64)
+    return int(Receipts(cluster, model).read(keys, in_job=False)[1][0])
 
 
 def _pack(tag: int, value: int) -> NDArray[np.float32]:

@@ -15,6 +15,7 @@ from paramo.torch.data.feed import Feed, Waited
 from paramo.torch.data.loop import Loop, warn_if_untrained
 from paramo.torch.data.masks import Mask
 from paramo.torch.data.pushes import Notes, Pushes
+from paramo.torch.data.receipts import STEPS_KEY
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
@@ -177,10 +178,13 @@ class Batches:
 
     def _step_notes(self, is_main: bool) -> Notes:
         job, epoch = peers.shared_job(self._cluster), self.feed.epoch
+        notes: Notes = {}
+        if is_main and self._optimizer._saves.is_first:
+            notes[STEPS_KEY] = 0, self._optimizer.steps + 1
         if job is None or epoch is None or job.sync.text() == "async":
-            return {}
+            return notes
         flags = _Flag.UNFINISHED | (_Flag.STEPPED if is_main else _Flag(0))
-        return self._notes(job, epoch, flags)
+        return notes | self._notes(job, epoch, flags)
 
     def _notes(self, job: Job, epoch: int, flags: _Flag) -> Notes:
         flags |= _Flag.AVERAGES if self.averages else _Flag(0)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from paramo.torch import peers
+from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.decision import Action
 from paramo.torch.model.statistics import FiniteStatistics
@@ -18,6 +19,7 @@ class Saves:
 
     Attributes:
         steps: of the model, over all its runs.
+        is_first: this is the model's first optimizer.
         leads: whether this worker has the lowest rank that took the last step,
             while others may sit out steps.
     """
@@ -31,7 +33,7 @@ class Saves:
     ) -> None:
         """`name` is None for the model's first optimizer, which alone records
         the steps."""
-        self._model, self._every, self._is_first = model, every, name is None
+        self._model, self._every, self.is_first = model, every, name is None
         self._extras, self._extras_record = extras, EXTRAS + (name or "first")
         self._are_extras_due = False
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
@@ -54,10 +56,13 @@ class Saves:
             if job and run.get("job") == job.name:
                 since = job._joined().first_clock - run["job_step"]
                 self.steps += max(since, 0)
+            if self.is_first:
+                recorded = recorded_steps(model.cluster, model.name)
+                self.steps = max(self.steps, recorded)
             names = [self._extras_record] if self._extras.objects else []
             for data in model.store.read(names).values() if names else ():
                 self._extras.load(data, self.steps, adapts)
-        elif not is_held and self._is_first and peers.is_first(model.cluster):
+        elif not is_held and self.is_first and peers.is_first(model.cluster):
             model.save({**self._run(), "phase": None}, has_stepped=False)
 
     def before_step(self) -> None:
@@ -121,7 +126,7 @@ class Saves:
         self._are_extras_due = False
 
     def _run(self) -> dict[str, Any]:
-        if not (self._model and self._is_first):
+        if not (self._model and self.is_first):
             return {}
         job = self._model.cluster._job
         job = job if job and job._core else None
