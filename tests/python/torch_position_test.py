@@ -4,6 +4,8 @@ import collections
 import dataclasses
 import itertools
 import random
+import subprocess
+import sys
 import threading
 
 import numpy as np
@@ -611,3 +613,23 @@ def test_a_copy_between_two_saves_has_the_step_of_its_position(address, client):
         other.models.copy("unsaved", "unsaved-copy")
     with plain_model(client, "unsaved-copy")[1] as optimizer:
         assert (optimizer.steps, optimizer.position()["examples"]) == (3, 15)
+
+
+def test_a_restart_with_other_workers_waits_for_the_old_lease(address):
+    code = (
+        "import os, paramo, sys\n"
+        "job = paramo.connect(sys.argv[1]).job(\n"
+        "    'shrunk', sync=paramo.Async(), workers=2, lease=3).__enter__()\n"
+        "job.rank\n"
+        "os._exit(0)"
+    )
+    subprocess.run([sys.executable, "-c", code, address], check=True)
+    with (
+        paramo.connect(address, timeout=WAIT, deadline=WAIT) as cluster,
+        cluster.job("shrunk", sync=paramo.Async(), lease=30),
+    ):
+        model, optimizer = plain_model(cluster, "shrunk")
+        with optimizer:
+            for ids in optimizer.batches(Sampler(50, 25)):
+                step(model, optimizer, ids)
+            assert model(torch.arange(50)).eq(1).all()

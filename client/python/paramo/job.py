@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
+import time
 import warnings
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +17,7 @@ import numpy.typing as npt
 
 from paramo.connection import Ack, Connection
 from paramo.errors import (DeadlineExceeded, FailedPrecondition,
-                           InvalidArgument, ParamoError)
+                           InvalidArgument, ParamoError, SchemaMismatch)
 from paramo.rules import Sync
 from paramo.step_meter import PHASES, Phase, StepMeter
 from paramo.trace import Trace
@@ -83,6 +85,7 @@ class Job:
         self._local_steps = 0  # calls of report() since the last clock()
         # Set by a PyTorch optimizer, whose model then keeps the data position.
         self._feed: Callable[[Shards, Any], Iterator[Shard] | None] | None = None
+        self._awaits_leases = False  # before it refuses another `workers`
         self._is_renewable = False  # its owner calls _renew after an expiry
         self._is_refused = False  # by a server, as no longer a member
         self._trace_dir = Path(trace_dir) if trace_dir else None
@@ -288,13 +291,30 @@ class Job:
                     f"job {self.name!r} is not entered",
                     action=f"join job {self.name}",
                     hint="with cluster.job(...) as job: ...")
-            self._core = self._cluster._core.join(self._spec)
+            self._core = self._join()
             self._core.set_timeout(max(1, round(self._timeout * 1000)))
             self._clock = self._core.first_clock
             self._meter = StepMeter(self._cluster._core, Trace(
                 self._trace_dir, self.name, self._core.rank)
                 if self._trace_dir else None)
         return self._core
+
+    def _join(self) -> Any:
+        lease = self._spec["lease_ms"] / 1000
+        deadline = time.monotonic() + min(lease + min(lease + 1, 15),
+                                          self._timeout)
+        while True:
+            try:
+                return self._cluster._core.join(self._spec)
+            except SchemaMismatch as error:
+                if not (self._awaits_leases and re.search(
+                        "differs: (workers|lease_ms): ", error.message)):
+                    raise
+                if time.monotonic() > deadline:
+                    error.hint = ("to change workers= or lease=, stop all "
+                                  "workers")
+                    raise
+            time.sleep(0.1)
 
     # ---- Data ---------------------------------------------------------------
 

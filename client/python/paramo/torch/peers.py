@@ -2,8 +2,6 @@
 
 import io
 import os
-import re
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +10,6 @@ from torch import Tensor, distributed
 from torch.utils._pytree import tree_map_only
 
 from paramo.cluster import Cluster
-from paramo.errors import SchemaMismatch
 from paramo.job import Job
 from paramo.records import Mailbox
 from paramo.torch.registry import registry
@@ -20,18 +17,8 @@ from paramo.torch.registry import registry
 
 def join(job: Job) -> None:
     """Joins a job. Another `workers` or `lease` waits for old leases to end."""
-    deadline = time.monotonic() + min(job._spec["lease_ms"] / 500 + 1, 15)
-    while True:
-        try:
-            job._joined()
-            return
-        except SchemaMismatch as error:
-            if not re.search("differs: (workers|lease_ms): ", error.message):
-                raise
-            if time.monotonic() > deadline:
-                error.hint = "to change workers= or lease=, stop all workers"
-                raise
-        time.sleep(0.1)
+    job._awaits_leases = True
+    job._joined()
 
 
 def shared_job(cluster: Cluster) -> Job | None:

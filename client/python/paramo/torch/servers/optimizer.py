@@ -131,6 +131,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._is_started = False
         self._batches: Batches | None = None
         self._thread = threading.get_ident()
+        if self._cluster._job:
+            self._cluster._job._awaits_leases = True
         try:
             if sync is not None:
                 self._join(sync, workers, timeout)
