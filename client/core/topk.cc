@@ -18,6 +18,8 @@
 #include "common/base/mutex.h"
 #include "common/ranking/best_rows.h"
 #include "common/ranking/queries.h"
+#include "common/ranking/search_filter.h"
+#include "common/routing/routing.h"
 #include "paramo/table.h"
 #include "paramo/v1/search.pb.h"
 
@@ -47,10 +49,11 @@ class TopKSearch {
  public:
   TopKSearch(client::Core& core, const Table& table,
              std::span<const float> queries, size_t k,
-             const TopKOptions& options)
+             const TopKOptions& options, const SearchFilter& filter)
       : core_(core),
         table_(table),
         options_(options),
+        filter_(filter),
         best_(queries.size() / table.dim(), BestRows(k)) {
     first_request_.set_table(table.info().id);
     first_request_.mutable_queries()->Add(queries.begin(), queries.end());
@@ -65,6 +68,7 @@ class TopKSearch {
   Result<TopKRows> Finish();
 
  private:
+  void SetFilter(v1::TopKRequest& request) const;
   bool StartPage(v1::TopKRequest& request);
   Status FetchPage(const v1::TopKRequest& request, v1::TopKReply& reply) const;
   Status Merge(const v1::TopKReply& reply) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
@@ -75,6 +79,7 @@ class TopKSearch {
   client::Core& core_;
   const Table& table_;
   const TopKOptions& options_;
+  const SearchFilter& filter_;
   v1::TopKRequest first_request_;
 
   Mutex mu_;
@@ -87,6 +92,8 @@ void TopKSearch::SearchShards(const std::vector<ShardId>& shards) {
   for (const ShardId shard : shards) {
     request.set_shard(shard);
     request.clear_cursor();
+    SetFilter(request);
+    if (filter_.allows_only() && request.allow().keys().empty()) continue;
     for (bool more = true; more;) {
       if (!StartPage(request)) return;
       v1::TopKReply reply;
@@ -96,6 +103,17 @@ void TopKSearch::SearchShards(const std::vector<ShardId>& shards) {
       MutexLock lock(mu_);
       if (status_.ok()) status_ = fetched.ok() ? Merge(reply) : fetched;
     }
+  }
+}
+
+// Gives `request` the filter's keys that belong to its shard.
+void TopKSearch::SetFilter(v1::TopKRequest& request) const {
+  auto& keys = filter_.allows_only() ? *request.mutable_allow()->mutable_keys()
+                                     : *request.mutable_exclude();
+  keys.Clear();
+  const uint32_t shards = core_.view().map()->shard_count();
+  for (const Key key : filter_.keys()) {
+    if (ShardOf(request.table(), key, shards) == request.shard()) keys.Add(key);
   }
 }
 
@@ -123,6 +141,14 @@ Status TopKSearch::FetchPage(const v1::TopKRequest& request,
         if (answer.ok()) reply.Swap(answer->get());
         return answer.status();
       });
+  if (fetched.ok() && !reply.filtered() &&
+      (request.has_allow() || !request.exclude().empty())) {
+    return {Code::kFailedPrecondition,
+            absl::StrCat("the primary of shard ", request.shard(),
+                         " runs a release before 0.4.0, whose topk has no "
+                         "allow or exclude"),
+            "upgrade every server first"};
+  }
   if (fetched.code() != Code::kUnimplemented) {
     return fetched;
   }
@@ -179,8 +205,10 @@ Result<TopKRows> Table::TopK(std::span<const float> queries, size_t k,
   const absl::Status valid =
       CheckQueries({queries.data(), queries.size()}, dim(), k);
   if (!valid.ok()) return client::FromAbsl(valid, "topk", name());
+  const auto filter = SearchFilter::Create(options.allow, options.exclude);
+  if (!filter.ok()) return client::FromAbsl(filter.status(), "topk", name());
   client::Core& core = *handle_->core;
-  TopKSearch search(core, *this, queries, k, options);
+  TopKSearch search(core, *this, queries, k, options, *filter);
   if (queries.empty()) return search.Finish();
   const auto groups = GroupByServer(*core.view().map());
   std::vector<std::thread> threads;

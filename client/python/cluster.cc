@@ -202,17 +202,24 @@ py::cpp_function Scan(const Handle& handle, const Table& table, bool with_slots,
 
 // Returns the number of columns, the keys and the scores.
 py::tuple TopK(const Handle& handle, const Table& table, py::handle queries,
-               size_t k, bool cosine, int64_t deadline_ms) {
+               size_t k, bool cosine, int64_t deadline_ms, py::handle allow,
+               py::handle exclude) {
   // The search owns what it uses, because it outlives this call after Ctrl-C.
   // It then stops at its next page, since `waiting` has expired.
   const auto waiting = std::make_shared<bool>();
-  const TopKOptions options = {.metric = cosine ? TopKOptions::Metric::kCosine
-                                                : TopKOptions::Metric::kDot,
-                               .deadline = Milliseconds(deadline_ms),
-                               .cancelled = [caller = std::weak_ptr(waiting)] {
-                                 return caller.expired();
-                               }};
+  TopKOptions options = {.metric = cosine ? TopKOptions::Metric::kCosine
+                                          : TopKOptions::Metric::kDot,
+                         .deadline = Milliseconds(deadline_ms),
+                         .cancelled = [caller = std::weak_ptr(waiting)] {
+                           return caller.expired();
+                         }};
   Borrowed borrowed;
+  const auto copy_keys = [&](py::handle array) {
+    const std::span<const uint64_t> keys = borrowed.Keys(array);
+    return std::vector(keys.begin(), keys.end());
+  };
+  if (!allow.is_none()) options.allow = copy_keys(allow);
+  if (!exclude.is_none()) options.exclude = copy_keys(exclude);
   const std::span<const float> floats = borrowed.Floats(queries);
   const TopKRows best = ValueOrRaise(
       Ask(handle,

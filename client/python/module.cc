@@ -1,9 +1,30 @@
 // paramo._core: the C++ client for Python.
 #include <pybind11/pybind11.h>
 
+#include <cstdint>
+#include <string>
+#include <vector>
+
 #include "absl/synchronization/mutex.h"
 #include "client/python/bind.h"
 #include "paramo/feature_key.h"
+
+namespace {
+
+// Returns one uint64 for each bytes object in `values`.
+pybind11::bytearray CategoryKeys(const std::string& column,
+                                 const pybind11::list& values, int version) {
+  std::vector<uint64_t> keys;
+  keys.reserve(values.size());
+  for (const pybind11::handle value : values) {
+    keys.push_back(paramo::FeatureKey(column, value.cast<std::string>(),
+                                      paramo::KeyVersion{version}));
+  }
+  return {reinterpret_cast<const char*>(keys.data()),
+          keys.size() * sizeof(uint64_t)};
+}
+
+}  // namespace
 
 PYBIND11_MODULE(_core, module) {
   module.doc() = "The C++ client; use the package paramo.";
@@ -12,6 +33,8 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindCluster(module);
   paramo::python::BindJob(module);
   paramo::python::BindKeyPlan(module);
+  paramo::python::BindLookups(module);
+  paramo::python::BindPooling(module);
   paramo::python::BindCalls(module);
   paramo::python::BindCompression(module);
   paramo::python::BindGossip(module);
@@ -29,4 +52,5 @@ PYBIND11_MODULE(_core, module) {
                                 const std::string& value, int version) {
     return paramo::FeatureKey(column, value, paramo::KeyVersion{version});
   });
+  module.def("category_keys", &CategoryKeys);
 }

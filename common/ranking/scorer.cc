@@ -37,11 +37,33 @@ void Normalise(float* matrix, size_t dim) {
   }
 }
 
+// Transposes 4 x 4 floats from rows of `dim` into rows of kTileRows.
+void TransposeBlock(const float* from, size_t dim, float* to) {
+  const hn::FixedTag<float, 4> d;
+  const auto row = [&](size_t i) { return hn::LoadU(d, from + i * dim); };
+  const auto even_low = hn::InterleaveLower(d, row(0), row(2));
+  const auto even_high = hn::InterleaveUpper(d, row(0), row(2));
+  const auto odd_low = hn::InterleaveLower(d, row(1), row(3));
+  const auto odd_high = hn::InterleaveUpper(d, row(1), row(3));
+  hn::StoreU(hn::InterleaveLower(d, even_low, odd_low), d, to);
+  hn::StoreU(hn::InterleaveUpper(d, even_low, odd_low), d, to + kTileRows);
+  to += 2 * kTileRows;
+  hn::StoreU(hn::InterleaveLower(d, even_high, odd_high), d, to);
+  hn::StoreU(hn::InterleaveUpper(d, even_high, odd_high), d, to + kTileRows);
+}
+
 // Shapes: values [rows, dim] with rows <= kTileRows; tile [dim, kTileRows].
 void Transpose(const float* values, size_t rows, size_t dim, float* tile) {
   if (rows < kTileRows) std::fill_n(tile, dim * kTileRows, 0.0F);
-  for (size_t row = 0; row < rows; ++row) {
-    for (size_t i = 0; i < dim; ++i) {
+  const size_t block_rows = rows / 4 * 4;
+  const size_t block_dim = dim / 4 * 4;
+  for (size_t row = 0; row < block_rows; row += 4) {
+    for (size_t i = 0; i < block_dim; i += 4) {
+      TransposeBlock(values + row * dim + i, dim, tile + i * kTileRows + row);
+    }
+  }
+  for (size_t row = block_dim == dim ? block_rows : 0; row < rows; ++row) {
+    for (size_t i = row < block_rows ? block_dim : 0; i < dim; ++i) {
       tile[i * kTileRows + row] = values[row * dim + i];
     }
   }
@@ -71,6 +93,10 @@ float ScoreTile(const float* query, const float* tile, size_t dim,
 
 }  // namespace
 
+void NormaliseRow(absl::Span<float> row) {
+  Normalise<1>(row.data(), row.size());
+}
+
 Scorer::Scorer(absl::Span<const float> queries, uint32_t dim,
                Similarity similarity)
     : dim_(dim),
@@ -79,12 +105,18 @@ Scorer::Scorer(absl::Span<const float> queries, uint32_t dim,
       tile_(dim_ * kTileRows) {
   if (similarity_ != Similarity::kCosine) return;
   for (size_t first = 0; first < queries_.size(); first += dim_) {
-    Normalise<1>(&queries_[first], dim_);
+    NormaliseRow({&queries_[first], dim_});
   }
 }
 
 void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
                    absl::Span<BestRows> best) {
+  Score(keys, values, best, [](Key) { return true; });
+}
+
+void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
+                   absl::Span<BestRows> best,
+                   absl::FunctionRef<bool(Key)> accept) {
   std::array<float, kTileRows> scores = {};
   for (size_t first = 0; first < keys.size(); first += kTileRows) {
     const size_t rows = std::min(kTileRows, keys.size() - first);
@@ -98,7 +130,7 @@ void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
       const float floor = best[query].floor();
       if (highest < floor) continue;
       for (size_t row = 0; row < rows; ++row) {
-        if (scores[row] < floor) continue;
+        if (scores[row] < floor || !accept(keys[first + row])) continue;
         best[query].Add({keys[first + row], scores[row]});
       }
     }

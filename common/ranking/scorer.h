@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "absl/functional/function_ref.h"
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/ranking/best_rows.h"
@@ -12,6 +13,9 @@
 namespace paramo {
 
 enum class Similarity { kDot, kCosine };
+
+// Scales `row` to length 1, unless it is zero.
+void NormaliseRow(absl::Span<float> row);
 
 // A score is a chain of fused multiply-adds in float32, in the order of the
 // elements, so it has the same bits on any machine and in any batch. It may
@@ -28,6 +32,11 @@ class Scorer {
   // Shapes: keys [n]; values [n, dim], finite; best [q].
   void Score(absl::Span<const Key> keys, absl::Span<const float> values,
              absl::Span<BestRows> best);
+
+  // The same for the rows that `accept` returns true for. It is asked only
+  // about rows that reach a query's floor.
+  void Score(absl::Span<const Key> keys, absl::Span<const float> values,
+             absl::Span<BestRows> best, absl::FunctionRef<bool(Key)> accept);
 
  private:
   const size_t dim_;

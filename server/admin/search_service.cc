@@ -1,7 +1,9 @@
 #include "server/admin/search_service.h"
 
+#include <algorithm>
 #include <chrono>
 #include <cmath>
+#include <optional>
 #include <utility>
 
 #include "absl/algorithm/container.h"
@@ -11,6 +13,7 @@
 #include "common/base/status.h"
 #include "common/ranking/queries.h"
 #include "common/ranking/scorer.h"
+#include "common/ranking/search_filter.h"
 #include "paramo/v1/search.pb.h"
 #include "server/service/blocking_method.h"
 #include "server/service/run_on.h"
@@ -24,6 +27,13 @@ constexpr std::chrono::milliseconds kPageTime{100};
 
 // Copying it holds the strand for about 50 us.
 constexpr size_t kBatchBytes = size_t{256} << 10;
+
+// Looking them up holds the strand for about as long.
+constexpr size_t kBatchKeys = 256;
+
+// Allowed keys are looked up if scoring them takes at most this many
+// multiplications, which fit into a page.
+constexpr size_t kLookupWorkMax = size_t{1} << 30;
 
 absl::Status NotServed(ShardId shard) {
   return absl::UnavailableError(
@@ -67,6 +77,35 @@ absl::Status CheckRequest(const v1::TopKRequest& request, uint32_t dim) {
     return absl::OkStatus();
   }
   return absl::InvalidArgumentError("floors must hold one number per query");
+}
+
+absl::StatusOr<SearchFilter> FilterOf(const v1::TopKRequest& request) {
+  std::optional<absl::Span<const Key>> allow;
+  if (request.has_allow()) allow = absl::MakeConstSpan(request.allow().keys());
+  return SearchFilter::Create(allow, request.exclude());
+}
+
+// Scores the allowed rows by key. Returns false if the search needs a scan.
+absl::StatusOr<bool> ScoreAllowed(Shard& shard, const v1::TopKRequest& request,
+                                  const SearchFilter& filter, Scorer& scorer,
+                                  absl::Span<BestRows> best) {
+  absl::Span<const Key> keys = filter.keys();
+  bool in_memory = filter.allows_only() && !request.has_cursor() &&
+                   keys.size() * request.queries_size() <= kLookupWorkMax;
+  ValueScan::Batch batch;
+  const auto take = [&](const TableShard& table) {
+    const size_t fitting = kBatchBytes / (table.config().dim * sizeof(float));
+    const auto some =
+        keys.subspan(0, std::clamp<size_t>(fitting, 1, kBatchKeys));
+    in_memory = ValueScan::TakeKeys(table, some, batch);
+    keys.remove_prefix(some.size());
+    return absl::OkStatus();
+  };
+  while (in_memory && !keys.empty()) {
+    PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
+    scorer.Score(batch.keys, batch.values, best);
+  }
+  return in_memory;
 }
 
 std::vector<BestRows> EmptyResults(const v1::TopKRequest& request,
@@ -128,11 +167,20 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
   PARAMO_RETURN_IF_ERROR(
       denials_.Record(caller, "TopK", WithTable(shard, request.table(), open)));
   PARAMO_RETURN_IF_ERROR(CheckRequest(request, dim));
+  PARAMO_ASSIGN_OR_RETURN(const SearchFilter filter, FilterOf(request));
+  reply.set_filtered(true);
 
   const bool cosine = request.similarity() == v1::TopKRequest::COSINE;
   Scorer scorer(request.queries(), dim,
                 cosine ? Similarity::kCosine : Similarity::kDot);
   std::vector<BestRows> best = EmptyResults(request, dim);
+  PARAMO_ASSIGN_OR_RETURN(
+      const bool is_complete,
+      ScoreAllowed(shard, request, filter, scorer, absl::MakeSpan(best)));
+  if (is_complete) {
+    FillRows(best, reply);
+    return absl::OkStatus();
+  }
   ValueScan scan(kBatchBytes, PositionOf(request.cursor(), source));
   ValueScan::Batch batch;
   const auto take = [&](const TableShard& table) {
@@ -146,7 +194,8 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
        ++batches) {
     PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
     PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
-    scorer.Score(batch.keys, batch.values, absl::MakeSpan(best));
+    scorer.Score(batch.keys, batch.values, absl::MakeSpan(best),
+                 [&](Key key) { return filter.Passes(key); });
   }
   FillRows(best, reply);
   if (!scan.done()) FillCursor(scan.position(), source, *reply.mutable_next());

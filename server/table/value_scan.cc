@@ -7,6 +7,9 @@
 namespace paramo {
 namespace {
 
+// A scan requests a record this many slots before it reads it.
+constexpr uint32_t kScanPrefetchSlots = 24;
+
 // Rows may be evicted and fetched back between two batches, but only from a
 // table that is close to its budget.
 bool MayEvict(const TableShard& table) {
@@ -32,14 +35,29 @@ absl::Status ValueScan::Prepare() {
 }
 
 absl::Status ValueScan::Take(const TableShard& table, Batch& batch) {
-  batch.keys.clear();
-  batch.values.clear();
   if (position_.slots_left > 0) {
     TakeResident(table, batch);
     done_ = position_.slots_left == 0 && !position_.reads_store;
     return absl::OkStatus();
   }
+  batch.keys.clear();
+  batch.values.clear();
   return TakeStored(table, batch);
+}
+
+bool ValueScan::TakeKeys(const TableShard& table, absl::Span<const Key> keys,
+                         Batch& batch) {
+  batch.keys.clear();
+  batch.values.clear();
+  const RowPool& rows = table.pool(TableShard::Part::kRows);
+  for (const Key key : keys) {
+    if (const uint32_t row = rows.Find(key); row != kNoRow) {
+      Append(table, rows.Record(row), batch);
+    } else if (table.MayBeCold(key)) {
+      return false;
+    }
+  }
+  return true;
 }
 
 void ValueScan::TakeResident(const TableShard& table, Batch& batch) {
@@ -48,8 +66,26 @@ void ValueScan::TakeResident(const TableShard& table, Batch& batch) {
   const uint64_t end = std::min(position_.slots_left, rows.slots());
   const uint64_t slots = std::max<size_t>(batch_bytes_ / rows.stride(), 1);
   position_.slots_left = end - std::min(end, slots);
-  rows.ForEach([&](uint32_t row) { Append(table, rows.Record(row), batch); },
-               position_.slots_left, end);
+  const size_t dim = table.config().dim;
+  const Codec& codec = CodecOf(table.config().storage);
+  // Consecutive batches have about the same size, so this rarely writes.
+  batch.keys.resize(end - position_.slots_left);
+  batch.values.resize(batch.keys.size() * dim);
+  size_t count = 0;
+  const auto copy = [&](uint32_t row) {
+    if (row + kScanPrefetchSlots < end) {
+      const std::byte* ahead = rows.Row(row + kScanPrefetchSlots);
+      const size_t bytes = std::min<size_t>(rows.stride(), 192);
+      for (size_t at = 0; at < bytes; at += 64) __builtin_prefetch(ahead + at);
+    }
+    batch.keys[count] = rows.Header(row).key;
+    codec.decode(reinterpret_cast<const uint8_t*>(rows.Row(row)) +
+                     RowLayout::value_offset(),
+                 dim, &batch.values[count++ * dim]);
+  };
+  rows.ForEach(copy, position_.slots_left, end);
+  batch.keys.resize(count);
+  batch.values.resize(count * dim);
 }
 
 absl::Status ValueScan::TakeStored(const TableShard& table, Batch& batch) {

@@ -10,6 +10,7 @@
 
 #include "absl/status/status.h"
 #include "absl/strings/string_view.h"
+#include "absl/types/span.h"
 #include "server/table/table_scan.h"
 #include "server/table/table_shard.h"
 
@@ -47,6 +48,11 @@ class ValueScan {
   // Replaces `batch` with the rows of about `batch_bytes` of records, or none.
   // Errors: DATA_LOSS  a stored record is damaged
   absl::Status Take(const TableShard& table, Batch& batch);
+
+  // Replaces `batch` with the rows of `keys`, without a scan. Returns false if
+  // one of them may be evicted. On the strand.
+  static bool TakeKeys(const TableShard& table, absl::Span<const Key> keys,
+                       Batch& batch);
 
   bool done() const { return done_; }
   const Position& position() const { return position_; }

@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <vector>
 
 namespace paramo {
@@ -22,12 +23,17 @@ struct TopKOptions {
   // Polled between pages, from several threads at once. If it returns true,
   // the call fails with CANCELLED. May be empty.
   std::function<bool()> cancelled = nullptr;
+  // Only the keys in `allow`, if it is set, and not in `exclude` are
+  // candidates. Both together have at most 131,072 keys, in any order. With a
+  // server before release 0.4.0, they fail the call with FAILED_PRECONDITION.
+  std::optional<std::vector<uint64_t>> allow = std::nullopt;
+  std::vector<uint64_t> exclude = {};
 };
 
 // For each query, the highest score first, and the lowest key first among equal
 // scores.
 struct TopKRows {
-  size_t columns = 0;          // k, or the table's rows if it has fewer
+  size_t columns = 0;          // k, or the candidates if they are fewer
   std::vector<uint64_t> keys;  // [q, columns]
   std::vector<float> scores;   // [q, columns]
 };

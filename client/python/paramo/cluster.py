@@ -448,11 +448,13 @@ class Cluster(GroupMethods, SnapshotMethods):
             0 if deadline is None else _milliseconds(deadline, "deadline"))
 
     def _topk(self, table: _core.Table, queries: Any, k: int, metric: str,
-              deadline: float | None) -> tuple[int, bytearray, bytearray]:
+              deadline: float | None, allow: Any,
+              exclude: Any) -> tuple[int, bytearray, bytearray]:
         return self._core.topk(
             table, queries, _count(k, "k"),
             bool(_choice(metric, "metric", {"dot": 0, "cosine": 1})),
-            0 if deadline is None else _milliseconds(deadline, "deadline"))
+            0 if deadline is None else _milliseconds(deadline, "deadline"),
+            allow, exclude)
 
     def _has_joined(self) -> bool:
         return self._job is not None and self._job._core is not None

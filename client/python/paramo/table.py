@@ -205,6 +205,7 @@ class Table:
             yield scanned_batch(self._core.info, raw, state)
 
     def topk(self, queries: Any, k: int, metric: str = "dot", *,
+             allow: Any = None, exclude: Any = None,
              deadline: float | None = None) -> TopK:
         """Finds the `k` best rows for each query, exactly, on the servers.
 
@@ -218,16 +219,19 @@ class Table:
                 q * max(k, dim) is at most 524,288.
             k: 1 to 4,096.
             metric: "dot" or "cosine". The cosine of a zero vector is 0.
+            allow: [n] keys; if given, only these are candidates.
+            exclude: [m] keys that are not candidates. n + m is at most 131,072.
             deadline: seconds per page of about 100 ms of a server's work; the
                 connection's if not given.
 
         Returns:
             Keys and scores, each [q, k], or [k] for a query of shape [dim].
-            They have fewer than k columns if the table has fewer rows.
+            They have fewer than k columns if there are fewer candidates.
 
         Raises:
             InvalidArgument: the array, a NaN or an infinity, or a limit.
-            FailedPrecondition: a server runs a release before 0.3.0.
+            FailedPrecondition: a server runs a release before 0.3.0, or one
+                before 0.4.0 that would ignore `allow` or `exclude`.
             ResourceExhausted: other searches kept a server busy until the
                 deadline.
             NotFound, DeadlineExceeded: as for `pull`.
@@ -251,9 +255,11 @@ class Table:
                 f"or ({self.dim},)", "pass one row of the table's width for "
                 "each query")
         checked = rows_of(queries, "queries", shape, context)
+        allow, exclude = (None if x is None else keys_of(x, context)
+                          for x in (allow, exclude))
         self._await_steps(deadline)
-        columns, keys, scores = self._cluster._topk(self._core, checked, k,
-                                                    metric, deadline)
+        columns, keys, scores = self._cluster._topk(
+            self._core, checked, k, metric, deadline, allow, exclude)
         shape = (*shape[:-1], columns)
         return TopK(np.frombuffer(keys, np.uint64).reshape(shape),
                     np.frombuffer(scores, np.float32).reshape(shape))
