@@ -9,15 +9,16 @@ from paramo.torch.allreduce.run import continue_run, reset_run
 from paramo.torch.convert import distribute
 from paramo.torch.data.sampler import Sampler
 from paramo.torch.data.stream import Stream
+from paramo.torch.features import feature_key
 from paramo.torch.gossip import Gossip
 from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
 from paramo.torch.servers.optimizer import DistributedOptimizer
-from paramo.torch.serving import Attached, attach
+from paramo.torch.serving import Attached, DensePart, attach
 from paramo.torch.table.embedding import Embedding, EmbeddingBag
 
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
            "Sampler", "Stream", "attach", "continue_run", "distribute",
-           "prefetch", "replicate", "reset_run"]
+           "DensePart", "feature_key", "prefetch", "replicate", "reset_run"]

@@ -162,6 +162,9 @@ class EmbeddingBags(TableModule):
         [bags]) with optional weights [n], or to values [bags, length], which
         may be jagged.
         """
+        if self._served:
+            return dict(self._served.pool_features(
+                bags.bags if isinstance(bags, Pulled) else bags))
         if torch.is_grad_enabled():
             self._warn_of_omission()
         if not self._scaler_updates:  # a loop may only scale

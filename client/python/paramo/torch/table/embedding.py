@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import functools
 import weakref
-from typing import Any
+from typing import Any, cast
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.rules import Initializer, Normal, Rule
+from paramo.table import Table
 from paramo.torch.legacy import plain_step
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest
-from paramo.torch.registry import default_cluster, registry
+from paramo.torch.registry import lazy_cluster, registry
 from paramo.torch.step import averaging
 from paramo.torch.step.lookup import Bags, Gradients, Output, check_keys
 from paramo.torch.step.reads import reads
@@ -46,7 +48,7 @@ class _SingleTable(TableModule):
                                                      embedding_dim):
             raise invalid(f"the weight has shape {_weight.shape}",
                           "pass [num_embeddings, embedding_dim]")
-        super().__init__(cluster or default_cluster(), snapshots)
+        super().__init__(cluster or lazy_cluster(), snapshots)
         self._hides_from_ddp = not _converts
         if padding_idx is not None and padding_idx < 0 and num_embeddings:
             padding_idx += num_embeddings
@@ -82,13 +84,17 @@ class _SingleTable(TableModule):
         module = cls(len(embeddings), embeddings.shape[-1], *args, **kwargs)
         return module.requires_grad_(not freeze)
 
-    def topk(self, queries: Tensor, k: int,
-             metric: str = "dot") -> tuple[Tensor, Tensor]:
+    def topk(self, queries: Tensor, k: int, metric: str = "dot", *,
+             allow: Any = None, exclude: Any = None, approximate: bool = False,
+             effort: int = 0) -> tuple[Tensor, Tensor]:
         """Ranks the stored rows on the servers, as `Table.topk` does.
 
         Args:
             queries: [q, dim] or [dim].
             metric: "dot" or "cosine".
+            allow, exclude: [n] ids that are the only candidates, or are none.
+            approximate, effort: as for `Replicas.topk`, if the module is
+                attached to a version. A cluster always searches exactly.
 
         Returns:
             Scores and keys in the order of `torch.topk`, each [q, k] or [k].
@@ -96,16 +102,23 @@ class _SingleTable(TableModule):
         Raises:
             InvalidArgument: no optimizer has created the table yet.
         """
+        search = (functools.partial(self._served.topk,
+                                    effort=effort if approximate else None)
+                  if self._served else self._stored_table().topk)
+        keys, scores = search(
+            queries.detach().cpu().float().numpy(), k, metric,
+            allow=_unsigned(allow), exclude=_unsigned(exclude))
+        return (torch.from_numpy(scores).to(queries.device),
+                torch.from_numpy(keys.view("int64")).to(queries.device))
+
+    def _stored_table(self) -> Table:
         rows = self._rows[""]
         self._settle()
         table = rows.source()
         if table.name != rows.name or rows.staged is not None:
             raise invalid(f"the rows of {rows.name} are not on the servers yet",
                           "call distribute or attach, or take a step, first")
-        keys, scores = table.topk(queries.detach().cpu().float().numpy(), k,
-                                  metric=metric)
-        return (torch.from_numpy(scores).to(queries.device),
-                torch.from_numpy(keys.view("int64")).to(queries.device))
+        return table
 
     def reset_parameters(self) -> None:
         """Does nothing while all rows have their initial values."""
@@ -157,6 +170,16 @@ class _SingleTable(TableModule):
         return result
 
 
+def _unsigned(ids: Any) -> Any:
+    """Hashed ids may be negative, unlike the keys of a `Table`."""
+    if isinstance(ids, list | tuple | set | frozenset):
+        return [x % 2**64 if isinstance(x, int) else x for x in ids]
+    if isinstance(ids, Tensor):
+        ids = ids.numpy(force=True)
+    is_signed = isinstance(ids, np.ndarray) and ids.dtype.kind == "i"
+    return ids.astype(np.uint64) if is_signed else ids
+
+
 def _expect_optimizers(rows: Rows) -> None:
     """Lets an unwrapped optimizer that is built from now on step the table."""
     rows.gradient.handle.when_optimized = functools.partial(
@@ -185,7 +208,8 @@ class Embedding(_SingleTable, nn.Embedding):
 
     Args:
         num_embeddings: sizes the weight in `state_dict`; may be None.
-        cluster: by default, a connection to $PARAMO_ADDRESS.
+        cluster: by default, a connection to $PARAMO_ADDRESS, opened at its
+            first use.
         name: of the table; by default numbered in order of construction.
         rule: by default, that of the optimizer that holds `parameters()`.
         init, seed: initial rows depend on these and on the name.
@@ -201,6 +225,8 @@ class Embedding(_SingleTable, nn.Embedding):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, input: Tensor) -> Tensor:
         """Returns [..., dim] for integer keys of any shape, or nested ones."""
+        if self._served:
+            return cast(Tensor, self._served.embed(input))
         check_keys(self._rows[""], input)
         if input.is_nested:
             return jagged.embed(input, self._embed)
@@ -234,6 +260,9 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
 
         The length may be jagged.
         """
+        if self._served:
+            return cast(Tensor, self._served.pool("", input, offsets,
+                                                  per_sample_weights))
         check_keys(self._rows[""], input)
         if input.is_nested:
             input, offsets, per_sample_weights = jagged.bags(

@@ -24,6 +24,8 @@ class TableModule(nn.Module):
 
     # False for a converted module, which `ddp.guard` keeps from DDP instead.
     _hides_from_ddp = True
+    # Takes the lookups of an attached module; see serving/tables.py.
+    _served: Any = None
 
     def __init__(self, cluster: Cluster, snapshots: str | None) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight

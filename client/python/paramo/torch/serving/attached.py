@@ -1,0 +1,301 @@
+"""The public interface for serving a model."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import numbers
+import threading
+import warnings
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from torch import nn
+
+from paramo.cluster import Cluster, _milliseconds
+from paramo.errors import NotFound, ParamoError
+from paramo.snapshot import Location
+from paramo.torch.model.parts import Parts
+from paramo.torch.registry import default_cluster, registry
+from paramo.torch.serving import calls
+from paramo.torch.serving.binding import Binding, Weights
+from paramo.torch.serving.export import DensePart
+from paramo.torch.serving.follower import Follower
+from paramo.torch.serving.live import LiveSource, restore_locally
+from paramo.torch.serving.published import PublishedSource
+from paramo.torch.serving.request import Request
+from paramo.torch.serving.source import Source, refusal
+from paramo.torch.serving.tables import serve_tables
+
+_FOLLOW_SECONDS = 1.0
+
+
+def attach(
+    model: nn.Module,
+    name: str = "dense",
+    cluster: Cluster | None = None,
+    *,
+    version: Any = None,
+    store: Location | None = None,
+    replicas: Any = None,
+    strict: bool = True,
+    prefix: str = "",
+    unknown: str = "initial",
+    deadline: float | None = None,
+    lazy: bool = False,
+    refresh_every: float | None = None,
+    snapshot: tuple[str, Location] | None = None,
+) -> Attached:
+    """Makes `model` predict with a published version or with the live model.
+
+    It needs only the reader role. The model may be on the meta device, and is
+    put in evaluation mode and frozen. Any thread may then call it, and each
+    call uses one version. Without `version`, `store` or `replicas`, tables read
+    the cluster's current rows, and dense values are those of the last refresh.
+
+    Args:
+        name: as given to `distribute`.
+        cluster: by default, a connection to $PARAMO_ADDRESS, if one is needed.
+        version: a number or a `Version`, or an alias to follow. The default is
+            the alias of `replicas`, or "production" with only a `store`.
+        store: the URL of the versions; by default, the cluster names it.
+        replicas: the addresses of serving replicas, or a `Replicas`. Without
+            them, a private local replica serves the version until `close`.
+        strict: False ignores stored parameters that the model lacks, and takes
+            the stored sizes of tables.
+        prefix: the path of `model` within the trained module.
+        unknown: what an id without a stored row gives: its "initial" value as
+            in training, "zeros", or an "error", which is KeyError.
+        deadline: seconds for all lookups of one call, at most 600. By default,
+            each round trip has the connection's deadline.
+        lazy: connects at the first call instead, so that the process may fork.
+        refresh_every: seconds between refreshes by a background thread. The
+            default is 1 for versions; the live model has no thread by default.
+        snapshot: the name and the URL of a snapshot to read instead of a
+            cluster. A private local server then holds the model's tables,
+            under $TMPDIR, until the model is deleted.
+
+    Raises:
+        NotFound: there is no such model or version, or it lacks a part.
+        InvalidArgument: the model has other names or shapes. It is unchanged.
+    """
+    if refresh_every is not None and not refresh_every > 0:
+        raise refusal(f"refresh_every is {refresh_every!r}", "pass seconds")
+    if unknown not in ("initial", "zeros", "error"):
+        raise refusal(
+            f"unknown is {unknown!r}", 'use "initial", "zeros" or "error"'
+        )
+    if deadline is not None:
+        _milliseconds(deadline, "deadline")
+    is_published = any(x is not None for x in (version, store, replicas))
+    if snapshot is not None and (
+        cluster is not None
+        or is_published
+        or not (isinstance(snapshot, tuple | list) and len(snapshot) == 2)
+    ):
+        raise refusal(
+            "snapshot= needs a name and a URL, and no cluster or version",
+            'pass snapshot=("NAME", "s3://bucket/path")',
+        )
+    parts = Parts(model)
+    if any(
+        x.owner() for k, x in parts.tables.items() if k not in parts.features
+    ):
+        raise refusal("an optimizer trains this model", "attach a new instance")
+    if is_published:
+        refresh_every = refresh_every or _FOLLOW_SECONDS
+        open_source = functools.partial(
+            _open_versions, name, cluster, _reference(version), store, replicas
+        )
+    else:
+        open_source = functools.partial(_open_live, name, cluster, snapshot)
+    bind = functools.partial(Binding, model, strict=strict, prefix=prefix)
+    attached = Attached(
+        model, open_source, bind, unknown, deadline, refresh_every
+    )
+    if not lazy:
+        attached._follower.start()
+    calls.guard(model, attached._follower, attached)
+    model.eval().requires_grad_(False)
+    return attached
+
+
+class Attached:
+    """Keeps a model up to date; made by `attach`. Any thread may use it.
+
+    Attributes:
+        lock: held while parameters are replaced. Prefer `pin`, which lets
+            several threads predict at once.
+    """
+
+    def __init__(
+        self,
+        model: nn.Module,
+        open_source: Callable[[], Source],
+        bind: Callable[[Cluster], Binding],
+        unknown: str,
+        deadline: float | None,
+        every: float | None,
+    ) -> None:
+        self._model, self._open_source, self._bind = model, open_source, bind
+        self._every = every
+        self._source: Source | None = None
+        self._timer: threading.Thread | None = None
+        self._closed = threading.Event()
+        self._follower = Follower(self._connect, unknown, deadline)
+        self.lock = self._follower.lock
+
+    @property
+    def version(self) -> int | None:
+        """The number of the version in use, or None for the live model."""
+        return self._follower.start().view.number
+
+    @contextlib.contextmanager
+    def pin(self, deadline: float | None = None) -> Iterator[int | None]:
+        """Keeps one version for several calls, and yields its number.
+
+        Lookups in the block share round trips. A refresh waits for its end.
+
+        Args:
+            deadline: seconds for all lookups and searches in the block.
+        """
+        if deadline is not None:
+            _milliseconds(deadline, "deadline")
+        weights = self._follower.start()
+        try:
+            with self._request(deadline) as request:
+                yield request.weights.view.number
+        except NotFound:
+            self._follower.recover(weights)
+            raise
+
+    def refresh(self) -> None:
+        """Switches to the present version, or to the live model's last step.
+
+        It waits for the calls in progress. An error changes nothing.
+        """
+        self._follower.refresh()
+
+    def dense_part(self, *inputs: Any) -> DensePart:
+        """Returns a copy for `torch.export` that takes rows as inputs.
+
+        Args:
+            inputs: example arguments of the model, which show its lookups.
+        """
+        return DensePart(self._model, self._request, inputs)
+
+    def close(self) -> None:
+        """Stops refreshing, and stops a private replica.
+
+        Unless it used such a replica, the model stays usable.
+        """
+        self._closed.set()
+        if self._timer and not self._follower.request():
+            self._timer.join()
+        if self._source:
+            self._source.close()
+
+    def __enter__(self) -> Attached:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        self.close()
+
+    @contextlib.contextmanager
+    def _request(self, deadline: float | None = None) -> Iterator[Request]:
+        (request, ticket), succeeded = self._follower.open(deadline), False
+        try:
+            yield request
+            succeeded = True
+        finally:
+            self._follower.finish(ticket, succeeded)
+
+    def _connect(self) -> tuple[Source, Binding, Weights]:
+        source = self._open_source()
+        try:
+            binding = self._bind(source.cluster)
+            weights = source.read(lambda view: binding.load(view, None))
+            binding.convert(weights)
+        except BaseException:
+            source.close()
+            raise
+        calls.close_earlier(self._model, self)
+        binding.apply(weights)
+        serve_tables(self._model, binding, weights, self._follower)
+        self._model.requires_grad_(False)
+        self._source = source
+        if self._every is not None:
+            self._timer = threading.Thread(
+                target=_repeat,
+                args=(
+                    weakref.WeakMethod(self._tick),
+                    self._every,
+                    self._closed,
+                ),
+                name="paramo-refresh",
+                daemon=True,
+            )
+            self._timer.start()
+        return source, binding, weights
+
+    def _tick(self) -> None:
+        try:
+            self.refresh()
+        except ParamoError as error:
+            if self._source and self._source.closed:
+                self._closed.set()
+                return
+            name = self._follower.start().view.manifest.name
+            warnings.warn(
+                f"refreshing {name!r} failed: {error}",
+                RuntimeWarning,
+                stacklevel=1,
+            )
+
+
+def _repeat(
+    tick: weakref.WeakMethod[Any], every: float, closed: threading.Event
+) -> None:
+    """Ends when the model is closed or deleted."""
+    while not closed.wait(every) and (method := tick()):
+        method()
+        del method
+
+
+def _reference(version: Any) -> int | str | None:
+    version = getattr(version, "number", version)
+    if isinstance(version, str) and version.isdecimal():
+        version = int(version)
+    if version is None or isinstance(version, str):
+        return version
+    if (
+        not isinstance(version, numbers.Integral)
+        or not 0 < int(version) < 2**63
+    ):
+        raise refusal(f"version is {version!r}", "pass its number or an alias")
+    return int(version)
+
+
+def _open_versions(
+    name: str,
+    cluster: Cluster | None,
+    version: int | str | None,
+    store: Location | None,
+    replicas: Any,
+) -> Source:
+    if replicas is None and version is None:
+        version = "production"
+    if store is None and (replicas is None or isinstance(version, str)):
+        store = (cluster or default_cluster()).models.versions(name).store
+    return PublishedSource(name, version, store, replicas)
+
+
+def _open_live(
+    name: str, cluster: Cluster | None, snapshot: tuple[str, Location] | None
+) -> Source:
+    if snapshot is not None:
+        cluster = restore_locally(name, *snapshot)
+    cluster = cluster or default_cluster()
+    registry(cluster).save_training()
+    return LiveSource(cluster, name)

@@ -1,0 +1,255 @@
+"""Matches a module with a stored model, and puts its values into the module."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.errors import NotFound
+from paramo.table import Table
+from paramo.torch.messages import warn
+from paramo.torch.model import values
+from paramo.torch.model.manifest import Entry
+from paramo.torch.model.parts import Parts, module_of, shape_of
+from paramo.torch.serving.source import T, View, refusal
+from paramo.torch.step import transfer
+from paramo.torch.table import meta, selection
+from paramo.torch.table.embedding import to_table
+from paramo.torch.table.rows import Rows
+
+_HINT = "build the model as the trainer does"
+
+
+class BoundTable(NamedTuple):
+    """`size` is the end of the valid ids, or None if any id is valid."""
+
+    table: Any
+    size: int | None
+
+
+class Weights(NamedTuple):
+    """What was read from a view, by the module's own names.
+
+    Attributes:
+        values: dense ones that the module lacks; `Binding.apply` takes them.
+        records: the version of each stored value.
+    """
+
+    view: View
+    values: dict[str, Tensor]
+    tables: dict[str, BoundTable]
+    records: dict[str, int]
+
+
+class Binding:
+    """A module that stands for the entries under `prefix`.
+
+    Threads: `load` from any; the other methods while no forward pass runs.
+    """
+
+    def __init__(
+        self, module: nn.Module, cluster: Cluster, strict: bool, prefix: str
+    ) -> None:
+        self._module, self._cluster, self._strict = module, cluster, strict
+        self._prefix = prefix and prefix.removesuffix(".") + "."
+        self._parts = Parts(module)
+        plain = selection.plain_names(module)
+        self._convertible = {
+            f"{plain[path]}.weight".lstrip("."): x
+            for path, x in selection.embeddings(module)
+        }
+        self._parameters = {
+            *self._parts.names.values(),
+            *self._parts.tables.keys() - self._parts.features,
+        }
+
+    @property
+    def rows(self) -> dict[str, Rows]:
+        return self._parts.tables
+
+    def load(self, view: View, known: Weights | None) -> Weights:
+        """Reads what differs from `known`, without changing the module.
+
+        Raises:
+            NotFound: the stored model lacks its dense layers.
+            InvalidArgument: the module has other names or shapes.
+        """
+        if known and view.number and view.number == known.view.number:
+            return known
+        used = view.manifest.used()
+        entries = self._own({k: used[k] for k in used if not k.startswith("@")})
+        self._check_names(view.manifest.name, entries)
+        tables = self._open_tables(view, entries)
+        records = self._own(view.records)
+        found = self._saved_by_workers(view)
+        if found is None:
+            dense = [key for key, _ in self._parts.dense() if key not in tables]
+            found = self._pull(view, entries, dense)
+            records = {k: x for k, x in records.items() if k not in found}
+            held = known.records if known else {}
+            if changed := [
+                self._prefix + name
+                for name in dense
+                if records.get(name) not in (None, held.get(name))
+            ]:
+                stored = self._own(view.values(changed))
+                found |= {k: values.decode(x) for k, x in stored.items()}
+            self._check_shapes(
+                {k: x for k, x in found.items() if k in self._parameters}
+            )
+        return Weights(view, found, tables, records)
+
+    def convert(self, first: Weights) -> None:
+        """Turns embeddings into tables, and allocates the other parameters."""
+        if local := [
+            name
+            for name, _ in self._parts.dense()
+            if name not in first.values
+            and name not in first.tables
+            and (name in self._parameters or name.endswith("running_mean"))
+        ]:
+            warn(
+                f"the cluster does not hold {', '.join(local)}; load frozen "
+                "parameters and running statistics from a checkpoint"
+            )
+        chosen = {
+            k: x for k, x in self._convertible.items() if k in first.tables
+        }
+        weights = {x.weight for x in chosen.values()}
+        weights |= {x.gradient.handle for x in self.rows.values()}
+        meta.materialize(self._module, weights, initialize=False)
+        for key, module in chosen.items():
+            name = first.tables[key].table.name
+            to_table(module, cluster=self._cluster, name=name)
+        self._parts, self._convertible = Parts(self._module), {}
+
+    def apply(self, weights: Weights) -> None:
+        found, own = weights.values, self._parts.tensors
+        plain = [k for k, x in found.items() if x.layout == torch.strided]
+        moved = transfer.upload_like(
+            [found[k] for k in plain], [own[k].data for k in plain]
+        )
+        found.update(zip(plain, moved, strict=True))
+        for name, tensor in found.items():
+            is_lazy = nn.parameter.is_lazy(own[name])
+            values.put(name, own[name] if is_lazy else own[name].data, tensor)
+        weights.values.clear()
+        for name, (table, _) in weights.tables.items():
+            rows = self.rows[name]
+            if not (rows.owner() and rows.table):
+                rows.read_from(table)
+            elif isinstance(table, Table) and rows.cluster is self._cluster:
+                # An open optimizer has adopted this feature, and rejects
+                # read-only tables.
+                if rows.table._core.info != table._core.info:
+                    rows.use_seed(table._core.info["seed"])
+                    rows.redirect(table.name)
+
+    def _own(self, stored: Mapping[str, T]) -> dict[str, T]:
+        return {
+            name.removeprefix(self._prefix): value
+            for name, value in stored.items()
+            if name.startswith(self._prefix)
+        }
+
+    def _check_names(self, model: str, entries: Mapping[str, Entry]) -> None:
+        listed = {
+            key
+            for key, entry in entries.items()
+            if entry.kind == "parameter" and not entry.feature
+        }
+        if not (listed or self._prefix):
+            return  # `replicate` of release 0.3.0 listed no entries
+        if not self._strict:
+            listed &= self._parameters
+        tables = {key for key in listed if entries[key].placement == "table"}
+        own = self.rows.keys() - self._parts.features
+        if differing := (
+            self._parameters ^ listed or tables - self._convertible.keys() ^ own
+        ):
+            raise refusal(
+                f"the model differs from the stored {model!r} in "
+                + ", ".join(self._prefix + x for x in sorted(differing)),
+                f"{_HINT}; for a part of it, pass strict=False or prefix=",
+            )
+
+    def _open_tables(
+        self, view: View, entries: Mapping[str, Entry]
+    ) -> dict[str, BoundTable]:
+        tables = {}
+        for key in (*self._convertible, *self.rows):
+            entry, rows = entries.get(key), self.rows.get(key)
+            if self._keeps_own_table(view, key, entry):
+                continue
+            if entry is None or entry.placement != "table" or not entry.table:
+                if rows:
+                    raise refusal(f"the stored model has no table {key}", _HINT)
+                continue
+            count, dim = (
+                (rows.count if rows.is_bounded else None, rows.dim)
+                if rows
+                else self._convertible[key].weight.shape
+            )
+            table, stored = view.table(entry.table), count and entry.shape[0]
+            needed = stored if self._strict and stored else count
+            _check_shape(module_of(key), (count, dim), (needed, table.dim))
+            tables[key] = BoundTable(table, stored)
+        return tables
+
+    def _keeps_own_table(
+        self, view: View, key: str, entry: Entry | None
+    ) -> bool:
+        """Whether a feature of `EmbeddingBags` is outside the live model."""
+        if view.number is not None or key not in self._parts.features:
+            return False
+        return entry is None or entry.declared != self.rows[key].declared
+
+    def _saved_by_workers(self, view: View) -> dict[str, Tensor] | None:
+        if view.manifest.dense == "servers":
+            return None
+        if (saved := view.replica()) is None:
+            if view.records:
+                return None
+            raise NotFound(
+                f"model {view.manifest.name!r} has no saved dense layers",
+                action="attach a model",
+                hint="pass checkpoint_steps= to its trainers",
+            )
+        found: dict[str, Tensor] = self._own(values.decode(saved))
+        missing = sorted(found.keys() - self._parts.tensors.keys())
+        if missing and self._strict:
+            raise refusal(f"the model lacks {', '.join(missing)}", _HINT)
+        found = {k: x for k, x in found.items() if k not in missing}
+        self._check_shapes(found)
+        return found
+
+    def _pull(
+        self, view: View, entries: Mapping[str, Entry], names: list[str]
+    ) -> dict[str, Tensor]:
+        tables = {
+            name: entry.table
+            for name in names
+            if (entry := entries.get(name))
+            and entry.table
+            and entry.placement == "servers"
+        }
+        pulled = view.tensors(list(tables.values())) if tables else {}
+        return {name: torch.from_numpy(pulled[x]) for name, x in tables.items()}
+
+    def _check_shapes(self, found: Mapping[str, Tensor]) -> None:
+        for name, tensor in found.items():
+            if (shape := shape_of(self._parts.tensors[name])) != [None]:
+                _check_shape(name, shape or [1], tensor.shape or [1])
+
+
+def _check_shape(path: str, shape: Any, stored: Any) -> None:
+    if list(shape) != list(stored):
+        raise refusal(
+            f"{path} has shape {list(shape)}, but the stored model has "
+            f"{list(stored)}",
+            _HINT,
+        )

@@ -1,0 +1,132 @@
+"""Makes the outermost call of an attached module one request."""
+
+from __future__ import annotations
+
+import functools
+import numbers
+import types
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
+
+from paramo.errors import NotFound
+from paramo.torch.serving.follower import Follower, eager
+from paramo.torch.table.module import TableModule
+
+_EMBEDDINGS = nn.Embedding, nn.EmbeddingBag, TableModule
+
+
+class GuardedMethod:
+    """Replaces a method on one module. A copy of the module has the original.
+
+    Attributes:
+        owner: the `Attached`, which lives as long as the module.
+    """
+
+    def __init__(
+        self, module: nn.Module, name: str, follower: Follower, owner: Any
+    ) -> None:
+        self._module, self._name = module, name
+        self._follower, self.owner = follower, owner
+        self._has_tables = (
+            _has(module, TableModule)
+            if follower.weights
+            else (_has(module, _EMBEDDINGS))
+        )
+        own = vars(module).get(name)
+        self._own: Any = own._own if isinstance(own, GuardedMethod) else own
+
+    @property
+    def __wrapped__(self) -> Any:
+        """A lazy `attach` changes an embedding's class at its first call."""
+        method = getattr(type(self._module), self._name)
+        return self._own or types.MethodType(method, self._module)
+
+    @property
+    def __code__(self) -> Any:
+        """`torch.export` reads it from `forward`."""
+        return self.__wrapped__.__code__
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        # Dense modules compile without a graph break.
+        if not self._has_tables and torch.compiler.is_dynamo_compiling():
+            return self._call(*args, **kwargs)
+        return in_request(self._follower, self._call, args, kwargs)
+
+    def __reduce__(self) -> Any:
+        if self._own:
+            return functools.partial, (self._own,)
+        return getattr, (self._module, self._name)
+
+    def _call(self, *args: Any, **kwargs: Any) -> Any:
+        if self._own:
+            return self._own(*args, **kwargs)
+        method = getattr(type(self._module), self._name)
+        return method(self._module, *args, **kwargs)
+
+
+def close_earlier(model: nn.Module, owner: Any) -> None:
+    """Closes the other attachments of the model and of its parts."""
+    for module in model.modules():
+        call = vars(module).get("_call_impl")
+        if isinstance(call, GuardedMethod) and call.owner is not owner:
+            call.owner.close()
+
+
+def guard(model: nn.Module, follower: Follower, owner: Any) -> None:
+    close_earlier(model, owner)
+    for module in model.modules():
+        # This covers the hooks too. TorchScript needs a dense module's own
+        # `forward`, so only the others have a guard for direct calls of that.
+        call = GuardedMethod(module, "_call_impl", follower, owner)
+        vars(module)["_call_impl"] = call
+        if call._has_tables:
+            vars(module)["forward"] = GuardedMethod(
+                module, "forward", follower, owner
+            )
+
+
+# torch.compile runs this function in Python, and compiles what `call` does.
+# torch.export rejects the public equivalent, `disable(recursive=False)`.
+@torch._dynamo.decorators.skip
+def in_request(
+    follower: Follower, call: Callable[..., Any], args: Any, kwargs: Any
+) -> Any:
+    """Runs `call`, and again if a restore or reset replaced its tables."""
+    if follower.request():
+        return call(*args, **kwargs)
+    inputs = _fingerprint((args, kwargs))
+    while True:
+        request, ticket = follower.open()
+        try:
+            succeeded = False
+            try:
+                result = call(*args, **kwargs)
+                succeeded = True
+            finally:
+                follower.finish(ticket, succeeded)
+            return result
+        except NotFound:
+            is_repeatable = inputs == _fingerprint((args, kwargs))
+            if not (follower.recover(request.weights) and is_repeatable):
+                raise
+            inputs = None
+
+
+@eager
+def _fingerprint(inputs: Any) -> list[Any]:
+    """Two results are equal only if the inputs have certainly not changed."""
+    return [_state_of(leaf) for leaf in tree_leaves(inputs)]
+
+
+def _state_of(leaf: Any) -> Any:
+    if isinstance(leaf, Tensor) and not leaf.is_inference():
+        return id(leaf), leaf._version
+    return leaf if isinstance(leaf, numbers.Number | str | None) else object()
+
+
+def _has(module: nn.Module, classes: Any) -> bool:
+    return any(isinstance(x, classes) for x in module.modules())

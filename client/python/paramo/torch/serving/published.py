@@ -1,0 +1,137 @@
+"""Reads published versions from serving replicas."""
+
+from __future__ import annotations
+
+import contextlib
+import types
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NoReturn
+
+import paramo
+from paramo.arrays import Keys, Rows
+from paramo.snapshot import Location
+from paramo.table import TopK
+from paramo.torch.model.manifest import Manifest
+from paramo.torch.model.store import REPLICA, VALUE
+from paramo.torch.registry import lazy_cluster
+from paramo.torch.serving.source import Found, T, View, refusal
+
+
+class PublishedSource:
+    """Follows a number, an alias in `store`, or else the replicas' own alias.
+
+    Without `replicas`, it starts a private replica of `store`.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        version: int | str | None,
+        store: Location | None,
+        replicas: Any,
+    ) -> None:
+        self.cluster: paramo.Cluster = lazy_cluster()
+        self._name, self._version = name, version
+        self._versions = None if store is None else paramo.Versions(name, store)
+        private = contextlib.ExitStack()
+        self._stop = weakref.finalize(self, private.close)
+        if isinstance(replicas, paramo.Replicas):
+            self._replicas = replicas
+        elif replicas is not None:
+            self._replicas = paramo.Replicas(replicas, model=name)
+        else:
+            local = private.enter_context(self._private_replica())
+            self._replicas = private.enter_context(paramo.Replicas(local))
+
+    @property
+    def closed(self) -> bool:
+        return self._replicas.closed
+
+    def read(self, load: Callable[[View], T]) -> T:
+        served = self._replicas.describe(version=self._number())
+        if served.model != self._name:
+            raise refusal(
+                f"the replicas serve {served.model!r}, not {self._name!r}",
+                "pass the addresses of this model's replicas",
+            )
+        return load(VersionView(self._replicas, served))
+
+    def close(self) -> None:
+        self._stop()
+
+    def _number(self) -> int | None:
+        if not isinstance(self._version, str):
+            return self._version
+        assert self._versions is not None
+        return self._versions.get(self._version).number
+
+    def _private_replica(self) -> paramo.LocalReplicas:
+        assert self._versions is not None and self._version is not None
+        self._versions.get(self._version)  # a replica would wait for it
+        store = self._versions.store
+        if isinstance(self._version, str):
+            return paramo.LocalReplicas(self._name, store, alias=self._version)
+        return paramo.LocalReplicas(self._name, store, version=self._version)
+
+
+class VersionView:
+    """Names its version in every request."""
+
+    def __init__(self, replicas: paramo.Replicas, served: Any) -> None:
+        self.replicas = replicas
+        self._options = {
+            entry.get("table"): entry.get("options")
+            for entry in served.manifest["entries"].values()
+        }
+        self.number: int | None = served.version
+        self.manifest = Manifest.parse(served.manifest)
+        self.records: dict[str, int] = {
+            name.removeprefix(VALUE): info.version
+            for name, info in served.records.items()
+            if name.startswith(VALUE)
+        }
+
+    def table(self, name: str) -> VersionTable:
+        return VersionTable(self, name, self._options[name])
+
+    def replica(self) -> bytes | None:
+        name = REPLICA[0]
+        return self.replicas.records([name], version=self.number).get(name)
+
+    def tensors(self, tables: Sequence[str]) -> dict[str, Rows]:
+        return self.replicas.tensors(tables, version=self.number)
+
+    def values(self, names: Sequence[str]) -> dict[str, bytes]:
+        found = self.replicas.records(
+            [VALUE + name for name in names], version=self.number
+        )
+        return {name.removeprefix(VALUE): x for name, x in found.items()}
+
+    def look_up(
+        self, keys: Mapping[str, Keys], masks: bool, deadline: float | None
+    ) -> dict[str, Found]:
+        got = self.replicas.lookup(keys, version=self.number, deadline=deadline)
+        return {name: (got.rows[name], got.found[name]) for name in keys}
+
+
+class VersionTable:
+    """The part of `Table` that a module's `weight` and `topk` use."""
+
+    def __init__(self, view: VersionView, name: str, options: Any) -> None:
+        self._view, self.name, self.dim = view, name, options["dim"]
+        self._core = types.SimpleNamespace(info=options)
+
+    def pull(self, keys: Keys, codec: str = "f32") -> Rows:
+        return self._view.look_up({self.name: keys}, False, None)[self.name][0]
+
+    def topk(self, queries: Rows, k: int, metric: str, **options: Any) -> TopK:
+        return self._view.replicas.topk(
+            self.name, queries, k, metric, version=self._view.number, **options
+        )
+
+    def scan(self) -> NoReturn:
+        raise refusal(
+            f"serving replicas cannot list the rows of {self.name}",
+            "look them up by id, or branch the version and attach the branch",
+        )
