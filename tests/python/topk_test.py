@@ -60,6 +60,21 @@ def test_cosines_rank_as_in_pytorch(cluster, name):
     assert_allclose(result.scores, best.values.detach(), atol=1e-6)
 
 
+def test_filters_choose_the_candidates(table):
+    keys, values = fill(table, 9000)
+    queries = small_integers(1, 3, 4)
+    for options, kept in (
+            ({"exclude": keys[::2]}, slice(1, None, 2)),
+            ({"allow": np.tile(keys[::2], 2)}, slice(0, None, 2)),
+            ({"allow": keys[:5], "exclude": keys[3:]}, slice(3)),
+            ({"allow": [12345]}, slice(0)),
+            ({"allow": []}, slice(0))):
+        assert_same(table.topk(queries, 20, **options),
+                    expected(keys[kept], values[kept], queries, 20))
+    with pytest.raises(paramo.InvalidArgument, match="limit is 131072"):
+        table.topk(queries, 1, allow=np.arange(2**17), exclude=[1])
+
+
 def test_only_stored_rows_are_candidates(cluster, name):
     table = cluster.table(name, dim=2, init=paramo.Constant(9), admit_after=2)
     assert table.topk([[1, 1]], 3).keys.shape == (1, 0)
@@ -120,6 +135,9 @@ def test_evicted_rows_are_ranked_through_a_failover(tmp_path):
             queries = np.tile(small_integers(1, 16, 64), (256, 1))
             right = [np.tile(part, (256, 1)) for part in expected(
                 keys[100:], values[100:], queries[:16], 20)]
+            assert_same(
+                table.topk(queries[:2], 20, allow=keys[:400]),
+                expected(keys[100:400], values[100:400], queries[:2], 20))
             searches = [pool.submit(table.topk, queries, 20) for _ in range(3)]
             searches[0].result()
             servers.kill("server-1")

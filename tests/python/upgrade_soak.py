@@ -128,6 +128,17 @@ def test_mixed_replicas_are_identical(tmp_path, coordinator):
             assert contents(client) == before
 
 
+def test_a_released_server_does_not_ignore_a_filter(tmp_path):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as("current", ["released"], replicas=1)
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            table = client.table("t", dim=1)
+            table.assign([1, 2], [[1], [2]])
+            for options in {"allow": [1]}, {"exclude": [2]}:
+                with pytest.raises(paramo.FailedPrecondition, match="0.4.0"):
+                    table.topk([1], 1, **options)
+
+
 @pytest.mark.parametrize("old", ["coordinator", "server-1"])
 def test_a_model_is_copied_once_all_are_upgraded(tmp_path, old):
     entries = {name: {"placement": "table", "table": name} for name in TABLES}
