@@ -415,6 +415,9 @@ void Core::Tick(absl::Duration now) {
   membership_->Tick(now);
   duplicates_.Tick(now);
   groups_.Tick(now);
+  for (const AppliedWait& wait : waits_) {
+    if (wait.answer.on_tick) wait.answer.on_tick(now);
+  }
   jobs_.Tick(now, [this](uint32_t job) { return liveness_.OpenRound(job); });
   jobs_.Decide([this](uint32_t job) { return liveness_.OpenRound(job); },
                [this](uint64_t version) { return AppliedEverywhere(version); });

@@ -236,6 +236,7 @@ class Core {
     // have the state of that step.
     std::function<bool()> decided;
     std::function<void(absl::Duration now)> undo;  // when they did not
+    std::function<void(absl::Duration now)> on_tick;  // while it waits
   };
   struct AppliedWait {
     Answer answer;

@@ -176,6 +176,12 @@ void Core::JoinJob(const v1::JoinJobRequest& request, v1::JoinJobReply* reply,
     if (first.has_value()) reply->set_first_clock(*first);
     return first.has_value();
   };
+  // The worker cannot send heartbeats before it has the response, and a slow
+  // server may delay that for longer than the lease.
+  answer.on_tick = [this, reply](absl::Duration then) {
+    absl::StatusOr<Job*> job = jobs_.Find(reply->job());
+    if (job.ok()) (*job)->RenewLease(reply->worker(), reply->session(), then);
+  };
   // A member that does not know it is one must not be waited for.
   answer.undo = [this, reply](absl::Duration then) {
     v1::LeaveJobRequest leave;

@@ -99,6 +99,8 @@ class Job {
   // Errors: NOT_FOUND  no longer a member
   absl::Status Heartbeat(const v1::WorkerHeartbeatRequest& request,
                          absl::Duration now, v1::WorkerHeartbeatReply* reply);
+  // Does nothing unless the worker is a member.
+  void RenewLease(WorkerId rank, SessionId session, absl::Duration now);
   absl::Status LeaseData(const v1::LeaseDataRequest& request,
                          absl::Duration now, v1::LeaseDataReply* reply);
   // `done` gets its status through TakeAnswers, when the barrier opens.

@@ -292,6 +292,10 @@ absl::Status Job::Heartbeat(const v1::WorkerHeartbeatRequest& request,
   return absl::OkStatus();
 }
 
+void Job::RenewLease(WorkerId rank, SessionId session, absl::Duration now) {
+  Hear(rank, session, now).IgnoreError();
+}
+
 absl::Status Job::LeaseData(const v1::LeaseDataRequest& request,
                             absl::Duration now, v1::LeaseDataReply* reply) {
   PARAMO_RETURN_IF_ERROR(

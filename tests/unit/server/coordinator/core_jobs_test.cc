@@ -86,6 +86,36 @@ TEST_F(CoreJobsTest, AJoinThatServersDidNotTakeIsTakenBack) {
   EXPECT_TRUE(published_->jobs(0).members(0).left());
 }
 
+TEST_F(CoreJobsTest, TheLeaseStartsWhenTheJoinHasItsResponse) {
+  v1::CreateJobRequest create;
+  *create.mutable_spec() = TestJobSpec();
+  create.mutable_spec()->set_lease_ms(1000);
+  v1::CreateJobReply created;
+  ASSERT_TRUE(Do(&Core::CreateJob, create, &created).ok());
+  AddServer(11);
+  v1::JoinJobRequest request;
+  request.set_job("fashion");
+  v1::JoinJobReply reply;
+  Call call;
+  core_->JoinJob(request, &reply, now_, call.Done());
+  Commit();
+  const auto wait = [&](int milliseconds) {
+    now_ += absl::Milliseconds(milliseconds);
+    ASSERT_TRUE(liveness_->Hear(1, 11, 0, now_).ok());
+    core_->Tick(now_);
+    Commit();
+  };
+  wait(1500);
+  ASSERT_TRUE(call.waits());
+  Apply(1, 11);
+  ASSERT_FALSE(call.waits());
+  EXPECT_TRUE(call.status->ok());
+  wait(900);
+  EXPECT_FALSE(published_->jobs(0).members(0).left());
+  wait(200);
+  EXPECT_TRUE(published_->jobs(0).members(0).left());
+}
+
 // The round without the dead is named once every server stands still, also a
 // server that was away; a coordinator that restarts asks again.
 TEST_F(CoreJobsTest, TheRoundWithoutTheDeadWaitsForEveryServer) {
