@@ -3,7 +3,8 @@ paramo_library(client/core
     cluster.cc core.cc core_connect.cc feature_key.cc primary_call.cc rows.cc status.cc
     table.cc topk.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
-    calls/pooling.cc calls/recent_splits.cc calls/split.cc calls/wire_request.cc
+    calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/split.cc
+    calls/wire_request.cc
     delivery/delivery.cc delivery/delivery_reply.cc delivery/delivery_send.cc
     delivery/returned_pulls.cc
     delivery/session.cc

@@ -131,6 +131,9 @@ Status Core::AddPart(const PullPart& in, const std::string& codec, Call& call) {
   if (const absl::Status bad = SetForm(in, part); !bad.ok()) {
     return BadPart(handle, std::string(bad.message()));
   }
+  part.versions = in.versions;
+  part.refreshes =
+      in.refreshes && in.versions != nullptr && !in.whole && part.form.plain();
   return ChooseCodec(part.form.plain() ? codec : "f32", part);
 }
 

@@ -33,6 +33,8 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kUncorrectedAdam, "uncorrected_adam", {0, 3, 0}},
     {Capability::kTableCopies, "table_copies", {0, 4, 0}},
     {Capability::kLatestRule, "latest_rule", {0, 4, 0}},
+    {Capability::kRefresh, "refresh", {0, 4, 0}},
+    {Capability::kSearchFilters, "search_filters", {0, 4, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

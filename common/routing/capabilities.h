@@ -23,6 +23,8 @@ enum class Capability {
   kUncorrectedAdam,
   kTableCopies,  // CutRequest.copies
   kLatestRule,
+  kRefresh,        // SECTION_FLAG_REFRESH
+  kSearchFilters,  // TopKRequest.allow and exclude
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

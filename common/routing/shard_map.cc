@@ -60,6 +60,10 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
         IsInUse(state, server)) {
       map->takes_bundles_ = false;
     }
+    if (!HasCapability(server, Capability::kRefresh) &&
+        IsInUse(state, server)) {
+      map->takes_refreshes_ = false;
+    }
   }
   auto by_id = [](const ServerLocation& a, const ServerLocation& b) {
     return a.id < b.id;

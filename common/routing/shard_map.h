@@ -54,6 +54,8 @@ class ShardMap {
   // Whether a section may have several tables: no server of an earlier release
   // is up or holds a replica.
   bool takes_bundles() const { return takes_bundles_; }
+  // The same for pulls of only the changed rows.
+  bool takes_refreshes() const { return takes_refreshes_; }
 
   const ShardLocation& shard(ShardId id) const { return shards_[id]; }
   const std::vector<ServerLocation>& servers() const { return servers_; }
@@ -72,6 +74,7 @@ class ShardMap {
   uint64_t cluster_incarnation_ = 0;
   bool complete_ = true;
   bool takes_bundles_ = true;
+  bool takes_refreshes_ = true;
   std::vector<ServerLocation> servers_;  // ascending by id
   std::vector<ShardLocation> shards_;    // index = shard id
 };

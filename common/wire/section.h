@@ -39,6 +39,7 @@ inline constexpr uint32_t kFlagEndOfClock = 1;
 inline constexpr uint32_t kFlagWithPulled = 2;
 inline constexpr uint32_t kFlagInitial = 4;
 inline constexpr uint32_t kFlagNoKeyList = 8;
+inline constexpr uint32_t kFlagRefresh = 32;
 
 // SectionHeader::codec of a bundle (common/wire/bundle.h).
 inline constexpr uint32_t kBundleCodec = 1U << 13;
@@ -70,6 +71,7 @@ struct SectionHeader {
   bool end_of_clock() const { return (flags & kFlagEndOfClock) != 0; }
   bool with_pulled() const { return (flags & kFlagWithPulled) != 0; }
   bool initial() const { return (flags & kFlagInitial) != 0; }
+  bool is_refresh() const { return (flags & kFlagRefresh) != 0; }
   bool is_bundle() const { return codec == kBundleCodec; }
 };
 inline constexpr size_t kSectionHeaderBytes = 139;  // as it is encoded

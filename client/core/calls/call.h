@@ -27,6 +27,7 @@ namespace paramo::client {
 
 class ErrorFeedback;
 class Session;
+class ShardVersions;
 class StepResiduals;
 
 // Of a section or its answer, without what the blocks hold
@@ -59,6 +60,9 @@ struct Part {
   RowState assigned;
   std::span<float> slots;           // pulls
   std::span<RowCounters> counters;  // pulls
+
+  std::shared_ptr<ShardVersions> versions;  // of `rows`, or null
+  bool refreshes = false;                   // `rows` are already filled
 
   // Compressed pushes are encoded when the call starts.
   std::shared_ptr<ErrorFeedback> feedback;  // shared with the PushCompressor
@@ -131,6 +135,8 @@ struct Progress {
   Epoch floor_epoch = 0;
   Lsn floor_lsn = 0;
   std::string_view endpoint;  // Delivery's
+  // Set if it asked only for the rows that changed after this LSN.
+  std::optional<Lsn> refresh_base;
   wire::SectionReplyHeader answer;
   std::vector<wire::PartReply> parts;  // of that answer
   bool request_refused = false;        // `answer` did not come from the shard

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "client/core/calls/planned_keys.h"
+#include "client/core/calls/shard_versions.h"
 #include "client/core/core.h"
 #include "common/base/check.h"
 #include "paramo/tensor.h"
@@ -60,6 +61,14 @@ PullPart::PullPart(const KeyPlan& plan, std::span<float> rows)
       keys(plan.keys()),
       rows(rows),
       plan(plan.planned_) {}
+
+RowVersions::RowVersions()
+    : shards_(std::make_shared<client::ShardVersions>()) {}
+
+PullPart& PullPart::Recording(const RowVersions& row_versions) {
+  versions = row_versions.shards_;
+  return *this;
+}
 
 PushPart::PushPart(const KeyPlan& plan, std::span<const float> grads)
     : handle(plan.planned_->handle),

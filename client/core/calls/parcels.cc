@@ -24,6 +24,7 @@ struct PartShape {
 };
 
 constexpr int kPullGroup = 1 << 8;  // after those of all durabilities
+constexpr int kRefreshGroup = kPullGroup + 1;
 
 // Of the gradients for one shard, in a call that records a data position.
 constexpr size_t kWholeStepBytesMax = kMessageBytesMax / 2;
@@ -31,10 +32,10 @@ constexpr size_t kWholeStepBytesMax = kMessageBytesMax / 2;
 using Shapes = absl::InlinedVector<PartShape, 4>;
 using Indices = absl::InlinedVector<uint32_t, kShardsDefault + 1>;
 
-// Whether the pushes can return all that the call pulls.
+// Whether the pushes can return all that the call pulls, except refreshes.
 bool PullsOnlyTensors(std::span<const Part> parts) {
   return std::ranges::all_of(parts, [](const Part& part) {
-    return !part.is_pull ||
+    return !part.is_pull || part.refreshes ||
            (part.keys.empty() && part.codec == &F32() && part.form.plain());
   });
 }
@@ -63,7 +64,7 @@ Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
         std::max<size_t>(1, shape.parcel_bytes_max / shape.row_bytes));
     if (!bundles || parts.size() == 1) continue;
     if (part.is_pull) {
-      shape.group = kPullGroup;
+      shape.group = part.refreshes ? kRefreshGroup : kPullGroup;
       continue;
     }
     if (!part.form.edits()) {
@@ -75,22 +76,24 @@ Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
   }
   if (!pushed.empty() && PullsOnlyTensors(parts)) {
     for (uint32_t i = 0; i < parts.size(); ++i) {
-      shapes[i].returned_only =
-          parts[i].is_pull && !pushed.contains(parts[i].handle->info.id);
+      shapes[i].returned_only = parts[i].is_pull && !parts[i].refreshes &&
+                                !pushed.contains(parts[i].handle->info.id);
     }
   }
   return shapes;
 }
 
-// Pushes, then pulls, and last the pulls that are only returned. Pushes are put
-// in order of group, unless that could reorder two pushes to one table.
+// Pushes, pulls, the pulls that are only returned, and refreshes. Pushes are
+// put in order of group, unless that could reorder two pushes to one table.
 Indices OrderOf(std::span<const Part> parts, const Shapes& shapes) {
+  const auto rank_of = [&](uint32_t i) {
+    if (!parts[i].is_pull) return 0;
+    return parts[i].refreshes ? 3 : shapes[i].returned_only ? 2 : 1;
+  };
   Indices order;
-  for (const int rank : {0, 1, 2}) {
+  for (const int rank : {0, 1, 2, 3}) {
     for (uint32_t i = 0; i < parts.size(); ++i) {
-      if ((shapes[i].returned_only ? 2 : parts[i].is_pull ? 1 : 0) == rank) {
-        order.push_back(i);
-      }
+      if (rank_of(i) == rank) order.push_back(i);
     }
   }
   const auto group_of = [&](uint32_t i) { return shapes[i].group; };

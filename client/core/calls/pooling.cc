@@ -15,8 +15,8 @@ using Mode = Bags::Mode;
 
 constexpr uint32_t kNoKey = ~uint32_t{0};
 
-// The gradients of one table are usually columns of a wider matrix, so each
-// is a cache miss.
+// The outputs of one table and their gradients are usually columns of a wider
+// matrix, so each is a cache miss.
 constexpr size_t kBagsAhead = 16;
 
 void SetScaled(const float* __restrict from, float scale, size_t dim,
@@ -169,17 +169,25 @@ Status BadPooling(const client::PlannedKeys& plan, std::string message) {
 inline namespace sdk {
 
 Status KeyPlan::Pool(const Bags& bags, std::span<const float> rows,
-                     std::span<float> out) const {
+                     std::span<float> out, size_t stride) const {
   const Pooler pooler(*planned_, bags, rows);
+  stride = std::max(stride, pooler.dim());
+  const size_t outputs = pooler.outputs();
+  const size_t floats =
+      outputs == 0 ? 0 : (outputs - 1) * stride + pooler.dim();
   std::string problem = pooler.Problem();
-  if (problem.empty() && out.size() != pooler.outputs() * pooler.dim()) {
-    problem = absl::StrCat("out has ", out.size(), " floats; expected ",
-                           pooler.outputs() * pooler.dim());
+  if (problem.empty() && out.size() != floats) {
+    problem =
+        absl::StrCat("out has ", out.size(), " floats; expected ", floats);
   }
   if (!problem.empty()) return BadPooling(*planned_, std::move(problem));
   for (size_t at = 0; at < rows.size(); at += 16) __builtin_prefetch(&rows[at]);
-  for (size_t bag = 0; bag < pooler.outputs(); ++bag) {
-    pooler.Forward(bag, out.data() + bag * pooler.dim());
+  for (size_t bag = 0; bag < outputs; ++bag) {
+    float* to = out.data() + bag * stride;
+    if (bag + kBagsAhead < outputs) {
+      Prefetch(to + kBagsAhead * stride, pooler.dim() * sizeof(float));
+    }
+    pooler.Forward(bag, to);
   }
   return {};
 }

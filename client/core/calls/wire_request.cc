@@ -5,6 +5,8 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/calls/refresh.h"
+#include "client/core/calls/rope_reader.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
@@ -112,6 +114,12 @@ void WriteKeys(const Call& call, const Parcel& parcel, uint8_t* out) {
   ForEachSlice(call, parcel, [&](const Slice& slice, bool /*returned_only*/) {
     const Part& part = call.parts[slice.part];
     const Split& split = part.split();
+    if (split.in_order && !part.keys.empty()) {
+      const size_t bytes = (slice.end - slice.begin) * sizeof(Key);
+      std::memcpy(out, &part.keys[slice.begin], bytes);
+      out += bytes;
+      return;
+    }
     for (uint32_t u = slice.begin; u < slice.end; ++u) {
       out = Put(part.KeyAt(split.First(u)), out);
     }
@@ -207,50 +215,6 @@ void WriteValues(const Part& part, const Slice& slice,
 
 // ---- Reading ----------------------------------------------------------------
 
-// Gives consecutive runs of a rope's bytes, each in one piece.
-class RopeReader {
- public:
-  RopeReader(const Rope& rope, size_t offset)
-      : rope_(rope),
-        piece_(rope.pieces().data()),
-        at_(offset),
-        within_(offset) {}
-
-  // The next bytes, which the rope must have: where they lie, or a copy of
-  // those that straddle a seam. Valid until the next call.
-  const uint8_t* Take(size_t size) {
-    if (const uint8_t* bytes = Pass(size)) return bytes;
-    seam_.resize(size);
-    rope_.Copy(at_ - size, size, seam_.data());
-    return seam_.data();
-  }
-
-  // The same, of which the first `wanted` are copied to `out`.
-  void Read(size_t size, size_t wanted, void* out) {
-    if (const uint8_t* bytes = Pass(size)) {
-      std::memcpy(out, bytes, wanted);
-    } else {
-      rope_.Copy(at_ - size, wanted, out);
-    }
-  }
-
- private:
-  // Where the next bytes lie; null: in several pieces.
-  const uint8_t* Pass(size_t size) {
-    while (within_ >= piece_->size) within_ -= piece_++->size;
-    const uint8_t* bytes = piece_->data + within_;
-    at_ += size;
-    within_ += size;
-    return within_ <= piece_->size ? bytes : nullptr;
-  }
-
-  const Rope& rope_;
-  const Piece* piece_;
-  size_t at_;      // from the rope's beginning
-  size_t within_;  // from that of piece_; may be beyond its end
-  std::vector<uint8_t> seam_;
-};
-
 // Reads one row of `items` to each of `positions`, unless they are empty.
 template <typename T>
 void TakeState(RopeReader& reader, size_t width,
@@ -308,7 +272,8 @@ SectionResult Failed(absl::StatusCode code, Reason reason,
 
 SectionResult ReadSection(const wire::ReplyView& reply,
                           const wire::SectionReplyView& section,
-                          const Call& call, const Parcel& parcel) {
+                          const Call& call, uint32_t index) {
+  const Parcel& parcel = call.parcels[index];
   SectionResult result;
   result.header = section.header;
   result.message = section.message;
@@ -341,7 +306,9 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   const size_t wanted = ValueBytes(call, call.SlicesOf(parcel));
   const uint32_t codec = parcel.is_bundle() ? wire::kBundleCodec
                                             : part.codec->id | part.form.bits();
-  if (section.values.size != wanted || section.header.codec != codec) {
+  const bool is_refresh = call.progress[index].refresh_base.has_value();
+  if ((!is_refresh && section.values.size != wanted) ||
+      section.header.codec != codec) {
     return Failed(
         absl::StatusCode::kInternal, Reason::kDimensions,
         absl::StrCat("the server answered a pull with ", section.values.size,
@@ -351,6 +318,12 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   if (absl::Status crc = wire::CheckCrc(reply.rope, section); !crc.ok()) {
     return Failed(absl::StatusCode::kDataLoss, Reason::kChecksum,
                   "the rows were damaged on the way here");
+  }
+  NoteVersions(call, parcel, section.header);
+  if (is_refresh) {
+    if (TakeChangedRows(reply.rope, section, call, parcel)) return result;
+    return Failed(absl::StatusCode::kInternal, Reason::kDimensions,
+                  "the rows in the server's response do not match its bitmap");
   }
   RopeReader reader(reply.rope, section.values.offset);
   for (const Slice& slice : call.SlicesOf(parcel)) {
@@ -451,7 +424,8 @@ SectionResults ReadReply(const wire::ReplyView& reply, const Claimed& claimed) {
     }
     const wire::SectionReplyView& section = sections[next++];
     if (claimed.wanted[i]) {
-      results.push_back(ReadSection(reply, section, *claimed.call, parcel));
+      results.push_back(
+          ReadSection(reply, section, *claimed.call, claimed.parcels[i]));
     } else {
       results.emplace_back();
     }

@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "client/core/calls/refresh.h"
 #include "client/core/delivery/delivery.h"
 #include "client/core/delivery/returned_pulls.h"
 #include "common/base/check.h"
@@ -284,6 +285,7 @@ void Delivery::AddToRequest(const std::shared_ptr<Call>& call, uint32_t parcel,
     progress.floor_epoch = call->session->floor_epoch(shard);
     progress.floor_lsn = call->session->floor_lsn(shard);
   }
+  progress.refresh_base = RefreshBase(*call, call->parcels[parcel], *map_);
   out.sections.push_back({parcel, MakeHeader(*call, parcel)});
   out.bytes += call->parcels[parcel].bytes;
 }
@@ -323,6 +325,11 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
     if (!empty) header.codec = part.codec->id | part.form.bits();
   }
   header.data_position = call.data_position;
+  if (progress.refresh_base.has_value()) {
+    header.flags |= wire::kFlagRefresh;
+    header.seq = location.epoch;
+    header.data_position = *progress.refresh_base;
+  }
   header.floor_epoch = progress.floor_epoch;
   header.floor_lsn = progress.floor_lsn;
   return header;

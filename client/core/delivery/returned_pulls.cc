@@ -11,7 +11,7 @@ bool HasSameRows(const Call& call, const Slice& pushed, const Slice& pulled) {
   if (pushed.part == Slice::kNoPart) return false;
   const Part& push = call.parts[pushed.part];
   const Part& pull = call.parts[pulled.part];
-  return pull.codec == &F32() && pull.form.plain() &&
+  return pull.codec == &F32() && pull.form.plain() && !pull.refreshes &&
          push.handle->info.id == pull.handle->info.id &&
          &push.split() == &pull.split() &&
          push.keys.data() == pull.keys.data() && pushed.begin == pulled.begin &&

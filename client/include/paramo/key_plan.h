@@ -23,7 +23,8 @@ namespace paramo {
 
 namespace client {
 struct PlannedKeys;
-}
+class ShardVersions;
+}  // namespace client
 
 inline namespace sdk {
 
@@ -66,10 +67,11 @@ class KeyPlan {
   // Whether this is the plan of exactly these keys of this table.
   bool Matches(const Table& table, std::span<const uint64_t> keys) const;
 
-  // Shapes: rows [u, dim]; out [outputs, dim], written.
+  // Shapes: rows [u, dim]; out [outputs, dim], written. With a `stride`, in
+  //         floats, output b starts at out[b * stride].
   // Errors: INVALID_ARGUMENT  a size, the offsets, or weights without kSum
   Status Pool(const Bags& bags, std::span<const float> rows,
-              std::span<float> out) const;
+              std::span<float> out, size_t stride = 0) const;
 
   // The backward pass of Pool. Terms are added in the order of the keys given.
   // Shapes: rows [u, dim], as they were pooled; row_grads [u, dim], written;
@@ -84,6 +86,18 @@ class KeyPlan {
   friend struct PushPart;
 
   std::shared_ptr<const client::PlannedKeys> planned_;  // shared by copies
+};
+
+// The states of the shards that a pull has read, for PullPart::Refreshing. All
+// parts of the pull may share one. Copies share the state. Threads: any.
+class RowVersions {
+ public:
+  RowVersions();
+
+ private:
+  friend struct PullPart;
+
+  std::shared_ptr<client::ShardVersions> shards_;
 };
 
 }  // namespace sdk

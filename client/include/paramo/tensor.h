@@ -15,12 +15,14 @@ namespace paramo {
 namespace client {
 class ErrorFeedback;
 struct PlannedKeys;
+class ShardVersions;
 }  // namespace client
 
 inline namespace sdk {
 
 class KeyPlan;
 class PushCompressor;
+class RowVersions;
 
 // Block width of a tensor when TableSpec::dim is 0: 16 KiB per row. Each shard
 // that a request touches costs some 15 us, so small blocks are dear; larger
@@ -81,6 +83,17 @@ struct PullPart {
     return *this;
   }
 
+  // Records which state of each shard the rows come from (paramo/key_plan.h).
+  PullPart& Recording(const RowVersions& row_versions);
+  // Transfers only the rows that have changed. `rows` must be the unmodified
+  // result of a successful pull of the same keys, in the same codec, that was
+  // Recording `row_versions`. The result equals that of a plain pull, which is
+  // used for a tensor, with WithState, after a failover and before 0.4.0.
+  PullPart& Refreshing(const RowVersions& row_versions) {
+    refreshes = true;
+    return Recording(row_versions);
+  }
+
   std::shared_ptr<const client::TableHandle> handle;
   bool whole = false;  // a tensor: every block, `keys` empty
   std::span<const uint64_t> keys;
@@ -88,6 +101,8 @@ struct PullPart {
   std::span<float> slots;
   std::span<RowCounters> counters;
   std::shared_ptr<const client::PlannedKeys> plan;  // owns `keys`, or null
+  std::shared_ptr<client::ShardVersions> versions;  // of `rows`, or null
+  bool refreshes = false;
 };
 
 // One table's or tensor's part of a push. Borrows its spans.
