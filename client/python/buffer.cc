@@ -71,6 +71,12 @@ std::span<const float> Borrowed::Matrix(py::handle array, size_t& stride) {
   return {static_cast<const float*>(view.buf), (rows - 1) * stride + columns};
 }
 
+std::span<float> Borrowed::WritableMatrix(py::handle array, size_t& stride) {
+  const size_t floats = Matrix(array, stride).size();
+  if (views_.back().readonly != 0) throw py::type_error("a read-only matrix");
+  return {static_cast<float*>(views_.back().buf), floats};
+}
+
 std::span<RowCounters> Borrowed::Counters(py::handle array) {
   return SpanOf<RowCounters>(
       Take(array, PyBUF_WRITABLE, "I", sizeof(uint32_t)));

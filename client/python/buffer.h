@@ -32,6 +32,7 @@ class Borrowed {
   // A float32 matrix whose rows are contiguous, from its first element to its
   // last. `stride` gets the floats from one row to the next.
   std::span<const float> Matrix(pybind11::handle array, size_t& stride);
+  std::span<float> WritableMatrix(pybind11::handle array, size_t& stride);
   std::span<RowCounters> Counters(pybind11::handle array);  // [n, 3] uint32
 
  private:

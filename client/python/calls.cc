@@ -12,6 +12,7 @@
 #include "client/python/callbacks.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
+#include "client/python/lookups.h"
 #include "client/python/pending_pull.h"
 #include "client/python/pending_step.h"
 #include "client/python/wait.h"
@@ -33,6 +34,7 @@ template <typename Part>
 struct Call {
   Borrowed memory;
   std::vector<Part> parts;
+  std::vector<std::shared_ptr<void>> buffers;  // shared with Lookups
 };
 
 // Parts are tuples: (table, keys or a KeyPlan, rows), or (tensor, None,
@@ -44,6 +46,8 @@ std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
     if (part[1].is_none()) {
       call->parts.emplace_back(part[0].cast<const Tensor&>(),
                                call->memory.WritableFloats(part[2]));
+    } else if (py::isinstance<Lookups>(part[1])) {
+      call->buffers.push_back(part[1].cast<Lookups&>().AddParts(call->parts));
     } else if (py::isinstance<KeyPlan>(part[1])) {
       call->parts.emplace_back(part[1].cast<const KeyPlan&>(),
                                call->memory.WritableFloats(part[2]));

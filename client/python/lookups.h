@@ -1,0 +1,44 @@
+// The lookups of a batch in any number of tables: their plans, and one buffer
+// for all their rows.
+#pragma once
+
+#include <pybind11/pybind11.h>
+
+#include <future>
+#include <memory>
+#include <vector>
+
+#include "client/python/handle.h"
+#include "paramo/tensor.h"
+
+namespace paramo::python {
+
+// Arguments and results are described in paramo/_core.pyi.
+// Threads: one at a time, with the GIL.
+class Lookups {
+ public:
+  Lookups(ClusterHandle& cluster, const pybind11::list& tables,
+          const pybind11::list& ids, bool on_thread, bool pulls_early);
+
+  // Appends the parts of a pull of all rows, which is a refresh if the early
+  // pull has succeeded. The result must be kept until that pull is over.
+  std::shared_ptr<void> AddParts(std::vector<PullPart>& parts);
+
+  pybind11::tuple Layout();
+  pybind11::bytearray Inverse();
+
+  struct RowBuffer;
+
+ private:
+  struct State;
+
+  // Waits for the thread, which never waits for a server.
+  State& Planned();
+
+  // Shared with the thread. That is detached, so that a forked child can drop
+  // this object; ClusterHandle::Close waits for it.
+  std::shared_ptr<State> state_;
+  std::shared_future<void> planned_;
+};
+
+}  // namespace paramo::python
