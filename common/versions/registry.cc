@@ -1,0 +1,160 @@
+#include "common/versions/registry.h"
+
+#include <algorithm>
+#include <utility>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "common/hash/hash128.h"
+#include "common/snapshot/repository.h"
+#include "common/snapshot/store_layout.h"
+#include "common/versions/registry_file.h"
+#include "paramo/v1/manifest.pb.h"
+
+namespace paramo::versions {
+namespace {
+
+constexpr uint64_t kFilesKept = 16;
+constexpr size_t kCommitIdsKept = 256;
+constexpr int kRacesMax = 200;
+constexpr absl::Duration kBackoffStep = absl::Milliseconds(2);
+
+std::string RegistryKey(uint64_t sequence) {
+  return absl::StrCat("registry/", absl::Hex(sequence, absl::kZeroPad16));
+}
+
+// The newest file.
+struct Head {
+  std::vector<uint64_t> listed;  // sequence numbers, ascending
+  RegistryFile file;
+
+  uint64_t sequence() const { return listed.empty() ? 0 : listed.back(); }
+};
+
+absl::Status TooManyRaces(const BlobStore& store) {
+  return absl::AbortedError(absl::StrCat(
+      "other writers keep changing ", store.UrlOf("registry"), "; try again"));
+}
+
+absl::StatusOr<Head> FetchHead(BlobStore& store) {
+  for (int race = 0; race < kRacesMax; ++race) {
+    Head head;
+    const auto blobs = store.List("registry");
+    // The directory of a new store does not exist yet.
+    if (absl::IsNotFound(blobs.status())) return head;
+    PARAMO_RETURN_IF_ERROR(blobs.status());
+    for (const BlobInfo& blob : *blobs) {
+      const uint64_t sequence = IdInKey(blob.key, 1);
+      if (blob.key == RegistryKey(sequence)) head.listed.push_back(sequence);
+    }
+    if (head.listed.empty()) return head;
+    const std::string key = RegistryKey(head.sequence());
+    const auto bytes = store.Get(key, kRegistryBytesMax);
+    if (absl::IsNotFound(bytes.status())) continue;
+    PARAMO_RETURN_IF_ERROR(bytes.status());
+    auto file = DecodeRegistryFile(*bytes);
+    PARAMO_RETURN_IF_ERROR(Annotate(file.status(), store.UrlOf(key)));
+    head.file = *std::move(file);
+    return head;
+  }
+  return TooManyRaces(store);
+}
+
+// Returns whether `bytes` became the successor of `head`. The result of the Put
+// does not tell: a stalled writer can create a file that was deleted, and a
+// repeated upload can find its own file.
+absl::StatusOr<bool> TryCommit(BlobStore& store, const Head& head, uint64_t id,
+                               const std::string& bytes) {
+  const absl::Status put = store.Put(RegistryKey(head.sequence() + 1), bytes);
+  if (!absl::IsAlreadyExists(put)) PARAMO_RETURN_IF_ERROR(put);
+  PARAMO_ASSIGN_OR_RETURN(const Head now, FetchHead(store));
+  if (std::ranges::count(now.file.commits, id) == 0) {
+    if (now.sequence() <= head.sequence() + kCommitIdsKept) return false;
+    return absl::UnavailableError("this process stalled for too many changes");
+  }
+  for (const uint64_t old : now.listed) {
+    if (old + kFilesKept > now.sequence()) break;
+    store.Delete(RegistryKey(old)).IgnoreError();  // the next writer repeats it
+  }
+  return true;
+}
+
+}  // namespace
+
+absl::StatusOr<std::string> Registry::UrlOf(absl::string_view url,
+                                            absl::string_view model) {
+  if (model.empty()) {
+    return absl::InvalidArgumentError("the model's name is empty");
+  }
+  PARAMO_ASSIGN_OR_RETURN(const std::string root, NormalizeStoreUrl(url));
+  const uint64_t hash = HashBytes64(model.data(), model.size());
+  return NormalizeStoreUrl(
+      CheckSnapshotName(model).ok()
+          ? absl::StrCat(root, "/models/", model)
+          : absl::StrCat(root, "/models/_", absl::Hex(hash, absl::kZeroPad16)));
+}
+
+absl::StatusOr<Registry> Registry::Open(absl::string_view url,
+                                        absl::string_view model) {
+  PARAMO_ASSIGN_OR_RETURN(const std::string own, UrlOf(url, model));
+  PARAMO_ASSIGN_OR_RETURN(auto store, OpenBlobStore(own));
+  return Registry(std::move(store));
+}
+
+Registry::Registry(std::unique_ptr<BlobStore> store)
+    : store_(std::move(store)) {}
+
+absl::StatusOr<VersionList> Registry::Fetch() const {
+  PARAMO_ASSIGN_OR_RETURN(Head head, FetchHead(*store_));
+  return std::move(head.file.list);
+}
+
+absl::StatusOr<Version> Registry::Resolve(absl::string_view reference) const {
+  PARAMO_ASSIGN_OR_RETURN(const VersionList list, Fetch());
+  absl::StatusOr<Version> version = list.Find(reference);
+  PARAMO_RETURN_IF_ERROR(Annotate(version.status(), store_->url()));
+  return version;
+}
+
+absl::StatusOr<v1::Manifest> Registry::LoadManifest(
+    const Version& version) const {
+  auto manifest = SnapshotRepository(*store_).Load(version.snapshot);
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(manifest.status(), absl::StrCat("version ", version.number)));
+  if (manifest->id() == version.snapshot_id) return manifest;
+  return absl::DataLossError(
+      absl::StrCat(store_->UrlOf(ManifestKey(version.snapshot)),
+                   " is not the snapshot of version ", version.number));
+}
+
+absl::StatusOr<VersionList> Registry::Update(
+    absl::FunctionRef<absl::Status(VersionList&)> change) const {
+  for (int race = 1; race <= kRacesMax; ++race) {
+    PARAMO_ASSIGN_OR_RETURN(Head head, FetchHead(*store_));
+    PARAMO_RETURN_IF_ERROR(Annotate(change(head.file.list), store_->url()));
+    std::vector<uint64_t>& commits = head.file.commits;
+    if (commits.size() >= kCommitIdsKept) commits.erase(commits.begin());
+    const uint64_t id = commits.emplace_back(MakeRandomId());
+    const std::string bytes = EncodeRegistryFile(head.file);
+    if (bytes.size() > kRegistryBytesMax) {
+      return absl::ResourceExhaustedError(
+          absl::StrCat("the registry would exceed ", kRegistryBytesMax >> 20U,
+                       " MiB; delete old versions with `paramo model prune`"));
+    }
+    const absl::StatusOr<bool> won = TryCommit(*store_, head, id, bytes);
+    if (absl::IsUnavailable(won.status())) {
+      return Annotate(won.status(),
+                      "the change may have taken effect; see `paramo model "
+                      "versions`");
+    }
+    PARAMO_RETURN_IF_ERROR(won.status());
+    if (*won) return std::move(head.file.list);
+    absl::SleepFor(kBackoffStep * static_cast<int>(id % (race + 1)));
+  }
+  return TooManyRaces(*store_);
+}
+
+}  // namespace paramo::versions

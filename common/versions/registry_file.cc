@@ -1,0 +1,132 @@
+#include "common/versions/registry_file.h"
+
+#include <algorithm>
+#include <nlohmann/json.hpp>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/hash/crc32c.h"
+#include "common/snapshot/manifest.h"
+
+namespace paramo::versions {
+namespace {
+
+using Json = nlohmann::json;
+
+constexpr uint64_t kRegistryFormat = 1;
+
+// Each of these calls visit(key, field) for the fields that are always present.
+void VisitVersion(auto& version, auto visit) {
+  visit("number", version.number);
+  visit("snapshot", version.snapshot);
+  visit("snapshot_id", version.snapshot_id);
+  visit("created_unix_ms", version.created_unix_ms);
+  visit("rows", version.rows);
+  visit("bytes", version.bytes);
+  visit("new_bytes", version.new_bytes);
+  visit("metrics", version.metrics);
+  visit("notes", version.notes);
+}
+
+void VisitMove(auto& move, auto visit) {
+  visit("alias", move.alias);
+  visit("action", move.action);
+  visit("from", move.from);
+  visit("to", move.to);
+  visit("unix_ms", move.unix_ms);
+  visit("notes", move.notes);
+}
+
+void VisitFile(auto& file, auto visit) {
+  visit("commits", file.commits);
+  visit("last_number", file.list.last_number);
+  visit("keep", file.list.keep);
+  visit("aliases", file.list.aliases);
+}
+
+auto WriterOf(Json& json) {
+  return [&json](const char* key, const auto& field) { json[key] = field; };
+}
+
+auto ReaderOf(const Json& json) {
+  return [&json](const char* key, auto& field) { json.at(key).get_to(field); };
+}
+
+// Throws Json::exception.
+RegistryFile FromJson(const Json& json) {
+  RegistryFile file;
+  VisitFile(file, ReaderOf(json));
+  for (const Json& item : json.at("versions")) {
+    Version version;
+    VisitVersion(version, ReaderOf(item));
+    if (item.contains("step")) version.step = item.at("step").get<uint64_t>();
+    file.list.versions[version.number] = version;
+  }
+  for (const Json& item : json.at("history")) {
+    VisitMove(file.list.history.emplace_back(), ReaderOf(item));
+  }
+  return file;
+}
+
+bool HoldsInvariants(const VersionList& list) {
+  for (const auto& [number, version] : list.versions) {
+    if (number == 0 || number > list.last_number ||
+        !CheckSnapshotName(version.snapshot).ok()) {
+      return false;
+    }
+  }
+  const auto exists = [&](uint64_t n) { return list.versions.contains(n); };
+  for (const auto& [alias, stack] : list.aliases) {
+    if (!CheckAlias(alias).ok() || stack.empty() ||
+        !std::ranges::all_of(stack, exists)) {
+      return false;
+    }
+  }
+  return list.last_number <= INT64_MAX;
+}
+
+}  // namespace
+
+std::string EncodeRegistryFile(const RegistryFile& file) {
+  Json json;
+  json["format"] = kRegistryFormat;
+  json["versions"] = json["history"] = Json::array();
+  VisitFile(file, WriterOf(json));
+  for (const auto& [number, version] : file.list.versions) {
+    Json& item = json["versions"].emplace_back();
+    VisitVersion(version, WriterOf(item));
+    if (version.step) item["step"] = *version.step;
+  }
+  for (const AliasMove& move : file.list.history) {
+    VisitMove(move, WriterOf(json["history"].emplace_back()));
+  }
+  return SealRegistryJson(
+      json.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n");
+}
+
+absl::StatusOr<RegistryFile> DecodeRegistryFile(absl::string_view bytes) {
+  const absl::string_view text = bytes.substr(bytes.find('\n') + 1);
+  if (SealRegistryJson(text) != bytes) {
+    return absl::DataLossError("the registry's checksum does not match");
+  }
+  try {
+    const Json json = Json::parse(text.begin(), text.end());
+    if (json.at("format").get<uint64_t>() > kRegistryFormat) {
+      return absl::FailedPreconditionError(
+          "the registry has a newer format; upgrade Paramo");
+    }
+    RegistryFile file = FromJson(json);
+    if (HoldsInvariants(file.list)) return file;
+    return absl::DataLossError("the registry is inconsistent");
+  } catch (const Json::exception&) {
+    return absl::DataLossError("the registry is malformed");
+  }
+}
+
+std::string SealRegistryJson(absl::string_view json) {
+  return absl::StrCat(
+      "paramo-versions ",
+      absl::Hex(Crc32c(json.data(), json.size()), absl::kZeroPad8), "\n", json);
+}
+
+}  // namespace paramo::versions
