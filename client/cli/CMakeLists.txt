@@ -14,7 +14,7 @@ paramo_library(client/cli COLD
     demo/json_lines.cc demo/progress.cc demo/staleness.cc demo/witness.cc
     demo/demo_clicks.cc demo/demo_gossip.cc demo/demo_restore.cc demo/footprint.cc
     demo/demo_options.cc demo/demo_report.cc demo/demo_compress.cc
-    commands/federation.cc demo/demo_federated.cc
+    commands/model_versions.cc commands/federation.cc demo/demo_federated.cc
     snapshot/cluster_commands.cc snapshot/store_commands.cc snapshot/support.cc
     local/janitor.cc local/local_cluster.cc local/process.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash

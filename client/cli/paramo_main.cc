@@ -6,6 +6,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
 #include "client/cli/commands.h"
+#include "client/cli/commands/model_versions.h"
 #include "client/cli/local/janitor.h"
 #include "common/base/build.h"
 #include "common/base/cpu.h"
@@ -56,6 +57,14 @@ constexpr Command kCommands[] = {
     {"model", "copy", "copy a model while training continues", RunModelCopy},
     {"model", "rename", "rename a model", RunModelRename},
     {"model", "delete", "delete a model's tables and its job", RunModelDelete},
+    {"model", "publish", "make the next version of a model", RunModelPublish},
+    {"model", "versions", "list a model's versions", RunModelVersions},
+    {"model", "promote", "point an alias to a version", RunModelPromote},
+    {"model", "rollback", "undo an alias's last promotion", RunModelRollback},
+    {"model", "unalias", "remove an alias", RunModelUnalias},
+    {"model", "prune", "delete old versions", RunModelPrune},
+    {"model", "branch", "create a new model from a version", RunModelBranch},
+    {"model", "resume", "return a model to a version", RunModelResume},
     {"snapshot", "create", "save tables and jobs while training continues",
      RunSnapshotCreate},
     {"snapshot", "restore", "load a snapshot into a cluster",
@@ -115,7 +124,7 @@ std::string FullName(const Command& command) {
 
 // These groups take one line of the overview, which has to fit one screen.
 const char* GroupSummary(absl::string_view group) {
-  if (group == "model") return "list, show, copy, rename and delete models";
+  if (group == "model") return "list, copy, publish and promote models";
   if (group == "snapshot")
     return "create, restore, list, verify, schedule and more";
   if (group == "shard") return "list, describe, transfer and promote shards";

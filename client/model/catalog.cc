@@ -85,6 +85,15 @@ void SetManifest(absl::StatusOr<Manifest> manifest, StoredModel& model) {
   if (manifest.ok()) model.manifest = *std::move(manifest);
 }
 
+StoredModel FromRecords(const std::map<std::string, Record>& records) {
+  StoredModel model;
+  const Record& manifest = records.at("manifest");
+  model.info.version = manifest.version;
+  SetManifest(ParseManifest(manifest.value), model);
+  if (records.contains("run")) ParseRun(records.at("run").value, model.info);
+  return model;
+}
+
 }  // namespace
 
 std::vector<ModelTable> TablesUnder(const StoredModel& model,
@@ -136,6 +145,13 @@ Catalog::Catalog(Cluster& cluster, TableSpecs tables,
     : cluster_(&cluster),
       tables_(std::move(tables)),
       stand_ins_(std::move(stand_ins)) {}
+
+StoredModel Catalog::Describe(TableSpecs tables, const std::string& name,
+                              const std::map<std::string, Record>& records) {
+  StoredModel model = FromRecords(records);
+  Catalog(std::move(tables)).Locate(name, model);
+  return model;
+}
 
 absl::StatusOr<StoredModel> Catalog::Read(const std::string& name) const {
   absl::StatusOr<StoredModel> model = TryRead(name);
@@ -205,12 +221,8 @@ absl::StatusOr<StoredModel> Catalog::ReadStore(const std::string& table) const {
     return model;
   }
   PARAMO_RETURN_IF_ERROR(ToAbsl(records.status()));
-  const auto manifest = records->find("manifest");
-  if (manifest == records->end()) return absl::NotFoundError("");
-  model.info.version = manifest->second.version;
-  SetManifest(ParseManifest(std::move(manifest->second.value)), model);
-  ParseRun((*records)["run"].value, model.info);
-  return model;
+  if (!records->contains("manifest")) return absl::NotFoundError("");
+  return FromRecords(*records);
 }
 
 absl::StatusOr<StoredModel> Catalog::ReadReleased(

@@ -3,11 +3,13 @@
 
 #include <map>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "client/model/manifest.h"
 #include "paramo/model.h"
+#include "paramo/records.h"
 
 namespace paramo::model {
 
@@ -43,6 +45,10 @@ class Catalog {
   Catalog(Cluster& cluster, TableSpecs tables,
           std::map<std::string, std::string> stand_ins = {});
 
+  // Returns the model that has these records, among them "manifest".
+  static StoredModel Describe(TableSpecs tables, const std::string& name,
+                              const std::map<std::string, Record>& records);
+
   const TableSpecs& tables() const { return tables_; }
   // False also for a user's table that merely has the name of a manifest's.
   bool Has(const ModelTable& table) const;
@@ -56,6 +62,8 @@ class Catalog {
   absl::StatusOr<std::vector<StoredModel>> ReadAll() const;
 
  private:
+  explicit Catalog(TableSpecs tables) : tables_(std::move(tables)) {}
+
   // These return NOT_FOUND without a message.
   absl::StatusOr<StoredModel> TryRead(const std::string& name) const;
   absl::StatusOr<StoredModel> ReadStore(const std::string& table) const;
@@ -64,7 +72,7 @@ class Catalog {
   void Locate(const std::string& name, StoredModel& model) const;
   const std::string& StandIn(const std::string& table) const;
 
-  Cluster* cluster_;
+  Cluster* cluster_ = nullptr;
   TableSpecs tables_;
   std::map<std::string, std::string> stand_ins_;
 };

@@ -240,6 +240,28 @@ std::string WithoutMoments(const std::string& run) {
   return Dump(json);
 }
 
+std::string ContinuedRun(const std::string& run, const ModelInfo& model,
+                         std::optional<uint64_t> step) {
+  Json json = ParseObject(run);
+  if (json.is_null()) return run;
+  for (const char* key : {"job", "job_step", "phase"}) json.erase(key);
+  if (model.dense == "allreduce") json["phase"] = "continued";
+  if (step) json["step"] = *step;
+  return Dump(json);
+}
+
+std::optional<uint64_t> ParseSaveClock(const std::string& run,
+                                       const ModelInfo& model) {
+  const Json json = ParseObject(run);
+  const bool has_group = model.dense == "allreduce";
+  const Json& clock = Member(json, has_group ? "clock" : "job_step");
+  if (!clock.is_number_unsigned()) return std::nullopt;
+  // A copy names the job of its source until it saves.
+  const std::string job = TextOf(Member(json, "job"));
+  if (!has_group && job != JobName(model.name)) return std::nullopt;
+  return clock.get<uint64_t>();
+}
+
 std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info) {
   Json json = ParseObject(manifest.text);
   json["name"] = info.name;

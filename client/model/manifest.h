@@ -2,7 +2,9 @@
 // functions are pure, and accept any bytes.
 #pragma once
 
+#include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -35,6 +37,12 @@ absl::StatusOr<Manifest> ParseLayout(const std::string& text,
 void ParseRun(const std::string& text, ModelInfo& info);
 // Returns the record "run", which may be empty, with "moments": false.
 std::string WithoutMoments(const std::string& run);
+// Returns it as new workers need it to continue at `step`, in a new job.
+std::string ContinuedRun(const std::string& run, const ModelInfo& model,
+                         std::optional<uint64_t> step);
+// Returns the clock of the job NAME-job at the save that wrote `run`.
+std::optional<uint64_t> ParseSaveClock(const std::string& run,
+                                       const ModelInfo& model);
 
 // Returns ModelInfo::json.
 std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info);

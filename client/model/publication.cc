@@ -27,23 +27,8 @@ v1::PublishRestoreRequest RequestOf(const Publication& publication) {
     rename.set_staging_id(id);
   }
   for (const std::string& job : publication.jobs) request.add_remove_jobs(job);
+  request.set_overwrite(publication.overwrite);
   return request;
-}
-
-absl::Status CheckTarget(const Catalog& catalog, const std::string& target) {
-  if (!IsTableName(target) || !IsTableName(target + kReplicaSuffix)) {
-    return absl::InvalidArgumentError(absl::StrCat(
-        "invalid model name `", Printable(target),
-        "`; use 1 to 120 characters from a-z, 0-9, `.`, `_` and `-`, starting "
-        "with a letter or a digit"));
-  }
-  for (const char* suffix :
-       {kStoreSuffix, kLayoutSuffix, kRunSuffix, kReplicaSuffix}) {
-    if (!catalog.Has({target + suffix, ModelTable::Role::kManifest})) continue;
-    return absl::AlreadyExistsError(absl::StrCat(
-        "model ", target, " already exists; delete it or choose another name"));
-  }
-  return absl::OkStatus();
 }
 
 // A layout does not record its origin, which only some table names reveal.
@@ -92,6 +77,22 @@ absl::StatusOr<std::vector<TableMove>> PlanMoves(const Catalog& catalog,
         {catalog.tables().at(from[i].name), to[i].name, to[i].role});
   }
   return moves;
+}
+
+absl::Status CheckTarget(const Catalog& catalog, const std::string& target) {
+  if (!IsTableName(target) || !IsTableName(target + kReplicaSuffix)) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "invalid model name `", Printable(target),
+        "`; use 1 to 120 characters from a-z, 0-9, `.`, `_` and `-`, starting "
+        "with a letter or a digit"));
+  }
+  for (const char* suffix :
+       {kStoreSuffix, kLayoutSuffix, kRunSuffix, kReplicaSuffix}) {
+    if (!catalog.Has({target + suffix, ModelTable::Role::kManifest})) continue;
+    return absl::AlreadyExistsError(absl::StrCat(
+        "model ", target, " already exists; delete it or choose another name"));
+  }
+  return absl::OkStatus();
 }
 
 absl::Status CheckNotPart(const StoredModel& model) {

@@ -26,12 +26,16 @@ absl::StatusOr<std::vector<TableMove>> PlanMoves(const Catalog& catalog,
                                                  const StoredModel& model,
                                                  const std::string& target);
 
+// Errors: INVALID_ARGUMENT for the name; ALREADY_EXISTS if a model has it.
+absl::Status CheckTarget(const Catalog& catalog, const std::string& target);
+
 // Errors: FAILED_PRECONDITION, which names the owner, if `model` is a part.
 absl::Status CheckNotPart(const StoredModel& model);
 
 struct Publication {
   std::map<std::string, uint32_t> tables;  // new name -> table id
   std::vector<std::string> jobs;           // to remove
+  bool overwrite = false;  // drop the tables that have the new names
 };
 
 struct PublicationTerms {

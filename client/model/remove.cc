@@ -1,61 +1,17 @@
 // Rename and delete, which both remove a name with everything that it owns.
 #include <algorithm>
-#include <map>
 
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/model/names.h"
 #include "client/model/operations.h"
 #include "client/model/publication.h"
+#include "client/model/surroundings.h"
 #include "client/model/table_batch.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
 namespace paramo::model {
 namespace {
-
-// What else the cluster holds for a model, and what it shares.
-struct Surroundings {
-  std::vector<std::string> jobs;
-  std::vector<std::string> helpers;           // tables
-  std::map<std::string, std::string> shared;  // table -> another model
-};
-
-absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
-                                    const ModelInfo& model) {
-  PARAMO_ASSIGN_OR_RETURN(const auto all, catalog.ReadAll());
-  Surroundings found = {{JobName(model.name)}, {}, {}};
-  std::vector<std::string> parts;
-  for (const StoredModel& other : all) {
-    if (other.info.name == model.name) continue;
-    if (other.owner == model.name) {
-      found.jobs.push_back(JobName(other.info.name));
-      parts.push_back(TableName(other.info.name, kStoreSuffix));
-      continue;
-    }
-    for (const std::string& table : other.info.tables) {
-      found.shared[table] = other.info.name;
-    }
-  }
-  for (const auto& entry : catalog.tables()) {
-    const std::string& table = entry.first;
-    const auto helps_job = [&](const std::string& job) {
-      return table == job + ".exchange" || table == job + ".mail";
-    };
-    const auto helps_entry = [&](const ModelEntry& own) {
-      return !own.table.empty() && !found.shared.contains(own.table) &&
-             absl::StartsWith(table, own.table + ".initial-");
-    };
-    if (!found.shared.contains(table) &&
-        (std::ranges::any_of(found.jobs, helps_job) ||
-         std::ranges::any_of(model.entries, helps_entry) ||
-         IsStagingFor(table, model.name))) {
-      found.helpers.push_back(table);
-    }
-  }
-  found.helpers.insert(found.helpers.end(), parts.begin(), parts.end());
-  return found;
-}
 
 // Returns the model, or what a failed start or copy has left under its name.
 absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,

@@ -1,4 +1,4 @@
-// Models, for paramo/models.py.
+// Models, for paramo/models.py and paramo/versions.py.
 #include "paramo/model.h"
 
 #include <pybind11/pybind11.h>
@@ -9,6 +9,7 @@
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/wait.h"
+#include "paramo/versions.h"
 
 namespace paramo::python {
 namespace {
@@ -57,6 +58,97 @@ void DeleteNamedModel(ClusterHandle& handle, const std::string& name) {
       handle, [=](Cluster& cluster) { return DeleteModel(cluster, name); }));
 }
 
+std::string FindStoreOfVersions(ClusterHandle& handle,
+                                const std::string& name) {
+  const auto find = [=](Cluster& cluster) {
+    return FindModelVersions(cluster, name);
+  };
+  return ValueOrRaise(AwaitModelCall(handle, find)).store();
+}
+
+// Runs call(cluster) without the GIL, on this thread.
+template <typename Call>
+VersionInfo BlockForVersion(ClusterHandle& handle, Call call) {
+  const auto use = handle.Open();
+  VersionInfo version;
+  Block([&] {
+    const Result<VersionInfo> result = call(**use);
+    if (result.ok()) version = *result;
+    return result.status();
+  });
+  return version;
+}
+
+// Calls `on_cut` once the contents are fixed, unless it ends first.
+VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
+                              const std::string& store,
+                              const std::map<std::string, double>& metrics,
+                              const std::string& notes,
+                              std::optional<uint32_t> keep,
+                              const pybind11::object& on_cut) {
+  bool is_cut = false;
+  const auto go_on = [&](const SnapshotProgress& now) {
+    if ((now.phase == "writing" || now.phase == "committing") &&
+        !std::exchange(is_cut, true)) {
+      const pybind11::gil_scoped_acquire held;
+      // An exception stays set, and Block raises it.
+      Py_XDECREF(PyObject_CallNoArgs(on_cut.ptr()));
+    }
+    return !SignalRaised();
+  };
+  return BlockForVersion(handle, [&](Cluster& cluster) {
+    return PublishModel(cluster, name, {store, metrics, notes, keep, go_on});
+  });
+}
+
+VersionInfo LoadNamedVersion(ClusterHandle& handle, const ModelVersions& source,
+                             const std::string& version,
+                             const std::optional<std::string>& branch) {
+  const auto go_on = [](const SnapshotProgress&) { return !SignalRaised(); };
+  return BlockForVersion(handle, [&](Cluster& cluster) {
+    return branch ? BranchModel(cluster, source, version, *branch, go_on)
+                  : ResumeModel(cluster, source, version, go_on);
+  });
+}
+
+// Wraps a method, so that Ctrl-C ends the wait for it.
+template <typename T, typename... Args>
+auto AwaitedMethod(Result<T> (ModelVersions::*method)(Args...) const) {
+  return [method](const ModelVersions& versions, Args... args) {
+    return ValueOrRaise(
+        AwaitBlocking([=] { return (versions.*method)(args...); }));
+  };
+}
+
+void BindVersions(pybind11::module_& module) {
+  pybind11::class_<VersionInfo>(module, "VersionInfo")
+      .def("fields", [](const VersionInfo& x) {
+        return pybind11::make_tuple(x.number, x.step, x.created_unix_ms / 1e3,
+                                    x.metrics, x.notes, x.aliases, x.rows,
+                                    x.bytes, x.new_bytes, x.snapshot,
+                                    x.snapshot_url, x.warnings);
+      });
+  pybind11::class_<AliasChange>(module, "AliasChange")
+      .def("fields", [](const AliasChange& x) {
+        return pybind11::make_tuple(x.alias, x.action, x.previous, x.version,
+                                    x.unix_ms / 1e3, x.notes);
+      });
+  pybind11::class_<AliasOptions>(module, "AliasOptions")
+      .def(pybind11::init<std::string, std::string>());
+  pybind11::class_<ModelVersions>(module, "ModelVersions")
+      .def(pybind11::init<std::string, std::string>())
+      .def("all", AwaitedMethod(&ModelVersions::List))
+      .def("get", AwaitedMethod(&ModelVersions::Get))
+      .def("history", AwaitedMethod(&ModelVersions::History))
+      .def("promote", AwaitedMethod(&ModelVersions::Promote))
+      .def("rollback", AwaitedMethod(&ModelVersions::Rollback))
+      .def("unalias", AwaitedMethod(&ModelVersions::Unalias))
+      .def("prune", AwaitedMethod(&ModelVersions::Prune));
+  module.def("find_version_store", FindStoreOfVersions);
+  module.def("publish_model", PublishNamedModel);
+  module.def("load_version", LoadNamedVersion);
+}
+
 }  // namespace
 
 void BindModel(pybind11::module_& module) {
@@ -65,6 +157,7 @@ void BindModel(pybind11::module_& module) {
   module.def("copy_model", CopyNamedModel);
   module.def("rename_model", RenameNamedModel);
   module.def("delete_model", DeleteNamedModel);
+  BindVersions(module);
 }
 
 }  // namespace paramo::python

@@ -1,0 +1,128 @@
+// Immutable, numbered versions of a model, and aliases that point to them.
+// Link paramo::client_model. See docs/versions.md.
+//
+// A `version` argument is a decimal number, an alias or "latest". All functions
+// block, may be called from any thread, and can fail with the errors listed in
+// paramo/snapshot.h. Those that take a Cluster can also fail as in
+// paramo/model.h.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "paramo/cluster.h"
+#include "paramo/snapshot.h"
+
+namespace paramo {
+inline namespace sdk {
+
+struct VersionInfo {
+  uint64_t number = 0;  // from 1; never reused
+  int64_t created_unix_ms = 0;
+  std::optional<uint64_t> step;
+  uint64_t rows = 0;
+  uint64_t bytes = 0;      // of all files that it needs
+  uint64_t new_bytes = 0;  // of the files that it added
+  std::map<std::string, double> metrics;
+  std::string notes;
+  std::vector<std::string> aliases;  // that point to it, sorted
+  // For VerifySnapshot, ExportSnapshot and CopySnapshot.
+  std::string snapshot;
+  std::string snapshot_url;
+  std::vector<std::string> warnings;  // PublishModel only
+};
+
+struct AliasChange {
+  std::string alias;
+  std::string action;     // "promote", "rollback" or "remove"
+  uint64_t previous = 0;  // 0 for a new alias
+  uint64_t version = 0;   // 0 for a removed alias
+  int64_t unix_ms = 0;
+  std::string notes;
+};
+
+struct AliasOptions {
+  std::string alias = "production";  // [a-z][a-z0-9._-]{0,63}
+  std::string notes = {};            // for the history; at most 4,096 bytes
+};
+
+// The versions of one model in one store. It needs no cluster, and each change
+// is atomic.
+// Errors: NOT_FOUND if the store has no such model, version or alias
+class ModelVersions {
+ public:
+  // `store` is a directory or s3://BUCKET/PREFIX.
+  ModelVersions(std::string model, std::string store)
+      : model_(std::move(model)), store_(std::move(store)) {}
+
+  const std::string& model() const { return model_; }
+  const std::string& store() const { return store_; }
+
+  // Oldest first.
+  Result<std::vector<VersionInfo>> List() const;
+  Result<VersionInfo> Get(const std::string& version) const;
+  // The last 1,000 changes of all aliases, oldest first.
+  Result<std::vector<AliasChange>> History() const;
+
+  // Creates or moves an alias.
+  // Errors: DATA_LOSS if a file of the version is missing or truncated
+  Result<AliasChange> Promote(const std::string& version,
+                              const AliasOptions& options = {}) const;
+  // Undoes the alias's last promotion that is not yet undone.
+  // Errors: FAILED_PRECONDITION if it has no earlier version
+  Result<AliasChange> Rollback(const AliasOptions& options = {}) const;
+  Result<AliasChange> Unalias(const AliasOptions& options) const;
+
+  // Keeps only the newest `keep` versions from now on, and for each alias its
+  // version and the one that Rollback would return to. 0 keeps all. Returns the
+  // numbers of the deleted versions.
+  Result<std::vector<uint64_t>> Prune(uint32_t keep) const;
+
+ private:
+  std::string model_;
+  std::string store_;
+};
+
+// Returns the versions in the store to which the model was last published.
+// Errors: FAILED_PRECONDITION if it was not published since it was created,
+//         copied, renamed or restored from a snapshot
+Result<ModelVersions> FindModelVersions(Cluster& cluster,
+                                        const std::string& model);
+
+struct PublishOptions {
+  std::string store = {};  // empty means that of FindModelVersions
+  std::map<std::string, double> metrics = {};  // finite; at most 256
+  std::string notes = {};                      // at most 4,096 bytes
+  std::optional<uint32_t> keep = {};           // as ModelVersions::Prune
+  // As for CreateSnapshot. The contents are fixed from the phase "writing" on.
+  ProgressCallback progress = {};
+};
+
+// Makes the next version from one consistent cut, while training continues.
+// This process, the coordinator and the servers all access the store.
+// Errors: FAILED_PRECONDITION if the workers have not saved the dense layers
+// Cost:   the rows changed since the last version
+Result<VersionInfo> PublishModel(Cluster& cluster, const std::string& model,
+                                 const PublishOptions& options = {});
+
+// Creates the independent model `target` from a version, with its optimizer
+// state and data position. It appears complete or not at all.
+// Errors: INVALID_ARGUMENT, ALREADY_EXISTS  as CopyModel
+Result<VersionInfo> BranchModel(Cluster& cluster, const ModelVersions& versions,
+                                const std::string& version,
+                                const std::string& target,
+                                const ProgressCallback& progress = {});
+
+// Replaces the model in the cluster, if it is there, with one of its versions.
+// Errors: FAILED_PRECONDITION  it has live workers, or shares a table
+//         ALREADY_EXISTS       an unrelated table has a name that it needs
+Result<VersionInfo> ResumeModel(Cluster& cluster, const ModelVersions& versions,
+                                const std::string& version,
+                                const ProgressCallback& progress = {});
+
+}  // namespace sdk
+}  // namespace paramo

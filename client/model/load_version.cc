@@ -1,0 +1,195 @@
+// Branches or resumes a model: restores a version into staging tables, and
+// gives them their names in one cluster state. Like a copy, it has no job.
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "client/model/names.h"
+#include "client/model/publication.h"
+#include "client/model/saved_model.h"
+#include "client/model/surroundings.h"
+#include "client/model/table_batch.h"
+#include "client/model/version_operations.h"
+#include "client/model/version_store.h"
+#include "client/snapshot/results.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "paramo/v1/manifest.pb.h"
+
+namespace paramo::model {
+namespace {
+
+// What the cluster has under the target's name.
+struct Displaced {
+  Surroundings around;
+  TableSpecs tables;  // of the model, except shared ones
+  std::string store;  // that the model remembers, if any
+};
+
+// The destructor drops the staging tables unless they may have been published.
+class VersionLoader {
+ public:
+  VersionLoader(Cluster& cluster, const SavedModel& saved,
+                const std::optional<std::string>& branch)
+      : cluster_(cluster),
+        saved_(saved),
+        target_(branch.value_or(saved.model.info.name)),
+        replaces_(!branch) {}
+
+  ~VersionLoader() {
+    for (const auto& [name, staging] : staged_) {
+      if (!DropTables(cluster_, {staging}).ok()) break;
+    }
+  }
+
+  absl::Status Run(const VersionInfo& version,
+                   const ProgressCallback& progress) {
+    PARAMO_ASSIGN_OR_RETURN(const Catalog before, Catalog::Fetch(cluster_));
+    PARAMO_RETURN_IF_ERROR(Plan(before).status());
+    PARAMO_RETURN_IF_ERROR(Stage(version, progress));
+    // Loading can take hours, in which the cluster may have changed.
+    PARAMO_ASSIGN_OR_RETURN(const Catalog now, Catalog::Fetch(cluster_));
+    PARAMO_ASSIGN_OR_RETURN(const Displaced old, Plan(now));
+    Publication publication = {{}, old.around.jobs, replaces_};
+    for (const auto& [name, staging] : staged_) {
+      if (!now.tables().contains(staging)) {
+        return absl::AbortedError(
+            "another process has replaced or deleted the target meanwhile");
+      }
+      publication.tables[name] = now.tables().at(staging).id;
+    }
+    const std::string& own = staged_.at(TableName(target_, kStoreSuffix));
+    PARAMO_RETURN_IF_ERROR(WriteRecords(now.tables().at(own), version, old));
+    return Swap(std::move(publication), old);
+  }
+
+ private:
+  absl::StatusOr<Displaced> Plan(const Catalog& catalog) {
+    PARAMO_ASSIGN_OR_RETURN(Displaced old, FindDisplaced(catalog));
+    Publication publication = {{}, old.around.jobs, replaces_};
+    for (const ModelTable& table : TablesUnder(saved_.model, target_)) {
+      const auto other = old.around.shared.find(table.name);
+      if (replaces_ && other != old.around.shared.end()) {
+        return absl::FailedPreconditionError(
+            absl::StrCat("model ", Printable(other->second),
+                         " also uses table ", table.name, "; branch instead"));
+      }
+      const bool is_foreign = catalog.tables().contains(table.name) &&
+                              !old.tables.contains(table.name);
+      if (is_foreign || !publication.tables.emplace(table.name, 0).second) {
+        return absl::AlreadyExistsError(absl::StrCat(
+            "model ", Printable(target_), " needs the table name ", table.name,
+            ", which is taken; drop that table, or branch to another name"));
+      }
+    }
+    PARAMO_ASSIGN_OR_RETURN(const PublicationTerms terms,
+                            CheckPublication(cluster_, publication));
+    prefix_ = terms.staging_prefix;
+    return old;
+  }
+
+  absl::StatusOr<Displaced> FindDisplaced(const Catalog& catalog) {
+    if (!replaces_) PARAMO_RETURN_IF_ERROR(CheckTarget(catalog, target_));
+    StoredModel model;
+    model.info.name = target_;
+    if (auto found = catalog.Read(target_); !absl::IsNotFound(found.status())) {
+      PARAMO_ASSIGN_OR_RETURN(model, std::move(found));
+      PARAMO_RETURN_IF_ERROR(CheckNotPart(model));
+    }
+    Displaced old;
+    PARAMO_ASSIGN_OR_RETURN(old.around, Survey(catalog, model.info));
+    for (const std::string& table : model.info.tables) {
+      if (old.around.shared.contains(table)) continue;
+      old.tables[table] = catalog.tables().at(table);
+    }
+    const auto own = old.tables.find(TableName(target_, kStoreSuffix));
+    if (own != old.tables.end()) {
+      old.store = ReadVersionStore(cluster_, target_, own->second).value_or("");
+    }
+    return old;
+  }
+
+  absl::Status Stage(const VersionInfo& version,
+                     const ProgressCallback& progress) {
+    const auto from = TablesUnder(saved_.model, saved_.model.info.name);
+    const auto to = TablesUnder(saved_.model, target_);
+    RestoreOptions options = {.jobs = false, .progress = progress};
+    for (size_t i = 0; i < from.size(); ++i) {
+      if (!saved_.tables.contains(from[i].name)) continue;
+      options.tables.push_back(from[i].name);
+      options.rename[from[i].name] = staged_[to[i].name] = NextStagingName();
+    }
+    return client::ToAbsl(RestoreSnapshot(cluster_, version.snapshot,
+                                          version.snapshot_url, options)
+                              .status());
+  }
+
+  absl::Status WriteRecords(const TableInfo& table, const VersionInfo& version,
+                            const Displaced& old) {
+    if (!old.store.empty()) {
+      PARAMO_RETURN_IF_ERROR(
+          WriteVersionStore(cluster_, target_, table, old.store));
+    }
+    if (!saved_.records.contains("run")) return absl::OkStatus();
+    const std::string run = ContinuedRun(saved_.records.at("run").value,
+                                         saved_.model.info, version.step);
+    return client::ToAbsl(
+        Records(cluster_, table.spec.name).Commit({{"run", run}}).status());
+  }
+
+  // Tables that the version lacks get staging names in the same step, so that
+  // the model never adopts one.
+  absl::Status Swap(Publication publication, const Displaced& old) {
+    std::vector<std::string> obsolete = old.around.helpers;
+    for (const auto& entry : staged_) std::erase(obsolete, entry.second);
+    for (const auto& [name, table] : old.tables) {
+      if (staged_.contains(name)) continue;
+      publication.tables[obsolete.emplace_back(NextStagingName())] = table.id;
+    }
+    const absl::Status status = Publish(cluster_, publication);
+    if (status.ok() || absl::IsUnavailable(status) ||
+        absl::IsDeadlineExceeded(status)) {
+      staged_.clear();
+    }
+    PARAMO_RETURN_IF_ERROR(status);
+    return Annotate(DropTables(cluster_, obsolete),
+                    "the version is loaded, but an obsolete table remains");
+  }
+
+  std::string NextStagingName() {
+    return StagingTableName(prefix_, staging_id_, staging_count_++);
+  }
+
+  Cluster& cluster_;
+  const SavedModel& saved_;
+  const std::string target_;
+  const bool replaces_;
+  const uint64_t staging_id_ = MakeStagingId(target_);
+  int staging_count_ = 0;
+  std::string prefix_;                         // of the staging tables
+  std::map<std::string, std::string> staged_;  // final name -> staging table
+};
+
+}  // namespace
+
+absl::StatusOr<VersionInfo> LoadVersion(
+    Cluster& cluster, const ModelVersions& source, const std::string& reference,
+    const std::optional<std::string>& branch,
+    const ProgressCallback& progress) {
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto registry,
+      versions::Registry::Open(source.store(), source.model()));
+  PARAMO_ASSIGN_OR_RETURN(const auto list, registry.Fetch());
+  const auto version = list.Find(reference);
+  PARAMO_RETURN_IF_ERROR(Annotate(version.status(), registry.store().url()));
+  PARAMO_ASSIGN_OR_RETURN(const auto snapshot, registry.LoadManifest(*version));
+  PARAMO_ASSIGN_OR_RETURN(
+      const SavedModel saved,
+      ReadSavedModel(registry.store(), snapshot, source.model()));
+  VersionInfo info = DescribeVersion(registry, list, *version);
+  PARAMO_RETURN_IF_ERROR(
+      VersionLoader(cluster, saved, branch).Run(info, progress));
+  return info;
+}
+
+}  // namespace paramo::model

@@ -1,0 +1,251 @@
+// Publishes a version: takes a snapshot of the model's tables, checks that it
+// holds the whole model at one step, and adds it to the registry.
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "client/model/names.h"
+#include "client/model/publication.h"
+#include "client/model/saved_model.h"
+#include "client/model/version_operations.h"
+#include "client/model/version_store.h"
+#include "client/snapshot/results.h"
+#include "client/snapshot/snapshot_reader.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/snapshot/repository.h"
+#include "common/versions/retention.h"
+#include "paramo/v1/manifest.pb.h"
+
+namespace paramo::model {
+namespace {
+
+constexpr int kPublishAttemptsMax = 4;
+// In the coordinator's warning about a group, after the group's name.
+constexpr char kDidNotPause[] = " did not pause";
+
+struct LiveModel {
+  ModelInfo info;
+  TableInfo records;
+};
+
+absl::StatusOr<LiveModel> FetchLiveModel(Cluster& cluster,
+                                         const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
+  PARAMO_ASSIGN_OR_RETURN(StoredModel model, catalog.Read(name));
+  PARAMO_RETURN_IF_ERROR(model.damage);
+  PARAMO_RETURN_IF_ERROR(CheckNotPart(model));
+  if (model.info.released) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "model ", Printable(name),
+        " was stored by an earlier release; open it once in its training "
+        "program, which converts it"));
+  }
+  return LiveModel{std::move(model.info),
+                   catalog.tables().at(TableName(name, kStoreSuffix))};
+}
+
+// Takes one snapshot. ABORTED means that another attempt may succeed.
+class PublishAttempt {
+ public:
+  PublishAttempt(Cluster& cluster, const versions::Registry& registry,
+                 const PublishOptions& options)
+      : cluster_(cluster), registry_(registry), options_(options) {
+    version_.snapshot = versions::MakeSnapshotName(started_);
+    version_.metrics = options.metrics;
+    version_.notes = options.notes;
+  }
+
+  absl::Status Capture(const LiveModel& model) {
+    // A training loop goes on once it hears of the cut, and may add tables.
+    const auto report = [this](const SnapshotProgress& progress) {
+      if (progress.phase == "writing" || progress.phase == "committing") {
+        ListTablesOnce(progress.attempt).IgnoreError();
+      }
+      return !options_.progress || options_.progress(progress);
+    };
+    const auto created =
+        CreateSnapshot(cluster_, version_.snapshot, registry_.store().url(),
+                       {.tables = model.info.tables, .progress = report});
+    if (created.status().code() == Code::kNotFound) {
+      return absl::AbortedError(created.status().message());
+    }
+    PARAMO_RETURN_IF_ERROR(client::ToAbsl(created.status()));
+    absl::Status status = ListTablesOnce(created->attempts);
+    if (status.ok()) status = Inspect(model);
+    if (!status.ok()) {
+      DeleteUnusedSnapshots(registry_, {version_}, absl::Now()).IgnoreError();
+    }
+    return status;
+  }
+
+  absl::StatusOr<VersionInfo> Register() {
+    PARAMO_RETURN_IF_ERROR(repository_.SetPinned(version_.snapshot, true));
+    std::vector<versions::Version> expired;
+    const auto add = [&](versions::VersionList& list) -> absl::Status {
+      if (absl::Now() - started_ > versions::kPublishTimeMax) {
+        return absl::DeadlineExceededError("publishing took more than a day");
+      }
+      PARAMO_ASSIGN_OR_RETURN(version_.number, list.Add(version_));
+      list.keep = options_.keep.value_or(list.keep);
+      expired = list.Expire();
+      return absl::OkStatus();
+    };
+    PARAMO_ASSIGN_OR_RETURN(const auto list, registry_.Update(add));
+    const absl::Status deleted =
+        DeleteUnusedSnapshots(registry_, expired, absl::Now());
+    if (!deleted.ok()) {
+      warnings_.push_back(absl::StrCat("the files of old versions remain: ",
+                                       deleted.message()));
+    }
+    VersionInfo info = DescribeVersion(registry_, list, version_);
+    info.warnings = warnings_;
+    return info;
+  }
+
+ private:
+  // `cut` counts the coordinator's attempts.
+  absl::Status ListTablesOnce(uint32_t cut) {
+    if (listed_cut_ == cut) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster_));
+    tables_after_cut_ = catalog.tables();
+    listed_cut_ = cut;
+    return absl::OkStatus();
+  }
+
+  absl::Status Inspect(const LiveModel& model) {
+    const auto snapshot = repository_.Load(version_.snapshot);
+    if (absl::IsNotFound(snapshot.status())) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "this process does not see what the cluster wrote to ",
+          registry_.store().url(), "; use a shared file system or S3"));
+    }
+    PARAMO_RETURN_IF_ERROR(snapshot.status());
+    PARAMO_ASSIGN_OR_RETURN(
+        const SavedModel saved,
+        ReadSavedModel(registry_.store(), *snapshot, model.info.name));
+    PARAMO_RETURN_IF_ERROR(CheckTables(model, *snapshot, saved));
+    PARAMO_ASSIGN_OR_RETURN(version_.step,
+                            ReadSavedStep(registry_.store(), *snapshot, saved));
+    for (const std::string& warning : snapshot->warnings()) {
+      if (!absl::StrContains(warning, kDidNotPause)) {
+        warnings_.push_back(warning);
+      }
+    }
+    WarnOfOldBuffers(saved.model.info);
+    PARAMO_RETURN_IF_ERROR(CheckWorkersSave(*snapshot, saved));
+    PARAMO_ASSIGN_OR_RETURN(const auto sizes, client::Summarize(*snapshot));
+    version_.snapshot_id = snapshot->id();
+    version_.created_unix_ms = sizes.created_unix_ms;
+    version_.rows = sizes.rows;
+    version_.bytes = sizes.bytes;
+    version_.new_bytes = sizes.new_bytes;
+    return absl::OkStatus();
+  }
+
+  // Before the cut, a trainer may have added a table, or a restore may have
+  // replaced the model.
+  absl::Status CheckTables(const LiveModel& planned,
+                           const v1::Manifest& snapshot,
+                           const SavedModel& saved) {
+    PARAMO_ASSIGN_OR_RETURN(
+        const v1::ManifestTable* own,
+        client::FindTable(snapshot, planned.records.spec.name));
+    bool changed = own->id() != planned.records.id;
+    for (const auto& table : TablesUnder(saved.model, planned.info.name)) {
+      changed |= tables_after_cut_.contains(table.name) &&
+                 !saved.tables.contains(table.name);
+    }
+    return changed ? absl::AbortedError("the model's tables changed")
+                   : absl::OkStatus();
+  }
+
+  void WarnOfOldBuffers(const ModelInfo& model) {
+    const auto is_buffer = [](const ModelEntry& entry) {
+      return entry.kind == "buffer" && !entry.unused;
+    };
+    if (model.step == version_.step ||
+        std::ranges::none_of(model.entries, is_buffer)) {
+      return;
+    }
+    warnings_.push_back(absl::StrCat(
+        "the parameters are of step ", version_.step.value_or(0),
+        ", but the buffers of the save at step ", model.step.value_or(0),
+        "; optimizer.publish() in the training loop saves them first"));
+  }
+
+  absl::Status CheckWorkersSave(const v1::Manifest& snapshot,
+                                const SavedModel& saved) {
+    const ModelInfo& model = saved.model.info;
+    if (model.dense != "allreduce") return absl::OkStatus();
+    if (!saved.records.contains("replica/model")) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "the workers of model ", Printable(model.name),
+          " have not saved it; give them checkpoint_steps=, or call "
+          "optimizer.publish() in the training loop"));
+    }
+    const uint64_t ahead = RoundsSinceSave(snapshot, saved);
+    if (ahead == 0) return absl::OkStatus();
+    const std::string missed = " " + JobName(model.name) + kDidNotPause;
+    for (const std::string& warning : snapshot.warnings()) {
+      if (!absl::StrContains(warning, missed)) continue;
+      return absl::AbortedError("the workers did not finish a step in time");
+    }
+    warnings_.push_back(absl::StrCat(
+        "the workers stopped without saving, so the tables are up to ", ahead,
+        " step(s) ahead of the dense layers"));
+    return absl::OkStatus();
+  }
+
+  Cluster& cluster_;
+  const versions::Registry& registry_;
+  const PublishOptions& options_;
+  const SnapshotRepository repository_{registry_.store()};
+  const absl::Time started_ = absl::Now();
+  std::optional<uint32_t> listed_cut_;
+  TableSpecs tables_after_cut_;
+  versions::Version version_;
+  std::vector<std::string> warnings_;
+};
+
+}  // namespace
+
+absl::StatusOr<std::string> FindVersionStore(Cluster& cluster,
+                                             const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const LiveModel model, FetchLiveModel(cluster, name));
+  return ReadVersionStore(cluster, name, model.records);
+}
+
+absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
+                                           const std::string& name,
+                                           const PublishOptions& options) {
+  PARAMO_RETURN_IF_ERROR(
+      versions::CheckAnnotations(options.metrics, options.notes));
+  absl::Status captured;
+  for (int number = 0; number < kPublishAttemptsMax; ++number) {
+    PARAMO_ASSIGN_OR_RETURN(const auto model, FetchLiveModel(cluster, name));
+    PARAMO_ASSIGN_OR_RETURN(const std::string url,
+                            options.store.empty()
+                                ? ReadVersionStore(cluster, name, model.records)
+                                : NormalizeStoreUrl(options.store));
+    PARAMO_ASSIGN_OR_RETURN(const auto registry,
+                            versions::Registry::Open(url, name));
+    // An unreadable or full registry is refused before any row is written.
+    PARAMO_ASSIGN_OR_RETURN(versions::VersionList trial, registry.Fetch());
+    PARAMO_RETURN_IF_ERROR(trial.Add({}).status());
+    PublishAttempt attempt(cluster, registry, options);
+    captured = attempt.Capture(model);
+    if (absl::IsAborted(captured)) continue;
+    PARAMO_RETURN_IF_ERROR(captured);
+    PARAMO_RETURN_IF_ERROR(
+        WriteVersionStore(cluster, name, model.records, url));
+    return attempt.Register();
+  }
+  return absl::UnavailableError(
+      absl::StrCat(kPublishAttemptsMax, " attempts failed, the last because ",
+                   captured.message()));
+}
+
+}  // namespace paramo::model

@@ -1,0 +1,29 @@
+// The operations of paramo/versions.h that use a cluster, which also documents
+// them.
+#pragma once
+
+#include <optional>
+#include <string>
+
+#include "common/versions/registry.h"
+#include "paramo/versions.h"
+
+namespace paramo::model {
+
+absl::StatusOr<std::string> FindVersionStore(Cluster& cluster,
+                                             const std::string& name);
+
+absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
+                                           const std::string& name,
+                                           const PublishOptions& options);
+
+// Resumes the model itself unless `branch` names a new one.
+absl::StatusOr<VersionInfo> LoadVersion(
+    Cluster& cluster, const ModelVersions& source, const std::string& reference,
+    const std::optional<std::string>& branch, const ProgressCallback& progress);
+
+VersionInfo DescribeVersion(const versions::Registry& registry,
+                            const versions::VersionList& list,
+                            const versions::Version& version);
+
+}  // namespace paramo::model

@@ -1,0 +1,24 @@
+// The record in which a model remembers the store of its versions. Copies and
+// snapshots carry the record along, so it also says which table it is for.
+#pragma once
+
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "paramo/cluster.h"
+
+namespace paramo::model {
+
+// `table` is the model's record store.
+// Errors: FAILED_PRECONDITION  the record is absent, or is that of another
+// model
+//         those of Records
+absl::StatusOr<std::string> ReadVersionStore(Cluster& cluster,
+                                             const std::string& model,
+                                             const TableInfo& table);
+
+// `table` may still have a staging name. Errors: those of Records
+absl::Status WriteVersionStore(Cluster& cluster, const std::string& model,
+                               const TableInfo& table, const std::string& url);
+
+}  // namespace paramo::model

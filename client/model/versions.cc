@@ -1,0 +1,213 @@
+#include "paramo/versions.h"
+
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "client/model/version_operations.h"
+#include "common/base/status.h"
+#include "common/versions/retention.h"
+#include "paramo/v1/manifest.pb.h"
+
+namespace paramo {
+namespace {
+
+using versions::AliasMove;
+using versions::Registry;
+using versions::VersionList;
+
+// `command` is the operation's name on the command line.
+template <typename T>
+Result<T> VersionResult(const char* command, absl::StatusOr<T> result) {
+  if (result.ok()) return *std::move(result);
+  ErrorDetails details;
+  details.message = std::string(result.status().message());
+  details.action = absl::StrCat("model ", command);
+  details.hint = "see `paramo model versions` and docs/versions.md";
+  return Status(static_cast<Code>(result.status().code()), std::move(details));
+}
+
+// Returns action(registry, list) if the model has versions. An empty list would
+// hide a misspelt model or store.
+template <typename T, typename Action>
+Result<T> WithRegistry(const ModelVersions& source, const char* command,
+                       Action action) {
+  return VersionResult(command, [&]() -> absl::StatusOr<T> {
+    PARAMO_ASSIGN_OR_RETURN(const Registry registry,
+                            Registry::Open(source.store(), source.model()));
+    PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(list.Find("latest").status(), registry.store().url()));
+    return action(registry, list);
+  }());
+}
+
+AliasChange ChangeOf(const AliasMove& move) {
+  return {.alias = move.alias,
+          .action = move.action,
+          .previous = move.from,
+          .version = move.to,
+          .unix_ms = move.unix_ms,
+          .notes = move.notes};
+}
+
+absl::Status CheckVersionFiles(const Registry& registry,
+                               const versions::Version& version) {
+  PARAMO_ASSIGN_OR_RETURN(const auto manifest, registry.LoadManifest(version));
+  for (const Chunk& chunk : AllChunks(manifest)) {
+    PARAMO_RETURN_IF_ERROR(CheckChunkSize(registry.store(), chunk));
+  }
+  return absl::OkStatus();
+}
+
+Result<AliasChange> MoveAlias(
+    const ModelVersions& source, const char* command,
+    const AliasOptions& options,
+    absl::FunctionRef<absl::Status(VersionList&, AliasMove&)> change) {
+  const auto run = [&](const Registry& registry,
+                       const VersionList&) -> absl::StatusOr<AliasChange> {
+    AliasMove move;
+    move.alias = options.alias;
+    move.notes = options.notes;
+    uint64_t checked = 0;
+    const auto apply = [&](VersionList& list) -> absl::Status {
+      move.unix_ms = absl::ToUnixMillis(absl::Now());
+      PARAMO_RETURN_IF_ERROR(change(list, move));
+      if (std::exchange(checked, move.to) == move.to) return absl::OkStatus();
+      return CheckVersionFiles(registry, list.versions.at(move.to));
+    };
+    PARAMO_RETURN_IF_ERROR(registry.Update(apply).status());
+    return ChangeOf(move);
+  };
+  return WithRegistry<AliasChange>(source, command, run);
+}
+
+absl::StatusOr<std::vector<uint64_t>> PruneRegistry(const Registry& registry,
+                                                    uint32_t keep) {
+  std::vector<versions::Version> expired;
+  const auto expire = [&](VersionList& list) {
+    list.keep = keep;
+    expired = list.Expire();
+    return absl::OkStatus();
+  };
+  PARAMO_RETURN_IF_ERROR(registry.Update(expire).status());
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(DeleteUnusedSnapshots(registry, expired, absl::Now()),
+               "the versions are deleted, but their files remain"));
+  std::vector<uint64_t> numbers;
+  numbers.reserve(expired.size());
+  for (const auto& version : expired) numbers.push_back(version.number);
+  return numbers;
+}
+
+}  // namespace
+
+VersionInfo model::DescribeVersion(const Registry& registry,
+                                   const VersionList& list,
+                                   const versions::Version& version) {
+  VersionInfo info;
+  info.number = version.number;
+  info.created_unix_ms = version.created_unix_ms;
+  info.step = version.step;
+  info.rows = version.rows;
+  info.bytes = version.bytes;
+  info.new_bytes = version.new_bytes;
+  info.metrics = version.metrics;
+  info.notes = version.notes;
+  info.snapshot = version.snapshot;
+  info.snapshot_url = registry.store().url();
+  for (const auto& [alias, stack] : list.aliases) {
+    if (stack.back() == version.number) info.aliases.push_back(alias);
+  }
+  return info;
+}
+
+inline namespace sdk {
+
+Result<std::vector<VersionInfo>> ModelVersions::List() const {
+  return WithRegistry<std::vector<VersionInfo>>(
+      *this, "versions", [](const Registry& registry, const VersionList& list) {
+        std::vector<VersionInfo> all;
+        all.reserve(list.versions.size());
+        for (const auto& [number, version] : list.versions) {
+          all.push_back(model::DescribeVersion(registry, list, version));
+        }
+        return all;
+      });
+}
+
+Result<VersionInfo> ModelVersions::Get(const std::string& version) const {
+  const auto get = [&](const Registry& registry,
+                       const VersionList& list) -> absl::StatusOr<VersionInfo> {
+    PARAMO_ASSIGN_OR_RETURN(const auto found, list.Find(version));
+    return model::DescribeVersion(registry, list, found);
+  };
+  return WithRegistry<VersionInfo>(*this, "versions", get);
+}
+
+Result<std::vector<AliasChange>> ModelVersions::History() const {
+  return WithRegistry<std::vector<AliasChange>>(
+      *this, "versions", [](const Registry&, const VersionList& list) {
+        std::vector<AliasChange> changes;
+        changes.reserve(list.history.size());
+        for (const auto& move : list.history) changes.push_back(ChangeOf(move));
+        return changes;
+      });
+}
+
+Result<AliasChange> ModelVersions::Promote(const std::string& version,
+                                           const AliasOptions& options) const {
+  return MoveAlias(*this, "promote", options, [&](auto& list, auto& move) {
+    return list.Promote(version, move);
+  });
+}
+
+Result<AliasChange> ModelVersions::Rollback(const AliasOptions& options) const {
+  return MoveAlias(*this, "rollback", options,
+                   [](auto& list, auto& move) { return list.RollBack(move); });
+}
+
+Result<AliasChange> ModelVersions::Unalias(const AliasOptions& options) const {
+  return MoveAlias(*this, "unalias", options, [](auto& list, auto& move) {
+    return list.RemoveAlias(move);
+  });
+}
+
+Result<std::vector<uint64_t>> ModelVersions::Prune(uint32_t keep) const {
+  return WithRegistry<std::vector<uint64_t>>(
+      *this, "prune", [keep](const Registry& registry, const VersionList&) {
+        return PruneRegistry(registry, keep);
+      });
+}
+
+Result<ModelVersions> FindModelVersions(Cluster& cluster,
+                                        const std::string& model) {
+  const Result<std::string> store =
+      VersionResult("versions", model::FindVersionStore(cluster, model));
+  if (!store.ok()) return store.status();
+  return ModelVersions(model, *store);
+}
+
+Result<VersionInfo> PublishModel(Cluster& cluster, const std::string& model,
+                                 const PublishOptions& options) {
+  return VersionResult("publish",
+                       model::PublishVersion(cluster, model, options));
+}
+
+Result<VersionInfo> BranchModel(Cluster& cluster, const ModelVersions& versions,
+                                const std::string& version,
+                                const std::string& target,
+                                const ProgressCallback& progress) {
+  return VersionResult("branch", model::LoadVersion(cluster, versions, version,
+                                                    target, progress));
+}
+
+Result<VersionInfo> ResumeModel(Cluster& cluster, const ModelVersions& versions,
+                                const std::string& version,
+                                const ProgressCallback& progress) {
+  return VersionResult("resume", model::LoadVersion(cluster, versions, version,
+                                                    std::nullopt, progress));
+}
+
+}  // namespace sdk
+}  // namespace paramo
