@@ -17,6 +17,8 @@ from s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
 from snapshot_support import (
     cli, command, contents, table_names, train, wait_until)
 from storage_cluster import TIMEOUT, StorageCluster
+from version_support import (
+    check_concurrent_writers, check_killed_publishers, make_model)
 
 if not shutil.which("minio"):
     pytest.skip("minio is not on PATH", allow_module_level=True)
@@ -427,3 +429,47 @@ def test_https_verifies_the_certificate(store, minio, tmp_path, monkeypatch):
             store.list()
         monkeypatch.setenv("AWS_CA_BUNDLE", str(certificate))
         assert store.list() == []
+
+
+def test_concurrent_writers_of_versions(cluster, name, store, minio,
+                                        monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{minio.address}")
+    check_concurrent_writers(cluster, name, store.url)
+
+
+def test_killed_publishers(cluster, name, store, proxy, monkeypatch):
+    """The kills come before and at the commit, and during retention."""
+    stages = [("PUT", "/pins/"), ("PUT", "/registry/"), ("DELETE", "/pins/")]
+    reached, armed = threading.Event(), []
+
+    def watch(method, target):
+        if any(method == x[0] and x[1] in target for x in list(armed)):
+            reached.set()
+
+    def is_writing():
+        if not armed:
+            reached.clear()
+            armed.append(stages.pop(0))
+        return reached.is_set() and armed.pop()
+
+    monkeypatch.setattr(proxy, "fault", watch)
+    check_killed_publishers(cluster, name, store.url, is_writing)
+
+
+def test_a_lost_response_changes_the_registry_once(cluster, name, store, proxy,
+                                                   monkeypatch):
+    seen = set()
+
+    def lose_first(method, target):
+        if method == "PUT" and "/registry/" in target and target not in seen:
+            seen.add(target)
+            return "lose"
+
+    monkeypatch.setattr(proxy, "fault", lose_first)
+    make_model(cluster, name)
+    versions = paramo.Versions(name, store.url)
+    for _ in range(3):
+        versions.promote(cluster.models.publish(name, store.url))
+    versions.rollback()
+    assert [x.version for x in versions.history()] == [1, 2, 3, 2]
+    assert len(seen) == 7

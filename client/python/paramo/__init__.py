@@ -35,6 +35,7 @@ from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
 from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
                              SnapshotProgress, SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table, TopK
+from paramo.versions import AliasChange, Version, Versions
 
 __version__ = "0.4.0"
 
@@ -65,5 +66,6 @@ __all__ = [
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
     "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
     "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",
+    "AliasChange", "Version", "Versions",
     "feature_key", "torchrec_library",
 ]

@@ -15,6 +15,16 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from paramo import _core as core
+from paramo.snapshot import Location
+from paramo.versions import (
+    Metrics,
+    PublishRequest,
+    Reference,
+    Version,
+    Versions,
+    reference_of,
+    version_of,
+)
 
 if TYPE_CHECKING:
     from paramo.cluster import Cluster
@@ -84,6 +94,90 @@ class Models:
         """
         self._cluster._before_write()
         core.delete_model(self._cluster._core, name)
+
+    def publish(
+        self,
+        name: str,
+        store: Location | None = None,
+        *,
+        metrics: Metrics | None = None,
+        notes: str = "",
+        keep: int | None = None,
+    ) -> Version:
+        """Makes the model's next version, while other processes train it.
+
+        A training loop calls its optimizer's `publish` instead.
+
+        Args:
+            store: a directory or s3://BUCKET/PREFIX that this process and the
+                cluster can access. By default, that of the last publish.
+            metrics: at most 256 finite numbers.
+            notes: at most 4,096 bytes.
+            keep: as for `Versions.prune`.
+
+        Raises:
+            InvalidArgument: a malformed URL, metric or note.
+            FailedPrecondition: the model has no store yet, or its workers have
+                not saved their dense layers.
+        """
+        request = PublishRequest(store, metrics, notes, keep)
+        self._cluster._before_write()
+        with self._cluster._around_snapshot():
+            return request.run(self._cluster._core, name)
+
+    def versions(self, name: str, store: Location | None = None) -> Versions:
+        """Returns the model's versions, by default in its last store.
+
+        Raises:
+            FailedPrecondition: the model has not been published since it was
+                created, copied, renamed or restored from a snapshot.
+        """
+        if store is None:
+            store = core.find_version_store(self._cluster._core, name)
+        return Versions(name, store)
+
+    def branch(
+        self,
+        name: str,
+        version: Reference,
+        target: str,
+        *,
+        store: Location | None = None,
+    ) -> Version:
+        """Creates the model `target` from a version, and returns that version.
+
+        The new model has the optimizer state and the position in the data.
+
+        Raises:
+            InvalidArgument: `target` is not a valid table name.
+            AlreadyExists: the target or one of its tables exists.
+        """
+        # None would replace the model itself.
+        return self._load(self.versions(name, store), version, target or "")
+
+    def resume(
+        self, name: str, version: Reference, *, store: Location | None = None
+    ) -> Version:
+        """Replaces the model with one of its versions, and returns that.
+
+        The next workers continue from there. With `store`, the cluster need not
+        have the model.
+
+        Raises:
+            FailedPrecondition: it has live workers, or shares a table.
+            AlreadyExists: an unrelated table has a name that it needs.
+        """
+        return self._load(self.versions(name, store), version, None)
+
+    def _load(
+        self, source: Versions, version: Reference, branch: str | None
+    ) -> Version:
+        self._cluster._before_write()
+        return version_of(
+            core.load_version(
+                self._cluster._core, source._core, reference_of(version), branch
+            )
+        )
 
 
 def _summarize(model: dict[str, Any], error: str) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
+from paramo.snapshot import Location
 from paramo.torch import ddp
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.backward import BackwardHooks
@@ -33,9 +34,11 @@ from paramo.torch.data.position import POSITION, Position
 from paramo.torch.messages import check_count, check_existing, invalid, warn
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.publisher import Publishing, left_to_peer
 from paramo.torch.registry import default_cluster
 from paramo.torch.step import accelerated, preemption
 from paramo.torch.table.rows import by_handle
+from paramo.versions import Metrics, PublishRequest
 
 
 class ReplicatedOptimizer(Optimizer):
@@ -341,12 +344,20 @@ class ReplicatedOptimizer(Optimizer):
 
     def checkpoint(self) -> None:
         """Saves the state in the cluster. Any workers call it between steps."""
-        self._batches.feed.record()
-        if outcome := self._perform(Request(Kind.MEET)):
-            self._run.residuals.save()
-            if outcome.agenda.rank == outcome.agenda.root:
-                self._run.save()
-            self._perform(Request(Kind.MEET))
+        self._save()
+
+    def publish(
+        self,
+        store: Location | None = None,
+        *,
+        metrics: Metrics | None = None,
+        notes: str = "",
+        keep: int | None = None,
+    ) -> Publishing:
+        """As `DistributedOptimizer.publish`. It includes a `checkpoint`."""
+        request = PublishRequest(store, metrics, notes, keep)
+        self._cluster._before_write()
+        return self._save(request) or left_to_peer()
 
     def close(self) -> None:
         """Waits until all workers have finished, and ends the run.
@@ -383,6 +394,8 @@ class ReplicatedOptimizer(Optimizer):
                 self._run.iteration.reopen_epoch()
         finally:
             self.leave()
+        if error[0] is None:
+            self._model.publisher.wait()
 
     def __repr__(self) -> str:
         return (
@@ -413,6 +426,20 @@ class ReplicatedOptimizer(Optimizer):
     @property
     def _is_open(self) -> bool:
         return self._cleanup is not None
+
+    def _save(self, request: PublishRequest | None = None) -> Publishing | None:
+        """The lowest rank that calls saves and publishes, while all wait."""
+        future = None
+        self._batches.feed.record()
+        if outcome := self._perform(Request(Kind.MEET)):
+            self._run.residuals.save()
+            if outcome.agenda.rank == outcome.agenda.root:
+                self._run.save()
+                if request:
+                    with self._run.paused():
+                        future = self._model.publisher.start(request)
+            self._perform(Request(Kind.MEET))
+        return future
 
     def _save_for_exit(self) -> None:
         if self._is_open:

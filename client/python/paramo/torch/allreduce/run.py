@@ -323,6 +323,10 @@ class Run:
     def save(self) -> None:
         self._write(self._replica.save(in_step=False), self.clock)
 
+    def paused(self) -> contextlib.AbstractContextManager[None]:
+        """Lets snapshots proceed; they do not wait for a run without tables."""
+        return contextlib.nullcontext()
+
     def finish(self) -> None:
         """Called on one member when all have finished."""
         self._patiently(self._finish)

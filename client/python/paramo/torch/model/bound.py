@@ -18,6 +18,7 @@ from paramo.torch.messages import ADAPT
 from paramo.torch.model import values
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, shape_of
+from paramo.torch.model.publisher import Publisher
 from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.names import drop_table, step_count_name, table_name
 from paramo.torch.registry import registry
@@ -50,6 +51,7 @@ class BoundModel:
         self.name = self.store.name
         self.is_copy = bool(self.stored and self.stored.origin != self.name)
         self.values = values.Values(self.store)
+        self.publisher = Publisher(self.store)
         self.trained: set[Tensor] = set()
         self.users = 0
 

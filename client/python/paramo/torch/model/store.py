@@ -170,13 +170,16 @@ class ModelStore:
                 return
 
     def discard_state(self) -> None:
-        """Deletes all but the manifest, and a reset that is yet to finish."""
+        """Keeps the manifest, the store of versions and a pending reset."""
         self._adopt()
-        changes = dict.fromkeys(self._records.list().keys() - {"manifest"})
+        kept = {"manifest", "versions"}
+        changes = dict.fromkeys(self._records.list().keys() - kept)
         if self.phase() is Phase.RESET:
             changes["run"] = json.dumps({"phase": Phase.RESET.value}).encode()
         if changes:
             self._records.commit(changes)
+        # Its receipts include the step.
+        drop_table(self.cluster, table_name(f"{self.name}.position"))
 
     def make_part_of(self, owner: str) -> None:
         """Makes this name, that of a further optimizer, refer to `owner`."""

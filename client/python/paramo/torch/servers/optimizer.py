@@ -17,6 +17,7 @@ from paramo.cluster import Cluster
 from paramo.errors import ParamoError, PermissionDenied
 from paramo.job import Job
 from paramo.rules import Sync
+from paramo.snapshot import Location
 from paramo.torch import peers, wrapped
 from paramo.torch.data import shards
 from paramo.torch.data.loop import Loop
@@ -24,10 +25,12 @@ from paramo.torch.data.position import POSITION, Position, without_position
 from paramo.torch.messages import check_count, check_existing, invalid, warn
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.publisher import Publishing
 from paramo.torch.registry import default_cluster, registry
 from paramo.torch.servers.batches import Batches
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.extras import Extras
+from paramo.torch.servers.publishing import StepPublisher
 from paramo.torch.servers.residuals import Residuals
 from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
@@ -37,6 +40,7 @@ from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor.virtual import Virtual
+from paramo.versions import Metrics, PublishRequest
 
 T = TypeVar("T")
 
@@ -118,6 +122,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._saves = Saves(bound, checkpoint_steps,
                             None if self._dense.is_first else self.name, given)
         self._residuals = bound and Residuals(bound, self._dense)
+        self._publisher = bound and StepPublisher(bound)
         self._existing, self._cleanup = existing, contextlib.ExitStack()
         pipeline = self._pipeline = Pipeline(self._cluster, self, optimizer,
                                              existing, self._dense)
@@ -349,6 +354,29 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._saves.save()
             self._record_position()
 
+    def publish(self, store: Location | None = None, *,
+                metrics: Metrics | None = None, notes: str = "",
+                keep: int | None = None) -> Publishing:
+        """Makes the model's next version, of the step that has just ended.
+
+        Any or all workers call it between two steps, and one of them publishes.
+        It returns once the contents are fixed, and they are written in the
+        background. The arguments are those of `Models.publish`.
+
+        Returns:
+            A future of the `Version`, or of None on the other workers. An
+            outage of the store fails the future and warns.
+
+        Raises:
+            InvalidArgument: a malformed URL, metric or note.
+            FailedPrecondition: the model has no store yet.
+        """
+        if not (self._publisher and self._pipeline.is_open):
+            raise invalid("only an open optimizer with a model can publish",
+                          "pass model=, or call cluster.models.publish")
+        request = PublishRequest(store, metrics, notes, keep)
+        return self._publisher.publish(request, self.steps)
+
     def close(self) -> None:
         """Saves, releases the name and leaves the job that `sync` joined."""
         self.__exit__(None, None, None)
@@ -404,6 +432,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._registry.job_users[self._job] -= 1
             if not self._registry.job_users[self._job]:
                 self._job.__exit__(*error)
+        if self._model and error[0] is None:
+            self._model.publisher.wait()
         if unsent and error[0] is None:
             warn("embedding gradients were discarded; while an optimizer is "
                  "open, only its step() applies them")

@@ -106,10 +106,10 @@ class Saves:
             if peers.is_first(model.cluster):
                 model.save(self._run(), thorough=False, if_changed=True)
 
-    def save(self, thorough: bool = True) -> None:
+    def save(self, thorough: bool = True, is_forced: bool = False) -> None:
         if (model := self._model) is None:
             return
-        if not peers.is_first(model.cluster):
+        if not (is_forced or peers.is_first(model.cluster)):
             behind = self.steps - model.store.run().get("step", 0)
             if not self._every or behind < 2 * self._every:
                 return

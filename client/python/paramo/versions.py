@@ -1,0 +1,208 @@
+"""Immutable, numbered versions of a model, and aliases. See docs/versions.md.
+
+A `version` argument is a number, a `Version`, an alias or "latest". Every
+operation can raise:
+
+    NotFound: the store has no such model, version or alias.
+    InvalidArgument: a malformed alias, URL, metric or note.
+    DataLoss: a damaged file, which the message names.
+    PermissionDenied, Unavailable: the store refuses or does not respond.
+"""
+
+from __future__ import annotations
+
+import builtins
+import dataclasses
+import numbers
+import os
+import warnings
+from collections.abc import Callable, Mapping
+from typing import Any, SupportsFloat
+
+from paramo import _core as core
+from paramo.errors import InvalidArgument
+from paramo.snapshot import Location
+
+Metrics = Mapping[str, SupportsFloat]
+
+
+@dataclasses.dataclass(frozen=True)
+class Version:
+    """A model at one step."""
+
+    number: int  # from 1; never reused
+    step: int | None
+    created: float  # seconds since 1970
+    metrics: dict[str, float]
+    notes: str
+    aliases: list[str]  # that pointed to it when it was read
+    rows: int
+    bytes: int  # of all files that it needs
+    new_bytes: int  # of the files that it added
+    snapshot: str  # its name in `SnapshotStore(snapshot_url)`
+    snapshot_url: str
+
+
+@dataclasses.dataclass(frozen=True)
+class AliasChange:
+    """An entry of the history."""
+
+    alias: str
+    action: str  # "promote", "rollback" or "remove"
+    previous: int | None
+    version: int | None
+    time: float  # seconds since 1970
+    notes: str
+
+
+Reference = int | str | Version
+
+
+class Versions:
+    """The versions of one model in a directory or in s3://BUCKET/PREFIX.
+
+    It needs no cluster. Each change is atomic, also between processes.
+    """
+
+    def __init__(self, model: str, store: Location) -> None:
+        self.model, self.store = model, _url(store)
+        self._core = core.ModelVersions(_text("the model", model), self.store)
+
+    def list(self) -> builtins.list[Version]:
+        """Returns the versions, oldest first."""
+        return [version_of(info) for info in self._core.all()]
+
+    def get(self, version: Reference) -> Version:
+        """Returns one version."""
+        return version_of(self._core.get(reference_of(version)))
+
+    def aliases(self) -> dict[str, int]:
+        """Returns the number of each alias's version."""
+        return {alias: x.number for x in self.list() for alias in x.aliases}
+
+    def history(self) -> builtins.list[AliasChange]:
+        """Returns the last 1,000 changes of all aliases, oldest first."""
+        return [_change_of(change) for change in self._core.history()]
+
+    def promote(
+        self, version: Reference, alias: str = "production", *, notes: str = ""
+    ) -> AliasChange:
+        """Creates or moves an alias. `notes` go into the history."""
+        options = _alias_options(alias, notes)
+        return _change_of(self._core.promote(reference_of(version), options))
+
+    def rollback(
+        self, alias: str = "production", *, notes: str = ""
+    ) -> AliasChange:
+        """Undoes the alias's last promotion that is not yet undone.
+
+        Raises:
+            FailedPrecondition: the alias has no earlier version.
+        """
+        return _change_of(self._core.rollback(_alias_options(alias, notes)))
+
+    def unalias(self, alias: str) -> AliasChange:
+        """Removes an alias, so that retention may delete its versions."""
+        return _change_of(self._core.unalias(_alias_options(alias, "")))
+
+    def prune(self, keep: int) -> builtins.list[int]:
+        """Keeps only the newest `keep` versions from now on; 0 keeps all.
+
+        Each alias also keeps its version, and the one that `rollback` would
+        return to. Returns the numbers of the deleted versions.
+        """
+        return self._core.prune(_count(keep))
+
+    def __repr__(self) -> str:
+        return f"paramo.Versions({self.model!r}, {self.store!r})"
+
+
+class PublishRequest:
+    """The arguments of one publish, checked and copied."""
+
+    def __init__(
+        self,
+        store: Location | None,
+        metrics: Metrics | None,
+        notes: str,
+        keep: int | None,
+    ) -> None:
+        if not isinstance(metrics, Mapping | None):
+            raise _invalid("metrics", metrics, "a dict of numbers")
+        self._arguments = (
+            "" if store is None else _url(store),
+            {
+                _text("a metric's name", name): _number(name, value)
+                for name, value in (metrics or {}).items()
+            },
+            _text("notes", notes),
+            None if keep is None else _count(keep),
+        )
+
+    def run(
+        self,
+        cluster: core.Cluster,
+        model: str,
+        on_cut: Callable[[], None] = lambda: None,
+    ) -> Version:
+        return version_of(
+            core.publish_model(cluster, model, *self._arguments, on_cut)
+        )
+
+
+def version_of(info: core.VersionInfo) -> Version:
+    *fields, problems = info.fields()
+    for problem in problems:
+        warnings.warn(f"version {fields[0]}: {problem}", stacklevel=4)
+    return Version(*fields)
+
+
+def reference_of(version: Reference) -> str:
+    if isinstance(version, Version):
+        return str(version.number)
+    if not isinstance(version, numbers.Integral | str):
+        raise _invalid("version", version, "a number or an alias")
+    return _text("version", str(version))
+
+
+def _change_of(change: core.AliasChange) -> AliasChange:
+    alias, action, previous, version, *rest = change.fields()
+    return AliasChange(alias, action, previous or None, version or None, *rest)
+
+
+def _alias_options(alias: str, notes: str) -> core.AliasOptions:
+    return core.AliasOptions(_text("alias", alias), _text("notes", notes))
+
+
+def _url(store: Any) -> str:
+    if not (isinstance(store, str | os.PathLike) and store):
+        raise _invalid("store", store, "a directory or s3://BUCKET/PREFIX")
+    return _text("store", os.fspath(store))
+
+
+def _text(name: str, value: Any) -> str:
+    try:
+        return str.encode(value).decode()
+    except (TypeError, UnicodeError):
+        raise _invalid(name, value, "text") from None
+
+
+def _number(name: str, value: Any) -> float:
+    try:
+        return float(value.item() if hasattr(value, "item") else value + 0)
+    except (TypeError, ValueError, OverflowError, RuntimeError):
+        raise _invalid(f"metric {name!r}", value, "one number") from None
+
+
+def _count(keep: Any) -> int:
+    if not (isinstance(keep, numbers.Integral) and 0 <= int(keep) < 2**32):
+        raise _invalid("keep", keep, "a number of versions, or 0 for all")
+    return int(keep)
+
+
+def _invalid(name: str, value: Any, expected: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"{name} is {value!r:.80}",
+        action="use a model's versions",
+        hint=f"pass {expected}",
+    )
