@@ -16,9 +16,10 @@ size_t BufferBytesFor(const TableShard& table) {
 }  // namespace
 
 TableCapture::TableCapture(const TableShard& table, LsnRange range,
-                           std::shared_ptr<Spool> spool)
+                           uint64_t old_runs, std::shared_ptr<Spool> spool)
     : table_(table),
       range_(range),
+      old_runs_(old_runs),
       buffer_bytes_(BufferBytesFor(table)),
       spool_(std::move(spool)) {}
 

@@ -40,7 +40,8 @@ struct LsnRange {
 class TableCapture {
  public:
   // The server's captures share the spool with its snapshot writer.
-  TableCapture(const TableShard& table, LsnRange range,
+  // `old_runs` is as in TableScan::Begin.
+  TableCapture(const TableShard& table, LsnRange range, uint64_t old_runs,
                std::shared_ptr<Spool> spool);
 
   // As in RowObserver.
@@ -48,7 +49,7 @@ class TableCapture {
   void ChangeSkipped();
 
   // The strand's steps of `scan`. CopyRows appends to `records`.
-  void Begin(TableScan& scan) const { scan.Begin(table_); }
+  void Begin(TableScan& scan) const { scan.Begin(table_, old_runs_); }
   void CopyRows(TableScan& scan, std::string& records);
 
   struct PreImages {
@@ -65,6 +66,7 @@ class TableCapture {
 
   const TableShard& table_;
   const LsnRange range_;
+  const uint64_t old_runs_;
   const size_t buffer_bytes_;
 
   std::shared_ptr<Spool> spool_;  // null after Finish or an error

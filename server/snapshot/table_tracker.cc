@@ -4,8 +4,13 @@
 #include <cstring>
 #include <utility>
 
+#include "server/store/run.h"
+
 namespace paramo {
 namespace {
+
+// An increment reads all evicted rows if its parent is more cuts ago.
+constexpr size_t kRunMarksMax = 64;
 
 // 16 bytes per deletion make 2 bytes per row, and at most 16 per row in memory.
 // More deletions than this between
@@ -30,8 +35,24 @@ std::vector<Key> TableTracker::DeletedKeys(LsnRange range) const {
 std::weak_ptr<TableCapture> TableTracker::Capture(
     LsnRange range, std::shared_ptr<Spool> spool) {
   std::erase_if(captures_, [](const auto& old) { return old->finished(); });
-  return captures_.emplace_back(
-      std::make_shared<TableCapture>(table_, range, std::move(spool)));
+  const uint64_t old_runs = RunsUpTo(range.since);
+  MarkStoredRuns(range.cut);
+  return captures_.emplace_back(std::make_shared<TableCapture>(
+      table_, range, old_runs, std::move(spool)));
+}
+
+// A mark stays true, because a merged run has the sequence of its newest input.
+void TableTracker::MarkStoredRuns(Lsn cut) {
+  if (table_.store() == nullptr) return;
+  const std::shared_ptr<const RunSet> runs = table_.stored_runs();
+  run_marks_[std::max(cut, runs->newest_lsn)] = runs->newest_sequence();
+  if (run_marks_.size() > kRunMarksMax) run_marks_.erase(run_marks_.begin());
+}
+
+uint64_t TableTracker::RunsUpTo(Lsn since) const {
+  const auto later = run_marks_.upper_bound(since);
+  return since == 0 || later == run_marks_.begin() ? 0
+                                                   : std::prev(later)->second;
 }
 
 void TableTracker::BeforeChange(absl::string_view record) {

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <deque>
+#include <map>
 #include <memory>
 #include <vector>
 
@@ -40,9 +41,14 @@ class TableTracker final : public RowObserver {
     Lsn lsn;
   };
 
+  void MarkStoredRuns(Lsn cut);
+  // Returns a sequence up to which no stored run has a record above `since`.
+  uint64_t RunsUpTo(Lsn since) const;
+
   const TableShard& table_;
   Lsn tracked_since_;
-  std::deque<Deletion> deletions_;  // in order of lsn
+  std::deque<Deletion> deletions_;     // in order of lsn
+  std::map<Lsn, uint64_t> run_marks_;  // the newest stored run at recent cuts
   // More than one only while a snapshot waits for its store.
   std::vector<std::shared_ptr<TableCapture>> captures_;
 };

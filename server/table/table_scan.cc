@@ -24,7 +24,8 @@ TableScan::TableScan(size_t batch_bytes, Lsn since)
 
 TableScan::~TableScan() = default;
 
-void TableScan::Begin(const TableShard& table) {
+void TableScan::Begin(const TableShard& table, uint64_t old_runs) {
+  old_runs_ = old_runs;
   store_ = table.store();
   record_bytes_ = table.format().wide().record_bytes();
   if (since_ == 0) {
@@ -69,7 +70,10 @@ absl::Status TableScan::Prepare() {
   }
   if (runs_ == nullptr) return absl::OkStatus();
   if (std::exchange(reseek_, false)) {
-    cursor_ = std::make_unique<RunCursor>(store_->pages(), runs_->runs, from_);
+    absl::Span<const Run> runs = runs_->runs;
+    while (!runs.empty() && runs[0].sequence <= old_runs_)
+      runs.remove_prefix(1);
+    cursor_ = std::make_unique<RunCursor>(store_->pages(), runs, from_);
     stored_all_ = false;
   } else if (next_stored_ < stored_.rows.size()) {
     return absl::OkStatus();

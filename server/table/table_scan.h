@@ -32,8 +32,10 @@ class TableScan {
   explicit TableScan(size_t batch_bytes, Lsn since = 0);
   ~TableScan();
 
+  // It does not read the stored runs with a sequence up to `old_runs`, which
+  // must have no record above `since`.
   // Cost: one pass over the headers in memory.
-  void Begin(const TableShard& table);
+  void Begin(const TableShard& table, uint64_t old_runs = 0);
   // Instead of Begin: passes only over the keys that the store has, from `from`
   // on. Cost: constant.
   void BeginStored(const TableShard& table, Key from);
@@ -67,6 +69,7 @@ class TableScan {
   const RowStore* store_ = nullptr;
   std::shared_ptr<const RunSet> runs_;  // null while no record has been cold
   uint64_t flushes_settled_ = 0;        // when runs_ was taken
+  uint64_t old_runs_ = 0;
   bool reseek_ = false;
   std::unique_ptr<RunCursor> cursor_;
   ShardFlush stored_;  // the next records of runs_

@@ -129,6 +129,23 @@ TEST_P(CaptureLimitTest, EvictedRowsThatTheStoreLacksFailTheCapture) {
               testing::HasSubstr("rows, but the cut contained"));
 }
 
+TEST_P(CaptureLimitTest, AnIncrementSkipsTheRunsThatItsParentHad) {
+  disturbs_ = false;
+  history_.stored().EvictAll();
+  const Lsn parent = history_.lsn();
+  ASSERT_GT(Capture(0).value().size(), 10u);
+  Change(5, wire::Form::kAssign);
+  history_.stored().EvictAll();
+  TableScan scan(1 << 20, parent);
+  tracker_->Capture({parent, history_.lsn()}, spool_).lock()->Begin(scan);
+  int read = 0;
+  while (!scan.done()) {
+    ASSERT_TRUE(scan.Prepare().ok());
+    scan.Take(table_, [&](absl::string_view) { ++read; });
+  }
+  EXPECT_EQ(read, 1);
+}
+
 TEST_P(CaptureLimitTest, TheOldestDeletionsAreForgotten) {
   const Lsn cut = history_.lsn();
   EXPECT_FALSE(tracker_->Tracks(cut - 1));
