@@ -33,6 +33,7 @@ void CheckInput(const std::string& text) {
   ModelInfo marked;
   ParseRun(WithoutMoments(text), marked);
   PARAMO_CHECK(marked.step == info.step && marked.phase == info.phase);
+  PARAMO_CHECK(!ParseSaveClock(ContinuedRun(text, info, 7), info));
   TableSpecs tables;
   tables["old.shop.rows.items"].spec.dim = 4;
   tables["old.shop.0.0"].spec.shape = {2, 3};

@@ -12,6 +12,7 @@
 #include "common/snapshot/garbage_collector.h"
 #include "gmock/gmock.h"
 #include "paramo/v1/manifest.pb.h"
+#include "tests/unit/common/blob/hooked_store.h"
 #include "tests/unit/common/blob/scratch_directory.h"
 
 namespace paramo {
@@ -22,45 +23,6 @@ using ::testing::HasSubstr;
 
 constexpr absl::Time kNow = absl::FromUnixSeconds(1'000'000'000);
 constexpr uint64_t kCluster = 7;
-
-// Runs `before` ahead of each operation on the wrapped store.
-class HookedStore final : public BlobStore {
- public:
-  HookedStore(BlobStore& store, std::function<void()> before)
-      : store_(store), before_(std::move(before)) {}
-
-  absl::StatusOr<std::unique_ptr<BlobWriter>> Create(
-      const std::string& key) override {
-    return Next().Create(key);
-  }
-  absl::StatusOr<uint64_t> Size(const std::string& key) override {
-    return Next().Size(key);
-  }
-  absl::Status Read(const std::string& key, uint64_t offset,
-                    absl::Span<char> out) override {
-    return Next().Read(key, offset, out);
-  }
-  absl::StatusOr<std::vector<BlobInfo>> ListAll(
-      const std::string& folder) override {
-    return Next().ListAll(folder);
-  }
-  absl::Status Delete(const std::string& key) override {
-    return Next().Delete(key);
-  }
-  absl::Status DiscardUncommitted(const std::string& folder) override {
-    return Next().DiscardUncommitted(folder);
-  }
-  const std::string& url() const override { return store_.url(); }
-
- private:
-  BlobStore& Next() {
-    before_();
-    return store_;
-  }
-
-  BlobStore& store_;
-  const std::function<void()> before_;
-};
 
 // Attempt `id` of a cluster. A `writer` other than 1 is a copy of the cluster,
 // made after attempt 1.

@@ -1,0 +1,34 @@
+// The input is a registry file of versions, or the JSON inside one.
+#include <string>
+
+#include "common/versions/registry_file.h"
+#include "tests/fuzz/fuzz_input.h"
+
+namespace paramo::versions {
+namespace {
+
+// No change makes a readable registry unreadable.
+void CheckFile(const std::string& bytes) {
+  auto file = DecodeRegistryFile(bytes);
+  if (!file.ok()) {
+    PARAMO_CHECK(absl::IsDataLoss(file.status()) ||
+                 absl::IsFailedPrecondition(file.status()));
+    return;
+  }
+  AliasMove move;
+  move.alias = "production";
+  file->list.Promote("latest", move).IgnoreError();
+  file->list.Expire();
+  file->list.RollBack(move).IgnoreError();
+  PARAMO_CHECK(DecodeRegistryFile(EncodeRegistryFile(*file)).ok());
+}
+
+}  // namespace
+}  // namespace paramo::versions
+
+extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+  const std::string input(paramo::fuzz::Input(data, size).Rest());
+  paramo::versions::CheckFile(input);
+  paramo::versions::CheckFile(paramo::versions::SealRegistryJson(input));
+  return 0;
+}
