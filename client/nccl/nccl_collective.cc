@@ -108,6 +108,7 @@ class NcclCollective final : public Collective {
     call.type =
         static_cast<NcclCall::Type>(std::min(input.type, ElementType::kU8));
     call.count = std::min(input.count, output.count);
+    call.synchronize = options_.synchronize;
     call.input = input.data;
     call.output = output.data;
     call.output_bytes = call.kind == NcclCall::kSend ? 0 : output.bytes();

@@ -72,11 +72,12 @@ class GroupHandle {
   bool left() const { return group_ == nullptr; }
   void Interrupt() { closing_ = true; }
 
-  void OpenNccl(int device, int64_t timeout_ms) {
+  void OpenNccl(int device, int64_t timeout_ms, bool synchronize) {
     Block([&] {
       auto connected =
           ConnectNccl(*group_, {device, std::chrono::milliseconds(timeout_ms),
-                                [this] { return closing_ || SignalRaised(); }});
+                                [this] { return closing_ || SignalRaised(); },
+                                synchronize});
       Status status = connected.status();
       if (status.ok()) nccl_ = *std::move(connected);
       return status;

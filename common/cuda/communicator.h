@@ -33,6 +33,7 @@ struct NcclCall {
   const void* input = nullptr;  // equals `output` in kReceive
   void* output = nullptr;
   size_t output_bytes = 0;
+  bool synchronize = true;  // Prepare waits for all work on the GPU
 };
 
 // A call has three blocking phases. The caller starts a phase only after the
@@ -56,7 +57,7 @@ class Communicator {
   virtual absl::Status Connect(const Id& id, int rank, int size,
                                const Poll& poll) = 0;
 
-  // Waits for all work on the GPU and allocates scratch memory for the result.
+  // Waits as `call` asks, and allocates scratch memory for the result.
   // Errors: INVALID_ARGUMENT  input or output is not memory of this GPU
   virtual absl::Status Prepare(const NcclCall& call) = 0;
   // Communicates into the scratch memory.
@@ -65,12 +66,12 @@ class Communicator {
   virtual absl::Status Commit(const NcclCall& call) = 0;
 };
 
-extern "C" ModuleEntry<Communicator> ParamoOpenCommunicatorV1;
+extern "C" ModuleEntry<Communicator> ParamoOpenCommunicatorV2;
 
 // Errors: FAILED_PRECONDITION  the module, the driver or the GPU is missing
 inline absl::StatusOr<std::unique_ptr<Communicator>> OpenCommunicator(
     int ordinal) {
-  return OpenFromModule<Communicator>("paramo_nccl", "ParamoOpenCommunicatorV1",
+  return OpenFromModule<Communicator>("paramo_nccl", "ParamoOpenCommunicatorV2",
                                       ordinal);
 }
 

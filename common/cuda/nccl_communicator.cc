@@ -83,7 +83,7 @@ class NcclCommunicator final : public Communicator {
       if (call.output_bytes > 0) {
         PARAMO_RETURN_IF_ERROR(CheckMemory(call.output));
       }
-      PARAMO_CUDA_RETURN(cudaDeviceSynchronize());
+      if (call.synchronize) PARAMO_CUDA_RETURN(cudaDeviceSynchronize());
       return scratch_.Reserve(call.output_bytes);
     });
   }
@@ -201,7 +201,7 @@ class NcclCommunicator final : public Communicator {
 
 }  // namespace
 
-void ParamoOpenCommunicatorV1(
+void ParamoOpenCommunicatorV2(
     int ordinal, absl::StatusOr<std::unique_ptr<Communicator>>* out) {
   if (const absl::Status status = CheckGpuExists(ordinal); !status.ok()) {
     *out = status;
