@@ -521,3 +521,31 @@ def test_bags_take_jagged_ids(client, name):
     )
     with pytest.raises(paramo.InvalidArgument, match="same offsets"):
         bags({name: (ids, None, torch.ones(5))})
+
+
+@pytest.mark.parametrize(
+    ("workers", "sync", "expected"),
+    [(1, paramo.BSP(), 0), (2, paramo.BSP(), 2), (2, paramo.Async(), 0)],
+)
+def test_large_dense_layers_under_bsp_warn_once(
+    address, name, workers, sync, expected
+):
+    def work(_):
+        model = nn.Linear(1500, 1500)  # 9 MB
+        with (
+            paramo.connect(address) as own,
+            remote.distribute(
+                model, sgd(model), own, name=name, sync=sync, workers=workers
+            ) as optimizer,
+        ):
+            for _ in range(2):
+                model.bias.sum().backward()
+                optimizer.step()
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", remote.DenseTrafficWarning)
+        with ThreadPoolExecutor(workers) as pool:
+            list(pool.map(work, range(workers)))
+    assert len(caught) == expected
+    for text in (str(warning.message) for warning in caught):
+        assert "18 MB" in text and 'dense="allreduce"' in text

@@ -12,12 +12,14 @@ from paramo.torch.data.stream import Stream
 from paramo.torch.features import feature_key
 from paramo.torch.gossip import Gossip
 from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
-from paramo.torch.messages import DenseEmbeddingWarning, DifferenceWarning
+from paramo.torch.messages import (DenseEmbeddingWarning, DenseTrafficWarning,
+                                   DifferenceWarning)
 from paramo.torch.servers.optimizer import DistributedOptimizer
 from paramo.torch.serving import Attached, DensePart, attach
 from paramo.torch.table.embedding import Embedding, EmbeddingBag
 
-__all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DifferenceWarning",
+__all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DenseTrafficWarning",
+           "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
            "Sampler", "Stream", "attach", "continue_run", "distribute",

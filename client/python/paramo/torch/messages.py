@@ -20,6 +20,10 @@ class DenseEmbeddingWarning(UserWarning):
     """A large embedding travels whole at every step."""
 
 
+class DenseTrafficWarning(UserWarning):
+    """The dense layers of a BSP job would train faster on the workers."""
+
+
 def warn(message: str) -> None:
     warnings.warn(message, DifferenceWarning, stacklevel=2)
 

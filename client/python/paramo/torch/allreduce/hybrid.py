@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
@@ -30,7 +29,7 @@ from paramo.torch.registry import registry
 from paramo.torch.step import combined
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
-from paramo.torch.tensor.gradient import sample
+from paramo.torch.tensor import samples
 
 T = TypeVar("T")
 
@@ -236,10 +235,8 @@ class HybridOptimizer(ReplicatedOptimizer):
 
     def _end_step(self, is_finite: bool, examples: int | None) -> None:
         """Waits until all have pushed, and then updates the dense layers."""
-        checksum = 0
-        for parameter in self._replica.parameters if is_finite else ():
-            if parameter.grad is not None:
-                checksum = zlib.crc32(sample(parameter.grad)[1], checksum)
+        grads = [p.grad for p in self._replica.parameters if is_finite]
+        checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = examples / weight if examples and weight else 0.0
         outcome = self._perform(Request(Kind.STEP, False, ratio, checksum))

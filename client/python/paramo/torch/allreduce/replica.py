@@ -20,7 +20,7 @@ from paramo.torch.model.parts import DenseTensors
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.table.rows import by_handle
-from paramo.torch.tensor.gradient import sample
+from paramo.torch.tensor import samples
 
 
 class Replica:
@@ -54,6 +54,7 @@ class Replica:
         self.parameters: list[Tensor] = [
             p for p in self._positions if p in shared
         ]
+        self._devices = [p.device for p in self.parameters]
         self.buffers: dict[str, Tensor] = {
             name: tensor.detach().clone()
             for name, tensor in tensors.items()
@@ -99,7 +100,17 @@ class Replica:
         if not self.parameters:
             return 0
         parameter = self.parameters[self.progress.steps % len(self.parameters)]
-        return zlib.crc32(sample(parameter.detach())[1])
+        return samples.checksum([parameter])
+
+    def follow_moves(self) -> None:
+        """Moves the moments after `model.to`; joining may have loaded some."""
+        devices = [p.device for p in self.parameters]
+        if devices == self._devices:
+            return
+        self._devices = devices
+        with self.dense_optimizer() as optimizer:
+            # Loading puts each tensor where the optimizer expects it.
+            optimizer.load_state_dict(optimizer.state_dict())
 
     @contextlib.contextmanager
     def dense_optimizer(self) -> Iterator[Optimizer]:

@@ -97,9 +97,8 @@ class Batches:
             for saves in self._all_saves():
                 saves.catch_up()
             for optimizer in registry(self._cluster).open_optimizers():
-                dense = optimizer._pipeline.dense
-                for remote, values in dense.pull() if dense else ():
-                    remote.accept_pull(values, may_be_modified=True)
+                if dense := optimizer._pipeline.dense:
+                    dense.pull().accept(may_be_modified=True)
 
     def has_lost_batches(self) -> bool:
         return False

@@ -10,17 +10,19 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.rules import Rule
-from paramo.torch import assigns
+from paramo.torch import assigns, peers
 from paramo.torch.legacy import stored_run
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import ModelStore
 from paramo.torch.names import drop_table
+from paramo.torch.servers.dense_pull import DensePull, DensePulls
 from paramo.torch.servers.naming import Naming, is_trained, positional_tensors
-from paramo.torch.servers.parameter import RemoteParameter
-from paramo.torch.step import translate
+from paramo.torch.servers.parameter import RemoteParameter, find_modified
+from paramo.torch.step import transfer, translate
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.translate import Group
+from paramo.torch.tensor.samples import GradientWatch
 
 
 class DenseSet:
@@ -44,6 +46,8 @@ class DenseSet:
         self.is_first = self.naming.is_first
         self.load_names = self.naming.load
         self.remotes: dict[Tensor, RemoteParameter] = {}
+        self.gradients = GradientWatch(lambda: peers.shared_job(cluster))
+        self._pulls = DensePulls()
 
     def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
         """Yields the parameters with their names in the cluster."""
@@ -173,6 +177,7 @@ class DenseSet:
             self.remotes[parameter] = RemoteParameter(
                 self._cluster, name, parameter, rule, self._options
             )
+            self.gradients.add(parameter)
             if self.model:
                 self.model.trained.add(parameter)
         return [self.remotes[parameter] for _, parameter, _ in new]
@@ -180,23 +185,26 @@ class DenseSet:
     def record_names(self) -> None:
         self.naming.record({p: x.name for p, x in self.remotes.items()})
 
+    def plan_pull(self) -> DensePull:
+        """Returns the memory for a pull of all parameters."""
+        return self._pulls.new(list(self.remotes.values()))
+
     def pull(
         self, remotes: Iterable[RemoteParameter] | None = None
-    ) -> list[tuple[RemoteParameter, Tensor]]:
+    ) -> DensePull:
         """Returns the cluster's values; the parameters are unchanged."""
-        pulled = [
-            (remote, remote.buffer())
-            for remote in (
-                self.remotes.values() if remotes is None else remotes
-            )
-        ]
-        if pulled:
-            self._cluster._pull([x.pull_part(out) for x, out in pulled], None)
-        return pulled
+        pull = self._pulls.new(
+            list(self.remotes.values() if remotes is None else remotes)
+        )
+        if parts := pull.parts():
+            self._cluster._pull(parts, None)
+        return pull
 
     def refresh(self) -> None:
-        for remote, values in self.pull():
-            remote.accept_pull(values)
+        self.pull().accept()
+
+    def modified(self) -> set[RemoteParameter]:
+        return find_modified(self.remotes.values())
 
     def moved(self) -> bool:
         """Whether the smallest tensor has changed since the last step."""
@@ -215,9 +223,9 @@ class DenseSet:
         """
         if new := self.open():
             self.record_names()
-        for remote, values in self.pull(new):
-            remote.take_as_base(values)
-        changed = []
+            for remote, values in self.pull(new):
+                remote.base = values
+        changed, modified = [], self.modified()
         for parameter, remote in self.remotes.items():
             state = self._optimizer.state.pop(parameter, None)
             if not state or not any(
@@ -225,29 +233,43 @@ class DenseSet:
                 for value in state.values()
             ):
                 state = None
-            if state or remote.modified():
+            if state or remote in modified:
                 changed.append((remote, state))
         if changed:
             steps.drain()
             if not assigns.prepare(self._cluster):
                 self.refresh()
                 return False
-        for remote, state in changed:
-            remote.assign(state)
+        hosts = transfer.download_all([x.local() for x, _ in changed])
+        for (remote, state), host in zip(changed, hosts, strict=True):
+            remote.assign(state, host)
         return True
 
     def push_parts(self) -> list[Any]:
-        parts = []
+        """Downloads all gradients in one copy."""
+        remotes, grads, scales = [], [], []
         for group in self._optimizer.param_groups:
             rule = translate.rule_of(self._optimizer, group)
+            stored, scale = None, 1.0
             for parameter in group["params"]:
-                if remote := self.remotes.get(parameter):
-                    parts += remote.push_parts(rule, group)
-        return parts
+                if (remote := self.remotes.get(parameter)) is None:
+                    continue
+                if remote.rule != stored:
+                    stored = remote.rule
+                    scale = translate.lr_scale(stored, rule, group)
+                if (grad := parameter.grad) is not None:
+                    remotes.append(remote)
+                    scales.append(scale)
+                    grads.append(
+                        translate.effective_gradient(
+                            grad.to_dense(), parameter.detach, rule, group
+                        )
+                    )
+        grads = transfer.download_all(grads)
+        return list(map(RemoteParameter.push_part, remotes, grads, scales))
 
     def close(self) -> None:
-        for remote in self.remotes.values():
-            remote.close()
+        self.gradients.close()
         if model := self.model:
             model.trained -= self.remotes.keys()
             for parameter in self.remotes if model.users else ():

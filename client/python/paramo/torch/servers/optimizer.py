@@ -35,7 +35,8 @@ from paramo.torch.servers.residuals import Residuals
 from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
-from paramo.torch.step import combined, optimizer_state, preemption, translate
+from paramo.torch.step import (combined, optimizer_state, preemption, transfer,
+                               translate)
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
 from paramo.torch.table.rows import Rows
@@ -287,18 +288,24 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """
         dense = self._dense.parameters()
         marks = self._pipeline.share_marks()
-        own = (int(examples),
-               [None if p.grad is None else p.grad.to_dense() for p in dense],
+        held = {p: p.grad.to_dense() for p in dense if p.grad is not None}
+        held = dict(zip(held, transfer.download_all(list(held.values()))))
+        own = (int(examples), [held.get(p) for p in dense],
                (self._pipeline.gradients(), marks))
         # A worker without a batch sends None.
         ranks = list(filter(None, peers.gather(self._cluster, own)))
         if self._batches:
             self._batches.averages = True
         counts = [rank[0] for rank in ranks]
+        means = {}
         for index, parameter in enumerate(dense):
-            terms = [grads[index].to(parameter.device) * (count / sum(counts))
+            terms = [grads[index] * (count / sum(counts))
                      for count, grads, _ in ranks if grads[index] is not None]
-            parameter.grad = torch.stack(terms).sum(0) if terms else None
+            if terms:
+                means[parameter] = torch.stack(terms).sum(0)
+        for parameter, mean in zip(
+                means, transfer.upload_like(list(means.values()), list(means))):
+            parameter.grad = mean
         self._pipeline.set_mean([rank[2] for rank in ranks], counts)
         self._checks.averaged = True
 
@@ -524,7 +531,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             if rows.table is not None]
         ids = {table["name"]: table["id"] for table in self._cluster.tables()}
         return (all(ids.get(info["name"]) == info["id"] for info in own)
-                and not any(x.modified() for x in remotes))
+                and not self._dense.modified())
 
     @contextlib.contextmanager
     def _around_snapshot(self) -> Iterator[None]:

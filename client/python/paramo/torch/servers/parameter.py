@@ -1,5 +1,6 @@
 """Keeps one dense parameter equal to its tensor in the cluster."""
 
+from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -7,113 +8,97 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.rules import Rule
-from paramo.torch import peers
-from paramo.torch.step import translate
-from paramo.torch.step.translate import Group, array
-from paramo.torch.tensor.gradient import Fingerprint
+from paramo.torch.step import transfer, translate
+from paramo.torch.step.translate import array
 
 
 class RemoteParameter:
-    """Holds the last pulled value, which reveals local modifications."""
+    """Attributes:
+        base: the last pulled value, which reveals local modifications. It is
+            part of a pull's buffer, so it is replaced and never written to.
+        rule: the one that the servers have.
+    """
 
     def __init__(self, cluster: Cluster, name: str, parameter: Tensor,
                  rule: Rule, options: dict[str, Any]) -> None:
-        self._parameter = parameter
-        self.name = name
-        self._rule = rule
+        self.parameter, self.name, self.rule = parameter, name, rule
         prefix, self._key = name.rsplit(".", 1)
-        self._pulled = torch.atleast_1d(parameter.detach()).clone(
-            memory_format=torch.contiguous_format)
-        self._spare: Tensor | None = None
-        self._dense = cluster.dense(prefix, {self._key: self._pulled.cpu()},
-                                    rule=rule, **options)
-        fingerprint = self._fingerprint = Fingerprint(
-            lambda: peers.shared_job(cluster))
-        fingerprint.record(parameter.grad)
-        self._hook = (parameter.register_post_accumulate_grad_hook(
-            lambda tensor: fingerprint.record(tensor.grad))
-                      if parameter.requires_grad else None)
-
-    def close(self) -> None:
-        if self._hook is not None:
-            self._hook.remove()
+        self.base = parameter.detach().to(
+            "cpu", copy=True, memory_format=torch.contiguous_format)
+        self._shape = parameter.shape or torch.Size([1])  # in the cluster
+        self._dense = cluster.dense(prefix, self._arrays(self.base), rule=rule,
+                                    **options)
 
     @property
     def info(self) -> Any:
         return self._dense._tensors[self._key].info
 
-    def buffer(self) -> Tensor:
-        """Returns memory for a pull, which may fail halfway."""
-        spare, self._spare = self._spare, None
-        return torch.empty_like(self._pulled) if spare is None else spare
-
     def pull_part(self, buffer: Tensor) -> Any:
-        return self._dense._pull_parts({self._key: array(buffer)})[0][0]
+        return self._dense._pull_parts(self._arrays(buffer))[0][0]
 
-    def accept_pull(self, buffer: Tensor,
-                    may_be_modified: bool = False) -> bool:
-        """Takes the pulled values, except where the program changed its own.
+    def local(self) -> Tensor:
+        return self.parameter.detach().float()
 
-        Returns whether it did; the next step then uploads the parameter.
-        """
-        if buffer is self._pulled:  # Ctrl-C interrupted an earlier call
-            return False
-        changed = may_be_modified and self.modified()
-        values = buffer
-        if changed:
-            local = self._local()
-            values = local.where(local != self._pulled, buffer)
-        self._parameter.data.copy_(values.view_as(self._parameter))
-        self._spare, self._pulled = self._pulled, buffer
-        return changed
-
-    def take_as_base(self, buffer: Tensor) -> None:
-        """Compares the parameter with these pulled values from now on."""
-        self._pulled = buffer
+    def with_changes(self, values: Tensor) -> Tensor:
+        """Returns `values`, except where the program changed the parameter."""
+        local = self.local()
+        return local.where(local != self.base, values)
 
     def differs_from_base(self, buffer: Tensor) -> bool:
-        return not buffer.equal(self._pulled)
-
-    def modified(self) -> bool:
-        if self._pulled.is_cpu:  # Tensor.equal is not vectorized
-            return bool((self._local().numpy() != self._pulled.numpy()).any())
-        return not self._local().equal(self._pulled)
-
-    def gradient_modified(self) -> bool:
-        return self._fingerprint.differs(self._parameter.grad)
+        return not buffer.equal(self.base.cpu())
 
     def was_updated(self) -> bool:
         return bool(self._dense.read()[1][self._key]["count"].max() > 1)
 
-    def assign(self, moments: dict[str, Any] | None = None) -> None:
-        """Uploads the local value and, if given, PyTorch's optimizer state."""
+    def assign(self, moments: dict[str, Any] | None = None,
+               host: Tensor | None = None) -> None:
+        """Uploads the local value and, if given, PyTorch's optimizer state.
+
+        Args:
+            host: the local value, if the caller has downloaded it.
+        """
         state = None if moments is None else {self._key: translate.from_torch(
-            self._rule.name, moments, self._pulled.shape)}
-        self._dense.assign({self._key: array(self._local().cpu())}, state)
-        self._pulled.copy_(self._local())
+            self.rule.name, moments, self._shape)}
+        values = self.local().cpu() if host is None else host
+        self._dense.assign(self._arrays(values), state)
+        self.base = self.local().clone()
 
     def moments(self) -> dict[str, Tensor]:
-        return translate.to_torch(self._rule.name,
+        return translate.to_torch(self.rule.name,
                                   self._dense.read()[1][self._key],
-                                  self._parameter.shape)
+                                  self.parameter.shape)
 
     def residual(self) -> Tensor:
         """Returns what compressed pushes have left out."""
         return torch.from_numpy(self._dense.residuals()[self._key])
 
     def set_residual(self, residual: Tensor | None) -> None:
-        value = torch.zeros_like(self._pulled) if residual is None else residual
-        self._dense.set_residuals({self._key: array(value.cpu())})
+        value = torch.zeros_like(self.base) if residual is None else residual
+        self._dense.set_residuals(self._arrays(value.cpu()))
 
-    def push_parts(self, rule: Rule, group: Group) -> list[Any]:
-        scale = translate.lr_scale(self._rule, rule, group)
-        if self._parameter.grad is None:
-            return []
-        grad = translate.effective_gradient(
-            self._parameter.grad.to_dense(), self._parameter.detach, rule,
-            group)
-        return self._dense._push_parts(
-            {self._key: array(grad.reshape(self._pulled.shape))}, scale)
+    def push_part(self, grad: Tensor, lr_scale: float) -> Any:
+        return self._dense._push_parts(self._arrays(grad), lr_scale)[0]
 
-    def _local(self) -> Tensor:
-        return self._parameter.detach().view_as(self._pulled).to(self._pulled)
+    def _arrays(self, host: Tensor) -> dict[str, Any]:
+        return {self._key: array(host if host.dim() else host[None])}
+
+
+def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:
+    """Returns those that differ from their base, after one wait per device."""
+    found = set()
+    by_device: dict[torch.device, list[RemoteParameter]] = {}
+    for remote in remotes:
+        device = remote.parameter.device
+        if remote.base.device != device:
+            remote.base = remote.base.to(device)
+        if device != transfer.CPU:
+            by_device.setdefault(device, []).append(remote)
+        # Tensor.equal is not vectorized.
+        elif (remote.local().numpy() != remote.base.numpy()).any():
+            found.add(remote)
+    for own in by_device.values():
+        distances = torch._foreach_norm(torch._foreach_sub(
+            [x.local() for x in own], [x.base for x in own]), 1)
+        flags = transfer.download(torch.stack(distances)).tolist()
+        found.update(x for x, flag in zip(own, flags) if flag)
+    return found

@@ -90,10 +90,11 @@ class Startup:
     def load(self) -> None:
         """Binds the tables, and gives the model the weights to start from."""
         if not self._holds_own:
-            replaced = False
-            for remote, values in self._dense.pull():
-                replaced |= self._resumed and remote.differs_from_base(values)
-                remote.accept_pull(values)
+            pull = self._dense.pull()
+            replaced = self._resumed and any(
+                remote.differs_from_base(values) for remote, values in pull
+            )
+            pull.accept()
             self._tables.bind()
             self._replaced_at = self._writes() if replaced else None
             return
@@ -109,9 +110,9 @@ class Startup:
             if not rows.pull(keys).equal(values):
                 rows.stage((keys, values))
         for remote, values in self._dense.pull():
-            remote.take_as_base(values)
-        self._holds_own = any(rows.staged for rows in own) or any(
-            remote.modified() for remote in self._dense.remotes.values()
+            remote.base = values
+        self._holds_own = any(rows.staged for rows in own) or bool(
+            self._dense.modified()
         )
         if self._holds_own:
             self._warn()

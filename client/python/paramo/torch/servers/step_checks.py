@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import warnings
+
 import torch
 from torch import nn
 
 from paramo.cluster import Cluster
 from paramo.torch import peers
 from paramo.torch.legacy import heap
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import DenseTrafficWarning, invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.step import translate
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table.rows import Rows
+
+# About 50 ms of a step for a log that writes 300 to 400 MB/s.
+_DENSE_ROUND_BYTES_HIGH = 16_000_000
 
 
 class StepChecks:
@@ -35,6 +40,7 @@ class StepChecks:
         self._dense, self._tables, self._model = dense, tables, model
         self.averaged = self.buffers_checked = self._is_stale = False
         self._watched: Rows | None = None
+        self._sized = 0  # dense parameters at the last check of the traffic
 
     def before_step(self, is_first: bool) -> None:
         averaged, self.averaged = self.averaged, False
@@ -59,10 +65,12 @@ class StepChecks:
                 "DistributedDataParallel has averaged",
                 "remove it, and pass sync=paramo.BSP() and workers=",
             )
+        if len(remotes) > self._sized:
+            self._check_traffic()
         if not peers.shared_job(self._cluster):
             return
         if not averaged and (
-            any(x.gradient_modified() for x in remotes.values())
+            self._dense.gradients.has_changes()
             or any(x.gradient.modified() for x in self._tables.groups())
         ):
             warn(
@@ -115,4 +123,23 @@ class StepChecks:
                 f"another process trains {self._name!r}, so this model mixes "
                 "current rows with old dense layers; to serve it, call "
                 "paramo.torch.attach and refresh()"
+            )
+
+    def _check_traffic(self) -> None:
+        """Warns in the step in which the dense layers pass the limit."""
+        job = self._cluster._job
+        if job is None or not job.sync.text().startswith("bsp"):
+            return
+        sizes = [4 * parameter.numel() for parameter in self._dense.remotes]
+        before, self._sized = sum(sizes[: self._sized]), len(sizes)
+        workers = job._spec["workers"]
+        limit = _DENSE_ROUND_BYTES_HIGH / workers
+        if before <= limit < sum(sizes) and not self._dense.compressed():
+            warnings.warn(
+                f"with workers={workers}, the servers receive and log "
+                f"{sum(sizes) * workers / 1e6:.0f} MB of dense gradients in "
+                f'each step of {self._name!r}; pass dense="allreduce" to '
+                "paramo.torch.distribute to keep those layers on the workers",
+                DenseTrafficWarning,
+                stacklevel=2,
             )

@@ -118,9 +118,9 @@ class Pipeline:
             parts += dense.push_parts() if dense else []
         if job := self._cluster._job:
             job._examples = examples
-        remotes = list(dense.remotes.values()) if dense else []
+        pull = dense.plan_pull() if dense else None
         try:
-            ack = self.steps.send(parts, remotes, loss, after_push)
+            ack = self.steps.send(parts, pull, loss, after_push)
         except ParamoError as error:
             if model := getattr(self._owner(), "_model", None):
                 model.name_parameter(error)

@@ -9,8 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from torch import Tensor
-
 from paramo.cluster import Cluster
 from paramo.connection import Ack
 from paramo.errors import (
@@ -23,7 +21,7 @@ from paramo.futures import PushPull
 from paramo.job import Job, _loss_value
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
-from paramo.torch.servers.parameter import RemoteParameter
+from paramo.torch.servers.dense_pull import DensePull
 from paramo.torch.step.lookup import Lookup
 from paramo.torch.step.reads import Source, reads
 
@@ -44,7 +42,7 @@ class _Flight:
     job: Job | None
     clock: int
     examples: int
-    dense: list[tuple[RemoteParameter, Tensor]]
+    dense: DensePull | None
     lookups: list[Lookup]
     membership: Any = None  # the job's, when it was sent
     call: PushPull | None = None  # None: Ctrl-C came while it was being sent
@@ -74,7 +72,7 @@ class Steps:
     def staleness(self) -> int:
         return self.lookahead.staleness if self.lookahead else 0
 
-    def send(self, parts: list[Any], dense: list[RemoteParameter],
+    def send(self, parts: list[Any], dense: DensePull | None,
              loss: Any, after_push: Callable[[], None] | None = None) -> Ack:
         """Pushes `parts`, ends the job's step, and updates `dense`.
 
@@ -95,11 +93,10 @@ class Steps:
             parts = [(*part[:2], part[2].copy(), *part[3:]) for part in parts]
         self.count += 1
         flight = _Flight(self.count, job, job.step if job else 0,
-                         job._examples if job else 1,
-                         [(remote, remote.buffer()) for remote in dense],
+                         job._examples if job else 1, dense,
                          ahead.plan(self.count) if ahead else [],
                          job._core if job else None)
-        pulls = [*(remote.pull_part(buffer) for remote, buffer in flight.dense),
+        pulls = [*(dense.parts() if dense else ()),
                  *(lookup.part() for lookup in flight.lookups)]
         with self._reads.lock:
             try:
@@ -169,11 +166,9 @@ class Steps:
         for lookup in flight.lookups:
             lookup.receive()
 
-    def _accept(self, dense: list[tuple[RemoteParameter, Tensor]],
-                fresh: bool) -> None:
-        changed = [remote.accept_pull(buffer, not fresh)
-                   for remote, buffer in dense]
-        if any(changed) and self.lookahead and self.lookahead.staleness:
+    def _accept(self, dense: DensePull | None, fresh: bool) -> None:
+        changed = dense and dense.accept(may_be_modified=not fresh)
+        if changed and self.lookahead and self.lookahead.staleness:
             self.lookahead.staleness = 0
             warn("the program changed a dense parameter while steps were in "
                  "flight, so the changed elements lack those steps. This loop "
@@ -208,6 +203,6 @@ class Steps:
         elif flight.job._core is not None:
             flight.job._core.push([], clock=flight.clock, ends_step=True,
                                   examples=flight.examples)
-        if dense := [(remote, remote.buffer()) for remote, _ in flight.dense]:
-            self._cluster._pull([x.pull_part(out) for x, out in dense], None)
+        if flight.dense and (dense := flight.dense.again()).parts():
+            self._cluster._pull(dense.parts(), None)
             self._accept(dense, fresh=False)

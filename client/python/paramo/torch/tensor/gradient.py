@@ -1,7 +1,6 @@
 """Accumulates row gradients where PyTorch's utilities can see them."""
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import torch
 from torch import Tensor
@@ -9,37 +8,6 @@ from torch import Tensor
 from paramo.torch.tensor.weight import TableRows, TableWeight, summed
 
 Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
-
-
-class Fingerprint:
-    """Reveals a change to a gradient after the backward pass.
-
-    It samples the values, because writes through `data` keep the version.
-    Only a worker with peers needs that, which `wanted` tells.
-    """
-
-    def __init__(self, wanted: Callable[[], Any]) -> None:
-        self._wanted = wanted
-        self._recorded: tuple[int, bytes] | None = None
-
-    def record(self, grad: Tensor | None) -> None:
-        if grad is not None:
-            self._recorded = sample(grad) if self._wanted() else None
-
-    def differs(self, grad: Tensor | None) -> bool:
-        return (grad is not None and self._recorded is not None
-                and sample(grad) != self._recorded and bool(grad.any()))
-
-
-def sample(grad: Tensor) -> tuple[int, bytes]:
-    """Returns the version and about 256 of the values."""
-    values = grad._values() if grad.is_sparse else grad
-    step = values.numel() // 256 | 1
-    if values.is_cpu and values.dtype is torch.float32:
-        picked = values.numpy(force=True).reshape(-1)[::step]
-    else:
-        picked = values.reshape(-1)[::step].float().numpy(force=True)
-    return grad._version, picked.tobytes()
 
 
 class RowGradient:
