@@ -1,5 +1,6 @@
 """The NCCL backend, with a thread and a GPU per rank and a real group."""
 
+import contextlib
 import ctypes
 import itertools
 import threading
@@ -11,8 +12,9 @@ import numpy as np
 import pytest
 
 import paramo
+from paramo.nccl_link import NcclLink
 
-MEMCPY_DEFAULT = 4
+MEMCPY_ON_DEVICE, MEMCPY_DEFAULT = 3, 4
 
 
 class GpuArray:
@@ -200,3 +202,64 @@ def test_emulated_failure_at_any_call_shows_no_partial_result(cuda, on_ranks):
     assert not wrong
     assert len(errors) > 30
     assert all("emulated error" in "".join(texts) for texts in errors.values())
+
+
+def test_all_ranks_use_the_ring_while_one_lacks_nccl(cuda, on_ranks):
+    def body(group, _):
+        link, device = NcclLink(group, timeout=60), group.rank
+        assert link.connect(device or 99) is None
+        assert group.all_reduce(np.ones(1)) == group.size
+        if device == 0:
+            return
+        with pytest.raises(paramo.Aborted):
+            group.barrier()
+        group.reform()
+        array = GpuArray(cuda, [1])
+        assert cuda.cudaDeviceSynchronize() == 0
+        assert link.connect(device).all_reduce(array).get() == [group.size]
+
+    on_ranks(body)
+
+
+def test_emulated_failure_to_connect_is_not_repeated(cuda, on_ranks):
+    def body(group, _):
+        for call in itertools.count(1):
+            link = NcclLink(group, timeout=60)
+            together.wait()
+            cuda.EmulatorFailCall(call)
+            together.wait()
+            with contextlib.suppress(paramo.Aborted):
+                link.connect(group.rank)
+            if not link.is_usable(group.rank):
+                refused.append(group.rank)
+            together.wait()
+            cuda.EmulatorFailCall(0)
+            group.abort()
+            group.reform()
+            if refused or call == 20:
+                break
+        assert group.all_reduce(np.ones(1)) == 3
+
+    refused, together = [], threading.Barrier(3, timeout=60)
+    on_ranks(body)
+    assert len(refused) == 1
+
+
+@pytest.mark.parametrize("synchronize", [True, False])
+def test_emulated_call_waits_for_other_streams_on_request(
+    cuda, on_ranks, synchronize
+):
+    def body(group, _):
+        nccl = paramo.Nccl(group, group.rank, synchronize=synchronize)
+        source, array = GpuArray(cuda, [5]), GpuArray(cuda, [0])
+        result = GpuArray(cuda, [1] * 3)
+        nccl.all_reduce(result)  # allocates the scratch memory
+        stream, non_blocking = ctypes.c_void_p(), 1
+        cuda.cudaStreamCreateWithFlags(ctypes.byref(stream), non_blocking)
+        cuda.cudaMemcpyAsync(
+            array._data, source._data, array._bytes, MEMCPY_ON_DEVICE, stream
+        )
+        nccl.all_gather(array, out=result)
+        assert result.get() == [5 if synchronize else 0] * 3
+
+    on_ranks(body)

@@ -28,17 +28,20 @@ class Nccl:
         group: provides ranks and failure detection.
         device: this rank's CUDA ordinal. Ranks cannot share a GPU.
         timeout: seconds that NCCL may take once all ranks have made a call.
+        synchronize: with False, a call does not wait for other work on the GPU.
+            The caller must have waited for all work on the call's arrays.
 
     Raises:
         FailedPrecondition: a rank lacks libparamo_nccl.so, a driver or its GPU.
     """
 
     def __init__(self, group: Group, device: int = 0, *,
-                 timeout: float = 300.0) -> None:
+                 timeout: float = 300.0, synchronize: bool = True) -> None:
         self._group = group
         with group._use():
             group._core.open_nccl(_unsigned(device, "device", bits=31),
-                                  _milliseconds(timeout, "timeout"))
+                                  _milliseconds(timeout, "timeout"),
+                                  bool(synchronize))
 
     def all_reduce(self, array: Array, op: str = "sum") -> Array:
         """Reduces `array` in place and returns it."""

@@ -53,6 +53,7 @@ class Header(NamedTuple):
     size: int  # of the bytes that it has for the round's body
     identity: int  # under which it owns lanes of the data
     stop: int  # see `preemption.level`
+    offers_nccl: bool  # see `Buckets.offers_nccl`
     marks: bytes  # of the batches in its gradients
     flags: bytes  # the parameters that it trains, and the buffers it changed
 
@@ -65,7 +66,7 @@ class Header(NamedTuple):
         return Header._make((*_FIXED.unpack_from(data), data[_FIXED.size :]))
 
 
-_FIXED = struct.Struct(f"<B??qqqdIIqqB{MARKS_BYTES}s")
+_FIXED = struct.Struct(f"<B??qqqdIIqqB?{MARKS_BYTES}s")
 
 
 class Agenda:
@@ -140,6 +141,10 @@ class Agenda:
         """This member's factor in a mean over all members."""
         scale = self.share * len(self.headers)
         return 1.0 if abs(scale - 1) < 1e-12 else scale
+
+    @property
+    def tries_nccl(self) -> bool:
+        return all(header.offers_nccl for header in self.headers)
 
     def flags(self) -> NDArray[np.uint8]:
         """Returns [size, flags], with zeros for the members that sit out."""

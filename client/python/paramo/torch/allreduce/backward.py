@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import threading
 from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 
+import torch
 from torch import Tensor
 from torch.autograd import Variable
 
@@ -41,6 +43,8 @@ class BackwardHooks:
         self._tasks: list[Future[None]] = []
         self._submitted = 0  # buckets
         self._agenda: Agenda | None = None  # the thread's, while it has tasks
+        self._changed_thread: threading.Thread | None = None
+        self._stay_on_this_thread()
         self._hooks = []
         for index, parameter in enumerate(parameters):
             if parameter.is_floating_point():
@@ -61,6 +65,7 @@ class BackwardHooks:
     def after_step(self) -> None:
         self.weight, self.is_first, self.is_reduced = 1.0, True, False
         self._member.seat.after_step()
+        self._stay_on_this_thread()  # another run may have closed
 
     def reduce(self, agenda: Agenda | None = None) -> None:
         outcome = self._member.perform(self._request(), agenda)
@@ -81,6 +86,18 @@ class BackwardHooks:
         for hook in self._hooks:
             hook.remove()
         self._thread.shutdown()
+        if self._changed_thread is threading.current_thread():
+            torch.autograd.set_multithreading_enabled(True)
+
+    def _stay_on_this_thread(self) -> None:
+        """Keeps autograd from running a GPU's pass on a thread of its own.
+
+        The pass ends by waiting for the peers. That thread cannot handle Ctrl-C
+        or SIGTERM meanwhile, and a peer in this process may need it too.
+        """
+        if torch._C._is_multithreading_enabled():  # a setting of each thread
+            torch.autograd.set_multithreading_enabled(False)
+            self._changed_thread = threading.current_thread()
 
     def _request(self) -> Request:
         return Request(Kind.GRADIENTS, self.is_first, self.weight)
@@ -119,7 +136,7 @@ class BackwardHooks:
             and agenda.kind == Kind.GRADIENTS
             and self._member.layout(agenda) == self._buckets.layout
         ):
-            self._buckets.reduce(agenda.scale, count)
+            self._buckets.reduce(agenda, count)
 
     def _end_pass(self) -> None:
         agenda = self._collect()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import numpy as np
 import torch
@@ -11,11 +13,14 @@ from torch import Tensor
 
 from paramo.compression import CompressedAllReduce
 from paramo.group import Group
-from paramo.nccl import Nccl
+from paramo.nccl_link import NcclLink
+from paramo.torch.allreduce.agenda import Agenda
 from paramo.torch.messages import invalid
+from paramo.torch.step import transfer
 
 # What a member has for a parameter; the highest value decides.
 _NO_GRADIENT, _SPARSE, _DENSE = range(3)
+_NCCL_DEVICE_TYPE = "cuda"
 
 
 class _Bucket:
@@ -25,24 +30,59 @@ class _Bucket:
     """
 
     def __init__(self, parameters: dict[int, Tensor]) -> None:
-        first = next(iter(parameters.values()))
-        sizes = [p.numel() for p in parameters.values()]
-        self.flat = torch.empty(
-            sum(sizes), dtype=_sum_type(first), device=first.device
-        )
-        parts = self.flat.split(sizes)
-        self.arrays = [
-            part.view(p.shape)
-            for part, p in zip(parts, parameters.values(), strict=True)
-        ]
+        self._parameters = parameters
+        self._first = next(iter(parameters.values()))
+        self.shapes = [p.shape for p in parameters.values()]
+        self.missing = set(parameters)
+        self.compressor: CompressedAllReduce | None = None
+        self._streams: set[Any] = set()  # on which gradients were copied
+        self._events: list[Any] = []  # mark the end of those copies
+        self._allocate(_sum_type(self._first))
+
+    def fill(self, index: int) -> None:
+        is_empty = len(self.missing) == len(self.views)
+        if is_empty and self.flat.device != self._first.device:  # `model.to`
+            self._allocate(self.flat.dtype)
+        parameter, view = self._parameters[index], self.views[index]
+        grad = parameter.grad
+        if grad is None:
+            view.zero_()
+        elif grad.is_sparse:
+            view.copy_(grad.detach().to_dense())
+        elif grad.data_ptr() == view.data_ptr():  # accumulated in place
+            parameter.grad = view.clone()
+        else:
+            view.copy_(grad.detach())
+        self.missing.remove(index)
+        if (stream := transfer.current_stream(view.device)) is not None:
+            self._streams.add(stream)
+        if not self.missing:
+            self._events = [x.record_event() for x in self._streams]
+            self._streams.clear()
+
+    @contextlib.contextmanager
+    def own_stream(self) -> Iterator[Any]:
+        """Works after the copies, beside the rest of the backward pass."""
+        with transfer.side_stream(self.flat.device, "reduce") as stream:
+            for event in self._events:
+                stream.wait_event(event)
+            yield stream
+
+    def split(self, flat: Tensor) -> list[Tensor]:
+        parts = flat.split_with_sizes([x.numel() for x in self.shapes])
+        return [x.view(y) for x, y in zip(parts, self.shapes, strict=True)]
+
+    def _allocate(self, dtype: torch.dtype) -> None:
+        size = sum(shape.numel() for shape in self.shapes)
+        self.flat = torch.empty(size, dtype=dtype, device=self._first.device)
         self.views = {
             index: part.as_strided(
                 p.shape, torch.empty_like(p, device="meta").stride()
             )
-            for part, (index, p) in zip(parts, parameters.items(), strict=True)
+            for part, (index, p) in zip(
+                self.split(self.flat), self._parameters.items(), strict=True
+            )
         }
-        self.missing = set(parameters)
-        self.compressor: CompressedAllReduce | None = None
 
 
 class Buckets:
@@ -68,9 +108,11 @@ class Buckets:
         timeout: float,
     ) -> None:
         self._group, self._parameters = group, parameters
-        self._bucket_bytes, self._timeout = bucket_bytes, timeout
+        self._bucket_bytes = bucket_bytes
+        # Peers must cut the same buckets, whenever each moves its model.
+        self._devices = [p.device for p in parameters]
         self._compress = None if compress == "none" else compress
-        self._nccl: tuple[int, Nccl] | None = None  # with its generation
+        self._link = NcclLink(group, timeout)
         self._buckets: list[_Bucket] = []
         self._bucket_of: dict[int, _Bucket] = {}
         self.layout = b""
@@ -88,6 +130,14 @@ class Buckets:
         """Returns the layout that this worker needs."""
         return bytes([p.requires_grad for p in self._parameters])
 
+    def offers_nccl(self) -> bool:
+        """Whether all parameters are on one GPU, on which NCCL may work."""
+        devices = {p.device for p in self._parameters}
+        return len(devices) == 1 and all(
+            x.type == _NCCL_DEVICE_TYPE and self._link.is_usable(x.index)
+            for x in devices
+        )
+
     def arrange(self, layout: bytes) -> None:
         """Builds the buckets from the last layer to the first."""
         if layout == self.layout:
@@ -95,26 +145,23 @@ class Buckets:
         runs: list[dict[int, Tensor]] = []
         size, kind = 0, None
         for index in reversed(np.flatnonzero(list(layout)).tolist()):
-            p = self._parameters[index]
-            if size >= self._bucket_bytes or kind != (_sum_type(p), p.device):
+            p, device = self._parameters[index], self._devices[index]
+            if size >= self._bucket_bytes or kind != (_sum_type(p), device):
                 runs.append({})
-                size, kind = 0, (_sum_type(p), p.device)
+                size, kind = 0, (_sum_type(p), device)
             runs[-1][index] = p
             size += p.numel() * _sum_type(p).itemsize
         self._buckets = [_Bucket(run) for run in runs]
         self._bucket_of = {i: x for x in self._buckets for i in x.views}
         self.layout, self.ready, self._reduced = layout, 0, 0
         for bucket in self._buckets if self._compress else ():
-            if bucket.flat.dtype != torch.float32 or not bucket.flat.is_cpu:
+            if bucket.flat.dtype != torch.float32:
                 raise invalid(
-                    f"compress= does not support {bucket.flat.dtype} on "
-                    f"{bucket.flat.device}",
-                    "omit it; it is for CPU models of up to 32 bits",
+                    f"compress= does not support {bucket.flat.dtype}",
+                    "omit it; it is for models of up to 32 bits",
                 )
             bucket.compressor = CompressedAllReduce(
-                self._group,
-                str(self._compress),
-                [array.shape for array in bucket.arrays],
+                self._group, str(self._compress), bucket.shapes
             )
 
     def fill(self, index: int) -> bool:
@@ -123,37 +170,18 @@ class Buckets:
             return True
         if index not in bucket.missing:
             return False
-        parameter, view = self._parameters[index], bucket.views[index]
-        grad = parameter.grad
-        if grad is None:
-            view.zero_()
-        elif grad.is_sparse:
-            view.copy_(grad.detach().to_dense())
-        elif grad.data_ptr() == view.data_ptr():  # accumulated in place
-            parameter.grad = view.clone()
-        else:
-            view.copy_(grad.detach())
-        bucket.missing.remove(index)
+        bucket.fill(index)
         while self.ready < len(self) and not self._buckets[self.ready].missing:
             self.ready += 1
         return True
 
-    def reduce(self, scale: float, count: int | None = None) -> None:
-        """Averages `scale` times the first `count` buckets, or all of them."""
+    def reduce(self, agenda: Agenda, count: int | None = None) -> None:
+        """Averages the first `count` buckets, or all of them."""
         for bucket in self._buckets[self._reduced : count]:
             for index in list(bucket.missing):
                 self.fill(index)
-            if bucket.flat.is_cuda and scale != 1:
-                # The copies may be on another stream than this thread's.
-                torch.cuda.synchronize(bucket.flat.device)
-            if scale == 0:
-                bucket.flat.zero_()  # the mean loss of no examples is NaN
-            elif scale != 1:
-                bucket.flat.mul_(scale)
-            if bucket.compressor is not None:
-                bucket.compressor.average(bucket.arrays, self.deliveries)
-            elif self._group.size > 1:
-                self._collective(bucket.flat).all_reduce(bucket.flat, "mean")
+            if self._group.size > 1 or bucket.compressor or agenda.scale != 1:
+                self._average(bucket, agenda)
             self._reduced += 1
 
     def held(self) -> bytes:
@@ -175,7 +203,7 @@ class Buckets:
         kinds = [] if held is None else held.tolist()
         for index, bucket in self._bucket_of.items() if kinds else ():
             parameter, kind = self._parameters[index], kinds[index]
-            mean = bucket.views[index].to(parameter.dtype)
+            mean = bucket.views[index].to(parameter.device, parameter.dtype)
             if kind == _SPARSE:
                 mean = mean.to_sparse(1)
             # A separate tensor, since the program may replace its `data`.
@@ -222,14 +250,27 @@ class Buckets:
                     key = ",".join(map(str, bucket.views))
                     yield key, compressor, state, len(bucket.flat)
 
-    def _collective(self, flat: Tensor) -> Group | Nccl:
-        group = self._group
-        if flat.is_cpu:
-            return group
-        if self._nccl is None or self._nccl[0] != group.generation:
-            nccl = Nccl(group, flat.device.index, timeout=self._timeout)
-            self._nccl = group.generation, nccl
-        return self._nccl[1]
+    def _average(self, bucket: _Bucket, agenda: Agenda) -> None:
+        """Blocks until the result is on the device, for any stream to read."""
+        flat, nccl = bucket.flat, None
+        if agenda.tries_nccl and self._group.size > 1 and not self._compress:
+            nccl = self._link.connect(flat.device.index)
+        with bucket.own_stream() as stream:
+            if agenda.scale == 0:
+                flat.zero_()  # the mean loss of no examples is NaN
+            elif agenda.scale != 1:
+                flat.mul_(agenda.scale)
+            if nccl is not None:
+                stream.synchronize()
+                nccl.all_reduce(flat, "mean")
+                return
+            host = transfer.download(flat)
+            if bucket.compressor is not None:
+                bucket.compressor.average(bucket.split(host), self.deliveries)
+            else:
+                self._group.all_reduce(host, "mean")
+            if not flat.is_cpu:
+                flat.copy_(host)
 
 
 def _sum_type(parameter: Tensor) -> torch.dtype:

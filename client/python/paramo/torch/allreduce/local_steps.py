@@ -66,6 +66,10 @@ class LocalSteps:
         if not self._taken:
             return
         pairs = list(zip(self.anchors, self._parameters, strict=True))
+        if any(anchor.device != p.device for anchor, p in pairs):  # `model.to`
+            for anchor, parameter in pairs:
+                anchor.data = anchor.to(parameter.device)
+            self._outer.load_state_dict(self._outer.state_dict())
         for anchor, parameter in pairs:
             anchor.requires_grad_(parameter.requires_grad)
             anchor.grad = anchor - parameter if anchor.requires_grad else None

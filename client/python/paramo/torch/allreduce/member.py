@@ -214,6 +214,7 @@ class Member:
             size,
             self.identity,
             preemption.level(),
+            self.buckets.offers_nccl(),
             marks,
             flags,
         )
@@ -281,7 +282,7 @@ class Member:
         self._run.advance(agenda.clock)
         if kind == Kind.GRADIENTS:
             self.buckets.arrange(self.layout(agenda))
-            self.buckets.reduce(agenda.scale)
+            self.buckets.reduce(agenda)
             if changed := len(self._buffers):
                 shares = agenda.flags()[:, -changed:].T * agenda.shares
                 self._buffers.exchange(self.group, shares)

@@ -67,7 +67,7 @@ class ReplicatedOptimizer(Optimizer):
         checkpoint_steps: saves the state in the cluster at this interval, and
             on leaving. An unfinished run resumes from there after all workers
             have stopped.
-        compress: "f16", "bf16" or "powersgd:RANK", for models on the CPU.
+        compress: "f16", "bf16" or "powersgd:RANK".
         local_steps: the workers exchange only their displacement after this
             many steps, which `outer` applies as a gradient (DiLoCo).
         outer: makes an optimizer from a list of tensors. The default is SGD
@@ -278,7 +278,7 @@ class ReplicatedOptimizer(Optimizer):
         """
         self._check_open()
         self._backward.cancel()
-        own = torch.as_tensor(value, dtype=torch.float64).detach().cpu()
+        own = torch.as_tensor(value, dtype=torch.float64, device="cpu").detach()
         own = torch.from_numpy(self._member.mean(own.numpy(), float(examples)))
         if not isinstance(value, Tensor):
             return own.tolist()
@@ -518,6 +518,7 @@ class ReplicatedOptimizer(Optimizer):
         return True
 
     def _update(self, closure: Callable[[], Any] | None = None) -> Any:
+        self._replica.follow_moves()
         self._is_stepping = True
         self._run.iteration.begin_update()
         try:

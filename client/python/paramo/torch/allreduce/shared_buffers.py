@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable
 
 import numpy as np
@@ -14,6 +15,7 @@ from paramo.model_state import assign
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.messages import invalid
 from paramo.torch.model.statistics import overflowed
+from paramo.torch.step import transfer
 
 
 class SharedBuffers:
@@ -37,7 +39,7 @@ class SharedBuffers:
 
     def changed(self) -> bytes:
         """Returns one byte per buffer; 1 if this member has to share it."""
-        flags = []
+        differs = {}
         self._overflowed = overflowed(self._model, self._agreed)
         for entry in self._entries:
             name, tensor = entry.name, self._model[entry.name]
@@ -46,13 +48,13 @@ class SharedBuffers:
                     f"buffer {name!r} no longer has shape {list(entry.shape)}",
                     f'pass kinds={{"{name}": "local"}} to leave it unshared',
                 )
-            flags.append(
-                name not in self._overflowed
-                and (
-                    name in self._varies or not tensor.equal(self._agreed[name])
-                )
-            )
-        return bytes(flags)
+            agreed = self._agreed[name] = self._agreed[name].to(tensor.device)
+            if name not in self._varies:
+                differs[name] = (tensor != agreed).any()
+        flags = transfer.download_all(list(differs.values()))
+        changed = self._varies.union(itertools.compress(differs, flags))
+        changed -= self._overflowed
+        return bytes(entry.name in changed for entry in self._entries)
 
     def exchange(self, group: Group, shares: NDArray[np.float64]) -> None:
         """Computes the new values, and leaves the model alone.
@@ -94,7 +96,12 @@ class SharedBuffers:
 
     def deliver(self) -> None:
         """Writes the results of `exchange` to the model."""
-        for name, values in self._results.items():
+        targets = [self._agreed[name] for name in self._results]
+        results = transfer.upload_like(
+            [x.to(self._agreed[k].dtype) for k, x in self._results.items()],
+            targets,
+        )
+        for name, values in zip(self._results, results, strict=True):
             agreed = self._agreed[name]
             if name not in self._earlier:
                 self._earlier[name] = agreed.clone()
@@ -105,4 +112,5 @@ class SharedBuffers:
             assign(self._model[name].data, self._agreed[name])
 
     def _flat(self, names: Iterable[str]) -> list[Tensor]:
-        return [self._model[x].detach().cpu().flatten().clone() for x in names]
+        hosts = transfer.download_all([self._model[x].detach() for x in names])
+        return [host.flatten().clone() for host in hosts]
