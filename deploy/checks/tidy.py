@@ -2,6 +2,7 @@
 
 import functools
 import hashlib
+import importlib.util
 import itertools
 import json
 import os
@@ -69,7 +70,7 @@ class Tidy:
         nearest = file if file in self._flags else max(
             self._flags,
             key=lambda name: (os.path.commonprefix([file, name]), -len(name)))
-        return self._flags[nearest]
+        return self._flags[nearest] + torch_flags(file)
 
     def _inputs(self, unit: Unit) -> list[str]:
         """Returns the files and all they include; nothing if that fails."""
@@ -116,6 +117,14 @@ class Tidy:
         partial.write_text(output)
         partial.replace(entry)
         return True, output
+
+
+def torch_flags(file: str) -> list[str]:
+    """The Python tests compile their C++ files against PyTorch's headers."""
+    spec = importlib.util.find_spec("torch")
+    if not (file.startswith("tests/python/") and spec and spec.origin):
+        return []
+    return [f"-isystem{Path(spec.origin).with_name('include')}", "-fexceptions"]
 
 
 def read_units(build: Path) -> dict[Unit, list[str]]:

@@ -303,6 +303,17 @@ TORCH_LIBRARY_IMPL(aten, PrivateUse1, library) {
   library.impl("_copy_from", &CopyFrom);
   library.impl("record_stream", &RecordStream);
   library.impl("_has_compatible_shallow_copy_type", &SharesTensorType);
+  // PyTorch would run these through their `out` variants, and some then warn.
+  auto& dispatcher = c10::Dispatcher::singleton();
+  for (const c10::OperatorName& name : dispatcher.getAllOpNames()) {
+    const auto op = dispatcher.findOp(name);
+    if (op->hasKernelForDispatchKey(c10::DispatchKey::CPU) &&
+        op->hasKernelForDispatchKey(
+            c10::DispatchKey::CompositeExplicitAutogradNonFunctional)) {
+      library.impl(toString(name).c_str(),
+                   torch::CppFunction::makeFromBoxedFunction<&RunOnCpu>());
+    }
+  }
 }
 
 }  // namespace

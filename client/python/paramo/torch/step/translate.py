@@ -119,7 +119,7 @@ def to_torch(rule: str, state: Mapping[str, Any],
     moments = {name: torch.from_numpy(state[slot]).reshape(shape)
                for slot, name in _SLOTS.get(rule, {}).items()}
     if moments and "momentum_buffer" not in moments:
-        moments["step"] = torch.tensor(float(state["step"].max()))
+        moments["step"] = torch.tensor(float(state["step"].max()), device="cpu")
     return moments
 
 
@@ -129,7 +129,7 @@ def from_torch(rule: str, state: Mapping[str, Any],
     if rule == "rowwise_adagrad":
         shape = torch.Size([shape[0], 1])
     slots: dict[str, Any] = {
-        slot: array(torch.zeros(shape) if state.get(name) is None
+        slot: array(torch.zeros(shape, device="cpu") if state.get(name) is None
                     else state[name].to_dense().reshape(shape).cpu())
         for slot, name in _SLOTS.get(rule, {}).items()}
     if rule in ("adam", "adamw"):

@@ -24,7 +24,7 @@ def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
     """Returns all of PyTorch's indices, if they cover `keys` and are few."""
     if (rows.count and rows.count * rows.dim * 4 <= _INLINE_BYTES_MAX
             and ((keys >= 0) & (keys < rows.count)).all()):
-        return torch.arange(rows.count)
+        return torch.arange(rows.count, device="cpu")
     return None
 
 
@@ -66,7 +66,8 @@ def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
             tables.append(rows.step_count.open().name)
         rows.cluster.snapshot(name, snapshots, tables=tables)
         reference = json.dumps([name, str(snapshots), rows.name]).encode()
-        return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8)}
+        return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8,
+                                         device="cpu")}
     stored = rows.stored(_INLINE_BYTES_MAX)
     if stored is None:
         return {}
@@ -74,7 +75,7 @@ def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
     if (ids := _dense_keys(rows, keys)) is not None:
         return {"weight": rows.pull(ids)}
     return {"keys": keys, "values": values,
-            "seed": torch.tensor(rows.seed % 2**63)}
+            "seed": torch.tensor(rows.seed % 2**63, device="cpu")}
 
 
 def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
@@ -105,7 +106,7 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
         rows.note_restore()
         return
     values = entries.get("weight", entries.get("values", torch.empty(0)))
-    keys = entries.get("keys", torch.arange(len(values)))
+    keys = entries.get("keys", torch.arange(len(values), device="cpu"))
     if values.shape != (len(keys), rows.dim):
         raise invalid(f"the rows for {rows.name} have shape {values.shape}",
                       f"load rows of shape [{len(keys)}, {rows.dim}]")
@@ -139,7 +140,7 @@ def _stored_moments(rows: Rows) -> dict[str, Tensor]:
         if size > _INLINE_BYTES_MAX:
             warn(f"the optimizer's state_dict omits {rows.name}, which exceeds "
                  "1 GiB; a module with snapshots=URL saves its moments")
-            return {"omitted": torch.tensor(True)}
+            return {"omitted": torch.tensor(True, device="cpu")}
     state = {name: torch.from_numpy(np.concatenate([b[name] for b in batches]))
              for name in ("keys", "step", *table.slots) if batches}
     # Adam counts steps per row, which PyTorch's format cannot hold.
@@ -180,7 +181,7 @@ def load_moments(rows: Rows, state: dict[str, Any]) -> None:
                  for name in ("step", *table.slots)}
     elif state:
         shape = next(v.shape for name, v in state.items() if name != "step")
-        ids = torch.arange(shape[0])
+        ids = torch.arange(shape[0], device="cpu")
         slots = translate.from_torch(table.rule, state, shape)
     else:
         return

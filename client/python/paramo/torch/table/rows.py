@@ -227,7 +227,7 @@ class Rows:
     def stage_first(self, weight: Tensor) -> None:
         """Starts the rows from key 0 on with `weight`, [n, dim]."""
         weight = weight[:self.count].float()
-        self.write(torch.arange(len(weight)), weight)
+        self.write(torch.arange(len(weight), device="cpu"), weight)
 
     def read_from(self, table: Table) -> None:
         self.table, self.staged, self.state = table, None, State.READ_ONLY
@@ -397,8 +397,8 @@ class Rows:
         table = self.source()
         if self.staged is not None:
             return self.staged
-        keys = [torch.empty(0, dtype=torch.int64)]
-        values = [torch.empty(0, self.dim, dtype=torch.float32)]
+        keys = [torch.empty(0, dtype=torch.int64, device="cpu")]
+        values = [torch.empty(0, self.dim, dtype=torch.float32, device="cpu")]
         for batch in table.scan():
             bytes_max -= batch.values.nbytes
             if bytes_max < 0:

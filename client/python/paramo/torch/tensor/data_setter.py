@@ -24,6 +24,10 @@ def _check(target: Tensor, value: Tensor) -> Any:
             "a table's weight or gradient has no memory that `data` can share",
             "use tensor.data.copy_(value)",
         )
+    if isinstance(value, Virtual) and value.device != target.device:
+        # A backend outside PyTorch has its own kernel for the check.
+        plain = (torch.empty(0, device=x.device) for x in (target, value))
+        return _CHECK(*plain)
     wait_for((target, value))
     return _CHECK.decompose(target, value)
 
