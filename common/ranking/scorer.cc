@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <array>
 #include <cmath>
+#include <numeric>
 
 #include "common/base/simd.h"
 
@@ -12,6 +13,7 @@ namespace paramo {
 namespace {
 
 using Floats = hn::CappedTag<float, 8>;
+using Four = hn::FixedTag<float, 4>;
 constexpr size_t kLanes = hn::MaxLanes(Floats());
 
 // Eight independent sums hide the latency of a fused multiply-add.
@@ -39,7 +41,7 @@ void Normalise(float* matrix, size_t dim) {
 
 // Transposes 4 x 4 floats from rows of `dim` into rows of kTileRows.
 void TransposeBlock(const float* from, size_t dim, float* to) {
-  const hn::FixedTag<float, 4> d;
+  const Four d;
   const auto row = [&](size_t i) { return hn::LoadU(d, from + i * dim); };
   const auto even_low = hn::InterleaveLower(d, row(0), row(2));
   const auto even_high = hn::InterleaveUpper(d, row(0), row(2));
@@ -91,6 +93,21 @@ float ScoreTile(const float* query, const float* tile, size_t dim,
   return hn::GetLane(hn::MaxOfLanes(d, highest));
 }
 
+// Lane i of the result is the sum of the lanes of vectors[i].
+template <class D>
+HWY_INLINE hn::Vec<Four> SumEach(D d, const hn::Vec<D> (&vectors)[4]) {
+  const auto fold = [d](auto a, auto b) {
+    return hn::InterleaveLower(d, a, b) + hn::InterleaveUpper(d, a, b);
+  };
+  const auto sums =
+      fold(fold(vectors[0], vectors[2]), fold(vectors[1], vectors[3]));
+  if constexpr (hn::MaxLanes(D()) == 4) {
+    return sums;
+  } else {
+    return hn::LowerHalf(Four(), sums) + hn::UpperHalf(Four(), sums);
+  }
+}
+
 }  // namespace
 
 void NormaliseRow(absl::Span<float> row) {
@@ -103,7 +120,12 @@ Scorer::Scorer(absl::Span<const float> queries, uint32_t dim,
       similarity_(similarity),
       queries_(queries.begin(), queries.end()),
       tile_(dim_ * kTileRows) {
-  if (similarity_ != Similarity::kCosine) return;
+  if (similarity_ != Similarity::kCosine) {
+    const auto first = queries.subspan(0, dim_);
+    first_length_ = std::sqrt(
+        std::inner_product(first.begin(), first.end(), first.begin(), 0.0F));
+    return;
+  }
   for (size_t first = 0; first < queries_.size(); first += dim_) {
     NormaliseRow({&queries_[first], dim_});
   }
@@ -120,6 +142,10 @@ void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
   std::array<float, kTileRows> scores = {};
   for (size_t first = 0; first < keys.size(); first += kTileRows) {
     const size_t rows = std::min(kTileRows, keys.size() - first);
+    if (best.size() == 1 && rows == kTileRows &&
+        !TileMayReach(&values[first * dim_], best[0].floor())) {
+      continue;
+    }
     Transpose(&values[first * dim_], rows, dim_, tile_.data());
     if (similarity_ == Similarity::kCosine) {
       Normalise<kTileRows>(tile_.data(), dim_);
@@ -135,6 +161,56 @@ void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
       }
     }
   }
+}
+
+// The products are summed in another order than in Score. Each order errs by at
+// most dim x 2^-24 x |query| x |row|, and the margin is twice the sum of both.
+bool Scorer::MayReach(const std::array<const float*, 4>& rows,
+                      float floor) const {
+  const Floats d;
+  const auto zero = hn::Zero(d);
+  hn::Vec<Floats> products[] = {zero, zero, zero, zero};
+  hn::Vec<Floats> squares[] = {zero, zero, zero, zero};
+  size_t i = 0;
+  for (; i + kLanes <= dim_; i += kLanes) {
+    const auto query = hn::LoadU(d, &queries_[i]);
+#pragma GCC unroll 4
+    for (size_t j = 0; j < 4; ++j) {
+      const auto values = hn::LoadU(d, rows[j] + i);
+      products[j] = hn::MulAdd(values, query, products[j]);
+      squares[j] = hn::MulAdd(values, values, squares[j]);
+    }
+  }
+  const Four four;
+  auto product = SumEach(d, products);
+  auto square = SumEach(d, squares);
+  for (; i < dim_; ++i) {
+    const float column[] = {rows[0][i], rows[1][i], rows[2][i], rows[3][i]};
+    const auto values = hn::LoadU(four, column);
+    product = hn::MulAdd(values, hn::Set(four, queries_[i]), product);
+    square = hn::MulAdd(values, values, square);
+  }
+  const auto length = hn::Sqrt(square);
+  const auto query_length = hn::Set(four, first_length_);
+  // The bound does not hold after an underflow or an overflow.
+  const auto is_bounded =
+      hn::And(hn::Min(length, query_length) > hn::Set(four, 1e-15F),
+              hn::Max(length, query_length) < hn::Set(four, 1e15F));
+  const float margin = static_cast<float>(dim_ + 8) * 0x1p-22F * first_length_;
+  const auto highest = hn::MulAdd(hn::Set(four, margin), length, product);
+  auto needed = hn::Set(four, floor);
+  if (similarity_ == Similarity::kCosine) needed = needed * length;
+  return !hn::AllTrue(four, hn::And(is_bounded, highest < needed));
+}
+
+bool Scorer::TileMayReach(const float* values, float floor) const {
+  for (size_t row = 0; row < kTileRows; row += 4, values += 4 * dim_) {
+    if (MayReach({values, values + dim_, values + 2 * dim_, values + 3 * dim_},
+                 floor)) {
+      return true;
+    }
+  }
+  return false;
 }
 
 }  // namespace paramo

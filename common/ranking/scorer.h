@@ -1,6 +1,7 @@
 // Scores batches of rows against a fixed set of queries.
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <vector>
@@ -38,10 +39,17 @@ class Scorer {
   void Score(absl::Span<const Key> keys, absl::Span<const float> values,
              absl::Span<BestRows> best, absl::FunctionRef<bool(Key)> accept);
 
+  // Returns false only if all four rows [dim] score below `floor` for the first
+  // query. It reads them in place, which is faster than scoring them.
+  bool MayReach(const std::array<const float*, 4>& rows, float floor) const;
+
  private:
+  bool TileMayReach(const float* values, float floor) const;
+
   const size_t dim_;
   const Similarity similarity_;
   std::vector<float> queries_;
+  float first_length_ = 1;   // of the first of queries_
   std::vector<float> tile_;  // [dim, rows of a tile]
 };
 

@@ -125,6 +125,15 @@ ValueScan::Position PositionOf(const v1::TopKCursor& cursor, uint64_t source) {
           .next_key = cursor.next_key()};
 }
 
+// For one query, testing a row costs less than copying it.
+ValueScan::Screen ScreenFor(const Scorer& scorer,
+                            const std::vector<BestRows>& best) {
+  if (best.size() != 1) return nullptr;
+  return [&scorer, rows = best.data()](const auto& values) {
+    return scorer.MayReach(values, rows->floor());
+  };
+}
+
 void FillCursor(const ValueScan::Position& position, uint64_t source,
                 v1::TopKCursor& cursor) {
   cursor.set_source(source);
@@ -181,7 +190,8 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
     FillRows(best, reply);
     return absl::OkStatus();
   }
-  ValueScan scan(kBatchBytes, PositionOf(request.cursor(), source));
+  ValueScan scan(kBatchBytes, PositionOf(request.cursor(), source),
+                 ScreenFor(scorer, best));
   ValueScan::Batch batch;
   const auto take = [&](const TableShard& table) {
     return SourceOf(shard, nonce_) == source ? scan.Take(table, batch)

@@ -7,9 +7,6 @@
 namespace paramo {
 namespace {
 
-// A scan requests a record this many slots before it reads it.
-constexpr uint32_t kScanPrefetchSlots = 24;
-
 // Rows may be evicted and fetched back between two batches, but only from a
 // table that is close to its budget.
 bool MayEvict(const TableShard& table) {
@@ -26,6 +23,58 @@ void Append(const TableShard& table, absl::string_view record,
       .decode(reinterpret_cast<const uint8_t*>(record.data()) +
                   RowLayout::value_offset(),
               dim, &batch.values[batch.values.size() - dim]);
+}
+
+// Slots are contiguous within a slab, and a prefetch past its end is harmless.
+const std::byte* ValuesWithPrefetch(const RowPool& rows, uint32_t row) {
+  constexpr size_t kSlotsAhead = 24;
+  const std::byte* values = rows.Row(row) + RowLayout::value_offset();
+  const std::byte* ahead = values + kSlotsAhead * rows.stride();
+  for (size_t at = 0; at < 192; at += 64) __builtin_prefetch(ahead + at);
+  return values;
+}
+
+void CopySlots(const TableShard& table, uint64_t first, uint64_t end,
+               ValueScan::Batch& batch) {
+  const RowPool& rows = table.pool(TableShard::Part::kRows);
+  const size_t dim = table.config().dim;
+  const Codec& codec = CodecOf(table.config().storage);
+  // Consecutive batches have about the same size, so this rarely writes.
+  batch.keys.resize(end - first);
+  batch.values.resize((end - first) * dim);
+  size_t count = 0;
+  const auto copy = [&](uint32_t row) {
+    batch.keys[count] = rows.Header(row).key;
+    codec.decode(
+        reinterpret_cast<const uint8_t*>(ValuesWithPrefetch(rows, row)), dim,
+        &batch.values[count++ * dim]);
+  };
+  rows.ForEach(copy, first, end);
+  batch.keys.resize(count);
+  batch.values.resize(count * dim);
+}
+
+void CopyScreened(const TableShard& table, uint64_t first, uint64_t end,
+                  const ValueScan::Screen& screen, ValueScan::Batch& batch) {
+  const RowPool& rows = table.pool(TableShard::Part::kRows);
+  batch.keys.clear();
+  batch.values.clear();
+  const auto copy = [&](uint32_t row) {
+    Append(table, rows.Record(row), batch);
+  };
+  std::array<const float*, 4> group = {};
+  size_t count = 0;
+  uint64_t group_first = first;
+  const auto add = [&](uint32_t row) {
+    group[count++] =
+        reinterpret_cast<const float*>(ValuesWithPrefetch(rows, row));
+    if (count < group.size()) return;
+    if (screen(group)) rows.ForEach(copy, group_first, row + 1);
+    count = 0;
+    group_first = row + 1;
+  };
+  rows.ForEach(add, first, end);
+  rows.ForEach(copy, group_first, end);
 }
 
 }  // namespace
@@ -66,26 +115,11 @@ void ValueScan::TakeResident(const TableShard& table, Batch& batch) {
   const uint64_t end = std::min(position_.slots_left, rows.slots());
   const uint64_t slots = std::max<size_t>(batch_bytes_ / rows.stride(), 1);
   position_.slots_left = end - std::min(end, slots);
-  const size_t dim = table.config().dim;
-  const Codec& codec = CodecOf(table.config().storage);
-  // Consecutive batches have about the same size, so this rarely writes.
-  batch.keys.resize(end - position_.slots_left);
-  batch.values.resize(batch.keys.size() * dim);
-  size_t count = 0;
-  const auto copy = [&](uint32_t row) {
-    if (row + kScanPrefetchSlots < end) {
-      const std::byte* ahead = rows.Row(row + kScanPrefetchSlots);
-      const size_t bytes = std::min<size_t>(rows.stride(), 192);
-      for (size_t at = 0; at < bytes; at += 64) __builtin_prefetch(ahead + at);
-    }
-    batch.keys[count] = rows.Header(row).key;
-    codec.decode(reinterpret_cast<const uint8_t*>(rows.Row(row)) +
-                     RowLayout::value_offset(),
-                 dim, &batch.values[count++ * dim]);
-  };
-  rows.ForEach(copy, position_.slots_left, end);
-  batch.keys.resize(count);
-  batch.values.resize(count * dim);
+  if (screen_ != nullptr && table.config().storage == Storage::kF32) {
+    CopyScreened(table, position_.slots_left, end, screen_, batch);
+  } else {
+    CopySlots(table, position_.slots_left, end, batch);
+  }
 }
 
 absl::Status ValueScan::TakeStored(const TableShard& table, Batch& batch) {

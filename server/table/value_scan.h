@@ -3,9 +3,12 @@
 // resumed from a position, but it may yield a row twice.
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <optional>
+#include <utility>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -39,8 +42,13 @@ class ValueScan {
     std::vector<float> values;  // [n, dim]
   };
 
-  ValueScan(size_t batch_bytes, const Position& from)
-      : batch_bytes_(batch_bytes), position_(from) {}
+  // Returns false if the scan may leave out these rows [dim]. On the strand.
+  using Screen = std::function<bool(const std::array<const float*, 4>& rows)>;
+
+  ValueScan(size_t batch_bytes, const Position& from, Screen screen = nullptr)
+      : batch_bytes_(batch_bytes),
+        screen_(std::move(screen)),
+        position_(from) {}
 
   // Errors: as TableScan::Prepare
   absl::Status Prepare();
@@ -62,6 +70,7 @@ class ValueScan {
   absl::Status TakeStored(const TableShard& table, Batch& batch);
 
   const size_t batch_bytes_;
+  const Screen screen_;
   Position position_;
   bool done_ = false;
   std::optional<TableScan> stored_;

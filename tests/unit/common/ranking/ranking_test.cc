@@ -79,6 +79,31 @@ TEST(Scorer, EqualsAChainOfFusedMultiplyAdds) {
   }
 }
 
+TEST(Scorer, ARowMayReachItsOwnScoreAtAnyMagnitude) {
+  BitGen random(3);
+  for (int i = 0; i < 20000; ++i) {
+    const auto similarity = i % 2 ? Similarity::kDot : Similarity::kCosine;
+    std::vector<float> query(1 + random.Below(70));
+    std::vector<float> row(query.size());
+    for (auto* numbers : {&query, &row}) {
+      const int exponent = static_cast<int>(random.Below(278)) - 150;
+      for (float& x : *numbers) {
+        x = static_cast<float>(std::ldexp(random.Uniform() - 0.5, exponent));
+      }
+    }
+    const float* x = row.data();
+    ASSERT_TRUE(
+        Scorer(query, query.size(), similarity)
+            .MayReach({x, x, x, x}, Rank(query, row, similarity)[0].score))
+        << "case " << i;
+  }
+  const float row[] = {3, 4};
+  EXPECT_FALSE(Scorer({2, 0}, 2, Similarity::kDot)
+                   .MayReach({row, row, row, row}, 6.001F));
+  EXPECT_FALSE(Scorer({2, 0}, 2, Similarity::kCosine)
+                   .MayReach({row, row, row, row}, 0.601F));
+}
+
 TEST(Scorer, AnOverflowIsAnInfinityAndNotANan) {
   EXPECT_THAT(
       Rank({3e38F, 3e38F}, {-3e38F, 3e38F, 3e38F, -3e38F}, Similarity::kDot),
