@@ -48,7 +48,7 @@ area(tools bench integration_chaos layers tests_chaos python.checks
   "[a-z0-9_.]*sanitiz")
 area(torch python.model_state python.recommender python.replica_
   python.replica$ python.torchrec python.federated_torch soak.model_life
-  soak.example_counts)
+  soak.example_counts python.devices)
 area(training e2e.Debgraph e2e.Demo e2e.Training server_agreement server_sync
   "worker_(compute|job|model|parallel|step)" python.compression_worker
   python.job python.parallel python.strategy fuzz.job fuzz.model_schema)

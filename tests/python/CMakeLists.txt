@@ -33,6 +33,11 @@ foreach(file ${files})
   get_filename_component(name ${file} NAME_WE)
   string(REPLACE _test "" name ${name})
   paramo_python_test(${name} ${file})
+  if(name MATCHES "^devices_")  # once more on a real GPU; see counting_device.py
+    add_test(NAME gpu.${name} COMMAND ${pytest} ${file})
+    set_tests_properties(gpu.${name} PROPERTIES LABELS gpu TIMEOUT ${PARAMO_TEST_TIMEOUT}
+      SKIP_RETURN_CODE 5 ENVIRONMENT "${python_environment};PARAMO_TEST_DEVICE=cuda")
+  endif()
 endforeach()
 
 # The longest test runs first, so that it does not finish alone.
