@@ -473,3 +473,27 @@ def test_a_lost_response_changes_the_registry_once(cluster, name, store, proxy,
     versions.rollback()
     assert [x.version for x in versions.history()] == [1, 2, 3, 2]
     assert len(seen) == 7
+
+
+def test_a_loop_trains_while_its_version_is_written(cluster, name, store, proxy,
+                                                    monkeypatch):
+    torch = pytest.importorskip("torch", reason="torch is not installed")
+    from paramo.torch import distribute
+    trained = threading.Event()
+
+    def hold_chunks(method, target):
+        if method == "PUT" and "/chunks/" in target:
+            assert trained.wait(TIMEOUT)
+
+    monkeypatch.setattr(proxy, "fault", hold_chunks)
+    model = torch.nn.Embedding.from_pretrained(torch.ones(3, 1), freeze=False)
+    plain = torch.optim.SGD(model.parameters(), 1)
+    with distribute(model, plain, cluster, name=name) as optimizer:
+        pending = optimizer.publish(store.url)
+        model(torch.arange(3)).sum().backward()
+        optimizer.step()
+        assert not pending.done()
+        trained.set()
+    cluster.models.resume(name, pending.result(0))
+    table = cluster.models.show(name)["entries"]["weight"]["table"]
+    assert cluster.table(table).pull([0, 1, 2]).tolist() == [[1]] * 3

@@ -8,6 +8,7 @@ import grpc
 import numpy as np
 import pytest
 from tls_support import SOURCE, TlsCluster, call, messages, methods, probe
+from version_support import make_model
 
 import paramo
 
@@ -267,6 +268,22 @@ def test_snapshot_calls_stay_inside_the_prefix(secure):
                        {"remove_jobs": ["feed.rows"]}):
             with denied("not `feed.rows`"):
                 call(ads, "Snapshots/PublishRestore", overwrite=True, **fields)
+
+
+def test_a_trainer_publishes_models_inside_its_prefix(secure):
+    store = secure.root / "backups"
+    with secure.connect(ADS) as ads, secure.connect("reader") as reader:
+        make_model(ads, "ads.v")
+        ads.models.resume("ads.v", ads.models.publish("ads.v", store))
+        for refused in (
+                lambda: reader.models.publish("ads.v"),
+                lambda: reader.models.resume("ads.v", 1),
+                lambda: ads.models.publish("ads.v", secure.root / "elsewhere"),
+                lambda: ads.models.branch("ads.v", 1, "feed.v")):
+            with pytest.raises(paramo.PermissionDenied):
+                refused()
+        assert reader.models.versions("ads.v").get("latest").number == 1
+        ads.models.delete("ads.v")
 
 
 def test_a_trainer_copies_models_inside_its_prefix(secure):

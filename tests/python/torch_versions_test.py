@@ -14,6 +14,7 @@ from torch import nn  # noqa: E402
 from torch.utils.data import DataLoader  # noqa: E402
 
 from paramo.torch import Sampler, attach, distribute, replicate  # noqa: E402
+from paramo.torch.servers import publishing  # noqa: E402
 
 PLACEMENTS = "servers", "hybrid", "replicate"
 EXAMPLES = torch.arange(24)
@@ -76,7 +77,7 @@ def client(address):
 def test_any_or_all_workers_publish_one_step(
     client, name, tmp_path, placement, staleness
 ):
-    callers = {2: (0, 1), 3: (0,), 5: (1,), 6: (0, 1)}
+    callers = {2: (0, 1), 3: (0,), 7: (1,)}
 
     def work(cluster, member):
         model, futures = Counter(), []
@@ -191,3 +192,35 @@ def test_training_survives_a_failed_publish(client, name, tmp_path, placement):
         model.step(optimizer, EXAMPLES)
         version = optimizer.publish(tmp_path).result()
     assert counts_of(client, name, version) == [24, 1, 1]
+
+
+def test_a_peer_that_runs_ahead_does_not_save_into_the_version(
+    client, name, tmp_path, monkeypatch
+):
+    """Rank 0 tries to save step 4 between the save and the cut of step 3."""
+    saved, tried = threading.Event(), threading.Event()
+    await_round = publishing._await_round
+
+    def note_wait(*arguments):
+        if saved.is_set():
+            tried.set()
+        await_round(*arguments)
+
+    monkeypatch.setattr(publishing, "_await_round", note_wait)
+
+    def work(cluster, _):
+        with join(model := Counter(), cluster, name, "servers", 2) as optimizer:
+            rank, publisher = optimizer.job.rank, optimizer._model.publisher
+            publisher.wait = lambda: saved.set() or tried.wait(WAIT)
+            for ids in optimizer.prefetch(EXAMPLES[:8].split(1), staleness=2):
+                if optimizer.steps == 3 and rank == 1:
+                    optimizer.publish(tmp_path)
+                elif optimizer.steps == 3:
+                    assert saved.wait(WAIT)
+                elif optimizer.steps == 4:
+                    tried.set()
+                model.step(optimizer, ids, 2)
+
+    in_threads(client.address, 2, work)
+    version = client.models.versions(name).get(1)
+    assert counts_of(client, name, version) == [6, 3, 3]

@@ -44,7 +44,7 @@ class ModelStore:
         self.table = table_name(f"{name}.model")
         self._records = Records(cluster, self.table)
         self._pinned: int | None = None
-        # Raises if the run's record, which it gets, must not be changed.
+        # Gets the run's record, and raises or waits if that must not change.
         self.check_run: Callable[[Mapping[str, Any]], None] | None = None
 
     def identity(self) -> int | None:

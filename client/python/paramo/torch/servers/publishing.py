@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import secrets
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
+from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition
 from paramo.records import Records
 from paramo.torch import peers
@@ -18,6 +21,7 @@ if TYPE_CHECKING:
     from paramo.torch.servers.optimizer import DistributedOptimizer
 
 _CLAIM = "publisher"
+_CLOCKS_AHEAD_MAX = 17  # the largest staleness of `prefetch`, and one step
 
 
 class StepPublisher:
@@ -33,6 +37,9 @@ class StepPublisher:
         self._token = secrets.token_hex(8)
         # A claim from before this worker started may never be fulfilled.
         self._inherited = self._records.get([_CLAIM]).get(_CLAIM)
+        model.store.check_run = functools.partial(
+            _await_cut, model.cluster, model.store.table
+        )
 
     def publish(self, request: PublishRequest, step: int) -> Publishing:
         cluster = self._cluster
@@ -43,8 +50,9 @@ class StepPublisher:
             self._settle(optimizer)
         if peers.rank(cluster) is not None and not self._claim(step):
             return left_to_peer()
-        if peers.shared_job(cluster):  # a pull waits for the peers' last pushes
-            cluster.table(self._model.store.table).pull([0])
+        if job := peers.shared_job(cluster):
+            _await_round(cluster, self._model.store.table)
+            self._model.store.write(run={"published": job.step})
         for optimizer in optimizers:
             optimizer._saves.save(is_forced=True)
         return self._model.publisher.start(request)
@@ -75,3 +83,15 @@ class StepPublisher:
             expect = {_CLAIM: found.version if found else 0}
             if self._records.commit({_CLAIM: claim}, expect):
                 return True
+
+
+def _await_round(cluster: Cluster, table: str) -> None:
+    """A pull waits until the peers have ended the job's last step."""
+    cluster.table(table).pull([0])
+
+
+def _await_cut(cluster: Cluster, table: str, run: Mapping[str, Any]) -> None:
+    """Delays the save of a worker that has run ahead of a publishing peer."""
+    if "published" in run and (job := peers.shared_job(cluster)):
+        if 0 < job.step - run["published"] <= _CLOCKS_AHEAD_MAX:
+            _await_round(cluster, table)
