@@ -202,7 +202,7 @@ int LoadModelVersion(const VersionFlags& flags, const std::string& version,
 
 int RunModelPublish(const Args& args) {
   Config config("paramo model publish",
-                "makes the next version of a model, while training continues");
+                "makes a model's next version while training continues");
   VersionFlags flags(config);
   PublishOptions options;
   std::vector<std::string> metrics;
