@@ -289,7 +289,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         dense = self._dense.parameters()
         marks = self._pipeline.share_marks()
         held = {p: p.grad.to_dense() for p in dense if p.grad is not None}
-        held = dict(zip(held, transfer.download_all(list(held.values()))))
+        hosts = transfer.download_all(list(held.values()))
+        held = dict(zip(held, hosts, strict=True))
         own = (int(examples), [held.get(p) for p in dense],
                (self._pipeline.gradients(), marks))
         # A worker without a batch sends None.
@@ -303,8 +304,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
                      for count, grads, _ in ranks if grads[index] is not None]
             if terms:
                 means[parameter] = torch.stack(terms).sum(0)
-        for parameter, mean in zip(
-                means, transfer.upload_like(list(means.values()), list(means))):
+        placed = transfer.upload_like(list(means.values()), list(means))
+        for parameter, mean in zip(means, placed, strict=True):
             parameter.grad = mean
         self._pipeline.set_mean([rank[2] for rank in ranks], counts)
         self._checks.averaged = True

@@ -100,5 +100,5 @@ def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:
         distances = torch._foreach_norm(torch._foreach_sub(
             [x.local() for x in own], [x.base for x in own]), 1)
         flags = transfer.download(torch.stack(distances)).tolist()
-        found.update(x for x, flag in zip(own, flags) if flag)
+        found.update(x for x, flag in zip(own, flags, strict=True) if flag)
     return found
