@@ -8,6 +8,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/commands/model_versions.h"
 #include "client/cli/local/janitor.h"
+#include "client/cli/local/process.h"
 #include "common/base/build.h"
 #include "common/base/cpu.h"
 #include "common/base/log.h"
@@ -33,6 +34,10 @@ int RunVersion(const Args& args) {
   Print(output == "json" ? JsonObject({{"version", version}}) + "\n"
                          : absl::StrCat(kBuild, "\n"));
   return kExitOk;
+}
+
+int RunServe(const Args& args) {
+  return Fail(ReplaceSelf("paramo-serve", args));
 }
 
 constexpr Command kCommands[] = {
@@ -65,6 +70,7 @@ constexpr Command kCommands[] = {
     {"model", "prune", "delete old versions", RunModelPrune},
     {"model", "branch", "create a new model from a version", RunModelBranch},
     {"model", "resume", "return a model to a version", RunModelResume},
+    {"", "serve", "serve the published versions of a model", RunServe},
     {"snapshot", "create", "save tables and jobs while training continues",
      RunSnapshotCreate},
     {"snapshot", "restore", "load a snapshot into a cluster",

@@ -36,6 +36,12 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Admin/ListKeys", kNode | kClients, kScoped},
     {"paramo.v1.Search/TopK", kClients, kScoped},
 
+    {"paramo.v1.Serving/DescribeVersion", kClients, kScoped},
+    {"paramo.v1.Serving/ReadRecord", kClients, kScoped},
+    {"paramo.v1.Serving/Lookup", kNode | kClients, kScoped},
+    {"paramo.v1.Serving/Retrieve", kNode | kClients, kScoped},
+    {"paramo.v1.Serving/DescribeReplica", kNode | kClients, kScoped},
+
     // Requests on a stream also need the permission for Pull or Push.
     {"paramo.v1.Data/Stream", kNode | kClients, kScoped},
     {"paramo.v1.Data/Pull", kNode | kClients, kScoped},

@@ -23,7 +23,7 @@ set_target_properties(paramo_client PROPERTIES
   OUTPUT_NAME paramo EXPORT_NAME client LINKER_LANGUAGE CXX VERSION ${PROJECT_VERSION}
   SOVERSION ${PROJECT_VERSION_MAJOR}.${PROJECT_VERSION_MINOR})
 
-set(programs paramo paramo-coordinator paramo-server paramo-worker)
+set(programs paramo paramo-coordinator paramo-serve paramo-server paramo-worker)
 install(TARGETS ${programs} COMPONENT runtime)
 install(TARGETS paramo-bench COMPONENT bench)
 install(TARGETS ${programs} paramo-bench

@@ -5,4 +5,4 @@ paramo_test(client_cli
   DEPS paramo::client_cli paramo::common_hash paramo::proto ZLIB::ZLIB
   LABELS unit)
 # They run the tool itself.
-add_dependencies(client_cli_test paramo)
+add_dependencies(client_cli_test paramo paramo-serve)

@@ -95,6 +95,7 @@ TEST(Cli, HelpOfEveryCommandFitsAScreen) {
                               "job list",
                               "job describe",
                               "job stop",
+                              "serve",
                               "bench",
                               "bench rows",
                               "version"}) {

@@ -1,0 +1,11 @@
+paramo_library(server/serving
+  SOURCES disk_layer.cc layer_cache.cc layered_table.cc loaded_version.cc memory_layer.cc
+    scratch_store.cc version_loader.cc version_pool.cc
+    follower.cc peers.cc replica.cc requests.cc service.cc model_records.cc
+  ALONE model_records.cc
+  DEPS paramo::common_codec paramo::common_ranking paramo::common_serving paramo::common_versions
+    paramo::server_rule paramo::server_store
+  PRIVATE_DEPS paramo::client_model paramo::proto_grpc)
+paramo_binary(paramo-serve
+  SOURCES serve_main.cc
+  DEPS paramo::server_serving paramo::common_config)

@@ -1,0 +1,192 @@
+#include "server/serving/follower.h"
+
+#include <pthread.h>
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+
+namespace paramo::serving {
+namespace {
+
+// How long a switch waits for a slow replica whose shard has a faster one.
+constexpr absl::Duration kLagMax = absl::Seconds(10);
+// The pause between two looks at a pending switch grows within these bounds.
+constexpr absl::Duration kSwitchPauseMin = absl::Milliseconds(10);
+constexpr absl::Duration kSwitchPauseMax = absl::Milliseconds(500);
+
+absl::Status Loading(uint64_t number) {
+  return absl::UnavailableError(absl::StrCat("loading version ", number));
+}
+
+}  // namespace
+
+Follower::Follower(const versions::Registry& registry, VersionPool& pool,
+                   Peers& peers, FollowerOptions options,
+                   MetricsRegistry& metrics)
+    : registry_(registry),
+      pool_(pool),
+      peers_(peers),
+      options_(std::move(options)),
+      version_gauge_(metrics.AddGauge("paramo_serve_version",
+                                      "The current version, or 0.")),
+      wanted_gauge_(metrics.AddGauge("paramo_serve_wanted_version",
+                                     "The version of the alias, or 0.")),
+      healthy_gauge_(metrics.AddGauge("paramo_serve_healthy",
+                                      "0 while /healthz names a problem.")),
+      problem_(absl::UnavailableError("reading the store")) {}
+
+void Follower::Start(std::function<void()> on_switch) {
+  on_switch_ = std::move(on_switch);
+  thread_ = std::thread([this] { Run(); });
+}
+
+void Follower::Stop() {
+  {
+    const MutexLock lock(mu_);
+    stopping_ = true;
+    stop_.NotifyAll();
+  }
+  if (thread_.joinable()) thread_.join();
+}
+
+absl::Status Follower::problem() const {
+  const MutexLock lock(mu_);
+  return problem_;
+}
+
+void Follower::Run() {
+  pthread_setname_np(pthread_self(), "follower");
+  absl::Duration next_poll = clock_.Now();
+  absl::Status polled;
+  for (;;) {
+    if (clock_.Now() >= next_poll) {
+      polled = Poll();
+      next_poll = clock_.Now() + options_.poll_interval;
+    }
+    absl::Status problem = polled;
+    if (wanted_.number != 0) problem.Update(Advance());
+    Report(problem);
+    absl::Duration pause = next_poll - clock_.Now();
+    if (version_gauge_.Value() != wanted_gauge_.Value()) {
+      pause = std::min(pause, std::clamp((clock_.Now() - wanted_since_) / 8,
+                                         kSwitchPauseMin, kSwitchPauseMax));
+    }
+    const MutexLock lock(mu_);
+    if (!stopping_) stop_.WaitFor(mu_, pause);
+    if (stopping_) return;
+  }
+}
+
+absl::Status Follower::Poll() {
+  PARAMO_ASSIGN_OR_RETURN(versions::VersionList list, registry_.Fetch());
+  const auto wanted = list.Find(options_.reference);
+  if (!wanted.ok()) return Annotate(wanted.status(), registry_.store().url());
+  if (wanted->number != wanted_.number) {
+    wanted_since_ = loaded_since_ = clock_.Now();
+    stand_in_ = 0;
+    failures_.clear();
+  }
+  wanted_ = *wanted;
+  wanted_gauge_.Set(wanted_.number);
+  earlier_ = std::move(list.aliases[options_.reference]);
+  if (options_.reference == "latest") {
+    for (const auto& entry : list.versions) earlier_.push_back(entry.first);
+  }
+  return absl::OkStatus();
+}
+
+absl::Status Follower::Advance() {
+  if (pool_.current() == nullptr) PARAMO_RETURN_IF_ERROR(AdvanceStartup());
+  const absl::StatusOr<VersionPtr> prepared = Prepare(wanted_.number);
+  if (!prepared.ok() || *prepared == nullptr) {
+    loaded_since_ = clock_.Now();
+    return prepared.status();
+  }
+  const LoadedVersion& version = **prepared;
+  if (version.snapshot_id != wanted_.snapshot_id) {
+    return absl::FailedPreconditionError(
+        absl::StrCat("the store was replaced and has another version ",
+                     version.number, "; restart the replica to serve it"));
+  }
+  if (version.number != pool_.current()->number) {
+    const PeerSurvey survey = peers_.Survey(options_.model, version.number);
+    if (clock_.Now() - loaded_since_ < kLagMax &&
+        (survey.some_lag || !survey.coverage.ok())) {
+      return absl::OkStatus();
+    }
+    PARAMO_RETURN_IF_ERROR(survey.coverage);
+    Switch(version.number);
+  }
+  if (!version.HasDamagedLayer()) return version.warning;
+  return absl::DataLossError("a file in --data-dir is damaged; reloading it");
+}
+
+absl::Status Follower::AdvanceStartup() {
+  const uint64_t number = stand_in_ != 0 ? stand_in_ : wanted_.number;
+  const absl::StatusOr<VersionPtr> version = Prepare(number);
+  if (version.ok() && *version == nullptr) return Loading(number);
+  const PeerSurvey survey = peers_.Survey(options_.model, number);
+  if (version.ok() && survey.coverage.ok()) {
+    Switch(number);
+    return absl::OkStatus();
+  }
+  // Join the version that the other replicas serve, or else take the alias's
+  // previous version. A fixed version has no substitute.
+  if (!earlier_.empty() && survey.other_version != 0 &&
+      !failures_.contains(survey.other_version)) {
+    stand_in_ = survey.other_version;
+    return Loading(stand_in_);
+  }
+  if (version.ok()) {
+    // The other shards may be starting too, and waiting with the wanted one.
+    if (stand_in_ != 0 && pool_.Get(wanted_.number, {}).value_or(nullptr)) {
+      stand_in_ = 0;
+    }
+    return survey.coverage;
+  }
+  const auto untried =
+      std::find_if(earlier_.rbegin(), earlier_.rend(),
+                   [&](uint64_t one) { return !failures_.contains(one); });
+  stand_in_ = untried == earlier_.rend() ? 0 : *untried;
+  return stand_in_ != 0 ? Loading(stand_in_) : version.status();
+}
+
+absl::StatusOr<VersionPtr> Follower::Prepare(uint64_t number) {
+  absl::StatusOr<VersionPtr> version = pool_.Prepare(number);
+  if (!version.ok()) {
+    failures_[number] = version.status();
+  } else if (*version != nullptr) {
+    failures_.erase(number);
+  }
+  if (failures_.contains(number)) return failures_[number];
+  return version;
+}
+
+void Follower::Switch(uint64_t number) {
+  pool_.SwitchToPrepared();
+  LogInfo("serving version %d", number);
+  const auto failure = failures_.find(wanted_.number);
+  Report(failure != failures_.end() ? failure->second
+                                    : pool_.current()->warning);
+  on_switch_();
+  version_gauge_.Set(number);
+}
+
+void Follower::Report(const absl::Status& problem) {
+  healthy_gauge_.Set(problem.ok() ? 1 : 0);
+  {
+    const MutexLock lock(mu_);
+    if (std::exchange(problem_, problem) == problem || problem.ok()) return;
+  }
+  if (absl::IsUnavailable(problem) && version_gauge_.Value() == 0) {
+    LogInfo("not ready: %s", problem.message());
+  } else {
+    LogWarning("%s", ToString(problem));
+  }
+}
+
+}  // namespace paramo::serving

@@ -1,0 +1,60 @@
+// One table of one version, as far as this replica holds it.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "common/codec/codec.h"
+#include "common/ranking/retrieval.h"
+#include "server/rule/initializer.h"
+#include "server/serving/layer.h"
+#include "server/serving/sharding.h"
+
+namespace paramo::serving {
+
+// Fails when nobody needs the result of a long operation any more.
+using Continue = std::function<absl::Status()>;
+
+// Errors: those of Layer. Threads: any, once it is filled in.
+struct LayeredTable {
+  // Versions share the layer and the index.
+  struct Level {
+    std::string id;  // in the LayerCache
+    std::shared_ptr<const Layer> layer;
+    std::shared_ptr<const GraphIndex> index;  // may be null
+  };
+
+  // Writes the rows of `keys` at `indexes`, and leaves the others unchanged.
+  // Shapes: keys [n]; values [n, dim] f32 at any alignment; found [n].
+  absl::Status Lookup(absl::Span<const Key> keys, std::vector<uint32_t> indexes,
+                      char* values, char* found) const;
+
+  // Adds the best rows of each query to `best` [q].
+  absl::Status Retrieve(Retrieval retrieval, bool approximate,
+                        const Continue& proceed,
+                        absl::Span<BestRows> best) const;
+
+  // Visits the rows of one of its layers as f32.
+  absl::Status ScanLayer(
+      const Layer& layer,
+      absl::FunctionRef<absl::Status(absl::Span<const Key> keys,
+                                     absl::Span<const float> values)>
+          visit) const;
+
+  std::string name;
+  uint32_t dim = 0;
+  uint64_t rows = 0;            // of all shards
+  std::vector<uint64_t> shape;  // of a dense tensor
+  uint64_t seed = 0;
+  Initializer initializer;
+  const Codec* codec = nullptr;  // of the values in the layers
+  Sharding sharding;             // every replica has all of a dense tensor
+  std::optional<Similarity> indexed_for;
+  std::vector<Level> levels;  // oldest first; later ones override
+};
+
+}  // namespace paramo::serving

@@ -1,0 +1,155 @@
+#include "server/serving/replica.h"
+
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "common/blob/interruptible_store.h"
+#include "common/metrics/metrics_http.h"
+#include "common/serving/limits.h"
+#include "common/transport/address.h"
+#include "common/transport/server/data_server.h"
+#include "server/serving/service.h"
+
+namespace paramo::serving {
+namespace {
+
+// gRPC also waits this long for idle clients, which do not answer its goodbye.
+constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
+
+}  // namespace
+
+struct Replica::Parts {
+  Parts(const ReplicaOptions& options, StoreInterrupter store_interrupter,
+        std::unique_ptr<BlobStore> store)
+      : interrupter(std::move(store_interrupter)),
+        registry(std::move(store)),
+        peers(options.peers, options.replica,
+              {options.replica % options.shards, options.shards}, options.tls),
+        loader(registry,
+               {.model = options.model,
+                .sharding = peers.sharding(),
+                .approximate = options.approximate,
+                .memory_bytes_max = options.row_bytes_max,
+                .data_dir = options.data_dir},
+               metrics),
+        pool(loader, options.grace, metrics),
+        follower(
+            registry, pool, peers,
+            {.model = options.model,
+             .reference = options.version == 0 ? options.alias
+                                               : absl::StrCat(options.version),
+             .poll_interval = options.poll_interval},
+            metrics),
+        service(MakeService({.model = options.model,
+                             .alias = options.version == 0 ? options.alias : "",
+                             .request_bytes_max = options.request_bytes_max,
+                             .loader = loader,
+                             .pool = pool,
+                             .peers = peers,
+                             .follower = follower,
+                             .metrics = metrics})) {}
+
+  absl::Status StartServer(const ReplicaOptions& options) {
+    PARAMO_ASSIGN_OR_RETURN(const Address listen, ParseAddress(options.listen));
+    DataServer::Options settings;
+    settings.listen = {options.listen};
+    settings.threads = 1;  // for health checks
+    settings.services = {service.get()};
+    settings.serving = false;
+    settings.message_bytes_max = kRequestBytesMax;
+    settings.metrics = &metrics;
+    settings.tls = options.tls;
+    PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(std::move(settings)));
+    address = Address{listen.host, server->port()}.ToString();
+    return absl::OkStatus();
+  }
+
+  absl::Status StartHttp(const ReplicaOptions& options) {
+    PARAMO_ASSIGN_OR_RETURN(const Address listen,
+                            ParseAddress(options.metrics_listen));
+    MetricsHttp::Options settings;
+    settings.host = listen.host == "localhost" ? "127.0.0.1" : listen.host;
+    settings.port = listen.port;
+    settings.registry = &metrics;
+    settings.health = [this] { return follower.problem(); };
+    settings.probes["/livez"] = absl::OkStatus;
+    settings.probes["/startupz"] = absl::OkStatus;
+    settings.probes["/readyz"] = [this] { return CheckReady(); };
+    PARAMO_ASSIGN_OR_RETURN(http, MetricsHttp::Start(std::move(settings)));
+    metrics_address = Address{listen.host, http->port()}.ToString();
+    return absl::OkStatus();
+  }
+
+  absl::Status CheckReady() {
+    const absl::Status problem = follower.problem();
+    const MutexLock lock(mu);
+    if (phase == Phase::kReady) return absl::OkStatus();
+    if (phase == Phase::kDraining) return absl::UnavailableError("stopping");
+    return problem.ok() || pool.current() != nullptr
+               ? absl::UnavailableError("starting")
+               : problem;
+  }
+
+  enum class Phase { kStarting, kReady, kDraining };
+  void AdvanceTo(Phase next) {
+    const MutexLock lock(mu);
+    if (next <= phase) return;
+    phase = next;
+    server->SetServing(phase == Phase::kReady);
+  }
+
+  Mutex mu;
+  Phase phase ABSL_GUARDED_BY(mu) = Phase::kStarting;
+
+  // Each part may use those above it.
+  MetricsRegistry metrics;
+  const StoreInterrupter interrupter;
+  const versions::Registry registry;
+  Peers peers;
+  VersionLoader loader;
+  VersionPool pool;
+  Follower follower;
+  const std::shared_ptr<grpc::Service> service;
+  std::unique_ptr<DataServer> server;
+  std::unique_ptr<MetricsHttp> http;
+  std::string address;
+  std::string metrics_address;
+};
+
+absl::StatusOr<std::unique_ptr<Replica>> Replica::Start(
+    const ReplicaOptions& options) {
+  PARAMO_ASSIGN_OR_RETURN(
+      const std::string url,
+      versions::Registry::UrlOf(options.store, options.model));
+  const StoreInterrupter interrupter;
+  PARAMO_ASSIGN_OR_RETURN(
+      auto store, interrupter.Open([url] { return OpenBlobStore(url); }));
+  auto parts = std::make_unique<Parts>(options, interrupter, std::move(store));
+  PARAMO_RETURN_IF_ERROR(parts->StartServer(options));
+  PARAMO_RETURN_IF_ERROR(parts->StartHttp(options));
+  parts->follower.Start(
+      [self = parts.get()] { self->AdvanceTo(Parts::Phase::kReady); });
+  return std::unique_ptr<Replica>(new Replica(std::move(parts)));
+}
+
+Replica::Replica(std::unique_ptr<Parts> parts) : parts_(std::move(parts)) {}
+
+Replica::~Replica() {
+  Drain();
+  parts_->server->Shutdown(kShutdownGrace);
+  parts_->interrupter.Interrupt(absl::Seconds(1));
+  parts_->follower.Stop();
+}
+
+const std::string& Replica::address() const { return parts_->address; }
+
+const std::string& Replica::metrics_address() const {
+  return parts_->metrics_address;
+}
+
+absl::Status Replica::CheckReady() const { return parts_->CheckReady(); }
+
+void Replica::Drain() { parts_->AdvanceTo(Parts::Phase::kDraining); }
+
+}  // namespace paramo::serving

@@ -1,0 +1,286 @@
+#include "server/serving/requests.h"
+
+#include <algorithm>
+#include <cstring>
+#include <future>
+#include <map>
+#include <numeric>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "common/ranking/queries.h"
+#include "common/serving/limits.h"
+#include "paramo/v1/serving.pb.h"
+
+namespace paramo::serving {
+namespace {
+
+// For a request's thread, which bounds the number of threads too.
+constexpr size_t kRequestBytesMin = size_t{128} << 10;
+
+absl::Status MalformedPeerReply() {
+  return absl::DataLossError("another replica sent a reply of the wrong size");
+}
+
+// The keys of a lookup that belong to one other shard.
+class ForwardedLookup {
+ public:
+  void Add(int table, const std::string& name, uint32_t index, Key key) {
+    if (origins_.empty() || origins_.back().table != table) {
+      origins_.push_back({table, {}});
+      request_.add_tables()->set_name(name);
+    }
+    origins_.back().indexes.push_back(index);
+    request_.mutable_tables()->rbegin()->add_keys(key);
+  }
+
+  ReplicaCall MakeCall(const RequestScope& scope, uint32_t shard) {
+    scope.SetForwardTarget(shard, *request_.mutable_target());
+    return {&scope.peers.OfShard(shard), &request_, &reply_};
+  }
+
+  absl::Status CopyRowsTo(v1::LookupReply& whole) const {
+    if (reply_.tables_size() != request_.tables_size()) {
+      return MalformedPeerReply();
+    }
+    for (size_t part = 0; part < origins_.size(); ++part) {
+      const std::vector<uint32_t>& indexes = origins_[part].indexes;
+      const auto& from = reply_.tables(part);
+      auto& to = *whole.mutable_tables(origins_[part].table);
+      const size_t bytes = to.dim() * sizeof(float);
+      if (from.found().size() != indexes.size() ||
+          from.values().size() != indexes.size() * bytes) {
+        return MalformedPeerReply();
+      }
+      char* const values = to.mutable_values()->data();
+      char* const found = to.mutable_found()->data();
+      for (size_t i = 0; i < indexes.size(); ++i) {
+        std::memcpy(values + indexes[i] * bytes, &from.values()[i * bytes],
+                    bytes);
+        found[indexes[i]] = from.found()[i];
+      }
+    }
+    return absl::OkStatus();
+  }
+
+ private:
+  struct Origin {
+    int table;
+    std::vector<uint32_t> indexes;
+  };
+
+  std::vector<Origin> origins_;  // one per table of request_
+  v1::LookupRequest request_;
+  v1::LookupReply reply_;
+};
+
+absl::StatusOr<std::vector<const LayeredTable*>> AdmitLookup(
+    RequestScope& scope, const v1::LookupRequest& request) {
+  if (std::cmp_greater(request.tables_size(), kLookupTablesMax)) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("the lookup has ", request.tables_size(),
+                     " tables; the limit is ", kLookupTablesMax));
+  }
+  std::vector<const LayeredTable*> tables;
+  size_t keys = 0;
+  size_t bytes = 0;
+  for (const auto& part : request.tables()) {
+    PARAMO_ASSIGN_OR_RETURN(tables.emplace_back(),
+                            scope.OpenTable(part.name()));
+    keys += part.keys_size();
+    bytes += part.keys_size() * sizeof(float) * tables.back()->dim;
+  }
+  if (keys > kLookupKeysMax || bytes > kLookupValueBytesMax) {
+    return absl::OutOfRangeError(
+        absl::StrCat("the lookup has ", keys, " keys and ", bytes,
+                     " bytes of values; the limits are ", kLookupKeysMax,
+                     " and ", kLookupValueBytesMax));
+  }
+  // The message, and its forwarded parts both parsed and serialized.
+  PARAMO_RETURN_IF_ERROR(scope.Reserve(3 * (bytes + keys * sizeof(Key))));
+  return tables;
+}
+
+absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
+                                         const LayeredTable& table) {
+  if (request.dim() != 0 && request.dim() != table.dim) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("the queries have ", request.dim(), " columns, but table ",
+                     table.name, " has dim ", table.dim));
+  }
+  PARAMO_RETURN_IF_ERROR(
+      CheckQueries(request.queries(), table.dim, request.k()));
+  if (!v1::RetrieveRequest::Metric_IsValid(request.metric())) {
+    return absl::InvalidArgumentError("the metric must be DOT or COSINE");
+  }
+  const bool cosine = request.metric() == v1::RetrieveRequest::COSINE;
+  Retrieval retrieval = {
+      .queries = request.queries(),
+      .k = request.k(),
+      .similarity = cosine ? Similarity::kCosine : Similarity::kDot,
+      .effort = request.effort()};
+  if (request.approximate() && table.indexed_for != retrieval.similarity) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "the table has no index for this metric; start the replicas with "
+        "--approximate ",
+        table.name, cosine ? ":cosine" : ":dot"));
+  }
+  std::optional<absl::Span<const Key>> allow;
+  if (request.has_allow()) allow = request.allow().keys();
+  PARAMO_ASSIGN_OR_RETURN(
+      retrieval.filter, SearchFilter::Create(allow, request.exclude().keys()));
+  return retrieval;
+}
+
+absl::StatusOr<std::vector<v1::RetrieveReply>> ForwardRetrieval(
+    const RequestScope& scope, const v1::RetrieveRequest& request) {
+  const Sharding& sharding = scope.peers.sharding();
+  std::vector<v1::RetrieveRequest> requests(sharding.count - 1, request);
+  std::vector<v1::RetrieveReply> replies(requests.size());
+  std::vector<ReplicaCall> calls(requests.size());
+  for (size_t i = 0; i < calls.size(); ++i) {
+    const uint32_t shard = i < sharding.shard ? i : i + 1;
+    scope.SetForwardTarget(shard, *requests[i].mutable_target());
+    calls[i] = {&scope.peers.OfShard(shard), &requests[i], &replies[i]};
+  }
+  CallPolicy policy = scope.forwarding;
+  policy.hedge_after = absl::InfiniteDuration();  // a scan may take seconds
+  PARAMO_RETURN_IF_ERROR(
+      CallReplicas("Retrieve", absl::MakeSpan(calls), policy));
+  return replies;
+}
+
+absl::Status MergeRetrieved(const v1::RetrieveReply& reply,
+                            std::vector<BestRows>& best) {
+  const int64_t total =
+      std::accumulate(reply.counts().begin(), reply.counts().end(), int64_t{0});
+  if (std::cmp_not_equal(reply.counts_size(), best.size()) ||
+      reply.keys_size() != total || reply.scores_size() != total) {
+    return MalformedPeerReply();
+  }
+  int at = 0;
+  for (size_t query = 0; query < best.size(); ++query) {
+    for (uint32_t i = 0; i < reply.counts(query); ++i, ++at) {
+      best[query].Add({reply.keys(at), reply.scores(at)});
+    }
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace
+
+absl::Status RequestScope::CheckAccess(const std::string& name) const {
+  // A replica checks its own caller before it forwards.
+  if (is_forwarded && caller.role == tls::kNode) return absl::OkStatus();
+  return caller.CheckName(name);
+}
+
+absl::StatusOr<const LayeredTable*> RequestScope::OpenTable(
+    const std::string& name) const {
+  PARAMO_ASSIGN_OR_RETURN(const LayeredTable* table, version->FindTable(name));
+  PARAMO_RETURN_IF_ERROR(CheckAccess(table->name));
+  return table;
+}
+
+absl::Status RequestScope::Reserve(size_t bytes) {
+  if (budget.TryCharge(std::clamp(bytes, kRequestBytesMin, budget.bytes_max()),
+                       charge)) {
+    return absl::OkStatus();
+  }
+  return absl::ResourceExhaustedError(
+      "too many requests are in progress; add replicas or raise their "
+      "--memory-limit");
+}
+
+void RequestScope::SetForwardTarget(uint32_t shard,
+                                    v1::ServingTarget& target) const {
+  target.set_version(version->number);
+  target.set_snapshot_id(version->snapshot_id);
+  target.set_fail_fast(true);
+  target.set_shard(shard);
+  target.set_shard_count(peers.sharding().count);
+}
+
+absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
+                          v1::LookupReply& reply) {
+  PARAMO_ASSIGN_OR_RETURN(const auto tables, AdmitLookup(scope, request));
+  std::map<uint32_t, ForwardedLookup> forwarded;  // by shard
+  for (int part = 0; part < request.tables_size(); ++part) {
+    const LayeredTable& table = *tables[part];
+    const absl::Span<const Key> keys = request.tables(part).keys();
+    std::vector<uint32_t> own;
+    own.reserve(keys.size());
+    for (size_t i = 0; i < keys.size(); ++i) {
+      if (table.sharding.Owns(keys[i])) {
+        own.push_back(i);
+      } else {
+        const uint32_t shard = table.sharding.ShardOf(keys[i]);
+        forwarded[shard].Add(part, table.name, i, keys[i]);
+      }
+    }
+    auto& rows = *reply.add_tables();
+    rows.set_dim(table.dim);
+    rows.mutable_values()->resize(keys.size() * table.dim * sizeof(float));
+    rows.mutable_found()->resize(keys.size());
+    PARAMO_RETURN_IF_ERROR(table.Lookup(keys, std::move(own),
+                                        rows.mutable_values()->data(),
+                                        rows.mutable_found()->data()));
+  }
+  if (scope.is_forwarded && !forwarded.empty()) {
+    return absl::FailedPreconditionError(
+        "a forwarded lookup has keys of another shard");
+  }
+  std::vector<ReplicaCall> calls;
+  calls.reserve(forwarded.size());
+  for (auto& [shard, lookup] : forwarded) {
+    calls.push_back(lookup.MakeCall(scope, shard));
+  }
+  PARAMO_RETURN_IF_ERROR(
+      CallReplicas("Lookup", absl::MakeSpan(calls), scope.forwarding));
+  for (const auto& [shard, lookup] : forwarded) {
+    PARAMO_RETURN_IF_ERROR(lookup.CopyRowsTo(reply));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status AnswerRetrieve(RequestScope& scope,
+                            const v1::RetrieveRequest& request,
+                            v1::RetrieveReply& reply) {
+  PARAMO_ASSIGN_OR_RETURN(const auto* table, scope.OpenTable(request.table()));
+  PARAMO_ASSIGN_OR_RETURN(Retrieval retrieval, CheckRetrieval(request, *table));
+  const size_t queries = retrieval.queries.size() / table->dim;
+  const size_t shards = scope.is_forwarded ? 1 : table->sharding.count;
+  // Two sets of 2 k candidates per query, and the messages of each shard.
+  PARAMO_RETURN_IF_ERROR(
+      scope.Reserve((4 + shards) * queries * retrieval.k * sizeof(ScoredRow) +
+                    (2 + shards) * request.ByteSizeLong()));
+  std::future<absl::StatusOr<std::vector<v1::RetrieveReply>>> others;
+  if (shards > 1) {
+    others = std::async([&] { return ForwardRetrieval(scope, request); });
+  }
+  const Continue proceed = [&] {
+    return scope.forwarding.cancelled() ? absl::CancelledError()
+                                        : absl::OkStatus();
+  };
+  std::vector<BestRows> best(queries, BestRows(retrieval.k));
+  PARAMO_RETURN_IF_ERROR(table->Retrieve(std::move(retrieval),
+                                         request.approximate(), proceed,
+                                         absl::MakeSpan(best)));
+  if (others.valid()) {
+    PARAMO_ASSIGN_OR_RETURN(const auto replies, others.get());
+    for (const v1::RetrieveReply& other : replies) {
+      PARAMO_RETURN_IF_ERROR(MergeRetrieved(other, best));
+    }
+  }
+  for (BestRows& rows : best) {
+    reply.add_counts(rows.Sorted().size());
+    for (const ScoredRow& row : rows.Sorted()) {
+      reply.add_keys(row.key);
+      reply.add_scores(row.score);
+    }
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo::serving

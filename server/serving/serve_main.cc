@@ -1,0 +1,229 @@
+// paramo-serve: serves the published versions of a model.
+#include <malloc.h>
+
+#include <algorithm>
+#include <cstdio>
+#include <cstdlib>
+#include <string>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
+#include "absl/time/clock.h"
+#include "common/base/cpu.h"
+#include "common/base/daemon.h"
+#include "common/base/log.h"
+#include "common/base/parent_watch.h"
+#include "common/base/resources.h"
+#include "common/base/status.h"
+#include "common/config/config.h"
+#include "common/tls/flags.h"
+#include "common/transport/server/insecure.h"
+#include "common/transport/tune.h"
+#include "common/versions/registry.h"
+#include "server/serving/replica.h"
+
+namespace paramo::serving {
+namespace {
+
+// The program, its threads, and the buffers of the loader.
+constexpr uint64_t kFixedBytes = uint64_t{128} << 20;
+constexpr int64_t kMemoryLimitMin = int64_t{256} << 20;
+constexpr int64_t kShardsMax = 256;
+
+struct Options {
+  ReplicaOptions replica;
+  uint64_t memory_limit = 0;
+  std::vector<std::string> approximate;
+  absl::Duration drain_time;
+  std::string ready_file;
+  std::string log_level = "info";
+  bool insecure_listen = false;
+  int parent_fd = -1;
+};
+
+absl::Status ParseApproximate(Options& options) {
+  for (absl::string_view name : options.approximate) {
+    const bool cosine = absl::ConsumeSuffix(&name, ":cosine");
+    if (!cosine) absl::ConsumeSuffix(&name, ":dot");
+    const Similarity metric = cosine ? Similarity::kCosine : Similarity::kDot;
+    if (name.empty() || name.find(':') != absl::string_view::npos ||
+        !options.replica.approximate.emplace(name, metric).second) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          "--approximate has `", Printable(name, 128),
+          "`; name each table once, as TABLE, TABLE:dot or TABLE:cosine"));
+    }
+  }
+  return absl::OkStatus();
+}
+
+void DeclareModel(Config& config, Options& options) {
+  ReplicaOptions& replica = options.replica;
+  config.Text("model", replica.model, "the model to serve (required)")
+      .Unit("NAME");
+  config.Text("store", replica.store, "where it is published (required)")
+      .Unit("URL");
+  const Setting& alias =
+      config.Text("alias", replica.alias, "the alias to follow, or `latest`")
+          .Unit("NAME");
+  config.Int("model-version", replica.version, {1}, "a fixed version instead")
+      .Default("");
+  config
+      .Texts("approximate", options.approximate,
+             "index these tables for top-k, as TABLE or TABLE:cosine")
+      .Unit("TABLES");
+  config
+      .Duration("poll-interval", replica.poll_interval,
+                {absl::Milliseconds(10), absl::Hours(1)},
+                "time between reads of the alias")
+      .Rare();
+  config
+      .Duration("grace", replica.grace, {absl::Seconds(1), absl::Hours(24)},
+                "keep another version for this long after its last use")
+      .Rare();
+  config.Check([&]() -> absl::Status {
+    if (replica.model.empty() || replica.store.empty()) {
+      return absl::InvalidArgumentError(
+          "--model and --store are required, for example --model shop --store "
+          "s3://bucket/models");
+    }
+    if (alias.given && replica.version != 0) {
+      return absl::InvalidArgumentError(
+          "give either --alias or --model-version");
+    }
+    if (replica.alias != "latest") {
+      PARAMO_RETURN_IF_ERROR(versions::CheckAlias(replica.alias));
+    }
+    PARAMO_RETURN_IF_ERROR(ParseApproximate(options));
+    return versions::Registry::UrlOf(replica.store, replica.model).status();
+  });
+}
+
+void DeclareGroup(Config& config, ReplicaOptions& replica) {
+  config.Int("shards", replica.shards, {1, kShardsMax},
+             "parts into which the replicas divide the rows");
+  config.Addresses("peers", replica.peers,
+                   "all replicas; number i holds shard i modulo --shards");
+  const Setting& position = config.Int("replica", replica.replica, {0},
+                                       "this one's number in --peers, from 0");
+  config.Check([&]() -> absl::Status {
+    const size_t count = replica.peers.size();
+    if (count == 0 && replica.shards == 1) return absl::OkStatus();
+    if (count < replica.shards) {
+      return absl::InvalidArgumentError(
+          absl::StrCat("--shards ", replica.shards,
+                       " needs at least as many --peers, but got ", count));
+    }
+    if (position.given && replica.replica < count) return absl::OkStatus();
+    return absl::InvalidArgumentError(absl::StrCat(
+        "--peers needs --replica, a number from 0 to ", count - 1));
+  });
+}
+
+void DeclareProcess(Config& config, Options& options) {
+  ReplicaOptions& replica = options.replica;
+  config.Address("listen", replica.listen,
+                 "serve here; port 0 takes a free one");
+  config.Address("metrics-listen", replica.metrics_listen,
+                 "metrics and health checks here");
+  options.memory_limit = std::max<uint64_t>(AvailableMemory(), kMemoryLimitMin);
+  config
+      .Size("memory-limit", options.memory_limit, {kMemoryLimitMin},
+            "memory to use; other rows are served from disk")
+      .Default("from cgroup, rlimits and RAM");
+  config.Text("data-dir", replica.data_dir, "scratch space for those rows")
+      .Unit("DIR")
+      .Default("$TMPDIR or /var/tmp");
+  config.Duration("drain-time", options.drain_time,
+                  {absl::ZeroDuration(), absl::Hours(1)},
+                  "at SIGTERM, serve this long while reporting not ready");
+  tls::DeclareDirectory(config, replica.tls);
+  config.Switch("insecure-listen", options.insecure_listen,
+                "allow non-loopback addresses without TLS");
+  config.Choice("log-level", options.log_level,
+                {"debug", "info", "warning", "error"}, "lines to write");
+  config
+      .Text("ready-file", options.ready_file,
+            "write address= and metrics= here when ready")
+      .Unit("FILE")
+      .Rare();
+  config
+      .Int("parent-fd", options.parent_fd, {-1, 1 << 20},
+           "stop when this pipe ends")
+      .FlagOnly()
+      .Hidden();
+  config.Check([&]() -> absl::Status {
+    const bool allowed = options.insecure_listen || replica.tls != nullptr;
+    PARAMO_RETURN_IF_ERROR(CheckListen(replica.listen, allowed));
+    return CheckListen(replica.metrics_listen, allowed);
+  });
+}
+
+void PlanResources(uint64_t memory_limit, ReplicaOptions& replica) {
+  replica.request_bytes_max =
+      std::max(replica.request_bytes_max, memory_limit / 8);
+  replica.row_bytes_max =
+      memory_limit - kFixedBytes - replica.request_bytes_max;
+  // Each arena keeps up to 64 MiB of free memory; allow one per GiB.
+  mallopt(M_ARENA_MAX, std::clamp<int>(memory_limit >> 30, 1, 64));
+  if (replica.data_dir.empty()) {
+    // /tmp is often in memory.
+    const char* tmpdir = std::getenv("TMPDIR");
+    replica.data_dir = tmpdir != nullptr && *tmpdir != 0 ? tmpdir : "/var/tmp";
+  }
+}
+
+absl::Status Serve(const Options& options) {
+  StopSignal stop;
+  const ParentWatch parent(options.parent_fd,
+                           options.drain_time + absl::Seconds(30),
+                           [&stop] { stop.Request(); });
+  const ReplicaOptions& settings = options.replica;
+  const InsecureWarning warning(
+      settings.tls != nullptr
+          ? std::vector<std::string>()
+          : std::vector{settings.listen, settings.metrics_listen});
+  PARAMO_ASSIGN_OR_RETURN(const auto replica, Replica::Start(settings));
+  LogInfo("serving on %s, metrics on %s", replica->address(),
+          replica->metrics_address());
+  std::printf("listening on %s\n", replica->address().c_str());
+  std::fflush(stdout);
+  while (!stop.requested() && !replica->CheckReady().ok()) {
+    absl::SleepFor(absl::Milliseconds(20));
+  }
+  if (!options.ready_file.empty() && !stop.requested()) {
+    PARAMO_RETURN_IF_ERROR(WriteReadyFile(
+        options.ready_file, {{"address", replica->address()},
+                             {"metrics", replica->metrics_address()}}));
+  }
+  PARAMO_RETURN_IF_ERROR(stop.Wait());
+  LogInfo("stopping");
+  replica->Drain();
+  absl::SleepFor(options.drain_time);
+  return absl::OkStatus();
+}
+
+int Main(int argc, char** argv) {
+  Options options;
+  Config config("paramo serve", "serves the published versions of a model");
+  DeclareModel(config, options);
+  DeclareGroup(config, options.replica);
+  DeclareProcess(config, options);
+  config.Example("paramo serve --model shop --store /srv/models");
+  if (auto exit_status = config.ParseMain(argc, argv)) return *exit_status;
+  LogLevel level = LogLevel::kInfo;
+  ParseLogLevel(options.log_level, level);
+  SetLog(level, "serve");
+  TuneProcess();
+  PlanResources(options.memory_limit, options.replica);
+  absl::Status status = CheckCpu();
+  if (status.ok()) status = Serve(options);
+  if (status.ok()) return kExitOk;
+  LogError("%s", ToString(status));
+  return kExitFailure;
+}
+
+}  // namespace
+}  // namespace paramo::serving
+
+int main(int argc, char** argv) { return paramo::serving::Main(argc, argv); }

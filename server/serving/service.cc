@@ -1,0 +1,257 @@
+#include "server/serving/service.h"
+
+#include <algorithm>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/serving/limits.h"
+#include "common/transport/server/access_control.h"
+#include "paramo/v1/serving.grpc.pb.h"
+#include "server/serving/requests.h"
+
+namespace paramo::serving {
+namespace {
+
+// How long a request without a deadline waits for a version or another shard.
+constexpr absl::Duration kDefaultWait = absl::Minutes(1);
+constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
+
+grpc::Status ToGrpc(const absl::Status& status) {
+  return {static_cast<grpc::StatusCode>(status.code()),
+          std::string(status.message())};
+}
+
+// Leaves time for an error that names the cause to reach the caller.
+absl::Duration WaitLimit(const grpc::ServerContext& context) {
+  if (context.deadline() == std::chrono::system_clock::time_point::max()) {
+    return kDefaultWait;
+  }
+  return 0.95 * (absl::FromChrono(context.deadline()) - absl::Now());
+}
+
+// Asking gRPC whether a call is cancelled polls its connections, so this does
+// it at intervals. Threads: any.
+class CancelCheck {
+ public:
+  explicit CancelCheck(const grpc::ServerContext& context)
+      : context_(context), checked_at_(clock_.Now()) {}
+
+  bool operator()() {
+    const MutexLock lock(mu_);
+    if (!cancelled_ && clock_.Now() - checked_at_ >= kCancelCheckPeriod) {
+      checked_at_ = clock_.Now();
+      cancelled_ = context_.IsCancelled();
+    }
+    return cancelled_;
+  }
+
+ private:
+  const grpc::ServerContext& context_;
+  const SteadyClock clock_;
+  Mutex mu_;
+  absl::Duration checked_at_ ABSL_GUARDED_BY(mu_);
+  bool cancelled_ ABSL_GUARDED_BY(mu_) = false;
+};
+
+absl::Status AnswerDescribe(RequestScope& scope,
+                            const v1::DescribeVersionRequest& /*request*/,
+                            v1::DescribeVersionReply& reply) {
+  reply.set_manifest(scope.version->records.json);
+  for (const auto& [name, table] : scope.version->tables) {
+    auto& out = *reply.add_tables();
+    out.set_name(name);
+    out.set_dim(table.dim);
+    out.set_rows(table.rows);
+    out.mutable_shape()->Add(table.shape.begin(), table.shape.end());
+    out.set_seed(table.seed);
+  }
+  for (const auto& [name, entry] : scope.version->records.entries) {
+    auto& out = *reply.add_records();
+    out.set_name(name);
+    out.set_size(entry.size);
+    out.set_version(entry.version);
+  }
+  return absl::OkStatus();
+}
+
+absl::Status AnswerRead(RequestScope& scope,
+                        const v1::ReadRecordRequest& request,
+                        v1::ReadRecordReply& reply) {
+  const ModelRecords& records = scope.version->records;
+  const auto found = records.entries.find(request.name());
+  if (found == records.entries.end()) {
+    return absl::NotFoundError(
+        absl::StrCat("version ", scope.version->number, " has no record `",
+                     Printable(request.name(), 128), "`"));
+  }
+  const uint64_t size = found->second.size;
+  if (request.offset() > size) {
+    return absl::OutOfRangeError(
+        absl::StrCat("the offset is ", request.offset(), "; the record has ",
+                     size, " bytes"));
+  }
+  PARAMO_RETURN_IF_ERROR(scope.Reserve(2 * std::min(size, kRecordPageBytes)));
+  reply.set_size(size);
+  PARAMO_ASSIGN_OR_RETURN(*reply.mutable_data(),
+                          records.ReadPage(found->second, request.offset()));
+  return absl::OkStatus();
+}
+
+struct MethodMetrics {
+  MethodMetrics(MetricsRegistry& metrics, const char* method)
+      : time(metrics.AddHistogram("paramo_serve_request_seconds",
+                                  "Time to answer a request.", 1e-9,
+                                  {{"method", method}})),
+        errors(metrics.AddCounter("paramo_serve_request_errors_total",
+                                  "Failed requests, which clients may repeat.",
+                                  {{"method", method}})) {}
+
+  Histogram& time;
+  Counter& errors;
+};
+
+class ServingService final : public v1::Serving::Service {
+ public:
+  explicit ServingService(const ServiceOptions& options) : options_(options) {}
+
+  grpc::Status DescribeVersion(grpc::ServerContext* context,
+                               const v1::DescribeVersionRequest* request,
+                               v1::DescribeVersionReply* reply) override {
+    reply->set_model(options_.model);
+    return Handle(*context, *request, *reply, AnswerDescribe, describes_);
+  }
+
+  grpc::Status Lookup(grpc::ServerContext* context,
+                      const v1::LookupRequest* request,
+                      v1::LookupReply* reply) override {
+    return Handle(*context, *request, *reply, AnswerLookup, lookups_);
+  }
+
+  grpc::Status ReadRecord(grpc::ServerContext* context,
+                          const v1::ReadRecordRequest* request,
+                          v1::ReadRecordReply* reply) override {
+    return Handle(*context, *request, *reply, AnswerRead, reads_);
+  }
+
+  grpc::Status Retrieve(grpc::ServerContext* context,
+                        const v1::RetrieveRequest* request,
+                        v1::RetrieveReply* reply) override {
+    return Handle(*context, *request, *reply, AnswerRetrieve, retrievals_);
+  }
+
+  grpc::Status DescribeReplica(grpc::ServerContext* context,
+                               const v1::DescribeReplicaRequest* /*request*/,
+                               v1::DescribeReplicaReply* reply) override {
+    if (const auto caller = CallerOf(*context); caller.role != tls::kNode) {
+      PARAMO_RETURN_IF_ERROR(ToGrpc(caller.CheckName(model_table_)));
+    }
+    reply->set_model(options_.model);
+    reply->set_alias(options_.alias);
+    reply->set_shard(options_.peers.sharding().shard);
+    reply->set_shard_count(options_.peers.sharding().count);
+    const VersionPtr current = options_.pool.current();
+    if (current != nullptr) reply->set_version(current->number);
+    reply->set_wanted_version(options_.follower.wanted());
+    for (const uint64_t number : options_.pool.ListLoaded()) {
+      reply->add_loaded(number);
+    }
+    reply->set_problem(Printable(options_.follower.problem().message(), 1024));
+    reply->set_memory_bytes(options_.loader.cache().memory_bytes());
+    reply->set_disk_bytes(options_.loader.cache().disk_bytes());
+    reply->set_rows_read(options_.loader.rows_read());
+    return grpc::Status::OK;
+  }
+
+ private:
+  template <typename Request, typename Reply, typename Answer>
+  grpc::Status Handle(const grpc::ServerContext& context,
+                      const Request& request, Reply& reply, Answer answer,
+                      MethodMetrics& metrics) {
+    const absl::Duration start = clock_.Now();
+    const v1::ServingTarget& target = request.target();
+    const bool is_forwarded = target.shard_count() != 0;
+    CancelCheck cancelled(context);
+    RequestScope scope = {.peers = options_.peers,
+                          .budget = is_forwarded ? forwarded_ : direct_,
+                          .caller = CallerOf(context),
+                          .is_forwarded = is_forwarded,
+                          .forwarding = {.timeout = WaitLimit(context),
+                                         .repeats = !target.fail_fast(),
+                                         .cancelled = std::ref(cancelled)}};
+    absl::Status status = scope.Reserve(request.ByteSizeLong());
+    if (status.ok()) status = OpenVersion(target, scope);
+    if (status.ok()) {
+      scope.forwarding.timeout -= clock_.Now() - start;
+      reply.set_version(scope.version->number);
+      status = answer(scope, request, reply);
+    }
+    metrics.time.Record(absl::ToInt64Nanoseconds(clock_.Now() - start));
+    if (status.ok()) return grpc::Status::OK;
+    metrics.errors.Add();
+    // Another shard was silent, but the caller's deadline has not passed.
+    return ToGrpc(absl::IsDeadlineExceeded(status)
+                      ? absl::UnavailableError(status.message())
+                      : status);
+  }
+
+  absl::Status OpenVersion(const v1::ServingTarget& target,
+                           RequestScope& scope) const {
+    PARAMO_RETURN_IF_ERROR(scope.CheckAccess(model_table_));
+    if (!target.model().empty() && target.model() != options_.model) {
+      return absl::NotFoundError(absl::StrCat("the replica serves the model ",
+                                              options_.model, ", not ",
+                                              Printable(target.model(), 128)));
+    }
+    PARAMO_ASSIGN_OR_RETURN(scope.version,
+                            AwaitVersion(target, scope.forwarding));
+    const Sharding& sharding = options_.peers.sharding();
+    if (scope.is_forwarded &&
+        (target.shard() != sharding.shard ||
+         target.shard_count() != sharding.count ||
+         target.snapshot_id() != scope.version->snapshot_id)) {
+      return absl::FailedPreconditionError(
+          "the replicas differ in --model, --store, --shards or --peers");
+    }
+    return absl::OkStatus();
+  }
+
+  absl::StatusOr<VersionPtr> AwaitVersion(const v1::ServingTarget& target,
+                                          const CallPolicy& policy) const {
+    if (target.version() == 0) {
+      if (VersionPtr current = options_.pool.current()) return current;
+      return absl::UnavailableError(
+          absl::StrCat("not ready: ", options_.follower.problem().message()));
+    }
+    absl::Duration left =
+        target.fail_fast() ? absl::ZeroDuration() : policy.timeout;
+    do {
+      auto version = options_.pool.Get(target.version(),
+                                       std::min(left, kCancelCheckPeriod));
+      if (!version.ok() || *version != nullptr) return version;
+      left -= kCancelCheckPeriod;
+    } while (left > absl::ZeroDuration() && !policy.cancelled());
+    return absl::UnavailableError(
+        absl::StrCat("version ", target.version(), " is still loading"));
+  }
+
+  const ServiceOptions options_;
+  const std::string model_table_ = options_.model + ".model";
+  const SteadyClock clock_;
+  // Separate, so that requests that wait for each other's shards can finish.
+  Budget direct_{options_.request_bytes_max / 2};
+  Budget forwarded_{options_.request_bytes_max / 2};
+  MethodMetrics describes_{options_.metrics, "DescribeVersion"};
+  MethodMetrics lookups_{options_.metrics, "Lookup"};
+  MethodMetrics reads_{options_.metrics, "ReadRecord"};
+  MethodMetrics retrievals_{options_.metrics, "Retrieve"};
+};
+
+}  // namespace
+
+std::shared_ptr<grpc::Service> MakeService(const ServiceOptions& options) {
+  return std::make_shared<ServingService>(options);
+}
+
+}  // namespace paramo::serving

@@ -1,0 +1,199 @@
+#include "server/serving/version_pool.h"
+
+#include <pthread.h>
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+
+namespace paramo::serving {
+namespace {
+
+constexpr absl::Duration kUpkeepPeriod = absl::Milliseconds(250);
+// A failed load is remembered at least this long, which spans several retries
+// of a client.
+constexpr absl::Duration kRetryDelayMin = absl::Milliseconds(250);
+// A load stops when nobody has asked for its version for this long.
+constexpr absl::Duration kAbandonTime = absl::Seconds(30);
+
+}  // namespace
+
+VersionPool::VersionPool(VersionLoader& loader, absl::Duration grace,
+                         MetricsRegistry& metrics)
+    : loader_(loader),
+      grace_(grace),
+      load_time_(metrics.AddHistogram("paramo_serve_load_seconds",
+                                      "Time to load a version.", 1e-6)),
+      load_failures_(metrics.AddCounter("paramo_serve_load_failures_total",
+                                        "Failed attempts to load a version.")),
+      thread_([this] { Run(); }) {}
+
+VersionPool::~VersionPool() {
+  {
+    const MutexLock lock(mu_);
+    stopping_ = true;
+    changed_.NotifyAll();
+  }
+  thread_.join();
+}
+
+absl::StatusOr<VersionPtr> VersionPool::Get(uint64_t number,
+                                            absl::Duration wait) {
+  const absl::Duration deadline = clock_.Now() + wait;
+  const MutexLock lock(mu_);
+  const auto is_pending = [](const auto& entry) {
+    return entry.second.version == nullptr && entry.second.error.ok();
+  };
+  if (!slots_.contains(number) &&
+      std::cmp_greater_equal(std::ranges::count_if(slots_, is_pending),
+                             kPendingVersionsMax)) {
+    return absl::ResourceExhaustedError(absl::StrCat(
+        kPendingVersionsMax, " other versions are waiting to be loaded"));
+  }
+  for (;;) {
+    const Slot& slot = Use(number);
+    if (slot.version != nullptr) return slot.version;
+    PARAMO_RETURN_IF_ERROR(slot.error);
+    if (slot.used_at >= deadline) return nullptr;
+    changed_.WaitFor(mu_, deadline - slot.used_at);
+  }
+}
+
+absl::StatusOr<VersionPtr> VersionPool::Prepare(uint64_t number) {
+  const MutexLock lock(mu_);
+  prepared_ = number;
+  // The error outlasts the start of the next attempt, so that a caller sees it
+  // however seldom it asks.
+  const absl::Status error = slots_[number].error;
+  const Slot& slot = Use(number);
+  if (slot.version != nullptr) return slot.version;
+  changed_.NotifyAll();
+  PARAMO_RETURN_IF_ERROR(error);
+  return nullptr;
+}
+
+void VersionPool::SwitchToPrepared() {
+  const MutexLock lock(mu_);
+  if (current_ != 0) Use(current_);
+  current_ = prepared_;
+}
+
+VersionPtr VersionPool::current() const {
+  const MutexLock lock(mu_);
+  return current_ == 0 ? nullptr : slots_.at(current_).version;
+}
+
+std::vector<uint64_t> VersionPool::ListLoaded() const {
+  const MutexLock lock(mu_);
+  std::vector<uint64_t> numbers;
+  for (const auto& [number, slot] : slots_) {
+    if (slot.version != nullptr) numbers.push_back(number);
+  }
+  return numbers;
+}
+
+VersionPool::Slot& VersionPool::Use(uint64_t number) {
+  const auto [entry, added] = slots_.try_emplace(number);
+  Slot& slot = entry->second;
+  slot.used_at = clock_.Now();
+  if (added || (!slot.error.ok() && slot.used_at >= slot.retry_at)) {
+    slot.error = absl::OkStatus();
+    changed_.NotifyAll();
+  }
+  return slot;
+}
+
+bool VersionPool::IsUnused(uint64_t number, absl::Duration time) const {
+  return number != current_ && number != prepared_ &&
+         clock_.Now() - slots_.at(number).used_at >= time;
+}
+
+void VersionPool::Run() {
+  pthread_setname_np(pthread_self(), "loader");
+  for (;;) {
+    DropUnused();
+    loader_.cache().Sweep();
+    uint64_t next = 0;
+    {
+      const MutexLock lock(mu_);
+      if (stopping_) return;
+      next = ChooseNext();
+      if (next == 0) changed_.WaitFor(mu_, kUpkeepPeriod);
+    }
+    if (next != 0) Load(next);
+  }
+}
+
+uint64_t VersionPool::ChooseNext() const {
+  uint64_t pending = 0;
+  uint64_t improvable = 0;
+  for (const auto& [number, slot] : slots_) {
+    if (slot.version == nullptr) {
+      if (slot.error.ok() && (pending == 0 || number == prepared_)) {
+        pending = number;
+      }
+    } else if (clock_.Now() >= slot.retry_at &&
+               (number == current_ ? loader_.CanImprove(*slot.version)
+                                   : slot.version->HasDamagedLayer())) {
+      improvable = number;
+    }
+  }
+  return pending != 0 ? pending : improvable;
+}
+
+void VersionPool::Load(uint64_t number) {
+  const absl::Duration start = clock_.Now();
+  absl::StatusOr<VersionPtr> loaded = loader_.Load(number, [&] {
+    const MutexLock lock(mu_);
+    return stopping_ || IsUnused(number, kAbandonTime)
+               ? absl::UnavailableError("the load was abandoned")
+               : absl::OkStatus();
+  });
+  const absl::Duration now = clock_.Now();
+  if (loaded.ok()) {
+    load_time_.Record(absl::ToInt64Microseconds(now - start));
+    LogInfo("loaded version %d in %.2f s", number,
+            absl::ToDoubleSeconds(now - start));
+  } else {
+    load_failures_.Add();
+  }
+  const MutexLock lock(mu_);
+  Slot& slot = slots_.at(number);
+  slot.used_at = now;
+  // Repeated loads take at most a fifth of this thread's time.
+  slot.retry_at = now + std::max(kRetryDelayMin, 4 * (now - start));
+  slot.error =
+      Annotate(loaded.status(), absl::StrCat("loading version ", number));
+  // A replaced version is freed after the lock is released.
+  if (loaded.ok()) slot.version.swap(*loaded);
+  changed_.NotifyAll();
+}
+
+void VersionPool::DropUnused() {
+  std::vector<VersionPtr> dropped;  // freed after the lock is released
+  const MutexLock lock(mu_);
+  std::vector<std::pair<absl::Duration, uint64_t>> by_use;
+  by_use.reserve(slots_.size());
+  for (const auto& [number, slot] : slots_) {
+    by_use.emplace_back(slot.used_at, number);
+  }
+  std::ranges::sort(by_use, std::greater());
+  size_t loaded = 0;
+  for (const auto& [used_at, number] : by_use) {
+    Slot& slot = slots_.at(number);
+    absl::Duration keep = kAbandonTime;
+    if (slot.version != nullptr) {
+      keep = ++loaded <= kLoadedVersionsMax ? grace_ : absl::ZeroDuration();
+    } else if (!slot.error.ok()) {
+      keep = slot.retry_at - used_at;
+    }
+    if (!IsUnused(number, keep)) continue;
+    dropped.push_back(std::move(slot.version));
+    slots_.erase(number);
+  }
+}
+
+}  // namespace paramo::serving

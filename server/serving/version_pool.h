@@ -1,0 +1,82 @@
+// The versions that a replica has loaded or is loading.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <thread>
+#include <vector>
+
+#include "common/base/mutex.h"
+#include "common/clock/clock.h"
+#include "server/serving/version_loader.h"
+
+namespace paramo::serving {
+
+// Beyond this count, the least recently used version loses its grace period.
+inline constexpr size_t kLoadedVersionsMax = 16;
+// Of the versions that requests wait for.
+inline constexpr size_t kPendingVersionsMax = 16;
+
+// Owns the thread that loads versions, one at a time, and frees them.
+//
+// Invariants:
+// 1. The current version stays loaded.
+// 2. Any other version stays for the grace period after its last use.
+// 3. No request waits for the loading or freeing of another version, unless its
+//    own version has yet to be loaded.
+//
+// Threads: any.
+class VersionPool {
+ public:
+  VersionPool(VersionLoader& loader, absl::Duration grace,
+              MetricsRegistry& metrics);
+  ~VersionPool();
+
+  // Starts loading the version if needed, and waits up to `wait` for it.
+  // Returns null if it is still loading.
+  // Errors: those of a recent VersionLoader::Load
+  //         RESOURCE_EXHAUSTED  kPendingVersionsMax
+  absl::StatusOr<VersionPtr> Get(uint64_t number, absl::Duration wait);
+  // Like Get without waiting, for the version that is to become current. It is
+  // loaded first, and kept until the next call.
+  absl::StatusOr<VersionPtr> Prepare(uint64_t number);
+  // Makes the version that Prepare has just returned current.
+  void SwitchToPrepared();
+
+  VersionPtr current() const;  // null before the first switch
+  std::vector<uint64_t> ListLoaded() const;
+
+ private:
+  struct Slot {
+    VersionPtr version;
+    absl::Status error;  // of the last load
+    absl::Duration used_at;
+    absl::Duration retry_at = -absl::InfiniteDuration();
+  };
+
+  Slot& Use(uint64_t number) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  bool IsUnused(uint64_t number, absl::Duration time) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Run();
+  // Returns 0 if there is nothing to load.
+  uint64_t ChooseNext() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Load(uint64_t number);
+  void DropUnused();
+
+  VersionLoader& loader_;
+  const absl::Duration grace_;
+  const SteadyClock clock_;
+  Histogram& load_time_;
+  Counter& load_failures_;
+
+  mutable Mutex mu_;
+  CondVar changed_;
+  std::map<uint64_t, Slot> slots_ ABSL_GUARDED_BY(mu_);  // only Run erases
+  uint64_t current_ ABSL_GUARDED_BY(mu_) = 0;
+  uint64_t prepared_ ABSL_GUARDED_BY(mu_) = 0;
+  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+  std::thread thread_;
+};
+
+}  // namespace paramo::serving
