@@ -10,11 +10,11 @@ pybind11_add_module(paramo_python MODULE NO_EXTRAS
   buffer.cc callbacks.cc calls.cc cluster.cc errors.cc gpu.cc gpu_array.cc
   handle.cc job.cc module.cc snapshot.cc torchrec.cc group.cc gossip.cc compression.cc
   federated.cc pending_pull.cc key_plan.cc pending_step.cc records.cc model.cc
-  takeover.cc lookups.cc pooling.cc)
+  takeover.cc lookups.cc pooling.cc serving.cc)
 target_include_directories(paramo_python PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_python PRIVATE paramo::client_collective paramo::client_nccl
   paramo::client_federated paramo::client_gossip paramo::client_model paramo::client_records
-  paramo::client_snapshot ${CMAKE_DL_LIBS})
+  paramo::client_serving paramo::client_snapshot ${CMAKE_DL_LIBS})
 # pybind11's headers take most of a file's time: half of the files as one.
 if(PARAMO_PCH)
   set_target_properties(paramo_python PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 6)

@@ -20,6 +20,7 @@ void BindFederated(pybind11::module_& module);
 void BindSnapshot(pybind11::module_& module);
 void BindModel(pybind11::module_& module);
 void BindRecords(pybind11::module_& module);
+void BindServing(pybind11::module_& module);
 void BindTakeover(pybind11::module_& module);
 void BindGpu(pybind11::module_& module);  // arrays of a GPU, pinned memory
 

@@ -43,6 +43,7 @@ PYBIND11_MODULE(_core, module) {
   paramo::python::BindSnapshot(module);
   paramo::python::BindModel(module);
   paramo::python::BindRecords(module);
+  paramo::python::BindServing(module);
   paramo::python::BindTakeover(module);
   paramo::python::BindGpu(module);
   module.def("column_key", [](const std::string& column, int version) {
