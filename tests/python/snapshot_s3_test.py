@@ -14,6 +14,7 @@ import paramo
 import pytest
 from aws_issuer import ROLE, Issuer
 from s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
+from serving_support import release, serve
 from snapshot_support import (
     cli, command, contents, table_names, train, wait_until)
 from storage_cluster import TIMEOUT, StorageCluster
@@ -497,3 +498,13 @@ def test_a_loop_trains_while_its_version_is_written(cluster, name, store, proxy,
     cluster.models.resume(name, pending.result(0))
     table = cluster.models.show(name)["entries"]["weight"]["table"]
     assert cluster.table(table).pull([0, 1, 2]).tolist() == [[1]] * 3
+
+
+def test_a_replica_follows_versions(cluster, name, store):
+    table = make_model(cluster, name)
+    release(cluster, name, store.url)
+    with serve(name, store.url) as (local, client):
+        train(table, [1])
+        local.wait_for(release(cluster, name, store.url))
+        rows = client.lookup({table.name: [1, 2]}).rows[table.name]
+        assert rows.tolist() == table.pull([1, 2]).tolist()

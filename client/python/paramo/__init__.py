@@ -24,6 +24,7 @@ from paramo.gossip import Gossip, GossipState
 from paramo.group import Group
 from paramo.job import Job, Shard
 from paramo.local import LocalCluster
+from paramo.local_replicas import LocalReplicas
 from paramo.models import Models
 from paramo.nccl import Nccl
 from paramo.records import Record, RecordInfo, Records
@@ -32,6 +33,7 @@ from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
                           RMSprop, Round, RowwiseAdagrad, Rule, Schedule, Sync,
                           UncorrectedAdam, Uniform, Xavier, Zeros)
+from paramo.serving import Lookup, Replicas, ServedTable, ServedVersion
 from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
                              SnapshotProgress, SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table, TopK
@@ -55,14 +57,14 @@ __all__ = [
     "DeadlineExceeded", "Dense", "FTRL", "FailedPrecondition",
     "Federation", "Future",
     "Gossip", "GossipState", "Group",
-    "Initializer", "InvalidArgument", "Job", "LocalCluster", "Models",
-    "Momentum",
+    "Initializer", "InvalidArgument", "Job", "LocalCluster", "LocalReplicas",
+    "Lookup", "Models", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
-    "RMSprop", "Record", "RecordInfo", "Records",
+    "RMSprop", "Record", "RecordInfo", "Records", "Replicas",
     "ResourceExhausted", "RestorePlan", "Round", "RowBatch",
     "RowwiseAdagrad",
-    "Rule", "SGD", "SSP", "Schedule", "SchemaMismatch", "SessionExpired",
-    "Shard",
+    "Rule", "SGD", "SSP", "Schedule", "SchemaMismatch", "ServedTable",
+    "ServedVersion", "SessionExpired", "Shard",
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
     "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
     "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",
