@@ -7,6 +7,7 @@
 // makes the same decisions.
 #pragma once
 
+#include <cstddef>
 #include <cstdint>
 #include <map>
 #include <memory>
@@ -60,6 +61,7 @@ class SyncPolicy {
   bool gathering() const { return gathering_; }
 
   virtual Admission AdmitPush(WorkerId worker, WorkerClock clock) const = 0;
+  // If it holds for a clock, it holds for all earlier ones.
   virtual bool PullReady(WorkerClock clock) const = 0;
 
   // The worker's last section of step `clock` has been applied here.
@@ -75,13 +77,22 @@ class SyncPolicy {
   virtual void PassEmptyRounds(WorkerClock /*contributed*/) {}
   // Somebody has ended the open round: its deadline may close it.
   virtual bool RoundHasContributor() const { return false; }
+  // The open round is complete, or will be when one more member ends it.
+  virtual bool RoundIsNearlyComplete() const { return false; }
 
   // Steps that all live members have finished, and that the fastest has.
   WorkerClock SlowestClock() const;
   WorkerClock FastestClock() const;
 
-  bool IsMember(WorkerId worker) const { return members_.contains(worker); }
-  const std::map<WorkerId, Member>& members() const { return members_; }
+  bool IsMember(WorkerId worker) const { return Find(worker) != nullptr; }
+  bool has_members() const { return !members_.empty(); }
+  // For a pass over all live members, which no push or pull may need.
+  const std::map<WorkerId, Member>& members() const {
+    visits_ += members_.size();
+    return members_;
+  }
+  // The members that were looked up or passed over so far.
+  uint64_t visits() const { return visits_; }
 
   // Steps whose contributions a pull here sees in full: rounds closed, or what
   // the slowest has finished. Replies carry it.
@@ -99,7 +110,15 @@ class SyncPolicy {
                        WorkerClock open_round, WorkerClock finished);
 
  protected:
+  const Member* Find(WorkerId worker) const;  // null if it is not live
+  // Adds (+1) or removes (-1) a member from the counts, around each change.
+  virtual void Count(const Member& member, int sign);
+
+ private:
   std::map<WorkerId, Member> members_;  // live ones
+  std::map<WorkerClock, size_t>
+      at_clock_;  // how many have this `next`; never 0
+  mutable uint64_t visits_ = 0;
   WorkerClock finished_ = 0;
   bool gathering_ = false;
 };

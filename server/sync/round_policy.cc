@@ -11,30 +11,40 @@ void RoundPolicy::Join(WorkerId worker, WorkerClock first) {
 }
 
 Admission RoundPolicy::AdmitPush(WorkerId worker, WorkerClock clock) const {
-  auto member = members_.find(worker);
-  if (member == members_.end()) return Admission::kNotAMember;
+  const Member* member = Find(worker);
+  if (member == nullptr) return Admission::kNotAMember;
   // A step that the member has ended takes nothing more.
-  if (clock < open_ || clock < member->second.next) return Admission::kDrop;
+  if (clock < open_ || clock < member->next) return Admission::kDrop;
   return Admission::kAccumulate;
 }
 
-RoundPolicy::Attendance RoundPolicy::Count() const {
-  Attendance count;
-  for (const auto& [worker, member] : members_) {
-    if (member.first > open_) continue;
-    ++count.expected;
-    if (member.next > open_) ++count.ended;
-  }
-  return count;
+void RoundPolicy::Count(const Member& member, int sign) {
+  SyncPolicy::Count(member, sign);
+  CountAttendance(member, sign);
+}
+
+void RoundPolicy::CountAttendance(const Member& member, int sign) {
+  if (member.first > open_) return;
+  expected_ += sign;
+  if (member.next > open_) ended_ += sign;
+}
+
+void RoundPolicy::Open(WorkerClock round) {
+  open_ = round;
+  expected_ = ended_ = 0;
+  for (const auto& [worker, member] : members()) CountAttendance(member, +1);
 }
 
 // A job nobody is in stands still. A round that no member is part of (all
 // joined later) closes empty, and those behind it are passed over.
 std::optional<WorkerClock> RoundPolicy::CompleteRound() const {
-  if (members_.empty()) return std::nullopt;
-  Attendance count = Count();
-  if (count.expected == 0) return open_;
-  size_t needed = count.expected;
+  if (!has_members() || ended_ < Needed()) return std::nullopt;
+  return open_;
+}
+
+size_t RoundPolicy::Needed() const {
+  if (expected_ == 0) return 0;
+  size_t needed = expected_;
   if (spec_.kind == SyncKind::kRound) {
     // With fewer members than the quorum the round would never close.
     needed = std::min<size_t>(needed, spec_.quorum);
@@ -42,29 +52,27 @@ std::optional<WorkerClock> RoundPolicy::CompleteRound() const {
     // At least one: a round of backups alone would be empty.
     needed -= std::min<size_t>(spec_.backup_workers, needed - 1);
   }
-  if (count.ended < needed) return std::nullopt;
-  return open_;
+  return needed;
 }
-
-bool RoundPolicy::RoundHasContributor() const { return Count().ended > 0; }
 
 void RoundPolicy::CloseRound(WorkerClock round) {
   PARAMO_CHECK(round == open_);  // invariant 2
-  ++open_;
+  Open(round + 1);
 }
 
 void RoundPolicy::PassEmptyRounds(WorkerClock contributed) {
+  if (expected_ > 0) return;
   WorkerClock first = contributed;
-  for (const auto& [worker, member] : members_) {
+  for (const auto& [worker, member] : members()) {
     first = std::min(first, member.first);
   }
-  if (!members_.empty()) open_ = std::max(open_, first);
+  if (has_members() && first > open_) Open(first);
 }
 
 void RoundPolicy::Restore(const std::map<WorkerId, Member>& members,
                           WorkerClock open_round, WorkerClock finished) {
   SyncPolicy::Restore(members, open_round, finished);
-  open_ = open_round;
+  Open(open_round);
 }
 
 }  // namespace paramo

@@ -26,7 +26,8 @@ class RoundPolicy final : public SyncPolicy {
   std::optional<WorkerClock> CompleteRound() const override;
   void CloseRound(WorkerClock round) override;
   void PassEmptyRounds(WorkerClock contributed) override;
-  bool RoundHasContributor() const override;
+  bool RoundHasContributor() const override { return ended_ > 0; }
+  bool RoundIsNearlyComplete() const override { return ended_ + 1 >= Needed(); }
 
   // Every contribution to a round is computed at the same values.
   WorkerClock StalenessOf(WorkerClock clock) const override {
@@ -39,15 +40,16 @@ class RoundPolicy final : public SyncPolicy {
                WorkerClock open_round, WorkerClock finished) override;
 
  private:
-  // Members that the open round counts, and those of them that ended it.
-  struct Attendance {
-    size_t expected = 0;
-    size_t ended = 0;
-  };
-  Attendance Count() const;
+  void Count(const Member& member, int sign) override;
+  void CountAttendance(const Member& member, int sign);
+  void Open(WorkerClock round);
+  size_t Needed() const;  // members that must end the open round
 
   const SyncSpec spec_;
   WorkerClock open_ = 0;  // the lowest round not closed
+  // Members that the open round counts, and those of them that ended it.
+  size_t expected_ = 0;
+  size_t ended_ = 0;
 };
 
 }  // namespace paramo

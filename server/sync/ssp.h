@@ -16,7 +16,7 @@ class SspPolicy final : public SyncPolicy {
     return IsMember(worker) ? Admission::kApply : Admission::kNotAMember;
   }
   bool PullReady(WorkerClock clock) const override {
-    return members_.empty() || clock <= SlowestClock() + staleness_;
+    return !has_members() || clock <= SlowestClock() + staleness_;
   }
   std::optional<WorkerClock> CompleteRound() const override {
     return std::nullopt;
