@@ -195,6 +195,11 @@ void ReplyWriter::Begin(uint64_t id, uint64_t state_version, size_t push_count,
   block_ = make_block(at);
 }
 
+void ReplyWriter::Shorten(size_t pull, size_t bytes) {
+  PARAMO_CHECK(bytes <= values_[pull].size);
+  values_[pull].size = bytes;
+}
+
 Message ReplyWriter::Take(absl::Span<SectionReply> push,
                           absl::Span<SectionReply> pull, uint32_t parked_us) {
   PARAMO_CHECK(pull.size() == values_.size());
@@ -213,8 +218,10 @@ Message ReplyWriter::Take(absl::Span<SectionReply> push,
   }
 
   // Rows already lie where they belong unless some section has more or less
-  // to say than planned; the whole is then laid out anew.
-  bool as_planned = total == block_.size();
+  // to say than planned; the whole is then laid out anew. In shared memory,
+  // rows behind a shortened pull move up instead.
+  bool as_planned = total == block_.size() ||
+                    (total < block_.size() && block_.owner() != nullptr);
   for (const SectionReply& reply : push) {
     as_planned &= reply.message.empty() && reply.parts.empty();
   }
@@ -234,7 +241,9 @@ Message ReplyWriter::Take(absl::Span<SectionReply> push,
       out = PutSectionReplyHeader(out, pull[i].header);
       out = PutVarint(out, BytesTag(kValuesField));
       out = PutVarint(out, values_[i].size);
-      PARAMO_CHECK(out == values(i));
+      PARAMO_CHECK(out <= values(i));
+      if (out != values(i)) std::memmove(out, values(i), values_[i].size);
+      values_[i].offset = out - block_.data();
       out += values_[i].size;
     } else {
       bool answered = pull[i].header.code == 0;
@@ -243,6 +252,9 @@ Message ReplyWriter::Take(absl::Span<SectionReply> push,
     }
   }
   if (as_planned) {
+    if (total < block_.size()) {
+      block_ = Buffer({block_.data(), total}, block_.owner());
+    }
     BlockCrc crc(block_.data());
     for (size_t i = 0; i < pull.size(); ++i) {
       crc.AddPart(values_[i], pull[i].header.crc32c);

@@ -59,6 +59,11 @@ absl::StatusOr<ReplyView> ParseReply(Rope rope);
 // none. (It is field 1 of both.)
 uint64_t PeekId(const Rope& rope);
 
+// The size of the bitmap that begins the response to a refresh.
+constexpr size_t RefreshBitmapBytes(size_t keys) {
+  return (keys + 63) / 64 * 8;
+}
+
 // DATA_LOSS when the checksum of a pull's values is wrong.
 absl::Status CheckCrc(const Rope& rope, const SectionReplyView& section);
 
@@ -89,6 +94,9 @@ class ReplyWriter {
 
   // Space for the rows of pull section `pull`; unaligned.
   uint8_t* values(size_t pull) { return block_.data() + values_[pull].offset; }
+
+  // Only the first `bytes` of that space are sent.
+  void Shorten(size_t pull, size_t bytes);
 
   // Computes the checksums and writes all headers. In the common case (no
   // messages, every pull answered, none parked) the result is the one block.

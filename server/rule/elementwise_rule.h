@@ -135,6 +135,7 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
     } else {
       std::memcpy(state, before, floats * sizeof(float));
       ++skipped;
+      if (batch.skipped != nullptr) batch.skipped[i] = true;
     }
   }
   return skipped;

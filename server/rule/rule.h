@@ -60,6 +60,7 @@ struct RuleBatch {
   const float* const* grads = nullptr;
   size_t n = 0;
   double lr_scale = 1;
+  bool* skipped = nullptr;  // [n] or null; set for the rows left unchanged
 };
 
 // Stateless over (row, slots, gradient): all memory of past gradients lies in

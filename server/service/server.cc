@@ -513,6 +513,7 @@ absl::Status Server::Stop() {
   parts->snapshots.reset();
   parts->gauges.clear();
   parts->trouble_monitor.reset();
+  if (parts->helpers != nullptr) parts->helpers->Stop();  // they use shards
   absl::Status closed = parts->storage.Close();
   parts->metrics_http.reset();  // its probes use the other parts
   return closed;

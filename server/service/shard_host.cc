@@ -89,7 +89,8 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
     if (std::ranges::count(config.in_sync, self) > 0) {
       lost_.erase(shard->id());  // an operator has restarted it here
     }
-    const bool wipes = IsTakenOver(config, self) && lost_.erase(shard->id()) > 0;
+    const bool wipes =
+        IsTakenOver(config, self) && lost_.erase(shard->id()) > 0;
     RunOn(*shard, [&] {
       if (wipes) shard->OnVoid();
       shard->ApplyView(view);
@@ -459,7 +460,11 @@ void ShardHost::Tick() {
     told_version_ = version;
     const Together together;  // one message per peer for all heartbeats
     for (Shard* shard : shards()) {
-      shard->Post([this, shard, waiting] { TickShard(*shard, waiting); });
+      // Its requests may be waiting for other shards.
+      if (shard->ClaimUnfinishedRound()) shard->Post([] {});
+      shard->PostToReplica([this, shard, waiting](Replica&, absl::Duration) {
+        TickShard(*shard, waiting);
+      });
     }
     if (active_.exchange(false, std::memory_order_relaxed) || waiting) {
       active_at = clock_.Now();

@@ -1,7 +1,8 @@
 paramo_library(server/shard
   SOURCES
-    cluster_view.cc cold_row_loader.cc counters.cc decode.cc
-    flush_progress.cc job_table.cc push_checker.cc push_record.cc refusal.cc round.cc
+    closed_round.cc cluster_view.cc cold_row_loader.cc counters.cc decode.cc
+    flush_progress.cc job_table.cc key_numbers.cc pulled_rows.cc push_checker.cc
+    push_record.cc refusal.cc round.cc round_durability.cc round_mean.cc
     round_memory.cc row_evictor.cc row_expirer.cc session.cc session_table.cc shard.cc
     shard_apply.cc shard_checkpoint.cc shard_cold.cc shard_flush.cc shard_job.cc
     shard_lifecycle.cc shard_pull.cc shard_push.cc shard_state.cc

@@ -118,6 +118,7 @@ DecodeError ListParts(SectionTask& task) {
 
 DecodeError CheckPushedBundle(const SectionTask& task) {
   absl::InlinedVector<TableId, 64> tables;
+  tables.reserve(task.parts.size());
   for (const TablePart& part : task.parts) {
     if (part.rejected() || part.entry.reason != 0) {
       return Wrong(wire::Reason::kMalformed,

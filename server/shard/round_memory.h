@@ -22,9 +22,9 @@ class RoundMemory {
   // half that it takes.
   bool HasRoom(size_t bytes) const;
 
-  // Takes a contribution in, of rows of `row_bytes`: moves it to the file if it
-  // has to. What was committed is kept in any case.
-  void Keep(Contribution& part, size_t row_bytes);
+  // Takes a contribution in: moves it to the file if it has to. What was
+  // committed is kept in any case.
+  void Keep(Contribution& contribution);
 
   // Whether what `round` has is what was taken in. Errors: DATA_LOSS
   static absl::Status Check(const RoundBuffer& rounds, WorkerClock round);
@@ -33,6 +33,7 @@ class RoundMemory {
   bool IsNearlyFull() const { return held_.held() > held_.bytes_max() / 4 * 3; }
 
  private:
+  void Spill(Contribution& contribution);
   bool IsHalfFull() const { return held_.held() > held_.bytes_max() / 2; }
 
   Budget& held_;

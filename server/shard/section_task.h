@@ -56,6 +56,8 @@ struct SectionTask : StrandTask {
   wire::SectionView section;
   bool is_pull = false;
   bool follows_push = false;  // a pull that sees the pushes of its request
+  // After the response the service asks Shard::ClaimUnfinishedRound.
+  bool defers_rounds = false;
   // Space for the parts, within data: an item for every 8 bytes of key block.
   absl::Span<Key> keys;
   absl::Span<const float*> rows;  // pushes
@@ -73,6 +75,7 @@ struct SectionTask : StrandTask {
 
   // Filled by the shard.
   wire::SectionReply reply;
+  size_t out_bytes = 0;       // what a refresh has written to `out`
   std::vector<Key> own_keys;  // of a parked pull
   uint64_t fetch = 0;         // it waits for rows from the store: which fetch
   std::unique_ptr<LoadGate::Ticket> ticket;  // for the rows that it loads

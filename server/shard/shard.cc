@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
+#include "server/shard/closed_round.h"
 #include "server/shard/push_record.h"
 #include "server/shard/refusal.h"
 
@@ -39,6 +40,7 @@ Shard::~Shard() = default;
 void Shard::RunTask(StrandTask* strand_task) {
   SectionTask* task = static_cast<SectionTask*>(strand_task);
   Shard* shard = task->shard;
+  if (task->defers_rounds) shard->deferral_ = Deferral::kAlways;
   if (shard->serving_ == Serving::kNothing && shard->IsNamedPrimary() &&
       !shard->replaying()) {
     shard->behind_.Add(LsnWaiters::kUntilServing, task);
@@ -47,6 +49,7 @@ void Shard::RunTask(StrandTask* strand_task) {
   } else {
     shard->Handle(task);
   }
+  shard->deferral_ = Deferral::kNever;
   shard->UpdateDirty();
 }
 

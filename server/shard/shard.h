@@ -38,6 +38,7 @@
 #include "server/shard/flush_progress.h"
 #include "server/shard/job_table.h"
 #include "server/shard/round_board.h"
+#include "server/shard/round_hints.h"
 #include "server/shard/round_memory.h"
 #include "server/shard/row_evictor.h"
 #include "server/shard/row_expirer.h"
@@ -83,9 +84,12 @@ struct ShardReport {
 //   3. Nothing here waits: what must wait is parked, and answered by the event
 //      that frees it or by its deadline.
 //   4. Every task that was submitted is done exactly once.
+//   5. The round of the last applied record may be unfinished (closed_round.h).
+//      A pull applies the rows that it reads, and anything else that uses rows
+//      calls FinishRound first.
 //
-// Threads: Submit, Post, Collect, Flushed, DirtyRows from any; everything else
-// runs on the strand.
+// Threads: Submit to round_hints, Collect, Flushed and DirtyRows from any;
+// everything else runs on the strand.
 class Shard final : public ReplicaListener, public FlushSource {
  public:
   struct Options {
@@ -120,8 +124,25 @@ class Shard final : public ReplicaListener, public FlushSource {
   // Runs `function` on the strand.
   template <typename F>
   void Post(F function) {
-    strand_.PostFunction(std::move(function));
+    strand_.PostFunction([this, function = std::move(function)]() mutable {
+      FinishRound();
+      function();
+    });
   }
+  // Posts WithReplica(event), which does not wait for an unfinished round. So
+  // the event may use the replica, Expire and ExpireRows, but read no rows.
+  template <typename Event>
+  void PostToReplica(Event event) {
+    strand_.PostFunction([this, event = std::move(event)]() mutable {
+      deferral_ = Deferral::kIfPullsWait;
+      WithReplica(std::move(event));
+      deferral_ = Deferral::kNever;
+    });
+  }
+
+  // True once for each unfinished round (invariant 5). Any Post finishes it.
+  bool ClaimUnfinishedRound() { return hints_.ClaimUnfinished(); }
+  const RoundHints& round_hints() const { return hints_; }
 
   // ---- Lifecycle (strand) ---------------------------------------------------
 
@@ -287,6 +308,9 @@ class Shard final : public ReplicaListener, public FlushSource {
     SectionTask* task = nullptr;
   };
 
+  // Whether the running task may leave a round unfinished.
+  enum class Deferral { kNever, kIfPullsWait, kAlways };
+
   void Handle(SectionTask* task);
 
   // shard_push.cc
@@ -308,6 +332,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   absl::Status ApplyCatalogue(const Record& record);
   absl::Status ApplyMembership(const Record& record);
   absl::Status ApplyRoundClose(const Record& record);
+  void FinishRound();
   absl::Status ApplySession(const Record& record);
   absl::Status Decode(const Record& record, SectionTask& push) const;
   absl::StatusOr<Session*> SessionOf(const wire::SectionHeader& header);
@@ -322,9 +347,9 @@ class Shard final : public ReplicaListener, public FlushSource {
   Lsn NeededLsn(const SectionTask& task) const;
   SectionTask* PushBefore(const SectionTask& pull);
   void Gather(SectionTask* task);
-  static void CopyRows(const SectionTask& task, const TablePart& part,
-                       const TableShard& table);
-  void AnswerParked(ShardJob& job);
+  std::optional<Lsn> RefreshedSince(const wire::SectionHeader& header) const;
+  bool AnswerParked(ShardJob& job);
+  void RefuseDeparted(ShardJob& job);
 
   // shard_lifecycle.cc
   Refusal Fence(const SectionTask& task) const;
@@ -403,10 +428,13 @@ class Shard final : public ReplicaListener, public FlushSource {
   ShardTables tables_;
   SessionTable sessions_;
   JobTable jobs_;
+  std::unique_ptr<ClosedRound> unfinished_;  // or null
 
   // Then this server's own.
   Serving serving_ = Serving::kNothing;
   bool stopping_ = false;  // the server is
+  Deferral deferral_ = Deferral::kNever;
+  RoundHints hints_;
   Bootstrap bootstrap_;
   std::optional<ShardReplay> replay_;
   std::shared_ptr<const ClusterView> view_;

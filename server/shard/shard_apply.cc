@@ -1,15 +1,17 @@
 // What a committed record does. The same on every replica and in a replay of
 // the log: nothing here may look at the clock, at who serves, or at anything
 // that did not come by a record, but to answer who waits.
+#include <algorithm>
+#include <functional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/status.h"
 #include "paramo/v1/log_record.pb.h"
+#include "server/shard/closed_round.h"
 #include "server/shard/push_record.h"
 #include "server/shard/shard.h"
-#include "server/table/row_prefetcher.h"
 
 namespace paramo {
 namespace {
@@ -40,18 +42,49 @@ PushStamp StampOf(const wire::SectionHeader& header, const TablePart& part,
   return stamp;
 }
 
+struct PushedPart {
+  const TablePart* part;
+  TableShard* table;
+  bool distinct = false;  // gradients with strictly ascending keys
+};
+
+// Returns the number of skipped rows.
+uint32_t ApplyParts(const wire::SectionHeader& header,
+                    absl::Span<PushedPart> parts, const JobMember* membership,
+                    Lsn lsn, ShardTables& tables) {
+  absl::InlinedVector<RowLookup, 64> lookups;
+  lookups.reserve(parts.size());
+  for (auto& [part, table, distinct] : parts) {
+    distinct = !part->form().edits() &&
+               std::ranges::adjacent_find(part->keys, std::greater_equal()) ==
+                   part->keys.end();
+    if (distinct) lookups.push_back(table->ToUpdate(part->keys));
+  }
+  RowFinder finder(lookups);
+  ShardTables::Update update(tables);
+  for (const auto& [part, table, distinct] : parts) {
+    update.Apply(*table, part->keys, part->rows.data(),
+                 StampOf(header, *part, *table, membership, lsn),
+                 distinct ? &finder : nullptr);
+  }
+  return update.rows_skipped();
+}
+
 }  // namespace
 
 void Shard::Apply(const Record& record) {
   const Lsn lsn = record.header.lsn;
   PARAMO_CHECK(lsn == applied_ + 1);  // the replica keeps the order
+  FinishRound();
   applied_ = lsn;
   flush_.RecordApplied(LoggedBytes(record.header));
   applied_header_ = record.header;
   SectionTask* task = TakeWaiting(lsn);
-  // Reading the clock for every record would show in small pushes.
+  // Reading the clock for every record would show in small pushes. A
+  // ClosedRound measures its own time.
   constexpr Lsn kTimedEvery = 17;
-  const bool timed = lsn % kTimedEvery == 0;
+  const bool timed =
+      lsn % kTimedEvery == 0 && record.kind() != RecordKind::kRoundClose;
   const absl::Duration began = timed ? options_.clock->Now() : absl::Duration();
   absl::Status applied = ApplyRecord(record, task);
   if (timed) {
@@ -151,14 +184,13 @@ wire::Outcome Shard::ApplyGradient(SectionTask& task,
                                    const JobMember* membership, Lsn lsn) {
   const wire::SectionHeader& header = task.header();
   const Admission admission = jobs_.Admit(header);
-  absl::InlinedVector<std::pair<const TablePart*, TableShard*>, 64> taken;
-  RowPrefetcher ahead(RowPrefetcher::Use::kUpdate);
+  absl::InlinedVector<PushedPart, 64> taken;
+  taken.reserve(task.parts.size());
   for (const TablePart& part : task.parts) {
     // A push that only ends a step has no rows.
     if (part.keys.empty() || part.rejected()) continue;
     if (TableShard* table = tables_.Find(part.table())) {
-      taken.emplace_back(&part, table);
-      if (admission == Admission::kApply) ahead.Add(*table, part.keys);
+      taken.push_back({&part, table});
     } else if (header.is_bundle()) {
       NamePart(task, part, {});
     } else {
@@ -167,17 +199,11 @@ wire::Outcome Shard::ApplyGradient(SectionTask& task,
   }
   switch (admission) {
     case Admission::kApply:
-      for (const auto& [part, table] : taken) {
-        ahead.Before(*table);
-        task.reply.header.rows_skipped +=
-            tables_.Apply(*table, part->keys, part->rows.data(),
-                          StampOf(header, *part, *table, membership, lsn));
-      }
+      task.reply.header.rows_skipped +=
+          ApplyParts(header, absl::MakeSpan(taken), membership, lsn, tables_);
       return wire::Outcome::kApplied;
     case Admission::kAccumulate:
-      for (const auto& [part, table] : taken) {
-        membership->job->Accumulate(membership->worker, task, *part);
-      }
+      membership->job->Accumulate(membership->worker, task);
       return wire::Outcome::kAccumulated;
     case Admission::kDrop:
     case Admission::kNotAMember:
@@ -240,8 +266,11 @@ absl::Status Shard::ApplyCatalogue(const Record& record) {
     tables_.Drop(proto.dropped(), record.lsn());
   } else {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(proto.table()));
-    tables_.Put(*config);
+    tables_.Put(*config, record.lsn());
   }
+  const TableConfig* known =
+      view_ ? view_->FindTable(proto.table().id()) : nullptr;
+  if (known != nullptr) tables_.Share(*known);
   evictor_.Track(tables_);
   return absl::OkStatus();
 }
@@ -273,6 +302,7 @@ absl::Status Shard::ApplyMembership(const Record& record) {
                    wire::Reason::kNotAMember});
   }
   ShardJob& job = jobs_.ApplyMembers(view);
+  RefuseDeparted(job);
   AnswerParked(job);
   CloseCompleteRounds(job);
   return absl::OkStatus();
@@ -286,10 +316,27 @@ absl::Status Shard::ApplyRoundClose(const Record& record) {
     return absl::DataLossError(absl::StrCat("round ", proto.round(), " of job ",
                                             proto.job(), " is not open here"));
   }
-  PARAMO_RETURN_IF_ERROR(job->CloseRound(record.lsn()));
-  AnswerParked(*job);
+  PARAMO_ASSIGN_OR_RETURN(unfinished_, job->CloseRound(record.lsn()));
+  // Rows that can be evicted are pinned only while the record is applied.
+  if (unfinished_ != nullptr && unfinished_->may_wait() &&
+      evictor_.budgeted().empty()) {
+    hints_.SetUnfinished(true);
+  } else {
+    FinishRound();
+  }
+  const bool pulls_waited = AnswerParked(*job);
+  if (deferral_ == Deferral::kNever ||
+      (deferral_ == Deferral::kIfPullsWait && !pulls_waited)) {
+    FinishRound();
+  }
   CloseCompleteRounds(*job);
   return absl::OkStatus();
+}
+
+void Shard::FinishRound() {
+  if (unfinished_ == nullptr) return;
+  hints_.SetUnfinished(false);
+  std::exchange(unfinished_, nullptr)->Finish();
 }
 
 }  // namespace paramo

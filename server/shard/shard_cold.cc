@@ -70,6 +70,7 @@ bool Shard::HasRoomFor(const Record& record) const {
 }
 
 bool Shard::Ready(const Record& record) {
+  FinishRound();
   // Its stored rows are being deleted, and would be taken for new keys.
   if (bootstrap_.wiping()) return false;
   if (cold_.RecordMustWait()) return false;
@@ -121,11 +122,13 @@ bool Shard::ReadyForRound(const Record& record) {
   auto round = job->rounds().rounds().find(proto.round());
   if (round == job->rounds().rounds().end()) return true;
   std::vector<HeldRows> rows;
-  for (const auto& [worker, step] : round->second) {
-    for (const Contribution& part : step.parts) {
-      TableShard* table = tables_.Find(part.table);
-      if (table == nullptr || !table->budgeted()) continue;
-      rows.push_back(cold_.Hold(*table, part.keys));
+  for (const auto& [worker, step] : round->second.steps) {
+    for (const Contribution& contribution : step.contributions) {
+      for (const ContributedRows& part : contribution.parts) {
+        TableShard* table = tables_.Find(part.table);
+        if (table == nullptr || !table->budgeted()) continue;
+        rows.push_back(cold_.Hold(*table, part.keys));
+      }
     }
   }
   return AreReady(std::move(rows));
@@ -209,6 +212,7 @@ bool Shard::MustWaitForStore() const {
 // released memory or tickets.
 void Shard::KeepBudgets() {
   evictor_.Refresh(tables_);
+  if (!evictor_.budgeted().empty()) FinishRound();
   const RowEvictor::Result result = evictor_.EvictSome();
   const bool stopped = replica_->role() == Role::kStopped;
   evictor_.SetStoring(result.storing && bootstrap_.may_flush() && !stopped);

@@ -161,6 +161,7 @@ void Shard::LeaveLog() {
 // After anything that may have changed what others read without the strand.
 void Shard::UpdateDirty() {
   KeepBudgets();
+  hints_.Update(jobs_);
   // Release when a peer has caught up or a copy has ended, because another
   // sweep may never come: a full log refuses pushes.
   if (flush_.PeerCaughtUp(replica_->oldest_needed()) ||

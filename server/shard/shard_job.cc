@@ -5,13 +5,12 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "common/base/latest_rule.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/codec/compressed.h"
 #include "paramo/v1/shard_state.pb.h"
-#include "server/table/row_prefetcher.h"
+#include "server/shard/closed_round.h"
 
 namespace paramo {
 namespace {
@@ -21,15 +20,13 @@ bool TakesPart(const MemberView& member) {
   return member.live() || (member.left && member.undecided());
 }
 
-void SaveContribution(const Contribution& part, v1::Contribution& out) {
+void SaveContribution(const ContributedRows& part, v1::Contribution& out) {
   out.set_table(part.table);
-  out.set_examples(part.examples);
   out.set_keys(reinterpret_cast<const char*>(part.keys.data()),
                part.keys.size() * sizeof(Key));
   std::string& values = *out.mutable_values();
   for (const float* row : part.rows) {
-    values.append(reinterpret_cast<const char*>(row),
-                  part.bytes / part.keys.size() - sizeof(Key));
+    values.append(reinterpret_cast<const char*>(row), part.row_bytes);
   }
   out.set_codec(part.codec->id);
   if (part.lr_scale != 1) out.set_lr_scale(part.lr_scale);
@@ -51,24 +48,26 @@ absl::StatusOr<Contribution> RestoreContribution(const v1::Contribution& in) {
     data->rows.push_back(
         reinterpret_cast<const float*>(values + i * row_bytes));
   }
-  Contribution part;
+  Contribution contribution;
+  contribution.examples = in.examples();
+  ContributedRows& part = contribution.parts.emplace_back();
   part.table = in.table();
-  part.examples = in.examples();
   if (in.has_lr_scale()) part.lr_scale = in.lr_scale();
   part.keys = data->keys;
   part.rows = data->rows;
+  part.row_bytes = row_bytes;
   PARAMO_ASSIGN_OR_RETURN(part.codec, FindPushCodec(in.codec()));
-  part.data = std::move(data);
-  return part;
+  contribution.data = std::move(data);
+  return contribution;
 }
 
 // Compressed rows contain sizes and indices, which decoding trusts. `dim` is 0
 // for a dropped table, whose rows are never decoded.
-bool IsDecodable(const Contribution& part, size_t row_bytes, uint32_t dim) {
+bool IsDecodable(const ContributedRows& part, uint32_t dim) {
   if (!part.codec->needs_memory || dim == 0) return true;
-  return row_bytes >= kTopKHeaderBytes &&
+  return part.row_bytes >= kTopKHeaderBytes &&
          std::ranges::all_of(part.rows, [&](const float* row) {
-           return EncodedBytes(*part.codec, row, dim) == row_bytes &&
+           return EncodedBytes(*part.codec, row, dim) == part.row_bytes &&
                   part.codec->valid(reinterpret_cast<const uint8_t*>(row), dim);
          });
 }
@@ -128,21 +127,27 @@ JobView ShardJob::WithoutMembers() const {
   return view;
 }
 
-void ShardJob::Accumulate(WorkerId worker, const SectionTask& push,
-                          const TablePart& rows) {
+void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
+  Contribution contribution;
+  contribution.parts.reserve(push.parts.size());
+  for (const TablePart& part : push.parts) {
+    const uint32_t dim = context_.tables.DimOf(part.table());
+    if (part.keys.empty() || part.rejected() || dim == 0) continue;
+    contribution.parts.push_back(
+        {.table = part.table(),
+         .keys = part.keys,
+         .rows = part.rows,
+         .row_bytes = EncodedBytes(*part.codec, part.rows[0], dim),
+         .codec = part.codec,
+         .lr_scale = part.lr_scale,
+         .seams = part.seams});
+  }
+  if (contribution.parts.empty()) return;
   no_room_since_.reset();
-  Contribution part;
-  part.table = rows.table();
-  part.examples = push.header().examples;
-  part.keys = rows.keys;
-  part.rows = rows.rows;
-  part.codec = rows.codec;
-  part.lr_scale = rows.lr_scale;
-  part.data = push.data;
-  part.seams = rows.seams;
-  context_.memory.Keep(part, EncodedBytes(*part.codec, part.rows[0],
-                                          context_.tables.DimOf(part.table)));
-  rounds_.Add(push.header().clock, worker, std::move(part));
+  contribution.examples = push.header().examples;
+  contribution.data = push.data;
+  context_.memory.Keep(contribution);
+  rounds_.Add(push.header().clock, worker, std::move(contribution));
 }
 
 void ShardJob::EndStep(WorkerId worker, const wire::SectionHeader& header,
@@ -154,37 +159,20 @@ void ShardJob::EndStep(WorkerId worker, const wire::SectionHeader& header,
   policy_->EndClock(worker, header.clock);
 }
 
-absl::Status ShardJob::CloseRound(Lsn lsn) {
+absl::StatusOr<std::unique_ptr<ClosedRound>> ShardJob::CloseRound(Lsn lsn) {
   no_room_since_.reset();
   closing_ = false;
   // The membership changed after the primary decided; it will decide again.
-  if (frozen_) return absl::OkStatus();
+  if (frozen_) return std::unique_ptr<ClosedRound>();
   const WorkerClock round = policy_->open_round();
   PARAMO_RETURN_IF_ERROR(RoundMemory::Check(rounds_, round));
-  ShardTables& tables = context_.tables;
-  RowPrefetcher ahead(RowPrefetcher::Use::kUpdate);
-  rounds_.Close(
-      round, [&](TableId id) { return tables.DimOf(id); },
-      [&](const MeanGradient& mean) {
-        TableShard& table = *tables.Find(mean.table);
-        ahead.Before(table);
-        tables.Apply(table, mean.keys, mean.rows.data(),
-                     {.lsn = lsn, .clock = round, .lr_scale = mean.lr_scale});
-      },
-      [&](const Contribution& part) {
-        const TableShard* table = tables.Find(part.table);
-        if (table != nullptr) ahead.Add(*table, part.keys);
-      },
-      [&](TableId id) {
-        const TableShard* table = tables.Find(id);
-        return table != nullptr &&
-               table->config().rule->info().name == kLatestRule;
-      });
+  auto closed =
+      std::make_unique<ClosedRound>(rounds_.Take(round), round, lsn, context_);
   policy_->CloseRound(round);
   policy_->PassEmptyRounds(rounds_.first());
   context_.board.Note(id_, policy_->open_round());
   context_.counters.rounds.Add();
-  return absl::OkStatus();
+  return closed;
 }
 
 bool ShardJob::BeginCloseIfComplete() {
@@ -229,7 +217,7 @@ absl::Duration ShardJob::NoteNoRoom() {
 Refusal ShardJob::Park(SectionTask* pull) {
   Refusal refusal = context_.parking.Park(*pull);
   if (refusal.refused()) return refusal;
-  parked_.push_back(pull);
+  parked_.emplace(pull->header().clock, pull);
   std::atomic_ref(pull->waits_for_workers)
       .store(true, std::memory_order_relaxed);
   return {};
@@ -237,8 +225,30 @@ Refusal ShardJob::Park(SectionTask* pull) {
 
 std::vector<SectionTask*> ShardJob::Unpark(
     absl::FunctionRef<bool(const SectionTask&)> matches) {
-  std::vector<SectionTask*> pulls = TakeTasks(parked_, matches);
-  if (pulls.empty()) return pulls;
+  std::vector<SectionTask*> pulls;
+  pull_visits_ += parked_.size();
+  std::erase_if(parked_, [&](const auto& entry) {
+    if (!matches(*entry.second)) return false;
+    pulls.push_back(entry.second);
+    return true;
+  });
+  NoteUnparked(pulls);
+  return pulls;
+}
+
+std::vector<SectionTask*> ShardJob::UnparkReady() {
+  std::vector<SectionTask*> pulls;
+  for (; !parked_.empty(); parked_.erase(parked_.begin())) {
+    ++pull_visits_;
+    if (!policy_->PullReady(parked_.begin()->first)) break;
+    pulls.push_back(parked_.begin()->second);
+  }
+  NoteUnparked(pulls);
+  return pulls;
+}
+
+void ShardJob::NoteUnparked(const std::vector<SectionTask*>& pulls) {
+  if (pulls.empty()) return;
   const absl::Duration now = context_.clock.Now();
   for (SectionTask* pull : pulls) {
     context_.parking.Unpark();
@@ -246,7 +256,6 @@ std::vector<SectionTask*> ShardJob::Unpark(
     std::atomic_ref(pull->waits_for_workers)
         .store(pull->deadline <= now, std::memory_order_relaxed);
   }
-  return pulls;
 }
 
 std::string ShardJob::WaitingFor() const {
@@ -292,15 +301,17 @@ void ShardJob::Save(v1::JobSyncState& proto) const {
     out.set_first(live->second.first);
     out.set_next(live->second.next);
   }
-  for (const auto& [clock, steps] : rounds_.rounds()) {
-    for (const auto& [worker, step] : steps) {
-      for (const Contribution& part : step.parts) {
-        const TableShard* table = context_.tables.Find(part.table);
-        if (table == nullptr) continue;
-        v1::Contribution& out = *proto.add_contributions();
-        SaveContribution(part, out);
-        out.set_clock(clock);
-        out.set_worker(worker);
+  for (const auto& [clock, round] : rounds_.rounds()) {
+    for (const auto& [worker, step] : round.steps) {
+      for (const Contribution& contribution : step.contributions) {
+        for (const ContributedRows& part : contribution.parts) {
+          if (context_.tables.Find(part.table) == nullptr) continue;
+          v1::Contribution& out = *proto.add_contributions();
+          SaveContribution(part, out);
+          out.set_examples(contribution.examples);
+          out.set_clock(clock);
+          out.set_worker(worker);
+        }
       }
       if (step.ended) {
         v1::Contribution& end = *proto.add_contributions();
@@ -342,13 +353,13 @@ absl::Status ShardJob::Restore(const v1::JobSyncState& proto) {
       rounds_.End(saved.clock(), saved.worker(), saved.examples());
       continue;
     }
-    PARAMO_ASSIGN_OR_RETURN(Contribution part, RestoreContribution(saved));
-    const size_t row_bytes = saved.values().size() / part.rows.size();
-    if (!IsDecodable(part, row_bytes, context_.tables.DimOf(part.table))) {
+    PARAMO_ASSIGN_OR_RETURN(Contribution restored, RestoreContribution(saved));
+    const ContributedRows& part = restored.parts[0];
+    if (!IsDecodable(part, context_.tables.DimOf(part.table))) {
       return absl::DataLossError("saved contribution has an invalid row");
     }
-    context_.memory.Keep(part, row_bytes);
-    rounds_.Add(saved.clock(), saved.worker(), std::move(part));
+    context_.memory.Keep(restored);
+    rounds_.Add(saved.clock(), saved.worker(), std::move(restored));
   }
   return absl::OkStatus();
 }

@@ -24,6 +24,8 @@ namespace v1 {
 class JobSyncState;
 }
 
+class ClosedRound;
+
 // The parts of the shard and server that jobs use; all outlive the jobs.
 struct JobContext {
   const Clock& clock;
@@ -57,23 +59,24 @@ class ShardJob {
   // The membership after all members have left, keeping their complete steps.
   JobView WithoutMembers() const;
   // No worker takes part or is expected, so no contribution can arrive.
-  bool deserted() const { return !frozen_ && policy_->members().empty(); }
+  bool deserted() const { return !frozen_ && !policy_->has_members(); }
   // The workers have left, and their last steps are not yet applied.
   bool draining() const { return deserted() && !rounds_.rounds().empty(); }
 
   // Keeps the rows of a push until its round closes.
-  void Accumulate(WorkerId worker, const SectionTask& push,
-                  const TablePart& rows);
+  void Accumulate(WorkerId worker, const SectionTask& push);
   void EndStep(WorkerId worker, const wire::SectionHeader& header,
                wire::Outcome outcome);
-  // Applies the mean gradient of the open round as record `lsn`.
+  // Closes the open round as record `lsn`. The caller applies the result, which
+  // is null if the round stays open.
   // Errors: DATA_LOSS  a contribution kept in a file is damaged
-  absl::Status CloseRound(Lsn lsn);
+  absl::StatusOr<std::unique_ptr<ClosedRound>> CloseRound(Lsn lsn);
 
   // The primary's decisions. After true, the caller appends the record that
   // closes the open round. An incomplete round starts its deadline.
   bool BeginCloseIfComplete();
   bool BeginCloseIfOverdue(absl::Duration now);
+  bool closing() const { return closing_; }
   // This server is no longer the primary.
   void StepDown();
 
@@ -86,6 +89,11 @@ class ShardJob {
   // Removes and returns the parked pulls that match.
   std::vector<SectionTask*> Unpark(
       absl::FunctionRef<bool(const SectionTask&)> matches);
+  // The same for those that the policy lets through, without a pass over
+  // others.
+  std::vector<SectionTask*> UnparkReady();
+  // The members and parked pulls that were examined so far.
+  uint64_t visits() const { return policy_->visits() + pull_visits_; }
   // Names the workers that parked pulls are waiting for.
   std::string WaitingFor() const;
 
@@ -97,6 +105,7 @@ class ShardJob {
  private:
   bool BeginClose();
   void StopDeadline();
+  void NoteUnparked(const std::vector<SectionTask*>& pulls);
 
   const JobContext context_;
   const uint32_t id_;
@@ -114,7 +123,8 @@ class ShardJob {
   bool closing_ = false;  // a close record is appended and not yet applied
   absl::Duration deadline_ = absl::InfiniteDuration();  // of the open round
   std::optional<absl::Duration> no_room_since_;
-  std::vector<SectionTask*> parked_;
+  std::multimap<WorkerClock, SectionTask*> parked_;
+  uint64_t pull_visits_ = 0;
 };
 
 }  // namespace paramo

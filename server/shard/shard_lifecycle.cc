@@ -12,6 +12,7 @@
 #include "common/routing/lineage.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/push_record.h"
+#include "server/shard/round_durability.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -27,6 +28,7 @@ void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
       next.history != replica_->history()) {
     return OnVoid();
   }
+  for (const auto& [id, table] : view_->tables) tables_.Share(*table);
   replica_->Configure(next, options_.clock->Now());
   if (serving_ == Serving::kNothing && !IsNamedPrimary()) StepDown();
   ProposeChanges();
@@ -202,6 +204,7 @@ void Shard::SetHold(std::shared_ptr<const CutLimits> limits) {
            (hold_ == nullptr || hold_->Admits(task.header()));
   };
   for (SectionTask* task : behind_.TakeIf(is_admitted)) RunTask(task);
+  FinishRound();  // the caller may read rows
   for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
   RunBehind();
   UpdateDirty();
@@ -232,8 +235,17 @@ void Shard::AppendClose(const ShardJob& job) {
   v1::RoundCloseRecord proto;
   proto.set_job(job.id());
   proto.set_round(job.policy().open_round());
+  Durability level = DurabilityOfClose(job, tables_);
+  // The job's pushes that are logged but not yet applied may join the round.
+  for (size_t i = 0; i < waiting_.size(); ++i) {
+    const SectionTask& push = *waiting_[i].task;
+    const JobMember* member = jobs_.MemberOf(push.header().session);
+    if (member != nullptr && member->job == &job) {
+      level = std::max(level, DurabilityOf(push));
+    }
+  }
   Append(RecordKind::kRoundClose, Rope::FromString(proto.SerializeAsString()),
-         tables_.control_level());
+         level);
 }
 
 void Shard::Expire(absl::Duration now) {
@@ -270,6 +282,13 @@ void Shard::ExpireRows(uint32_t now) {
       view_->shards[options_.id].has_old_replica) {
     return;
   }
+  const auto expires = [](const auto& entry) {
+    return entry.second->config().expire_after_seconds > 0;
+  };
+  if (unfinished_ != nullptr &&
+      std::none_of(tables_.begin(), tables_.end(), expires))
+    return;
+  FinishRound();
   RowExpirer::Batch batch = expirer_.Next(
       tables_, now, [this](TableId table) { return KeysInUse(table); });
   const size_t bytes = batch.keys.size() * sizeof(Key);
@@ -296,9 +315,11 @@ RowExpirer::KeySet Shard::KeysInUse(TableId table) const {
     }
   }
   for (const auto& [id, job] : jobs_) {
-    for (const auto& [clock, steps] : job->rounds().rounds()) {
-      for (const auto& [worker, step] : steps) {
-        for (const Contribution& part : step.parts) add(part.table, part.keys);
+    for (const auto& [clock, round] : job->rounds().rounds()) {
+      for (const auto& [worker, step] : round.steps) {
+        for (const Contribution& one : step.contributions) {
+          for (const auto& part : one.parts) add(part.table, part.keys);
+        }
       }
     }
   }

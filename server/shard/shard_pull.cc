@@ -6,13 +6,14 @@
 
 #include "absl/strings/str_cat.h"
 #include "server/shard/decode.h"
+#include "server/shard/pulled_rows.h"
 #include "server/shard/push_checker.h"
 #include "server/shard/shard.h"
-#include "server/table/row_prefetcher.h"
 
 namespace paramo {
 
 void Shard::Pull(SectionTask* task) {
+  if (!task->follows_push && !task->header().is_refresh()) FinishRound();
   for (const TablePart& part : task->parts) tables_.PrefetchTable(part.table());
   Refusal refusal = Fence(*task);
   if (!refusal.refused()) refusal = CheckPull(*task);
@@ -97,8 +98,9 @@ Refusal Shard::CheckPulledPart(const SectionTask& task, TablePart& part) const {
 // All parts are copied in one turn of the strand, so they are of one lsn.
 void Shard::Gather(SectionTask* task) {
   const bool waited = std::exchange(task->fetch, 0) != 0;
-  absl::InlinedVector<std::pair<const TablePart*, const TableShard*>, 64> left;
-  RowPrefetcher ahead(RowPrefetcher::Use::kRead);
+  const bool is_refresh = task->header().is_refresh();
+  absl::InlinedVector<PulledPart, 64> left;
+  left.reserve(task->parts.size());
   size_t rows = 0;
   bool cold = false;
   for (TablePart& part : task->parts) {
@@ -110,7 +112,7 @@ void Shard::Gather(SectionTask* task) {
     }
     rows += part.keys.size();
     if (table->budgeted()) {
-      if (!waited && !cold && part.form().plain() &&
+      if (!waited && !cold && !is_refresh && part.form().plain() &&
           table->TryGather(part.keys, *part.codec,
                            [&](size_t i) { return task->OutOf(part, i); })) {
         continue;
@@ -119,16 +121,17 @@ void Shard::Gather(SectionTask* task) {
       if (lost.refused()) return RefusePart(task, part, lost);
       cold = cold || !part.pinned->cold.empty();
     }
-    left.emplace_back(&part, table);
-    ahead.Add(*table, part.keys);
+    left.push_back({&part, table});
   }
   if (cold) {
     const Refusal refusal = cold_.Load(*task);
     return refusal.refused() ? Refuse(task, refusal) : WaitForRows(task);
   }
-  for (const auto& [part, table] : left) {
-    ahead.Before(*table);
-    CopyRows(*task, *part, *table);
+  if (is_refresh) {
+    rows = CopyChangedRows(*task, left, RefreshedSince(task->header()),
+                           unfinished_.get());
+  } else {
+    CopyPulledRows(*task, left, unfinished_.get());
   }
   task->reply.header.codec = task->header().codec;
   options_.counters->pull_rows.Add(rows);
@@ -136,34 +139,40 @@ void Shard::Gather(SectionTask* task) {
   Finish(task);
 }
 
-void Shard::CopyRows(const SectionTask& task, const TablePart& part,
-                     const TableShard& table) {
-  if (!part.form().plain()) {
-    table.GatherState(part.keys, part.form(),
-                      [&](size_t i) { return task.OutOf(part, i); });
-  } else if (task.outs.empty()) {
-    table.Gather(part.keys, task.OutOf(part, 0), *part.codec);
-  } else {
-    table.Gather(part.keys, task.outs.data(), *part.codec);
+// The record as of which the client of a refresh has its rows, unless rows
+// cannot tell what has changed since. Within a term, this process has applied
+// every record, so its tables know of all deletions.
+std::optional<Lsn> Shard::RefreshedSince(
+    const wire::SectionHeader& header) const {
+  const Epoch epoch = header.seq;
+  const Lsn lsn = header.data_position;
+  if (epoch == 0 || epoch < config().term || epoch > config().epoch ||
+      lsn > applied_ || lsn < tables_.newest_alter()) {
+    return std::nullopt;
   }
+  return lsn;
 }
 
-void Shard::AnswerParked(ShardJob& job) {
-  const auto is_ready = [&](const SectionTask& task) {
-    const JobMember* member = jobs_.MemberOf(task.header().session);
-    return member == nullptr || member->left ||
-           job.policy().PullReady(task.header().clock);
-  };
-  for (SectionTask* task : job.Unpark(is_ready)) {
+// Returns whether any pull was ready.
+bool Shard::AnswerParked(ShardJob& job) {
+  const std::vector<SectionTask*> ready = job.UnparkReady();
+  for (SectionTask* task : ready) {
     task->parked = options_.clock->Now() - task->parked_at;
-    const JobMember* member = jobs_.MemberOf(task->header().session);
-    if (member == nullptr || member->left) {
-      Refuse(task, {absl::FailedPreconditionError(
-                        "the worker left its job or was declared dead"),
-                    wire::Reason::kNotAMember});
-    } else {
-      Gather(task);
-    }
+    Gather(task);
+  }
+  return !ready.empty();
+}
+
+void Shard::RefuseDeparted(ShardJob& job) {
+  const auto has_left = [&](const SectionTask& task) {
+    const JobMember* member = jobs_.MemberOf(task.header().session);
+    return member == nullptr || member->left;
+  };
+  for (SectionTask* task : job.Unpark(has_left)) {
+    task->parked = options_.clock->Now() - task->parked_at;
+    Refuse(task, {absl::FailedPreconditionError(
+                      "the worker left its job or was declared dead"),
+                  wire::Reason::kNotAMember});
   }
 }
 

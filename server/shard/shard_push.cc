@@ -12,6 +12,7 @@
 #include "server/shard/decode.h"
 #include "server/shard/push_checker.h"
 #include "server/shard/push_record.h"
+#include "server/shard/round_durability.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -136,8 +137,9 @@ Refusal Shard::Validate(SectionTask& task) {
     ListParts(task);
   }
   const bool disk_full = !options_.port->CheckDisk().ok();
-  const PushChecker checker{options_.id, options_.shard_count, *view_, tables_,
-                            jobs_,       evictor_,             disk_full};
+  const PushChecker checker{
+      options_.id, options_.shard_count, *view_, tables_, jobs_, evictor_,
+      disk_full};
   for (TablePart& part : task.parts) {
     if (part.rejected()) continue;  // before the push waited for rows
     const Refusal refusal = checker.Check(task, part);
@@ -197,7 +199,14 @@ Durability Shard::DurabilityOf(const SectionTask& task) const {
   };
   add(task.header().is_bundle() ? 0 : task.header().table);
   for (const TablePart& part : task.parts) add(part.table());
-  return strongest.value_or(tables_.control_level());
+  if (strongest.has_value()) return *strongest;
+  const wire::SectionHeader& header = task.header();
+  const JobMember* member = jobs_.MemberOf(header.session);
+  const Session* session = sessions_.Find(header);
+  const SeqNo applied = session == nullptr ? 0 : session->last();
+  if (member == nullptr || header.seq != applied + 1)
+    return tables_.control_level();
+  return DurabilityOfEnd(*member->job, member->worker, header.clock, tables_);
 }
 
 Refusal Shard::CheckLogRoom(const SectionTask& task) const {
@@ -218,6 +227,7 @@ Refusal Shard::CheckLogRoom(const SectionTask& task) const {
 // `gate` is null for a push without a number. A refusal that is final consumes
 // its number, as a record of its own, so that it wedges nothing.
 void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
+  FinishRound();
   if (hold_ != nullptr && !hold_->Admits(task->header()) &&
       jobs_.Admit(task->header()) == Admission::kApply) {
     task->ReleaseRows();  // the cut may wait for pushes that need the memory

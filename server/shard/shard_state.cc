@@ -59,6 +59,7 @@ std::string Shard::SaveTail() const {
 // which begins with the first call: a replica that is alone has nothing to
 // compare.
 std::optional<uint64_t> Shard::Checksum() {
+  FinishRound();
   if (applied_ < tables_.newest_stored()) return std::nullopt;
   if (const std::optional<uint64_t> rows = tables_.Checksum()) {
     return *rows + sessions_.Checksum() + jobs_.Checksum();
@@ -149,6 +150,7 @@ absl::Status Shard::ReplaceState(
   const v1::ShardState& state =
       saved != nullptr ? *saved : v1::ShardState::default_instance();
   if (saved != nullptr) PARAMO_RETURN_IF_ERROR(CheckState(state));
+  FinishRound();
   cold_.Reset();
   expirer_.Reset();
   RefuseAll(

@@ -7,6 +7,8 @@
 
 #include "common/base/log.h"
 #include "common/base/random.h"
+#include "google/protobuf/util/message_differencer.h"
+#include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
 
@@ -15,11 +17,13 @@ uint32_t ShardTables::DimOf(TableId id) const {
   return table == nullptr ? 0 : table->config().dim;
 }
 
-void ShardTables::Put(const TableConfig& config) {
+void ShardTables::Put(const TableConfig& config, Lsn lsn) {
   TableShard* table = Find(config.id);
   if (table == nullptr) {
     tables_[config.id] = std::make_unique<TableShard>(config, shard_);
+    by_id_[config.id] = tables_[config.id].get();
   } else if (config.version > table->config().version) {
+    newest_alter_ = lsn;
     const absl::Status altered = table->SetConfig(config);
     if (!altered.ok()) {
       LogError("table %s: alter refused: %s", config.name,
@@ -29,41 +33,72 @@ void ShardTables::Put(const TableConfig& config) {
   UpdateControlLevel();
 }
 
+// Only records may change a config, so an equal version is not enough.
+void ShardTables::Share(const TableConfig& config) {
+  TableShard* table = Find(config.id);
+  if (table == nullptr || table->config().rule.use_count() > 1) return;
+  v1::Table own, shared;
+  if (own.ParseFromString(table->config().encoded) &&
+      shared.ParseFromString(config.encoded) &&
+      google::protobuf::util::MessageDifferencer::Equals(own, shared)) {
+    table->SetConfig(config).IgnoreError();  // equal configs are accepted
+  }
+}
+
 void ShardTables::Drop(TableId id, Lsn lsn) {
   newest_drop_ = lsn;
   if (const TableShard* table = Find(id)) dirty_rows_ -= table->dirty_rows();
   tables_.erase(id);
+  by_id_.erase(id);
   UpdateControlLevel();
 }
 
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
   tables_.clear();
+  by_id_.clear();
   dirty_rows_ = 0;
-  newest_stored_ = newest_drop_ = 0;
+  newest_stored_ = newest_drop_ = newest_alter_ = 0;
   for (auto& table : tables) {
     NoteStoredRow(table->newest_lsn());
     const TableId id = table->config().id;
+    by_id_[id] = table.get();
     tables_[id] = std::move(table);
   }
   UpdateControlLevel();
 }
 
-uint32_t ShardTables::Apply(TableShard& table, absl::Span<const Key> keys,
-                            const float* const* grads, PushStamp stamp) {
-  // Wall time, for expiry by days; not part of what replicas compare.
-  stamp.last_use = static_cast<uint32_t>(std::time(nullptr));
-  stamp.replaying = stamp.lsn <= newest_stored_;
-  size_t dirty_before = table.dirty_rows();
-  ApplyResult result = table.Apply(keys, grads, stamp);
-  dirty_rows_ += table.dirty_rows() - dirty_before;
-  newest_deletion_ = std::max(newest_deletion_, table.newest_deletion());
-  if (!stamp.form.has(wire::Form::kDelete))
-    counters_.push_rows.Add(keys.size());
-  if (result.rows_deleted > 0) counters_.rows_deleted.Add(result.rows_deleted);
-  counters_.rows_created.Add(result.rows_created);
-  counters_.rows_skipped.Add(result.rows_skipped);
-  counters_.rows_clipped.Add(result.rows_clipped);
-  return result.rows_skipped;
+ShardTables::Update::Update(ShardTables& tables)
+    : tables_(tables), now_(static_cast<uint32_t>(std::time(nullptr))) {}
+
+ShardTables::Update::~Update() {
+  const auto add = [](Counter& counter, size_t rows) {
+    if (rows > 0) counter.Add(rows);
+  };
+  ShardCounters& counters = tables_.counters_;
+  add(counters.push_rows, rows_pushed_);
+  add(counters.rows_deleted, total_.rows_deleted);
+  add(counters.rows_created, total_.rows_created);
+  add(counters.rows_skipped, total_.rows_skipped);
+  add(counters.rows_clipped, total_.rows_clipped);
+}
+
+void ShardTables::Update::Apply(TableShard& table, absl::Span<const Key> keys,
+                                const float* const* grads, PushStamp stamp,
+                                RowFinder* finder) {
+  stamp.last_use = now_;
+  stamp.replaying = stamp.lsn <= tables_.newest_stored_;
+  const size_t dirty_before = table.dirty_rows();
+  const ApplyResult result = finder == nullptr
+                                 ? table.Apply(keys, grads, stamp)
+                                 : table.Apply(keys, grads, stamp, *finder);
+  tables_.dirty_rows_ += table.dirty_rows() - dirty_before;
+  tables_.newest_deletion_ =
+      std::max(tables_.newest_deletion_, table.newest_deletion());
+  if (!stamp.form.has(wire::Form::kDelete)) rows_pushed_ += keys.size();
+  total_.rows_deleted += result.rows_deleted;
+  total_.rows_created += result.rows_created;
+  total_.rows_skipped += result.rows_skipped;
+  total_.rows_clipped += result.rows_clipped;
 }
 
 void ShardTables::NoteStoredRow(Lsn lsn) {

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "absl/container/btree_map.h"
-#include "common/mem/prefetch.h"
+#include "absl/container/flat_hash_map.h"
 #include "server/shard/counters.h"
 #include "server/table/table_shard.h"
 
@@ -27,26 +27,46 @@ class ShardTables {
 
   // Null if the shard has no such table.
   TableShard* Find(TableId id) const {
-    const auto table = tables_.find(id);
-    return table == tables_.end() ? nullptr : table->second.get();
+    const auto table = by_id_.find(id);
+    return table == by_id_.end() ? nullptr : table->second;
   }
-  // Overlaps the cache misses on a table's fields.
-  [[gnu::always_inline]] void PrefetchTable(TableId id) const {
-    if (const TableShard* table = Find(id)) Prefetch(table, sizeof(*table));
+  void PrefetchTable(TableId id) const {
+    if (const TableShard* table = Find(id)) table->PrefetchFields();
   }
   uint32_t DimOf(TableId id) const;  // 0: no such table
 
   // Creates the table, or alters it if `config` is a newer version.
-  void Put(const TableConfig& config);
+  void Put(const TableConfig& config, Lsn lsn);
+  // The last record that altered a table since this process started.
+  Lsn newest_alter() const { return newest_alter_; }
+  // Replaces the table's config with an equal one that other shards use too,
+  // so that their rule takes one place in the cache.
+  void Share(const TableConfig& config);
   void Drop(TableId id, Lsn lsn);
   // The last record that dropped a table since this process started.
   Lsn newest_drop() const { return newest_drop_; }
   // Replaces all tables with ones whose rows are already in the store.
   void Reset(std::vector<std::unique_ptr<TableShard>> tables);
 
-  // TableShard::Apply, with counters. Returns the number of skipped rows.
-  uint32_t Apply(TableShard& table, absl::Span<const Key> keys,
-                 const float* const* grads, PushStamp stamp);
+  // Changes rows of several tables, and adds to the counters once at its end.
+  class Update {
+   public:
+    explicit Update(ShardTables& tables);
+    ~Update();
+    Update(const Update&) = delete;
+    Update& operator=(const Update&) = delete;
+
+    // TableShard::Apply, with `finder` unless that is null.
+    void Apply(TableShard& table, absl::Span<const Key> keys,
+               const float* const* grads, PushStamp stamp, RowFinder* finder);
+    uint32_t rows_skipped() const { return total_.rows_skipped; }
+
+   private:
+    ShardTables& tables_;
+    const uint32_t now_;  // wall time, for expiry; replicas do not compare it
+    size_t rows_pushed_ = 0;
+    ApplyResult total_;
+  };
 
   // Dirty rows of all tables. Code that changes a table's count directly
   // reports the difference.
@@ -78,10 +98,13 @@ class ShardTables {
   const ShardId shard_;
   ShardCounters& counters_;
   absl::btree_map<TableId, std::unique_ptr<TableShard>> tables_;
+  // The same tables, for the several lookups that each part of a bundle needs.
+  absl::flat_hash_map<TableId, TableShard*> by_id_;
   Durability control_level_ = Durability::kSynced;
   Lsn newest_stored_ = 0;
   Lsn newest_deletion_ = 0;
   Lsn newest_drop_ = 0;
+  Lsn newest_alter_ = 0;
   size_t dirty_rows_ = 0;
 };
 

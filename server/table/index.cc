@@ -12,6 +12,7 @@ namespace paramo {
 RowIndex::RowIndex() { parts_.push_back(MakePart({})); }
 
 uint32_t RowIndex::Find(Key key, uint64_t hash, const RowArena& arena) const {
+  ++probes_;
   const uint8_t tag = TagOf(hash);
   const Part& part = parts_[PartOf(hash)];
   for (size_t at = part.HomeOf(hash);; at = part.Next(at)) {

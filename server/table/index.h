@@ -43,6 +43,13 @@ class RowIndex {
     return part.groups() + part.HomeOf(hash);
   }
   void Prefetch(uint64_t hash) const { __builtin_prefetch(HomeOf(hash)); }
+  // Reads `home`, and prefetches the next group if the search may continue.
+  [[gnu::always_inline]] static void PrefetchOverflow(const void* home,
+                                                      uint64_t hash) {
+    const auto* group = static_cast<const Group*>(home);
+    const uint32_t ends = Match(*group, TagOf(hash)) | Match(*group, kEmpty);
+    __builtin_prefetch(group + static_cast<int>(ends == 0));
+  }
   [[gnu::always_inline]] void PrefetchLayout() const {
     __builtin_prefetch(parts_.data());
   }
@@ -63,6 +70,8 @@ class RowIndex {
   void Erase(uint64_t hash, uint32_t row);
 
   size_t bytes() const;
+  // Calls of Candidate and Find so far.
+  uint64_t probes() const { return probes_; }
 
  private:
   // One cache line: a lookup that ends here costs one miss.
@@ -123,6 +132,7 @@ class RowIndex {
   std::vector<Part> parts_;
   size_t part_mask_ = 0;  // of the smallest power of two >= parts_.size()
   size_t rows_ = 0;
+  mutable uint64_t probes_ = 0;
 };
 
 inline uint32_t RowIndex::Match(const Group& group, uint8_t tag) {
@@ -142,6 +152,7 @@ inline uint32_t RowIndex::Match(const Group& group, uint8_t tag) {
 }
 
 inline uint32_t RowIndex::Candidate(uint64_t hash) const {
+  ++probes_;
   const uint8_t tag = TagOf(hash);
   const Part& part = parts_[PartOf(hash)];
   for (size_t at = part.HomeOf(hash);; at = part.Next(at)) {

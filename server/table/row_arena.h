@@ -2,10 +2,12 @@
 // never changes and nothing is copied when a table grows.
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <vector>
 
+#include "common/mem/prefetch.h"
 #include "server/table/block.h"
 #include "server/table/row.h"
 
@@ -33,7 +35,8 @@ class RowArena {
   }
 
   [[gnu::always_inline]] void PrefetchLayout() const {
-    __builtin_prefetch(units_.data());
+    Prefetch(units_.data(),
+             std::min<size_t>(units_.size(), 16) * sizeof(void*));
   }
 
   // Adds row number rows(), uninitialised.

@@ -1,4 +1,5 @@
-// Finds the rows of a list of keys, with their cache misses overlapped.
+// Finds the rows of lists of keys, with their cache misses overlapped. A batch
+// spans lists, because a bundle has only a few keys for each table.
 //
 // A key costs two misses, index and row, and in a large table a walk of the
 // page tables for each. A processor overlaps walks only of prefetches that
@@ -13,38 +14,40 @@
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/mem/prefetch.h"
-#include "server/table/index.h"
 #include "server/table/row_arena.h"
 
 namespace paramo {
+
+class RowPool;
+
+// Keys to find in one pool.
+struct RowLookup {
+  const RowPool* pool = nullptr;
+  absl::Span<const Key> keys;
+  size_t bytes = 0;      // how much of each record the caller is going to touch
+  bool updates = false;  // the caller is going to make the records dirty
+};
 
 // Lives as long as one loop over the keys. A row that is added meanwhile may be
 // missed; none may be taken away.
 class RowFinder {
  public:
-  // `bytes`: how much of each record the caller is going to touch.
-  RowFinder(const RowIndex& index, const RowArena& arena,
-            absl::Span<const Key> keys, size_t bytes)
-      : index_(index), arena_(arena), bytes_(bytes), later_(keys) {}
+  explicit RowFinder(const RowLookup& lookup)
+      : only_(lookup), later_(&only_, 1) {}
+  // `lookups` outlive the finder.
+  explicit RowFinder(absl::Span<const RowLookup> lookups);
+  RowFinder(const RowFinder&) = delete;
+  RowFinder& operator=(const RowFinder&) = delete;
 
-  // The row of the next key, or kNoRow. Once for each key.
+  // The row of the next key, or kNoRow. Once for each key, list after list.
   uint32_t Next() {
-    if (next_ == batch_.size()) BeginBatch();
+    if (next_ == size_) BeginBatch();
     const size_t i = next_++;
     const size_t ahead = i + kRowsAhead;
-    if (ahead < batch_.size() && rows_[ahead] != kNoRow) {
-      Prefetch(records_[ahead], bytes_);
+    if (ahead < size_ && rows_[ahead] != kNoRow) {
+      Prefetch(records_[ahead], lookups_[ahead]->bytes);
     }
-    if (rows_[i] == kNoRow || HeaderOf(records_[i]).key == batch_[i]) {
-      return rows_[i];
-    }
-    return index_.Find(batch_[i], RowIndex::HashOf(batch_[i]), arena_);
-  }
-
-  // The likely rows of the batch that the last Next has begun, for what else is
-  // kept by row number; none if it began no batch.
-  absl::Span<const uint32_t> begun() const {
-    return {rows_, next_ == 1 ? batch_.size() : 0};
+    return rows_[i];
   }
 
  private:
@@ -54,14 +57,20 @@ class RowFinder {
   static constexpr size_t kRowsAhead = 4;
 
   void BeginBatch();
+  void TakeKeys();
+  void FindCandidates();
+  void LoadRecords();
 
-  const RowIndex& index_;
-  const RowArena& arena_;
-  const size_t bytes_;
-  absl::Span<const Key> later_;  // keys of the batches to come
-  absl::Span<const Key> batch_;
+  const RowLookup only_;
+  absl::Span<const RowLookup> later_;  // with keys for the batches to come
+  size_t begun_ = 0;                   // keys of the first of them
+
+  // The batch.
+  size_t size_ = 0;
   size_t next_ = 0;
-  uint32_t rows_[kBatch];  // candidates: nearly always the key's row
+  Key keys_[kBatch];
+  const RowLookup* lookups_[kBatch];
+  uint32_t rows_[kBatch];
   const std::byte* records_[kBatch];
 };
 

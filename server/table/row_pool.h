@@ -52,7 +52,7 @@ class RowPool {
   }
   // `bytes`: how much of each record the caller is going to touch.
   RowFinder Finder(absl::Span<const Key> keys, size_t bytes) const {
-    return {index_, arena_, keys, bytes};
+    return RowFinder(RowLookup{this, keys, bytes});
   }
   const RowIndex& index() const { return index_; }
   // Loads the directories that every lookup reads.
@@ -89,9 +89,12 @@ class RowPool {
   // ---- Flushing -------------------------------------------------------------
 
   size_t dirty() const { return dirty_count_; }
+  [[gnu::always_inline]] void PrefetchDirtyCount() const {
+    __builtin_prefetch(&dirty_count_);
+  }
   size_t in_flush() const { return flushing_count_; }
   bool IsDirty(uint32_t row) const { return Has(dirty_, row); }
-  void PrefetchDirtyBit(uint32_t row) const {
+  [[gnu::always_inline]] void PrefetchDirtyBit(uint32_t row) const {
     __builtin_prefetch(&dirty_[row / 64], /*rw=*/1);
   }
   void SetDirty(uint32_t row) {

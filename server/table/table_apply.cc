@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <cstring>
 #include <limits>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
@@ -11,6 +12,10 @@
 
 namespace paramo {
 namespace {
+
+// The rows of one call of the rule stay in L1 until their headers are written.
+constexpr size_t kRuleRowsMax = 32;
+constexpr size_t kRuleBytes = 4096;
 
 // Index of the first key of whose `per_key` rows one is not finite; n: none.
 size_t FirstNonFinite(const float* const* grads, size_t n, uint32_t dim,
@@ -89,6 +94,22 @@ ApplyResult TableShard::Apply(absl::Span<const Key> keys,
                               const float* const* grads,
                               const PushStamp& stamp) {
   if (stamp.form.edits()) return Edit(keys, grads, stamp);
+  distinct_.Set(keys, grads, config_.dim, *stamp.codec);
+  // A sum of duplicates has no pulled values behind it, and is no first value.
+  PARAMO_CHECK((!stamp.with_pulled && !stamp.initial) ||
+               distinct_.keys().size() == keys.size());
+  PushStamp summed = stamp;
+  summed.codec = &distinct_.codec();
+  RowFinder finder(ToUpdate(distinct_.keys()));
+  const ApplyResult result =
+      Apply(distinct_.keys(), distinct_.grads(), summed, finder);
+  distinct_.Trim();
+  return result;
+}
+
+ApplyResult TableShard::Apply(absl::Span<const Key> keys,
+                              const float* const* grads, const PushStamp& stamp,
+                              RowFinder& finder) {
   double lr_scale = stamp.lr_scale * config_.schedule.Factor(stamp.clock);
   if (config_.staleness_scaling) {
     lr_scale /= 1 + static_cast<double>(stamp.staleness);
@@ -100,33 +121,30 @@ ApplyResult TableShard::Apply(absl::Span<const Key> keys,
                                   PreparesGradients(config_, stamp.with_pulled),
                       .result = result};
   if (update.prepares) prepared_.resize(config_.dim);
-
-  distinct_.Set(keys, grads, config_.dim, *stamp.codec);
-  // A sum of duplicates has no pulled values behind it, and is no first value.
-  PARAMO_CHECK((!stamp.with_pulled && !stamp.initial) ||
-               distinct_.keys().size() == keys.size());
-  ApplyDistinct(update);
-  distinct_.Trim();
+  ApplyDistinct(keys, grads, update, finder);
   return result;
 }
 
-void TableShard::ApplyDistinct(const Update& update) {
-  const absl::Span<const Key> keys = distinct_.keys();
-  const Codec& codec = distinct_.codec();
+void TableShard::ApplyDistinct(absl::Span<const Key> keys,
+                               const float* const* grads, const Update& update,
+                               RowFinder& finder) {
+  const Codec& codec = *update.stamp.codec;
   const uint32_t per_key = update.stamp.with_pulled ? 2 : 1;
   if (!codec.in_place) decoded_.resize(size_t{per_key} * config_.dim);
+  float* decoded = codec.in_place ? nullptr : decoded_.data();
   ApplyResult& result = update.result;
-  if (stubs_.size() > 0) {
+  if (pending_keys_ > 0 || newest_deletion_ > 0 || has_cold()) {
     for (const Key key : keys.subspan(0, 256)) stubs_.PrefetchKey(key);
   }
-  RowFinder finder = rows_.Finder(keys, rows_.record_bytes());
+  // Scratch memory and the observer take one row at a time.
+  const bool batches = codec.in_place && !update.prepares &&
+                       !format_.is_narrow() && observer_ == nullptr;
+  uint32_t batch_rows[kRuleRowsMax];
+  const float* batch_grads[kRuleRowsMax];
+  size_t batched = 0;
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t row = finder.Next();
-    for (const uint32_t soon : finder.begun()) {
-      if (soon != kNoRow) rows_.PrefetchDirtyBit(soon);
-    }
-    const float* grad = codec.Floats(distinct_.grads()[i], config_.dim, per_key,
-                                     decoded_.data());
+    const float* grad = codec.Floats(grads[i], config_.dim, per_key, decoded);
     if (row == kNoRow) {
       const uint32_t stub = stubs_.Find(keys[i]);
       if (config_.admit_after > 1 && !Admit(keys[i], stub, update.stamp)) {
@@ -135,10 +153,42 @@ void TableShard::ApplyDistinct(const Update& update) {
       const bool created = CreateRow(keys[i], stub, grad, update);
       result.rows_created += created ? 1 : 0;
       ++(created ? result.rows_updated : result.rows_skipped);
-    } else if (IsNewTo(row, update.stamp)) {
+    } else if (!IsNewTo(row, update.stamp)) {
+      continue;
+    } else if (batches) {
+      batch_rows[batched] = row;
+      batch_grads[batched++] = grad;
+      if (batched == kRuleRowsMax || batched * rows_.stride() >= kRuleBytes) {
+        UpdateRows({batch_rows, std::exchange(batched, 0)}, batch_grads,
+                   update);
+      }
+    } else {
       const bool updated = UpdateRow(row, grad, update);
       ++(updated ? result.rows_updated : result.rows_skipped);
     }
+  }
+  if (batched > 0) UpdateRows({batch_rows, batched}, batch_grads, update);
+}
+
+void TableShard::UpdateRows(absl::Span<const uint32_t> numbers,
+                            const float* const* grads, const Update& update) {
+  std::byte* rows[kRuleRowsMax];
+  bool skipped[kRuleRowsMax] = {};
+  for (size_t i = 0; i < numbers.size(); ++i) {
+    rows[i] = rows_.Row(numbers[i]);
+    if (IsSummed(numbers[i])) checksum_ -= HashOf(rows[i]);
+  }
+  const uint32_t unchanged = config_.rule->Apply({.dim = config_.dim,
+                                                  .rows = rows,
+                                                  .grads = grads,
+                                                  .n = numbers.size(),
+                                                  .lr_scale = update.lr_scale,
+                                                  .skipped = skipped});
+  update.result.rows_skipped += unchanged;
+  update.result.rows_updated += numbers.size() - unchanged;
+  for (size_t i = 0; i < numbers.size(); ++i) {
+    if (!skipped[i]) Touch(numbers[i], update.stamp);
+    if (IsSummed(numbers[i])) checksum_ += HashOf(rows[i]);
   }
 }
 

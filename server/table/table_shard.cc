@@ -42,6 +42,13 @@ absl::Status TableShard::SetConfig(TableConfig config) {
   return absl::OkStatus();
 }
 
+void TableShard::PrefetchFields() const {
+  Prefetch(this, reinterpret_cast<uintptr_t>(&stubs_) -
+                     reinterpret_cast<uintptr_t>(this));
+  stubs_.PrefetchDirtyCount();
+  Prefetch(&row_budget_, sizeof(row_budget_) + sizeof(stub_budget_));
+}
+
 uint32_t TableShard::AllocateRow() {
   const uint32_t row = rows_.Allocate();
   if (sums_ && row == summed_) ++summed_;

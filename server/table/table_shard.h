@@ -152,6 +152,29 @@ class TableShard {
   void Gather(absl::Span<const Key> keys, uint8_t* const* outs,
               const Codec& codec = F32()) const;
 
+  // For one RowFinder over several tables. The three methods below take the
+  // rows of `keys` from such a finder.
+  RowLookup ToRead(absl::Span<const Key> keys) const {
+    return {&rows_, keys, layout().slots_offset()};
+  }
+  RowLookup ToUpdate(absl::Span<const Key> keys) const {
+    return {&rows_, keys, rows_.record_bytes(), /*updates=*/true};
+  }
+  // Apply for distinct keys, and no assign or delete.
+  ApplyResult Apply(absl::Span<const Key> keys, const float* const* grads,
+                    const PushStamp& stamp, RowFinder& finder);
+  void Gather(absl::Span<const Key> keys, uint8_t* out, const Codec& codec,
+              RowFinder& finder) const;
+  // Writes only the values that a record after `since` may have changed, and
+  // calls `written` with the index of each. This object must have applied all
+  // those records.
+  void GatherChanged(absl::Span<const Key> keys, Lsn since, uint8_t* out,
+                     const Codec& codec, RowFinder& finder,
+                     absl::FunctionRef<void(size_t)> written) const;
+
+  // Overlaps the cache misses on the fields that pushes and pulls read.
+  void PrefetchFields() const;
+
   // Gather in f32, with the state that `form` asks for.
   void GatherState(absl::Span<const Key> keys, wire::Form form,
                    absl::FunctionRef<uint8_t*(size_t)> out_of) const;
@@ -353,7 +376,10 @@ class TableShard {
   };
 
   // table_apply.cc
-  void ApplyDistinct(const Update& update);  // what distinct_ holds
+  void ApplyDistinct(absl::Span<const Key> keys, const float* const* grads,
+                     const Update& update, RowFinder& finder);
+  void UpdateRows(absl::Span<const uint32_t> numbers, const float* const* grads,
+                  const Update& update);
   bool IsNewTo(uint32_t row, const PushStamp& stamp) const;
   bool UpdateRow(uint32_t number, const float* grad, const Update& update);
   bool ApplyRule(std::byte* row, const float* grad, const Update& update);
@@ -376,9 +402,8 @@ class TableShard {
   void CountPending(const RowHeader& stub, int sign);
 
   // table_gather.cc
-  template <typename OutOf>
-  void GatherRows(absl::Span<const Key> keys, const Codec& codec,
-                  OutOf out_of) const;
+  void EncodeValue(Key key, uint32_t row, const Codec& codec,
+                   uint8_t* out) const;
 
   // table_flush.cc
   size_t CollectOwed(size_t rows_max, Take take);
@@ -410,10 +435,6 @@ class TableShard {
   const uint64_t rows_max_;
   const RowFormat format_;
 
-  RowPool rows_;
-  RowPool stubs_{sizeof(RowHeader), sizeof(RowHeader)};
-  PoolBudget row_budget_{rows_};
-  PoolBudget stub_budget_{stubs_};
   uint64_t pending_keys_ = 0;              // including cold ones
   std::shared_ptr<RowObserver> observer_;  // shared with a running snapshot
   Lsn newest_lsn_ = 0;
@@ -423,6 +444,11 @@ class TableShard {
   size_t summed_ = 0;            // rows below this number are in checksum_
   uint64_t checksum_ = 0;        // of rows in memory
   uint64_t other_checksum_ = 0;  // of cold rows and all pending keys
+
+  RowPool rows_;
+  RowPool stubs_{sizeof(RowHeader), sizeof(RowHeader)};
+  PoolBudget row_budget_{rows_};
+  PoolBudget stub_budget_{stubs_};
 
   const RowStore* store_ = nullptr;
   std::deque<InFlush> in_flush_;

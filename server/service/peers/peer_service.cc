@@ -1,6 +1,7 @@
 #include "server/service/peers/peer_service.h"
 
 #include <algorithm>
+#include <optional>
 #include <utility>
 
 #include "common/base/together.h"
@@ -87,15 +88,17 @@ void PeerService::Handle(std::unique_ptr<IncomingCall> call) {
 void PeerService::ApplyDeferred(std::vector<Shard*> shards) {
   if (shards.empty()) return;
   const bool is_large = shards.size() >= kHelpedShardsMin;
-  const auto apply = [shards = std::move(shards)] {
-    for (Shard* shard : shards) {
-      shard->Post([shard] {
-        shard->WithReplica(
-            [](Replica& replica, absl::Duration) { replica.ApplyDeferred(); });
-      });
-    }
+  const size_t count = shards.size();
+  const auto apply = [shards = std::move(shards)](size_t i) {
+    shards[i]->PostToReplica(
+        [](Replica& replica, absl::Duration) { replica.ApplyDeferred(); });
   };
-  if (!is_large || !helpers_.Call(apply)) apply();
+  if (is_large && helpers_.Call([&helpers = helpers_, count, apply] {
+        helpers.Spread(count, apply);
+      })) {
+    return;
+  }
+  for (size_t i = 0; i < count; ++i) apply(i);
 }
 
 void PeerService::HandleReply(const ReplicaId& from, const Rope& reply) {
@@ -111,7 +114,8 @@ void PeerService::CountUnread(const absl::Status& status) {
 std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
                                          std::vector<PeerMessage> messages) {
   std::vector<Shard*> deferred;
-  const Together together;
+  std::vector<std::pair<Shard*, PeerMessage>> closes;
+  std::optional<Together> together(std::in_place);
   const std::vector<Shard*> all = shards_.shards();
   uint64_t pressure = 0;
   for (PeerMessage& message : messages) {
@@ -124,18 +128,34 @@ std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
     }
     Shard* shard = all[message.shard];
     if (message.kind == PeerMessage::Kind::kAppend) deferred.push_back(shard);
-    shard->Post([this, shard, from, message = std::move(message)]() mutable {
-      shard->WithReplica([&](Replica& replica, absl::Duration now) {
-        const PeerVerdict verdict = replica.OnMessage(
-            from, std::move(message), now, Replica::Applying::kLater);
-        if (verdict == PeerVerdict::kTaken) return;
-        verdicts_[static_cast<size_t>(verdict)]->Add();
-      });
-    });
+    if (message.kind == PeerMessage::Kind::kAck &&
+        shard->round_hints().closing()) {
+      closes.emplace_back(shard, std::move(message));
+    } else {
+      DeliverTo(*shard, from, std::move(message));
+    }
   }
+  together.reset();
   if (pressure > 0)
     pacer_.NotePeerPressure(static_cast<double>(pressure) / 1e6);
+  // Each of these may apply a round and answer all its pulls.
+  if (const size_t count = closes.size(); count > 0) {
+    helpers_.Spread(count, [this, from, closes = std::move(closes)](size_t i) {
+      DeliverTo(*closes[i].first, from, closes[i].second);
+    });
+  }
   return deferred;
+}
+
+void PeerService::DeliverTo(Shard& shard, const ReplicaId& from,
+                            PeerMessage message) {
+  shard.PostToReplica([this, from, message = std::move(message)](
+                          Replica& replica, absl::Duration now) mutable {
+    const PeerVerdict verdict = replica.OnMessage(from, std::move(message), now,
+                                                  Replica::Applying::kLater);
+    if (verdict == PeerVerdict::kTaken) return;
+    verdicts_[static_cast<size_t>(verdict)]->Add();
+  });
 }
 
 void PeerService::TakeCheckpoint(std::unique_ptr<IncomingCall> call,

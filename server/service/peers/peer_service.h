@@ -49,6 +49,7 @@ class PeerService {
   // Returns the shards that may have deferred applying records.
   std::vector<Shard*> Deliver(const ReplicaId& from,
                               std::vector<PeerMessage> messages);
+  void DeliverTo(Shard& shard, const ReplicaId& from, PeerMessage message);
   void ApplyDeferred(std::vector<Shard*> shards);
   void CountUnread(const absl::Status& status);
   void TakeCheckpoint(std::unique_ptr<IncomingCall> call,

@@ -2,6 +2,7 @@
 // tasks too, so with few clients the other cores would have nothing to do.
 #pragma once
 
+#include <deque>
 #include <functional>
 #include <thread>
 #include <vector>
@@ -14,15 +15,30 @@ namespace paramo {
 class Helpers {
  public:
   explicit Helpers(int threads);
-  ~Helpers();
+  ~Helpers() { Stop(); }
   Helpers(const Helpers&) = delete;
   Helpers& operator=(const Helpers&) = delete;
 
+  // Waits for all accepted work, and accepts no more. One caller at a time.
+  void Stop();
+
+  size_t idle() {
+    MutexLock lock(mu_);
+    return idle_;
+  }
   // Has an idle thread call `help`. False: none is idle, and nobody does.
   // `caller` is a name for Withdraw.
   bool Call(std::function<void()> help, const void* caller = nullptr);
-  // True: no thread had begun with that call, and none will.
-  bool Withdraw(const void* caller);
+  // Cancels the calls of `caller` that no thread has begun. Returns how many.
+  size_t Withdraw(const void* caller);
+
+  // Shares work(0) to work(count - 1) among this thread and the idle helpers.
+  // Returns when all have begun and this thread's share is done.
+  void Spread(size_t count, std::function<void(size_t)> work);
+
+  // Queues a short piece of work that nobody waits for. Calls go first, and a
+  // thread counts as idle meanwhile. False: there is no thread or no room.
+  bool Later(std::function<void()> work);
 
  private:
   struct Wanted {
@@ -36,6 +52,7 @@ class Helpers {
   CondVar wake_;
   size_t idle_ ABSL_GUARDED_BY(mu_) = 0;  // that nobody has called
   std::vector<Wanted> calls_ ABSL_GUARDED_BY(mu_);
+  std::deque<std::function<void()>> later_ ABSL_GUARDED_BY(mu_);
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   std::vector<std::thread> threads_;
 };

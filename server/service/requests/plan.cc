@@ -75,6 +75,12 @@ class Planner {
                   absl::InvalidArgumentError(
                       "a bundle must name its shard and carry its keys"),
                   wire::Reason::kMalformed, refused);
+    } else if (is_pull && section.header.is_refresh() &&
+               !section.header.has(wire::kShard)) {
+      RefuseWhole(section,
+                  absl::InvalidArgumentError(
+                      "a refresh must name its shard: LSNs are per shard"),
+                  wire::Reason::kUnsupported, refused);
     } else if (!error.status.ok()) {
       RefuseWhole(section, error.status, error.reason, refused);
     } else if (section.list.has_value()) {
@@ -124,6 +130,7 @@ class Planner {
   DecodeError ReserveRows(ServedSection& pull) {
     size_t& bytes = served_.pull_bytes.emplace_back();
     const DecodeError error = ListParts(pull);
+    size_t keys = 0;
     for (TablePart& part : pull.parts) {
       const auto codec = CodecOf(part.entry.codec, /*is_pull=*/true);
       if (!codec.ok()) return {codec.status(), wire::Reason::kCodec};
@@ -134,7 +141,9 @@ class Planner {
       part.out_dim = table == nullptr ? 0 : table->dim;
       part.out_offset = bytes;
       bytes += part.keys.size() * part.row_bytes;
+      keys += part.keys.size();
     }
+    if (pull.header().is_refresh()) bytes += wire::RefreshBitmapBytes(keys);
     return error;
   }
 
@@ -315,6 +324,9 @@ size_t PulledBytes(const wire::RequestView& request, const ClusterView& view) {
   };
   for (const wire::SectionView& section : request.pull) {
     wire::ForEachPart(request.rope, section, add).IgnoreError();  // refused
+    if (section.header.is_refresh()) {
+      bytes += wire::RefreshBitmapBytes(section.keys.size / sizeof(Key));
+    }
   }
   return bytes;
 }

@@ -33,6 +33,7 @@ constexpr size_t kHelpedColdBytesMin = kHelpedBytesMin / 4;
 }  // namespace
 
 ServedSection::ServedSection() : SectionTask(&ServedSection::Begin) {
+  defers_rounds = true;
   done = [](SectionTask* task) {
     // The request's pulls may wait for a round that needs this memory.
     task->data.reset();
@@ -75,6 +76,7 @@ size_t ServedRequest::bytes() const {
 
 void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
   self_ = std::move(self);
+  helpers_ = helpers;
   writer_.Begin(view.id, state_version, push.size(), pull_bytes,
                 [this](size_t bytes) { return call->MakeBlock(bytes); });
   for (size_t i = 0; i < pull.size(); ++i) {
@@ -88,29 +90,37 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
       task.out = values;
     }
   }
-  const size_t bytes =
-      std::accumulate(pull_bytes.begin(), pull_bytes.end(), received_bytes);
   GroupByShard();
   next_part_.store(0, std::memory_order_relaxed);
-  left_.store(tasks.size() + 2, std::memory_order_relaxed);
+  const size_t wanted = HelpersWanted();
+  left_.store(tasks.size() + wanted + 1, std::memory_order_relaxed);
   if (health != nullptr) health->Begin(*this, health_entry_);
-  // One shard is one thread's work; a helper that takes it would leave this one
-  // free to read request after request.
-  const bool shared = part_count_ > 1;
-  const bool helped =
-      helpers != nullptr &&
-      bytes >= (may_be_cold ? kHelpedColdBytesMin : kHelpedBytesMin) &&
-      shared &&
-      helpers->Call(
-          [this] {
-            Submit();
-            TaskDone();
-          },
-          this);
+  const auto help = [this] {
+    Submit();
+    TaskDone();
+  };
+  size_t helping = 0;
+  while (helping < wanted && helpers->Call(help, this)) ++helping;
   Submit();
   // The reply does not wait for a helper that has found no core yet.
-  if (!helped || helpers->Withdraw(this)) TaskDone();
+  if (helping > 0) helping -= helpers->Withdraw(this);
+  if (helping < wanted)
+    left_.fetch_sub(wanted - helping, std::memory_order_acq_rel);
   TaskDone();
+}
+
+// One shard is one thread's work; a helper that takes it would leave this one
+// free to read request after request.
+size_t ServedRequest::HelpersWanted() const {
+  if (helpers_ == nullptr || part_count_ <= 1) return 0;
+  size_t bytes =
+      std::accumulate(pull_bytes.begin(), pull_bytes.end(), received_bytes);
+  for (const ServedSection& task : tasks) {
+    if (task.header().end_of_clock())
+      bytes += task.shard->round_hints().due_bytes();
+  }
+  return std::min(part_count_ - 1, bytes / (may_be_cold ? kHelpedColdBytesMin
+                                                        : kHelpedBytesMin));
 }
 
 // Sections arrive table by table. Running them shard by shard keeps a shard's
@@ -190,13 +200,28 @@ uint32_t ServedRequest::ParkedMicros() const {
 void ServedRequest::Send() {
   if (health != nullptr) health->End(*this, health_entry_);
   for (size_t i = 0; i < push.size(); ++i) Answer(push[i], push_replies[i]);
-  for (size_t i = 0; i < pull.size(); ++i) Answer(pull[i], pull_replies[i]);
+  for (size_t i = 0; i < pull.size(); ++i) {
+    Answer(pull[i], pull_replies[i]);
+    if (view.pull[i].header.is_refresh() && pull[i].count > 0) {
+      writer_.Shorten(i, tasks[pull[i].first].out_bytes);
+    }
+  }
   Message message = writer_.Take(absl::MakeSpan(push_replies),
                                  absl::MakeSpan(pull_replies), ParkedMicros());
   size_t bytes = MessageBytes(message);
   call->Reply(std::move(message));
   if (on_done) on_done(*this, bytes);
+  FinishRounds();
   self_.reset();  // from here on this is another request, or none
+}
+
+// On helpers, so that this thread can read the worker's next request.
+void ServedRequest::FinishRounds() {
+  for (const ServedSection& task : tasks) {
+    if (!task.shard->ClaimUnfinishedRound()) continue;
+    const auto finish = [shard = task.shard] { shard->Post([] {}); };
+    if (helpers_ == nullptr || !helpers_->Later(finish)) finish();
+  }
 }
 
 }  // namespace paramo

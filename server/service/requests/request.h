@@ -73,7 +73,7 @@ class ServedRequest {
   RequestHealth* health = nullptr;  // may be null
 
   // Submits every task to its shard, those of one shard in their order; of a
-  // large request some on a thread of `helpers`, which may be null. `self` is
+  // large request some on threads of `helpers`, which may be null. `self` is
   // the only reference: the request goes with its reply, maybe before this
   // returns.
   void Run(std::shared_ptr<ServedRequest> self, Helpers* helpers);
@@ -85,12 +85,15 @@ class ServedRequest {
 
  private:
   void GroupByShard();
+  size_t HelpersWanted() const;
   void Submit();
   void Send();
+  void FinishRounds();
   void Answer(const SectionSlot& slot, wire::SectionReply& answer);
   uint32_t ParkedMicros() const;  // the longest wait of a pull
 
   std::shared_ptr<ServedRequest> self_;  // while it runs
+  Helpers* helpers_ = nullptr;
   RequestHealth::Entry health_entry_;
   wire::ReplyWriter writer_;
   // Tasks not done, and threads that submit. acq_rel: whoever takes it to

@@ -104,14 +104,12 @@ void ServerLog::Tell() {
 }
 
 void ServerLog::TellShard(ShardId shard, std::vector<Progress> progress) {
-  Shard* target = shards_[shard];
-  target->Post([target, progress = std::move(progress)] {
-    target->WithReplica([&](Replica& replica, absl::Duration now) {
-      for (const Progress& one : progress) {
-        replica.OnLogged(one.lsn, one.level, now);
-      }
-    });
-  });
+  shards_[shard]->PostToReplica(
+      [progress = std::move(progress)](Replica& replica, absl::Duration now) {
+        for (const Progress& one : progress) {
+          replica.OnLogged(one.lsn, one.level, now);
+        }
+      });
 }
 
 }  // namespace paramo

@@ -61,7 +61,8 @@ TEST(CapabilitiesTest, AdvertisesTheNamesThatOtherReleasesExpect) {
   EXPECT_THAT(
       AdvertisedCapabilities(),
       testing::IsSupersetOf({"row_lifecycle", "bundles", "16_bit_storage",
-                             "uncorrected_adam", "table_copies"}));
+                             "uncorrected_adam", "table_copies", "refresh",
+                             "search_filters"}));
 }
 
 }  // namespace

@@ -4,6 +4,10 @@ paramo_test(server_service
   ALONE checkpoint_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
   LABELS unit)
+paramo_test(server_step
+  SOURCES many_workers_test.cc refresh_test.cc step_test.cc
+  DEPS paramo::server_service paramo::common_routing paramo::proto
+  LABELS unit)
 # Counts every operator new of its process.
 paramo_test(server_allocations
   SOURCES allocations_test.cc

@@ -16,6 +16,7 @@
 #include "common/wire/request.h"
 #include "paramo/v1/cluster.pb.h"
 #include "tests/unit/server/service/served_shards.h"
+#include "tests/unit/server/service/step_server.h"
 
 namespace {
 std::atomic<size_t> allocations{0};
@@ -167,6 +168,45 @@ TEST_P(AllocationsTest, AreNoneHoweverManyShardsARequestHas) {
   for (const size_t sections : {size_t{kShards}, size_t{1}}) {
     EXPECT_EQ(PerRequest(sections, /*push=*/true), 0) << sections;
     EXPECT_EQ(PerRequest(sections, /*push=*/false), 0) << sections;
+  }
+}
+
+// Of an early pull, and of each worker's push and refresh, in a warm server.
+size_t AllocationsPerStep(SyncKind sync, uint32_t workers, uint32_t tables) {
+  StepServer server({.tables = tables, .workers = workers, .sync = sync});
+  BitGen gen(1);
+  const StepParts parts = server.Draw(gen, 1200 / tables, Key{1} << 40);
+  const auto sink = std::make_shared<Taken>();
+  size_t counted = 0;
+  const auto send = [&](const std::vector<StepSection>& sections) {
+    auto call = StepServer::Encode(sections, sink);
+    const size_t before = allocations;
+    server.service().Handle(std::move(call));
+    counted += allocations - before;
+  };
+  for (WorkerClock clock = 0; clock < 4; ++clock) {
+    counted = 0;
+    send({server.Pull(parts)});
+    const StepSection refresh =
+        server.Refresh(parts, {.epoch = 1, .lsn = server.shard().Report().lsn});
+    for (WorkerId worker = 0; worker < workers; ++worker) {
+      send({StepServer::At(worker, clock, server.Push(parts)),
+            StepServer::At(worker, clock + 1, refresh)});
+    }
+  }
+  EXPECT_GE(server.counters().push_rows.Value(), 4 * 1200U);
+  return counted;
+}
+
+// Lists of more than 64 parts move from the stack to the heap, once each.
+TEST(BundleAllocationsTest, DoNotGrowWithTables) {
+  for (const SyncKind sync : {SyncKind::kBsp, SyncKind::kAsync}) {
+    for (const uint32_t workers : {1, 3}) {
+      EXPECT_LE(AllocationsPerStep(sync, workers, 60),
+                AllocationsPerStep(sync, workers, 4));
+      EXPECT_LE(AllocationsPerStep(sync, workers, 600),
+                AllocationsPerStep(sync, workers, 100));
+    }
   }
 }
 

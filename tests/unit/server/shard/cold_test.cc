@@ -74,6 +74,27 @@ TEST_F(ColdTest, AFullDiskIsNamedAndTakesDeletesAlthoughRowsWaitForIt) {
   EXPECT_EQ(h_.Push(deleting, keys, {})->outcome(), Outcome::kApplied);
 }
 
+TEST_F(ColdTest, ARefreshSendsTheEvictedRowsThatHaveChanged) {
+  MakeCold(keys_);
+  const auto early = h_.Pull(h_.Header(), keys_);
+  MakeCold({keys_[1], keys_[2]});
+  wire::SectionHeader header = h_.Header();
+  header.codec = wire::Form::kDelete;
+  h_.Push(header, {keys_[4]}, {});
+  h_.Flush();
+  header.codec = 0;
+  header.flags = wire::kFlagRefresh;
+  header.seq = early->reply.header.epoch;
+  header.data_position = early->reply.header.lsn;
+  const auto refresh = h_.Pull(header, keys_);
+  uint64_t bitmap = 0;
+  std::memcpy(&bitmap, refresh->out, sizeof(bitmap));
+  EXPECT_EQ(bitmap, 0b10110u);
+  EXPECT_EQ(refresh->out_bytes, 8 + 3 * kDim * sizeof(float));
+  EXPECT_THAT(absl::MakeSpan(refresh->rows_out).subspan(2, 3 * kDim),
+              ElementsAre(-2, -2, -2, -2, -2, -2, 0, 0, 0));
+}
+
 // ---- Rule 2.6 ---------------------------------------------------------------
 
 TEST_F(ColdTest, Rule2_6_RowsAreFetchedBeforeThePushIsAppended) {

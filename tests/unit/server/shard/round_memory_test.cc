@@ -105,12 +105,13 @@ TEST_F(RoundMemoryTest, DamageOnTheDiskIsFoundBeforeTheRoundCloses) {
   data->keys = {5};
   data->rows = {row.data()};
   Contribution part;
-  part.keys = data->keys;
-  part.rows = data->rows;
+  part.parts.push_back({.keys = data->keys,
+                        .rows = data->rows,
+                        .row_bytes = sizeof(float) * kDim});
   part.data = data;
-  memory_.Keep(part, sizeof(float) * kDim);
-  ASSERT_NE(part.rows[0], row.data());
-  auto* moved = const_cast<float*>(part.rows[0]);
+  memory_.Keep(part);
+  ASSERT_NE(part.parts[0].rows[0], row.data());
+  auto* moved = const_cast<float*>(part.parts[0].rows[0]);
   RoundBuffer rounds;
   rounds.Add(/*clock=*/4, /*worker=*/1, std::move(part));
   EXPECT_TRUE(RoundMemory::Check(rounds, 4).ok());

@@ -8,6 +8,7 @@
 #include <map>
 
 #include "common/base/random.h"
+#include "server/shard/round_mean.h"
 
 namespace paramo {
 namespace {
@@ -28,25 +29,26 @@ Contribution Part(TableId table, std::vector<Key> keys,
     data->rows.push_back(base + i * kDim);
   }
   Contribution part;
-  part.table = table;
-  part.keys = data->keys;
-  part.rows = data->rows;
+  part.parts.push_back(
+      {.table = table, .keys = data->keys, .rows = data->rows});
   part.data = data;
   return part;
 }
 
 std::map<Key, std::vector<float>> CloseAll(RoundBuffer& buffer,
-                                           WorkerClock round) {
+                                           WorkerClock round,
+                                           bool latest = false) {
   std::map<Key, std::vector<float>> mean;
-  buffer.Close(
-      round, [](TableId) { return kDim; },
-      [&](const MeanGradient& gradient) {
-        EXPECT_TRUE(std::is_sorted(gradient.keys.begin(), gradient.keys.end()));
-        for (size_t i = 0; i < gradient.keys.size(); ++i) {
-          EXPECT_FALSE(mean.contains(gradient.keys[i])) << "key twice";
-          mean[gradient.keys[i]] = {gradient.rows[i], gradient.rows[i] + kDim};
-        }
-      });
+  RoundMean closed(buffer.Take(round), [&](TableId) {
+    return RoundMean::TableInfo{.dim = kDim, .takes_latest = latest};
+  });
+  closed.SelectRest();
+  closed.Sum([&](const MeanGradient& gradient) {
+    for (size_t i = 0; i < gradient.keys.size(); ++i) {
+      EXPECT_FALSE(mean.contains(gradient.keys[i])) << "key twice";
+      mean[gradient.keys[i]] = {gradient.rows[i], gradient.rows[i] + kDim};
+    }
+  });
   return mean;
 }
 
@@ -57,16 +59,7 @@ TEST(RoundTest, TheLatestRuleTakesEachRowsLastTermWhateverItsExamples) {
   buffer.Add(0, 1, Part(1, {5, 7}, {5, 6, 7, 8}));
   buffer.End(0, 1, 0);
   buffer.Add(0, 2, Part(1, {6}, {9, 9}));  // its step does not end
-  std::map<Key, std::vector<float>> rows;
-  buffer.Close(
-      0, [](TableId) { return kDim; },
-      [&](const MeanGradient& gradient) {
-        for (size_t i = 0; i < gradient.keys.size(); ++i) {
-          std::vector<float>& row = rows[gradient.keys[i]];
-          row.insert(row.end(), gradient.rows[i], gradient.rows[i] + kDim);
-        }
-      },
-      [](const Contribution&) {}, [](TableId) { return true; });
+  const auto rows = CloseAll(buffer, 0, /*latest=*/true);
   EXPECT_EQ(rows, (std::map<Key, std::vector<float>>{
                       {5, {5, 6}}, {6, {3, 4}}, {7, {7, 8}}}));
 }

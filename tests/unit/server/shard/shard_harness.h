@@ -395,6 +395,9 @@ class ShardHarness {
       rows += part.keys.size();
     }
     pull.rows_out.resize(rows * kDim, -777);
+    if (pull.header().is_refresh()) {
+      pull.rows_out.resize(rows * kDim + wire::RefreshBitmapBytes(rows) / 4);
+    }
     pull.out = reinterpret_cast<uint8_t*>(pull.rows_out.data());
     if (!pull.parts[0].codec->in_place) {
       pull.encoded_out.resize(rows * pull.parts[0].row_bytes);

@@ -23,7 +23,7 @@ struct TableChange {
   TestPush push;
   PushStamp stamp;
 
-  // As ShardTables::Apply does.
+  // As ShardTables::Update does.
   ApplyResult ApplyTo(TableShard& table, Lsn newest_stored = 0) const {
     PushStamp used = stamp;
     used.replaying = stamp.lsn <= newest_stored;

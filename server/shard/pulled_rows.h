@@ -1,0 +1,30 @@
+// Copies the rows of a pull to its response, with one RowFinder for all tables.
+#pragma once
+
+#include <optional>
+
+#include "absl/types/span.h"
+#include "server/shard/section_task.h"
+#include "server/table/table_shard.h"
+
+namespace paramo {
+
+class ClosedRound;
+
+// A part of a pull, none of whose rows is evicted.
+struct PulledPart {
+  const TablePart* part;
+  const TableShard* table;
+};
+
+// `round` may be null. The rows that it has for these keys are applied first.
+void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
+                    ClosedRound* round);
+
+// The same for all parts of a refresh (docs/formats/wire.md): writes the bitmap
+// and the rows that may have changed after record `since`, or all rows if there
+// is none. Sets pull.out_bytes, and returns the number of rows.
+size_t CopyChangedRows(SectionTask& pull, absl::Span<const PulledPart> parts,
+                       std::optional<Lsn> since, ClosedRound* round);
+
+}  // namespace paramo
