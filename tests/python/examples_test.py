@@ -83,3 +83,11 @@ def test_two_processes_end_where_one_with_twice_the_batch_does(
         ["--steps", "20", "--workers", workers, "--name", name]))
             for workers in ("2", "1")]
     assert abs(ends[0] - ends[1]).max() < 1e-5
+
+
+@needs_torch
+def test_no_request_of_the_release_cycle_fails_or_mixes_versions():
+    out = run("release_cycle.py", "")
+    assert re.findall(r"serving version (\d)", out) == list("1221")
+    assert re.search(r"version 3: .*rejected", out)
+    assert out.endswith(" requests, 0 failed, 0 mixed\n")
