@@ -12,10 +12,12 @@ from life_model import (
     USERS,
     Net,
     Oracle,
+    assert_same,
     batch_of,
     build,
     optimizer_of,
 )
+from life_versions import VersionActions
 from replica_support import WAIT, die
 
 import paramo
@@ -23,16 +25,6 @@ import paramo.torch
 
 PLACEMENTS = ("servers", "hybrid", "replicate")
 MODELS_MAX = 3
-
-
-def assert_same(found, expected, what):
-    torch.testing.assert_close(
-        found,
-        expected,
-        rtol=2e-3,
-        atol=2e-4,
-        msg=lambda text: f"{what}: {text}",
-    )
 
 
 class Worker:
@@ -59,13 +51,18 @@ class Machine:
         self.admin = paramo.connect(address, timeout=WAIT, deadline=WAIT)
         self.oracles, self.snapshots, self.served = {}, [], {}
         self.name, self.workers, self.log, self.names = None, [], [], 0
+        self.versions = VersionActions(self)
 
-    def run(self, actions):
+    def run(self, actions, first=()):
+        """Takes the actions named in `first`, and then random ones."""
         try:
             self.create()
-            for _ in range(actions):
-                choices = self.open_actions if self.name else self.idle_actions
-                action = self.random.choice(choices())
+            for wanted in [*first, *[None] * actions]:
+                own = self.open_actions if self.name else self.idle_actions
+                choices = own() + self.versions.choices()
+                action = self.random.choice(
+                    [x for x in choices if wanted in (None, x.__name__)]
+                )
                 self.log.append(action.__name__)
                 action()
                 self.check()
@@ -80,6 +77,7 @@ class Machine:
         finally:
             for worker in self.workers:
                 worker.end()
+            self.versions.close()
             self.admin.close()
 
     def open_actions(self):
@@ -102,6 +100,7 @@ class Machine:
     # Checks
 
     def check(self):
+        self.versions.check()
         if self.name:
             expected = self.oracle.model.values()
             for found in self.on_workers(lambda worker: worker.model.values()):

@@ -63,6 +63,16 @@ class Net(nn.Module):
             getattr(self, name).requires_grad_(name not in names)
 
 
+def assert_same(found, expected, what):
+    torch.testing.assert_close(
+        found,
+        expected,
+        rtol=2e-3,
+        atol=2e-4,
+        msg=lambda text: f"{what}: {text}",
+    )
+
+
 def batch_of(seed, worker):
     """Workers share the features, so that their statistics are the same."""
     shared = torch.Generator().manual_seed(seed)

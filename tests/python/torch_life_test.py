@@ -74,6 +74,17 @@ def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
 
 
 @EXPECTED_WARNINGS
+@pytest.mark.parametrize("placement", PLACEMENTS)
+def test_served_versions_match_pytorch(address, tmp_path, placement):
+    actions = (
+        "train publish serve close reset train publish promote kill rollback "
+        "resume_version resume train"
+    )
+    seed = 100 + PLACEMENTS.index(placement)
+    Machine(address, tmp_path, seed, placement, True, 2).run(0, actions.split())
+
+
+@EXPECTED_WARNINGS
 def soak_sequences_of_actions_match_pytorch(address, tmp_path):
     end = time.monotonic() + float(os.environ.get("PARAMO_SOAK_SECONDS", 1800))
     first = first_seed()
