@@ -87,6 +87,7 @@ def test_bags_pool_as_in_pytorch(client, name, mode):
     weights = torch.rand(5) if mode == "sum" else None
     for inputs in (
         (ITEMS.int(),),
+        (ITEMS[2:],),
         (ids, offsets, weights),
         (ids[:0], offsets * 0),
     ):
@@ -123,7 +124,8 @@ def test_a_call_follows_a_reset_and_a_restore(client, name, tmp_path):
     _, other = train(client, name)
     assert_close(served(USERS, ITEMS), other)
     client.restore("good", tmp_path, models=[name], overwrite=True)
-    assert_close(served(USERS, ITEMS), good)
+    with torch.inference_mode():
+        assert_close(served(USERS.clone(), ITEMS), good)
 
     # A pass that has changed its input must not run twice.
     _, other = train(client, name)

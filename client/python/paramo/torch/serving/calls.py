@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import numbers
 import types
@@ -17,6 +18,7 @@ from paramo.torch.serving.follower import Follower, eager
 from paramo.torch.table.module import TableModule
 
 _EMBEDDINGS = nn.Embedding, nn.EmbeddingBag, TableModule
+_COMPARED_MAX = 1 << 16  # elements
 
 
 class GuardedMethod:
@@ -51,8 +53,10 @@ class GuardedMethod:
         return self.__wrapped__.__code__
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        # Dense modules compile without a graph break.
-        if not self._has_tables and torch.compiler.is_dynamo_compiling():
+        if torch.compiler.is_dynamo_compiling():
+            if not self._has_tables:  # it compiles without a graph break
+                return self._call(*args, **kwargs)
+        elif (request := self._follower.context.get()) and request.is_open:
             return self._call(*args, **kwargs)
         return in_request(self._follower, self._call, args, kwargs)
 
@@ -98,7 +102,7 @@ def in_request(
     """Runs `call`, and again if a restore or reset replaced its tables."""
     if follower.request():
         return call(*args, **kwargs)
-    inputs = _fingerprint((args, kwargs))
+    inputs: list[Any] | None = _fingerprint((args, kwargs))
     while True:
         request, ticket = follower.open()
         try:
@@ -125,6 +129,10 @@ def _fingerprint(inputs: Any) -> list[Any]:
 def _state_of(leaf: Any) -> Any:
     if isinstance(leaf, Tensor) and not leaf.is_inference():
         return id(leaf), leaf._version
+    # An inference tensor does not count its changes.
+    if type(leaf) is Tensor and leaf.is_cpu and leaf.numel() <= _COMPARED_MAX:
+        with contextlib.suppress(TypeError, RuntimeError):  # NumPy lacks it
+            return leaf.shape, leaf.numpy().tobytes()
     return leaf if isinstance(leaf, numbers.Number | str | None) else object()
 
 

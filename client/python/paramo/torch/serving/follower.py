@@ -53,7 +53,7 @@ class Follower:
         self.weights: Weights | None = None
         self._read_at = 0.0  # when the read of `weights` began
         self._gate = Gate()
-        self._request: contextvars.ContextVar[Request | None] = (
+        self.context: contextvars.ContextVar[Request | None] = (
             contextvars.ContextVar("paramo.request", default=None)
         )
 
@@ -68,12 +68,12 @@ class Follower:
     @eager
     def request(self) -> Request | None:
         """Returns the open request of this thread or task."""
-        request = self._request.get()
+        request = self.context.get()
         return request if request and request.is_open else None
 
     def current(self) -> Request:
         """Returns the request that the caller has opened."""
-        return cast(Request, self._request.get())
+        return cast(Request, self.context.get())
 
     @eager
     def open(self, deadline: float | None = None) -> tuple[Request, Any]:
@@ -86,7 +86,7 @@ class Follower:
             end = min(end or outer.end, outer.end)
         entered = self._gate.enter(joins=outer is not None)
         request = Request(self.start(), self._unknown, end)
-        self._request.set(request)
+        self.context.set(request)
         return request, (request, outer, entered)
 
     @eager
@@ -99,7 +99,7 @@ class Follower:
                 succeeded = True
         finally:
             request.is_open = False
-            self._request.set(outer)
+            self.context.set(outer)
             self._gate.leave(entered, succeeded)
 
     def refresh(self) -> None:

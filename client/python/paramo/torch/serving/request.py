@@ -22,6 +22,8 @@ from paramo.torch.tensor.deferred import Deferred
 
 # Bounds the memory of outputs that a long `pin` never uses.
 _WAITING_MAX = 1024
+# NumPy pools a small batch in less time than a call of `embedding_bag` takes.
+_NUMPY_IDS_MAX = 1024
 
 
 @dataclass
@@ -49,12 +51,21 @@ class Lookup:
         return *(shape[:1] if self.mode else shape), self.rows.dim
 
     def pool(self, inputs: dict[str, Tensor], keys: Any, rows: Any) -> Tensor:
-        """Takes inputs on the CPU, and the rows of ascending int64 `keys`."""
+        """Returns float32 for CPU inputs and the rows of ascending `keys`."""
         places = np.asarray(keys.searchsorted(inputs["input"].numpy()))
-        options: dict[str, Any] = {**inputs, "input": torch.from_numpy(places)}
-        weight = torch.from_numpy(rows).to(self.dtype)
+        if self.dtype is not torch.float32:
+            rows = torch.from_numpy(rows).to(self.dtype).float().numpy()
         if self.mode is None:
-            return nn.functional.embedding(options["input"], weight)
+            return torch.from_numpy(rows.take(places, 0))
+        pads = self.padding_idx is not None and self.padding_idx in keys
+        is_plain = places.ndim == 2 and len(inputs) == 1 and not pads
+        if is_plain and 0 < places.size <= _NUMPY_IDS_MAX:
+            reduce = np.maximum.reduce if self.mode == "max" else np.add.reduce
+            pooled = reduce(rows.take(places.T, 0))
+            if self.mode == "mean":
+                pooled /= places.shape[1]
+            return torch.from_numpy(pooled)
+        options: dict[str, Any] = {**inputs, "input": torch.from_numpy(places)}
         if "offsets" in inputs and (inputs["offsets"].diff() < 0).any():
             raise refusal(
                 "the offsets of the bags do not ascend",
@@ -62,14 +73,14 @@ class Lookup:
             )
         if "per_sample_weights" in inputs:
             options["per_sample_weights"] = inputs["per_sample_weights"].float()
-        if self.padding_idx is not None and self.padding_idx in keys:
+        if pads:
             options["padding_idx"] = int(keys.searchsorted(self.padding_idx))
         return nn.functional.embedding_bag(
-            weight=weight.float(),
+            weight=torch.from_numpy(rows),
             mode=self.mode,
             include_last_offset=self.include_last_offset,
             **options,
-        ).to(self.dtype)
+        )
 
 
 class Request:
@@ -103,7 +114,7 @@ class Request:
         inputs, device = lookup.inputs, lookup.inputs["input"].device
         if any(x.requires_grad for x in inputs.values()):
             on_host = {name: x.cpu() for name, x in inputs.items()}
-            output = self._read([lookup], [on_host])[0].to(device)
+            output = self._read([lookup], [on_host])[0].to(device, lookup.dtype)
         else:
             # Code that reads the memory without telling PyTorch finds NaN.
             buffer = torch.full(
@@ -132,8 +143,8 @@ class Request:
             try:
                 pooled = self._read(lookups, _download(lookups))
                 outputs = transfer.upload_like(pooled, buffers)
-                for buffer, output in zip(buffers, outputs, strict=True):
-                    with torch.inference_mode(buffer.is_inference()):
+                with torch.inference_mode():  # allows either kind of buffer
+                    for buffer, output in zip(buffers, outputs, strict=True):
                         buffer.data.copy_(output)
             except BaseException as error:
                 for lookup in lookups:

@@ -6,6 +6,7 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch._subclasses import FakeTensor
 
 from paramo.table import TopK
 from paramo.torch.registry import registry
@@ -87,7 +88,7 @@ class ServedTables:
     def _look_up(self, key: str, mode: str | None, **inputs: Any) -> Tensor:
         module, dtype = self._module, inputs["input"].dtype
         rows = module._feature(key[:-1]) if key else module._rows[key]
-        if torch.jit.is_tracing() or torch._guards.active_fake_mode():  # type: ignore
+        if torch.jit.is_tracing() or isinstance(inputs["input"], FakeTensor):  # type: ignore
             raise refusal(
                 f"the lookup in {rows.name} cannot be traced",
                 "export the result of attached.dense_part",
@@ -100,8 +101,8 @@ class ServedTables:
         # The model may change its inputs before it uses the output.
         copies = {
             name: x.clone()
-            if x.is_floating_point()
-            else x.to(torch.int64, copy=True)
+            if x.dtype is torch.int64 or x.is_floating_point()
+            else x.long()
             for name, x in inputs.items()
             if x is not None
         }
@@ -114,6 +115,8 @@ class ServedTables:
             bool(mode and module.include_last_offset),
             torch.float32 if key else rows.gradient.handle.dtype,
         )
+        if (request := self._follower.context.get()) and request.is_open:
+            return request.look_up(lookup)
         output: Tensor = in_request(
             self._follower,
             lambda: self._follower.current().look_up(lookup),
