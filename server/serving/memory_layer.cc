@@ -112,7 +112,13 @@ class MemoryLayer final : public Layer {
   }
 
   uint64_t rows() const override { return rows_; }
-  uint64_t memory_bytes() const override { return MemoryLayerBytes(size_); }
+  uint64_t memory_bytes() const override {
+    // Unused capacity is never touched, except within a huge page of an array.
+    constexpr uint64_t kSlackBytes = uint64_t{12} << 20;
+    return std::min(
+        MemoryLayerBytes(size_),
+        MemoryLayerBytes({size_.value_bytes, key_count()}) + kSlackBytes);
+  }
   uint64_t disk_bytes() const override { return 0; }
   bool damaged() const override { return false; }
 

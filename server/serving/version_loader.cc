@@ -87,6 +87,7 @@ absl::StatusOr<VersionPtr> VersionLoader::Load(uint64_t number,
   PARAMO_ASSIGN_OR_RETURN(
       version->records,
       ModelRecords::Load(registry_.store(), snapshot, options_.model, cache_));
+  const VersionPtr earlier_attempt = std::exchange(unfinished_, version);
   for (const v1::ManifestTable& stored : snapshot.tables()) {
     if (IsRecordStore(stored.spec().dim(), stored.spec().seed())) continue;
     LayeredTable& table = version->tables[stored.spec().name()];
@@ -95,7 +96,7 @@ absl::StatusOr<VersionPtr> VersionLoader::Load(uint64_t number,
   }
   PARAMO_RETURN_IF_ERROR(AddIndexes(proceed, *version));
   version->refused_bytes = cache_.TakeSmallestRefusal();
-  return version;
+  return std::exchange(unfinished_, nullptr);
 }
 
 bool VersionLoader::CanImprove(const LoadedVersion& version) const {

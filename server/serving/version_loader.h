@@ -29,6 +29,8 @@ class VersionLoader {
 
   // Errors: those of Registry, ReadChunk, the disk and `proceed`
   absl::StatusOr<VersionPtr> Load(uint64_t number, const Continue& proceed);
+  // A failed load keeps its layers for the next one, until this call.
+  void DropUnfinished() { unfinished_.reset(); }
   // Whether loading it again would repair it, or move a part into memory.
   bool CanImprove(const LoadedVersion& version) const;
 
@@ -47,6 +49,7 @@ class VersionLoader {
   const LoaderOptions options_;
   Counter& rows_read_;
   LayerCache cache_;
+  VersionPtr unfinished_;
 };
 
 }  // namespace paramo::serving

@@ -117,12 +117,15 @@ void VersionPool::Run() {
     DropUnused();
     loader_.cache().Sweep();
     uint64_t next = 0;
+    bool caught_up = false;
     {
       const MutexLock lock(mu_);
       if (stopping_) return;
       next = ChooseNext();
+      caught_up = prepared_ == current_;
       if (next == 0) changed_.WaitFor(mu_, kUpkeepPeriod);
     }
+    if (caught_up) loader_.DropUnfinished();
     if (next != 0) Load(next);
   }
 }
@@ -148,7 +151,9 @@ void VersionPool::Load(uint64_t number) {
   const absl::Duration start = clock_.Now();
   absl::StatusOr<VersionPtr> loaded = loader_.Load(number, [&] {
     const MutexLock lock(mu_);
-    return stopping_ || IsUnused(number, kAbandonTime)
+    // Until the replica has caught up, a later version may need these layers.
+    return stopping_ ||
+                   (prepared_ == current_ && IsUnused(number, kAbandonTime))
                ? absl::UnavailableError("the load was abandoned")
                : absl::OkStatus();
   });
@@ -164,7 +169,9 @@ void VersionPool::Load(uint64_t number) {
   Slot& slot = slots_.at(number);
   slot.used_at = now;
   // Repeated loads take at most a fifth of this thread's time.
-  slot.retry_at = now + std::max(kRetryDelayMin, 4 * (now - start));
+  if (!loaded.ok() || slot.version != nullptr) {
+    slot.retry_at = now + std::max(kRetryDelayMin, 4 * (now - start));
+  }
   slot.error =
       Annotate(loaded.status(), absl::StrCat("loading version ", number));
   // A replaced version is freed after the lock is released.

@@ -17,7 +17,8 @@ area(coordinator common_etcd common_routing coordinators etcd_kv
   server_operations cluster.ControlPlane python.operations chaos.Etcd
   fuzz.cluster_state fuzz.state_delta)
 area(data common_tensor_file worker_job python.own_data python.parquet
-  python.shares python.trained_model
+  python.shares python.trained_model python.daily_runs python.lake_files
+  python.continued_training fuzz.path_pattern
   "fuzz.(csv|debgraph|gzip|idx|libsvm|parquet|survey|tensor_file)")
 area(deploy python.cuda_image python.image "(python|soak).install"
   python.kubernetes "[a-z0-9_.]*debian")
@@ -39,6 +40,7 @@ area(requests bad_input cluster common_codec common_ranking
   "fuzz.(compressed|data_service|decode)")
 area(security coordinators python.tls python.copied_directory common_etcd
   "common_blob.*(Auth|Sign|Credential)" fuzz.tls)
+area(serving)
 area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3)
 area(storage integration_log server_log server_store server_table
   "cluster.*(Budget|Damaged|DataDirectory|Kill|Restart|SmallLog)"

@@ -82,7 +82,8 @@ def test_no_request_fails_or_mixes_versions(published):
 
 
 def test_a_frozen_replica_is_bypassed(published):
-    with serve("m", published, shards=2, copies=2, version=3) as (local, client):
+    group = serve("m", published, shards=2, copies=2, version=3)
+    with group as (local, client):
         alone = paramo.Replicas(local.addresses[1], deadline=TIMEOUT)
         assert read(alone) == 3
         os.kill(local.pids[1], signal.SIGSTOP)
@@ -119,10 +120,10 @@ def test_a_damaged_version_is_not_served(cluster, name, tmp_path, fault):
         version = cluster.models.publish(name)
         chunk = (set(tmp_path.glob("**/chunks/*/*")) - before).pop()
         intact = chunk.read_bytes()
-        chunk.unlink()
-        if fault == "flipped":
-            chunk.write_bytes(intact[::-1])
+        chunk.write_bytes(intact[::-1])
         paramo.Versions(name, tmp_path).promote(version)
+        if fault == "missing":
+            chunk.unlink()
         http = local.metrics_addresses[0]
         for restarted in [], [0], [0, 1]:
             for index in restarted:
@@ -138,6 +139,7 @@ def test_a_damaged_version_is_not_served(cluster, name, tmp_path, fault):
             client.describe(version=2)
         with pytest.raises(paramo.DataLoss, match=chunk.name):
             paramo.LocalReplicas(name, tmp_path, version=2).start()
+        assert client.status()[0]["rows_read"] == 100  # despite the retries
         chunk.write_bytes(intact)
         local.wait_for(2)
         assert page(http, "/healthz")[0] == 200
@@ -146,7 +148,7 @@ def test_a_damaged_version_is_not_served(cluster, name, tmp_path, fault):
 def test_it_outlasts_its_store_and_a_new_shape(cluster, name, tmp_path):
     table, store = make_model(cluster, name), tmp_path / "store"
     local = paramo.LocalReplicas(name, store)
-    with pytest.raises(paramo.NotFound, match="production"):
+    with pytest.raises(paramo.NotFound, match="no version is published"):
         local.start()
     with local.start(wait=False):
         local.wait_for(release(cluster, name, store))
