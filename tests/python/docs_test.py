@@ -154,6 +154,14 @@ def test_examples_run_against_a_cluster(terminal, page):
         terminal.follow(read(f"docs/{page}.md"))
 
 
+def test_serving_examples_run_after_the_cluster_stops(terminal):
+    pytest.importorskip("torch")
+    with paramo.LocalCluster() as cluster:
+        terminal.env = {**os.environ, "PARAMO_ADDRESS": cluster.address}
+        terminal.follow(BLOCK.search(read("docs/versions.md"))[0])
+    terminal.follow(read("docs/serving.md"))
+
+
 def test_gossip_examples_run_without_a_cluster(terminal):
     pytest.importorskip("torch")
     terminal.env = dict(os.environ)
