@@ -9,9 +9,9 @@
 namespace paramo {
 namespace {
 
-// A copy of so many bytes (about 1 us) costs less than a second round of the
-// lock; larger ones are made without it.
-constexpr size_t kCopyLockedBytesMax = 16 << 10;
+// Larger copies are made without the lock. A record that is appended meanwhile
+// waits for the disk, which costs far more than these 10 us.
+constexpr size_t kCopyLockedBytesMax = 128 << 10;
 
 // The segment size on a full disk, where a record's space must come back soon
 // after its release.

@@ -289,7 +289,7 @@ TEST_F(LogAppendTest, ManyThreadsAppendWhileOthersReadAndRelease) {
       ShardEnd shard(id);
       for (Lsn i = 0; i < kRecords; ++i) {
         // Both ways of copying; some synced.
-        const size_t size = i % 7 == 0 ? 40'000 : 100;
+        const size_t size = i % 7 == 0 ? 140'000 : 100;
         const auto level =
             i % 5 == 0 ? Durability::kSynced : Durability::kWritten;
         if (!shard.Append(*log, size, level).ok()) std::abort();

@@ -51,7 +51,8 @@ TEST_F(LogBufferTest, WhatIsNotWrittenYetOutlivesTheProcess) {
   disk_.Hold();
   for (int i = 0; i < 50; ++i) {
     ASSERT_TRUE(a.Append(*log, 100).ok());
-    ASSERT_TRUE(b.Append(*log, 20'000).ok());  // copied without the lock
+    // The large ones are copied without the lock.
+    ASSERT_TRUE(b.Append(*log, i % 10 == 0 ? 140'000 : 5'000).ok());
   }
   EXPECT_EQ(a.kept, 50u);
   EXPECT_EQ(b.kept, 50u);
