@@ -117,6 +117,21 @@ def test_a_model_larger_than_the_memory_limit(cluster, name, tmp_path):
         assert not list(tmp_path.glob("scratch/*"))
 
 
+def test_rows_move_into_memory_when_there_is_room(cluster, name, tmp_path):
+    for value in 1, 2:  # 39 MiB each, of 64 MiB for rows
+        table = cluster.table(f"{name}.rows", 1024)
+        table.assign(range(10_000), np.full((10_000, 1024), value, np.float32))
+        describe(cluster, name, table.name)
+        release(cluster, name, tmp_path)
+        cluster.models.delete(name)
+    flags = "--memory-limit=256MiB", "--grace=1s"
+    with serve(name, tmp_path, *flags) as (local, client):
+        local.wait_for(paramo.Versions(name, tmp_path).rollback().version)
+        wait_until(lambda: client.status()[0]["disk_bytes"] == 0)
+        assert client.status()[0]["rows_read"] == 30_000
+        assert (client.lookup({table.name: [5]}).rows[table.name] == 1).all()
+
+
 def test_the_index_follows_the_version(cluster, name, tmp_path):
     table = make_model(cluster, name, 10_000, init=paramo.Normal(1))
     release(cluster, name, tmp_path)
