@@ -36,10 +36,10 @@ class Nodes:
             self.pods[uid].sync("deletionTimestamp" in manifest["metadata"])
 
     def route_services(self, pod):
-        """Gives the pod the cluster IPs of the Services that select it."""
+        """Gives the pod the cluster IPs of the Services for it alone."""
         for service in pod.get("services")["items"]:
             spec, name = service["spec"], service["metadata"]["name"]
-            if spec["clusterIP"] == "None":
+            if "statefulset.kubernetes.io/pod-name" not in spec["selector"]:
                 continue
             self._records[spec["clusterIP"]] = f"{name}.{pod.namespace}.svc"
             if spec["selector"].items() <= pod.labels.items():

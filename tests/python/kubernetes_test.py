@@ -50,6 +50,29 @@ with paramo.connect(timeout=60) as cluster:
             print("started", flush=True)
 """
 
+PUBLISHER = """
+import json, paramo
+with paramo.connect(timeout=60) as cluster:
+    cluster.table("items", dim=1).assign(range(64), [[i] for i in range(64)])
+    entries = {"items": {"placement": "table", "table": "items"}}
+    manifest = json.dumps({"format": 1, "origin": "shop", "entries": entries})
+    records = paramo.Records(cluster, "shop.model")
+    records.commit({"manifest": manifest.encode()})
+    print("started", flush=True)
+"""
+
+# Looks up the keys of every shard until its input ends.
+READER = """
+import os, select, sys, numpy, paramo
+with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
+    keys, count, last = numpy.arange(64), 0, False
+    while not last:
+        last = select.select([sys.stdin], [], [], 0.02)[0]
+        assert (replicas.lookup({"items": keys}).rows["items"].T == keys).all()
+        if (count := count + 1) == 1:
+            print("started", flush=True)
+"""
+
 for tool in ("helm", "kube-apiserver", "etcd", "dnsmasq", "busybox"):
     if not shutil.which(tool):
         pytest.skip(f"{tool} is not installed", allow_module_level=True)
@@ -81,7 +104,7 @@ def nodes(tmp_path_factory):
                 "storageclass.kubernetes.io/is-default-class": "true"}},
             "provisioner": "kubernetes.io/no-provisioner",
             "allowVolumeExpansion": True})
-        for mode in ["ReadWriteOnce"] * 12 + ["ReadWriteMany"]:
+        for mode in ["ReadWriteOnce"] * 14 + ["ReadWriteMany"] * 2:
             api.call("POST", "persistentvolumes", {
                 "metadata": {"generateName": "volume-"},
                 "spec": {"capacity": {"storage": "20Gi"}, "accessModes": [mode],
@@ -196,12 +219,13 @@ class Release:
         assert job["metric"] > 0.99  # The first feature determines the label.
 
     @contextlib.contextmanager
-    def checked_client(self):
+    def checked_client(self, script=COUNTER, *variables):
         [admin] = self.pods("admin")
         client = admin.host.start(
             "env", f"PARAMO_ADDRESS={admin.env['PARAMO_ADDRESS']}",
-            f"PARAMO_TLS_DIR={admin.volumes.get('tls', '')}", sys.executable,
-            "-c", COUNTER, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            f"PARAMO_TLS_DIR={admin.volumes.get('tls', '')}", *variables,
+            sys.executable, "-c", script, stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE)
         assert client.stdout.readline() == b"started\n"
         yield
         client.communicate(timeout=TIMEOUT)
@@ -324,6 +348,29 @@ def test_coordinators_on_etcd_and_workers_that_connect_to_each_other(release):
                                   for pod in release.pods("worker")))
 
 
+def test_sharded_replicas_serve_through_a_rolling_restart(release):
+    release.create("persistentvolumeclaims", "store", spec={
+        "accessModes": ["ReadWriteMany"],
+        "resources": {"requests": {"storage": "1Gi"}}})
+    release.upgrade(shards=2, replicationFactor=1, server={"replicas": 1},
+                    snapshots={"claim": "store", "every": "never"})
+    with release.checked_client(PUBLISHER):
+        release.paramo("model publish shop --store /snapshots")
+        release.paramo("model promote shop 1")
+    release.upgrade(
+        serving={"shop": {"shards": 2, "flags": {"drain-time": "100ms"}}})
+    old = release.pods("serve-shop")
+    address = old[0].get("configmaps/paramo-serve-shop")["data"]["address"]
+    with release.checked_client(READER, f"REPLICAS={address}"):
+        release.upgrade(serving={"shop": {"podAnnotations": {"revision": "2"}}})
+    assert [pod.process.poll() for pod in old] == [0] * 4
+
+    refusal = release.helm(serving={"shop": {"shards": 4}})
+    assert "has model shop in 2 shards" in refusal.stderr
+    release.apply(serving={"shop": {"copies": 0}})
+    assert len(release.items("apps", "statefulsets")) == 2
+
+
 def test_gpu_workers_and_optional_fields_are_admitted(release):
     peers = [{"ipBlock": {"cidr": "198.51.100.0/24"}}]
     release.apply(
@@ -435,6 +482,20 @@ def rendered(settings, kind):
             if item["kind"] == kind}
 
 
+def test_serving_groups_have_their_own_values_and_the_stores_credentials():
+    settings = ("snapshots.url=s3://b/p,snapshots.credentialsSecret=s3,"
+                "serving.a.resources.limits.memory=9Gi,serving.b.alias=canary")
+    sets = rendered(settings, "StatefulSet")
+    [a], [b] = (sets[f"-serve-{group}"]["template"]["spec"]["containers"]
+                for group in "ab")
+    limits = [x["resources"]["limits"]["memory"] for x in (a, b)]
+    assert limits == ["9Gi", "2Gi"]
+    assert {"--model=b", "--alias=canary", "--store=s3://b/p"} < set(b["args"])
+    assert a["envFrom"] == [{"secretRef": {"name": "s3"}}]
+    clients = rendered(settings, "NetworkPolicy")[""]["ingress"][1]
+    assert {"port": 7730} in clients["ports"]
+
+
 def test_cert_manager_renews_before_its_ca_expires():
     settings = "tls.source=cert-manager,tls.createIssuer=true"
     certificates = rendered(settings, "Certificate")
@@ -470,6 +531,9 @@ def test_images_and_switches_are_rendered_usably(settings, image):
      "worker.job.workers=1", "set worker.image"),
     ("serviceAccount.annotations.a=b", "needs serviceAccount.create"),
     ("server.replica=3", "replica"),
+    ("serving.shop.copies=1", "needs a store"),
+    ("serving.shop.shard=2", "shard"),
+    (f"serving.{'a' * 40}.store=/s", "exceeds 52"),
     ("shards=48", "shards"),
     ("snapshots.every=hourly", "every"),
     ("server.replicas=1", "must not exceed server.replicas"),

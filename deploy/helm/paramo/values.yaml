@@ -1,9 +1,10 @@
 # See docs/kubernetes.md.
 #
-# `server`, `coordinator`, `worker` and `admin` also accept these Kubernetes
-# fields: env, volumes, volumeMounts, nodeSelector, nodeAffinity, tolerations,
-# priorityClassName, runtimeClassName, serviceAccountName, podLabels and
-# podAnnotations. `flags` maps a program's flags, without dashes, to values.
+# `server`, `coordinator`, `worker`, `admin` and each group in `serving` also
+# accept these Kubernetes fields: env, volumes, volumeMounts, nodeSelector,
+# nodeAffinity, tolerations, priorityClassName, runtimeClassName,
+# serviceAccountName, podLabels and podAnnotations.
+# `flags` maps a program's flags, without dashes, to values.
 
 image:
   repository: paramo
@@ -68,6 +69,21 @@ worker:
     requests: {cpu: 500m, memory: 512Mi}
   flags: {}
 
+# Groups of serving replicas, by a short name. These are a group's defaults.
+serving: {}
+#   shop:
+#     model: shop  # The group's name.
+#     alias: production
+#     store: URL  # The store of `snapshots`.
+#     shards: 1
+#     copies: 2  # Replicas of each shard; 0 removes the group.
+#     resources:  # A replica keeps its rows within the memory limit.
+#       requests: {cpu: 500m}
+#       limits: {memory: 2Gi}
+#     antiAffinity: preferred
+#     startupSeconds: 3600
+#     flags: {}
+
 tls:
   enabled: true
   # Who creates the Secrets NAME-tls-ROLE: `helm`, `cert-manager` or `external`.
@@ -86,7 +102,8 @@ snapshots:
   keep: 24
 
 # A ServiceAccount NAME for the pods that use the snapshot store: servers,
-# coordinators and admin. A component's serviceAccountName takes precedence.
+# coordinators, serving replicas and admin. A component's serviceAccountName
+# takes precedence.
 serviceAccount:
   create: false
   annotations: {}  # Such as eks.amazonaws.com/role-arn.

@@ -1,7 +1,8 @@
-{{/* Parts that all pods share. Each takes (list $ COMPONENT). */}}
+{{/* Parts that all pods share. Each takes (list $ COMPONENT), or for a group
+of serving replicas (list $ VALUES COMPONENT). */}}
 
 {{- define "paramo.podMetadata" -}}
-{{- $values := get (first .).Values (last .) -}}
+{{- $values := eq (len .) 3 | ternary (index . 1) (get (first .).Values (last .)) -}}
 labels:
   {{- merge (include "paramo.selector" . | fromYaml) ($values.podLabels | default dict) | toYaml | nindent 2 }}
 {{- with $values.podAnnotations }}
@@ -13,7 +14,7 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- define "paramo.pod" -}}
 {{- $ := first . }}
 {{- $component := last . }}
-{{- $values := get $.Values $component -}}
+{{- $values := eq (len .) 3 | ternary (index . 1) (get $.Values $component) -}}
 automountServiceAccountToken: false
 {{- /* Service links would define PARAMO_* variables, which are settings. */}}
 enableServiceLinks: false
@@ -56,10 +57,10 @@ topologySpreadConstraints:
 volumes:
   - {name: tmp, emptyDir: {}}
   {{- if $.Values.tls.enabled }}
-  {{- $roles := dict "server" "node" "coordinator" "node" "worker" "trainer" "admin" "admin" }}
+  {{- $roles := dict "worker" "trainer" "admin" "admin" }}
   - name: tls
     secret:
-      secretName: {{ include "paramo.name" $ }}-tls-{{ get $roles $component }}
+      secretName: {{ include "paramo.name" $ }}-tls-{{ get $roles $component | default "node" }}
       defaultMode: 0440
   {{- end }}
   {{- if and $.Values.snapshots.claim (ne $component "worker") }}
@@ -73,7 +74,8 @@ volumes:
 {{- define "paramo.container" -}}
 {{- $ := first . }}
 {{- $component := last . }}
-{{- $values := get $.Values $component }}
+{{- $values := eq (len .) 3 | ternary (index . 1) (get $.Values $component) }}
+{{- $serves := hasPrefix "serve-" $component }}
 {{- $image := include "paramo.image" $ }}
 {{- $resources := deepCopy ($values.resources | default dict) }}
 {{- with $values.gpus }}
@@ -104,7 +106,7 @@ env:
   {{- /* A reference, so that scaling the servers restarts no coordinator. */}}
   - name: PARAMO_SERVERS
     valueFrom: {configMapKeyRef: {name: {{ include "paramo.name" $ }}, key: servers}}
-  {{- else }}
+  {{- else if not $serves }}
   - name: PARAMO_ADDRESS
     value: {{ include "paramo.address" $ }}
   {{- end }}
@@ -127,7 +129,7 @@ volumeMounts:
   - {name: tls, mountPath: /etc/paramo/tls, readOnly: true}
   {{- end }}
   {{- if and $.Values.snapshots.claim (ne $component "worker") }}
-  - {name: snapshots, mountPath: /snapshots}
+  - {name: snapshots, mountPath: /snapshots{{ if $serves }}, readOnly: true{{ end }}}
   {{- end }}
   {{- with $values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{/* Parts that the servers and the coordinators share. */}}
+{{/* Parts that the StatefulSets share. */}}
 
 {{/* Takes the startup limit in seconds. Only /readyz depends on other pods. */}}
 {{- define "paramo.probes" -}}
@@ -42,6 +42,10 @@ spec:
   ports:
     - {name: metrics, port: 7790}
 ---
+{{ include "paramo.budget" . }}
+{{- end }}
+
+{{- define "paramo.budget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "paramo.metadata" . | nindent 2 }}
