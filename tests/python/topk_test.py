@@ -60,6 +60,17 @@ def test_cosines_rank_as_in_pytorch(cluster, name):
     assert_allclose(result.scores, best.values.detach(), atol=1e-6)
 
 
+@pytest.mark.parametrize("metric", ["dot", "cosine"])
+def test_a_single_query_ranks_as_it_does_in_a_batch(cluster, name, metric):
+    table = cluster.table(name, dim=19)
+    keys, _ = fill(table, 30_000)
+    table.delete(keys[::7])
+    queries = small_integers(1, 8, 19)
+    for query, *right in zip(queries, *table.topk(queries, 50, metric),
+                             strict=True):
+        assert_same(table.topk(query, 50, metric), right)
+
+
 def test_filters_choose_the_candidates(table):
     keys, values = fill(table, 9000)
     queries = small_integers(1, 3, 4)
