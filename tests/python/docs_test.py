@@ -138,12 +138,12 @@ def test_introduction_runs_in_a_fresh_shell(terminal, page):
 
 @pytest.mark.parametrize(
     "page",
-    ["tables", "python", "pytorch", "snapshots", "import_export",
+    ["attach", "tables", "python", "pytorch", "snapshots", "import_export",
      "collectives", "compression", "security", "federated", "models",
      "versions"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
-    if page in ("pytorch", "versions", "federated"):
+    if page in ("attach", "pytorch", "versions", "federated"):
         pytest.importorskip("torch")
     with paramo.LocalCluster() as cluster:
         terminal.env = {
