@@ -10,6 +10,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/blob/s3_client.h"
+#include "common/blob/s3_upload.h"
 
 namespace paramo {
 namespace {
@@ -33,8 +34,10 @@ S3Request AbortUpload(const std::string& object, const std::string& upload) {
 // Uses one PUT for a blob of up to one part and a multipart upload otherwise.
 class S3Writer final : public BlobWriter {
  public:
-  S3Writer(S3Client& client, std::string object)
-      : client_(client), object_(std::move(object)) {}
+  S3Writer(S3Client& client, std::string object, HttpHeaders condition)
+      : client_(client),
+        object_(std::move(object)),
+        condition_(std::move(condition)) {}
 
   ~S3Writer() override {
     // If this fails, DiscardUncommitted removes the upload later.
@@ -68,15 +71,6 @@ class S3Writer final : public BlobWriter {
     return status;
   }
 
- private:
-  absl::Status PutWhole() {
-    const S3Request request = {.method = "PUT",
-                               .object = object_,
-                               .headers = {kIfAbsent, {kWriterHeader, id_}},
-                               .body = part_};
-    return client_.Send(request).status();
-  }
-
   absl::Status StartUpload() {
     const S3Request request = {.method = "POST",
                                .object = object_,
@@ -88,6 +82,16 @@ class S3Writer final : public BlobWriter {
     upload_ = document.document_element().child_value("UploadId");
     return upload_.empty() ? UnexpectedResponse("CreateMultipartUpload")
                            : absl::OkStatus();
+  }
+
+ private:
+  absl::Status PutWhole() {
+    S3Request request = {.method = "PUT",
+                         .object = object_,
+                         .headers = condition_,
+                         .body = part_};
+    request.headers[kWriterHeader] = id_;
+    return client_.Send(request).status();
   }
 
   absl::Status UploadPart() {
@@ -113,13 +117,14 @@ class S3Writer final : public BlobWriter {
     const S3Request request = {.method = "POST",
                                .object = object_,
                                .query = {{"uploadId", upload_}},
-                               .headers = {kIfAbsent},
+                               .headers = condition_,
                                .body = body};
     return client_.Send(request).status();
   }
 
   S3Client& client_;
   const std::string object_;
+  const HttpHeaders condition_;  // of the request that creates the object
   const std::string id_ = absl::StrCat(MakeRandomId());
   std::string part_;
   std::string upload_;  // id of the open multipart upload
@@ -140,7 +145,8 @@ class S3Store final : public BlobStore {
   absl::StatusOr<std::unique_ptr<BlobWriter>> Create(
       const std::string& key) override {
     PARAMO_RETURN_IF_ERROR(CheckBlobKey(key));
-    return std::make_unique<S3Writer>(client_, prefix_ + key);
+    return std::make_unique<S3Writer>(client_, prefix_ + key,
+                                      HttpHeaders{kIfAbsent});
   }
 
   absl::StatusOr<uint64_t> Size(const std::string& key) override {
@@ -221,6 +227,15 @@ std::unique_ptr<BlobStore> MakeS3Store(const S3Settings& settings,
                                        const std::string& bucket,
                                        const std::string& prefix) {
   return std::make_unique<S3Store>(settings, bucket, prefix);
+}
+
+std::unique_ptr<BlobWriter> ReplaceS3Object(S3Client& client,
+                                            const std::string& object) {
+  return std::make_unique<S3Writer>(client, object, HttpHeaders());
+}
+
+absl::Status CheckS3Writable(S3Client& client, const std::string& object) {
+  return S3Writer(client, object, {}).StartUpload();
 }
 
 absl::StatusOr<std::vector<BlobInfo>> ListS3Objects(S3Client& client,
