@@ -50,7 +50,10 @@ class CopyAttempt {
     PARAMO_ASSIGN_OR_RETURN(const auto moves, Plan(catalog, model));
     PARAMO_RETURN_IF_ERROR(DropLeftovers(catalog));
     PARAMO_RETURN_IF_ERROR(Stage(moves));
-    request_.set_group(JobName(source));
+    const Manifest& manifest = model.manifest;
+    const bool built_in =
+        manifest.origin == source && !manifest.worker_job.empty();
+    request_.set_group(built_in ? manifest.worker_job : JobName(source));
     PARAMO_RETURN_IF_ERROR(CopyRows());
     PARAMO_RETURN_IF_ERROR(CheckUnchanged(model));
     if (!options_.moments && !model.info.released) {

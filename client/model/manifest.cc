@@ -170,6 +170,7 @@ absl::StatusOr<Manifest> ParseManifest(std::string text) {
   manifest.text = std::move(text);
   manifest.origin = TextOf(Member(json, "origin"));
   manifest.part_of = TextOf(Member(json, "part_of"));
+  manifest.worker_job = TextOf(Member(json, "worker_job"));
   manifest.dense = TextOf(Member(json, "dense"));
   if (manifest.origin.empty()) return Malformed("it has no origin");
   if (!manifest.part_of.empty()) return manifest;

@@ -20,6 +20,7 @@ struct Manifest {
   std::string origin;
   std::string part_of;  // if set, it has no entries
   std::string dense;
+  std::string worker_job;  // set if paramo-worker trains the model `origin`
   std::vector<ModelEntry> entries;  // with table names as of `origin`
 };
 

@@ -3,11 +3,35 @@
 #include <algorithm>
 
 #include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
 #include "common/base/status.h"
 
 namespace paramo::model {
+namespace {
+
+// The job of paramo-worker and its tables (docs/formats/model.md).
+void AddWorkerJob(const Catalog& catalog, const StoredModel& model,
+                  Surroundings& found) {
+  const std::string& name = model.info.name;
+  const std::string& job = model.manifest.worker_job;
+  // A copy names the job of its source until it is trained.
+  if (job.empty() || model.manifest.origin != name) return;
+  if (job != JobName(name)) found.jobs.push_back(job);
+  std::vector<std::string> tables = {job + ".survey", name + ".stopping",
+                                     name + ".residuals"};
+  for (const ModelEntry& entry : model.info.entries) {
+    for (const char* copy : {".best0.", ".best1."}) {
+      tables.push_back(absl::StrCat(name, copy, entry.name));
+    }
+  }
+  for (const std::string& table : tables) {
+    if (catalog.tables().contains(table)) found.helpers.push_back(table);
+  }
+}
+
+}  // namespace
 
 absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
                                     const ModelInfo& model) {
@@ -15,7 +39,10 @@ absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
   Surroundings found = {{JobName(model.name)}, {}, {}};
   std::vector<std::string> parts;
   for (const StoredModel& other : all) {
-    if (other.info.name == model.name) continue;
+    if (other.info.name == model.name) {
+      AddWorkerJob(catalog, other, found);
+      continue;
+    }
     if (other.owner == model.name) {
       found.jobs.push_back(JobName(other.info.name));
       parts.push_back(TableName(other.info.name, kStoreSuffix));
