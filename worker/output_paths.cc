@@ -11,6 +11,7 @@
 #include "common/base/status.h"
 #include "common/tensor_file/tensor_writer.h"
 #include "worker/data/example_files.h"
+#include "worker/data/s3_location.h"
 #include "worker/worker.h"
 
 namespace paramo {
@@ -20,6 +21,7 @@ namespace fs = std::filesystem;
 
 // The weights are written beside `path` and then renamed to it.
 absl::Status CheckReplaceable(const std::string& path) {
+  if (IsS3Url(path)) return absl::OkStatus();  // StagedWeights checks it
   const std::string subject = "--save-weights: cannot write " + path;
   std::error_code error;
   if (fs::exists(path, error) && !fs::is_regular_file(path, error)) {
@@ -36,7 +38,8 @@ absl::Status CheckNotInput(const std::string& path, const std::string& inputs) {
   const auto files = ListDataFiles(inputs);
   if (!files.ok()) return absl::OkStatus();  // the reader reports this
   for (const std::string& file : *files) {
-    if (std::error_code error; fs::equivalent(path, file, error)) {
+    if (std::error_code error;
+        path == file || fs::equivalent(path, file, error)) {
       return absl::InvalidArgumentError(absl::StrCat(
           "the output ", path, " would overwrite the input ", file));
     }
@@ -54,6 +57,9 @@ absl::Status CheckOutputPaths(const WorkerOptions& options,
          {job_file, options.job.data_file, options.job.test_file}) {
       PARAMO_RETURN_IF_ERROR(CheckNotInput(path, inputs));
     }
+  }
+  if (!options.json_file.empty() && !options.load_file.empty()) {
+    PARAMO_RETURN_IF_ERROR(CheckNotInput(options.json_file, options.load_file));
   }
   if (options.weights_file.empty()) return absl::OkStatus();
   if (options.weights_file == options.json_file) {

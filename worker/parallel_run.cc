@@ -38,7 +38,7 @@ absl::Status RunParallel(const WorkerOptions& options,
   PARAMO_ASSIGN_OR_RETURN(const Checkpoint checkpoint,
                           Checkpoint::Open(*cluster, work.job, created));
   PARAMO_ASSIGN_OR_RETURN(const auto tables, CreateBlockTables(*cluster, work));
-  return RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+  const auto train = [&](Job& job) {
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
     const auto membership = MakeMembership(*cluster, job);
@@ -50,6 +50,11 @@ absl::Status RunParallel(const WorkerOptions& options,
                                    .trace = trace->get()};
     ParallelTrainer trainer(common, checkpoint, tables);
     return LeaveJob(job, trainer.Run(*cluster, options.network));
+  };
+  PARAMO_RETURN_IF_ERROR(RunMemberships(*cluster, work.job, stop, train));
+  return SaveIfRequested(*cluster, options, [&] {
+    return PartCheckpoint::Export(tables, work.model->tensors(),
+                                  options.weights_file);
   });
 }
 

@@ -175,6 +175,7 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
     return absl::InvalidArgumentError(options.predict_file +
                                       ": holds 0 examples");
   }
+  WarnOfAbsentColumns(options.predict_file, format);
   printer.numeric().LogWarnings();
   if (std::ranges::max(scorer.unseen().Shares()) > 0) {
     LogInfo("values that training never saw: %s", scorer.unseen().Describe());
@@ -222,6 +223,7 @@ absl::StatusOr<ModelSchema> ChooseSchema(JobFile job,
         absl::StrCat(same.message(), "; --predict also works without --job"));
   }
   job.example_format.key_version = stored->format.key_version;
+  job.example_format.reading_version = stored->format.reading_version;
   stored->format = job.example_format;
   return *std::move(stored);
 }

@@ -1,4 +1,5 @@
 // paramo-worker --reference: the command around worker/reference/reference.h.
+#include <algorithm>
 #include <cstdio>
 
 #include "absl/cleanup/cleanup.h"
@@ -9,6 +10,7 @@
 #include "common/config/json.h"
 #include "worker/model/unseen_values.h"
 #include "worker/reference/reference.h"
+#include "worker/step/continuation.h"
 #include "worker/step/schema_table.h"
 #include "worker/step/weights_file.h"
 #include "worker/step/workload.h"
@@ -66,27 +68,69 @@ std::string ResultJson(const Workload& work, const ReferenceResult& result,
       DetailsJson(job, result), "}\n");
 }
 
+// Sets `start` to the model of --load-weights.
+absl::StatusOr<Workload> OpenFromStart(const WorkerOptions& options,
+                                       ModelState& start) {
+  JobFile job = options.job;
+  if (!options.load_file.empty()) {
+    PARAMO_ASSIGN_OR_RETURN(start, AdoptSavedModel(options.load_file, job));
+  } else if (job.continues()) {
+    PARAMO_RETURN_IF_ERROR(AdoptModel(nullptr, job));
+  }
+  PARAMO_ASSIGN_OR_RETURN(Workload work,
+                          OpenWorkload(std::move(job), options.device));
+  if (start.schema)
+    PARAMO_RETURN_IF_ERROR(AdoptStatistics(*start.schema, work));
+  return work;
+}
+
 absl::StatusOr<ReferenceResult> Train(
-    const Workload& work,
+    const Workload& work, std::vector<TableState> start,
     const std::function<void(const ReferenceEpoch&)>& on_epoch) {
-  auto result =
-      work.sparse != nullptr
-          ? TrainSparseReference(work.job, *work.sparse, *work.train, on_epoch)
-          : TrainReference(work.job, *work.model, *work.train, *work.test,
-                           on_epoch);
+  auto result = work.sparse != nullptr
+                    ? TrainSparseReference(work.job, *work.sparse, *work.train,
+                                           on_epoch, std::move(start))
+                    : TrainReference(work.job, *work.model, *work.train,
+                                     *work.test, on_epoch);
   PARAMO_RETURN_IF_ERROR(work.device_status());
   return result;
 }
 
+// Takes the weights out of `result`.
+absl::Status SaveClassifier(const std::string& file, const Workload& work,
+                            ReferenceResult& result) {
+  ModelState state;
+  state.tables = std::move(result.tables);
+  for (size_t t = 0; t < state.tables.size(); ++t) {
+    state.tables[t].values = std::move(result.weights[t]);
+  }
+  // The history needs only rows of one value, all of which exist.
+  const auto fetch = [&](size_t t, const std::vector<uint64_t>& keys) {
+    const TableState& rows = state.tables[t];
+    std::vector<float> values(keys.size());
+    std::ranges::transform(keys, values.begin(), [&](uint64_t key) {
+      return rows
+          .values[std::ranges::lower_bound(rows.keys, key) - rows.keys.begin()];
+    });
+    return values;
+  };
+  PARAMO_ASSIGN_OR_RETURN(state.history,
+                          ComputeHistory(work, fetch, result.held_out));
+  // A trained model without a schema gets none, because it would be a guess.
+  if (!work.job.example_format.earlier || work.split != SplitRule::kOrder) {
+    state.schema = SchemaOf(work, result.held_out.unseen);
+  }
+  return SaveModelState(file, work.sparse->tables(), work.job.rule,
+                        std::move(state));
+}
+
 absl::Status Save(const std::string& file, const Workload& work,
-                  const ReferenceResult& result) {
+                  ReferenceResult& result) {
+  if (work.job.classifier()) return SaveClassifier(file, work, result);
   const std::vector<absl::Span<const float>> weights(result.weights.begin(),
                                                      result.weights.end());
   if (work.sparse == nullptr) return SaveWeights(file, *work.model, weights);
-  const std::vector<SparseTable>& tables = work.sparse->tables();
-  if (!work.job.classifier()) return SaveRows(file, tables, weights);
-  const ModelSchema schema = SchemaOf(work, result.held_out.unseen);
-  return SaveRows(file, tables, weights, &schema);
+  return SaveRows(file, work.sparse->tables(), weights);
 }
 
 }  // namespace
@@ -104,8 +148,8 @@ absl::Status RunReference(const WorkerOptions& options) {
     if (json != nullptr && !json_to_stdout) std::fclose(json);
   };
 
-  PARAMO_ASSIGN_OR_RETURN(Workload work,
-                          OpenWorkload(options.job, options.device));
+  ModelState loaded;
+  PARAMO_ASSIGN_OR_RETURN(Workload work, OpenFromStart(options, loaded));
   SteadyClock clock;
   const absl::Duration start = clock.Now();
   auto seconds = [&] { return absl::ToDoubleSeconds(clock.Now() - start); };
@@ -123,7 +167,8 @@ absl::Status RunReference(const WorkerOptions& options) {
       std::fflush(json);
     }
   };
-  PARAMO_ASSIGN_OR_RETURN(const ReferenceResult result, Train(work, on_epoch));
+  PARAMO_ASSIGN_OR_RETURN(ReferenceResult result,
+                          Train(work, std::move(loaded.tables), on_epoch));
   if (!options.weights_file.empty()) {
     PARAMO_RETURN_IF_ERROR(Save(options.weights_file, work, result));
   }

@@ -16,10 +16,12 @@
 #include "paramo/job.h"
 #include "worker/replicated/replicated_trainer.h"
 #include "worker/step/client_status.h"
+#include "worker/step/cluster_model.h"
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/membership.h"
 #include "worker/step/schema_table.h"
+#include "worker/step/staged_weights.h"
 #include "worker/step/step_work.h"
 #include "worker/step/survey_table.h"
 #include "worker/step/trace.h"
@@ -33,6 +35,8 @@ namespace {
 constexpr int kMembershipsMax = 10;
 
 constexpr absl::Duration kJoinAgain = absl::Seconds(1);
+constexpr absl::Duration kLeavePoll = absl::Milliseconds(50);
+constexpr int kLeavePollsMax = 1200;  // a minute
 
 // Until its data is surveyed, a job has no examples and no batch.
 JobSpec SpecOf(const Workload& work) {
@@ -105,7 +109,7 @@ absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
       !absl::IsDeadlineExceeded(error)) {
     return error;
   }
-  LogWarning("surveying the data: %s", ToString(error));
+  LogWarning("preparing to train: %s", ToString(error));
   return Trainer::Ending::kLost;
 }
 
@@ -120,6 +124,30 @@ void RemoveSurvey(Cluster& cluster, const std::string& name) {
   }
 }
 
+// For a worker that has not evaluated the final weights.
+absl::Status FetchAndSave(Cluster& cluster, StepWork& step,
+                          const std::string& file) {
+  if (step.pulls_ahead()) {
+    PARAMO_RETURN_IF_ERROR(FromClient(cluster.Pull(step.PullParts(0))));
+  }
+  return step.Save(file);
+}
+
+// Lists the data, under the rules of the model that the job continues.
+absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
+                                        const WorkerOptions& options,
+                                        std::optional<ClusterModel>& model) {
+  JobFile file = options.job;
+  if (file.continues()) {
+    PARAMO_ASSIGN_OR_RETURN(
+        model, ClusterModel::Adopt(cluster, options.load_file, file));
+  }
+  PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(cluster, file));
+  auto work = ListWorkload(std::move(file), options.device);
+  if (work.ok() && model) work->start_fingerprint = model->ComputeFingerprint();
+  return work;
+}
+
 // Strategies ps, allreduce and hybrid.
 absl::Status RunDataParallel(const WorkerOptions& options,
                              const std::atomic<bool>& stop) {
@@ -129,10 +157,8 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   std::optional<EarlyStopping> early_stopping;
 
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
-  JobFile file = options.job;
-  PARAMO_RETURN_IF_ERROR(AdoptKeyFunction(*cluster, file));
-  PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(*cluster, file));
-  PARAMO_ASSIGN_OR_RETURN(work, ListWorkload(std::move(file), options.device));
+  std::optional<ClusterModel> model;
+  PARAMO_ASSIGN_OR_RETURN(work, ListForCluster(*cluster, options, model));
   PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
   if (created && work.shares != nullptr) {
     PARAMO_RETURN_IF_ERROR(DropSurveyTable(*cluster, work.job.job));
@@ -157,7 +183,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     if (step != nullptr) return absl::OkStatus();
     step = MakeStepWork(work);
     absl::Status opened = step->Open(*cluster);
-    if (opened.ok()) opened = PublishSchema(*cluster, work);
+    if (opened.ok() && model) opened = model->Publish(work);
     if (!opened.ok()) step = nullptr;  // nothing has been pulled into it
     return opened;
   };
@@ -188,11 +214,19 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       if (!opened.ok()) return LeaveJob(job, EndingOf(opened));
       common.step = step.get();
     }
+    const auto loaded = model ? model->LoadFile(work.job) : absl::OkStatus();
+    if (!loaded.ok()) return LeaveJob(job, EndingOf(loaded));
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
     common.trace = trace->get();
     return TrainAsMember(*cluster, job, common, checkpoint, options.network);
   });
+  if (status.ok() && early_stopping) early_stopping->DropCopies().IgnoreError();
+  if (status.ok() && step != nullptr) {
+    status = SaveIfRequested(*cluster, options, [&] {
+      return FetchAndSave(*cluster, *step, options.weights_file);
+    });
+  }
   if (work.shares != nullptr) RemoveSurvey(*cluster, work.job.job);
   return status;
 }
@@ -278,6 +312,23 @@ absl::StatusOr<Trainer::Ending> LeaveJob(
     LogWarning("leaving: %s", ToString(FromClient(left)));
   }
   return ending;
+}
+
+absl::Status SaveIfRequested(Cluster& cluster, const WorkerOptions& options,
+                             const std::function<absl::Status()>& save) {
+  if (!AwaitsWeights(options.weights_file)) return absl::OkStatus();
+  // The workers of a stopped job write their last step before they leave.
+  for (int poll = 0; poll < kLeavePollsMax; ++poll) {
+    const Result<JobReport> report = Job::Find(cluster, options.job.job);
+    if (!report.ok() || report->phase != JobPhase::kStopped) break;
+    if (poll == 0)
+      LogWarning("--save-weights: saving the model as it was stopped");
+    if (std::ranges::none_of(report->workers, &WorkerReport::live)) break;
+    absl::SleepFor(kLeavePoll);
+  }
+  absl::Status status = Checkpoint::CheckPublished(cluster, options.job);
+  if (status.ok()) status = save();
+  return Annotate(status, "--save-weights");
 }
 
 }  // namespace paramo

@@ -31,7 +31,7 @@ struct WorkerOptions {
   std::string predict_file;    // examples to score instead of training
   std::string model_prefix;    // of the tables to predict with
   std::string id_column;       // to print beside the scores, or "none"
-  std::string load_file;       // to predict with or to start gossip from
+  std::string load_file;       // to predict with or to train from
   bool record_schema = false;  // instead of training
   double slow_factor = 1;      // for experiments: stretches every computation
 };
@@ -69,6 +69,12 @@ absl::Status RunMemberships(
 // Leaves with the reason that `ending` gives, and returns `ending`.
 absl::StatusOr<Trainer::Ending> LeaveJob(
     Job& job, absl::StatusOr<Trainer::Ending> ending);
+
+// Follows a successful RunMemberships. Calls `save`, which reads the cluster's
+// tables, if this worker has yet to write its weights file.
+// Errors: those of `save` and Checkpoint::CheckPublished.
+absl::Status SaveIfRequested(Cluster& cluster, const WorkerOptions& options,
+                             const std::function<absl::Status()>& save);
 
 // Trains the same model in this process alone (worker/reference/reference.h)
 // and prints a line per epoch.

@@ -11,7 +11,9 @@
 #include "common/base/status.h"
 #include "common/config/config.h"
 #include "common/tls/flags.h"
+#include "worker/data/s3_location.h"
 #include "worker/job/job_columns.h"
+#include "worker/step/staged_weights.h"
 #include "worker/worker.h"
 
 namespace paramo {
@@ -67,7 +69,7 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .FlagOnly();
   config
       .Text("load-weights", options.load_file,
-            "saved weights to predict with or start gossip from")
+            "saved weights to predict with or to continue training from")
       .Unit("FILE")
       .FlagOnly();
   config
@@ -119,16 +121,25 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
   if (job.strategy == Strategy::kGossip && !predicts && !options.reference) {
     return absl::OkStatus();
   }
-  if (!predicts && !options.load_file.empty()) {
+  if (!predicts && !options.load_file.empty() &&
+      (!job.continues() || options.record_schema)) {
     return absl::InvalidArgumentError(
-        "--load-weights needs --predict or a gossip worker");
+        "--load-weights needs --predict or a gossip worker, or a logistic or "
+        "deepfm model that is not federated");
+  }
+  // The variable may be set for other programs.
+  if (!options.trace_dir.empty() &&
+      std::getenv("PARAMO_TRACE_DIR") == nullptr &&
+      (predicts || options.reference)) {
+    return absl::InvalidArgumentError(
+        "--trace-dir: --reference and --predict write no trace");
   }
   if (options.reference) return absl::OkStatus();
   if (!options.seeds.empty()) {
     return absl::InvalidArgumentError(
         "--seeds needs `strategy: gossip` in the job file");
   }
-  if (options.load_file.empty() && options.addresses.empty()) {
+  if ((!predicts || options.load_file.empty()) && options.addresses.empty()) {
     return absl::InvalidArgumentError(
         "--address HOST:PORT (or PARAMO_ADDRESS) is required, unless with "
         "--reference or strategy gossip");
@@ -169,8 +180,8 @@ int Main(int argc, char** argv) {
                 "allow non-loopback addresses without TLS");
   config
       .Text("save-weights", options.weights_file,
-            "write the final weights to this .npz or .safetensors file; of "
-            "several workers, the one that evaluates does")
+            "write the final weights to this .npz or .safetensors file, which "
+            "may be in s3://")
       .Unit("FILE");
   config
       .Switch("reference", options.reference,
@@ -230,7 +241,16 @@ int Main(int argc, char** argv) {
   absl::Status status = CheckCpu();
   status.Update(CheckFederatedFlags(options));
   status.Update(CheckOutputPaths(options, job_file));
-  if (status.ok() && options.predict_file.empty()) {
+  StagedWeights staged(cache_dir);
+  if (status.ok()) status = staged.StageInput(options.load_file);
+  // A gossip worker also saves while it trains.
+  if (status.ok() && (options.job.strategy != Strategy::kGossip ||
+                      IsS3Url(options.weights_file))) {
+    status = staged.StageOutput(options.weights_file);
+  }
+  // In other jobs, patterns depend on the model that is continued.
+  if (status.ok() && options.predict_file.empty() &&
+      (options.record_schema || !options.job.continues())) {
     status = ExpandColumnPatterns(options.job);
   }
   if (status.ok() && !options.predict_file.empty()) {
@@ -243,6 +263,7 @@ int Main(int argc, char** argv) {
     status = options.reference ? RunReference(options)
                                : RunWorker(options, stop_requested);
   }
+  status = staged.Finish(std::move(status));
   if (status.ok()) return kExitOk;
   std::fprintf(stderr, "paramo-worker: %s\n", ToString(status).c_str());
   return kExitFailure;

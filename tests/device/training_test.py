@@ -90,8 +90,8 @@ def train(devices, *flags):
         return np.concatenate(
             [
                 array.ravel()
-                for array in saved.values()
-                if array.dtype == np.float32
+                for name, array in saved.items()
+                if array.dtype == np.float32 and not name.endswith("_slots")
             ]
         )
 

@@ -63,7 +63,7 @@ def train(file: Any, **keys: Any) -> dict[str, bytes]:
     run("--reference", "--save-weights", "w.npz")
     with np.load("w.npz") as saved:
         return {name: saved[name].tobytes() for name in saved
-                if "schema" not in name}
+                if name not in ("schema", "history")}
 
 
 def refusal(file: str, **keys: Any) -> str:
@@ -91,6 +91,8 @@ def typed_columns() -> dict[str, Any]:
         "double": cycle([0.1, 1e-4, 1e-5, -2.5]),
         "bool": cycle([True, False]),
         "decimal": cycle([decimal.Decimal("12.50"), decimal.Decimal("-3.00")]),
+        "fine": cycle([decimal.Decimal(x) for x in
+                       ("0", "1e-9", "100", "12345678901234567.5")]),
         "date": cycle([NOON.date()]),
         "timestamp": cycle(times),
         "zoned": cycle(times, pa.timestamp("ms", "Asia/Tokyo")),
@@ -107,7 +109,7 @@ def test_every_type_gives_the_keys_of_feature_key(options: Any) -> None:
     pq.write_table(pa.table(BASE | columns), "t", **options)
     model = train("t", categorical=list(columns))
     expected = {paramo.feature_key("price")} | {
-        paramo.feature_key(name, value)
+        paramo.feature_key(name, value, typed=True)
         for name, column in columns.items() for value in column.to_pylist()}
     [keys] = [v for name, v in model.items()
               if "weight" in name and "key" in name]
@@ -185,6 +187,7 @@ def test_dates_carry_between_formats_and_folder_names(role: str) -> None:
         folder.mkdir(parents=True)
         part.drop(columns="day").to_csv(folder / "0.csv", index=False)
     keys = {role: "da*", "scaling": "standard", "kind": "logistic"}
+    keys["test_file"] = "t"  # equal rows are held out by their place in a file
     model = train("t", **keys)
     for file in ("parts", "t.csv", "csv"):
         assert train(file, **keys) == model, file

@@ -223,7 +223,8 @@ def test_continued_training_keeps_the_statistics(
         run("--job=job.yaml", "--address", address, "--save-weights=m.npz")
         return json.loads(np.load("m.npz")["schema"].tobytes())["statistics"]
 
-    write(model={"kind": "logistic"}, job=name)
+    clicks[:99].to_csv("test.csv")  # other values would change the split
+    write({"test_file": "test.csv"}, {"kind": "logistic"}, job=name)
     first = statistics()
     clicks.assign(price=clicks.price + 20).to_csv("train.csv", index=False)
     assert statistics() == first

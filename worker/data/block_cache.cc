@@ -50,6 +50,7 @@ absl::Status BlockCache::Parse(size_t block) {
     if (!seen[label.id]) loaded.labels.emplace_back(example.label);
     seen[label.id] = true;
     const std::vector<Feature>& features = example.features;
+    hasher_.Add(example, loaded.rows);
     ++counts.examples;
     counts.features += features.size();
     counts.fingerprint =

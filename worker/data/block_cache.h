@@ -20,6 +20,7 @@ class BlockCache {
   struct Loaded {
     uint32_t first_row = 0;  // in store(); the block's examples follow in order
     BlockCounts counts;
+    BlockRows rows;
     std::vector<std::string> labels;  // one spelling of each
   };
 
@@ -45,6 +46,7 @@ class BlockCache {
 
   const std::vector<DataBlock>& blocks_;
   const ExampleFormat& format_;
+  const RowHasher hasher_{format_};
   LabelSet labels_;  // its ids are valid in this process only
   ExampleStore store_;
   std::vector<std::optional<Loaded>> loaded_;

@@ -22,11 +22,12 @@ struct DataFile {
   std::shared_ptr<S3Client> s3 = {};
 };
 
-// Returns the files that a path, folder or glob names, sorted bytewise. Folders
-// are searched recursively, skipping names that start with `.` or `_`.
-// Several patterns, one per line, keep their order.
+// Returns the files that a path, folder or glob names (path_pattern.h), sorted
+// bytewise. Several patterns, one per line, keep their order. @FILE stands for
+// the lines of that file.
 // Errors: NOT_FOUND if a pattern has no files; INVALID_ARGUMENT if two name the
-//         same file; those of the file system and BlobStore.
+//         same file, or a folder or glob selects files of a lake table; those
+//         of the file system and BlobStore.
 absl::StatusOr<std::vector<DataFile>> FindDataFiles(
     const std::string& patterns);
 

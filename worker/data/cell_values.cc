@@ -8,6 +8,8 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_replace.h"
 #include "absl/strings/str_split.h"
+#include "common/base/random.h"
+#include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
 #include "common/text/timestamp.h"
 #include "common/text/unicode.h"
@@ -44,14 +46,28 @@ bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value) {
   return time.has_value();
 }
 
+bool IsMissingCell(absl::string_view cell, bool literal) {
+  return literal ? cell.empty() : IsMissingValue(cell);
+}
+
+uint64_t CellKey(uint64_t column_key, absl::string_view cell, int key_version,
+                 bool literal) {
+  if (literal) {
+    const absl::string_view word = StripPadding(cell);
+    if (IsMissingValue(word)) return column_key + Mix64(NameKey(word));
+  }
+  return CategoryKey(column_key, cell, key_version);
+}
+
 void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
-                 const ExampleFormat& format, std::vector<Feature>& features) {
-  if (IsMissingValue(cell)) return;  // N/A may contain the separator
+                 const ExampleFormat& format, std::vector<Feature>& features,
+                 bool literal) {
+  if (IsMissingCell(cell, literal)) return;  // N/A may contain the separator
   const size_t first = features.size();
   for (const absl::string_view item : absl::StrSplit(cell, format.separator)) {
-    if (IsMissingValue(StripPadding(item))) continue;
+    if (IsMissingCell(StripPadding(item), literal)) continue;
     features.push_back(
-        {CategoryKey(column_key, item, format.key_version), 1, field});
+        {CellKey(column_key, item, format.key_version, literal), 1, field});
   }
   SortItems(first, features);
 }

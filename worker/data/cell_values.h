@@ -13,10 +13,19 @@ namespace paramo {
 // `cell` has no padding.
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value);
 
+// Whether `cell`, which has no padding, is missing. In a `literal` cell, which
+// comes from a format that has nulls, words such as NA are ordinary values.
+bool IsMissingCell(absl::string_view cell, bool literal);
+
+// As CategoryKey, for a cell that may be literal.
+uint64_t CellKey(uint64_t column_key, absl::string_view cell, int key_version,
+                 bool literal);
+
 // Appends a feature for each distinct item between format.separator, sorted by
 // key. Missing items add nothing.
 void AppendItems(absl::string_view cell, uint64_t column_key, uint32_t field,
-                 const ExampleFormat& format, std::vector<Feature>& features);
+                 const ExampleFormat& format, std::vector<Feature>& features,
+                 bool literal = false);
 
 // Sorts the features from index `first` on by key, and drops duplicates.
 void SortItems(size_t first, std::vector<Feature>& features);

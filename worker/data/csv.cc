@@ -10,6 +10,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/cell_values.h"
 #include "worker/data/csv_row.h"
+#include "worker/data/total_rows.h"
 
 namespace paramo {
 namespace {
@@ -60,6 +61,9 @@ class RowParser {
     }
     PARAMO_RETURN_IF_ERROR(ParseOtherColumns());
     PARAMO_RETURN_IF_ERROR(ParseFeatures());
+    if (totals_.Observe(row_.cells(), example_.features)) {
+      Count(Oddity::kTotalRow);
+    }
     if (!ascii &&
         !std::all_of(example_.cells.begin(), example_.cells.end(), IsUtf8)) {
       Count(Oddity::kNotUtf8);
@@ -215,6 +219,7 @@ class RowParser {
   CsvRow row_;
   size_t row_line_ = 0;  // where row_ starts
   Example example_;
+  TotalRows totals_{format_.numeric.size()};
 };
 
 }  // namespace

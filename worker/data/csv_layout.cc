@@ -56,15 +56,28 @@ void LocateColumns(const ExampleFormat& format, const std::string& path,
   if (format.needs_label) {
     layout.label = locate(format.label);
     if (!format.weight.empty()) layout.weight = locate(format.weight);
+    if (!format.split_id.empty()) {
+      const std::vector<size_t>& ids = columns[Folded(format.split_id)];
+      if (!ids.empty()) layout.id = ids[0];
+    }
   } else if (!format.id.empty()) {
     layout.id = locate(format.id);
   }
-  for (const auto* names :
+  std::vector<std::string> absent;
+  for (const auto* list :
        {&format.numeric, &format.categorical, &format.multi_valued}) {
-    for (const std::string& name : *names) {
-      layout.fields.push_back(locate(name));
+    for (const std::string& name : *list) {
+      const bool present = !columns[Folded(name)].empty();
+      layout.fields.push_back(present ? locate(name) : names.size());
+      if (!present) absent.push_back(name);
     }
   }
+  if (absent.empty() || !candidate.problem.empty()) return;
+  layout.folder_values.emplace_back();
+  // A line that names no column is no header.
+  if (format.absent_is_missing && candidate.found > 0) return;
+  locate(absent[0]);
+  if (candidate.found > 0) candidate.problem += kAbsentColumnAdvice;
 }
 
 Candidate Match(const ExampleFormat& format, const std::string& path,

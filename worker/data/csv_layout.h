@@ -17,8 +17,9 @@ struct CsvLayout {
   std::vector<size_t> fields;      // the column of each field
   std::optional<size_t> label;     // absent if no label is needed
   std::optional<size_t> weight;    // only with a label
-  std::optional<size_t> id;        // only without a label
-  // The columns after `names`, which folders in the file's path give.
+  std::optional<size_t> id;        // ExampleFormat::id, or split_id
+  // The columns after `names`, which folders in the file's path give. An
+  // empty one stands for the columns that the file lacks.
   std::vector<std::string> folder_values;
   bool resembles_header = false;  // the first row is data but names a column
   size_t title_lines = 0;         // before the header

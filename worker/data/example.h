@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
@@ -13,6 +14,20 @@
 namespace paramo {
 
 enum class Scaling { kNone, kLog, kStandard };
+
+// What decides whether a row is held out.
+enum class SplitRule {
+  kOrder,      // its number in all data: federations, and jobs of release 0.3.0
+  kUndecided,  // the data chooses one of the next two
+  kValues,
+  kPlaceInFile,
+};
+
+// Version 1 reads a Parquet value as its text in a CSV file. Version 2 keeps
+// the meaning of its type (docs/formats/model.md).
+inline constexpr int kReadingVersion = 2;
+
+struct EarlierTraining;
 
 // The keys of a job file's `data` map that say how to read examples
 // (docs/data.md). Without feature columns, the format is LIBSVM.
@@ -40,6 +55,17 @@ struct ExampleFormat {
   std::optional<double> threshold;  // labels from this value on are positive
   bool count_keys = false;          // for model.l2
   int key_version = 2;              // see common/text/feature_key.h
+  bool absent_is_missing = false;   // a file may lack feature columns
+  bool detect_parquet = false;      // instead of following `parquet`
+
+  // The rest comes from the model, not from the job file. The defaults are
+  // those of a model that does not record them.
+  int reading_version = 1;
+  SplitRule split = SplitRule::kOrder;
+  std::string split_id;  // a column that tells rows apart, if a file has it
+  std::vector<std::string> added_columns;  // since the model's first run
+  // Null for a new model. Shared by the copies of this format.
+  std::shared_ptr<const EarlierTraining> earlier;
 
   // Whether the files have named columns.
   bool csv() const {
@@ -51,6 +77,10 @@ struct ExampleFormat {
   }
 };
 
+// Follows the message about a feature column that a file lacks.
+inline constexpr char kAbsentColumnAdvice[] =
+    ". If only some files have the column, set `data.absent_columns: missing`";
+
 struct Feature {
   uint64_t key;
   float value;  // finite; 1 for a category
@@ -61,7 +91,7 @@ struct Example {
   absl::string_view label;  // as written
   std::vector<Feature> features;
   float weight = 1;      // finite and not negative
-  absl::string_view id;  // as written; empty without ExampleFormat::id
+  absl::string_view id;  // as written; in training, the `split_id` column
   // For messages: each field's cell as written. Empty if the reader has none.
   std::vector<absl::string_view> cells = {};
 };

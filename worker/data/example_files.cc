@@ -1,8 +1,11 @@
 #include "worker/data/example_files.h"
 
 #include <algorithm>
+#include <set>
 #include <utility>
 
+#include "absl/strings/ascii.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/csv_layout.h"
 #include "worker/data/folder_columns.h"
@@ -32,10 +35,11 @@ absl::Status AddTextBlocks(const DataFile& file, const ExampleFormat& format,
   return absl::OkStatus();
 }
 
-// A file to predict need not have the format of the training data.
+// A file to test or predict need not have the format of the training data.
 absl::StatusOr<bool> IsParquet(const DataFile& file,
                                const ExampleFormat& format) {
-  if (format.needs_label || !format.csv()) return format.parquet;
+  const bool detect = format.detect_parquet || !format.needs_label;
+  if (!detect || !format.csv()) return format.parquet;
   if (file.bytes == 0) return false;  // a pipe would lose what is read here
   PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file));
   std::string start(5, '\0');
@@ -83,11 +87,14 @@ absl::StatusOr<BlockRead> ReadParquetBlock(const DataBlock& block,
 // Returns nothing for a blank file.
 absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
                                                     ExampleFormat format) {
-  if (format.parquet) {
+  PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
+  if (parquet) {
     PARAMO_ASSIGN_OR_RETURN(const ParquetFile opened, ParquetFile::Open(file));
     return opened.columns();
   }
-  format.numeric = format.categorical = format.multi_valued = {};
+  if (format.needs_label || !format.absent_is_missing) {
+    format.numeric = format.categorical = format.multi_valued = {};
+  }
   format.weight = format.id = "";
   std::vector<std::string> folders;
   AddFolderColumns(file.path, folders);
@@ -112,6 +119,10 @@ absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
   return names;
 }
 
+std::string ComparableName(const std::string& name) {
+  return absl::AsciiStrToLower(StripPadding(NormalizeText(name)));
+}
+
 }  // namespace
 
 absl::StatusOr<std::vector<std::string>> ListDataFiles(
@@ -127,13 +138,38 @@ absl::StatusOr<std::vector<std::string>> ReadColumnNames(
     const std::string& pattern, const ExampleFormat& format) {
   if (!format.columns.empty()) return format.columns;
   PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  std::vector<std::string> all;
+  std::set<std::string> known;
   for (const DataFile& file : files) {
     if (file.bytes == 0) continue;  // a pipe would lose what is read here
     PARAMO_ASSIGN_OR_RETURN(auto names, ReadHeader(file, format));
-    if (!names.empty()) return names;
+    std::erase_if(names, [&](const std::string& name) {
+      return known.contains(ComparableName(name));
+    });
+    for (const std::string& name : names) known.insert(ComparableName(name));
+    all.insert(all.end(), names.begin(), names.end());
+    if (!all.empty() && !format.absent_is_missing) break;
   }
+  if (!all.empty()) return all;
   return absl::InvalidArgumentError(
       pattern + ": cannot read the column names of an empty file or a pipe");
+}
+
+void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format) {
+  if (!format.absent_is_missing || pattern.empty()) return;
+  format.detect_parquet = true;
+  const auto columns = ReadColumnNames(pattern, format);
+  if (!columns.ok()) return;  // the reader reports this
+  std::set<std::string> known;
+  for (const std::string& name : *columns) known.insert(ComparableName(name));
+  for (const auto* names :
+       {&format.numeric, &format.categorical, &format.multi_valued}) {
+    for (const std::string& name : *names) {
+      if (known.contains(ComparableName(name))) continue;
+      LogWarning("%s: no file has the column %s, so all its values are missing",
+                 Readable(pattern, 100), Quoted(name));
+    }
+  }
 }
 
 absl::Status ReadExamples(const std::string& pattern,
@@ -154,10 +190,19 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
   std::vector<DataBlock> blocks;
   for (const DataFile& file : files) {
     PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
-    const auto add = parquet ? AddParquetBlocks : AddTextBlocks;
+    // As in Spark, a part of no bytes is no error. As text, it has no rows.
+    const bool empty_part = file.bytes == 0 && files.size() > 1;
+    const auto add = parquet && !empty_part ? AddParquetBlocks : AddTextBlocks;
     PARAMO_RETURN_IF_ERROR(add(file, format, target_bytes, blocks));
   }
   return blocks;
+}
+
+absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
+    const std::string& pattern, ExampleFormat format, uint64_t target_bytes) {
+  if (pattern.empty()) return std::vector<DataBlock>();
+  format.detect_parquet = true;
+  return ListDataBlocks(pattern, format, target_bytes);
 }
 
 absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,

@@ -19,10 +19,14 @@ absl::StatusOr<std::vector<std::string>> ListDataFiles(
     const std::string& pattern);
 
 // Returns format.columns, or else the header of the first file that has one.
+// With format.absent_is_missing, returns the columns of all files.
 // Of the format's columns, only the label has to exist.
 // Errors: as for ReadExamples; INVALID_ARGUMENT for a pipe.
 absl::StatusOr<std::vector<std::string>> ReadColumnNames(
     const std::string& pattern, const ExampleFormat& format);
+
+// With format.absent_is_missing, warns of feature columns that no file has.
+void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format);
 
 // Passes every example of those files to `sink`.
 // Errors: those of ListDataFiles, LineReader, the format's reader and `sink`.
@@ -48,6 +52,11 @@ struct DataBlock {
 absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes);
+
+// The same for test data, which may be Parquet or text whatever `format` says.
+// An empty `pattern` has no blocks.
+absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
+    const std::string& pattern, ExampleFormat format, uint64_t target_bytes);
 
 struct BlockRead {
   // The rows that were read span [first, last), in the unit of DataBlock.

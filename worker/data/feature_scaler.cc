@@ -100,6 +100,26 @@ double FeatureScaler::count(uint64_t key) const {
   return found == moments_.end() ? 0 : found->second.count;
 }
 
+std::vector<uint64_t> FeatureScaler::ListKeys() const {
+  std::vector<uint64_t> keys;
+  for (const auto& [key, moments] : moments_) {
+    if (key != kLabelMomentsKey) keys.push_back(key);
+  }
+  std::ranges::sort(keys);
+  return keys;
+}
+
+std::optional<Standardizer> FeatureScaler::Observed(uint64_t key) const {
+  constexpr double kValuesMin = 10;
+  if (count(key) < kValuesMin) return {};
+  const Moments& moments = moments_.at(key);
+  return Standardizer{moments.mean, std::sqrt(moments.squares / moments.count)};
+}
+
+std::optional<Standardizer> FeatureScaler::ObservedLabel() const {
+  return Observed(kLabelMomentsKey);
+}
+
 void FeatureScaler::AppendScaled(absl::Span<const Feature> features,
                                  SparseFeatures& out) const {
   for (const Feature& feature : features) {

@@ -6,6 +6,7 @@
 #include <optional>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/status/status.h"
@@ -64,6 +65,12 @@ class FeatureScaler {
 
   // How often `key` was observed. Requires ExampleFormat::count_keys.
   double count(uint64_t key) const;
+  std::vector<uint64_t> ListKeys() const;  // that were counted, ascending
+
+  // What was observed, whatever is kept, unless there are too few values to
+  // judge. The deviation may be 0.
+  std::optional<Standardizer> Observed(uint64_t key) const;
+  std::optional<Standardizer> ObservedLabel() const;
 
   // Appends one example to `out`.
   void AppendScaled(absl::Span<const Feature> features,

@@ -69,12 +69,16 @@ std::optional<ForeignFile> RecognizeText(absl::string_view start) {
 }  // namespace
 
 bool IsCompressed(absl::string_view start) {
-  // The last is a skippable frame of zstd, which pzstd writes first.
   return absl::StartsWith(start, "\x1f\x8b") ||
          absl::StartsWith(start, "BZh") ||
-         absl::StartsWith(start, "\xfd\x37zXZ") ||
-         absl::StartsWith(start, "\x28\xb5\x2f\xfd") ||
-         (!start.empty() && absl::StartsWith(start.substr(1), "\x2a\x4d\x18"));
+         absl::StartsWith(start, "\xfd\x37zXZ") || IsZstd(start);
+}
+
+bool IsZstd(absl::string_view start) {
+  // The second is a skippable frame, which pzstd writes first.
+  return absl::StartsWith(start, "\x28\xb5\x2f\xfd") ||
+         (!start.empty() && (start[0] & 0xf0) == 0x50 &&
+          absl::StartsWith(start.substr(1), "\x2a\x4d\x18"));
 }
 
 std::optional<ForeignFile> RecognizeForeignFile(absl::string_view start) {

@@ -13,6 +13,7 @@ inline constexpr size_t kFileStartBytes = 512;
 
 // Whether InputFile would decompress the file.
 bool IsCompressed(absl::string_view start);
+bool IsZstd(absl::string_view start);
 
 struct ForeignFile {
   std::string what;  // "a tar archive; extract it first"

@@ -1,13 +1,13 @@
 // FindDataFiles of byte_source.h.
-#include <fnmatch.h>
 #include <glob.h>
 
 #include <algorithm>
 #include <filesystem>
+#include <map>
 #include <set>
 #include <utility>
 
-#include "absl/strings/match.h"
+#include "absl/strings/ascii.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
@@ -15,154 +15,262 @@
 #include "common/blob/s3_client.h"
 #include "common/blob/s3_store.h"
 #include "worker/data/byte_source.h"
+#include "worker/data/lake_tables.h"
+#include "worker/data/line_reader.h"
+#include "worker/data/path_pattern.h"
+#include "worker/data/s3_location.h"
 
 namespace paramo {
 namespace {
 
 namespace fs = std::filesystem;
 
-bool IsHiddenName(absl::string_view name) {
-  return absl::StartsWith(name, ".") || absl::StartsWith(name, "_");
-}
+using FilesByPath = std::map<std::string, DataFile>;
+using Names = std::vector<std::string>;
 
-absl::Status AddLocalFiles(const fs::path& path, std::vector<DataFile>& files) {
-  std::error_code error;
-  const fs::file_status status = fs::status(path, error);
-  if (fs::is_directory(status)) {
-    for (fs::directory_iterator entry(path, error), end; !error && entry != end;
-         entry.increment(error)) {
-      if (IsHiddenName(entry->path().filename().string())) continue;
-      PARAMO_RETURN_IF_ERROR(AddLocalFiles(entry->path(), files));
-    }
-  } else {
-    files.push_back({path.string(), fs::is_regular_file(status)
-                                        ? fs::file_size(path, error)
-                                        : 0});
-  }
-  return error ? ErrnoStatus(error.value(), "opening " + path.string())
+constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
+
+absl::Status OpeningStatus(std::error_code error, const std::string& path) {
+  return error ? ErrnoStatus(error.value(), "opening " + path)
                : absl::OkStatus();
 }
 
-// The name of an existing file is never treated as a pattern.
-absl::Status FindLocalFiles(const std::string& pattern,
-                            std::vector<DataFile>& files) {
-  std::vector<std::string> paths = {pattern};
-  if (std::error_code error; !fs::exists(pattern, error)) {
-    if (const size_t end = pattern.find("://"); end != std::string::npos) {
-      return absl::InvalidArgumentError(
-          absl::StrCat("cannot read data from ", pattern.substr(0, end),
-                       ":// URLs; give a local path or s3://BUCKET/PREFIX"));
-    }
-    glob_t found = {};
-    if (::glob(pattern.c_str(), GLOB_BRACE | GLOB_TILDE, nullptr, &found) ==
-        0) {
-      paths.assign(found.gl_pathv, found.gl_pathv + found.gl_pathc);
-    }
-    ::globfree(&found);
+Names ListLocalFolder(const std::string& folder, std::error_code& error) {
+  Names names;
+  for (fs::directory_iterator entry(folder + ".", error), end;
+       !error && entry != end; entry.increment(error)) {
+    names.push_back(entry->path().filename().string());
   }
-  for (const std::string& path : paths) {
-    PARAMO_RETURN_IF_ERROR(AddLocalFiles(path, files));
+  return names;
+}
+
+absl::Status AddLocalFile(const std::string& path, FilesByPath& files) {
+  std::error_code error;
+  const bool regular = fs::is_regular_file(fs::status(path, error));
+  files[path] = {path, regular ? fs::file_size(path, error) : 0};
+  return OpeningStatus(error, path);
+}
+
+absl::Status WalkLocalFolder(const PathPattern& pattern,
+                             const PathPattern::State& state,
+                             const std::string& folder, FilesByPath& files) {
+  std::error_code error;
+  const Names names = ListLocalFolder(folder, error);
+  if (error == std::errc::no_such_file_or_directory) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(OpeningStatus(error, folder));
+  for (const std::string& name : names) {
+    const PathPattern::State next = pattern.Enter(state, name);
+    if (next.empty()) continue;
+    const std::string path = folder + name;
+    if (fs::is_directory(path, error)) {
+      PARAMO_RETURN_IF_ERROR(WalkLocalFolder(pattern, next, path + "/", files));
+    } else if (error == std::errc::too_many_symbolic_link_levels) {
+      return OpeningStatus(error, path);
+    } else if (pattern.Accepts(next)) {
+      PARAMO_RETURN_IF_ERROR(AddLocalFile(path, files));
+    }
   }
   return absl::OkStatus();
 }
 
-// As fnmatch, with the {a,b} of glob.
-bool MatchesGlob(const std::string& glob, const std::string& path) {
-  const size_t close = glob.find('}');
-  const size_t open = glob.rfind('{', close);
-  if (close == std::string::npos || open == std::string::npos) {
-    return ::fnmatch(glob.c_str(), path.c_str(), FNM_PATHNAME | FNM_PERIOD) ==
-           0;
-  }
-  const std::vector<std::string> choices =
-      absl::StrSplit(glob.substr(open + 1, close - open - 1), ',');
-  return std::ranges::any_of(choices, [&](const std::string& choice) {
-    return MatchesGlob(glob.substr(0, open) + choice + glob.substr(close + 1),
-                       path);
+// A link to a folder may lead into a table. Links to files select those files.
+absl::Status RefuseLocalTables(const FilesByPath& files) {
+  std::error_code error;
+  LakeTableCheck tables("/", [&](const std::string& folder) {
+    return ListLocalFolder(absl::StrCat("/", folder), error);
   });
-}
-
-// Whether `glob` names the object, or a folder in which it is not hidden.
-bool SelectsObject(const std::string& glob, std::string key) {
-  if (key.ends_with('/') || key.ends_with("_$folder$"))
-    return false;  // markers
-  while (key != glob && !MatchesGlob(glob, key)) {
-    const size_t slash = key.rfind('/');
-    if (key.empty() || IsHiddenName(key.substr(slash + 1))) return false;
-    key.resize(slash == std::string::npos ? 0 : slash);
+  std::set<fs::path> folders;
+  for (const auto& [path, file] : files) {
+    folders.insert(fs::absolute(path, error).parent_path());
   }
-  return true;
+  for (const fs::path& folder : folders) {
+    PARAMO_RETURN_IF_ERROR(tables.Check(
+        fs::canonical(folder, error).relative_path().string() + "/"));
+  }
+  return absl::OkStatus();
 }
 
-absl::Status FindS3Files(absl::string_view location,
-                         std::vector<DataFile>& files) {
-  auto [bucket, glob] = std::pair<std::string, std::string>(
-      absl::StrSplit(location, absl::MaxSplits('/', 1)));
-  PARAMO_ASSIGN_OR_RETURN(const std::string url,
-                          NormalizeStoreUrl("s3://" + bucket));
-  PARAMO_ASSIGN_OR_RETURN(S3Settings settings, LoadS3Settings(ProcessVariable));
-  const auto client = std::make_shared<S3Client>(std::move(settings), bucket);
+// Resolves ~, ~USER and file:.
+std::string LocalPathOf(std::string path) {
+  if (path.starts_with("file:///")) return path.substr(7);
+  if (path.starts_with("file:/") && path[6] != '/') return path.substr(5);
+  if (!path.starts_with('~')) return path;
+  const std::string user = path.substr(0, path.find('/'));
+  glob_t found = {};
+  if (::glob(user.c_str(), GLOB_TILDE_CHECK, nullptr, &found) == 0) {
+    path.replace(0, user.size(), found.gl_pathv[0]);
+  }
+  ::globfree(&found);
+  return path;
+}
+
+// The name of an existing file is never treated as a pattern.
+absl::Status FindLocalFiles(std::string path, FilesByPath& files) {
+  const auto walk = [&](const PathPattern& pattern) {
+    return WalkLocalFolder(pattern, pattern.Start(), pattern.root(), files);
+  };
+  std::error_code error;
+  if (!fs::exists(path, error)) path = LocalPathOf(path);
+  if (fs::is_directory(path, error)) {
+    PARAMO_RETURN_IF_ERROR(walk(PathPattern::Folder(path)));
+    return RefuseLocalTables(files);
+  }
+  if (fs::exists(path, error)) return AddLocalFile(path, files);
+  if (const size_t end = path.find("://"); end != std::string::npos) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("cannot read data from ", path.substr(0, end),
+                     ":// URLs; give a local path or s3://BUCKET/PREFIX"));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(path));
+  for (const std::string& glob : globs) {
+    if (!glob.empty()) PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob)));
+  }
+  // Without a match, opening the path says what is wrong.
+  return files.empty() ? AddLocalFile(path, files) : RefuseLocalTables(files);
+}
+
+// `objects` is sorted.
+Names NamesBelow(const std::vector<BlobInfo>& objects,
+                 const std::string& folder) {
+  Names names;
+  for (auto at = std::ranges::lower_bound(objects, folder, {}, &BlobInfo::key);
+       at != objects.end() && at->key.starts_with(folder); ++at) {
+    names.push_back(at->key.substr(folder.size()));
+  }
+  return names;
+}
+
+// Lists one page. A policy may forbid listing above the data.
+absl::StatusOr<Names> ProbeS3Folder(S3Client& client,
+                                    const std::string& folder) {
+  const auto page = client.Send(
+      {.method = "GET", .query = {{"list-type", "2"}, {"prefix", folder}}});
+  if (absl::IsPermissionDenied(page.status())) return Names();
+  PARAMO_RETURN_IF_ERROR(page.status());
+  std::vector<BlobInfo> objects;
+  PARAMO_RETURN_IF_ERROR(ParseS3Listing(page->body, "", objects).status());
+  return NamesBelow(objects, folder);
+}
+
+absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
+                          FilesByPath& files) {
+  const std::string prefix = pattern.Prefix();
+  PARAMO_ASSIGN_OR_RETURN(const auto objects,
+                          ListS3Objects(*at.client, "", prefix));
+  LakeTableCheck tables(
+      at.origin, [&](const std::string& folder) -> absl::StatusOr<Names> {
+        if (folder.starts_with(prefix)) return NamesBelow(objects, folder);
+        return ProbeS3Folder(*at.client, folder);
+      });
+  for (const BlobInfo& object : objects) {
+    if (!pattern.Selects(object.key)) continue;
+    PARAMO_RETURN_IF_ERROR(tables.Check(object.key));
+    const std::string url = at.origin + object.key;
+    files[url] = {url, object.bytes, at.client};
+  }
+  return absl::OkStatus();
+}
+
+absl::Status FindS3Files(const S3Location& at, FilesByPath& files) {
+  const std::string url = at.origin + at.key;
   // One object can be read without the permission to list its bucket.
-  if (!glob.empty() && !glob.ends_with('/')) {
-    auto head = client->Send({.method = "HEAD", .object = glob});
+  if (!url.ends_with('/')) {
+    auto head = at.client->Send({.method = "HEAD", .object = at.key});
     if (absl::IsUnavailable(head.status())) return head.status();
     if (uint64_t bytes = 0;
         head.ok() &&
         absl::SimpleAtoi(head->headers["content-length"], &bytes)) {
-      files.push_back({absl::StrCat(url, "/", glob), bytes, client});
+      files[url] = {url, bytes, at.client};
       return absl::OkStatus();
     }
   }
-  while (glob.ends_with('/')) glob.pop_back();
-  const std::string folder = glob.empty() ? "" : glob + "/";
-  PARAMO_ASSIGN_OR_RETURN(
-      const std::vector<BlobInfo> objects,
-      ListS3Objects(*client, "", folder.substr(0, glob.find_first_of("*?[{"))));
-  for (const BlobInfo& object : objects) {
-    if (!SelectsObject(glob, object.key)) continue;
-    files.push_back({absl::StrCat(url, "/", object.key), object.bytes, client});
+  if (at.key.find_first_of("*?[{") != std::string::npos) {
+    PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(at.key));
+    for (const std::string& glob : globs) {
+      PARAMO_RETURN_IF_ERROR(AddS3Matches(at, PathPattern::Parse(glob), files));
+    }
+  }
+  if (files.empty()) {
+    PARAMO_RETURN_IF_ERROR(
+        AddS3Matches(at, PathPattern::Folder(at.key), files));
   }
   if (!files.empty()) return absl::OkStatus();
-  return absl::NotFoundError(absl::StrCat(
-      "s3://", location, ": no such object, and no data files match"));
+  return absl::NotFoundError(url + ": no such object, and no data files match");
 }
 
-absl::StatusOr<std::vector<DataFile>> FindMatches(const std::string& pattern) {
-  std::vector<DataFile> files;
-  // Spark and Hadoop write s3a.
-  const bool s3 = absl::StartsWithIgnoreCase(pattern, "s3://") ||
-                  absl::StartsWithIgnoreCase(pattern, "s3a://");
-  PARAMO_RETURN_IF_ERROR(
-      s3 ? FindS3Files(pattern.substr(pattern.find('/') + 2), files)
-         : FindLocalFiles(pattern, files));
-  if (files.empty()) {
-    return absl::NotFoundError(pattern + ": the folder has no data files");
+// Collects the files of several patterns.
+class Listing {
+ public:
+  absl::Status AddPattern(const std::string& pattern) {
+    FilesByPath matches;
+    if (IsS3Url(pattern)) {
+      PARAMO_ASSIGN_OR_RETURN(const S3Location at, buckets_.Locate(pattern));
+      PARAMO_RETURN_IF_ERROR(FindS3Files(at, matches));
+    } else {
+      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, matches));
+    }
+    if (matches.empty()) {
+      return absl::NotFoundError(pattern + ": the folder has no data files");
+    }
+    for (auto& [path, file] : matches) {
+      std::error_code error;
+      const std::string name =
+          file.s3 ? path
+                  : fs::absolute(path, error).lexically_normal().string();
+      if (!seen_.insert(name).second) {
+        return absl::InvalidArgumentError(path + ": the file is named twice");
+      }
+      files_.push_back(std::move(file));
+    }
+    return absl::OkStatus();
   }
-  std::ranges::sort(files, {}, &DataFile::path);
-  return files;
-}
+
+  absl::Status AddList(const std::string& path) {
+    Listing own;
+    PARAMO_RETURN_IF_ERROR(own.AddPattern(path));
+    // The list is read several times, which a pipe does not allow.
+    if (own.files_.size() > 1 || own.files_[0].bytes == 0) return NoList(path);
+    PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(own.files_[0]));
+    PARAMO_ASSIGN_OR_RETURN(
+        auto reader, LineReader::Open(std::move(source), kFileListBytesMax));
+    const size_t before = files_.size();
+    for (absl::string_view line;;) {
+      PARAMO_ASSIGN_OR_RETURN(const bool more, reader.Next(line));
+      if (!more) break;
+      line = absl::StripAsciiWhitespace(line);
+      if (line.empty()) continue;
+      PARAMO_RETURN_IF_ERROR(Annotate(AddPattern(std::string(line)),
+                                      absl::StrCat(path, ":", reader.line())));
+    }
+    return files_.size() > before ? absl::OkStatus() : NoList(path);
+  }
+
+  std::vector<DataFile> Take() { return std::move(files_); }
+
+ private:
+  static absl::Status NoList(const std::string& path) {
+    return absl::InvalidArgumentError(
+        path + ": expected a regular file that lists at least one data file");
+  }
+
+  S3Buckets buckets_;
+  std::set<std::string> seen_;
+  std::vector<DataFile> files_;
+};
 
 }  // namespace
 
 absl::StatusOr<std::vector<DataFile>> FindDataFiles(
     const std::string& patterns) {
-  std::vector<DataFile> files;
-  std::set<std::string> seen;
-  for (const absl::string_view pattern : absl::StrSplit(patterns, '\n')) {
-    PARAMO_ASSIGN_OR_RETURN(auto matches, FindMatches(std::string(pattern)));
-    for (DataFile& file : matches) {
-      std::error_code error;
-      const std::string name =
-          file.s3 ? file.path
-                  : fs::absolute(file.path, error).lexically_normal().string();
-      if (!seen.insert(name).second) {
-        return absl::InvalidArgumentError(file.path +
-                                          ": the file is named twice");
-      }
-      files.push_back(std::move(file));
-    }
+  Listing listing;
+  const Names lines = absl::StrSplit(patterns, '\n');
+  for (const std::string& line : lines) {
+    std::error_code error;
+    const bool list = line.starts_with('@') && !fs::exists(line, error);
+    PARAMO_RETURN_IF_ERROR(list ? listing.AddList(line.substr(1))
+                                : listing.AddPattern(line));
   }
-  return files;
+  return listing.Take();
 }
 
 }  // namespace paramo

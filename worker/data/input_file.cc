@@ -2,6 +2,7 @@
 
 #include <archive.h>
 #include <zlib.h>
+#include <zstd.h>
 
 #include <algorithm>
 #include <utility>
@@ -9,11 +10,13 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/status.h"
+#include "worker/data/file_kind.h"
 
 namespace paramo {
 
 InputFile::InputFile(std::unique_ptr<ByteSource> source)
     : source_(std::move(source)),
+      zstd_(nullptr, ZSTD_freeDCtx),
       archive_(archive_read_new(), archive_read_free) {}
 
 InputFile::~InputFile() {
@@ -29,6 +32,13 @@ absl::StatusOr<std::unique_ptr<InputFile>> InputFile::Open(
     file->gzip_ = std::make_unique<z_stream>();
     file->inflated_.resize(size_t{256} << 10);
     PARAMO_CHECK(inflateInit2(file->gzip_.get(), 16 + MAX_WBITS) == Z_OK);
+  } else if (IsZstd({start.data(), start.size()})) {
+    constexpr int kWindowLogMax = 31;  // the largest that zstd writes
+    file->zstd_.reset(ZSTD_createDCtx());
+    PARAMO_CHECK(file->zstd_ != nullptr);
+    ZSTD_DCtx_setParameter(file->zstd_.get(), ZSTD_d_windowLogMax,
+                           kWindowLogMax);
+    file->inflated_.resize(ZSTD_DStreamOutSize());
   }
   archive* decoder = file->archive_.get();
   archive_read_support_filter_bzip2(decoder);
@@ -76,6 +86,7 @@ absl::Status InputFile::ReadStored() {
 
 // Returns the next bytes for libarchive, which are empty at the end.
 absl::StatusOr<absl::Span<char>> InputFile::NextBlock() {
+  if (zstd_ != nullptr) return NextZstdBlock();
   for (;;) {
     PARAMO_RETURN_IF_ERROR(ReadStored());
     if (gzip_ == nullptr) return std::exchange(unread_, {});
@@ -97,6 +108,21 @@ absl::StatusOr<absl::Span<char>> InputFile::NextBlock() {
     unread_ = unread_.last(gzip_->avail_in);
     const size_t got = inflated_.size() - gzip_->avail_out;
     if (got > 0) return absl::MakeSpan(inflated_.data(), got);
+  }
+}
+
+absl::StatusOr<absl::Span<char>> InputFile::NextZstdBlock() {
+  for (;;) {
+    PARAMO_RETURN_IF_ERROR(ReadStored());
+    if (unread_.empty() && !in_zstd_frame_) return unread_;
+    ZSTD_inBuffer in = {unread_.data(), unread_.size(), 0};
+    ZSTD_outBuffer out = {inflated_.data(), inflated_.size(), 0};
+    const size_t code = ZSTD_decompressStream(zstd_.get(), &out, &in);
+    if (ZSTD_isError(code) != 0) return Damaged(ZSTD_getErrorName(code));
+    in_zstd_frame_ = code != 0;
+    unread_.remove_prefix(in.pos);
+    if (out.pos > 0) return absl::MakeSpan(inflated_.data(), out.pos);
+    if (in.size == 0 && in_zstd_frame_) return Damaged("it ends too early");
   }
 }
 

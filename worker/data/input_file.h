@@ -10,11 +10,13 @@
 
 struct archive;
 struct z_stream_s;
+struct ZSTD_DCtx_s;
 
 namespace paramo {
 
 // The contents determine the compression, so pipes work too. zlib decodes gzip
-// and verifies its checksum; libarchive decodes the other formats.
+// and verifies its checksum, and libzstd accepts the windows of `zstd --long`.
+// libarchive, which does neither, decodes the other formats.
 // Threads: one at a time.
 class InputFile {
  public:
@@ -33,6 +35,7 @@ class InputFile {
   explicit InputFile(std::unique_ptr<ByteSource> source);
   absl::Status ReadStored();
   absl::StatusOr<absl::Span<char>> NextBlock();
+  absl::StatusOr<absl::Span<char>> NextZstdBlock();
   absl::Status Damaged(const char* detail) const;
   absl::Status Failure() const;
 
@@ -42,6 +45,8 @@ class InputFile {
   absl::Span<char> unread_;           // of stored_
   std::unique_ptr<z_stream_s> gzip_;  // null for other files
   bool in_gzip_member_ = false;
+  std::unique_ptr<ZSTD_DCtx_s, size_t (*)(ZSTD_DCtx_s*)> zstd_;  // or null
+  bool in_zstd_frame_ = false;
   std::vector<char> inflated_;
   std::unique_ptr<archive, int (*)(archive*)> archive_;  // null for no data
 };

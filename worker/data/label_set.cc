@@ -10,6 +10,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/line_reader.h"
+#include "worker/data/training_history.h"
 
 namespace paramo {
 
@@ -69,6 +70,10 @@ absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
 
 absl::StatusOr<uint8_t> LabelSet::Positive() const {
   if (numeric()) return 1;
+  if (format_.earlier != nullptr && texts_.size() == 1 &&
+      Same(texts_[0], format_.earlier->labels.negative)) {
+    return 1;
+  }
   const auto found =
       format_.positive.empty()
           ? std::ranges::max_element(values_)

@@ -40,7 +40,8 @@ class LabelSet {
   //         data.positive, or a numeric one that is not a finite number.
   absl::StatusOr<Label> Add(absl::string_view text, const Position& reader);
 
-  // Returns the id of the positive label. Requires at least one label.
+  // Returns the id of the positive label. Requires at least one label. If a
+  // trained model's data has only its negative label, no label has this id.
   // Errors: INVALID_ARGUMENT if data.positive does not occur.
   absl::StatusOr<uint8_t> Positive() const;
 

@@ -9,6 +9,7 @@
 #include "worker/data/example.h"
 #include "worker/data/example_store.h"
 #include "worker/data/label_set.h"
+#include "worker/data/row_split.h"
 
 namespace paramo {
 
@@ -25,6 +26,8 @@ struct LabelledData {
   uint64_t fingerprint = 0;  // of the parsed examples, in order
   LabelNames labels = {};
   std::shared_ptr<FeatureScaler> scaler = {};  // fitted
+  SplitRule split = SplitRule::kOrder;
+  RunFiles files = {};
 };
 
 struct ClassCounts {
@@ -32,11 +35,9 @@ struct ClassCounts {
   uint64_t positives = 0;
 };
 
-// Warns if the test files are training files. Errors: those of ListDataFiles.
-absl::Status CheckTestFiles(const DataPaths& paths);
-
 // Logs the counts.
-// Errors: INVALID_ARGUMENT if a set is empty, or a classifier's lacks a class.
+// Errors: INVALID_ARGUMENT if the training or test files are empty, or a new
+//         classifier's training data lacks a class.
 absl::Status CheckSplit(ClassCounts train, ClassCounts held_out,
                         const DataPaths& paths, const ExampleFormat& format);
 

@@ -79,6 +79,9 @@ class ParquetFile::RowBuilder final : public Position {
       return format_.id.empty() ? absl::OkStatus() : Add(format_.id, kId);
     }
     PARAMO_RETURN_IF_ERROR(Add(format_.label, kLabel));
+    if (!format_.split_id.empty() && Find(format_.split_id).size() == 1) {
+      PARAMO_RETURN_IF_ERROR(Add(format_.split_id, kId));
+    }
     return format_.weight.empty() ? absl::OkStatus()
                                   : Add(format_.weight, kWeight);
   }
@@ -126,7 +129,7 @@ class ParquetFile::RowBuilder final : public Position {
     absl::string_view name;
     Role role = kNumeric;
     uint64_t key = 0;
-    ParquetValues constant;  // of a partition column
+    ParquetValues constant;  // of a partition or an absent column
     const ParquetValues* values = nullptr;
     // By code. A number is NaN if missing, and infinite if malformed.
     std::vector<double> numbers;
@@ -138,7 +141,7 @@ class ParquetFile::RowBuilder final : public Position {
   };
 
   // An exact name is preferred to one that differs in case.
-  absl::StatusOr<size_t> Find(const std::string& name) const {
+  std::vector<size_t> Find(const std::string& name) const {
     const std::vector<std::string>& names = file_.columns_;
     const std::string normal = NormalizeText(name);
     std::vector<size_t> matches;
@@ -152,25 +155,37 @@ class ParquetFile::RowBuilder final : public Position {
         matches.push_back(i);
       }
     }
-    if (matches.size() == 1) return matches[0];
-    return absl::InvalidArgumentError(absl::StrCat(
-        path(), ": the file has ", matches.empty() ? "no" : "more than one",
-        " column ", Quoted(name), "; its columns are ",
-        Readable(absl::StrJoin(names, ", "), 300)));
+    return matches;
   }
 
+  bool typed() const { return format_.reading_version >= 2; }
+
   absl::Status Add(const std::string& name, Role role) {
-    PARAMO_ASSIGN_OR_RETURN(const size_t index, Find(name));
+    const std::vector<size_t> matches = Find(name);
+    const bool absent = matches.empty() && role <= kCategories;
+    if (matches.size() != 1 && !(absent && format_.absent_is_missing)) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          path(), ": the file has ", matches.empty() ? "no" : "more than one",
+          " column ", Quoted(name), "; its columns are ",
+          Readable(absl::StrJoin(file_.columns_, ", "), 300),
+          absent ? kAbsentColumnAdvice : ""));
+    }
     Column& column = columns_.emplace_back();
     column.name = name;
     column.role = role;
     column.key = ColumnKey(name, format_.key_version);
+    if (absent) {
+      column.constant.texts = {""};
+      return absl::OkStatus();
+    }
+    const size_t index = matches[0];
     const std::vector<ParquetField>& fields = file_.footer_->fields();
     if (index >= fields.size()) {
       column.constant.texts = {file_.partition_values_[index - fields.size()]};
+      column.constant.strings = true;
       return absl::OkStatus();
     }
-    requests_.push_back({index, role == kNumeric || role == kWeight});
+    requests_.push_back({index, role == kNumeric || role == kWeight, typed()});
     const ParquetField& field = fields[index];
     const bool list = field.shape == ParquetField::Shape::kList;
     if (field.shape == ParquetField::Shape::kValue ||
@@ -191,16 +206,17 @@ class ParquetFile::RowBuilder final : public Position {
     column.items.clear();
     column.first_item.assign(1, 0);
     const int version = format_.key_version;
+    const bool literal = typed() && column.values->strings;
     for (const absl::string_view text : column.values->texts) {
       if (column.role == kCategory) {
-        column.keys.push_back(CategoryKey(column.key, text, version));
+        column.keys.push_back(CellKey(column.key, text, version, literal));
       } else if (column.role == kCategories) {
         const absl::string_view cell = StripPadding(text);
         if (column.values->offsets.empty()) {
-          AppendItems(cell, column.key, field, format_, column.items);
-        } else if (!IsMissingValue(cell)) {
+          AppendItems(cell, column.key, field, format_, column.items, literal);
+        } else if (!IsMissingCell(cell, literal)) {
           column.items.push_back(
-              {CategoryKey(column.key, cell, version), 1, field});
+              {CellKey(column.key, cell, version, literal), 1, field});
         }
         column.first_item.push_back(column.items.size());
       } else if (column.role == kNumeric || column.role == kWeight) {
@@ -255,7 +271,7 @@ class ParquetFile::RowBuilder final : public Position {
         return true;
       case kLabel:
         example_.label = StripPadding(values.texts[values.codes[row]]);
-        return !IsMissingValue(example_.label);
+        return !IsMissingCell(example_.label, typed() && values.strings);
       case kWeight: {
         const double number = NumberAt(column, row);
         if (!(number >= 0 && number <= kMax)) return false;
@@ -312,7 +328,7 @@ class ParquetFile::RowBuilder final : public Position {
 
 absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
   static const auto* const entry = new absl::StatusOr<void*>(FindModuleSymbol(
-      "paramo_parquet", "ParamoOpenParquetV1", kParquetAdvice));
+      "paramo_parquet", "ParamoOpenParquetV2", kParquetAdvice));
   PARAMO_RETURN_IF_ERROR(
       Annotate(entry->status(), "loading the Parquet module"));
   if (file.bytes == 0) {

@@ -166,12 +166,15 @@ class Converter {
  public:
   void Clear() { arena_.release(); }
 
-  void Convert(const arrow::Array& array, bool as_numbers, ParquetValues& out) {
+  void Convert(const arrow::Array& array, const ParquetRequest& request,
+               ParquetValues& out) {
+    typed_ = request.typed;
+    out.strings = false;
     out.numbers.clear();
     out.codes.clear();
     out.offsets.clear();
     out.texts.assign(1, "");
-    if (as_numbers && VisitNumbers(array, [&](auto get) {
+    if (request.as_numbers && VisitNumbers(array, [&](auto get) {
           out.numbers.resize(array.length());
           for (int64_t i = 0; i < array.length(); ++i) {
             out.numbers[i] = NumberOf(get(i));
@@ -208,13 +211,16 @@ class Converter {
         break;
     }
     out.codes.resize(array.length());
+    const bool decimal = arrow::is_decimal(array.type_id());
     if (!VisitNumbers(array,
                       [&](auto get) { EncodeNumbers(array, get, out); })) {
       for (int64_t i = 0; i < array.length(); ++i) {
         if (array.IsNull(i)) continue;
         out.codes[i] = out.texts.size();
-        out.texts.push_back(TextAt(array, i));
+        const absl::string_view text = TextAt(array, i);
+        out.texts.push_back(typed_ && decimal ? ShortestDecimal(text) : text);
       }
+      out.strings = !decimal;
     }
     SetNulls(array, uint32_t{0}, out.codes);
   }
@@ -278,6 +284,7 @@ class Converter {
     std::to_chars_result end;
     if constexpr (std::is_floating_point_v<T>) {
       const T size = std::abs(value);
+      if (typed_ && size == 0) return "0";
       end =
           std::to_chars(text, std::end(text), std::isnan(value) ? size : value,
                         size == 0 || (size >= T(1e-4) && size < T(1e16))
@@ -299,6 +306,25 @@ class Converter {
                    : "%E4Y-%m-%d %H:%M:%E*S+00:00";
     }
     return Keep(absl::FormatTime(format, time, absl::UTCTimeZone()));
+  }
+
+  // Writes a decimal as the integer or double of the same value is written.
+  absl::string_view ShortestDecimal(absl::string_view text) {
+    const size_t exponent = std::min(text.find('E'), text.size());
+    absl::string_view digits = text.substr(0, exponent);
+    if (digits.find('.') != absl::string_view::npos) {
+      while (digits.back() == '0') digits.remove_suffix(1);
+      if (digits.back() == '.') digits.remove_suffix(1);
+    }
+    // A double keeps 15 significant digits.
+    const size_t first =
+        std::min(digits.find_first_not_of("-0."), digits.size());
+    if (digits.size() - first > 15) {
+      return Keep(absl::StrCat(digits, text.substr(exponent)));
+    }
+    double value = 0;
+    std::from_chars(text.begin(), text.end(), value);
+    return Format(value, *arrow::float64());
   }
 
   absl::string_view TextAt(const arrow::Array& array, int64_t i) {
@@ -336,6 +362,7 @@ class Converter {
     return {copy, text.copy(copy, text.size())};
   }
 
+  bool typed_ = false;
   std::pmr::monotonic_buffer_resource arena_;
   std::vector<std::pair<uint64_t, uint32_t>> recent_;  // value and code
 };
@@ -436,6 +463,9 @@ class ArrowFooter final : public ParquetFooter {
     for (const ParquetRequest& request : requests) {
       const int leaf = leaves_[request.field];
       leaves.insert(leaf);
+      if (request.typed) {  // nanoseconds reach only from 1677 to 2262
+        properties.set_coerce_int96_timestamp_unit(arrow::TimeUnit::MICRO);
+      }
       properties.set_read_dictionary(
           leaf,
           HasSmallDictionary(*metadata_->RowGroup(group)->ColumnChunk(leaf)));
@@ -453,8 +483,7 @@ class ArrowFooter final : public ParquetFooter {
       for (size_t i = 0; i < requests.size(); ++i) {
         const auto column = static_cast<int>(std::distance(
             leaves.begin(), leaves.find(leaves_[requests[i].field])));
-        converter.Convert(*batch->column(column), requests[i].as_numbers,
-                          values[i]);
+        converter.Convert(*batch->column(column), requests[i], values[i]);
       }
       absl::Status status = sink(batch->num_rows(), values);
       if (!status.ok()) return status;
@@ -474,7 +503,7 @@ class ArrowFooter final : public ParquetFooter {
 
 }  // namespace
 
-extern "C" __attribute__((visibility("default"))) void ParamoOpenParquetV1(
+extern "C" __attribute__((visibility("default"))) void ParamoOpenParquetV2(
     const ParquetInput& input,
     absl::StatusOr<std::unique_ptr<ParquetFooter>>* out) {
   const auto file = std::make_shared<ArrowInput>(input);

@@ -31,6 +31,7 @@ struct ParquetField {
 struct ParquetRequest {
   size_t field = 0;
   bool as_numbers = false;  // where the type allows
+  bool typed = false;       // reading version 2
 };
 
 // One column of consecutive rows, as either `numbers` or `codes`.
@@ -41,6 +42,7 @@ struct ParquetValues {
   // share a code. Code 0 is null, and its text is empty.
   std::vector<uint32_t> codes;
   std::vector<absl::string_view> texts;
+  bool strings = false;  // the file stores the values as text
   // Of a list column, else empty: row r has codes [offsets[r], offsets[r + 1]).
   std::vector<uint32_t> offsets;
 };

@@ -29,6 +29,8 @@ constexpr struct {
     {"rows with a multi-valued cell in brackets",
      ". The brackets become part of the values; write a|b, or use Parquet "
      "lists"},
+    {"rows that look like totals and are read as examples",
+     ". Remove the total rows of a spreadsheet"},
 };
 static_assert(std::size(kOddityTexts) == static_cast<size_t>(Oddity::kCount));
 

@@ -23,6 +23,7 @@ enum class Oddity {
   kMultiLineValue,
   kNotUtf8,
   kListSyntax,
+  kTotalRow,
   kCount
 };
 

@@ -86,7 +86,7 @@ absl::StatusOr<std::optional<ShareLayout>> DivideIntoShares(
   }
   if (!paths.test_file.empty()) {
     PARAMO_ASSIGN_OR_RETURN(blocks,
-                            ListDataBlocks(paths.test_file, format, target));
+                            ListTestBlocks(paths.test_file, format, target));
     Deal(blocks, layout);
   }
   Describe(layout);

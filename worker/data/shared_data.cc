@@ -9,7 +9,6 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "worker/data/indexed_dataset.h"
 
 namespace paramo {
 namespace {
@@ -88,11 +87,10 @@ SharedData::SharedData(ShareLayout layout, DataPaths paths,
   held_out_.set_positive(1);
 }
 
-// Which examples are held out depends on the counts of all earlier blocks, so
-// the survey has two rounds.
+// Which examples are held out depends on the rows of all blocks, so the
+// summaries need a round of their own.
 absl::StatusOr<LabelledData> SharedData::Survey(
     const SurveyExchange& exchange) {
-  PARAMO_RETURN_IF_ERROR(CheckTestFiles(paths_));
   const auto count = [&](size_t share) { return Count(share, exchange); };
   PARAMO_ASSIGN_OR_RETURN(auto records,
                           exchange.gather(SurveyTopic::kCounts, count));
@@ -102,6 +100,10 @@ absl::StatusOr<LabelledData> SharedData::Survey(
                problem);
     return ReadWhole(exchange);
   }
+  PARAMO_ASSIGN_OR_RETURN(auto rows, GatherRows(exchange));
+  split_ =
+      RowSplit(format_, layout_.blocks, layout_.train_blocks, std::move(rows));
+  ListPieces();
   const auto summarize = [&](size_t share) -> absl::StatusOr<std::string> {
     std::string held_out;
     PARAMO_ASSIGN_OR_RETURN(const auto summary, Summarize(share, held_out));
@@ -125,7 +127,7 @@ absl::StatusOr<std::string> SharedData::Count(size_t share,
       // Within a file, a wrong guess of a row's start looks like bad data.
       const absl::Status& error = loaded.status();
       const DataBlock& part = layout_.blocks[block];
-      if (!absl::IsInvalidArgument(error) || format_.parquet ||
+      if (!absl::IsInvalidArgument(error) || part.text == nullptr ||
           part.bytes == part.file_bytes) {
         return error;
       }
@@ -189,23 +191,52 @@ absl::Status SharedData::Number(const std::vector<BlockCounts>& counts) {
   if (first_examples_.back() == 0) return CheckSplit({}, {}, paths_, format_);
   held_out_step_ =
       features / (split ? kHeldOutStride : 1) / kHeldOutFeaturesMax + 1;
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<BlockRows>> SharedData::GatherRows(
+    const SurveyExchange& exchange) {
+  std::vector<BlockRows> all(layout_.blocks.size());
+  for (size_t block = 0; block < all.size(); ++block) {
+    all[block].totals.rows =
+        first_examples_[block + 1] - first_examples_[block];
+  }
+  if (format_.split == SplitRule::kOrder) return all;
+  const auto describe = [&](size_t share) -> absl::StatusOr<std::string> {
+    std::vector<BlockRows> rows;
+    for (const size_t block : layout_.shares[share]) {
+      PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
+      rows.push_back(loaded->rows);
+      if (block < layout_.train_blocks) rows.back().MoveSamplesTo(rows.front());
+    }
+    return EncodeRecord(rows);
+  };
+  PARAMO_ASSIGN_OR_RETURN(const auto records,
+                          exchange.gather(SurveyTopic::kRows, describe));
+  for (size_t share = 0; share < records.size(); ++share) {
+    PARAMO_ASSIGN_OR_RETURN(auto rows, DecodeRows(records[share]));
+    for (size_t i = 0; const size_t block : layout_.shares[share]) {
+      if (i == rows.size() || rows[i].totals.rows != all[block].totals.rows) {
+        return absl::DataLossError("the data survey does not fit the files");
+      }
+      all[block] = std::move(rows[i++]);
+    }
+  }
+  return all;
+}
+
+void SharedData::ListPieces() {
   pieces_.clear();
   uint64_t next = 0;
   for (const std::vector<size_t>& share : layout_.shares) {
     for (const size_t block : share) {
       const uint64_t first = next;
-      for (uint64_t place = 0; place < counts[block].examples; ++place) {
-        next += IsTraining(block, place);
+      for (uint64_t place = 0; place < split_.rows(block); ++place) {
+        next += split_.IsTraining(block, place);
       }
       if (next > first) pieces_.push_back({block, first});
     }
   }
-  return absl::OkStatus();
-}
-
-bool SharedData::IsTraining(size_t block, uint64_t place) const {
-  return paths_.test_file.empty() ? !IsHeldOut(first_examples_[block] + place)
-                                  : block < layout_.train_blocks;
 }
 
 absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
@@ -217,12 +248,13 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
     uint64_t place = 0;
     const auto visit = [&](StoredExample& example) {
       example.label.id = example.label.id == positive_;
-      if (IsTraining(block, place)) {
+      if (split_.IsTraining(block, place)) {
         Add({1, example.label.id}, summary.train);
         scaler.Observe(example.features);
         if (format_.regression) scaler.ObserveLabel(example.label.target);
-      } else if (Mix64(~(first_examples_[block] + place)) % held_out_step_ ==
-                 0) {
+      } else if (split_.HoldsOut(block, place) &&
+                 Mix64(~(first_examples_[block] + place)) % held_out_step_ ==
+                     0) {
         Add({1, example.label.id}, summary.held_out);
         AppendToRecord(example, held_out);
       }
@@ -270,6 +302,8 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
       shared_from_this(), &SharedData::FillHeldOut, all.held_out.examples, 1);
   data.labels = names_;
   data.scaler = scaler_;
+  data.split = split_.rule();
+  data.files = split_.files();
   return data;
 }
 
@@ -292,14 +326,14 @@ absl::StatusOr<uint32_t> SharedData::FindRow(uint32_t index) {
   PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(piece.block));
   if (piece.marks.empty()) {
     for (uint32_t place = 0, n = 0; place < loaded->counts.examples; ++place) {
-      if (IsTraining(piece.block, place) && n++ % kMarkStep == 0) {
+      if (split_.IsTraining(piece.block, place) && n++ % kMarkStep == 0) {
         piece.marks.push_back(place);
       }
     }
   }
   uint32_t place = piece.marks[(index - piece.first) / kMarkStep];
   for (uint64_t left = (index - piece.first) % kMarkStep; left > 0;) {
-    left -= IsTraining(piece.block, ++place);
+    left -= split_.IsTraining(piece.block, ++place);
   }
   return loaded->first_row + place;
 }

@@ -46,12 +46,14 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   absl::StatusOr<std::string> MergeCounts(
       const std::vector<std::string>& records);
   absl::Status Number(const std::vector<BlockCounts>& counts);
+  absl::StatusOr<std::vector<BlockRows>> GatherRows(
+      const SurveyExchange& exchange);
+  void ListPieces();
   absl::StatusOr<ShareSummary> Summarize(size_t share, std::string& held_out);
   absl::StatusOr<LabelledData> MergeSummaries(
       const std::vector<std::string>& records);
   absl::StatusOr<LabelledData> ReadWhole(const SurveyExchange& exchange) const;
 
-  bool IsTraining(size_t block, uint64_t place) const;
   absl::StatusOr<uint32_t> FindRow(uint32_t index);
   absl::Status FillTraining(Batch& batch);
   absl::Status FillHeldOut(Batch& batch);
@@ -66,6 +68,7 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   uint64_t held_out_step_ = 1;            // one in so many is evaluated
   uint32_t positive_ = 1;
   LabelNames names_;
+  RowSplit split_;
   decltype(SurveyExchange::get) get_;
 
   std::mutex mutex_;  // guards the rest after the survey

@@ -3,38 +3,15 @@
 #include <cstring>
 
 #include "common/base/status.h"
+#include "worker/data/record_bytes.h"
 
 namespace paramo {
 namespace {
 
-// Values are stored as they lie in memory, and a list follows its length.
-template <typename T>
-void Put(const T& value, std::string& out) {
-  out.append(reinterpret_cast<const char*>(&value), sizeof(value));
-}
-
-template <typename List>
-void PutList(const List& items, std::string& out) {
-  Put<uint64_t>(items.size(), out);
-  for (const auto& item : items) Put(item, out);
-}
-
-template <typename T>
-bool Take(absl::string_view& in, T& value) {
-  if (in.size() < sizeof(value)) return false;
-  std::memcpy(&value, in.data(), sizeof(value));
-  in.remove_prefix(sizeof(value));
-  return true;
-}
-
-template <typename List>
-bool TakeList(absl::string_view& in, List& items) {
-  uint64_t size = 0;
-  if (!Take(in, size) || size > in.size() / sizeof(items[0])) return false;
-  items.resize(size);
-  for (auto& item : items) Take(in, item);
-  return true;
-}
+using record_bytes::Put;
+using record_bytes::PutList;
+using record_bytes::Take;
+using record_bytes::TakeList;
 
 absl::Status Malformed() {
   return absl::DataLossError("a record of the data survey is malformed");
@@ -72,6 +49,17 @@ std::string EncodeRecord(const ShareSummary& summary) {
   return record + summary.moments;
 }
 
+std::string EncodeRecord(const std::vector<BlockRows>& blocks) {
+  std::string record;
+  for (const BlockRows& block : blocks) {
+    Put(block.totals, record);
+    PutList(block.held_out, record);
+    PutList(block.distinct.smallest, record);
+    PutList(block.labelled.smallest, record);
+  }
+  return record;
+}
+
 void AppendToRecord(const StoredExample& example, std::string& record) {
   Put(example.label, record);
   Put(example.weight, record);
@@ -95,6 +83,20 @@ absl::StatusOr<ShareSummary> DecodeSummary(absl::string_view record) {
   }
   summary.moments = std::string(record);
   return summary;
+}
+
+absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record) {
+  std::vector<BlockRows> blocks;
+  while (!record.empty()) {
+    BlockRows& block = blocks.emplace_back();
+    if (!Take(record, block.totals) || !TakeList(record, block.held_out) ||
+        !TakeList(record, block.distinct.smallest) ||
+        !TakeList(record, block.labelled.smallest) ||
+        block.held_out.size() * 8 < block.totals.rows) {
+      return Malformed();
+    }
+  }
+  return blocks;
 }
 
 absl::Status DecodeExamples(

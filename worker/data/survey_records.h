@@ -16,7 +16,13 @@
 namespace paramo {
 
 // Each share has one record per topic. The numbers are stored.
-enum class SurveyTopic { kCounts = 0, kSummary = 1, kHeldOut = 2, kWhole = 3 };
+enum class SurveyTopic {
+  kCounts = 0,
+  kSummary = 1,
+  kHeldOut = 2,
+  kWhole = 3,
+  kRows = 4
+};
 
 // Carries records between workers. A record is a pure function of the files,
 // so any worker may compute it, and more than one may.
@@ -61,12 +67,14 @@ struct ShareSummary {
 
 std::string EncodeRecord(const ShareCounts& counts);
 std::string EncodeRecord(const ShareSummary& summary);
+std::string EncodeRecord(const std::vector<BlockRows>& blocks);
 // Adds to a record of SurveyTopic::kHeldOut.
 void AppendToRecord(const StoredExample& example, std::string& record);
 
 // Errors: DATA_LOSS for a malformed record; those of `visit`.
 absl::StatusOr<ShareCounts> DecodeCounts(absl::string_view record);
 absl::StatusOr<ShareSummary> DecodeSummary(absl::string_view record);
+absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record);
 absl::Status DecodeExamples(
     absl::string_view record,
     const std::function<absl::Status(const StoredExample&)>& visit);

@@ -108,7 +108,8 @@ absl::Status ExpandColumnPatterns(const std::vector<std::string>& columns,
   return SetFieldCount(job);
 }
 
-absl::Status ExpandColumnPatterns(JobFile& job) {
+absl::Status ExpandColumnPatterns(JobFile& job,
+                                  const std::vector<std::string>& trained) {
   ExampleFormat& format = job.example_format;
   if (std::ranges::none_of(FeatureLists(format), [](const auto* list) {
         return std::ranges::any_of(*list, HasStar);
@@ -121,8 +122,15 @@ absl::Status ExpandColumnPatterns(JobFile& job) {
       std::filesystem::is_fifo(job.data_file, ignored)) {
     return absl::OkStatus();
   }
-  PARAMO_ASSIGN_OR_RETURN(const auto columns,
-                          ReadColumnNames(job.data_file, format));
+  PARAMO_ASSIGN_OR_RETURN(auto columns, ReadColumnNames(job.data_file, format));
+  if (format.absent_is_missing && !trained.empty()) {
+    std::set<std::string> known;
+    for (const std::string& name : trained) known.insert(FoldName(name));
+    std::erase_if(columns, [&](const std::string& name) {
+      return job.feature_model.dim > 0 || known.contains(FoldName(name));
+    });
+    columns.insert(columns.end(), trained.begin(), trained.end());
+  }
   return Annotate(ExpandColumnPatterns(columns, job),
                   Readable(job.data_file, 256));
 }

@@ -18,8 +18,11 @@ namespace paramo {
 absl::Status ExpandColumnPatterns(const std::vector<std::string>& columns,
                                   JobFile& job);
 
-// The same with the columns of the job's first data file, which is read only
-// if a name contains `*`. Errors: also those of ReadColumnNames.
-absl::Status ExpandColumnPatterns(JobFile& job);
+// The same with the columns of the job's data, which is read only if a name
+// contains `*`. If files may lack columns, those of the `trained` model also
+// count, and for DeepFM, whose inputs are fixed, only those.
+// Errors: also those of ReadColumnNames.
+absl::Status ExpandColumnPatterns(JobFile& job,
+                                  const std::vector<std::string>& trained = {});
 
 }  // namespace paramo

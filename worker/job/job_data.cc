@@ -62,6 +62,9 @@ void ReadColumns(YamlMap& data, ExampleFormat& format) {
   }
   ReadRole(data, "weight", format.label, format.weight);
   ReadRole(data, "id", format.label, format.id);
+  std::string absent = "error";
+  data.Choice("absent_columns", absent, {"error", "missing"});
+  format.absent_is_missing = absent == "missing";
   data.Text("separator", format.separator);
   if (format.separator == "\\t") format.separator = {'\t'};
   if (format.separator.empty()) {
@@ -165,7 +168,7 @@ void ReadExampleFormat(YamlMap& data, JobFile& job) {
   if (job.data_format == "criteo") {
     SetCriteoColumns(format);
     scaling = "log";
-  } else if (format.parquet) {
+  } else if (format.parquet && data.Find("test_file") == nullptr) {
     ReadColumns(data, format);
     RefuseTextSyntax(data);
   } else if (job.data_format != "libsvm") {
@@ -220,6 +223,9 @@ absl::Status SetFieldCount(JobFile& job) {
 void ReadEarlyStopping(YamlMap& map, JobFile& job) {
   map.Map("early_stopping", [&](YamlMap& part) {
     part.Int("patience", job.patience, {1, kEpochsMax}).Required();
+    std::string keep = "best";
+    part.Choice("keep", keep, {"best", "last"});
+    job.keep_best = keep == "best";
   });
 }
 

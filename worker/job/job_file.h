@@ -13,11 +13,11 @@
 #include "paramo/job.h"
 #include "worker/data/batch_plan.h"
 #include "worker/data/example.h"
-#include "worker/model/feature_model.h"
 #include "worker/job/job_compress.h"
 #include "worker/job/job_federated.h"
 #include "worker/job/job_gossip.h"
 #include "worker/job/job_parallel.h"
+#include "worker/model/feature_model.h"
 
 namespace paramo {
 
@@ -69,8 +69,9 @@ struct JobFile {
   std::string test_file;
   ExampleFormat example_format;
   FeatureModelOptions feature_model;
-  double l2 = 0;        // model.l2
-  size_t patience = 0;  // early_stopping.patience, in epochs; 0 is off
+  double l2 = 0;           // model.l2
+  size_t patience = 0;     // early_stopping.patience, in epochs; 0 is off
+  bool keep_best = false;  // early_stopping.keep
   std::string cache_dir = "/var/tmp";  // from --cache-dir
 
   std::string rule;
@@ -89,6 +90,10 @@ struct JobFile {
   // Whether the model's parameters are whole tensors.
   bool dense() const { return data_format.empty() || data_format == "idx"; }
   bool classifier() const { return !dense() && data_format != "debgraph"; }
+  // Whether the model records how it reads data, and can start from a file.
+  bool continues() const {
+    return classifier() && strategy != Strategy::kFederated;
+  }
   // The copies of the model that share a global batch.
   size_t replicas() const { return workers / parallel.parts; }
   size_t worker_batch() const { return global_batch / replicas(); }

@@ -5,12 +5,12 @@
 #include <numeric>
 #include <utility>
 
-#include "absl/container/flat_hash_map.h"
 #include "absl/container/flat_hash_set.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/model/metrics.h"
+#include "worker/model/penalty.h"
 #include "worker/model/scorer.h"
 
 namespace paramo {
@@ -49,7 +49,7 @@ class Classifier final : public SparseModel {
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
                    MutableRows gradients) override {
     double loss = model_->Gradients(ViewOf(batch), step, rows, gradients);
-    if (data_.l2 > 0) AddPenalty(batch, step, rows, gradients);
+    if (data_.l2 > 0) AddPenalty(data_, tables_, batch, step, rows, gradients);
     const double weight =
         batch.weights.empty()
             ? 1
@@ -64,7 +64,16 @@ class Classifier final : public SparseModel {
   }
 
   absl::StatusOr<Evaluation> Evaluate(const TrainedRows& rows) override {
-    Scorer scorer(*model_, rows, data_.format, label());
+    bool all_zero = data_.held_out.examples() > 0;
+    const auto fetch = [&](size_t table, const std::vector<uint64_t>& keys) {
+      auto values = rows.fetch(table, keys);
+      if (table == kWeightTable && values.ok()) {
+        all_zero &=
+            std::ranges::all_of(*values, [](float x) { return x == 0; });
+      }
+      return values;
+    };
+    Scorer scorer(*model_, {fetch, rows.existing}, data_.format, label());
     Metrics metrics(data_.format.regression);
     const auto score = [&](const Batch& batch) -> absl::Status {
       PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
@@ -74,6 +83,12 @@ class Classifier final : public SparseModel {
     PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.held_out, score));
     Evaluation result = metrics.Finish();
     result.unseen = scorer.unseen().Shares();
+    if (all_zero && std::ranges::min(result.unseen) < 1 &&
+        !std::exchange(warned_of_zeros_, true)) {
+      LogWarning(
+          "all weights that the held-out data uses are zero; check "
+          "optimizer.l1 and data.weight");
+    }
     if (!std::exchange(evaluated_, true)) ReportUnseen(scorer.unseen());
     return result;
   }
@@ -97,28 +112,6 @@ class Classifier final : public SparseModel {
     for (float& target : targets_) target = standardizer.Apply(target);
     view.targets = targets_;
     return view;
-  }
-
-  // A step updates only the rows of its batch. Each of the n examples that use
-  // a row carries 1 / n of the row's penalty, so an epoch applies it once.
-  void AddPenalty(const Batch& batch, const SparseStep& step, ConstRows rows,
-                  MutableRows gradients) const {
-    absl::flat_hash_map<uint64_t, double> uses;
-    for (const uint64_t key : batch.sparse.keys) ++uses[key];
-    std::vector<float> factors;
-    for (const uint64_t key : step.parts[kWeightTable].keys) {
-      const double count = std::max(data_.scaler->count(key), uses[key]);
-      factors.push_back(data_.l2 * uses[key] / count / batch.size);
-    }
-    const float dense_factor = data_.l2 / data_.train.examples();
-    for (size_t t = 0; t < tables_.size(); ++t) {
-      const SparseTable& table = tables_[t];
-      if (table.dense && table.uniform == 0) continue;  // a bias
-      for (size_t i = 0; i < rows[t].size(); ++i) {
-        gradients[t][i] +=
-            (table.dense ? dense_factor : factors[i / table.dim]) * rows[t][i];
-      }
-    }
   }
 
   void ReportUnseen(const UnseenValues& unseen) const {
@@ -153,6 +146,7 @@ class Classifier final : public SparseModel {
   std::vector<SparseTable> tables_;
   double recent_loss_ = 0;  // moving average over about ten steps
   bool warned_ = false;
+  bool warned_of_zeros_ = false;
   bool evaluated_ = false;
   std::vector<float> targets_;
 };

@@ -6,6 +6,7 @@
 #include "worker/data/dataset.h"
 #include "worker/data/example.h"
 #include "worker/data/feature_scaler.h"
+#include "worker/data/run_files.h"
 #include "worker/model/feature_model.h"
 #include "worker/model/sparse_model.h"
 
@@ -20,6 +21,7 @@ struct ClassifierData {
   // squares of all parameters except the biases.
   double l2 = 0;
   bool test_file = false;  // whether `held_out` has files of its own
+  RunFiles files = {};
 };
 
 // The model reads Batch::sparse, and logs a warning if large feature values

@@ -14,6 +14,8 @@ struct Evaluation {
   double loss = 0;  // the log loss, or the mean squared error
   std::vector<std::pair<const char*, double>> figures = {};  // by output key
   std::vector<float> unseen = {};  // by field, the share of unseen values
+  // The mean of weight times the second derivative of the loss by the output.
+  double curvature = 0;
 
   // Returns "NAME 0.1234" for each of `figures`, each preceded by `separator`.
   std::string FormatFigures(const char* separator) const;

@@ -51,6 +51,9 @@ void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
     const double weight = batch.weights.empty() ? 1 : batch.weights[e];
     const double output = outputs[e];
     weight_ += weight;
+    ++examples_;
+    curvature_ +=
+        weight * (regression_ ? 1 : Sigmoid(output) * Sigmoid(-output));
     if (regression_) {
       const double error = output - batch.targets[e];
       loss_ += weight * error * error;
@@ -68,6 +71,8 @@ void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
 
 Evaluation Metrics::Finish() {
   Evaluation result;
+  if (weight_ == 0) weight_ = NAN;  // 0 / 0 would be printed as -nan
+  result.curvature = curvature_ / examples_;
   result.loss = loss_ / weight_;
   result.metric = regression_ ? std::sqrt(result.loss) : WeightedAuc(scored_);
   if (!regression_) {

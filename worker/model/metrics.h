@@ -29,6 +29,8 @@ class Metrics {
   double loss_ = 0;  // weighted sums
   double score_ = 0;
   double label_ = 0;
+  double curvature_ = 0;
+  double examples_ = 0;
 };
 
 }  // namespace paramo

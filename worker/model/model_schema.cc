@@ -27,8 +27,11 @@ using Standardizers = decltype(ScalingStatistics::features);
 constexpr int kSchemaVersion = 1;
 constexpr std::array kScalingNames = {"none", "log", "standard"};
 
-// Whether a job file must agree with an entry.
-enum class Entry { kBinding, kFree };
+constexpr std::array kSplitNames = {"order", "undecided", "values", "place"};
+
+// Whether a job file must agree with an entry. An optional one is free, and
+// release 0.3.0 did not write it.
+enum class Entry { kBinding, kFree, kOptional };
 
 template <typename Schema, typename Visit>
 void ForEachEntry(Schema& schema, Visit visit) {
@@ -59,6 +62,12 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("label.deviation", schema.statistics.label.deviation, kFree);
   visit("statistics", schema.statistics.features, kFree);
   visit("unseen", schema.unseen, kFree);
+  visit("data.absent_is_missing", format.absent_is_missing, kOptional);
+  visit("reading_version", format.reading_version, kOptional);
+  visit("split.rule", format.split, kOptional);
+  visit("split.id", format.split_id, kOptional);
+  visit("split.added_columns", format.added_columns, kOptional);
+  visit("optimizer.rule", schema.rule, kOptional);
 }
 
 template <typename T>
@@ -69,6 +78,7 @@ Json ToJson(char c) { return std::string(c == 0 ? 0 : 1, c); }
 Json ToJson(Scaling scaling) {
   return kScalingNames[static_cast<size_t>(scaling)];
 }
+Json ToJson(SplitRule rule) { return kSplitNames[static_cast<size_t>(rule)]; }
 Json ToJson(const std::optional<double>& number) {
   return number.has_value() ? Json(*number) : Json();
 }
@@ -104,12 +114,19 @@ bool FromJson(const Json& json, char& out) {
   out = text[0];
   return text.size() <= 1;
 }
-bool FromJson(const Json& json, Scaling& out) {
+template <typename Names, typename Enum>
+bool FromName(const Json& json, const Names& names, Enum& out) {
   std::string text;
   if (!FromJson(json, text)) return false;
-  const auto* found = std::ranges::find(kScalingNames, text);
-  out = static_cast<Scaling>(found - kScalingNames.begin());
-  return found != kScalingNames.end();
+  const auto* found = std::ranges::find(names, text);
+  out = static_cast<Enum>(found - names.begin());
+  return found != names.end();
+}
+bool FromJson(const Json& json, Scaling& out) {
+  return FromName(json, kScalingNames, out);
+}
+bool FromJson(const Json& json, SplitRule& out) {
+  return FromName(json, kSplitNames, out);
 }
 bool FromJson(const Json& json, std::optional<double>& out) {
   return json.is_null() || FromJson(json, out.emplace());
@@ -167,6 +184,7 @@ const char* FindInvalidEntry(const ModelSchema& schema) {
   }
   if (format.separator.empty()) return "data.separator";
   if (format.key_version < 1) return "key_version";
+  if (format.reading_version < 1) return "reading_version";
   if (schema.statistics.label.deviation <= 0) return "label.deviation";
   const auto is_share = [](float x) { return x >= 0 && x <= 1; };
   const bool complete =
@@ -201,8 +219,10 @@ absl::StatusOr<ModelSchema> DecodeSchema(absl::string_view text) {
   const Json json = Json::parse(text.begin(), text.end(), nullptr,
                                 /*allow_exceptions=*/false);
   const char* invalid = nullptr;
-  const auto read = [&](const char* key, auto& value, Entry = Entry::kFree) {
+  const auto read = [&](const char* key, auto& value,
+                        Entry entry = Entry::kFree) {
     const auto found = json.find(key);
+    if (found == json.end() && entry == Entry::kOptional) return;
     if (invalid == nullptr && (found == json.end() || !FromJson(*found, value)))
       invalid = key;
   };
@@ -212,7 +232,8 @@ absl::StatusOr<ModelSchema> DecodeSchema(absl::string_view text) {
   read("version", version);
   read("model.task", task);
   ForEachEntry(schema, read);
-  if (version > kSchemaVersion || schema.format.key_version > kKeyVersion) {
+  if (version > kSchemaVersion || schema.format.key_version > kKeyVersion ||
+      schema.format.reading_version > kReadingVersion) {
     return absl::FailedPreconditionError(
         "the model was written by a later release; upgrade paramo-worker");
   }

@@ -25,6 +25,7 @@ struct ModelSchema {
   std::string negative_label = {};
   ScalingStatistics statistics = {};
   std::vector<float> unseen = {};  // by field, in held-out data; may be empty
+  std::string rule = {};           // whose state a saved file holds, if any
 };
 
 // Returns JSON in ASCII. Equal schemas give equal text.

@@ -160,6 +160,44 @@ void ReferenceRule::Apply(size_t row, absl::Span<const float> gradient,
          memory(first_), memory(second_)});
 }
 
+size_t ReferenceRule::slot_floats() const {
+  if (step_ == &Sgd) return 0;
+  if (step_ == &RowwiseAdagrad) return 1;
+  return step_ == &Adam || step_ == &Ftrl ? 2 * dim_ : dim_;
+}
+
+void ReferenceRule::SetState(size_t row, absl::Span<const float> slots,
+                             uint64_t step) {
+  for (size_t i = 0; i < slots.size(); ++i) {
+    (i < dim_ ? first_ : second_)[row * dim_ + i % dim_] = slots[i];
+  }
+  steps_[row] = static_cast<uint32_t>(step);
+}
+
+uint64_t ReferenceRule::AppendState(size_t row,
+                                    std::vector<float>& slots) const {
+  for (size_t i = 0; i < slot_floats(); ++i) {
+    slots.push_back((i < dim_ ? first_ : second_)[row * dim_ + i % dim_]);
+  }
+  return step_ == &Adam ? steps_[row] : 0;
+}
+
+// FTRL computes its weights from z, so zeros would erase them.
+std::vector<float> ReferenceRule::InitialSlots(
+    absl::Span<const float> values) const {
+  std::vector<float> slots(values.size() / dim_ * slot_floats());
+  if (step_ != &Ftrl) return slots;
+  const double l1 = parameters_.at("l1");
+  const double slope =
+      parameters_.at("beta") / parameters_.at("lr") + parameters_.at("l2");
+  for (size_t i = 0; i < values.size(); ++i) {
+    if (values[i] == 0) continue;
+    slots[i / dim_ * dim_ + i] =
+        -values[i] * slope - std::copysign(l1, values[i]);
+  }
+  return slots;
+}
+
 double SumOfSquares(absl::Span<const float> values) {
   double part[8] = {};
   for (size_t i = 0; i < values.size(); ++i) {

@@ -28,6 +28,14 @@ class ReferenceRule {
   void Apply(size_t row, absl::Span<const float> gradient,
              absl::Span<float> values, double factor = 1);
 
+  // The state of a row as servers lay it out. Shapes: slots [slot_floats()].
+  size_t slot_floats() const;
+  void SetState(size_t row, absl::Span<const float> slots, uint64_t step);
+  // Returns the row's steps, or 0 if the rule does not count them.
+  uint64_t AppendState(size_t row, std::vector<float>& slots) const;
+  // Returns the slots with which training starts from the rows `values`.
+  std::vector<float> InitialSlots(absl::Span<const float> values) const;
+
  private:
   // What one step of one row works on, and the step itself.
   struct RowStep;

@@ -103,8 +103,8 @@ absl::Status ParallelTrainer::EndEpoch(ParallelStep& work,
   const bool leads = group_->rank() == 0;
   PARAMO_RETURN_IF_ERROR(store.Publish(step));
   if (leads && epochs_done == file_.epochs && !options_.weights_file.empty()) {
-    PARAMO_RETURN_IF_ERROR(
-        store.Export(options_.work->model->tensors(), options_.weights_file));
+    PARAMO_RETURN_IF_ERROR(PartCheckpoint::Export(
+        tables_, options_.work->model->tensors(), options_.weights_file));
   }
   PARAMO_ASSIGN_OR_RETURN(progress_.metric, work.Evaluate());
   progress_.metric_name = options_.work->metric_name;

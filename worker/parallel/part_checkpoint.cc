@@ -79,15 +79,16 @@ absl::Status PartCheckpoint::Publish(uint64_t step) {
   return absl::OkStatus();
 }
 
-absl::Status PartCheckpoint::Export(const std::vector<TensorInfo>& tensors,
-                                    const std::string& file) const {
+absl::Status PartCheckpoint::Export(const std::vector<Table>& tables,
+                                    const std::vector<TensorInfo>& tensors,
+                                    const std::string& file) {
   std::vector<OutputArray> arrays;
   for (size_t t = 0; t < tensors.size(); ++t) {
     const auto produce = [&, t](ByteSink sink) -> absl::Status {
-      const size_t dim = tables_[t].dim();
-      for (const auto& keys : TensorChunks(tables_[t])) {
+      const size_t dim = tables[t].dim();
+      for (const auto& keys : TensorChunks(tables[t])) {
         std::vector<float> values(keys.size() * dim);
-        PARAMO_RETURN_IF_ERROR(FromClient(tables_[t].Pull(keys, values)));
+        PARAMO_RETURN_IF_ERROR(FromClient(tables[t].Pull(keys, values)));
         const size_t left = tensors[t].elements() - keys.front() * dim;
         PARAMO_RETURN_IF_ERROR(
             sink(values.data(), std::min(left, values.size()) * sizeof(float)));

@@ -35,8 +35,9 @@ class PartCheckpoint {
   absl::Status Publish(uint64_t step);
 
   // Streams the published tensors into an .npz file.
-  absl::Status Export(const std::vector<TensorInfo>& tensors,
-                      const std::string& file) const;
+  static absl::Status Export(const std::vector<Table>& tables,
+                             const std::vector<TensorInfo>& tensors,
+                             const std::string& file);
 
  private:
   absl::Status LoadSpare();

@@ -12,6 +12,7 @@
 #include "worker/job/job_file.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
+#include "worker/step/model_state.h"
 
 namespace paramo {
 
@@ -28,6 +29,8 @@ struct ReferenceResult {
   size_t best_epoch = 0;  // that had the lowest held-out loss
   size_t rounds = 0;
   std::vector<std::vector<float>> weights;  // by tensor, or by table
+  // Of a sparse model: the keys and optimizer state of those weights.
+  std::vector<TableState> tables;
 };
 
 // Trains by the rounds of bsp, whatever the job's sync is. Rank r of `workers`
@@ -46,9 +49,11 @@ absl::StatusOr<ReferenceResult> TrainReference(
     const std::function<void(const ReferenceEpoch&)>& on_epoch);
 
 // The same for a sparse model; a round changes the rows that it touches. An
-// async run, which has no rounds, is held against this too.
+// async run, which has no rounds, is held against this too. It continues
+// from the rows in `start`, if there are any.
 absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
-    const std::function<void(const ReferenceEpoch&)>& on_epoch);
+    const std::function<void(const ReferenceEpoch&)>& on_epoch,
+    std::vector<TableState> start = {});
 
 }  // namespace paramo

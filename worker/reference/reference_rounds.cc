@@ -3,6 +3,7 @@
 #include <cmath>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/batch_plan.h"
 #include "worker/step/early_stopping.h"
@@ -82,6 +83,7 @@ absl::StatusOr<ReferenceResult> TrainRounds(
   size_t loss_rounds = 0;
   size_t epoch = 0;
   BestEpoch best;
+  Evaluation kept;
   while (!ranks.exhausted()) {
     PARAMO_ASSIGN_OR_RETURN(const size_t examples, ranks.Advance());
     const double loss = model.Round(ranks.batches(), examples, result.rounds);
@@ -102,11 +104,19 @@ absl::StatusOr<ReferenceResult> TrainRounds(
     epoch = last ? job.epochs : ranks.epoch();
     on_epoch({epoch, result.loss, result.held_out});
     if (best.Observe(job, epoch, result.held_out.loss)) break;
+    if (job.keep_best && static_cast<size_t>(best.epoch) == epoch) {
+      model.Keep();
+      kept = result.held_out;
+    }
     loss_sum = 0;
     loss_rounds = 0;
   }
   result.epochs = epoch;
   result.best_epoch = static_cast<size_t>(best.epoch);
+  if (job.keep_best && result.best_epoch > 0) {
+    LogInfo("keeping the model of epoch %d", result.best_epoch);
+    result.held_out = kept;
+  }
   result.weights = model.TakeWeights();
   return result;
 }

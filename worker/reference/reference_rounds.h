@@ -27,6 +27,8 @@ class ReferenceModel {
 
   virtual absl::StatusOr<Evaluation> Evaluate() = 0;
   virtual std::vector<std::vector<float>> TakeWeights() = 0;
+  // Makes the present parameters the result, whatever rounds follow.
+  virtual void Keep() {}
 };
 
 // Errors: those of the data set; OUT_OF_RANGE when the loss is not finite.

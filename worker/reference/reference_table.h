@@ -21,6 +21,7 @@ class ReferenceTable {
 
   const std::vector<float>& values() const { return values_; }
   std::vector<float> TakeValues() { return std::move(values_); }
+  ReferenceRule& rule() { return rule_; }
   size_t rows() const { return touched_.size(); }
   absl::Span<const float> Row(size_t row) const;
 

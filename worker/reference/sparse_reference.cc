@@ -6,6 +6,8 @@
 #include "worker/reference/reference_rounds.h"
 #include "worker/reference/reference_table.h"
 
+#include <algorithm>
+
 namespace paramo {
 namespace {
 
@@ -22,14 +24,13 @@ std::vector<float> InitialRows(const SparseTable& table, uint64_t seed) {
 
 class SparseReference final : public ReferenceModel {
  public:
-  SparseReference(const JobFile& job, SparseModel& model) : model_(model) {
+  SparseReference(const JobFile& job, SparseModel& model,
+                  std::vector<TableState> start)
+      : model_(model) {
     const std::vector<SparseTable>& tables = model.tables();
+    start.resize(tables.size());
     for (size_t t = 0; t < tables.size(); ++t) {
-      tables_.emplace_back(job, tables[t].dim,
-                           InitialRows(tables[t], job.TensorSeed(t)));
-      auto& numbers = numbers_.emplace_back();
-      uint32_t row = 0;
-      for (const uint64_t key : tables[t].keys) numbers[key] = row++;
+      AddTable(job, tables[t], std::exchange(start[t], {}));
     }
     used_.resize(tables.size());
     rows_.resize(tables.size());
@@ -66,12 +67,57 @@ class SparseReference final : public ReferenceModel {
   }
 
   std::vector<std::vector<float>> TakeWeights() override {
+    if (!kept_.empty()) tables_ = std::exchange(kept_, {});
     std::vector<std::vector<float>> weights;
     for (ReferenceTable& table : tables_) weights.push_back(table.TakeValues());
     return weights;
   }
 
+  void Keep() override {
+    kept_.clear();
+    for (const ReferenceTable& table : tables_) kept_.push_back(table);
+  }
+
+  // Follows TakeWeights.
+  std::vector<TableState> CollectStates() {
+    std::vector<TableState> states(tables_.size());
+    for (size_t t = 0; t < states.size(); ++t) {
+      TableState& state = states[t];
+      state.keys.resize(tables_[t].rows());
+      for (const auto& [key, row] : numbers_[t]) state.keys[row] = key;
+      for (size_t row = 0; row < state.keys.size(); ++row) {
+        state.steps.push_back(tables_[t].rule().AppendState(row, state.slots));
+      }
+    }
+    return states;
+  }
+
  private:
+  void AddTable(const JobFile& job, SparseTable table,
+                const TableState& start) {
+    if (!start.keys.empty()) {
+      const std::vector<uint64_t> own = std::exchange(table.keys, {});
+      std::ranges::set_union(own, start.keys, std::back_inserter(table.keys));
+    }
+    auto& numbers = numbers_.emplace_back();
+    uint32_t row = 0;
+    for (const uint64_t key : table.keys) numbers[key] = row++;
+    const size_t dim = table.dim;
+    auto values = InitialRows(table, job.TensorSeed(tables_.size()));
+    for (size_t i = 0; i < start.keys.size(); ++i) {
+      std::copy_n(&start.values[i * dim], dim,
+                  &values[numbers[start.keys[i]] * dim]);
+    }
+    ReferenceRule& rule =
+        tables_.emplace_back(job, dim, std::move(values)).rule();
+    const size_t width = rule.slot_floats();
+    for (size_t i = 0; i < start.keys.size(); ++i) {
+      rule.SetState(numbers[start.keys[i]],
+                    absl::MakeSpan(start.slots).subspan(i * width, width),
+                    start.steps.empty() ? 0 : start.steps[i]);
+    }
+  }
+
   // Of one batch, at the round's parameters, into gradients_.
   double Gradients(const Batch& batch) {
     model_.Prepare(batch, step_);
@@ -105,6 +151,7 @@ class SparseReference final : public ReferenceModel {
   std::vector<absl::flat_hash_map<uint64_t, uint32_t>> numbers_;  // of rows
   std::vector<std::vector<uint32_t>> used_;
   std::vector<ReferenceTable> tables_;
+  std::vector<ReferenceTable> kept_;
   SparseStep step_;
   std::vector<std::vector<float>> rows_;       // of one batch
   std::vector<std::vector<float>> gradients_;  // of one batch
@@ -114,10 +161,13 @@ class SparseReference final : public ReferenceModel {
 
 absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
-    const std::function<void(const ReferenceEpoch&)>& on_epoch) {
+    const std::function<void(const ReferenceEpoch&)>& on_epoch,
+    std::vector<TableState> start) {
   PARAMO_RETURN_IF_ERROR(model.ListKeys());
-  SparseReference reference(job, model);
-  return TrainRounds(job, train, reference, on_epoch);
+  SparseReference reference(job, model, std::move(start));
+  auto result = TrainRounds(job, train, reference, on_epoch);
+  if (result.ok()) result->tables = reference.CollectStates();
+  return result;
 }
 
 }  // namespace paramo

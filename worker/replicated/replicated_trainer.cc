@@ -174,7 +174,14 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
   const std::span<float> barrier;
   PARAMO_RETURN_IF_ERROR(FromClient(group_->AllGather(barrier, barrier)));
   if (group_->rank() == 0) {
+    if (EarlyStopping* early = options_.early_stopping) {
+      // A step is published once, so Evaluate keeps what is restored here.
+      PARAMO_RETURN_IF_ERROR(
+          checkpoint_.Publish(job_, work_.replica(), *step_));
+      PARAMO_RETURN_IF_ERROR(early->RestoreBest(*options_.step));
+    }
     PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
+    PARAMO_RETURN_IF_ERROR(options_.step->Conclude());
     if (!options_.weights_file.empty()) {
       PARAMO_RETURN_IF_ERROR(options_.step->Save(options_.weights_file));
     }

@@ -1,13 +1,20 @@
 #include "worker/step/early_stopping.h"
 
+#include <cmath>
+
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/step_work.h"
+#include "worker/step/table_rows.h"
 
 namespace paramo {
 namespace {
 
 constexpr uint64_t kStateKey[] = {0};
+// This row has the epoch of each complete copy.
+constexpr uint64_t kCopiesKey[] = {1};
 // The row. The last step is split into two digits that are exact in f32.
 enum : size_t { kBestEpoch, kBestLoss, kEpochs, kStepLow, kStepHigh, kColumns };
 constexpr uint64_t kStepDigit = 1 << 24;
@@ -16,6 +23,7 @@ constexpr uint64_t kStepDigit = 1 << 24;
 
 bool BestEpoch::Observe(const JobFile& job, uint64_t epochs_done,
                         double held_out_loss) {
+  if (!std::isfinite(held_out_loss)) return false;  // nothing is held out
   if (epoch == 0 || static_cast<float>(held_out_loss) < loss) {
     *this = {static_cast<float>(epochs_done),
              static_cast<float>(held_out_loss)};
@@ -29,8 +37,11 @@ bool BestEpoch::Observe(const JobFile& job, uint64_t epochs_done,
   return true;
 }
 
-EarlyStopping::EarlyStopping(Table table, const JobFile& job)
-    : table_(std::move(table)), job_(&job), row_(kColumns) {}
+EarlyStopping::EarlyStopping(Cluster& cluster, Table table, const JobFile& job)
+    : cluster_(&cluster),
+      table_(std::move(table)),
+      job_(&job),
+      row_(kColumns) {}
 
 absl::StatusOr<EarlyStopping> EarlyStopping::Open(Cluster& cluster,
                                                   const JobFile& job,
@@ -40,8 +51,11 @@ absl::StatusOr<EarlyStopping> EarlyStopping::Open(Cluster& cluster,
   spec.dim = kColumns;
   Result<Table> table = cluster.CreateTable(spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  EarlyStopping stopping(*std::move(table), job);
-  if (job_created) PARAMO_RETURN_IF_ERROR(stopping.Store());
+  EarlyStopping stopping(cluster, *std::move(table), job);
+  if (job_created) {
+    PARAMO_RETURN_IF_ERROR(stopping.Store());
+    PARAMO_RETURN_IF_ERROR(stopping.DropCopies());
+  }
   return stopping;
 }
 
@@ -55,6 +69,9 @@ absl::Status EarlyStopping::Observe(uint64_t epochs_done, double held_out_loss,
     row_[kEpochs] = static_cast<float>(epochs_done);
     row_[kStepLow] = static_cast<float>(clock % kStepDigit);
     row_[kStepHigh] = static_cast<float>(high);
+  }
+  if (job_->keep_best && best.epoch != row_[kBestEpoch]) {
+    PARAMO_RETURN_IF_ERROR(CopyBest(best.epoch));
   }
   row_[kBestEpoch] = best.epoch;
   row_[kBestLoss] = best.loss;
@@ -77,6 +94,52 @@ bool EarlyStopping::StopsAt(uint64_t clock) const {
                         static_cast<uint64_t>(row_[kStepLow]);
   return epochs().has_value() &&
          (job_->sync.kind != Sync::kBsp || clock > last);
+}
+
+absl::Status EarlyStopping::RestoreBest(StepWork& model) {
+  PARAMO_RETURN_IF_ERROR(Refresh());
+  std::vector<float> copies(kColumns);
+  PARAMO_RETURN_IF_ERROR(FromClient(table_.Pull(kCopiesKey, copies)));
+  const float best = row_[kBestEpoch];
+  const size_t copy = copies[0] == best ? 0 : 1;
+  if (best == 0 || copies[copy] != best) return absl::OkStatus();
+  if (!epochs().has_value()) {  // the last epoch has not been observed
+    PARAMO_RETURN_IF_ERROR(model.Evaluate().status());
+    if (model.held_out_loss() < row_[kBestLoss]) return absl::OkStatus();
+  }
+  LogInfo("keeping the model of epoch %.0f", best);
+  for (const SparseTable& table : job_->feature_model.Tables()) {
+    PARAMO_RETURN_IF_ERROR(CopyTableRows(*cluster_, CopyName(copy, table),
+                                         job_->SpecOf(table.name, 0).name));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status EarlyStopping::DropCopies() const {
+  PARAMO_RETURN_IF_ERROR(FromClient(table_.Delete(kCopiesKey).status()));
+  for (const SparseTable& table : job_->feature_model.Tables()) {
+    for (const size_t copy : {0, 1}) {
+      PARAMO_RETURN_IF_ERROR(DropIfPresent(*cluster_, CopyName(copy, table)));
+    }
+  }
+  return absl::OkStatus();
+}
+
+absl::Status EarlyStopping::CopyBest(float epoch) const {
+  std::vector<float> copies(kColumns);
+  PARAMO_RETURN_IF_ERROR(FromClient(table_.Pull(kCopiesKey, copies)));
+  const size_t copy = copies[0] == row_[kBestEpoch] ? 1 : 0;
+  for (const SparseTable& table : job_->feature_model.Tables()) {
+    PARAMO_RETURN_IF_ERROR(CopyTableRows(
+        *cluster_, job_->SpecOf(table.name, 0).name, CopyName(copy, table)));
+  }
+  copies[copy] = epoch;
+  return FromClient(table_.Assign(kCopiesKey, copies).status());
+}
+
+std::string EarlyStopping::CopyName(size_t copy,
+                                    const SparseTable& table) const {
+  return absl::StrCat(job_->table_prefix, ".best", copy, ".", table.name);
 }
 
 absl::Status EarlyStopping::Store() const {

@@ -12,6 +12,8 @@
 
 namespace paramo {
 
+class StepWork;
+
 // The lowest held-out loss so far.
 struct BestEpoch {
   float epoch = 0;  // 0 before the first evaluation
@@ -29,6 +31,9 @@ struct BestEpoch {
 //   others     | pull c | push c |         wait            | pull c+1 | finish
 //
 // Under bsp, all workers therefore stop at the same step.
+//
+// The best epoch is copied to PREFIX.best0.* and PREFIX.best1.* in turn, so a
+// complete copy survives a worker that dies while it writes the other.
 // Life: must outlive the pulls of part(). Threads: one.
 class EarlyStopping {
  public:
@@ -50,10 +55,18 @@ class EarlyStopping {
   // Whether step `clock` must not be trained.
   bool StopsAt(uint64_t clock) const;
 
- private:
-  EarlyStopping(Table table, const JobFile& job);
-  absl::Status Store() const;
+  // Gives the model's tables the rows of the best epoch, if the job keeps it.
+  // For the worker that evaluates, once all steps are applied.
+  absl::Status RestoreBest(StepWork& model);
+  absl::Status DropCopies() const;
 
+ private:
+  EarlyStopping(Cluster& cluster, Table table, const JobFile& job);
+  absl::Status Store() const;
+  absl::Status CopyBest(float epoch) const;
+  std::string CopyName(size_t copy, const SparseTable& table) const;
+
+  Cluster* cluster_;
   Table table_;
   const JobFile* job_;
   std::vector<float> row_;

@@ -11,6 +11,8 @@
 namespace paramo {
 namespace {
 
+constexpr char kSplitByRowMark[] = ", split by row";
+
 absl::StatusOr<uint64_t> ComputeFingerprint(const Workload& work) {
   if (work.shares != nullptr) return work.shares->layout().fingerprint;
   if (work.job.classifier()) return work.examples_fingerprint;
@@ -55,6 +57,7 @@ absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, JobFile& job) {
   absl::string_view rest = report->spec.definition;
   if (report->phase <= JobPhase::kRunning &&
       absl::ConsumePrefix(&rest, job.text) &&
+      !absl::StrContains(rest, kSplitByRowMark) &&
       !absl::StrContains(rest, " in ")) {
     job.partition =
         job.example_format.csv() ? Partition::kWindowed : Partition::kRandom;
@@ -64,11 +67,27 @@ absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, JobFile& job) {
 
 absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work) {
   PARAMO_ASSIGN_OR_RETURN(const uint64_t hash, ComputeFingerprint(work));
-  const std::string fingerprint =
-      absl::StrCat("data fingerprint ", absl::Hex(hash, absl::kZeroPad16),
-                   DescribeOrder(work));
+  const std::string fingerprint = absl::StrCat(
+      "data fingerprint ",
+      absl::Hex(hash + work.start_fingerprint, absl::kZeroPad16),
+      work.start_fingerprint != 0 ? " with --load-weights" : "",
+      work.job.example_format.split != SplitRule::kOrder ? kSplitByRowMark : "",
+      DescribeOrder(work));
   LogInfo("%s", fingerprint);
   return absl::StrCat(work.job.text, "\n# ", fingerprint, "\n");
+}
+
+absl::StatusOr<UnfinishedJob> FindUnfinishedJob(Cluster& cluster,
+                                                const JobFile& job) {
+  const Result<JobReport> report = Job::Find(cluster, job.job);
+  if (report.status().code() == Code::kNotFound) return UnfinishedJob::kNone;
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  if (report->phase > JobPhase::kRunning) return UnfinishedJob::kNone;
+  absl::string_view rest = report->spec.definition;
+  return absl::ConsumePrefix(&rest, job.text) &&
+                 !absl::StrContains(rest, kSplitByRowMark)
+             ? UnfinishedJob::kSplitByOrder
+             : UnfinishedJob::kSplitByRow;
 }
 
 }  // namespace paramo

@@ -17,4 +17,11 @@ absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work);
 // release, sets that order. Errors: those of the cluster.
 absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, JobFile& job);
 
+// Jobs up to release 0.3.0 have SplitRule::kOrder, and must end with it.
+enum class UnfinishedJob { kNone, kSplitByOrder, kSplitByRow };
+
+// For a classifier. Errors: those of the cluster.
+absl::StatusOr<UnfinishedJob> FindUnfinishedJob(Cluster& cluster,
+                                                const JobFile& job);
+
 }  // namespace paramo

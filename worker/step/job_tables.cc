@@ -37,8 +37,10 @@ std::vector<TableSpec> ModelSpecs(const Workload& work) {
 // Whether a built-in model of any kind has a table PREFIX.`name`.
 bool IsBuiltIn(absl::string_view name) {
   constexpr absl::string_view kNames[] = {
-      "weight", "bias",     "embedding",  "source",   "target",
-      "schema", "stopping", "checkpoint", "residuals"};
+      "weight", "bias",     "embedding",  "source",    "target",
+      "schema", "stopping", "checkpoint", "residuals", "model"};
+  if (!absl::ConsumePrefix(&name, "best0."))
+    absl::ConsumePrefix(&name, "best1.");
   return std::ranges::count(kNames, name) > 0 ||
          (name.size() > 1 && (name[0] == 'w' || name[0] == 'b') &&
           name.find_first_not_of("0123456789", 1) == absl::string_view::npos);
@@ -115,7 +117,7 @@ std::string StartOverCommands(Cluster& cluster, const JobFile& job) {
     for (const TableInfo& table : *tables) {
       absl::string_view name = table.spec.name;
       if (absl::ConsumePrefix(&name, job.table_prefix + ".") &&
-          IsBuiltIn(name)) {
+          IsBuiltIn(name) && (name != "model" || job.classifier())) {
         names.insert(table.spec.name);
       }
     }

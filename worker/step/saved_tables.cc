@@ -57,10 +57,43 @@ absl::Status Load(const TensorFile& file, SavedTable& saved) {
     return Mismatch("table " + table.name);
   }
   PARAMO_RETURN_IF_ERROR(ReadArray(file, *keys, table.keys));
-  if (!std::ranges::is_sorted(table.keys)) {
+  if (table.dense && table.keys.back() >= table.keys.size()) {
+    return Mismatch("table " + table.name);
+  }
+  if (std::ranges::adjacent_find(table.keys, std::greater_equal()) !=
+      table.keys.end()) {
     return absl::InvalidArgumentError(keys->name + " is not sorted");
   }
   return ReadArray(file, *values, saved.values);
+}
+
+absl::StatusOr<std::vector<SavedTable>> LoadAll(
+    const TensorFile& file, const FeatureModelOptions& model) {
+  const auto count = [&](const std::string& name) -> size_t {
+    return file.Find(name) != nullptr;
+  };
+  size_t arrays = count(kSchemaArray) + count(kHistoryArray);
+  std::vector<SavedTable> saved;
+  for (SparseTable& table : model.Tables()) {
+    arrays += 2 + count(table.name + "_slots") + count(table.name + "_steps");
+    saved.push_back({std::move(table), {}});
+    PARAMO_RETURN_IF_ERROR(Load(file, saved.back()));
+  }
+  if (file.arrays().size() != arrays) return Mismatch("an array");
+  return saved;
+}
+
+absl::StatusOr<std::string> ReadByteArray(const TensorFile& file,
+                                          const ArrayHeader& array) {
+  if (!array.is_integer()) return Mismatch("the " + array.name);
+  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
+  std::string bytes;
+  for (std::vector<uint64_t> part; bytes.size() < array.elements;) {
+    part.resize(std::min<uint64_t>(1 << 16, array.elements - bytes.size()));
+    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(part)));
+    bytes.append(part.begin(), part.end());
+  }
+  return bytes;
 }
 
 }  // namespace
@@ -70,11 +103,8 @@ absl::StatusOr<std::optional<ModelSchema>> LoadSavedSchema(
   PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
   const ArrayHeader* array = arrays.Find(kSchemaArray);
   if (array == nullptr) return std::nullopt;
-  if (!array->is_integer()) return Mismatch("the schema");
-  std::vector<uint64_t> bytes;
-  PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *array, bytes));
-  PARAMO_ASSIGN_OR_RETURN(ModelSchema schema, DecodeSchema(std::string(
-                                                  bytes.begin(), bytes.end())));
+  PARAMO_ASSIGN_OR_RETURN(const auto text, ReadByteArray(arrays, *array));
+  PARAMO_ASSIGN_OR_RETURN(ModelSchema schema, DecodeSchema(text));
   return schema;
 }
 
@@ -83,14 +113,7 @@ absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
   PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
   // Shared by the two functions of the result.
   const auto saved = std::make_shared<std::vector<SavedTable>>();
-  for (SparseTable& table : schema.model.Tables()) {
-    saved->push_back({std::move(table), {}});
-    PARAMO_RETURN_IF_ERROR(Load(arrays, saved->back()));
-  }
-  const size_t schemas = arrays.Find(kSchemaArray) != nullptr ? 1 : 0;
-  if (arrays.arrays().size() != 2 * saved->size() + schemas) {
-    return Mismatch("an array");
-  }
+  PARAMO_ASSIGN_OR_RETURN(*saved, LoadAll(arrays, schema.model));
   TrainedRows rows;
   rows.fetch = [saved, buckets = schema.buckets](
                    size_t table, const std::vector<uint64_t>& keys) {
@@ -104,6 +127,33 @@ absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
     return keys;
   };
   return rows;
+}
+
+absl::StatusOr<std::string> LoadSavedHistory(const std::string& file) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
+  const ArrayHeader* array = arrays.Find(kHistoryArray);
+  if (array == nullptr) return "";
+  return ReadByteArray(arrays, *array);
+}
+
+absl::StatusOr<std::vector<TableState>> LoadSavedState(
+    const std::string& file, const FeatureModelOptions& model) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
+  PARAMO_ASSIGN_OR_RETURN(auto saved, LoadAll(arrays, model));
+  std::vector<TableState> tables;
+  for (auto& [table, values] : saved) {
+    TableState& rows = tables.emplace_back();
+    rows.keys = std::move(table.keys);
+    rows.values = std::move(values);
+    if (const ArrayHeader* slots = arrays.Find(table.name + "_slots")) {
+      PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *slots, rows.slots));
+    }
+    if (const ArrayHeader* steps = arrays.Find(table.name + "_steps")) {
+      if (!steps->is_integer()) return Mismatch(steps->name);
+      PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *steps, rows.steps));
+    }
+  }
+  return tables;
 }
 
 }  // namespace paramo

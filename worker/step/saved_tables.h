@@ -7,6 +7,7 @@
 #include "absl/status/statusor.h"
 #include "worker/model/model_schema.h"
 #include "worker/model/sparse_model.h"
+#include "worker/step/model_state.h"
 
 namespace paramo {
 
@@ -20,5 +21,11 @@ absl::StatusOr<std::optional<ModelSchema>> LoadSavedSchema(
 //         TensorFile.
 absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
                                             const ModelSchema& schema);
+
+// These read what SaveModelState adds, which is empty in other files.
+// Errors: as for LoadSavedTables.
+absl::StatusOr<std::string> LoadSavedHistory(const std::string& file);
+absl::StatusOr<std::vector<TableState>> LoadSavedState(
+    const std::string& file, const FeatureModelOptions& model);
 
 }  // namespace paramo

@@ -10,7 +10,6 @@
 #include "common/codec/byte_floats.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
-#include "worker/step/job_tables.h"
 
 namespace paramo {
 namespace {
@@ -87,8 +86,8 @@ absl::StatusOr<std::optional<Table>> FindTable(Cluster& cluster,
   return *std::move(table);
 }
 
-// A schema binds only a model that has rows. It may be left from a job that
-// failed at its start, or from tables that were dropped.
+}  // namespace
+
 absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
   PARAMO_ASSIGN_OR_RETURN(const auto weights,
                           FindTable(cluster, job.table_prefix + ".weight"));
@@ -97,17 +96,6 @@ absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
   const Result<bool> found = weights->Scan({.batch_rows = 1}).Next(batch);
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   return *found;
-}
-
-absl::Status CheckContinues(Cluster& cluster, const JobFile& job,
-                            const ModelSchema& trained,
-                            const ModelSchema& own) {
-  absl::Status same = CheckSameModel(trained, own);
-  if (same.ok()) return same;
-  return absl::FailedPreconditionError(
-      absl::StrCat(same.message(),
-                   "; to train a new model, set another tables.prefix, or run ",
-                   StartOverCommands(cluster, job)));
 }
 
 absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
@@ -120,8 +108,6 @@ absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
                   "storing the model's schema in table " + spec.name);
 }
 
-}  // namespace
-
 ModelSchema SchemaOf(const JobFile& job) {
   ModelSchema schema = {job.example_format, job.feature_model};
   if (job.strategy == Strategy::kFederated) {
@@ -132,6 +118,7 @@ ModelSchema SchemaOf(const JobFile& job) {
 
 ModelSchema SchemaOf(const Workload& work, std::vector<float> unseen) {
   ModelSchema schema = SchemaOf(work.job);
+  schema.format.split = work.split;
   schema.positive_label = work.labels.positive;
   schema.negative_label = work.labels.negative;
   schema.statistics = work.scaler->ComputeStatistics();
@@ -164,42 +151,6 @@ absl::Status AssumeEarlierRelease(ExampleFormat& format) {
   return absl::InvalidArgumentError(
       "the model has no schema, so it has neither model.task regression nor "
       "data.multi_valued; give the job file that trained it");
-}
-
-absl::Status AdoptKeyFunction(Cluster& cluster, JobFile& job) {
-  if (!job.classifier()) return absl::OkStatus();
-  PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, job));
-  if (!trained) return absl::OkStatus();
-  PARAMO_ASSIGN_OR_RETURN(const auto stored,
-                          FetchSchema(cluster, job.table_prefix));
-  if (stored.has_value()) {
-    job.example_format.key_version = stored->format.key_version;
-    return CheckContinues(cluster, job, *stored, SchemaOf(job));
-  }
-  PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(job.example_format));
-  LogWarning(
-      "model %s has no schema, so nothing checks that the columns and "
-      "data.scaling are those that trained it%s; to give it one, run "
-      "paramo-worker --record-schema with its original job file and data",
-      job.table_prefix,
-      job.example_format.scaling == Scaling::kStandard
-          ? ", and the scaling statistics are those of the present data"
-          : "");
-  return absl::OkStatus();
-}
-
-absl::Status PublishSchema(Cluster& cluster, const Workload& work) {
-  if (!work.job.classifier()) return absl::OkStatus();
-  // Asked first, because a peer writes the schema before it trains.
-  PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, work.job));
-  if (!trained) return StoreSchema(cluster, work);
-  PARAMO_ASSIGN_OR_RETURN(auto stored,
-                          FetchSchema(cluster, work.job.table_prefix));
-  if (!stored.has_value()) return absl::OkStatus();  // it would be a guess
-  PARAMO_RETURN_IF_ERROR(
-      CheckContinues(cluster, work.job, *stored, SchemaOf(work)));
-  work.scaler->Keep(std::move(stored->statistics));
-  return StoreSchema(cluster, work);
 }
 
 absl::Status RecordSchema(Cluster& cluster, JobFile job) {

@@ -28,17 +28,13 @@ absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
 // Errors: INVALID_ARGUMENT if no such model can have `format`.
 absl::Status AssumeEarlierRelease(ExampleFormat& format);
 
-// If the job continues a trained model, gives `job` that model's key function.
-// Call it before reading the data. Does nothing unless job.classifier().
-// Errors: those of FetchSchema, CheckSameModel and AssumeEarlierRelease.
-absl::Status AdoptKeyFunction(Cluster& cluster, JobFile& job);
+// Whether the model has rows. Only then does its schema bind a job: it may be
+// left from a job that failed at its start, or from tables that were dropped.
+// Errors: those of the cluster.
+absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job);
 
-// Stores the schema. If the job continues a trained model, work.scaler first
-// takes over that model's statistics. Every worker calls it between observing
-// the data and training. Does nothing unless the job is a classifier. A trained
-// model without a schema gets none.
-// Errors: as for AdoptKeyFunction.
-absl::Status PublishSchema(Cluster& cluster, const Workload& work);
+// Stores SchemaOf(work). Errors: those of the cluster.
+absl::Status StoreSchema(Cluster& cluster, const Workload& work);
 
 // Gives a model of an earlier release the schema of `job` and its data.
 // Errors: FAILED_PRECONDITION for any other model; those of OpenWorkload.

@@ -2,9 +2,11 @@
 
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/step/cluster_model.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/schema_table.h"
 #include "worker/step/step_work.h"
+#include "worker/step/table_rows.h"
 #include "worker/step/weights_file.h"
 
 namespace paramo {
@@ -92,24 +94,46 @@ class SparseWork final : public StepWork {
   }
   double held_out_loss() const override { return evaluation_.loss; }
 
+  absl::Status Conclude() override {
+    if (!job_.classifier()) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(
+        const std::string history,
+        ComputeHistory(work_, tables_.rows().fetch, evaluation_));
+    return StoreFinalHistory(*cluster_, job_, history);
+  }
+
   absl::Status Save(const std::string& file) override {
-    std::vector<SparseTable> tables = model_.tables();
+    if (job_.classifier()) return SaveClassifier(file);
+    const std::vector<SparseTable>& tables = model_.tables();
     std::vector<std::vector<float>> all(count_);
     for (size_t t = 0; t < count_; ++t) {
-      if (job_.classifier() && !tables[t].dense) {
-        PARAMO_ASSIGN_OR_RETURN(tables[t].keys, tables_.FetchKeys(t));
-      }
       PARAMO_ASSIGN_OR_RETURN(all[t], tables_.rows().fetch(t, tables[t].keys));
     }
     const std::vector<absl::Span<const float>> rows(all.begin(), all.end());
-    if (!job_.classifier()) return SaveRows(file, tables, rows);
-    PARAMO_ASSIGN_OR_RETURN(const auto stored,
-                            FetchSchema(*cluster_, job_.table_prefix));
-    const ModelSchema schema = SchemaOf(work_, evaluation_.unseen);
-    return SaveRows(file, tables, rows, stored ? &schema : nullptr);
+    return SaveRows(file, tables, rows);
   }
 
  private:
+  absl::Status SaveClassifier(const std::string& file) const {
+    ModelState state;
+    PARAMO_ASSIGN_OR_RETURN(state.schema,
+                            FetchSchema(*cluster_, job_.table_prefix));
+    PARAMO_ASSIGN_OR_RETURN(state.history, FetchFinalHistory(*cluster_, job_));
+    for (size_t t = 0; t < count_; ++t) {
+      SparseTable table = model_.tables()[t];
+      if (!table.dense) {
+        PARAMO_ASSIGN_OR_RETURN(table.keys, tables_.FetchKeys(t));
+      }
+      PARAMO_ASSIGN_OR_RETURN(
+          state.tables.emplace_back(),
+          FetchTableRows(*cluster_, job_.SpecOf(table.name, t).name,
+                         std::move(table.keys)));
+    }
+    PARAMO_RETURN_IF_ERROR(
+        SaveModelState(file, model_.tables(), job_.rule, std::move(state)));
+    return MarkModelSaved(*cluster_, job_);
+  }
+
   const Workload& work_;
   SparseModel& model_;
   const JobFile& job_;

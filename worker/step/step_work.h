@@ -58,6 +58,8 @@ class StepWork {
   // Of the last Evaluate; logistic and deepfm only.
   virtual double held_out_loss() const { return 0; }
 
+  // Follows the last Evaluate of a job, and stores what the next job needs.
+  virtual absl::Status Conclude() { return absl::OkStatus(); }
   // Writes the parameters that Evaluate has just used.
   virtual absl::Status Save(const std::string& file) = 0;
 };

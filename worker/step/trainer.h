@@ -82,7 +82,7 @@ class Trainer {
 
   absl::Status EvaluateIfLowest(uint64_t epochs_done);
   absl::StatusOr<bool> TryToEnd();
-  absl::Status Evaluate(double epochs_done);
+  absl::Status Evaluate(double epochs_done, bool last = false);
   void ReportProgress();
 
   bool stopping() const;

@@ -92,7 +92,10 @@ absl::StatusOr<bool> Trainer::TryToEnd() {
   // At a clock that nobody holds up any more.
   if (work_.pulls_ahead()) StartPull(0);
   PARAMO_RETURN_IF_ERROR(AwaitPull());
-  PARAMO_RETURN_IF_ERROR(Evaluate(epochs));
+  if (options_.early_stopping != nullptr) {
+    PARAMO_RETURN_IF_ERROR(options_.early_stopping->RestoreBest(work_));
+  }
+  PARAMO_RETURN_IF_ERROR(Evaluate(epochs, /*last=*/true));
   if (!options_.weights_file.empty()) {
     PARAMO_RETURN_IF_ERROR(work_.Save(options_.weights_file));
   }
@@ -113,15 +116,18 @@ absl::Status Trainer::EvaluateIfLowest(uint64_t epochs_done) {
                                           clock_);
 }
 
-absl::Status Trainer::Evaluate(double epochs_done) {
+absl::Status Trainer::Evaluate(double epochs_done, bool last) {
   PARAMO_ASSIGN_OR_RETURN(const double metric, work_.Evaluate());
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
+  if (last) PARAMO_RETURN_IF_ERROR(work_.Conclude());
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = epochs_done;
   const bool stopped = epochs_done != std::floor(epochs_done);  // kLastSteps
   LogInfo("after epoch %.0f of %d%s: %s %.4f", epochs_done, file_.epochs,
-          stopped ? " and the last steps (the final model)" : "",
+          last && file_.keep_best ? ", at the best epoch (the final model)"
+          : stopped               ? " and the last steps (the final model)"
+                                  : "",
           progress_.metric_name, progress_.metric);
   last_report_at_ = -absl::InfiniteDuration();
   ReportProgress();

@@ -8,10 +8,12 @@
 #include "worker/model/model.h"
 #include "worker/model/model_schema.h"
 #include "worker/model/sparse_model.h"
+#include "worker/step/model_state.h"
 
 namespace paramo {
 
 inline constexpr char kSchemaArray[] = "schema";
+inline constexpr char kHistoryArray[] = "history";
 
 // Writes one array per tensor, under the tensor's name and in its shape:
 // numpy.load("FILE.npz")["w0"].
@@ -25,5 +27,10 @@ absl::Status SaveWeights(const std::string& file, const Model& model,
 absl::Status SaveRows(const std::string& file,
                       const std::vector<SparseTable>& tables, ConstRows rows,
                       const ModelSchema* schema = nullptr);
+
+// Also writes the history and the state of `rule`, if there is a schema.
+absl::Status SaveModelState(const std::string& file,
+                            const std::vector<SparseTable>& tables,
+                            const std::string& rule, ModelState state);
 
 }  // namespace paramo

@@ -11,6 +11,7 @@
 #include "worker/data/partition.h"
 #include "worker/model/classifier.h"
 #include "worker/model/device/device_models.h"
+#include "worker/model/penalty.h"
 
 namespace paramo {
 namespace {
@@ -45,19 +46,33 @@ absl::Status OpenIdx(Workload& work) {
   return absl::OkStatus();
 }
 
+ClassifierData ClassifierDataOf(const Workload& work) {
+  const JobFile& job = work.job;
+  return {*work.train,       *work.test, job.example_format,
+          work.scaler.get(), job.l2,     !job.test_file.empty(),
+          work.files};
+}
+
 absl::Status AddClassifier(LabelledData data, Workload& work) {
   const JobFile& job = work.job;
   work.train = std::move(data.train);
   work.test = std::move(data.held_out);
   work.examples_fingerprint = data.fingerprint;
   work.labels = data.labels;
+  if (const auto& earlier = job.example_format.earlier) {
+    // The data of one day may lack a class.
+    LabelNames& labels = work.labels;
+    if (labels.positive.empty()) labels.positive = earlier->labels.positive;
+    if (labels.negative.empty()) labels.negative = earlier->labels.negative;
+  }
+  work.split = data.split;
+  work.files = std::move(data.files);
   work.scaler = data.scaler;
   work.sparse = MakeClassifier(
       work.devices != nullptr
           ? MakeDeviceFeatureModel(job.feature_model, *work.devices)
           : MakeFeatureModel(job.feature_model),
-      {*work.train, *work.test, job.example_format, work.scaler.get(), job.l2,
-       !job.test_file.empty()});
+      ClassifierDataOf(work));
   if (job.example_format.regression) work.metric_name = "held_out_rmse";
   // Sites would standardize a regression's label differently.
   if (job.strategy == Strategy::kFederated) work.scaler->Keep({});
@@ -68,6 +83,8 @@ absl::Status OpenClassifier(Workload& work) {
   const JobFile& job = work.job;
   const DataPaths paths = {job.data_file, job.test_file, job.cache_dir,
                            IsOneSite(job)};
+  WarnOfAbsentColumns(paths.file, job.example_format);
+  WarnOfAbsentColumns(paths.test_file, job.example_format);
   if (job.partition == Partition::kBlocks &&
       job.strategy != Strategy::kFederated) {
     PARAMO_ASSIGN_OR_RETURN(
@@ -137,6 +154,16 @@ absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device) {
     LogInfo("training data: %s", LabelHistogram(labels));
   }
   return work;
+}
+
+absl::StatusOr<std::string> ComputeHistory(const Workload& work,
+                                           const RowSource& rows,
+                                           const Evaluation& evaluation) {
+  if (work.split == SplitRule::kOrder) return "";
+  PARAMO_ASSIGN_OR_RETURN(
+      const TrainingHistory history,
+      ExtendHistory(ClassifierDataOf(work), rows, evaluation));
+  return EncodeHistory(history);
 }
 
 }  // namespace paramo

@@ -37,7 +37,10 @@ struct Workload {
 
   // Sparse models, which borrow `graph`, or `train` and `test`.
   uint64_t examples_fingerprint = 0;  // for classifiers
+  uint64_t start_fingerprint = 0;     // of --load-weights
   LabelNames labels;
+  SplitRule split = SplitRule::kOrder;
+  RunFiles files;
   std::shared_ptr<FeatureScaler> scaler;  // fitted on `train`
   std::unique_ptr<const PackageGraph> graph;
   std::unique_ptr<SparseModel> sparse;
@@ -49,7 +52,7 @@ struct Workload {
 // Reads the job's data, and logs what it found.
 // Errors: of DeviceGroup::Open and the readers of the data;
 //         INVALID_ARGUMENT when the model's layers do not fit the data, or all
-//         held-out examples have one label.
+//         training examples of a new model have one label.
 absl::StatusOr<Workload> OpenWorkload(JobFile job,
                                       const DeviceChoice& device = {});
 
@@ -57,5 +60,11 @@ absl::StatusOr<Workload> OpenWorkload(JobFile job,
 // data sets and no model until SurveyWorkload succeeds.
 absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device);
 absl::Status SurveyWorkload(Workload& work, const SurveyExchange& exchange);
+
+// Returns the encoded history of a classifier that ends with `rows`.
+// Errors: those of `rows`.
+absl::StatusOr<std::string> ComputeHistory(const Workload& work,
+                                           const RowSource& rows,
+                                           const Evaluation& evaluation);
 
 }  // namespace paramo

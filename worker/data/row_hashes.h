@@ -1,0 +1,51 @@
+// Identifies rows by their values. Stored models depend on these hashes.
+#pragma once
+
+#include <cstdint>
+#include <vector>
+
+#include "worker/data/example.h"
+
+namespace paramo {
+
+// Estimates the number of distinct hashes, with a standard error of 3 %.
+// Source: Beyer et al. 2007 (k minimum values).
+struct DistinctHashes {
+  void Add(uint64_t hash);
+  void Merge(const DistinctHashes& other);
+  double Estimate() const;
+  bool full() const;  // otherwise `smallest` has all hashes
+
+  std::vector<uint64_t> smallest;  // ascending
+};
+
+// What the split needs to know of one block.
+struct BlockRows {
+  struct Totals {
+    uint64_t rows = 0;
+    uint64_t weighted = 0;  // rows with a weight above 0
+    uint64_t first = 0;     // the hash of the first row
+    uint64_t contents = 0;  // the sum of the hashes of all rows with labels
+  };
+
+  // Saves memory: only the union over all training blocks is needed.
+  void MoveSamplesTo(BlockRows& other);
+
+  Totals totals;
+  std::vector<uint8_t> held_out;  // a bit per row, under SplitRule::kValues
+  DistinctHashes distinct;
+  DistinctHashes labelled;  // of the rows with their labels
+};
+
+// A row's hash covers its id and the columns that the model began with. It
+// omits the label, which may be corrected later.
+class RowHasher {
+ public:
+  explicit RowHasher(const ExampleFormat& format);
+  void Add(const Example& example, BlockRows& block) const;
+
+ private:
+  std::vector<uint8_t> hashed_;  // by field
+};
+
+}  // namespace paramo

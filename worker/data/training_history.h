@@ -1,0 +1,46 @@
+// What a model remembers of the data of its finished runs
+// (docs/formats/model.md).
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
+#include "worker/data/label_set.h"
+
+namespace paramo {
+
+struct TrainingHistory {
+  struct Key {
+    uint64_t key = 0;
+    float uses = 0;    // by training examples
+    float weight = 0;  // at the end of the last run
+  };
+  struct Totals {
+    double examples = 0;
+    float curvature = 0;  // see Evaluation
+    float bias = 0;       // at the end of the last run
+  };
+
+  // Returns zeros for an unknown key.
+  Key Find(uint64_t key) const;
+
+  std::vector<uint64_t> files;   // fingerprints, ascending
+  std::vector<uint64_t> sample;  // the smallest hashes of rows, ascending
+  // These are kept only with model.l2.
+  Totals totals;
+  std::vector<Key> keys;  // ascending
+};
+
+struct EarlierTraining {
+  LabelNames labels;
+  TrainingHistory history;
+};
+
+std::string EncodeHistory(const TrainingHistory& history);
+// No bytes are an empty history. Errors: DATA_LOSS.
+absl::StatusOr<TrainingHistory> DecodeHistory(absl::string_view bytes);
+
+}  // namespace paramo

@@ -1,0 +1,120 @@
+#include "worker/model/penalty.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "absl/container/flat_hash_map.h"
+#include "common/base/status.h"
+
+namespace paramo {
+namespace {
+
+// The largest second derivative of the logistic loss.
+constexpr double kCurvatureMax = 0.25;
+
+// Returns the history that stands for data that this run does not train on.
+const TrainingHistory& PriorOf(const ClassifierData& data) {
+  static const auto* const kNone = new TrainingHistory();
+  return data.files.mode == RunFiles::Mode::kWhole
+             ? *kNone
+             : data.format.earlier->history;
+}
+
+// Adds the gradient of stiffness / 2 * offset^2. A long history and a small run
+// make that too steep for the learning rate. The whole gradient is then scaled
+// down, which keeps its zero.
+void PullBack(double stiffness, double offset, float& gradient) {
+  gradient = (gradient + stiffness * offset) /
+             std::max(1.0, stiffness / kCurvatureMax);
+}
+
+}  // namespace
+
+// A step updates only the rows of its batch. Each of the n examples that use a
+// row carries 1 / n of the row's penalty, so an epoch applies it once.
+//
+// For the weights and the bias, the objective of all earlier runs is replaced
+// by a parabola around its minimum. It already includes the penalty.
+// Source: Chapelle, Manavoglu, Rosales 2014 (Laplace approximation).
+void AddPenalty(const ClassifierData& data,
+                const std::vector<SparseTable>& tables, const Batch& batch,
+                const SparseStep& step, ConstRows rows, MutableRows gradients) {
+  if (data.files.mode == RunFiles::Mode::kRepeat) {
+    for (const auto gradient : gradients) std::ranges::fill(gradient, 0.0f);
+    return;
+  }
+  struct Use {
+    double count = 0;
+    double squares = 0;  // of the feature's values
+  };
+  absl::flat_hash_map<uint64_t, Use> uses;
+  for (size_t i = 0; i < batch.sparse.keys.size(); ++i) {
+    Use& use = uses[batch.sparse.keys[i]];
+    ++use.count;
+    use.squares += double{batch.sparse.values[i]} * batch.sparse.values[i];
+  }
+  const TrainingHistory& prior = PriorOf(data);
+  const auto [examples, curvature, bias] = prior.totals;
+  const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
+  std::vector<float> factors(keys.size());
+  for (size_t k = 0; k < keys.size(); ++k) {
+    const Use use = uses[keys[k]];
+    const TrainingHistory::Key earlier = prior.Find(keys[k]);
+    const double count = std::max(data.scaler->count(keys[k]), use.count);
+    factors[k] = data.l2 * use.count / (count + earlier.uses) / batch.size;
+    const float weight = rows[kWeightTable][k];
+    if (earlier.uses == 0) {
+      gradients[kWeightTable][k] += factors[k] * weight;
+      continue;
+    }
+    const double stiffness =
+        data.l2 * use.count + use.squares * curvature * earlier.uses;
+    PullBack(stiffness / count / batch.size, weight - earlier.weight,
+             gradients[kWeightTable][k]);
+  }
+  PullBack(curvature * examples / data.train.examples(),
+           rows[kBiasTable][0] - bias, gradients[kBiasTable][0]);
+  const float dense_factor = data.l2 / (data.train.examples() + examples);
+  for (size_t t = kEmbeddingTable; t < tables.size(); ++t) {
+    const SparseTable& table = tables[t];
+    if (table.dense && table.uniform == 0) continue;  // a bias
+    for (size_t i = 0; i < rows[t].size(); ++i) {
+      gradients[t][i] +=
+          (table.dense ? dense_factor : factors[i / table.dim]) * rows[t][i];
+    }
+  }
+}
+
+absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
+                                              const RowSource& rows,
+                                              const Evaluation& evaluation) {
+  const TrainingHistory& prior = PriorOf(data);
+  if (data.files.mode == RunFiles::Mode::kRepeat) return prior;
+  TrainingHistory next;
+  next.files = data.files.files;
+  next.sample = data.files.sample.smallest;
+  if (data.l2 == 0) return next;
+
+  const std::vector<uint64_t> keys = data.scaler->ListKeys();
+  PARAMO_ASSIGN_OR_RETURN(const auto weights, rows(kWeightTable, keys));
+  std::vector<TrainingHistory::Key> trained(keys.size());
+  for (size_t k = 0; k < keys.size(); ++k) {
+    const double uses = prior.Find(keys[k]).uses + data.scaler->count(keys[k]);
+    trained[k] = {keys[k], static_cast<float>(uses), weights[k]};
+  }
+  std::ranges::set_union(trained, prior.keys, std::back_inserter(next.keys), {},
+                         &TrainingHistory::Key::key,
+                         &TrainingHistory::Key::key);
+
+  PARAMO_ASSIGN_OR_RETURN(const auto bias, rows(kBiasTable, {0}));
+  next.totals.bias = bias[0];
+  next.totals.examples = prior.totals.examples + data.train.examples();
+  next.totals.curvature =
+      std::lerp(double{prior.totals.curvature},
+                std::isfinite(evaluation.curvature) ? evaluation.curvature
+                                                    : kCurvatureMax,
+                data.train.examples() / next.totals.examples);
+  return next;
+}
+
+}  // namespace paramo

@@ -1,0 +1,25 @@
+// The gradient of model.l2, in one run and over several
+// (docs/adr/0030-daily-runs.md).
+#pragma once
+
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/data/training_history.h"
+#include "worker/model/classifier.h"
+
+namespace paramo {
+
+// Adds the batch's part of the penalty to `gradients`. Requires data.l2 > 0.
+// Shapes: as for SparseModel::Gradients.
+void AddPenalty(const ClassifierData& data,
+                const std::vector<SparseTable>& tables, const Batch& batch,
+                const SparseStep& step, ConstRows rows, MutableRows gradients);
+
+// Returns the history after a run that ends with `rows` and `evaluation`.
+// Errors: those of `rows`.
+absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
+                                              const RowSource& rows,
+                                              const Evaluation& evaluation);
+
+}  // namespace paramo
