@@ -11,6 +11,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   const fuzz::MemoryFile file({reinterpret_cast<const char*>(data), size});
   ExampleFormat format;
   format.parquet = true;
+  format.reading_version = kReadingVersion;
   format.numeric = {"price"};
   format.categorical = {"user", "time"};
   format.multi_valued = {"tags"};

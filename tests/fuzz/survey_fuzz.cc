@@ -1,6 +1,8 @@
-// A record of a data survey. Oracle: what is accepted encodes to the input.
+// A record of a data survey, or a training history.
+// Oracle: what is accepted encodes to the input.
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/data/survey_records.h"
+#include "worker/data/training_history.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   using namespace paramo;
@@ -9,6 +11,12 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   PARAMO_CHECK(!counts.ok() || EncodeRecord(*counts) == record);
   const auto summary = DecodeSummary(record);
   PARAMO_CHECK(!summary.ok() || EncodeRecord(*summary) == record);
+  const auto rows = DecodeRows(record);
+  PARAMO_CHECK(!rows.ok() || EncodeRecord(*rows) == record);
+  if (const auto history = DecodeHistory(record); history.ok() && size > 0) {
+    const std::string encoded = EncodeHistory(*history);
+    PARAMO_CHECK(record.substr(0, encoded.size()) == encoded);
+  }
   std::string again;
   const absl::Status status =
       DecodeExamples(record, [&](const StoredExample& example) {

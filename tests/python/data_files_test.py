@@ -77,7 +77,7 @@ def saved(write: Callable[[pa.Table, io.BytesIO], None]) -> bytes:
 
 
 @pytest.fixture(scope="module")
-def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Minio]:
     first, second = (HEADER + "".join(x) for x in (ROWS[:300], ROWS[300:]))
     objects = {
         "all.csv": CSV.encode(),
@@ -103,7 +103,7 @@ def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
             minio.request("PUT", "/data")
             for key, body in objects.items():
                 minio.request("PUT", quote(f"/data/{key}"), body=body)
-            yield
+            yield minio
         finally:
             minio.kill()
 
