@@ -1,0 +1,177 @@
+"""Twelve days of paramo-worker on a partitioned folder (docs/data.md)."""
+
+import os
+import re
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn.metrics import roc_auc_score
+from worker_runs import (
+    JOB,
+    finish,
+    needs_parquet,
+    predict,
+    run,
+    started,
+    train,
+    write_job,
+    write_part,
+)
+
+pytestmark = needs_parquet
+
+SEED = int(os.environ.get("PARAMO_SEED", "58"))
+NEW_COLUMN, QUIET, RERUN = 4, 6, 8
+COLUMNS = {
+    "categorical": ["user", "ad"],
+    "numeric": "n_*",
+    "scaling": "standard",
+    "absent_columns": "missing",
+}
+
+
+@pytest.fixture(autouse=True)
+def in_folder(tmp_path, monkeypatch):
+    print(f"PARAMO_SEED={SEED}")
+    monkeypatch.chdir(tmp_path)
+
+
+def make_day(day, rows=3000, signal=1):
+    effect = np.random.default_rng(SEED).normal(size=2100)
+    random = np.random.default_rng([SEED, day + 1])
+    user, ad = random.integers([2000, 100], size=(rows, 2)).T
+    age, price = random.normal(size=(2, rows))
+    logit = effect[user] + 0.6 * effect[2000 + ad] + (age + price - 1) / 2
+    y = random.logistic(size=rows) < signal * logit
+    frame = pd.DataFrame({"y": y, "user": user, "ad": ad, "n_age": age})
+    return frame.assign(n_price=price) if day >= NEW_COLUMN else frame
+
+
+def twelve_days(signal, **keys):
+    """Writes each day's data and job file, and yields the day."""
+    for day in range(12):
+        frame = make_day(day, signal=signal)
+        if day == QUIET:
+            frame = frame[~frame.y][:60].reset_index(drop=True)
+        write_part(f"lake/day={day:02}/0.parquet", frame)
+        first = day if day == QUIET else max(day - 2, 0)
+        window = [f"lake/day={d:02}" for d in range(first, day + 1)]
+        write_job(COLUMNS | {"file": window}, **keys)
+        yield from [day] * (2 if day == RERUN else 1)
+
+
+def last_auc(log):
+    return float(re.findall(r"held_out_auc (\S+)", log)[-1])
+
+
+@pytest.mark.parametrize("place", ["file", "cluster"])
+def test_twelve_days_match_one_run_on_everything(place, address, name):
+    keys = {"job": name, "epochs": 4, "model": {"kind": "logistic", "l2": 3}}
+    flags = (JOB, "--address", address, "--save-weights=m.npz")
+    killed = np.random.default_rng(SEED).integers(1, QUIET)
+    logs = {}
+    for day in twelve_days(1, **keys):
+        if place == "file":
+            logs[day] = train(*["--load-weights=m.npz"] * (day > 0))
+            continue
+        if day == killed:
+            with started(*flags, "--slow-factor=1000") as victim:
+                next(line for line in victim.stderr if "after epoch" in line)
+        logs[day] = run(*flags)[1]
+    assert "gains the column `n_price`" in logs[NEW_COLUMN] or (
+        place == "cluster" and killed == NEW_COLUMN
+    )
+    assert "has no AUC" in logs[QUIET]
+    assert "learns nothing" in logs[RERUN]
+    assert not re.search("^W", logs[11], re.MULTILINE)
+
+    later = make_day(12, rows=20_000)
+    write_part("later.parquet", later)
+    daily = predict("later.parquet")
+    write_job(COLUMNS | {"file": "lake"}, **keys)
+    train()
+    once = predict("later.parquet")
+    aucs = [roc_auc_score(later.y, scores) for scores in (daily, once)]
+    print("AUC of daily runs and of one run:", aucs)
+    assert aucs[0] == pytest.approx(aucs[1], abs=0.005)
+    assert daily.std() == pytest.approx(once.std(), rel=0.1)
+
+
+@pytest.mark.parametrize("l2", [0, 3])
+def test_coin_flips_stay_near_one_half(l2):
+    aucs = []
+    for day in twelve_days(0, model={"kind": "logistic", "l2": l2}):
+        log = train(*["--load-weights=m.npz"] * (day > 0))
+        if day != QUIET:
+            rows = int(re.search(r"held-out data: (\d+)", log)[1])
+            aucs.append(last_auc(log))
+            assert abs(aucs[-1] - 0.5) < 3.5 / np.sqrt(3 * rows)  # 3.5 sigma
+    print("AUC by day:", aucs)
+    assert np.mean(aucs) == pytest.approx(0.5, abs=0.04)
+
+
+def test_a_row_keeps_its_side_in_any_file_order_and_share(address, name):
+    """Each row has a key of its own, which exists once it is trained."""
+    frame = pd.DataFrame({"user": range(6000), "y": [0, 1] * 3000})
+    write_part("a.parquet", frame)
+    write_job({"file": "a.parquet"})
+    train()
+    trained = set(np.load("m.npz")["weight_keys"])
+    assert 5600 < len(trained) < 5800
+
+    frame = frame.assign(y=1 - frame.y, new=7, note="x" * 250)
+    frame.sample(5000, random_state=SEED).to_csv("b.csv")
+    data = {"format": "csv", "file": "b.csv", "numeric": "new"}
+    write_job(data | {"absent_columns": "missing"}, job=name, workers=2)
+    flags = (JOB, "--address", address, "--load-weights=m.npz")
+    with started(*flags) as peer:
+        assert "in shares" in run(*flags, "--save-weights=n.npz")[1]
+        finish(peer)
+    assert len(set(np.load("n.npz")["weight_keys"]) ^ trained) == 1  # `new`
+
+
+@pytest.mark.parametrize("keys", [{}, {"id": "event"}], ids=str)
+def test_equal_rows_are_split_evenly_and_alike_in_every_window(keys):
+    def held_out(*days):
+        write_job({"file": [f"{day}.parquet" for day in days]} | keys)
+        counts = re.search(r"held-out data: (\d+) examples, (\d+)", train())
+        assert len(np.load("m.npz")["weight_keys"]) == 100
+        return np.array(counts.groups(), int)
+
+    for day in range(2):
+        frame = make_day(day)
+        event = frame.index + 3000 * day
+        write_part(f"{day}.parquet", frame.assign(user=frame.ad, event=event))
+    assert list(held_out(0, 1)) == list(held_out(0) + held_out(1))
+    write_job({"file": "0.parquet"} | keys)
+    assert ("by their place" in train("--load-weights=m.npz")) == (not keys)
+
+
+def test_a_growing_file_is_not_counted_twice():
+    write_job(
+        COLUMNS | {"file": "all.parquet"}, model={"kind": "logistic", "l2": 3}
+    )
+    for rows in (2000, 3000):
+        write_part("all.parquet", make_day(0)[:rows])
+        log = train(*["--load-weights=m.npz"] * Path("m.npz").exists())
+    examples = np.load("m.npz")["history"][:8].view(np.float64)[0]
+    assert f"training data: {examples:.0f} examples" in log
+
+
+def test_workers_in_shares_train_only_the_new_file(address, name):
+    for day in range(3):
+        make_day(day).assign(note="x" * 200).to_csv(f"{day}.csv")
+    keys = {"job": name, "workers": 2, "model": {"kind": "logistic", "l2": 3}}
+    flags = (JOB, "--address", address)
+    for window, start in (("[01]", []), ("[12]", ["--load-weights=m.npz"])):
+        write_job(COLUMNS | {"format": "csv", "file": f"{window}.csv"}, **keys)
+        train(*start)
+        with started(*flags) as peer:
+            log = run(*flags)[1] + finish(peer)[1]
+    assert "in shares" in log
+    assert 2800 < int(re.search(r"training data: (\d+)", log)[1]) < 2900
+    np.testing.assert_allclose(
+        predict("0.csv", *flags), predict("0.csv"), atol=1e-5
+    )
