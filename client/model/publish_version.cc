@@ -47,6 +47,16 @@ absl::StatusOr<LiveModel> FetchLiveModel(Cluster& cluster,
                    catalog.tables().at(TableName(name, kStoreSuffix))};
 }
 
+absl::Status CheckPaused(const v1::Manifest& snapshot,
+                         const std::string& group) {
+  const std::string missed = absl::StrCat(" ", group, kDidNotPause);
+  for (const std::string& warning : snapshot.warnings()) {
+    if (!absl::StrContains(warning, missed)) continue;
+    return absl::AbortedError("the workers did not finish a step in time");
+  }
+  return absl::OkStatus();
+}
+
 // Takes one snapshot. ABORTED means that another attempt may succeed.
 class PublishAttempt {
  public:
@@ -179,6 +189,10 @@ class PublishAttempt {
   absl::Status CheckWorkersSave(const v1::Manifest& snapshot,
                                 const SavedModel& saved) {
     const ModelInfo& model = saved.model.info;
+    const Manifest& manifest = saved.model.manifest;
+    if (manifest.origin == model.name && !manifest.worker_job.empty()) {
+      return CheckPaused(snapshot, manifest.worker_job);
+    }
     if (model.dense != "allreduce") return absl::OkStatus();
     if (!saved.records.contains("replica/model")) {
       return absl::FailedPreconditionError(absl::StrCat(
@@ -188,11 +202,7 @@ class PublishAttempt {
     }
     const uint64_t ahead = RoundsSinceSave(snapshot, saved);
     if (ahead == 0) return absl::OkStatus();
-    const std::string missed = " " + JobName(model.name) + kDidNotPause;
-    for (const std::string& warning : snapshot.warnings()) {
-      if (!absl::StrContains(warning, missed)) continue;
-      return absl::AbortedError("the workers did not finish a step in time");
-    }
+    PARAMO_RETURN_IF_ERROR(CheckPaused(snapshot, JobName(model.name)));
     warnings_.push_back(absl::StrCat(
         "the workers stopped without saving, so the tables are up to ", ahead,
         " step(s) ahead of the dense layers"));
