@@ -16,6 +16,7 @@ import paramo
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from count_model import PLACEMENTS, WAIT, Program  # noqa: E402
+from lookup_models import count_waits  # noqa: E402
 from replica_support import die, in_threads  # noqa: E402
 from torch.utils.data import DataLoader  # noqa: E402
 
@@ -236,12 +237,11 @@ def test_a_huge_data_set_resumes_without_loading_what_it_skips(client):
 def test_a_step_with_a_position_waits_for_the_servers_once(client):
     model, optimizer = plain_model(client, "once", sync=paramo.BSP())
     loader = DataLoader(range(50), batch_sampler=Sampler(50, 2))
-    calls = []
+    calls, waits = [], count_waits(client)
     with optimizer:
         for ids in optimizer.batches(optimizer.prefetch(loader)):
             step(model, optimizer, ids)
-            stats = client.stats
-            calls.append((stats["calls"], stats["push_sections"]))
+            calls.append((waits(), client.stats["push_sections"]))
     assert np.diff(calls[1:], axis=0).tolist() == [[1, client.shards]] * 23
 
 
@@ -400,7 +400,7 @@ def test_prefetch_has_the_loaders_state_of_the_last_batch(client, staleness):
 
 def test_prefetch_reads_all_batches_of_an_accumulating_step(client):
     model, optimizer = plain_model(client, "accumulated")
-    calls = []
+    calls, waits = [], count_waits(client)
     with optimizer:
         for count, ids in enumerate(
             optimizer.prefetch(torch.arange(12)[:, None] % 4), 1
@@ -409,7 +409,7 @@ def test_prefetch_reads_all_batches_of_an_accumulating_step(client):
             if count % 4 == 0:
                 optimizer.step()
                 optimizer.zero_grad()
-                calls.append(client.stats["calls"])
+                calls.append(waits())
         expected = torch.tensor(0.0)
         for _ in range(3):
             expected += expected.exp()

@@ -15,6 +15,7 @@ import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 remote = pytest.importorskip("paramo.torch")
+count_waits = pytest.importorskip("lookup_models").count_waits
 nn = torch.nn
 
 ROWS, BATCH = 500, 256
@@ -52,13 +53,19 @@ def sgd(model):
 
 def train(model, optimizer, loader, cluster=None):
     """Returns the change of the cluster's counters in each step."""
-    counts = []
+    waits = cluster and count_waits(cluster)
+
+    def counters():
+        return {**cluster.stats, "waits": waits()} if cluster else {}
+
+    counts, before = [], counters()
     for ids in loader:
-        before = cluster.stats if cluster else {}
         optimizer.zero_grad()
         model(ids).backward()
         optimizer.step()
-        counts.append({k: cluster.stats[k] - v for k, v in before.items()})
+        after = counters()
+        counts.append({k: after[k] - v for k, v in before.items()})
+        before = after
     return counts
 
 
@@ -105,9 +112,9 @@ def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
             assert counts["keys_routed"] == tables * BATCH
         ahead = train(model, optimizer, optimizer.prefetch(data[3:]), client)
         for counts in ahead[1:-1]:
-            assert counts["calls"] == 1
+            assert (counts["waits"], counts["calls"]) == (1, 2)
             assert counts["push_sections"] <= 64
-            assert counts["pull_sections"] <= 64
+            assert counts["pull_sections"] <= 2 * 64  # early, and the refresh
             assert counts["keys_routed"] == tables * BATCH
         for path, weight in model.named_parameters():  # faster than a scan
             torch.testing.assert_close(weight[:ROWS], expected[path])
@@ -270,7 +277,7 @@ def test_prefetch_finds_keys_in_objects_and_float_columns(client, name):
             for batch in optimizer.prefetch(loader)
         )
         counts = train(model, optimizer, inputs, client)
-        assert [step["calls"] for step in counts] == [2, 2, 1, 1, 1, 1, 1, 1]
+        assert [step["waits"] for step in counts] == [2, 2, 1, 1, 1, 1, 1, 1]
         torch.testing.assert_close(model.state_dict(), expected)
 
 
@@ -286,7 +293,7 @@ def test_computed_keys_warn_and_can_be_named(client, name):
             train(model, optimizer, optimizer.prefetch(data[:8]))
         ahead = optimizer.prefetch(data[8:], keys=keys)
         counts = train(model, optimizer, ahead, client)
-        assert [step["calls"] for step in counts] == [2, 1, 1, 1]
+        assert [step["waits"] for step in counts] == [2, 1, 1, 1]
         torch.testing.assert_close(model.state_dict(), expected)
 
 
@@ -508,7 +515,7 @@ def test_jagged_ids_match_pytorch(client, name, prefetch):
         elif prefetch:
             data = optimizer.prefetch(data)
         counts = train(model, optimizer, data, client)
-        assert counts[-1]["calls"] == (1 if prefetch else 2)
+        assert counts[-1]["waits"] == (1 if prefetch else 2)
         torch.testing.assert_close(model.state_dict(), expected)
 
 

@@ -54,19 +54,29 @@ class PendingStep:
     def wait_for_push(self) -> _Ack: ...
     def wait_for_pull(self) -> None: ...
 
-class Bags:
-    """Copies offsets, int64 with or without the end, and float32 weights.
-    Without offsets, all bags have the same number of keys."""
-    def __init__(self, mode: int, keys: int, bags: int, offsets: Any,
-                 weights: Any, padding: int | None) -> None: ...
-
 class KeyPlan:
-    def __init__(self, cluster: Cluster, table: Table, keys: Any) -> None: ...
-    def keys(self) -> bytearray: ...
-    def matches(self, table: Table, keys: Any) -> bool: ...
-    def pool(self, bags: Bags, rows: Any, out: Any) -> None: ...
-    def sum_gradients(self, bags: Bags, rows: Any, grads: Any, row_grads: Any,
-                      weight_grads: Any) -> None: ...
+    """The distinct keys of one lookup, with their routing."""
+
+class Lookups:
+    """Plans a copy of each table's int64 ids. (None, lookups, None) is a part
+    of a pull, which after `pulls_early` transfers only the changed rows."""
+    def __init__(self, cluster: Cluster, tables: list[Table], ids: list[Any],
+                 on_thread: bool, pulls_early: bool) -> None: ...
+    def layout(self) -> tuple[list[tuple[KeyPlan, int]], bytearray, Any]:
+        """Each plan with its number of keys, all keys as uint64, and the last
+        pull's buffer of float32 rows."""
+    def inverse(self) -> bytearray:
+        """For each id, the uint32 index of its key within its lookup."""
+
+# Mode, number of bags, int64 offsets with or without the end, float32 weights
+# and padding key. Without offsets, all bags have the same number of keys.
+_Bags = tuple[int, int, Any, Any, int | None]
+
+def pool(items: list[tuple[KeyPlan, Any, _Bags, Any]]) -> None:
+    """Each item has a plan, rows [u, dim], bags, and outputs to write."""
+
+def sum_gradients(items: list[tuple[KeyPlan, Any, _Bags, Any, Any]]) -> None:
+    """As `pool`, with the outputs' gradients and then [u, dim] to write."""
 
 class _Caller:
     def push_pull(self, pushes: list[_Part], pulls: list[_Part],

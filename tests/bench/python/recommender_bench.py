@@ -32,6 +32,7 @@ PARAMO = {
     "prefetch": (1, 0),
     "stale": (1, 1),
     "replicated": (2, None),
+    "replicated-prefetch": (2, 0),
     "replicated-stale": (2, 1),
 }
 SYSTEMS = ["process", "torchrec", *PARAMO]
@@ -71,7 +72,7 @@ def with_torchrec(args):
     from torchrec.distributed import model_parallel, planner
 
     names = [f"f{i}" for i in range(TABLES)]
-    lengths = torch.ones(TABLES * BATCH // args.workers, dtype=torch.int32)
+    lengths = torch.ones(TABLES * args.batch // args.workers, dtype=torch.int32)
 
     class Collection(nn.Module):
         def __init__(self):
@@ -102,7 +103,7 @@ def with_torchrec(args):
     )
     plan = planner.EmbeddingShardingPlanner(
         planner.Topology(args.workers, "cpu"),
-        batch_size=BATCH // args.workers,
+        batch_size=args.batch // args.workers,
         constraints=dict.fromkeys(names, fused),
     ).collective_plan(
         model, model_parallel.get_default_sharders(), distributed.group.WORLD
@@ -116,7 +117,8 @@ def with_torchrec(args):
 def work(system, args):
     torch.set_num_threads(1)
     torch.manual_seed(0)
-    keys = (ROWS ** torch.rand(WARM_UP + args.steps, TABLES, BATCH) - 1).long()
+    shape = WARM_UP + args.steps, TABLES, args.batch
+    keys = (ROWS ** torch.rand(shape) - 1).long()
     keys = keys.chunk(args.workers, 2)[args.rank].contiguous()
     loader = zip(keys, (keys[:, 0] + keys[:, 1] < 600).float(), strict=True)
     with contextlib.ExitStack() as stack:
@@ -146,7 +148,7 @@ def work(system, args):
             )
             loss.backward()
             optimizer.step()
-        print(args.steps * BATCH / (time.monotonic() - start), loss.item())
+        print(args.steps * args.batch / (time.monotonic() - start), loss.item())
 
 
 def measure(system, args):
@@ -160,6 +162,7 @@ def measure(system, args):
             address = f"file://{folder}/store"
         command = [sys.executable, __file__, system, f"--address={address}"]
         command += [f"--workers={workers}", f"--steps={args.steps}"]
+        command += [f"--batch={args.batch}"]
         ranks = [
             subprocess.Popen([*command, f"--rank={i}"], stdout=subprocess.PIPE)
             for i in range(workers)
@@ -178,6 +181,7 @@ def main():
     parser.add_argument("systems", nargs="*", help=", ".join(SYSTEMS))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=200)
+    parser.add_argument("--batch", type=int, default=BATCH)
     parser.add_argument("--workers", type=int, default=1)
     parser.add_argument("--rank", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--address", help=argparse.SUPPRESS)

@@ -1,13 +1,16 @@
 """Milliseconds in each part of one worker's step in recommender_bench.py.
 
-    deploy/python tests/bench/python/recommender_parts.py
+    deploy/python tests/bench/python/recommender_parts.py [STALENESS]
 
-Prints one JSON line of means. `server_cpu` overlaps the other parts.
+With a staleness it uses `prefetch`. Prints one JSON line of means. The CPU
+times of the worker and the server overlap the other parts.
 """
 
 import collections
+import itertools
 import json
 import os
+import sys
 import time
 from pathlib import Path
 
@@ -36,6 +39,7 @@ def cpu_seconds(pid):
 
 def step(model, optimizer, ids):
     """Takes one step, and yields the name of each part as it ends."""
+    yield "loader"
     labels, offsets = (ids[0] + ids[1] < 600).float(), torch.arange(BATCH)
     optimizer.zero_grad()
     outputs = [bag(ids[i], offsets) for i, bag in enumerate(model.tables)]
@@ -65,16 +69,21 @@ def main():
             model, plain, cluster, sync=paramo.BSP()
         ) as optimizer,
     ):
-        for ids in keys[:WARM_UP]:
+        if len(sys.argv) > 1:
+            keys = optimizer.prefetch(keys, staleness=int(sys.argv[1]))
+        batches = iter(keys)
+        for ids in itertools.islice(batches, WARM_UP):
             list(step(model, optimizer, ids))
         server = local.processes[-1]["pid"]
         seconds = collections.Counter()
         cpu, last = cpu_seconds(server), time.monotonic()
-        for ids in keys[WARM_UP:]:
+        own = time.process_time()
+        for ids in batches:
             for part in step(model, optimizer, ids):
                 now = time.monotonic()
                 seconds[part] += now - last
                 last = now
+        seconds["worker_cpu"] = time.process_time() - own
         seconds["server_cpu"] = cpu_seconds(server) - cpu
     print(
         json.dumps({k: round(1e3 * v / STEPS, 1) for k, v in seconds.items()})

@@ -18,7 +18,7 @@ from paramo.torch.servers.optimizer import DistributedOptimizer
 from paramo.torch.step import accelerated, combined, translate
 from paramo.torch.table import meta, selection
 from paramo.torch.table import table_options as per_table
-from paramo.torch.table.embedding import to_table
+from paramo.torch.table.embedding import set_deferring, to_table
 from paramo.torch.table.selection import Tables
 
 
@@ -95,6 +95,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     functions = meta.initializers(model)
     plain = selection.plain_names(model)
     held = {p for group in optimizer.param_groups for p in group["params"]}
+    set_deferring(model, held, defer)
     for path, module in selection.embeddings(model):
         if reasons[module] is not None:
             continue

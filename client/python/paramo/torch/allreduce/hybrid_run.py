@@ -21,6 +21,7 @@ from paramo.torch.model.decision import Action
 from paramo.torch.model.store import Phase
 from paramo.torch.names import table_name
 from paramo.torch.step.table_set import TableSet
+from paramo.torch.tensor import gradient
 from paramo.torch.table.rows import Rows, all_rows
 
 _JOB_LEASE = 3.0
@@ -115,10 +116,10 @@ class HybridRun(Run):
             self._patiently(self.job._renew)
 
     def has_overflow(self) -> bool:
-        return self._is_scaled and any(
-            (held := rows.gradient.get()) and not held[1].isfinite().all()
-            for rows in self._tables.groups()
-        )
+        if not self._is_scaled:
+            return False
+        grads = gradient.get_all(list(self._tables.gradients().values()))
+        return not gradient.all_finite([x[1] for x in grads if x])
 
     def own_steps(self) -> int:
         """Running members come first, because they are training the tables."""

@@ -6,7 +6,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import torch
@@ -20,18 +20,13 @@ from paramo.torch.legacy import callers, scaled
 from paramo.torch.messages import invalid, warn
 from paramo.torch.names import digest, find_table, table_name
 from paramo.torch.registry import registry
-from paramo.torch.step.lookup import Bags as Pooling
-from paramo.torch.step.lookup import (
-    Gradients,
-    Lookup,
-    Output,
-    check_keys,
-    track,
-)
+from paramo.torch.step import inputs, pooling, transfer
+from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo.torch.step.output import Gradients, Output, add_gradients
 from paramo.torch.step.reads import reads
 from paramo.torch.table.module import TableModule
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import jagged
+from paramo.torch.tensor import gradient, jagged
 
 # The arguments of nn.EmbeddingBag.forward, by feature.
 Bags = Mapping[str, tuple[Any, ...]]
@@ -42,8 +37,12 @@ class Pulled:
     """The requested rows of one batch; see `EmbeddingBags.fetch`."""
 
     bags: Bags
-    lookups: dict[str, Lookup]
+    planned: Lookups
     arrival: Future[bool]
+
+    @property
+    def lookups(self) -> dict[str, Lookup]:
+        return dict(zip(self.bags, self.planned.members, strict=True))
 
     @cached_property
     def keys(self) -> dict[str, Tensor]:
@@ -147,12 +146,15 @@ class EmbeddingBags(TableModule):
         bags = {name: jagged.bags(bag[0], bag[2] if len(bag) > 2 else None,
                                   self.include_last_offset)
                 if bag[0].is_nested else bag for name, bag in bags.items()}
-        lookups = {}
-        for name, (ids, *_) in bags.items():
-            check_keys(self._feature(name), ids)
-            lookups[name] = Lookup(self._feature(name), ids)
-        return Pulled(bags, lookups, self.cluster._pull_async(
-            [lookup.part() for lookup in lookups.values()], True, None))
+        tables = {self._feature(name): bag[0] for name, bag in bags.items()}
+        for rows, ids in tables.items():
+            inputs.check_keys(rows, ids)
+        arrays = inputs.host_integers(list(tables.values()))
+        lookups = Lookups(self.cluster, [
+            Wanted(rows, rows.source(), own)
+            for rows, own in zip(tables, arrays, strict=True)])
+        return Pulled(bags, lookups,
+                      self.cluster._pull_async([lookups.part()], True, None))
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, bags: Bags | Pulled) -> dict[str, Tensor]:
@@ -172,17 +174,24 @@ class EmbeddingBags(TableModule):
         if not isinstance(bags, Pulled):
             self._await_pushes()
             bags = self.fetch(bags)
-        outputs = {name: Output(lookup, Pooling(
-            _values(bags.bags[name]), *bags.bags[name][1:], mode=self.mode,
+        receive = partial(self._receive)  # each call has a push of its own
+        outputs = {name: Output(inputs.Bags(
+            self._feature(name), _values(bag), *bag[1:], mode=self.mode,
             padding_idx=self.padding_idx,
-            include_last_offset=self.include_last_offset), torch.float32)
-            for name, lookup in bags.lookups.items()}
+            include_last_offset=self.include_last_offset),
+            torch.float32, receive) for name, bag in bags.bags.items()}
+        if errors := inputs.read_all([x.bags for x in outputs.values()]):
+            raise next(iter(errors.values()))
         bags.arrival.result()
-        for lookup in bags.lookups.values():
-            lookup.receive()
-        values = track(list(bags.lookups.values()), self._receive)
-        return {name: output.tensor_of(values[index])
-                for index, (name, output) in enumerate(outputs.items())}
+        bags.planned.receive()
+        for name, lookup in bags.lookups.items():
+            outputs[name].use(lookup)
+        values = {name: output.buffer() for name, output in outputs.items()}
+        pooling.fill([(outputs[x].pooling(), values[x]) for x in outputs])
+        graph = reads(self.cluster).graph
+        return {name: graph.attach(outputs[name], values[name],
+                                   bag[2] if len(bag) > 2 else None)
+                for name, bag in bags.bags.items()}
 
     def flush(self) -> None:
         """Waits for all pushes and raises the first error."""
@@ -258,19 +267,18 @@ class EmbeddingBags(TableModule):
             warn("rows start at zero and get no gradient there; pass "
                  "init=paramo.Normal(1) for PyTorch's default")
         if self.scaler is not None:
-            grads = [(x, grad / self.scaler.get_scale()) for x, grad in grads]
-            if not all(grad.isfinite().all() for _, grad in grads):
+            scale = self.scaler.get_scale()
+            grads = [(x, grad / scale) for x, grad in grads]
+            if not gradient.all_finite([grad for _, grad in grads]):
                 self.skipped += 1
                 return
-        parts = []
-        for lookup, grad in grads:
-            rows = lookup.rows
-            if rows.owner() is not None:
-                lookup.add_gradient(grad)
-            else:
-                parts.append(rows.part_for(
-                    rows.table or rows.create(), lookup.keys, grad,
-                    planned=lookup.planned()))
+        add_gradients([x for x in grads if x[0].rows.owner() is not None])
+        grads = [x for x in grads if x[0].rows.owner() is None]
+        parts, hosts = [], transfer.download_all([grad for _, grad in grads])
+        for (lookup, _), grad in zip(grads, hosts, strict=True):
+            rows, planned = lookup.rows, lookup.planned()
+            parts.append(rows.part_for(rows.table or rows.create(),
+                                       planned.keys, grad, planned))
         if parts:
             self._held.append(parts)
         if not self._awaits_scaler:

@@ -17,10 +17,11 @@ from torch.utils.hooks import RemovableHandle
 from paramo.cluster import Cluster
 from paramo.torch import assigns, peers
 from paramo.torch.messages import invalid, warn
-from paramo.torch.step import translate
+from paramo.torch.step import table_push, translate
 from paramo.torch.step.translate import Group
 from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows, all_rows, by_handle
+from paramo.torch.tensor import gradient
 
 # Gradients that are hidden from an optimizer while it steps.
 _hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Any]] = (
@@ -130,15 +131,19 @@ def _take_over(rows: Rows, optimizer: Optimizer, group: Group) -> None:
 def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
     # GradScaler leaves unscaling and skipping to a fused optimizer.
     scale = getattr(optimizer, "grad_scale", None)
-    parts: dict[Cluster, list[Any]] = {}
+    shares: dict[Cluster, dict[Rows, Group]] = {}
+    if tables and not getattr(optimizer, "found_inf", False):
+        factor = None if scale is None else float(scale)
+        grads = gradient.get_all([rows.gradient for rows in tables])
+        for (rows, group), held in zip(tables.items(), grads, strict=True):
+            if held:
+                shares.setdefault(rows.cluster, {})[rows] = group
+                if factor is not None:
+                    held[1].div_(factor)
+    parts = {cluster: table_push.parts(optimizer, share)
+             for cluster, share in shares.items()}
     hidden = _hidden[optimizer] = {}
-    for rows, group in tables.items():
-        held = rows.gradient.get()
-        if held and not getattr(optimizer, "found_inf", False):
-            if scale is not None:
-                held[1].div_(float(scale))
-            parts.setdefault(rows.cluster, []).extend(
-                rows.push_parts(optimizer, group))
+    for rows in tables:
         taken = rows.gradient.handle.take_gradient()
         if rows.owner() is not None:
             hidden[rows] = taken
@@ -151,5 +156,5 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
 def _after_step(optimizer: Optimizer, *_: Any) -> None:
-    for rows, gradient in _hidden.pop(optimizer, {}).items():
-        rows.gradient.handle.restore_gradient(gradient)
+    for rows, taken in _hidden.pop(optimizer, {}).items():
+        rows.gradient.handle.restore_gradient(taken)

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch.tensor import jagged
+from paramo.torch.tensor.deferred import Deferred
 
 _DEPTH_MAX = 5
 _CANDIDATES_MAX = 256  # of one dimension of one tensor
@@ -21,6 +22,8 @@ _CANDIDATES_MAX = 256  # of one dimension of one tensor
 
 def tensors_of(batch: Any, depth: int = 0) -> Iterator[Tensor]:
     """Yields the tensors in nested containers and in objects' attributes."""
+    if isinstance(batch, Deferred):  # an output that the model stored there
+        return
     if isinstance(batch, Tensor):
         batch = jagged.flat(batch)
         if batch.layout == torch.strided and not batch.is_complex():

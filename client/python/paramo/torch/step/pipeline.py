@@ -18,6 +18,7 @@ from paramo.torch.step.accelerated import RoundTrip
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet
+from paramo.torch.tensor import gradient
 from paramo.torch.tensor.gradient import Sparse
 
 T = TypeVar("T")
@@ -79,7 +80,7 @@ class Pipeline:
         self.tables.zero_grad(set_to_none)
 
     def gradients(self) -> dict[str, Sparse | None]:
-        return {x.name: x.gradient.get() for x in self.tables.groups()}
+        return gradient.by_name(self.tables.gradients())
 
     def share_marks(self) -> list[tuple[int, ...]]:
         """Returns the batches in the gradients. Call it before `gradients`."""
@@ -92,9 +93,8 @@ class Pipeline:
         weights: Sequence[Any],
     ) -> None:
         """Takes the weighted mean of workers' `gradients` and `share_marks`."""
-        for rows in self.tables.groups():
-            own = [gradients.get(rows.name) for gradients, _ in shares]
-            rows.gradient.set_mean(own, list(weights))
+        ranks = [gradients for gradients, _ in shares]
+        gradient.set_means(self.tables.gradients(), ranks, weights)
         if pushes := registry(self._cluster).pushes:
             pushes.take(marks for _, marks in shares)
 

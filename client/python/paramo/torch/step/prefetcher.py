@@ -4,35 +4,46 @@ from __future__ import annotations
 
 import copy
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
-
-import torch
-from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.job import Shards
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
-from paramo.torch.step import key_sources
-from paramo.torch.step.key_sources import Constant, KeySource
-from paramo.torch.step.lookup import Lookup, check_keys
+from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
+from paramo.torch.step.key_predictor import KeysOf as KeysOf
+from paramo.torch.step.key_sources import KeySource
+from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo.torch.step.read_order import ReadOrder
 from paramo.torch.step.reads import reads
 from paramo.torch.step.steps import Steps
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import jagged
 
-# The inputs of a batch's lookups, by embedding module.
-KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
-
-KEYS_HINT = "pass keys=lambda batch: {embedding module: tensor of its ids}"
 T = TypeVar("T")
 
-# A table whose keys were mispredicted so often in a row is pulled on demand.
-_MISSES_MAX = 4
 # Of a step that accumulates gradients, so many batches are read ahead.
 _STEP_BATCHES_MAX = 64
+
+
+class _Prediction:
+    """The expected lookups of one batch; `options` as for `Lookups`."""
+
+    def __init__(self, cluster: Cluster, predictor: KeyPredictor, batch: Any,
+                 **options: bool) -> None:
+        found = predictor.predict(batch)
+        self._sources = dict(predictor.sources)
+        self.lookups = Lookups(cluster, [x for _, x in found],
+                               **(options if found else {}))
+        # Each lookup's source, and its index in `lookups`.
+        self.offers: dict[Rows, list[tuple[KeySource | None, int]]] = {}
+        for index, (source, wanted) in enumerate(found):
+            self.offers.setdefault(wanted.rows, []).append((source, index))
+
+    def is_current(self, predictor: KeyPredictor) -> bool:
+        return predictor.sources.keys() <= self._sources.keys() and all(
+            x.table is x.rows.source() for x in self.lookups.wanted)
 
 
 @dataclass
@@ -40,8 +51,7 @@ class _Batch:
     value: Any
     state: Any = None  # the loader's, before it read this batch
     step: int = 0  # that pulled its lookups; 0: none
-    lookups: dict[Rows, list[tuple[KeySource | None, Lookup]]] = field(
-        default_factory=dict)
+    prediction: _Prediction | None = None
 
 
 class PrefetchedLoader(Generic[T]):
@@ -72,7 +82,8 @@ class PrefetchedLoader(Generic[T]):
     def over(self, batches: Iterator[Any], are_lists: bool) -> Iterator[Any]:
         """Prefetches other batches, or lists of them, with the same options."""
         prefetcher = self._start(batches)
-        prefetcher.takes_lists, prefetcher.is_inner = are_lists, True
+        prefetcher.predictor.takes_lists, prefetcher.is_inner = are_lists, True
+        prefetcher.order = ReadOrder(self._loader)
         return prefetcher.run()
 
     def __getattr__(self, name: str) -> Any:
@@ -111,28 +122,25 @@ def prefetched(cluster: Cluster, steps: Steps, loader: Iterable[T],
 class Prefetcher:
     """One pass over a loader; see `DistributedOptimizer.prefetch`.
 
-    The loader is advanced inside `step`, after the backward pass, so random
-    numbers are drawn in the same order as without prefetching, unless a step
-    has several batches.
+    While the loop computes a batch, a thread plans the next one's lookups and
+    pulls their rows. The step then fetches the rows that have changed since.
+    Where `ReadOrder` forbids that, the step reads the batch and pulls them all.
     """
 
     def __init__(self, cluster: Cluster, steps: Steps, loader: Iterable[Any],
                  staleness: int, keys: KeysOf | None) -> None:
-        self.staleness, self.takes_lists = staleness, False
+        self.staleness = staleness
+        self.predictor, self.order = KeyPredictor(keys), ReadOrder(loader)
         self.is_inner = False  # `batches` reads it, and not the reverse
-        self._cluster, self._steps, self._keys = cluster, steps, keys
+        self._cluster, self._steps = cluster, steps
         self._loader: Iterator[Any] | None = iter(loader)
         self._save = getattr(loader, "state_dict", None)
         self._error: Exception | None = None  # of the loader
         self._end: Any = None  # its state before it was found to have ended
         self._taken = 0  # batches since the last step
+        self._step_batches = 0  # of the last step
         self._coming: deque[_Batch] = deque()
         self._current = _Batch(None)
-        # Those of the current batch's lookups so far, and of an earlier batch.
-        self._sources: list[tuple[Rows, KeySource]] = []
-        self._earlier: list[tuple[Rows, KeySource]] = []
-        self._missed: set[Rows] = set()  # mispredicted in the current batch
-        self._misses: dict[Rows, int] = {}  # batches in a row
 
     @property
     def state(self) -> Any:
@@ -147,6 +155,7 @@ class Prefetcher:
         try:
             while self._coming or self._read():
                 self._begin(self._coming.popleft())
+                self._start_early()
                 steps.receive(self._current.step)
                 yield self._current.value
         finally:
@@ -157,7 +166,8 @@ class Prefetcher:
             if shared.source is self:
                 shared.source = outer[1]
             self._loader = None
-            self.invalidate()
+            for batch in (self._current, *self._coming):
+                batch.prediction = None
             if not self._cluster.closed:
                 steps.drain_quietly()  # `break` would swallow an error
         self._end = None
@@ -165,63 +175,82 @@ class Prefetcher:
         if self._error is not None:
             raise self._error
 
-    def plan(self, step: int) -> list[Lookup]:
+    def plan(self, step: int) -> list[Lookups]:
         """Returns the lookups to pull with `step`, for the coming batches."""
-        self._current.lookups = {}
-        job, pushes = self._cluster._job, registry(self._cluster).pushes
-        if (job is not None and job._batch is not None) or (
-                pushes and pushes.is_in_loop and not self.is_inner):
+        self._current.prediction = None
+        if self._is_outside_batches():
             warn("prefetch does not read ahead of batches() or job.shards(), "
                  "which would count a batch as trained before its step. Write "
                  "optimizer.batches(optimizer.prefetch(loader))")
             return []
         # The coming steps are expected to have as many batches as this one.
-        each, self._taken = min(max(self._taken, 1), _STEP_BATCHES_MAX), 0
-        wanted = each * (self.staleness + 1)
-        while len(self._coming) < wanted and self._read(is_ahead=True):
-            pass
+        each = self._step_batches = min(max(self._taken, 1), _STEP_BATCHES_MAX)
+        self._taken = 0
+        before = self.order.contents(self._current.value)
+        if self._read_ahead() and before is not None:
+            self.order.compare(before, self._current.value,
+                               self._coming[-1].value)
         lookups = []
         for index, batch in enumerate(self._coming):
             age = step + index // each - batch.step  # when it is used
             if batch.step and age <= self.staleness:
                 continue
-            batch.step, batch.lookups = step, {}
-            for rows, source, ids in self._predict(batch.value):
-                lookups.append(Lookup(rows, ids))
-                batch.lookups.setdefault(rows, []).append((source, lookups[-1]))
+            if (batch.step or not batch.prediction
+                    or not batch.prediction.is_current(self.predictor)):
+                batch.prediction = _Prediction(self._cluster, self.predictor,
+                                               batch.value)
+            batch.step = step
+            lookups.append(batch.prediction.lookups)
         return lookups
 
-    def take(self, rows: Rows, ids: Tensor) -> Lookup | None:
-        """Returns the current batch's lookup of these keys, if it has one."""
-        offered = self._current.lookups.get(rows, ())
-        for source, lookup in offered:
-            if lookup.arrived and lookup.matches(ids):
+    def take(self, wanted: Wanted, learns: bool) -> Lookup | None:
+        """Returns the current batch's lookup of these ids, if it has one."""
+        prediction = self._current.prediction if self._current.step else None
+        offers = prediction.offers.get(wanted.rows, ()) if prediction else ()
+        for source, index in offers:
+            assert prediction is not None
+            lookups = prediction.lookups
+            _, table, ids = lookups.wanted[index]
+            if (lookups.arrived and table is wanted.table
+                    and ids.tobytes() == wanted.ids.tobytes()):
                 if source is not None:
-                    self._note(rows, source)
-                return lookup
-        if torch.is_grad_enabled():
-            self._on_miss(rows, ids, predicted=bool(offered))
+                    self.predictor.note(wanted.rows, source)
+                return lookups.members[index]
+        if learns:
+            self.predictor.note_miss(wanted, was_predicted=bool(offers))
         return None
 
     def invalidate(self) -> None:
+        """Drops the rows that no step is going to refresh."""
         for batch in (self._current, *self._coming):
-            batch.step, batch.lookups = 0, {}
+            if batch.step:
+                batch.step, batch.prediction = 0, None
 
     def _begin(self, batch: _Batch) -> None:
-        if self._current.step:
-            self._misses = {rows: count for rows, count in self._misses.items()
-                            if count >= _MISSES_MAX or rows in self._missed}
-        for rows in self._missed:
-            self._misses[rows] = self._misses.get(rows, 0) + 1
-            if self._misses[rows] == _MISSES_MAX:
-                warn(f"prefetch cannot predict the keys of {rows.name}, so "
-                     "each step waits for them. " + (
-                         "keys= returns other ids than the model passes"
-                         if self._keys else
-                         f"If the model computes its keys, {KEYS_HINT}"))
-        self._current, self._missed = batch, set()
+        self.predictor.begin(batch.value, bool(self._current.step))
+        self._current = batch
         self._taken += 1
-        self._earlier, self._sources = self._sources or self._earlier, []
+
+    def _start_early(self) -> None:
+        if (self._taken > self._step_batches or self._is_outside_batches()
+                or not self.order.allows_early()):
+            return
+        for batch in self._read_ahead():
+            batch.prediction = _Prediction(
+                self._cluster, self.predictor, batch.value, on_thread=True,
+                pulls_early=not self.staleness)
+
+    def _is_outside_batches(self) -> bool:
+        job, pushes = self._cluster._job, registry(self._cluster).pushes
+        return (job is not None and job._batch is not None) or bool(
+            pushes and pushes.is_in_loop and not self.is_inner)
+
+    def _read_ahead(self) -> list[_Batch]:
+        """Returns the batches that it has added."""
+        wanted, added = self._step_batches * (self.staleness + 1), []
+        while len(self._coming) < wanted and self._read(is_ahead=True):
+            added.append(self._coming[-1])
+        return added
 
     def _read(self, is_ahead: bool = False) -> bool:
         """Appends the next batch. An error is raised in that batch's place."""
@@ -229,7 +258,8 @@ class Prefetcher:
             state = None
             try:
                 state = self._copy_state() if is_ahead else None
-                self._coming.append(_Batch(next(self._loader), state))
+                with self.order.reading():
+                    self._coming.append(_Batch(next(self._loader), state))
                 return True
             except StopIteration:
                 self._end = state
@@ -245,50 +275,3 @@ class Prefetcher:
         except Exception:
             self._save = None
             return None
-
-    def _predict(self, batch: Any
-                 ) -> Iterator[tuple[Rows, KeySource | None, Tensor]]:
-        if self._keys is not None:
-            for each in batch if self.takes_lists else [batch]:
-                for rows, ids in _named_inputs(self._keys(each)):
-                    yield rows, None, ids
-            return
-        tensors = list(key_sources.tensors_of(batch))
-        for rows, source in self._sources or self._earlier:
-            if (keys := source.keys(tensors)) is not None:
-                yield rows, source, keys
-
-    def _note(self, rows: Rows, source: KeySource) -> None:
-        if not any(of is rows and known is source
-                   for of, known in self._sources):
-            self._sources.append((rows, source))
-
-    def _on_miss(self, rows: Rows, ids: Tensor, predicted: bool) -> None:
-        if predicted:
-            self._missed.add(rows)
-        if self._misses.get(rows, 0) >= _MISSES_MAX or self._keys is not None:
-            return
-        tensors = list(key_sources.tensors_of(self._current.value))
-        known = (source for of, source in self._earlier if of is rows
-                 and key_sources.predicts(source, tensors, ids))
-        self._note(rows, next(known, None) or key_sources.find(tensors, ids)
-                   or Constant(ids.detach().clone()))
-
-
-def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:
-    """Checks and lists the result of a `KeysOf`."""
-    if not isinstance(named, Mapping):
-        raise invalid(f"keys= returned a {type(named).__name__}", KEYS_HINT)
-    for module, inputs in named.items():
-        if not isinstance(module, (nn.Embedding, nn.EmbeddingBag)):
-            raise invalid(f"keys= names a {type(module).__name__}", KEYS_HINT)
-        rows: Rows | None = getattr(module, "_rows", {}).get("")
-        if rows is None:
-            raise invalid(f"keys= names {module}, which is a dense parameter",
-                          "leave it out; only tables are prefetched")
-        for ids in inputs if isinstance(inputs, (list, tuple)) else [inputs]:
-            if not isinstance(ids, Tensor):
-                raise invalid(f"keys= returned a {type(ids).__name__} for "
-                              f"{rows.name}", KEYS_HINT)
-            check_keys(rows, ids)
-            yield rows, jagged.flat(ids)

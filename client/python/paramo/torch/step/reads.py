@@ -1,18 +1,23 @@
-"""Decides when a connection pulls the rows of its lookups."""
+"""Decides when a connection pulls and pools the rows of its lookups."""
 
 from __future__ import annotations
 
+import math
 import threading
 import weakref
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any, Protocol
 
+import torch
 from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
-from paramo.torch.step.lookup import Lookup, Output
-from paramo.torch.table.rows import Rows
+from paramo.torch.step import inputs, pooling, transfer
+from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo.torch.step.output import Graph, Output
+from paramo.torch.step.pooling import Pooling
+from paramo.torch.tensor.deferred import Deferred, Joinable
 
 # Bounds the memory of outputs that a program never uses.
 _WAITING_MAX = 1024
@@ -21,9 +26,57 @@ _WAITING_MAX = 1024
 class Source(Protocol):
     """Has lookups that were pulled ahead."""
 
-    def take(self, rows: Rows, ids: Tensor) -> Lookup | None: ...
+    def take(self, wanted: Wanted, learns: bool) -> Lookup | None: ...
 
     def invalidate(self) -> None: ...
+
+
+class _Unfilled(Joinable):
+    """The memory of a deferred output.
+
+    Attributes:
+        buffer: None once it is filled.
+        joined: the outputs that were pooled straight into a concatenation with
+            this one. If one is used again, all are filled.
+    """
+
+    joined: Sequence[weakref.ref[_Unfilled]] = ()
+
+    def __init__(self, shared: Reads, output: Output, buffer: Tensor) -> None:
+        self._reads, self.output = shared, output
+        self.buffer: Tensor | None = buffer
+
+    def __call__(self) -> None:
+        with self._reads.lock:
+            self.output.pooling()
+            if self.buffer is not None:
+                self._reads.pull()
+                _fill({self, *(x for ref in self.joined if (x := ref()))})
+
+    def __del__(self) -> None:
+        if self.joined and self.buffer is not None:
+            self._reads.spare.append(self.buffer)
+
+    def can_write(self, width: int) -> bool:
+        return self.buffer is not None and width == self.output.bags.rows.dim
+
+    def write_all(self, targets: Sequence[tuple[Any, Any]]) -> None:
+        joined = [weakref.ref(x) for x, _ in targets]
+        self._reads.pull(skipped={x for x, _ in targets})
+        for unfilled, _ in targets:
+            unfilled.joined = joined
+        pooling.fill_arrays([(x.output.pooling(), out) for x, out in targets])
+
+
+def _fill(candidates: Iterable[_Unfilled]) -> None:
+    outputs = {
+        x: (x.output.result, x.buffer)
+        for x in candidates
+        if x.buffer is not None and isinstance(x.output.result, Pooling)
+    }
+    pooling.fill(list(outputs.values()))
+    for unfilled in outputs:
+        unfilled.buffer = None
 
 
 class Reads:
@@ -34,61 +87,111 @@ class Reads:
 
     def __init__(self, cluster: Cluster) -> None:
         self.lock = threading.RLock()
-        self._waiting: list[Output] = []
+        self.graph = Graph()
+        self._waiting: list[_Unfilled] = []
+        # Float32 host buffers that still hold NaN and that no tensor uses.
+        self.spare: list[Tensor] = []
         self.source: Source | None = None
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
         cluster._before_write = self.settle
 
-    def look_up(self, rows: Rows, ids: Tensor) -> Lookup:
-        """Returns a prefetched lookup of these keys, or else a new one."""
-        found = self.source.take(rows, ids) if self.source else None
-        return found or Lookup(rows, ids)
+    def read(self, output: Output) -> Tensor:
+        """Returns the output's values, after a pull if that is needed."""
+        self._resolve([output])
+        buffer = output.buffer()
+        pooling.fill([(output.pooling(), buffer)])
+        return buffer
 
-    def add(self, output: Output) -> None:
-        """Fills `output`, which has its tensor, at the next `pull`."""
+    def defer(self, output: Output) -> Tensor:
+        """Returns a tensor that is filled at the next `pull`, or when used."""
+        output.pull = self.pull
         with self.lock:
-            self._waiting.append(output)
             if len(self._waiting) >= _WAITING_MAX:
                 self.pull()
+            buffer = self._blank(output)
+            self._waiting.append(unfilled := _Unfilled(self, output, buffer))
+        return Deferred.over(buffer, unfilled)
 
-    def wait(self, lookup: Lookup) -> None:
-        """Pulls all waiting lookups, and raises if this one has no table."""
-        self.pull()
-        if not lookup.arrived:
-            raise NotFound(
-                f"table {lookup.rows.name} was dropped or replaced",
-                action="look up rows", table=lookup.rows.name,
-                hint="start the trainer again, or refresh an attached model")
+    def pull(self, skipped: Collection[_Unfilled] = ()) -> None:
+        """Pulls all waiting lookups, and fills all but the `skipped` ones.
 
-    def pull(self) -> None:
-        """Pulls all waiting lookups. After an error they keep waiting, except
-        those of a table that is gone, which would block all others for ever."""
+        After an error of the pull, they keep waiting.
+        """
         with self.lock:
-            if not self._waiting:
+            if not (waiting := self._waiting):
                 return
-            lookups = [output.lookup for output in self._waiting]
-            try:
-                lookups[0].rows.cluster._pull([x.part() for x in lookups], None)
-            except NotFound:
-                self._waiting = [
-                    x for x in self._waiting if not x.lookup.rows.is_replaced()]
-                if len(self._waiting) == len(lookups):
-                    raise
-                return self.pull()
-            for output in self._waiting:
-                output.lookup.receive()
-                output.fill()
-            self._waiting.clear()
+            with transfer.between(x.output.stream for x in waiting):
+                self._resolve([x.output for x in waiting])
+                _fill(x for x in waiting if x not in skipped)
+            self._waiting = []
 
     def settle(self) -> None:
         """Completes all reads and steps, because rows are about to change."""
+        self.graph = Graph()  # drops what a failed backward pass has left
         self.pull()
         for drain in self.drains:
             if method := drain():
                 method()
         if self.source:
             self.source.invalidate()
+
+    def _blank(self, output: Output) -> Tensor:
+        """Code that reads the memory without telling PyTorch must not find
+        plausible values there."""
+        spare, bags = self.spare.pop() if self.spare else None, output.bags
+        if (
+            spare is not None
+            and spare.shape == (*bags.shape, bags.rows.dim)
+            and bags.is_cpu
+            and output.dtype is torch.float32
+            and spare.is_inference() == torch.is_inference_mode_enabled()
+        ):
+            return spare
+        return output.buffer().fill_(math.nan)
+
+    def _resolve(self, outputs: Sequence[Output]) -> None:
+        """Gives each output its rows, or an error that concerns it alone."""
+        errors = inputs.read_all([x.bags for x in outputs])
+        source, missing = self.source, {}
+        for output in outputs:
+            bags = output.bags
+            if bags in errors:
+                output.result = errors[bags]
+            elif output.result is None:
+                wanted = Wanted(bags.rows, output.table, bags.ids)
+                if found := source and source.take(wanted, output.has_graph):
+                    output.use(found)
+                else:
+                    missing[output] = wanted
+        while missing:
+            try:
+                return _pull(missing)
+            except NotFound:
+                gone = [x for x in missing if x.bags.rows.is_replaced()]
+                if not gone:
+                    raise
+                for output in gone:
+                    output.result = _replaced(missing.pop(output).rows.name)
+
+
+def _pull(outputs: dict[Output, Wanted]) -> None:
+    wanted = list(outputs.values())
+    cluster = wanted[0].rows.cluster
+    lookups = Lookups(cluster, wanted)
+    cluster._pull([lookups.part()], None)
+    lookups.receive()
+    for output, lookup in zip(outputs, lookups.members, strict=True):
+        output.use(lookup)
+
+
+def _replaced(name: str) -> NotFound:
+    return NotFound(
+        f"table {name} was dropped or replaced",
+        action="look up rows",
+        table=name,
+        hint="start the trainer again",
+    )
 
 
 _reads: weakref.WeakKeyDictionary[Cluster, Reads] = weakref.WeakKeyDictionary()

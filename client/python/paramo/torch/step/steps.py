@@ -22,7 +22,7 @@ from paramo.job import Job, _loss_value
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
 from paramo.torch.servers.dense_pull import DensePull
-from paramo.torch.step.lookup import Lookup
+from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.reads import Source, reads
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
@@ -33,7 +33,7 @@ class Lookahead(Source, Protocol):
 
     staleness: int
 
-    def plan(self, step: int) -> list[Lookup]: ...
+    def plan(self, step: int) -> list[Lookups]: ...
 
 
 @dataclass
@@ -43,7 +43,7 @@ class _Flight:
     clock: int
     examples: int
     dense: DensePull | None
-    lookups: list[Lookup]
+    lookups: list[Lookups]
     membership: Any = None  # the job's, when it was sent
     call: PushPull | None = None  # None: Ctrl-C came while it was being sent
     error: ParamoError | None = None  # of the push, if it was awaited early

@@ -12,10 +12,11 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
-from paramo.torch.step import translate
+from paramo.torch.step import table_push, translate
 from paramo.torch.step.translate import Group
 from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows, all_rows, by_handle
+from paramo.torch.tensor.gradient import RowGradient
 
 
 class TableSet:
@@ -122,12 +123,11 @@ class TableSet:
         for rows in self.groups() if set_to_none else self.adopted:
             rows.gradient.set(None)
 
+    def gradients(self) -> dict[str, RowGradient]:
+        return {rows.name: rows.gradient for rows in self.groups()}
+
     def push_parts(self) -> list[Any]:
-        return [
-            part
-            for rows, group in self.groups().items()
-            for part in rows.push_parts(self._optimizer, group)
-        ]
+        return table_push.parts(self._optimizer, self.groups())
 
     def close(self) -> bool:
         """Returns whether it discarded a gradient of an adopted table."""

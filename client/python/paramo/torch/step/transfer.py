@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -109,6 +109,27 @@ def side_stream(device: torch.device, purpose: str) -> Iterator[Any]:
     stream = _stream(device, purpose)
     with backend.device(device), backend.stream(stream):
         yield stream
+
+
+@contextlib.contextmanager
+def between(streams: Iterable[Any]) -> Iterator[None]:
+    """Orders the block's work after all that is queued on these streams, and
+    before their later work. The host does not wait."""
+    pairs = [(x, current_stream(x.device)) for x in set(streams) - {None}]
+    pairs = [(other, own) for other, own in pairs if other != own]
+    for other, own in pairs:
+        own.wait_stream(other)
+    yield
+    for other, own in pairs:
+        other.wait_stream(own)
+
+
+def wait_for_devices() -> None:
+    """Waits for the current stream of any accelerator that is in use."""
+    for name in ("cuda", "xpu", torch._C._get_privateuse1_backend_name()):
+        backend = getattr(torch, name, None)
+        if backend and getattr(backend, "is_initialized", bool)():
+            backend.current_stream().synchronize()
 
 
 def _backend(device: torch.device) -> Any:

@@ -96,6 +96,21 @@ def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
     return float(group["lr"]) / lr
 
 
+class Scales:
+    """Computes `lr_scale` once for each group and rule of one step."""
+
+    def __init__(self) -> None:
+        self._last: dict[int, tuple[rules.Rule, float]] = {}
+
+    def of(self, stored: rules.Rule, optimizer: optim.Optimizer,
+           group: Group) -> float:
+        last = self._last.get(id(group))
+        if last is None or last[0] != stored:
+            scale = lr_scale(stored, rule_of(optimizer, group), group)
+            last = self._last[id(group)] = stored, scale
+        return last[1]
+
+
 def effective_gradient(grad: Tensor, weights: Callable[[], Tensor],
                        rule: rules.Rule, group: Group) -> Tensor:
     """Applies the options that the servers' rules lack."""

@@ -18,7 +18,8 @@ from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest
 from paramo.torch.registry import lazy_cluster, registry
 from paramo.torch.step import averaging
-from paramo.torch.step.lookup import Bags, Gradients, Output, check_keys
+from paramo.torch.step.inputs import Bags, check_keys
+from paramo.torch.step.output import Gradients, Output, add_gradients
 from paramo.torch.step.reads import reads
 from paramo.torch.table.module import TableModule
 from paramo.torch.table.rows import Rows
@@ -147,8 +148,8 @@ class _SingleTable(TableModule):
         return (f"{self.num_embeddings}, {self.embedding_dim}, "
                 f"name={self._rows[''].name!r}")
 
-    def _look_up(self, ids: Tensor, bags: Bags) -> Tensor:
-        rows = self._rows[""]
+    def _look_up(self, bags: Bags, weights: Tensor | None = None) -> Tensor:
+        rows = bags.rows
         handle = rows.gradient.handle
         if self._parameters.get("weight") is not handle:
             raise _replaced()  # by functional_call, for example
@@ -156,18 +157,9 @@ class _SingleTable(TableModule):
                 check := getattr(rows.owner(), "_before_prediction", None)):
             check(rows)
         shared = reads(self.cluster)
-        lookup = shared.look_up(rows, ids)
-        lookup.check_range()
-        if not (lookup.arrived or self._defers):
-            self.cluster._pull([lookup.part()], None)
-            lookup.receive()
-        output = Output(lookup, bags, handle.dtype)
-        if lookup.arrived:
-            return output.tensor(_accumulate)
-        output.wait = functools.partial(shared.wait, lookup)
-        result = output.tensor(_accumulate)
-        shared.add(output)
-        return result
+        output = Output(bags, handle.dtype, _accumulate)
+        values = shared.defer(output) if self._defers else shared.read(output)
+        return shared.graph.attach(output, values, weights)
 
 
 def _unsigned(ids: Any) -> Any:
@@ -198,9 +190,8 @@ def _replaced() -> Exception:
 
 
 def _accumulate(grads: Gradients) -> None:
-    for lookup, grad in grads:
-        lookup.add_gradient(grad)
-        averaging.after_backward(lookup.rows)
+    add_gradients(grads)
+    averaging.after_backward([lookup.rows for lookup, _ in grads])
 
 
 class Embedding(_SingleTable, nn.Embedding):
@@ -233,7 +224,8 @@ class Embedding(_SingleTable, nn.Embedding):
         return self._embed(input)
 
     def _embed(self, ids: Tensor) -> Tensor:
-        return self._look_up(ids, Bags(ids, padding_idx=self.padding_idx))
+        return self._look_up(
+            Bags(self._rows[""], ids, padding_idx=self.padding_idx))
 
 
 class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
@@ -267,10 +259,10 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
         if input.is_nested:
             input, offsets, per_sample_weights = jagged.bags(
                 input, per_sample_weights, self.include_last_offset)
-        return self._look_up(input, Bags(
-            input, offsets, per_sample_weights, mode=self.mode,
+        return self._look_up(Bags(
+            self._rows[""], input, offsets, per_sample_weights, mode=self.mode,
             padding_idx=self.padding_idx,
-            include_last_offset=self.include_last_offset))
+            include_last_offset=self.include_last_offset), per_sample_weights)
 
 
 def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
@@ -291,6 +283,14 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     module.__class__ = _table_class(*classes)
     vars(module).update(vars(table) | vars(module), _defers=defer)
     return rows
+
+
+def set_deferring(model: nn.Module, weights: set[Tensor], defer: bool) -> None:
+    """Applies `defer` to the tables that the program has built itself."""
+    for module in model.modules():
+        if isinstance(module, _SingleTable) and (
+                module.weight in weights or module._rows[""].has_own_rule):
+            module._defers = defer
 
 
 @functools.cache

@@ -16,7 +16,7 @@ from paramo import _core
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.row_state import with_lr_scale
-from paramo.rules import Initializer, Normal, Rule, UncorrectedAdam
+from paramo.rules import AdamW, Initializer, Normal, Rule, UncorrectedAdam
 from paramo.table import Table
 from paramo.torch import assigns, peers
 from paramo.torch.messages import invalid, warn, warn_resumed
@@ -197,9 +197,8 @@ class Rows:
     def note_outside_key(self) -> None:
         self.has_outside_keys = not self.is_bounded
 
-    def add_gradient(self, keys: Tensor, grad: Tensor,
-                     planned: PlannedKeys | None) -> None:
-        self.gradient.add(keys, grad)
+    def use_plan(self, planned: PlannedKeys) -> None:
+        """Offers the next push the routing of a lookup's keys."""
         self.planned = planned
 
     def redirect(self, name: str) -> None:
@@ -335,6 +334,9 @@ class Rows:
             self._add_missing(table, *self.staged)
         elif not resumes and self.staged is not None:
             keys, values = self.staged
+            if moments and len(keys) != self.count:  # with admission
+                moments = {name: x.to_dense()[keys] if getattr(x, "ndim", 0)
+                           else x for name, x in moments.items()}
             table.assign(key_array(keys), array(values), translate.from_torch(
                 table.rule, moments or {}, values.shape))
         self.staged = None
@@ -468,12 +470,24 @@ class Rows:
                  "before the first step is ignored; use load_state_dict")
         return resumes
 
-    def push_parts(self, optimizer: torch.optim.Optimizer,
-                   group: Group) -> list[Any]:
-        """Returns this table's share of a step's push."""
-        held = self.gradient.get()
-        if held is None:
-            return []
+    def decays(self, group: Group) -> bool:
+        """Whether `push_parts` adds weight decay to the gradient."""
+        if self._followed is not None:
+            group = self._followed.param_groups[0]
+        elif self.has_own_rule:
+            return False
+        return bool(group.get("weight_decay")) and not isinstance(
+            self.rule, AdamW)
+
+    def push_parts(self, optimizer: torch.optim.Optimizer, group: Group,
+                   held: Sparse, weights: Any,
+                   scales: translate.Scales) -> list[Any]:
+        """Returns this table's share of a step's push.
+
+        Args:
+            held: its gradient, on the host.
+            weights: the same rows' values, if it `decays`.
+        """
         keys, grad = held
         self.was_resumed = self.was_loaded = False
         if self._followed is not None:
@@ -489,10 +503,9 @@ class Rows:
             self.checks.check_step(
                 optimizer.state.setdefault(self.gradient.handle, {}),
                 self.rule, group)
-            scale = translate.lr_scale(
-                self.rule, translate.rule_of(optimizer, group), group)
+            scale = scales.of(self.rule, optimizer, group)
             grad = translate.effective_gradient(
-                grad, lambda: self.pull(keys), self.rule, group)
+                grad, lambda: weights, self.rule, group)
         counted: list[Any] = []
         if self.has_sparse_adam:
             correction, *counted = self.step_count.advance(self.source())

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -13,6 +14,22 @@ _aten: Any = torch.ops.aten
 # These read no values, so their results can wait too.
 _RESHAPES = {_aten.view.default, _aten.unsqueeze.default, _aten.squeeze.dim,
              _aten.squeeze.default}
+_JOINS = {_aten.cat.default, _aten.stack.default}
+
+
+class Joinable:
+    """A `wait` that can also write its values straight into a concatenation."""
+
+    def __call__(self) -> None:
+        raise NotImplementedError
+
+    def can_write(self, width: int) -> bool:
+        """Whether it is still unfilled, and has rows of this many elements."""
+        raise NotImplementedError
+
+    def write_all(self, targets: Sequence[tuple[Any, Any]]) -> None:
+        """Takes objects of its own class, each with an array [n, width]."""
+        raise NotImplementedError
 
 
 class Deferred(Tensor):
@@ -37,6 +54,11 @@ class Deferred(Tensor):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def __torch_dispatch__(cls, func: Any, types: Any,
                            args: Any = (), kwargs: Any = None) -> Any:
+        if func in _JOINS and len(types) == 1 and not kwargs:
+            with torch._C._DisableTorchDispatch():
+                joined = _join(func is _aten.stack.default, *args)
+            if joined is not None:
+                return joined
         wait = args[0]._wait if func in _RESHAPES else None
         if wait is None:
             wait_for((*args, *kwargs.values()) if kwargs else args)
@@ -92,6 +114,41 @@ class Deferred(Tensor):
     def _plain(self) -> Tensor:
         plain: Tensor = _aten.alias.default(self)
         return plain
+
+
+def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
+    """Runs `cat` or `stack` without filling the operands, which saves a copy
+    of all outputs. Returns None if the operator must run as usual."""
+    first = tuple(tensors[0].shape)
+    dim += (len(first) + stacks) * (dim < 0)
+    if not 0 < dim < len(first) + stacks <= 3 or 0 in first:
+        return None
+    outer, inner = first[:dim], first[dim + 1 - stacks:]
+    unit, ends = math.prod(inner), [0]
+    for tensor in tensors:
+        shape = tuple(tensor.shape)
+        if not (tensor.is_cpu and tensor.dtype is torch.float32
+                and tensor.layout is torch.strided and len(shape) == len(first)
+                and shape[:dim] == outer and shape[dim + 1 - stacks:] == inner):
+            return None
+        ends.append(ends[-1] + unit * (1 if stacks else shape[dim]))
+    result = torch.empty((*outer, ends[-1] // unit, *inner),
+                         dtype=torch.float32, device="cpu")
+    matrix = result.view(-1, ends[-1])
+    array, targets, others = matrix.numpy(), [], []
+    for tensor, start, end in zip(tensors, ends, ends[1:], strict=False):
+        wait = getattr(tensor, "_wait", None)
+        if isinstance(wait, Joinable) and wait.can_write(end - start):
+            targets.append((wait, array[:, start:end]))
+        else:
+            others.append((tensor, matrix[:, start:end]))
+    if not targets:
+        return None
+    targets[0][0].write_all(targets)
+    for tensor, out in others:
+        wait_for([tensor])
+        out.copy_(tensor.reshape(out.shape))
+    return result
 
 
 def wait_for(values: Any) -> None:

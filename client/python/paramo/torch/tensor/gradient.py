@@ -1,13 +1,15 @@
 """Accumulates row gradients where PyTorch's utilities can see them."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import torch
 from torch import Tensor
 
-from paramo.torch.tensor.weight import TableRows, TableWeight, summed
-
-Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
+from paramo.torch.step import transfer
+from paramo.torch.tensor import accumulate
+from paramo.torch.tensor.accumulate import Sparse as Sparse
+from paramo.torch.tensor.sparse_rows import check_rests
+from paramo.torch.tensor.weight import TableRows, TableWeight
 
 
 class RowGradient:
@@ -19,9 +21,6 @@ class RowGradient:
     def __init__(self, source: TableRows) -> None:
         self.handle: TableWeight = TableWeight.of(
             source, torch.float32, torch.device("cpu")).requires_grad_()
-
-    def trains(self) -> bool:
-        return self.handle.requires_grad
 
     def get(self) -> Sparse | None:
         held = self.handle.gradient()
@@ -43,17 +42,52 @@ class RowGradient:
             self.handle.replace_gradient(value[0],
                                          value[1].to(self.handle.device))
 
-    def add(self, keys: Tensor, rows: Tensor) -> None:
-        self.handle.add_gradient(keys, rows)
-
     def modified(self) -> bool:
         """Whether the gradient was changed after the backward pass."""
         held = self.handle.gradient()
         return (held is not None and not held.is_sent and held.changed
                 and bool(held.values.any()))
 
-    def set_mean(self, values: Sequence[Sparse | None],
-                 weights: Sequence[int]) -> None:
-        parts = [(value[0], value[1] * (weights[rank] / sum(weights)))
-                 for rank, value in enumerate(values) if value]
-        self.set(summed(parts) if parts else None)
+
+def get_all(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
+    """Calls `get` on each, with at most one wait for a device."""
+    check_rests(x.handle.held for x in gradients if x.handle.held is not None)
+    return [x.get() for x in gradients]
+
+
+def on_host(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
+    """Downloads the result of `get_all` in one copy."""
+    found = get_all(gradients)
+    rows = iter(transfer.download_all([x[1] for x in found if x]))
+    return [(x[0], next(rows)) if x else None for x in found]
+
+
+def all_finite(tensors: Sequence[Tensor]) -> bool:
+    """Waits once for a device."""
+    return all(transfer.download_all([x.isfinite().all() for x in tensors]))
+
+
+def by_name(tables: Mapping[str, RowGradient]) -> dict[str, Sparse | None]:
+    """Returns host tensors with memory of their own, to send to peers."""
+    found = on_host(list(tables.values()))
+    return {name: (x[0], x[1].clone()) if x else None
+            for name, x in zip(tables, found, strict=True)}
+
+
+def set_means(tables: Mapping[str, RowGradient],
+              ranks: Sequence[Mapping[str, Sparse | None]],
+              weights: Sequence[float]) -> None:
+    """Sets the weighted mean of the workers' results of `by_name`."""
+    groups = {}
+    for name, gradient in tables.items():
+        if parts := [(x[0], x[1].cpu() * (weights[index] / sum(weights)))
+                     for index, rank in enumerate(ranks)
+                     if (x := rank.get(name))]:
+            groups[gradient] = parts
+        else:
+            gradient.set(None)
+    means = accumulate.sums(list(groups.values()))
+    placed = accumulate.place([rows for _, rows in means],
+                              [gradient.handle for gradient in groups])
+    for gradient, (keys, _), rows in zip(groups, means, placed, strict=True):
+        gradient.set((keys, rows))

@@ -6,12 +6,14 @@ It holds a table's gradient, and the result of `zeros_like(weight)`.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import Any
 
 import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid, warn
+from paramo.torch.step import transfer
 from paramo.torch.tensor.virtual import (
     Source,
     Virtual,
@@ -46,6 +48,7 @@ class SparseRows(Source):
     keys: [n] distinct int64, on the CPU.
     values: [n, dim].
     rest: [1, dim], the value of every other row; None stands for zeros.
+    has_rest: `nonzero` includes the rest; None until that is checked.
     changed: an operator has written to it.
     is_sent: it is a gradient that a step has applied.
     """
@@ -60,6 +63,7 @@ class SparseRows(Source):
         self.count, self.keys = count, keys
         self.values, self.rest = values, rest
         self.changed = self.is_sent = False
+        self.has_rest: bool | None = None
 
     def tensor(self, view: Tensor | None = None) -> Virtual:
         """Has the table's shape, or one row per key if keys lie outside it."""
@@ -80,12 +84,10 @@ class SparseRows(Source):
 
     def nonzero(self) -> tuple[Tensor, Tensor]:
         """Returns keys and values, with the rest if that is not zero."""
-        # A rest that is not finite comes from a factor that `values` got too.
-        if (
-            self.rest is not None
-            and self.rest.any()
-            and self.rest.isfinite().all()
-        ):
+        if self.rest is None:
+            return self.keys, self.values
+        check_rests([self])
+        if self.has_rest:
             if not self.is_exact:
                 return self.keys, self.stand_in()
             if not self.fits():
@@ -143,6 +145,9 @@ class SparseRows(Source):
         if kind in _CONSTANTS:
             return constant_like(func, args, kwargs)
         if kind is aten._amp_foreach_non_finite_check_and_unscale_:
+            if self.values.is_cpu:
+                # GradScaler copies its scale from the device without waiting.
+                transfer.wait_for_devices()
             return func([_unscaled(x) for x in args[0]], *args[1:])
         if kind.__name__.startswith("_foreach_") and len(args[0]) > 1:
             results = [
@@ -225,7 +230,7 @@ class SparseRows(Source):
         rest = run(lambda x: x._rest())
         if targets:
             self.keys, self.values, self.rest = keys, values, rest
-            self.changed = True
+            self.changed, self.has_rest = True, None
             return targets[0]
         return SparseRows(self.count, keys, values, rest).tensor(
             None if operands[0].is_matrix() else operands[0]
@@ -253,9 +258,10 @@ class SparseRows(Source):
         rows = self.values
         if not (self.is_exact and len(rows) == self.count):
             order = named.get("ord", named.get("p"))
+            has_rest = self.rest is not None and self.rest.any()
             if (
                 kind in _SUMS
-                and (self._rest().any() or (order or 0) < 0)
+                and (has_rest or (order or 0) < 0)
                 and (self._rest().isfinite().all())
             ):
                 return NotImplemented
@@ -274,6 +280,19 @@ class SparseRows(Source):
     def _align(self, keys: Tensor) -> None:
         """Gives each of these ascending keys a row of its own."""
         self.keys, self.values = keys, self.read(keys)
+
+
+def check_rests(sources: Iterable[SparseRows]) -> None:
+    """Sets `has_rest`, with at most one wait for a device."""
+    # A rest that is not finite comes from a factor that `values` got too.
+    flags = {
+        x: x.rest.any() & x.rest.isfinite().all()
+        for x in sources
+        if x.rest is not None and x.has_rest is None
+    }
+    hosts = transfer.download_all(list(flags.values()))
+    for source, flag in zip(flags, hosts, strict=True):
+        source.has_rest = bool(flag)
 
 
 def constant_like(func: Any, args: Any, kwargs: Any) -> Any:

@@ -11,6 +11,7 @@ from torch import Tensor, nn
 
 from paramo import rules
 from paramo.torch.messages import invalid, warn
+from paramo.torch.tensor import accumulate
 from paramo.torch.tensor.sparse_rows import SparseRows, constant_like
 from paramo.torch.tensor.virtual import (
     BASE,
@@ -281,20 +282,16 @@ class TableWeight(Virtual, nn.Parameter):
         if (dense := BASE.grad.__get__(self)) is not None:
             BASE.grad.__set__(self, None)
             if self.source.is_exact:
-                self.add_gradient(*self._from_dense(dense).nonzero())
+                accumulate.add([(self, *self._from_dense(dense).nonzero())])
         self._follow_shown()
         return self.held
 
-    def add_gradient(self, keys: Tensor, rows: Tensor) -> None:
-        """Adds `rows`, [n, dim], to the gradient of distinct `keys`, [n]."""
+    def unsent_gradient(self) -> SparseRows | None:
+        """Returns the gradient to which a backward pass adds."""
         self._follow_shown()
-        rows, held = rows.to(self.device), self.held
-        if held is not None and held.is_sent:
-            held = self._shown = None
-        # zero_grad(set_to_none=False) leaves zeros, whose keys are dropped.
-        if held is not None and held.nonzero()[1].any():
-            keys, rows = summed([held.nonzero(), (keys, rows)])
-        self.replace_gradient(keys, rows)
+        if self.held is not None and self.held.is_sent:
+            self.held = self._shown = None
+        return self.held
 
     def replace_gradient(self, keys: Tensor, rows: Tensor) -> None:
         """Sets the gradient, in the tensor that the program may have kept."""
@@ -324,14 +321,17 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = self._from_dense(shown.detach())
             self.held.changed = held.changed
 
-    def for_autograd(self, keys: Tensor, rows: Tensor) -> Tensor | None:
-        """Returns a lookup's gradient as a tensor, if autograd must see it.
+    def needs_autograd(self) -> bool:
+        """Whether hooks or the caller of this backward pass want the gradient.
 
-        A plain backward pass without hooks is faster with `add_gradient`.
+        Otherwise `accumulate.add` is faster.
         """
         hooked = self._backward_hooks or self._post_accumulate_grad_hooks
-        if not hooked and torch.autograd._is_checkpoint_valid():
-            return None
+        return bool(hooked) or not torch.autograd._is_checkpoint_valid()
+
+    def for_autograd(self, keys: Tensor, rows: Tensor) -> Tensor | None:
+        """Returns a lookup's gradient as a tensor, or None for hashed keys."""
+        hooked = self._backward_hooks or self._post_accumulate_grad_hooks
         if torch.is_grad_enabled():
             raise invalid(
                 "a table's gradient cannot be differentiated",
@@ -385,13 +385,3 @@ class TableWeight(Virtual, nn.Parameter):
 
     def _saved(self) -> Tensor:
         return nn.Parameter(self.clone_rows(), self.requires_grad)
-
-
-def summed(parts: list[tuple[Tensor, Tensor]]) -> tuple[Tensor, Tensor]:
-    """Adds up pairs of distinct keys [n] and rows [n, dim]."""
-    keys, inverse = torch.cat([keys.cpu() for keys, _ in parts]).unique(
-        return_inverse=True
-    )
-    rows = torch.cat([rows.to(parts[0][1].device) for _, rows in parts])
-    total = rows.new_zeros(len(keys), rows.shape[1])
-    return keys, total.index_add_(0, inverse.to(rows.device), rows)

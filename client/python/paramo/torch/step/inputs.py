@@ -1,0 +1,176 @@
+"""The arguments of one call of an embedding module."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NoReturn
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor
+
+from paramo.torch.messages import invalid
+from paramo.torch.step import transfer
+from paramo.torch.table.rows import Rows
+
+Integers = npt.NDArray[np.int64]
+
+_MODES = {None: 0, "sum": 1, "mean": 2, "max": 3}  # Bags::Mode
+
+
+def check_keys(rows: Rows, ids: Tensor) -> None:
+    """Raises InvalidArgument unless `ids` can be looked up now."""
+    if ids.dtype.is_floating_point or ids.dtype == torch.bool:
+        raise invalid(
+            f"the keys for {rows.name} have type {ids.dtype}",
+            "convert them with .long()",
+        )
+    if torch.jit.is_tracing():  # type: ignore
+        raise invalid(
+            f"the lookup in {rows.name} cannot be traced",
+            "load the state_dict into a plain model first",
+        )
+    rows.checks.check_saved()
+
+
+def host_integers(tensors: Sequence[Tensor]) -> list[Integers]:
+    """Returns flat copies, after at most one download."""
+    return [_integers(x) for x in transfer.download_all(tensors)]
+
+
+def _integers(tensor: Tensor) -> Integers:
+    if tensor.dtype is not torch.int64:
+        tensor = tensor.long()
+    return tensor.numpy().flatten()
+
+
+class Bags:
+    """A copy of the arguments of `embedding_bag`, or without a `mode`, of
+    `embedding`. The program may change its tensors after the call.
+
+    Attributes:
+        shape: of the output, without the width of a row.
+        unread: the ids and any offsets, until `read` gets their host copies.
+        ids, offsets: flat, on the host, once they are read.
+        device_offsets: for ids on a device.
+        weights: float32, on the ids' device.
+
+    Raises:
+        ValueError, RuntimeError, IndexError: as PyTorch does for these
+            arguments. Values on a device are only checked by `read`.
+    """
+
+    ids: Integers
+    offsets: Integers | None = None
+    device_offsets: Tensor | None = None
+    weights: Tensor | None = None
+    unread: Sequence[Tensor] = ()
+
+    def __init__(
+        self,
+        rows: Rows,
+        ids: Tensor,
+        offsets: Tensor | None = None,
+        weights: Tensor | None = None,
+        *,
+        mode: str | None = None,
+        padding_idx: int | None = None,
+        include_last_offset: bool = False,
+    ) -> None:
+        self.rows, self.mode, self.padding_idx = rows, mode, padding_idx
+        self.device, self.is_cpu = ids.device, ids.is_cpu
+        self.has_last = include_last_offset
+        self.ids_shape: tuple[int, ...] = ids.shape
+        self.shape: tuple[int, ...] = self.ids_shape
+        if mode is not None:
+            self.shape = (self._count(offsets, weights),)
+        if weights is not None:
+            self.weights = weights.detach().to(
+                self.device, torch.float32, copy=True
+            )
+        if self.is_cpu:
+            self.read(ids, None if offsets is None else offsets.cpu())
+        elif offsets is None:
+            self.unread = [ids.clone()]
+        else:
+            self.device_offsets = offsets.to(self.device, torch.long, copy=True)
+            self.unread = [ids.clone(), self.device_offsets]
+
+    def read(self, ids: Tensor, offsets: Tensor | None = None) -> None:
+        """Copies and checks these host tensors."""
+        self.ids, self.unread = _integers(ids), ()
+        if offsets is not None:
+            starts = self.offsets = _integers(offsets)
+            if len(starts) and (
+                starts[0]
+                or starts[-1] > len(self.ids)
+                or np.count_nonzero(starts[1:] < starts[:-1])
+            ):
+                self._refuse(offsets, self.weights)
+        if count := self.rows.count:
+            self._check_range(count)
+
+    def native(self) -> Any:
+        """Returns the `_Bags` of paramo/_core.pyi."""
+        weights, padding = self.weights, self.padding_idx
+        return (
+            _MODES[self.mode],
+            self.shape[0] if self.mode else 0,
+            self.offsets,
+            None if weights is None else weights.numpy().ravel(),
+            None if padding is None else padding % 2**64,
+        )
+
+    def _count(self, offsets: Tensor | None, weights: Tensor | None) -> int:
+        shape = self.ids_shape
+        if weights is None or (self.mode == "sum" and weights.shape == shape):
+            if offsets is None:
+                if len(shape) == 2:
+                    return shape[0]
+            elif len(shape) == offsets.dim() == 1:
+                if (count := offsets.numel() - self.has_last) >= 0:
+                    return count
+        self._refuse(offsets, weights)
+
+    def _check_range(self, count: int) -> None:
+        rows, ids = self.rows, self.ids
+        key = int(ids[ids.view(np.uint64).argmax()]) if len(ids) else 0
+        if 0 <= key < count:
+            return
+        rows.note_outside_key()
+        if rows.is_bounded:
+            raise IndexError(
+                f"index {key} is out of range for {rows.name}, which has "
+                f"{count} rows; paramo.torch.Embedding takes any key"
+            )
+
+    def _refuse(
+        self, offsets: Tensor | None, weights: Tensor | None
+    ) -> NoReturn:
+        """Lets PyTorch raise the error that a program may expect."""
+        torch.nn.functional.embedding_bag(
+            torch.zeros(self.ids_shape, dtype=torch.int64, device="cpu"),
+            torch.zeros(1, 1, device="cpu"),
+            None if offsets is None else offsets.cpu().long(),
+            mode=self.mode or "sum",
+            include_last_offset=self.has_last,
+            per_sample_weights=None if weights is None else weights.cpu(),
+        )
+        raise invalid(
+            "the offsets of the bags do not ascend",
+            "pass the start of each bag in the input",
+        )
+
+
+def read_all(calls: Sequence[Bags]) -> dict[Bags, Exception]:
+    """Downloads what is unread, in one copy. Returns the calls' errors."""
+    calls = [bags for bags in calls if bags.unread]
+    hosts = iter(transfer.download_all([x for y in calls for x in y.unread]))
+    errors = {}
+    for bags in calls:
+        try:
+            bags.read(*[next(hosts) for _ in bags.unread])
+        except Exception as error:
+            errors[bags] = error
+    return errors

@@ -1,0 +1,130 @@
+"""Learns from a loop's lookups which ids the coming batches will need."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.torch.messages import invalid, warn
+from paramo.torch.step import key_sources, transfer
+from paramo.torch.step.inputs import check_keys, host_integers
+from paramo.torch.step.key_sources import Constant, KeySource
+from paramo.torch.step.lookup import Wanted
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import jagged
+
+# The inputs of a batch's lookups, by embedding module.
+KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
+# By table and identity of the source.
+Sources = dict[tuple[Rows, int], KeySource]
+
+KEYS_HINT = "pass keys=lambda batch: {embedding module: tensor of its ids}"
+
+# A table whose keys were mispredicted so often in a row is pulled on demand.
+_MISSES_MAX = 4
+
+
+class KeyPredictor:
+    """Attributes:
+    takes_lists: each item of the loop is a list of batches.
+    """
+
+    def __init__(self, keys: KeysOf | None) -> None:
+        self._keys, self.takes_lists = keys, False
+        self._batch: Any = None  # the current one
+        self._tensors: list[Tensor] | None = None  # its own, on the host
+        # Those of the current batch's lookups so far, and of an earlier batch.
+        self._sources: Sources = {}
+        self._earlier: Sources = {}
+        self._missed: set[Rows] = set()  # mispredicted in the current batch
+        self._misses: dict[Rows, int] = {}  # batches in a row
+
+    @property
+    def sources(self) -> Sources:
+        """Those that `predict` uses."""
+        return self._sources or self._earlier
+
+    def begin(self, batch: Any, last_was_predicted: bool) -> None:
+        if last_was_predicted:
+            self._misses = {
+                rows: count
+                for rows, count in self._misses.items()
+                if count >= _MISSES_MAX or rows in self._missed
+            }
+        for rows in self._missed:
+            self._misses[rows] = self._misses.get(rows, 0) + 1
+            if self._misses[rows] == _MISSES_MAX:
+                advice = (
+                    "keys= returns other ids than the model passes"
+                    if self._keys
+                    else f"If the model computes its keys, {KEYS_HINT}"
+                )
+                warn(
+                    f"prefetch cannot predict the keys of {rows.name}, so "
+                    f"each step waits for them. {advice}"
+                )
+        self._batch, self._tensors, self._missed = batch, None, set()
+        self._earlier, self._sources = self.sources, {}
+
+    def predict(self, batch: Any) -> list[tuple[KeySource | None, Wanted]]:
+        found = list(self._inputs(batch))
+        arrays = host_integers([ids for _, _, ids in found])
+        return [
+            (source, Wanted(rows, rows.source(), ids))
+            for (rows, source, _), ids in zip(found, arrays, strict=True)
+        ]
+
+    def note(self, rows: Rows, source: KeySource) -> None:
+        self._sources[rows, id(source)] = source
+
+    def note_miss(self, wanted: Wanted, was_predicted: bool) -> None:
+        rows, ids = wanted.rows, torch.from_numpy(wanted.ids)
+        if was_predicted:
+            self._missed.add(rows)
+        if self._misses.get(rows, 0) >= _MISSES_MAX or self._keys is not None:
+            return
+        if (tensors := self._tensors) is None:
+            found = list(key_sources.tensors_of(self._batch))
+            tensors = self._tensors = transfer.download_all(found)
+        known = (
+            source
+            for (of, _), source in self._earlier.items()
+            if of is rows and key_sources.predicts(source, tensors, ids)
+        )
+        source = next(known, None) or key_sources.find(tensors, ids)
+        self.note(rows, source or Constant(ids))
+
+    def _inputs(
+        self, batch: Any
+    ) -> Iterator[tuple[Rows, KeySource | None, Tensor]]:
+        if self._keys is not None:
+            for each in batch if self.takes_lists else [batch]:
+                for rows, ids in _named_inputs(self._keys(each)):
+                    yield rows, None, ids
+            return
+        tensors = list(key_sources.tensors_of(batch))
+        for (rows, _), source in self.sources.items():
+            if (keys := source.keys(tensors)) is not None:
+                yield rows, source, keys
+
+
+def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:
+    """Checks and lists the result of a `KeysOf`."""
+    if not isinstance(named, Mapping):
+        raise invalid(f"keys= returned a {type(named).__name__}", KEYS_HINT)
+    for module, inputs in named.items():
+        if not isinstance(module, (nn.Embedding, nn.EmbeddingBag)):
+            raise invalid(f"keys= names a {type(module).__name__}", KEYS_HINT)
+        rows: Rows | None = getattr(module, "_rows", {}).get("")
+        if rows is None:
+            raise invalid(f"keys= names {module}, which is a dense parameter",
+                          "leave it out; only tables are prefetched")
+        for ids in inputs if isinstance(inputs, (list, tuple)) else [inputs]:
+            if not isinstance(ids, Tensor):
+                raise invalid(f"keys= returned a {type(ids).__name__} for "
+                              f"{rows.name}", KEYS_HINT)
+            check_keys(rows, ids)
+            yield rows, jagged.flat(ids)

@@ -1,0 +1,192 @@
+"""Connects the outputs of lookups to autograd.
+
+A model calls its tables one by one, and each output needs its place in the
+graph at once. So each has a node that only hands over its gradient. One more
+node runs after all of them, and sums the gradients of all tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.autograd.function import once_differentiable
+
+from paramo.torch.step import averaging, pooling, transfer
+from paramo.torch.step.inputs import Bags
+from paramo.torch.step.lookup import Lookup
+from paramo.torch.step.pooling import Pooling
+from paramo.torch.tensor import accumulate
+
+Gradients = list[tuple[Lookup, Tensor]]  # of the rows, [u, dim]
+Receiver = Callable[[Gradients], None]
+
+
+def add_gradients(grads: Gradients) -> None:
+    """Accumulates them for the tables' next step."""
+    terms = []
+    for lookup, grad in grads:
+        planned = lookup.planned()
+        lookup.rows.use_plan(planned)
+        terms.append((lookup.rows.gradient.handle, planned.keys, grad))
+    accumulate.add(terms)
+
+
+class Output:
+    """One call of a table.
+
+    Attributes:
+        result: its rows once they have arrived, or why they never will.
+        pull: sets `result`.
+        receive: gets the gradients of a backward pass, together with those of
+            all other outputs that have the same receiver.
+        stream: the current one of the call, on a device that has streams.
+    """
+
+    result: Pooling | Exception | None = None
+    pull: Callable[[], None] | None = None
+
+    def __init__(
+        self, bags: Bags, dtype: torch.dtype, receive: Receiver
+    ) -> None:
+        self.bags, self.dtype, self.receive = bags, dtype, receive
+        self.table = bags.rows.source()
+        self.has_graph = torch.is_grad_enabled()
+        self.stream = (
+            None if bags.is_cpu else transfer.current_stream(bags.device)
+        )
+
+    def use(self, lookup: Lookup) -> None:
+        self.result = Pooling(lookup, self.bags, self.dtype)
+
+    def pooling(self) -> Pooling:
+        if self.result is None and self.pull is not None:
+            self.pull()
+        if isinstance(self.result, Exception):
+            raise self.result
+        assert self.result is not None
+        return self.result
+
+    def buffer(self) -> Tensor:
+        bags = self.bags
+        return torch.empty(
+            (*bags.shape, bags.rows.dim), dtype=self.dtype, device=bags.device
+        )
+
+
+class _Handed:
+    """The outputs' gradients, by the number of their backward pass."""
+
+    def __init__(self) -> None:
+        self.grads: dict[int, list[tuple[Output, Tensor]]] = {}
+        self.was_summed = False
+
+
+class Graph:
+    """Gives a connection's outputs one summing node per backward pass."""
+
+    def __init__(self) -> None:
+        self._current: tuple[Tensor, _Handed] | None = None
+
+    def attach(
+        self, output: Output, values: Tensor, weights: Tensor | None
+    ) -> Tensor:
+        """Returns `values` as a function of the table and of `weights`."""
+        if not output.has_graph:
+            return values
+        if weights is None or not weights.requires_grad:
+            return self._of_table(output, values)
+        # Separate nodes, so that autograd.grad can leave out either one.
+        zero = torch.zeros((), dtype=values.dtype, device=values.device)
+        rows = self._of_table(output, zero.expand(values.shape))
+        result: Tensor = _Weigh.apply(rows, weights, (output, values))
+        return result
+
+    def _of_table(self, output: Output, values: Tensor) -> Tensor:
+        weight = output.bags.rows.gradient.handle
+        if not weight.requires_grad:
+            return values
+        current = self._current
+        # A new node also releases what a failed backward pass has handed over.
+        if current is None or current[1].was_summed:
+            leaf = torch.empty(0, device="cpu", requires_grad=True)
+            handed = _Handed()
+            current = self._current = _Sum.apply(leaf, handed), handed
+        result: Tensor = _HandOver.apply(
+            weight, current[0], (output, current[1], values)
+        )
+        return result
+
+
+class _HandOver(torch.autograd.Function):
+    @staticmethod
+    def forward(
+        ctx: Any,
+        _weight: Tensor,
+        _sum: Tensor,
+        given: tuple[Output, _Handed, Tensor],
+    ) -> Tensor:
+        ctx.output, ctx.handed, values = given
+        return values
+
+    @staticmethod
+    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, None, None]:
+        output: Output = ctx.output
+        weight = output.bags.rows.gradient.handle
+        if not weight.requires_grad:
+            return None, None, None
+        if not weight.needs_autograd():
+            task = torch._C._current_graph_task_id()
+            ctx.handed.grads.setdefault(task, []).append((output, grad))
+            return None, None, None
+        [(lookup, sums)] = grads = _sum([(output, grad)])
+        if (result := weight.for_autograd(lookup.keys, sums)) is None:
+            output.receive(grads)
+        else:
+            averaging.after_backward([lookup.rows])
+        return result, None, None
+
+
+class _Sum(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx: Any, leaf: Tensor, handed: _Handed) -> Tensor:
+        ctx.handed = handed
+        ctx.set_materialize_grads(False)
+        return leaf.clone()
+
+    @staticmethod
+    def backward(ctx: Any, _: Any) -> tuple[None, None]:
+        handed: _Handed = ctx.handed
+        handed.was_summed = True
+        grads = handed.grads.pop(torch._C._current_graph_task_id(), [])
+        shares: dict[Receiver, Gradients] = {}
+        with torch.no_grad(), transfer.between(x.stream for x, _ in grads):
+            for (output, _), sums in zip(grads, _sum(grads), strict=True):
+                shares.setdefault(output.receive, []).append(sums)
+            for receive, share in shares.items():
+                receive(share)
+        return None, None
+
+
+class _Weigh(torch.autograd.Function):
+    @staticmethod
+    def forward(
+        ctx: Any, _rows: Tensor, weights: Tensor, given: tuple[Output, Tensor]
+    ) -> Tensor:
+        ctx.output, values = given
+        ctx.like = weights.device, weights.dtype
+        return values
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor, Tensor, None]:
+        own = pooling.weight_gradient(ctx.output.pooling(), grad)
+        return grad, own.to(*ctx.like), None
+
+
+def _sum(grads: Sequence[tuple[Output, Tensor]]) -> Gradients:
+    given = [(output.pooling(), grad) for output, grad in grads]
+    sums = pooling.sum_gradients(given)
+    return [(x[0].lookup, own) for x, own in zip(given, sums, strict=True)]
