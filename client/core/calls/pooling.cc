@@ -19,14 +19,29 @@ constexpr uint32_t kNoKey = ~uint32_t{0};
 // matrix, so each is a cache miss.
 constexpr size_t kBagsAhead = 16;
 
-void SetScaled(const float* __restrict from, float scale, size_t dim,
-               float* __restrict to) {
-  for (size_t i = 0; i < dim; ++i) to[i] = scale * from[i];
+// Rows are short, so a call of memcpy would cost more than the copy.
+constexpr size_t kLanes = 8;
+typedef float Lanes
+    __attribute__((vector_size(4 * kLanes), aligned(4), may_alias));
+
+[[gnu::always_inline]] inline void SetScaled(const float* from, float scale,
+                                             size_t dim, float* to) {
+  size_t i = 0;
+  for (; i + kLanes <= dim; i += kLanes) {
+    *reinterpret_cast<Lanes*>(to + i) =
+        scale * *reinterpret_cast<const Lanes*>(from + i);
+  }
+  for (; i < dim; ++i) to[i] = scale * from[i];
 }
 
-void AddScaled(const float* __restrict from, float scale, size_t dim,
-               float* __restrict to) {
-  for (size_t i = 0; i < dim; ++i) to[i] += scale * from[i];
+[[gnu::always_inline]] inline void AddScaled(const float* from, float scale,
+                                             size_t dim, float* to) {
+  size_t i = 0;
+  for (; i + kLanes <= dim; i += kLanes) {
+    *reinterpret_cast<Lanes*>(to + i) +=
+        scale * *reinterpret_cast<const Lanes*>(from + i);
+  }
+  for (; i < dim; ++i) to[i] += scale * from[i];
 }
 
 // The bags of one lookup over the rows of its distinct keys.

@@ -133,6 +133,19 @@ bool TravelsAsItLies(const Part& part, const Slice& slice, size_t floats) {
          size_t{slice.end} * part.dim() <= floats;
 }
 
+// Each slice of a bundle is a short run of another table's memory.
+[[gnu::always_inline]] inline void PrefetchNextSlice(const Call& call,
+                                                     const Parcel& parcel,
+                                                     const Slice& slice) {
+  if (&slice == &call.SlicesOf(parcel).back()) return;
+  const Slice& next = (&slice)[1];
+  const Part& part = call.parts[next.part];
+  const std::span<const float> rows = part.is_pull ? part.rows : part.grads;
+  const size_t dim = part.dim();
+  if (!part.split().in_order || next.end * dim > rows.size()) return;
+  Prefetch(&rows[next.begin * dim], (next.end - next.begin) * dim * 4);
+}
+
 // Rows of the caller's as they are sent: filled up with zeros at a tensor's
 // end, those of equal keys summed.
 class RowWriter {
@@ -327,6 +340,7 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   }
   RopeReader reader(reply.rope, section.values.offset);
   for (const Slice& slice : call.SlicesOf(parcel)) {
+    PrefetchNextSlice(call, parcel, slice);
     TakeRows(reader, call.parts[slice.part], slice);
   }
   return result;
@@ -392,6 +406,7 @@ Message WriteRequest(const Outgoing& out, uint64_t id, uint64_t cluster_id,
         if (!parcel.is_pull && parcel.begin != parcel.end) {
           uint8_t* values = writer.values(s);
           for (const Slice& slice : call.SlicesOf(parcel)) {
+            PrefetchNextSlice(call, parcel, slice);
             WriteValues(call.parts[slice.part], slice, header, values);
             values += ValueBytes(call, slice);
           }
