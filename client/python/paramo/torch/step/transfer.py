@@ -125,11 +125,15 @@ def between(streams: Iterable[Any]) -> Iterator[None]:
 
 
 def wait_for_devices() -> None:
-    """Waits for the current stream of any accelerator that is in use."""
+    """Waits for the current stream of each device that this process uses."""
     for name in ("cuda", "xpu", torch._C._get_privateuse1_backend_name()):
         backend = getattr(torch, name, None)
-        if backend and getattr(backend, "is_initialized", bool)():
-            backend.current_stream().synchronize()
+        if not (backend and getattr(backend, "is_initialized", bool)()):
+            continue
+        # A stream of an unused GPU would create a context there.
+        is_used = getattr(backend, "memory_reserved", lambda _: True)
+        for index in filter(is_used, range(backend.device_count())):
+            backend.current_stream(index).synchronize()
 
 
 def _backend(device: torch.device) -> Any:
