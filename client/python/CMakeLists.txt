@@ -9,7 +9,7 @@ endif()
 pybind11_add_module(paramo_python MODULE NO_EXTRAS
   buffer.cc callbacks.cc calls.cc cluster.cc errors.cc gpu.cc gpu_array.cc
   handle.cc job.cc module.cc snapshot.cc torchrec.cc group.cc gossip.cc compression.cc
-  federated.cc pending_pull.cc key_plan.cc pending_step.cc records.cc model.cc
+  federated.cc pending_pull.cc pending_step.cc records.cc model.cc
   takeover.cc lookups.cc pooling.cc serving.cc)
 target_include_directories(paramo_python PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_python PRIVATE paramo::client_collective paramo::client_nccl

@@ -9,7 +9,6 @@ namespace paramo::python {
 
 void BindCluster(pybind11::module_& module);  // connect, catalogue
 void BindCalls(pybind11::module_& module);    // pull, push
-void BindKeyPlan(pybind11::module_& module);
 void BindLookups(pybind11::module_& module);
 void BindPooling(pybind11::module_& module);
 void BindJob(pybind11::module_& module);

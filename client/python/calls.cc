@@ -48,9 +48,6 @@ std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
                                call->memory.WritableFloats(part[2]));
     } else if (py::isinstance<Lookups>(part[1])) {
       call->buffers.push_back(part[1].cast<Lookups&>().AddParts(call->parts));
-    } else if (py::isinstance<KeyPlan>(part[1])) {
-      call->parts.emplace_back(part[1].cast<const KeyPlan&>(),
-                               call->memory.WritableFloats(part[2]));
     } else {
       call->parts.emplace_back(part[0].cast<const Table&>(),
                                call->memory.Keys(part[1]),

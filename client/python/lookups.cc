@@ -163,6 +163,7 @@ py::bytearray Lookups::Inverse() {
 }
 
 void BindLookups(py::module_& module) {
+  const py::class_<KeyPlan> opaque(module, "KeyPlan");
   py::class_<Lookups::RowBuffer, std::shared_ptr<Lookups::RowBuffer>>(
       module, "RowBuffer", py::buffer_protocol())
       .def_buffer([](Lookups::RowBuffer& rows) {

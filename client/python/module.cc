@@ -32,7 +32,6 @@ PYBIND11_MODULE(_core, module) {
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
   paramo::python::BindCluster(module);
   paramo::python::BindJob(module);
-  paramo::python::BindKeyPlan(module);
   paramo::python::BindLookups(module);
   paramo::python::BindPooling(module);
   paramo::python::BindCalls(module);
