@@ -8,6 +8,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -22,17 +23,17 @@ namespace py = pybind11;
 namespace paramo::python {
 namespace {
 
-// The version, and the deadline in milliseconds.
-using ServingCall = std::pair<uint64_t, int64_t>;
+// The version, the deadline in milliseconds, and the snapshot id.
+using ServingCall = std::tuple<uint64_t, int64_t, uint64_t>;
 
 // Runs `call` without the GIL. Raises the error of a signal handler.
 template <typename Call>
 auto CallServing(const ServingCall& settings, Call call) {
   auto result = [&] {
     const GilReleased released;
-    return call(ServingCallOptions{settings.first,
-                                   std::chrono::milliseconds(settings.second),
-                                   &SignalRaised});
+    const auto [version, deadline, snapshot_id] = settings;
+    return call(ServingCallOptions{version, std::chrono::milliseconds(deadline),
+                                   &SignalRaised, snapshot_id});
   }();
   if (PyErr_Occurred() != nullptr) throw py::error_already_set();
   return result;
@@ -67,7 +68,7 @@ py::tuple DescribeServed(const Replicas& replicas, const ServingCall& call) {
     records[py::str(name)] = py::make_tuple(record.version, record.size);
   }
   return py::make_tuple(served.version, served.model, served.manifest, tables,
-                        records);
+                        records, served.snapshot_id);
 }
 
 py::tuple LookupServed(const Replicas& replicas, const ServingCall& call,

@@ -47,6 +47,7 @@ class PinnedCall {
       : replicas_(replicas),
         model_(client.model),
         version_(options.version),
+        snapshot_id_(options.snapshot_id),
         policy_{.timeout = TimeoutOf(client, options),
                 .cancelled = options.cancelled},
         deadline_(clock_.Now() + policy_.timeout) {}
@@ -55,6 +56,7 @@ class PinnedCall {
   absl::Status Send(const char* method, Request& request, Reply& reply) {
     v1::ServingTarget& target = *request.mutable_target();
     target.set_version(version_);
+    target.set_snapshot_id(snapshot_id_);
     target.set_model(model_);
     target.set_fail_fast(true);
     // A replica refuses a larger message as if it were merely busy.
@@ -78,6 +80,7 @@ class PinnedCall {
   serving::ReplicaSet& replicas_;
   const std::string& model_;
   uint64_t version_;
+  const uint64_t snapshot_id_;
   serving::CallPolicy policy_;
   const absl::Duration deadline_;
 };
@@ -210,6 +213,7 @@ Result<ServedVersion> Replicas::Describe(
   if (!status.ok()) return ServingError("describe a version", status);
   ServedVersion result;
   result.version = reply.version();
+  result.snapshot_id = reply.snapshot_id();
   result.model = reply.model();
   result.manifest = reply.manifest();
   for (const auto& table : reply.tables()) {

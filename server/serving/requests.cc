@@ -202,6 +202,16 @@ void RequestScope::SetForwardTarget(uint32_t shard,
   target.set_shard_count(peers.sharding().count);
 }
 
+absl::Status LoadOnOtherShards(const RequestScope& scope) {
+  const Sharding& sharding = scope.peers.sharding();
+  std::vector<ForwardedLookup> empty(sharding.count - 1);
+  std::vector<ReplicaCall> calls(empty.size());
+  for (size_t i = 0; i < calls.size(); ++i) {
+    calls[i] = empty[i].MakeCall(scope, i < sharding.shard ? i : i + 1);
+  }
+  return CallReplicas("Lookup", absl::MakeSpan(calls), scope.forwarding);
+}
+
 absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
                           v1::LookupReply& reply) {
   PARAMO_ASSIGN_OR_RETURN(const auto tables, AdmitLookup(scope, request));

@@ -41,6 +41,9 @@ struct RequestScope {
   BudgetCharge charge = {};
 };
 
+// Succeeds once a replica of each other shard has loaded the request's version.
+absl::Status LoadOnOtherShards(const RequestScope& scope);
+
 // Errors: see serving.proto
 absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
                           v1::LookupReply& reply);

@@ -55,9 +55,13 @@ class CancelCheck {
   bool cancelled_ ABSL_GUARDED_BY(mu_) = false;
 };
 
-absl::Status AnswerDescribe(RequestScope& scope,
-                            const v1::DescribeVersionRequest& /*request*/,
+absl::Status AnswerDescribe(RequestScope& scope, const VersionPool& pool,
                             v1::DescribeVersionReply& reply) {
+  // The switch to the current version has already waited for every shard.
+  if (scope.version != pool.current()) {
+    PARAMO_RETURN_IF_ERROR(LoadOnOtherShards(scope));
+  }
+  reply.set_snapshot_id(scope.version->snapshot_id);
   reply.set_manifest(scope.version->records.json);
   for (const auto& [name, table] : scope.version->tables) {
     auto& out = *reply.add_tables();
@@ -120,7 +124,10 @@ class ServingService final : public v1::Serving::Service {
                                const v1::DescribeVersionRequest* request,
                                v1::DescribeVersionReply* reply) override {
     reply->set_model(options_.model);
-    return Handle(*context, *request, *reply, AnswerDescribe, describes_);
+    const auto answer = [this](RequestScope& scope, const auto&, auto& out) {
+      return AnswerDescribe(scope, options_.pool, out);
+    };
+    return Handle(*context, *request, *reply, answer, describes_);
   }
 
   grpc::Status Lookup(grpc::ServerContext* context,
@@ -213,6 +220,12 @@ class ServingService final : public v1::Serving::Service {
          target.snapshot_id() != scope.version->snapshot_id)) {
       return absl::FailedPreconditionError(
           "the replicas differ in --model, --store, --shards or --peers");
+    }
+    if (target.snapshot_id() != 0 &&
+        target.snapshot_id() != scope.version->snapshot_id) {
+      return absl::NotFoundError(
+          absl::StrCat("the store was replaced and has another version ",
+                       scope.version->number));
     }
     return absl::OkStatus();
   }

@@ -38,6 +38,8 @@ struct ServingCallOptions {
   std::chrono::milliseconds deadline{0};  // of the whole call; 0 = the client's
   // Polled while the call waits. True makes it fail with CANCELLED.
   std::function<bool()> cancelled = nullptr;
+  // From Describe. If set, the same number in a replaced store is NOT_FOUND.
+  uint64_t snapshot_id = 0;
 };
 
 struct ServedTable {
@@ -54,6 +56,7 @@ struct ServedVersion {
   std::string manifest;  // as ModelInfo::json
   std::map<std::string, ServedTable> tables;
   std::map<std::string, RecordInfo> records;  // without training state
+  uint64_t snapshot_id = 0;
 };
 
 struct ServedKeys {
@@ -115,6 +118,7 @@ class Replicas {
   // Connects at the first call.
   static Result<Replicas> Open(ReplicasOptions options);
 
+  // Also loads the version on every shard, and renews its grace period.
   Result<ServedVersion> Describe(const ServingCallOptions& options = {}) const;
   // Takes up to 4,096 tables, and any number of keys.
   Result<ServedLookup> Lookup(std::span<const ServedKeys> tables,

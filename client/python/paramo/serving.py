@@ -19,6 +19,7 @@ from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.local_replicas import LocalReplicas
 from paramo.records import RecordInfo
 from paramo.table import TopK
+from paramo.versions import Version
 
 
 class ServedTable(NamedTuple):
@@ -38,6 +39,10 @@ class ServedVersion(NamedTuple):
     manifest: dict[str, Any]
     tables: dict[str, ServedTable]
     records: dict[str, RecordInfo]
+    snapshot_id: int
+
+
+Target = int | Version | ServedVersion | None
 
 
 class Lookup(NamedTuple):
@@ -53,8 +58,9 @@ class Replicas:
 
     It connects at the first call. Calls take turns among the replicas, and
     move on from one that fails or is slow. Each call reads one version:
-    `version`, which may be any published one, or else the current one. A table
-    may also be named by its entry in the manifest.
+    `version`, which may be any published one, or else the current one. It is a
+    number, a `Version`, or a result of `describe`, which also detects a
+    replaced store. A table may also be named by its entry in the manifest.
 
     Args:
         addresses: of any of the replicas, as a list or separated by commas.
@@ -90,11 +96,14 @@ class Replicas:
         )
 
     def describe(
-        self, *, version: int | None = None, deadline: float | None = None
+        self, *, version: Target = None, deadline: float | None = None
     ) -> ServedVersion:
-        """Returns the version's number, manifest, tables and records."""
-        number, model, manifest, tables, records = self._open().describe(
-            self._call(version, deadline)
+        """Returns the version's number, manifest, tables and records.
+
+        It also loads the version on every shard, and renews its grace period.
+        """
+        number, model, manifest, tables, records, snapshot_id = (
+            self._open().describe(self._call(version, deadline))
         )
         return ServedVersion(
             number,
@@ -105,13 +114,14 @@ class Replicas:
                 for name, (dim, rows, shape, seed) in tables.items()
             },
             {name: RecordInfo(*info) for name, info in records.items()},
+            snapshot_id,
         )
 
     def lookup(
         self,
         keys: Mapping[str, Any],
         *,
-        version: int | None = None,
+        version: Target = None,
         deadline: float | None = None,
     ) -> Lookup:
         """Returns rows of up to 4,096 tables.
@@ -143,7 +153,7 @@ class Replicas:
         self,
         names: Iterable[str],
         *,
-        version: int | None = None,
+        version: Target = None,
         deadline: float | None = None,
     ) -> dict[str, Rows]:
         """Returns dense tensors, as float32 in their own shapes.
@@ -168,7 +178,7 @@ class Replicas:
                 )
             shapes[name] = table.shape
             keys[name] = np.arange(-(-math.prod(table.shape) // table.dim))
-        got = self.lookup(keys, version=served.version, deadline=_left(end))
+        got = self.lookup(keys, version=served, deadline=_left(end))
         return {
             name: got.rows[name].ravel()[: math.prod(shape)].reshape(shape)
             for name, shape in shapes.items()
@@ -178,7 +188,7 @@ class Replicas:
         self,
         names: Iterable[str],
         *,
-        version: int | None = None,
+        version: Target = None,
         deadline: float | None = None,
     ) -> dict[str, bytes]:
         """Returns the model's records; missing ones are left out."""
@@ -186,7 +196,7 @@ class Replicas:
         served = self.describe(version=version, deadline=deadline)
         core = self._open()
         return {
-            name: core.record(self._call(served.version, _left(end)), name)
+            name: core.record(self._call(served, _left(end)), name)
             for name in _names(names)
             if name in served.records
         }
@@ -202,7 +212,7 @@ class Replicas:
         exclude: Any = None,
         approximate: bool = False,
         effort: int = 0,
-        version: int | None = None,
+        version: Target = None,
         deadline: float | None = None,
     ) -> TopK:
         """Finds the `k` best rows, with the shapes and limits of `Table.topk`.
@@ -274,12 +284,17 @@ class Replicas:
         return core
 
     def _call(
-        self, version: int | None, deadline: float | None
-    ) -> tuple[int, int]:
+        self, version: Target, deadline: float | None
+    ) -> tuple[int, int, int]:
+        snapshot_id = 0
+        if isinstance(version, ServedVersion):
+            version, snapshot_id = version.version, version.snapshot_id
+        elif isinstance(version, Version):
+            version = version.number
         number = 0 if version is None else _count(version, "version", 1, 2**64)
         if deadline is None:
-            return number, self._deadline_ms
-        return number, _milliseconds(deadline, "deadline")
+            return number, self._deadline_ms, snapshot_id
+        return number, _milliseconds(deadline, "deadline"), snapshot_id
 
     def _end(self, deadline: float | None) -> float:
         return time.monotonic() + self._call(None, deadline)[1] / 1000
