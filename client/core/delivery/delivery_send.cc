@@ -27,10 +27,12 @@ constexpr size_t kRequestBytesEnough = size_t{1} << 20;
 
 bool IsFull(const Outgoing& out, const Parcel& next) {
   const Parcel& last = out.call->parcels[out.sections.back().parcel];
+  // Half of a step's bytes are room for refreshed rows, of which few arrive.
+  const bool refreshes = last.is_pull && out.call->parts[last.part].refreshes;
   return out.bytes + next.bytes > kRequestBytesTarget ||
          out.sections.size() >= kSectionsMax ||
          (last.is_bundle() && last.shard != next.shard &&
-          out.bytes >= kRequestBytesEnough);
+          out.bytes >= kRequestBytesEnough * (refreshes ? 2 : 1));
 }
 
 // Whether parcel `index` is a pull that follows the last push of `out`. In

@@ -73,6 +73,26 @@ bool Helpers::Later(std::function<void()> work) {
   return true;
 }
 
+void Helpers::PauseLater(std::chrono::microseconds pause) {
+  MutexLock lock(mu_);
+  const auto until = std::chrono::steady_clock::now() + pause;
+  if (until < std::exchange(paused_until_, until) && !later_.empty()) {
+    wake_.NotifyAll();
+  }
+}
+
+void Helpers::WaitForWork() {
+  while (calls_.empty() && !stopping_) {
+    if (later_.empty()) {
+      wake_.Wait(mu_);
+      continue;
+    }
+    const auto left = paused_until_ - std::chrono::steady_clock::now();
+    if (left.count() <= 0) return;
+    wake_.WaitFor(mu_, absl::FromChrono(left));
+  }
+}
+
 void Helpers::Run() {
   // Help is for cores that have nothing to do: a thread of this class takes
   // none from another when it is woken. A refusal costs speed, nothing else.
@@ -83,7 +103,7 @@ void Helpers::Run() {
     {
       MutexLock lock(mu_);
       if (!counted_idle) ++idle_;
-      while (calls_.empty() && later_.empty() && !stopping_) wake_.Wait(mu_);
+      WaitForWork();
       counted_idle = calls_.empty();
       if (!calls_.empty()) {
         help = std::move(calls_.back().help);

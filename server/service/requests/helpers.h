@@ -2,6 +2,7 @@
 // tasks too, so with few clients the other cores would have nothing to do.
 #pragma once
 
+#include <chrono>
 #include <deque>
 #include <functional>
 #include <thread>
@@ -39,6 +40,8 @@ class Helpers {
   // Queues a short piece of work that nobody waits for. Calls go first, and a
   // thread counts as idle meanwhile. False: there is no thread or no room.
   bool Later(std::function<void()> work);
+  // Starts no work of Later for this long. Replaces an earlier pause.
+  void PauseLater(std::chrono::microseconds pause);
 
  private:
   struct Wanted {
@@ -47,12 +50,14 @@ class Helpers {
   };
 
   void Run();
+  void WaitForWork() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   Mutex mu_;
   CondVar wake_;
   size_t idle_ ABSL_GUARDED_BY(mu_) = 0;  // that nobody has called
   std::vector<Wanted> calls_ ABSL_GUARDED_BY(mu_);
   std::deque<std::function<void()>> later_ ABSL_GUARDED_BY(mu_);
+  std::chrono::steady_clock::time_point paused_until_ ABSL_GUARDED_BY(mu_);
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   std::vector<std::thread> threads_;
 };

@@ -99,9 +99,14 @@ void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {
     Submit();
     TaskDone();
   };
+  // The worker waits for this push and for those that follow it at once, so the
+  // rest of earlier rounds must leave them the cores.
+  const bool is_large_push = wanted > 0 && !push.empty();
+  if (is_large_push) helpers->PauseLater(std::chrono::milliseconds(10));
   size_t helping = 0;
   while (helping < wanted && helpers->Call(help, this)) ++helping;
   Submit();
+  if (is_large_push) helpers->PauseLater(std::chrono::microseconds(700));
   // The reply does not wait for a helper that has found no core yet.
   if (helping > 0) helping -= helpers->Withdraw(this);
   if (helping < wanted)

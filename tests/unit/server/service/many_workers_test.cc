@@ -102,5 +102,19 @@ TEST(ManyWorkersTest, SpreadWorkPassesItemsThatAreBlocked) {
   EXPECT_FALSE(helpers.Later([] {}));
 }
 
+TEST(ManyWorkersTest, APauseHoldsBackOnlyTheWorkThatNobodyWaitsFor) {
+  absl::Notification later, called;
+  Helpers helpers(1);
+  AwaitIdle(helpers, 1);
+  helpers.PauseLater(std::chrono::hours(1));
+  ASSERT_TRUE(helpers.Later([&] { later.Notify(); }));
+  ASSERT_TRUE(helpers.Call([&] { called.Notify(); }));
+  called.WaitForNotification();
+  AwaitIdle(helpers, 1);
+  EXPECT_FALSE(later.HasBeenNotified());
+  helpers.PauseLater(std::chrono::microseconds(1));
+  EXPECT_TRUE(later.WaitForNotificationWithTimeout(absl::Minutes(1)));
+}
+
 }  // namespace
 }  // namespace paramo
