@@ -22,7 +22,6 @@ from paramo.versions import (
     Reference,
     Version,
     Versions,
-    reference_of,
     version_of,
 )
 
@@ -172,10 +171,11 @@ class Models:
     def _load(
         self, source: Versions, version: Reference, branch: str | None
     ) -> Version:
+        reference = source._reference(version)
         self._cluster._before_write()
         return version_of(
             core.load_version(
-                self._cluster._core, source._core, reference_of(version), branch
+                self._cluster._core, source._core, reference, branch
             )
         )
 

@@ -288,7 +288,7 @@ class Replicas:
     ) -> tuple[int, int, int]:
         snapshot_id = 0
         if isinstance(version, ServedVersion):
-            version, snapshot_id = version.version, version.snapshot_id
+            snapshot_id, version = version.snapshot_id, version.version
         elif isinstance(version, Version):
             version = version.number
         number = 0 if version is None else _count(version, "version", 1, 2**64)

@@ -4,7 +4,8 @@ A `version` argument is a number, a `Version`, an alias or "latest". Every
 operation can raise:
 
     NotFound: the store has no such model, version or alias.
-    InvalidArgument: a malformed alias, URL, metric or note.
+    InvalidArgument: a malformed alias, URL, metric or note, or a `Version` of
+        another model or store.
     DataLoss: a damaged file, which the message names.
     PermissionDenied, Unavailable: the store refuses or does not respond.
 """
@@ -74,7 +75,7 @@ class Versions:
 
     def get(self, version: Reference) -> Version:
         """Returns one version."""
-        return version_of(self._core.get(reference_of(version)))
+        return version_of(self._core.get(self._reference(version)))
 
     def aliases(self) -> dict[str, int]:
         """Returns the number of each alias's version."""
@@ -89,7 +90,7 @@ class Versions:
     ) -> AliasChange:
         """Creates or moves an alias. `notes` go into the history."""
         options = _alias_options(alias, notes)
-        return _change_of(self._core.promote(reference_of(version), options))
+        return _change_of(self._core.promote(self._reference(version), options))
 
     def rollback(
         self, alias: str = "production", *, notes: str = ""
@@ -115,6 +116,20 @@ class Versions:
 
     def __repr__(self) -> str:
         return f"paramo.Versions({self.model!r}, {self.store!r})"
+
+    def _reference(self, version: Reference) -> str:
+        if isinstance(version, numbers.Integral | int | str):
+            return _text("version", str(version))
+        if not isinstance(version, Version):
+            raise _invalid("version", version, "a number or an alias")
+        if (own := self.get(version.number)).snapshot != version.snapshot:
+            raise InvalidArgument(
+                f"version {version.number} from {version.snapshot_url} is "
+                f"not the version {own.number} that {own.snapshot_url} holds",
+                action="use a model's versions",
+                hint="check the model's name and the store",
+            )
+        return str(version.number)
 
 
 class PublishRequest:
@@ -155,14 +170,6 @@ def version_of(info: core.VersionInfo) -> Version:
     for problem in problems:
         warnings.warn(f"version {fields[0]}: {problem}", stacklevel=4)
     return Version(*fields)
-
-
-def reference_of(version: Reference) -> str:
-    if isinstance(version, Version):
-        return str(version.number)
-    if not isinstance(version, numbers.Integral | str):
-        raise _invalid("version", version, "a number or an alias")
-    return _text("version", str(version))
 
 
 def _change_of(change: core.AliasChange) -> AliasChange:

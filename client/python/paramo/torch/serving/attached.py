@@ -27,6 +27,7 @@ from paramo.torch.serving.published import PublishedSource
 from paramo.torch.serving.request import Request
 from paramo.torch.serving.source import Source, refusal
 from paramo.torch.serving.tables import serve_tables
+from paramo.versions import Reference, Version
 
 _FOLLOW_SECONDS = 1.0
 
@@ -263,11 +264,10 @@ def _repeat(
         del method
 
 
-def _reference(version: Any) -> int | str | None:
-    version = getattr(version, "number", version)
+def _reference(version: Any) -> Reference | None:
     if isinstance(version, str) and version.isdecimal():
         version = int(version)
-    if version is None or isinstance(version, str):
+    if version is None or isinstance(version, str | Version):
         return version
     if (
         not isinstance(version, numbers.Integral)
@@ -280,7 +280,7 @@ def _reference(version: Any) -> int | str | None:
 def _open_versions(
     name: str,
     cluster: Cluster | None,
-    version: int | str | None,
+    version: Reference | None,
     store: Location | None,
     replicas: Any,
 ) -> Source:

@@ -78,7 +78,7 @@ class Binding:
             NotFound: the stored model lacks its dense layers.
             InvalidArgument: the module has other names or shapes.
         """
-        if known and view.number and view.number == known.view.number:
+        if known and view.number and view.snapshot_id == known.view.snapshot_id:
             return known
         used = view.manifest.used()
         entries = self._own({k: used[k] for k in used if not k.startswith("@")})
@@ -98,9 +98,9 @@ class Binding:
             ]:
                 stored = self._own(view.values(changed))
                 found |= {k: values.decode(x) for k, x in stored.items()}
-            self._check_shapes(
-                {k: x for k, x in found.items() if k in self._parameters}
-            )
+            # A buffer that does not fit would keep another version's values.
+            checked = found.keys() if view.number else self._parameters
+            self._check_shapes({k: x for k, x in found.items() if k in checked})
         return Weights(view, found, tables, records)
 
     def convert(self, first: Weights) -> None:

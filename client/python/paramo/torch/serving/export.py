@@ -49,11 +49,12 @@ class DensePart(nn.Module):
                 request.outputs, request.outputs_max = [], count
                 with contextlib.suppress(Recorded):
                     model(*args)
-                yield request.weights.view.number, request.outputs
+                yield request.weights.view, request.outputs
 
         self._record = record
-        with record(args, None) as (version, outputs):
-            self.version: int | None = version
+        with record(args, None) as (view, outputs):
+            self.version: int | None = view.number
+            self._snapshot_id = view.snapshot_id
             self.tables: list[str] = [name for name, _ in outputs]
             self.model = _copy_without_tables(model)
         self.training = False
@@ -68,11 +69,11 @@ class DensePart(nn.Module):
             FailedPrecondition: the attached model now has another version.
             InvalidArgument: these inputs lead to other lookups.
         """
-        with self._record(inputs, len(self.tables)) as (version, outputs):
-            if version != self.version:
+        with self._record(inputs, len(self.tables)) as (view, outputs):
+            if view.snapshot_id != self._snapshot_id:
                 raise FailedPrecondition(
                     f"the dense part has version {self.version}, but the "
-                    f"attached model has {version}",
+                    f"attached model has another, numbered {view.number}",
                     action="look up rows",
                     hint="export it again, or attach a fixed version",
                 )

@@ -62,6 +62,7 @@ class LiveView:
     """Keeps the tables that it has opened, even if others take their names."""
 
     number: int | None = None
+    snapshot_id: int | None = None
 
     def __init__(self, cluster: Cluster, name: str, steps: StepReader) -> None:
         self._cluster, self._steps = cluster, steps

@@ -16,6 +16,9 @@ from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.store import REPLICA, VALUE
 from paramo.torch.registry import lazy_cluster
 from paramo.torch.serving.source import Found, T, View, refusal
+from paramo.versions import Reference, Version
+
+_RENEW_SECONDS = 1.0
 
 
 class PublishedSource:
@@ -27,13 +30,18 @@ class PublishedSource:
     def __init__(
         self,
         name: str,
-        version: int | str | None,
+        version: Reference | None,
         store: Location | None,
         replicas: Any,
     ) -> None:
         self.cluster: paramo.Cluster = lazy_cluster()
-        self._name, self._version = name, version
         self._versions = None if store is None else paramo.Versions(name, store)
+        if isinstance(version, Version):
+            if self._versions:
+                self._versions.get(version)  # refuses that of another model
+            version = version.number
+        self._name, self._version = name, version
+        self._in_use: paramo.ServedVersion | None = None
         private = contextlib.ExitStack()
         self._stop = weakref.finalize(self, private.close)
         if isinstance(replicas, paramo.Replicas):
@@ -49,16 +57,34 @@ class PublishedSource:
         return self._replicas.closed
 
     def read(self, load: Callable[[View], T]) -> T:
+        try:
+            served = self._describe()
+            result = load(VersionView(self._replicas, served))
+        except paramo.ParamoError:
+            self._renew()
+            raise
+        self._in_use = served
+        return result
+
+    def close(self) -> None:
+        self._stop()
+
+    def _describe(self) -> paramo.ServedVersion:
         served = self._replicas.describe(version=self._number())
         if served.model != self._name:
             raise refusal(
                 f"the replicas serve {served.model!r}, not {self._name!r}",
                 "pass the addresses of this model's replicas",
             )
-        return load(VersionView(self._replicas, served))
+        return served
 
-    def close(self) -> None:
-        self._stop()
+    def _renew(self) -> None:
+        """Keeps the module's version loaded; the store may have lost it."""
+        if self._in_use:
+            with contextlib.suppress(paramo.ParamoError):
+                self._replicas.describe(
+                    version=self._in_use, deadline=_RENEW_SECONDS
+                )
 
     def _number(self) -> int | None:
         if not isinstance(self._version, str):
@@ -79,12 +105,13 @@ class VersionView:
     """Names its version in every request."""
 
     def __init__(self, replicas: paramo.Replicas, served: Any) -> None:
-        self.replicas = replicas
+        self.replicas, self.served = replicas, served
         self._options = {
             entry.get("table"): entry.get("options")
             for entry in served.manifest["entries"].values()
         }
         self.number: int | None = served.version
+        self.snapshot_id: int | None = served.snapshot_id
         self.manifest = Manifest.parse(served.manifest)
         self.records: dict[str, int] = {
             name.removeprefix(VALUE): info.version
@@ -97,21 +124,21 @@ class VersionView:
 
     def replica(self) -> bytes | None:
         name = REPLICA[0]
-        return self.replicas.records([name], version=self.number).get(name)
+        return self.replicas.records([name], version=self.served).get(name)
 
     def tensors(self, tables: Sequence[str]) -> dict[str, Rows]:
-        return self.replicas.tensors(tables, version=self.number)
+        return self.replicas.tensors(tables, version=self.served)
 
     def values(self, names: Sequence[str]) -> dict[str, bytes]:
         found = self.replicas.records(
-            [VALUE + name for name in names], version=self.number
+            [VALUE + name for name in names], version=self.served
         )
         return {name.removeprefix(VALUE): x for name, x in found.items()}
 
     def look_up(
         self, keys: Mapping[str, Keys], masks: bool, deadline: float | None
     ) -> dict[str, Found]:
-        got = self.replicas.lookup(keys, version=self.number, deadline=deadline)
+        got = self.replicas.lookup(keys, version=self.served, deadline=deadline)
         return {name: (got.rows[name], got.found[name]) for name in keys}
 
 
@@ -127,7 +154,7 @@ class VersionTable:
 
     def topk(self, queries: Rows, k: int, metric: str, **options: Any) -> TopK:
         return self._view.replicas.topk(
-            self.name, queries, k, metric, version=self._view.number, **options
+            self.name, queries, k, metric, version=self._view.served, **options
         )
 
     def scan(self) -> NoReturn:

@@ -23,10 +23,12 @@ class View(Protocol):
 
     Attributes:
         number: of the version; None for the live model.
+        snapshot_id: tells apart equal numbers in a store that was replaced.
         records: for each stored value, a number that changes with the value.
     """
 
     number: int | None
+    snapshot_id: int | None
     manifest: Manifest
     records: dict[str, int]
 
