@@ -28,6 +28,15 @@ void PullBack(double stiffness, double offset, float& gradient) {
              std::max(1.0, stiffness / kCurvatureMax);
 }
 
+// For DeepFM's embeddings and layers, which have no parabola. `share` is this
+// run's part of all examples that have used the parameter, and `penalty` the
+// gradient of the penalty spread over all of them. Scaling the step keeps a
+// small run from overwriting the earlier ones. The penalty is scaled once more,
+// because those runs weighed it against fewer examples and shrank too much.
+void AddShare(float share, float penalty, float& gradient) {
+  gradient = share * (gradient + share * penalty);
+}
+
 }  // namespace
 
 // A step updates only the rows of its batch. Each of the n examples that use a
@@ -57,11 +66,13 @@ void AddPenalty(const ClassifierData& data,
   const auto [examples, curvature, bias] = prior.totals;
   const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
   std::vector<float> factors(keys.size());
+  std::vector<float> shares(keys.size());
   for (size_t k = 0; k < keys.size(); ++k) {
     const Use use = uses[keys[k]];
     const TrainingHistory::Key earlier = prior.Find(keys[k]);
     const double count = std::max(data.scaler->count(keys[k]), use.count);
     factors[k] = data.l2 * use.count / (count + earlier.uses) / batch.size;
+    shares[k] = count / (count + earlier.uses);
     const float weight = rows[kWeightTable][k];
     if (earlier.uses == 0) {
       gradients[kWeightTable][k] += factors[k] * weight;
@@ -74,13 +85,19 @@ void AddPenalty(const ClassifierData& data,
   }
   PullBack(curvature * examples / data.train.examples(),
            rows[kBiasTable][0] - bias, gradients[kBiasTable][0]);
-  const float dense_factor = data.l2 / (data.train.examples() + examples);
+  const double total = data.train.examples() + examples;
+  const float dense_share = data.train.examples() / total;
   for (size_t t = kEmbeddingTable; t < tables.size(); ++t) {
     const SparseTable& table = tables[t];
-    if (table.dense && table.uniform == 0) continue;  // a bias
+    const bool is_bias = table.uniform == 0;
+    const float dense_factor = is_bias ? 0 : data.l2 / total;
     for (size_t i = 0; i < rows[t].size(); ++i) {
-      gradients[t][i] +=
-          (table.dense ? dense_factor : factors[i / table.dim]) * rows[t][i];
+      if (table.dense) {
+        AddShare(dense_share, dense_factor * rows[t][i], gradients[t][i]);
+      } else {
+        const size_t k = i / table.dim;
+        AddShare(shares[k], factors[k] * rows[t][i], gradients[t][i]);
+      }
     }
   }
 }
