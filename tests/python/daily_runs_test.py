@@ -175,3 +175,69 @@ def test_workers_in_shares_train_only_the_new_file(address, name):
     np.testing.assert_allclose(
         predict("0.csv", *flags), predict("0.csv"), atol=1e-5
     )
+
+
+def test_a_day_does_not_overwrite_what_deepfm_has_learned():
+    keys = {
+        "epochs": 4,
+        "model": {"kind": "deepfm", "l2": 3, "hidden": [16]},
+        "optimizer": {"rule": "adagrad", "lr": 0.2},
+    }
+    later = make_day(12, rows=20_000)
+    write_part("later.parquet", later)
+    columns = COLUMNS | {"numeric": "n_age"}
+    for day in range(12):
+        write_part(f"lake/{day}.parquet", make_day(day))
+        write_job(columns | {"file": f"lake/{day}.parquet"}, **keys)
+        train(*["--load-weights=m.npz"] * (day > 0))
+    daily = roc_auc_score(later.y, predict("later.parquet"))
+    write_job(columns | {"file": "lake"}, **keys)
+    train()
+    once = roc_auc_score(later.y, predict("later.parquet"))
+    print("AUC of daily runs and of one run:", daily, once)
+    assert daily > once - 0.015
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_training_rows_in_a_test_file_are_reported(workers):
+    def log(file, test, *flags):
+        pd.concat(test).to_csv("test.csv")
+        data = {"format": "csv", "file": file, "test_file": "test.csv"}
+        write_job(COLUMNS | data, workers=workers)
+        return train(*flags)
+
+    first, second, fresh = map(make_day, range(3))
+    first.assign(note="x" * 500).to_csv("0.csv")  # large enough for shares
+    second.to_csv("1.csv")
+    mixed = [fresh[:700], first[:300]]
+    assert "inflates" not in log("0.csv", [fresh])
+    pattern = r"(\d+) of (\d+) compared test rows are also in the training"
+    [(found, compared)] = re.findall(pattern, log("0.csv", mixed))
+    error = 0 if workers == 1 else 0.1
+    assert int(found) / int(compared) == pytest.approx(0.3, abs=error)
+    assert "data of earlier runs" in log("1.csv", mixed, "--load-weights=m.npz")
+    assert "inflates" not in log("1.csv", [fresh], "--load-weights=m.npz")
+
+
+@pytest.mark.parametrize("columns", ["ad", "user", ["user", "ad"]], ids=str)
+def test_rows_that_are_equal_by_chance_are_no_overlap(columns):
+    write_part("test.parquet", make_day(12))
+    data = {"categorical": columns, "test_file": "test.parquet"}
+    for day in range(6):
+        write_part("day.parquet", make_day(day))
+        write_job(
+            data | {"file": "day.parquet"}, model={"kind": "logistic", "l2": 3}
+        )
+        log = train(*["--load-weights=m.npz"] * (day > 0))
+        assert not re.search("inflates|count again", log)
+
+
+def test_a_window_in_one_file_warns_that_rows_count_again():
+    write_job(
+        COLUMNS | {"file": "window.parquet"},
+        model={"kind": "logistic", "l2": 3},
+    )
+    for day in range(2):
+        write_part("window.parquet", pd.concat(map(make_day, (day, day + 1))))
+        log = train(*["--load-weights=m.npz"] * day)
+    assert "count again" in log

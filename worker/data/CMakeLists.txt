@@ -7,7 +7,8 @@ paramo_library(worker/data
           libsvm.cc line_reader.cc parquet.cc partition.cc row_report.cc
           share_layout.cc shared_data.cc spill_buffer.cc survey_records.cc
           text_examples.cc lake_tables.cc path_pattern.cc row_split.cc
-          row_hashes.cc run_files.cc s3_location.cc total_rows.cc training_history.cc
+          row_hashes.cc run_files.cc s3_location.cc total_rows.cc
+          row_overlap.cc training_history.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup
   PRIVATE_DEPS paramo::common_blob paramo::common_cuda

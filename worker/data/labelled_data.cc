@@ -9,9 +9,12 @@
 #include "common/hash/hash128.h"
 #include "worker/data/example_files.h"
 #include "worker/data/label_set.h"
+#include "worker/data/row_overlap.h"
 
 namespace paramo {
 namespace {
+
+constexpr size_t kHashBytesInMemory = size_t{1} << 20;
 
 // Some of the examples of a store, kept as runs of consecutive ones.
 class StoreSubset final : public Dataset {
@@ -94,7 +97,12 @@ class WholeData {
       PARAMO_ASSIGN_OR_RETURN(const Label label,
                               labels_.Add(example.label, reader));
       AddToFingerprint(example, label, format_, fingerprint_);
+      const uint64_t before = rows.back().totals.contents;
       hasher.Add(example, rows.back());
+      if (!tests.empty()) {
+        const uint64_t hash = rows.back().totals.contents - before;
+        PARAMO_RETURN_IF_ERROR(hashes_.Append(&hash, sizeof(hash)));
+      }
       return store_->Append(label, example.weight, example.features);
     };
     const size_t needed = paths_.one_site || format_.earlier ? 1 : 2;
@@ -108,6 +116,7 @@ class WholeData {
                          " examples, too few to train on"));
       }
     }
+    PARAMO_RETURN_IF_ERROR(CheckOverlap(train_blocks, rows));
     split_ = RowSplit(format_, blocks_, train_blocks, std::move(rows));
     return absl::OkStatus();
   }
@@ -156,6 +165,27 @@ class WholeData {
   }
 
  private:
+  // RowSplit compares only samples, which miss a small overlap. After a warning
+  // here, it gets none of the test data, so that it does not warn again.
+  absl::Status CheckOverlap(size_t train_blocks,
+                            std::vector<BlockRows>& rows) const {
+    if (train_blocks == rows.size()) return absl::OkStatus();
+    uint64_t training = 0;
+    for (size_t b = 0; b < train_blocks; ++b) training += rows[b].totals.rows;
+    PARAMO_ASSIGN_OR_RETURN(const RowOverlap overlap,
+                            CompareTestRows(hashes_, training));
+    if (overlap.Exceeds(EstimateChance(rows.front().labelled, format_))) {
+      WarnOfOverlap(overlap, "the training data");
+      for (size_t b = train_blocks; b < rows.size(); ++b) rows[b].labelled = {};
+    } else if (overlap.found > 0) {
+      LogInfo(
+          "%.0f of %.0f compared test rows equal a training row, which chance "
+          "can explain",
+          overlap.found, overlap.compared);
+    }
+    return absl::OkStatus();
+  }
+
   std::unique_ptr<ExampleStore> MakeStore() const {
     return std::make_unique<ExampleStore>(paths_.cache_dir, format_, scaler_);
   }
@@ -168,6 +198,7 @@ class WholeData {
   std::unique_ptr<ExampleStore> store_ = MakeStore();
   LabelSet labels_{format_};
   std::vector<DataBlock> blocks_;
+  SpillBuffer hashes_{paths_.cache_dir, kHashBytesInMemory};  // of all rows
   RowSplit split_;
   uint64_t fingerprint_ = 0;
 };

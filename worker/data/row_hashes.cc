@@ -16,10 +16,11 @@ constexpr size_t kSmallestHashes = 1024;
 
 }  // namespace
 
+// A repeated hash is kept twice, which shows how common equal rows are.
 void DistinctHashes::Add(uint64_t hash) {
   if (full() && hash >= smallest.back()) return;
   const auto at = std::ranges::lower_bound(smallest, hash);
-  if (at != smallest.end() && *at == hash) return;
+  if (smallest.end() - at >= 2 && at[1] == hash) return;
   smallest.insert(at, hash);
   if (smallest.size() > kSmallestHashes) smallest.pop_back();
 }
@@ -29,8 +30,11 @@ void DistinctHashes::Merge(const DistinctHashes& other) {
 }
 
 double DistinctHashes::Estimate() const {
-  if (!full()) return smallest.size();
-  return (kSmallestHashes - 1) * 0x1p64 / smallest.back();
+  double count = 0;
+  for (size_t i = 0; i < smallest.size(); ++i) {
+    count += i == 0 || smallest[i] != smallest[i - 1];
+  }
+  return full() ? (count - 1) * 0x1p64 / smallest.back() : count;
 }
 
 bool DistinctHashes::full() const { return smallest.size() == kSmallestHashes; }

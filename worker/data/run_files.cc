@@ -5,6 +5,7 @@
 #include <string>
 
 #include "common/base/log.h"
+#include "worker/data/row_overlap.h"
 #include "worker/data/training_history.h"
 
 namespace paramo {
@@ -12,17 +13,52 @@ namespace {
 
 // Whether the data has the rows of `history`, though perhaps in other files.
 bool HasRowsOf(const TrainingHistory& history, const DistinctHashes& data) {
-  size_t compared = 0;
-  size_t found = 0;
-  for (const uint64_t hash : history.sample) {
-    if (data.full() && hash > data.smallest.back()) break;
-    ++compared;
-    found += std::ranges::binary_search(data.smallest, hash);
-  }
-  return found > 0.99 * compared;
+  return CompareSamples({history.sample}, data).share() > 0.99;
 }
 
-void AddHistory(const ExampleFormat& format, bool distinct, RunFiles& run) {
+// Returns the chance that a row like those of `run` equals an earlier one.
+double EstimateEarlierChance(const ExampleFormat& format, const RunFiles& run) {
+  const DistinctHashes earlier = {format.earlier->history.sample};
+  return EstimateChance(run.sample, format) *
+         std::max(1.0, earlier.Estimate() / (run.sample.Estimate() + 1));
+}
+
+void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
+                   const DistinctHashes& test) {
+  const RowOverlap now = CompareSamples(test, run.sample);
+  if (now.Exceeds(EstimateChance(run.sample, format))) {
+    WarnOfOverlap(now, "the training data");
+  } else if (format.earlier != nullptr) {
+    const RowOverlap before =
+        CompareSamples(test, {format.earlier->history.sample});
+    if (before.Exceeds(EstimateEarlierChance(format, run))) {
+      WarnOfOverlap(before, "the data of earlier runs");
+    }
+  }
+}
+
+// Warns if more of the training `rows` are old than the known files hold.
+void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
+                         absl::Span<const BlockRows> rows) {
+  double all = 0;
+  double known = 0;
+  for (size_t block = 0; block < rows.size(); ++block) {
+    all += rows[block].totals.rows;
+    if (run.repeated[block]) known += rows[block].totals.rows;
+  }
+  const RowOverlap old =
+      CompareSamples(run.sample, {format.earlier->history.sample});
+  if (all > 0 &&
+      old.Exceeds(known / all + EstimateEarlierChance(format, run))) {
+    LogWarning(
+        "new or rewritten files repeat rows of earlier runs; these rows count "
+        "again, which weakens model.l2. Keep each day in files of its own, or "
+        "train on all of the data");
+  }
+}
+
+void AddHistory(const ExampleFormat& format, absl::Span<const BlockRows> rows,
+                bool distinct, RunFiles& run) {
   const TrainingHistory& history = format.earlier->history;
   // A model of an earlier release has no history.
   const bool unknown = history.files.empty() && format.reading_version == 1;
@@ -37,11 +73,18 @@ void AddHistory(const ExampleFormat& format, bool distinct, RunFiles& run) {
         "once on all of the data");
     return;
   }
-  if (format.count_keys) run.mode = RunFiles::Mode::kIncrement;
+  if (format.count_keys) {
+    run.mode = RunFiles::Mode::kIncrement;
+    CheckRewrittenFiles(format, run, rows);
+  }
   std::vector<uint64_t> all;
   std::ranges::set_union(run.files, history.files, std::back_inserter(all));
   run.files.swap(all);
-  run.sample.Merge({history.sample});
+  DistinctHashes both;  // a row that stays in the window is not a second copy
+  std::ranges::set_union(run.sample.smallest, history.sample,
+                         std::back_inserter(both.smallest));
+  run.sample = {};
+  run.sample.Merge(both);
 }
 
 }  // namespace
@@ -51,6 +94,7 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
                        absl::Span<const BlockRows> rows, bool distinct) {
   RunFiles run;
   std::map<uint64_t, std::string> training;
+  DistinctHashes test;
   for (size_t first = 0, end = 0; first < blocks.size(); first = end) {
     uint64_t file = 0;
     do {
@@ -75,10 +119,15 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
           "an earlier run trained on the test file %s, which inflates the "
           "held-out figures",
           path);
+    } else {
+      for (size_t b = first; b < end; ++b) test.Merge(rows[b].labelled);
     }
   }
+  CheckTestRows(format, run, test);
   for (const auto& [file, path] : training) run.files.push_back(file);
-  if (format.earlier != nullptr) AddHistory(format, distinct, run);
+  if (format.earlier != nullptr) {
+    AddHistory(format, rows.first(train_blocks), distinct, run);
+  }
   return run;
 }
 
