@@ -135,11 +135,11 @@ def test_every_worker_saves_the_best_epoch(strategy, epochs, cluster, name):
     data = PRICE | {"file": "a", "test_file": "b"}
     keys = {"job": name, "workers": 2, "strategy": strategy, "epochs": epochs}
     keys["model"] = DEEP
-    write_job(data, early_stopping={"patience": 3}, **keys)
+    write_job(data, early_stopping={"patience": 3, "keep": "last"}, **keys)
     seen = losses(train())
     assert loss() == pytest.approx(seen[-1], abs=1e-3)
     assert min(seen) < seen[-1] - 0.01
-    write_job(data, early_stopping={"patience": 3, "keep": "best"}, **keys)
+    write_job(data, early_stopping={"patience": 3}, **keys)
     train()
     assert loss() == pytest.approx(min(seen), abs=1e-3)
 

@@ -223,7 +223,7 @@ absl::Status SetFieldCount(JobFile& job) {
 void ReadEarlyStopping(YamlMap& map, JobFile& job) {
   map.Map("early_stopping", [&](YamlMap& part) {
     part.Int("patience", job.patience, {1, kEpochsMax}).Required();
-    std::string keep = "last";
+    std::string keep = "best";
     part.Choice("keep", keep, {"best", "last"});
     job.keep_best = keep == "best";
   });
