@@ -40,7 +40,8 @@ area(requests bad_input cluster common_codec common_ranking
   "fuzz.(compressed|data_service|decode)")
 area(security coordinators python.tls python.copied_directory common_etcd
   "common_blob.*(Auth|Sign|Credential)" fuzz.tls)
-area(serving python.versions python.torch_versions fuzz.registry)
+area(serving python.versions python.version_chain python.torch_versions
+  fuzz.registry)
 area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3)
 area(storage integration_log server_log server_store server_table
   "cluster.*(Budget|Damaged|DataDirectory|Kill|Restart|SmallLog)"

@@ -23,11 +23,29 @@ uint64_t RowsOf(const v1::ManifestLayer& layer) {
   return rows;
 }
 
+// Returns each layer's count of rows and deleted keys.
+std::vector<uint64_t> CountRecords(const v1::ManifestTable& table) {
+  std::vector<uint64_t> records;
+  for (const v1::ManifestLayer& layer : table.layers()) {
+    uint64_t& count = records.emplace_back(RowsOf(layer));
+    for (const auto& chunk : layer.deletions()) count += chunk.records();
+  }
+  return records;
+}
+
+// Deleted keys count as obsolete, because merges would keep them forever.
+bool MayMerge(const v1::ManifestTable& table) {
+  const std::vector<uint64_t> records = CountRecords(table);
+  return absl::c_accumulate(records, uint64_t{0}) < 2 * table.rows() &&
+         ChooseLayersToMerge(records).has_value();
+}
+
 // A restore reads every layer, so a chain ends when half of it is obsolete.
 bool MayExtend(const v1::ManifestTable& table) {
+  if (table.layers_size() >= kLayersMax) return MayMerge(table);
   uint64_t stored = 0;
   for (const v1::ManifestLayer& layer : table.layers()) stored += RowsOf(layer);
-  return table.layers_size() < kLayersMax && stored < 2 * table.rows();
+  return stored < 2 * table.rows();
 }
 
 // Lsns are comparable only within one history.
@@ -182,6 +200,13 @@ void AddLayers(const std::vector<v1::PollReply>& results,
     }
   }
   if (!shares_chunks) manifest.clear_parent();
+}
+
+std::optional<LayerRange> ExcessLayers(const v1::ManifestTable& table) {
+  if (table.layers_size() <= kLayersMax) return std::nullopt;
+  std::vector<uint64_t> records = CountRecords(table);
+  records.pop_back();  // MayMerge approved the others before the cut
+  return ChooseLayersToMerge(records);
 }
 
 }  // namespace paramo

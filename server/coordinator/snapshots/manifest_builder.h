@@ -2,11 +2,13 @@
 // manifest, a table that already has layers is being written incrementally.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
+#include "common/snapshot/layer_merge.h"
 #include "server/coordinator/snapshots/scrubber.h"
 
 namespace paramo {
@@ -17,6 +19,7 @@ class CreateSnapshotRequest;
 class CutReply;
 class HoldReply;
 class Manifest;
+class ManifestTable;
 class PollReply;
 }  // namespace v1
 
@@ -32,7 +35,7 @@ absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
                                       v1::Manifest& manifest);
 
 // Copies the layers of `parent`, which may be empty, for the tables whose chain
-// is short enough to extend. Returns what the servers are to capture.
+// can be extended. Returns what the servers are to capture.
 v1::CapturePlan InheritLayers(const v1::Manifest& parent,
                               const v1::ClusterState& state,
                               v1::Manifest& manifest);
@@ -52,5 +55,8 @@ void AddCut(const std::vector<v1::CutReply>& cuts, v1::Manifest& manifest);
 // Adds the chunks that the servers wrote.
 void AddLayers(const std::vector<v1::PollReply>& results,
                v1::Manifest& manifest);
+
+// Returns the inherited layers to merge if AddLayers gave `table` too many.
+std::optional<LayerRange> ExcessLayers(const v1::ManifestTable& table);
 
 }  // namespace paramo

@@ -363,7 +363,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
                                   .schedule = task.schedule,
                                   .caller = task.caller,
                                   .coordinator = description,
-                                  .repository = SnapshotRepository(**store),
+                                  .store = **store,
                                   .damage = lane.scrubber.damage(),
                                   .rewrite_after = rewrite_after,
                                   .cut = cut});

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <optional>
 #include <utility>
 #include <vector>
 
@@ -32,8 +33,10 @@ void Summarize(const v1::Manifest& manifest, v1::SnapshotProgress& progress) {
 // Writes under one snapshot id. ABORTED means that another attempt may succeed.
 class Attempt final : private CutSubject {
  public:
-  Attempt(const SnapshotContext& context, v1::SnapshotProgress& progress)
-      : context_(context), progress_(progress) {}
+  // Clears `incremental` if later attempts must not use the parent's layers.
+  Attempt(const SnapshotContext& context, bool& incremental,
+          v1::SnapshotProgress& progress)
+      : context_(context), incremental_(incremental), progress_(progress) {}
 
   absl::StatusOr<TakenSnapshot> Run() {
     PARAMO_RETURN_IF_ERROR(Begin());
@@ -42,7 +45,7 @@ class Attempt final : private CutSubject {
         results.ok() ? Commit(*results) : results.status();
     if (status.ok()) return taken_;
     // If this fails too, the next snapshot removes the files.
-    context_.repository.Abort(id_, absl::Now()).IgnoreError();
+    repository_.Abort(id_, absl::Now()).IgnoreError();
     return status;
   }
 
@@ -67,14 +70,14 @@ class Attempt final : private CutSubject {
       return absl::OkStatus();
     }));
     PARAMO_RETURN_IF_ERROR(StartManifest(*state));
-    PARAMO_ASSIGN_OR_RETURN(auto parent,
-                            context_.repository.Begin(
-                                {.name = manifest_.name(),
-                                 .id = id_,
-                                 .lineage = taken_.lineage,
-                                 .incremental = !context_.request.full(),
-                                 .now = absl::Now(),
-                                 .running = context_.cut.attempts.running()}));
+    PARAMO_ASSIGN_OR_RETURN(
+        auto parent,
+        repository_.Begin({.name = manifest_.name(),
+                           .id = id_,
+                           .lineage = taken_.lineage,
+                           .incremental = incremental_,
+                           .now = absl::Now(),
+                           .running = context_.cut.attempts.running()}));
     if (parent) parent_ = *std::move(parent);
     return absl::OkStatus();
   }
@@ -156,14 +159,40 @@ class Attempt final : private CutSubject {
 
   absl::Status Commit(const std::vector<v1::PollReply>& results) {
     AddLayers(results, manifest_);
+    for (v1::ManifestTable& table : *manifest_.mutable_tables()) {
+      PARAMO_RETURN_IF_ERROR(MergeExcessLayers(table));
+    }
     PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::COMMITTING));
     manifest_.set_seconds(absl::ToDoubleSeconds(Now() - started_));
     taken_.warnings.assign(manifest_.warnings().begin(),
                            manifest_.warnings().end());
-    return context_.repository.Commit(manifest_);
+    return repository_.Commit(manifest_);
+  }
+
+  // Runs after the cut, because a training loop that publishes waits for that.
+  absl::Status MergeExcessLayers(v1::ManifestTable& table) {
+    const std::optional<LayerRange> range = ExcessLayers(table);
+    if (!range) return absl::OkStatus();
+    const auto report = [&](uint64_t bytes) {
+      progress_.set_bytes_written(progress_.bytes_written() + bytes);
+      return Report(v1::SnapshotProgress::WRITING);
+    };
+    absl::Status status =
+        MergeLayers(context_.store, id_, *range, report, table);
+    if (status.ok() || absl::IsCancelled(status) ||
+        absl::IsUnavailable(status) || absl::IsResourceExhausted(status)) {
+      return status;
+    }
+    // An unreadable chunk would otherwise fail every later snapshot.
+    incremental_ = false;
+    return absl::AbortedError(
+        absl::StrCat("the increments of table ", table.spec().name(),
+                     " could not be merged: ", status.message()));
   }
 
   const SnapshotContext& context_;
+  const SnapshotRepository repository_{context_.store};
+  bool& incremental_;
   v1::SnapshotProgress& progress_;
   const uint64_t id_ = MakeRandomId();
   ClusterCut cut_{context_.cut, id_, *this, progress_};
@@ -176,7 +205,8 @@ class Attempt final : private CutSubject {
 // A previous coordinator may have committed the request without reporting it.
 bool WasCommitted(const SnapshotContext& context,
                   v1::SnapshotProgress& progress) {
-  const auto manifest = context.repository.Load(context.request.name());
+  const auto manifest =
+      SnapshotRepository(context.store).Load(context.request.name());
   if (!manifest.ok() ||
       manifest->request_id() != context.request.request_id()) {
     return false;
@@ -190,11 +220,13 @@ bool WasCommitted(const SnapshotContext& context,
 
 absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context) {
   absl::Status status;
+  bool incremental = !context.request.full();
   for (uint32_t attempt = 1; attempt <= kAttemptsMax; ++attempt) {
     v1::SnapshotProgress progress;
     progress.set_attempt(attempt);
     progress.set_error(Printable(status.message(), kErrorBytesMax));
-    absl::StatusOr<TakenSnapshot> taken = Attempt(context, progress).Run();
+    absl::StatusOr<TakenSnapshot> taken =
+        Attempt(context, incremental, progress).Run();
     if (taken.ok()) return taken;
     status = taken.status();
     if (absl::IsAlreadyExists(status) && WasCommitted(context, progress)) {

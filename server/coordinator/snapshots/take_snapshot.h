@@ -20,7 +20,7 @@ struct SnapshotContext {
   std::string schedule;         // empty if a user asked for the snapshot
   const tls::Identity& caller;  // only the jobs that it may use are saved
   std::string coordinator;      // Manifest.coordinator
-  const SnapshotRepository& repository;
+  BlobStore& store;
   // The snapshot shares no damaged chunk and no older full copy.
   const Scrubber::Damage& damage;
   absl::Duration rewrite_after;
