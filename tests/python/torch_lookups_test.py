@@ -233,9 +233,23 @@ def reshuffling():
         yield from torch.stack(batches(4))[torch.randperm(4)]
 
 
+@pytest.mark.parametrize("accumulate", [1, 2])
+def test_a_sampling_loader_keeps_its_random_numbers(client, name, accumulate):
+    def run(prefetches):
+        model = Tables(dropout=0.5)
+        with distributed(model, client, name) as optimizer:
+            data = optimizer.prefetch(sampling()) if prefetches else sampling()
+            # As an evaluation after the step would.
+            optimizer.register_step_post_hook(lambda *_: torch.rand(1))
+            torch.manual_seed(5)
+            return train(model, optimizer, data, accumulate)
+
+    with pytest.warns(remote.DifferenceWarning, match="its own generator"):
+        assert_same_bits(run(False), run(True))
+
+
 @pytest.mark.parametrize(
-    "loader, dropout",
-    [(overwriting, 0), (sampling, 0), (sampling, 0.5), (reshuffling, 0.5)],
+    "loader, dropout", [(overwriting, 0), (reshuffling, 0), (reshuffling, 0.5)]
 )
 def test_reading_ahead_changes_no_batch(client, name, loader, dropout):
     results = []
@@ -263,7 +277,7 @@ def test_a_data_loader_is_read_early_beside_dropout(
         data = optimizer.prefetch(loader)
         data = optimizer.batches(data) if keeps_position else data
         train(model, optimizer, data, 1, lambda x: ahead.append(len(read) - x))
-    assert ahead == [0, 1, 1, 1, 1, 0]
+    assert ahead == [0, 0, 1, 1, 1, 0]
 
 
 JOINS = {

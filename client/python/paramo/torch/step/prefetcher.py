@@ -124,7 +124,7 @@ class Prefetcher:
 
     While the loop computes a batch, a thread plans the next one's lookups and
     pulls their rows. The step then fetches the rows that have changed since.
-    Where `ReadOrder` forbids that, the step reads the batch and pulls them all.
+    `ReadOrder` may leave the reading to the step, or to the loop itself.
     """
 
     def __init__(self, cluster: Cluster, steps: Steps, loader: Iterable[Any],
@@ -186,10 +186,11 @@ class Prefetcher:
         # The coming steps are expected to have as many batches as this one.
         each = self._step_batches = min(max(self._taken, 1), _STEP_BATCHES_MAX)
         self._taken = 0
-        before = self.order.contents(self._current.value)
-        if self._read_ahead() and before is not None:
-            self.order.compare(before, self._current.value,
-                               self._coming[-1].value)
+        if self.staleness or self.order.allows_ahead():
+            before = self.order.contents(self._current.value)
+            if self._read_ahead() and before is not None:
+                self.order.compare(before, self._current.value,
+                                   self._coming[-1].value)
         lookups = []
         for index, batch in enumerate(self._coming):
             age = step + index // each - batch.step  # when it is used

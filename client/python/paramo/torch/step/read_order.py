@@ -1,7 +1,8 @@
-"""Decides whether a batch may be read before the previous one is trained.
+"""Decides how early a loader may be read without changing the results.
 
-That would change the results if the loader overwrites its last batch, or if it
-shares a random generator with the loop. Such a loader is read inside `step`.
+A loader that overwrites its last batch is read inside `step`. One that draws
+from a global random generator is not read ahead at all, because the loop may
+draw from it at any time.
 """
 
 from __future__ import annotations
@@ -15,38 +16,48 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from paramo.torch.messages import warn
 from paramo.torch.step import key_sources, transfer
 
 # Two equal batches prove nothing, so the loader is watched up to so often.
 _TRIALS = 3
+_DRAWING_READS_MAX = 3  # in a row, before a warning
 
 
 class ReadOrder:
-    """Watches one pass over a loader, from its second batch on."""
+    """Watches one pass over a loader."""
 
     def __init__(self, loader: Any) -> None:
         self._is_stored = type(loader) in (list, tuple, range, Tensor)
         self._keeps_batches, self._trials = self._is_stored, _TRIALS
         self._states: list[Any] = []  # of the global generators
-        self._of_loop: set[int] = set()  # the generators that it draws from
-        self._of_loader: set[int] = set()
+        self._drawing_reads = 0  # in a row; a shuffle draws only in the first
+        self._loop_draws = False
         # An endless loader may shuffle only now and then.
         self._may_draw_later = not isinstance(loader, Sized)
 
+    def allows_ahead(self) -> bool:
+        """Whether `step` may read the next batch."""
+        if self._drawing_reads >= _DRAWING_READS_MAX:
+            warn(
+                "the loader draws from a global random generator, so prefetch "
+                "does not read ahead, which would change the results. Give the "
+                "loader its own generator, or worker processes"
+            )
+        return not self._drawing_reads
+
     def allows_early(self) -> bool:
-        self._of_loop |= self._drawn()
+        """Whether it may be read before the current batch is computed."""
+        self._loop_draws |= self._has_drawn()
         return self._keeps_batches and not (
-            self._of_loop
-            if self._may_draw_later
-            else self._of_loop & self._of_loader
+            self._drawing_reads or (self._loop_draws and self._may_draw_later)
         )
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[None]:
-        is_first = not self._states
-        self._of_loop |= set() if is_first else self._drawn()
+        self._loop_draws |= self._has_drawn()
         yield
-        self._of_loader |= self._drawn()
+        self._drawing_reads = (self._drawing_reads + 1) * self._has_drawn()
 
     def contents(self, batch: Any) -> list[bytes] | None:
         """Returns what `compare` needs, or None once the answer is known."""
@@ -61,12 +72,12 @@ class ReadOrder:
         else:
             self._keeps_batches = _contents(following) != before
 
-    def _drawn(self) -> set[int]:
-        """Returns the generators that have advanced since the last call."""
+    def _has_drawn(self) -> bool:
+        """Whether a generator has advanced since the last call."""
         if self._is_stored:
-            return set()
+            return False
         before, self._states = self._states, _generator_states()
-        return {i for i, x in enumerate(before) if x != self._states[i]}
+        return before != self._states[: len(before)]
 
 
 def _generator_states() -> list[Any]:
