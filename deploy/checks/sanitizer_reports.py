@@ -31,13 +31,14 @@ def is_library_race(report: str) -> bool:
     if "ThreadSanitizer: data race" not in report:
         return False
     # The sanitizer may have forgotten the stack of the earlier access.
-    sides = [is_library_access(stack) or "failed to restore the stack" in stack
+    sides = [is_library_access(stack) or "#0 " not in stack
              for stack in report.split("\n\n")[:2]]
     if "Location is file descriptor" not in report:
         return all(sides)
-    # It sees neither gRPC close descriptors (tsan.supp) nor memfd_create open
-    # them, so a reused number looks like the same file.
-    return any(sides) or "paramo::SharedMemory::Make(" in report
+    # It sees neither gRPC close descriptors (tsan.supp) nor memfd_create and
+    # openat open them, so a reused number looks like the same file.
+    return any(sides) or "paramo::SharedMemory::Make(" in report or (
+        "#0 accept4 " in report and "directory_store.cc" in report)
 
 
 def main(directory: Path) -> int:
