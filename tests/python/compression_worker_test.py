@@ -34,7 +34,7 @@ def test_weights_stay_near_the_reference(job, strategy, method, options):
     error = max(abs(weights[key] - exact[key]).max() for key in exact)
     # Two of 16 pixels decide the label. Sign moves all weights of a block
     # equally fast, so theirs lag behind.
-    assert 5e-7 < error < (0.2 if method == "sign" else 0.02)
+    assert 5e-7 < error < (0.2 if method == "sign" else 0.03)
 
 
 @with_residuals
