@@ -43,7 +43,9 @@ class SstCheck {
   // reason, such as a lack of descriptors, waits for the next pass.
   absl::Status CheckPages(uint64_t file, uint32_t first, uint32_t count) {
     if (!status_.ok()) return OpenError();
-    const std::unique_ptr<rocksdb::Iterator> pages = NewIterator();
+    // A new iterator would read kReadBytes again for each small run.
+    if (pages_ == nullptr || !pages_->Valid()) pages_ = NewIterator();
+    rocksdb::Iterator* pages = pages_.get();
     pages->Seek(PageKey(file, first).slice());
     for (uint32_t page = first; page < first + count; ++page) {
       if (page > first) pages->Next();
@@ -97,6 +99,7 @@ class SstCheck {
 
   const std::string path_;
   std::unique_ptr<rocksdb::SstFileReader> reader_;
+  std::unique_ptr<rocksdb::Iterator> pages_;  // of reader_
   rocksdb::Status status_;
 };
 
