@@ -319,7 +319,8 @@ SectionResult ReadSection(const wire::ReplyView& reply,
   const size_t wanted = ValueBytes(call, call.SlicesOf(parcel));
   const uint32_t codec = parcel.is_bundle() ? wire::kBundleCodec
                                             : part.codec->id | part.form.bits();
-  const bool is_refresh = call.progress[index].refresh_base.has_value();
+  const bool is_refresh =
+      part.refreshes && call.progress[index].refresh_base.has_value();
   if ((!is_refresh && section.values.size != wanted) ||
       section.header.codec != codec) {
     return Failed(
