@@ -35,7 +35,7 @@ area(replication chaos model sim server_operations
   bad_input.Divergence bad_input.Replication python.rows_fault
   "[a-z0-9_.]*(capabilit|mixed|upgrade)")
 area(requests bad_input cluster common_codec common_ranking
-  "server_(allocations|compression|pacing|rule|service|shard|table)"
+  "server_(allocations|compression|pacing|rule|service|shard|step|table)"
   python.request python.rows python.compression_push
   "fuzz.(compressed|data_service|decode)")
 area(security coordinators python.tls python.copied_directory common_etcd
