@@ -132,7 +132,12 @@ def _pool(
     ids, offsets = inverse.view(bags.ids_shape), bags.device_offsets
     if bags.mode is None:
         return functional.embedding(ids, rows, padding)
-    if bags.offsets is not None:
+    if bags.offsets is None:
+        # PyTorch would call `arange`, which a backend in Python may lack.
+        lengths = torch.full_like(ids[:, 0], ids.shape[1])
+        ids, offsets = inverse, lengths.cumsum(0) - lengths
+        weights = None if weights is None else weights.reshape(-1)
+    else:
         offsets = torch.from_numpy(bags.offsets) if offsets is None else offsets
         if bags.has_last:
             end = int(bags.offsets[-1])
