@@ -10,8 +10,8 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/tensor_file/tensor_writer.h"
-#include "worker/data/example_files.h"
-#include "worker/data/s3_location.h"
+#include "worker/data/files/example_files.h"
+#include "worker/data/files/s3_location.h"
 #include "worker/worker.h"
 
 namespace paramo {

@@ -12,7 +12,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/text/unicode.h"
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
 #include "worker/data/labelled_data.h"
 #include "worker/job/job_columns.h"
 #include "worker/model/device/device_models.h"
@@ -20,8 +20,8 @@
 #include "worker/model/sparse_math.h"
 #include "worker/replicated/checkpoint.h"
 #include "worker/step/cluster_tables.h"
-#include "worker/step/saved_tables.h"
-#include "worker/step/schema_table.h"
+#include "worker/step/stored/saved_tables.h"
+#include "worker/step/stored/schema_table.h"
 #include "worker/worker.h"
 
 namespace paramo {

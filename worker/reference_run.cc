@@ -10,9 +10,9 @@
 #include "common/config/json.h"
 #include "worker/model/unseen_values.h"
 #include "worker/reference/reference.h"
-#include "worker/step/continuation.h"
-#include "worker/step/schema_table.h"
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/continuation.h"
+#include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/weights_file.h"
 #include "worker/step/workload.h"
 #include "worker/worker.h"
 

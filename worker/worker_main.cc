@@ -11,9 +11,9 @@
 #include "common/base/status.h"
 #include "common/config/config.h"
 #include "common/tls/flags.h"
-#include "worker/data/s3_location.h"
+#include "worker/data/files/s3_location.h"
 #include "worker/job/job_columns.h"
-#include "worker/step/staged_weights.h"
+#include "worker/step/stored/staged_weights.h"
 #include "worker/worker.h"
 
 namespace paramo {

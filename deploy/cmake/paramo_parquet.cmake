@@ -1,5 +1,5 @@
 # Sets PARAMO_HAS_PARQUET and the target paramo_arrow. Only a module that is
-# loaded at run time links Apache Arrow (worker/data/parquet_module.h).
+# loaded at run time links Apache Arrow (worker/data/formats/parquet_module.h).
 set(PARAMO_PARQUET AUTO CACHE STRING "Build the Parquet module: AUTO, ON or OFF")
 set(PARAMO_ARROW_DIR "" CACHE PATH
   "The folder of the Python package pyarrow, or the prefix of Arrow's C++ libraries")

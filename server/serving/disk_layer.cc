@@ -7,9 +7,9 @@
 #include <utility>
 
 #include "common/base/status.h"
-#include "server/store/record.h"
-#include "server/store/run_reader.h"
-#include "server/store/run_writer.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run_reader.h"
+#include "server/store/runs/run_writer.h"
 
 namespace paramo::serving {
 namespace {

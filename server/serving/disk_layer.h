@@ -6,7 +6,7 @@
 #include <memory>
 
 #include "server/serving/layer.h"
-#include "server/store/page_store.h"
+#include "server/store/pages/page_store.h"
 
 namespace paramo::serving {
 

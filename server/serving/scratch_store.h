@@ -8,7 +8,7 @@
 
 #include "absl/status/statusor.h"
 #include "common/base/descriptor.h"
-#include "server/store/page_store.h"
+#include "server/store/pages/page_store.h"
 
 namespace paramo::serving {
 

@@ -11,7 +11,7 @@
 #include "common/routing/record_table.h"
 #include "paramo/v1/manifest.pb.h"
 #include "server/rule/row_header.h"
-#include "server/store/record.h"
+#include "server/store/runs/record.h"
 
 namespace paramo::serving {
 namespace {

@@ -1,12 +1,14 @@
 paramo_library(server/shard
   SOURCES
-    closed_round.cc cluster_view.cc cold_row_loader.cc counters.cc decode.cc
-    flush_progress.cc job_table.cc key_numbers.cc pulled_rows.cc push_checker.cc
-    push_record.cc refusal.cc round.cc round_durability.cc round_mean.cc
-    round_memory.cc row_evictor.cc row_expirer.cc session.cc session_table.cc shard.cc
-    shard_apply.cc shard_checkpoint.cc shard_cold.cc shard_flush.cc shard_job.cc
-    shard_lifecycle.cc shard_pull.cc shard_push.cc shard_state.cc
-    shard_tables.cc waiting.cc
+    cluster_view.cc counters.cc decode.cc push_checker.cc push_record.cc
+    refusal.cc shard.cc shard_apply.cc shard_checkpoint.cc shard_cold.cc
+    shard_flush.cc shard_job.cc shard_lifecycle.cc shard_pull.cc shard_push.cc
+    shard_state.cc shard_tables.cc waiting.cc
+    rounds/closed_round.cc rounds/key_numbers.cc rounds/round.cc
+    rounds/round_durability.cc rounds/round_mean.cc rounds/round_memory.cc
+    rows/cold_row_loader.cc rows/flush_progress.cc rows/pulled_rows.cc
+    rows/row_evictor.cc rows/row_expirer.cc
+    sessions/job_table.cc sessions/session.cc sessions/session_table.cc
   DEPS paramo::common_wire paramo::common_strand paramo::common_metrics
     paramo::common_clock paramo::common_mem paramo::common_routing
     paramo::server_replication paramo::server_sync paramo::server_table

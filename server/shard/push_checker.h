@@ -5,10 +5,10 @@
 #include <cstdint>
 
 #include "server/shard/cluster_view.h"
-#include "server/shard/job_table.h"
 #include "server/shard/refusal.h"
-#include "server/shard/row_evictor.h"
+#include "server/shard/rows/row_evictor.h"
 #include "server/shard/section_task.h"
+#include "server/shard/sessions/job_table.h"
 #include "server/shard/shard_tables.h"
 
 namespace paramo {

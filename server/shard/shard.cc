@@ -5,9 +5,9 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
-#include "server/shard/closed_round.h"
 #include "server/shard/push_record.h"
 #include "server/shard/refusal.h"
+#include "server/shard/rounds/closed_round.h"
 
 namespace paramo {
 

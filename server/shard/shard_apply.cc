@@ -9,8 +9,8 @@
 #include "common/base/check.h"
 #include "common/base/status.h"
 #include "paramo/v1/log_record.pb.h"
-#include "server/shard/closed_round.h"
 #include "server/shard/push_record.h"
+#include "server/shard/rounds/closed_round.h"
 #include "server/shard/shard.h"
 
 namespace paramo {

@@ -10,7 +10,7 @@
 #include "common/base/status.h"
 #include "common/codec/compressed.h"
 #include "paramo/v1/shard_state.pb.h"
-#include "server/shard/closed_round.h"
+#include "server/shard/rounds/closed_round.h"
 
 namespace paramo {
 namespace {

@@ -12,7 +12,7 @@
 #include "common/routing/lineage.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/push_record.h"
-#include "server/shard/round_durability.h"
+#include "server/shard/rounds/round_durability.h"
 #include "server/shard/shard.h"
 
 namespace paramo {

@@ -6,8 +6,8 @@
 
 #include "absl/strings/str_cat.h"
 #include "server/shard/decode.h"
-#include "server/shard/pulled_rows.h"
 #include "server/shard/push_checker.h"
+#include "server/shard/rows/pulled_rows.h"
 #include "server/shard/shard.h"
 
 namespace paramo {

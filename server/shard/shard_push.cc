@@ -12,7 +12,7 @@
 #include "server/shard/decode.h"
 #include "server/shard/push_checker.h"
 #include "server/shard/push_record.h"
-#include "server/shard/round_durability.h"
+#include "server/shard/rounds/round_durability.h"
 #include "server/shard/shard.h"
 
 namespace paramo {

@@ -7,7 +7,7 @@
 
 #include "common/base/status.h"
 #include "common/hash/crc32c.h"
-#include "server/store/disk_room.h"
+#include "server/store/disk/disk_room.h"
 
 namespace paramo {
 

@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "common/base/status.h"
-#include "server/store/record.h"
+#include "server/store/runs/record.h"
 
 namespace paramo {
 namespace {

@@ -8,7 +8,7 @@
 #include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "common/rocks/synced_db.h"
-#include "server/store/marks.h"
+#include "server/store/disk/marks.h"
 #include "server/store/rocks_internal.h"
 
 namespace paramo {

@@ -11,7 +11,7 @@
 #include "common/base/check.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "server/store/disk_room.h"
+#include "server/store/disk/disk_room.h"
 
 namespace paramo {
 

@@ -3,7 +3,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "server/store/row_store.h"
-#include "server/store/run_reader.h"
+#include "server/store/runs/run_reader.h"
 
 namespace paramo {
 

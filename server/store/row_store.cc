@@ -8,8 +8,8 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "server/store/big_endian.h"
-#include "server/store/record.h"
-#include "server/store/run_reader.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run_reader.h"
 
 namespace paramo {
 namespace {

@@ -22,9 +22,9 @@
 #include "absl/strings/string_view.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
-#include "server/store/page_store.h"
-#include "server/store/run.h"
-#include "server/store/run_directory.h"
+#include "server/store/pages/page_store.h"
+#include "server/store/runs/run.h"
+#include "server/store/runs/run_directory.h"
 #include "server/store/shard_flush.h"
 
 namespace paramo {

@@ -5,9 +5,9 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/store/merge_cursor.h"
 #include "server/store/row_store.h"
-#include "server/store/run_writer.h"
+#include "server/store/runs/merge_cursor.h"
+#include "server/store/runs/run_writer.h"
 
 namespace paramo {
 namespace {

@@ -8,9 +8,9 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/mem/prefetch.h"
-#include "server/store/record.h"
 #include "server/store/row_store.h"
-#include "server/store/run_writer.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run_writer.h"
 
 namespace paramo {
 namespace {

@@ -4,7 +4,7 @@
 
 #include "common/base/random.h"
 #include "server/rule/finite.h"
-#include "server/store/record.h"
+#include "server/store/runs/record.h"
 
 namespace paramo {
 namespace {

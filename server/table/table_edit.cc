@@ -5,7 +5,7 @@
 #include <string>
 
 #include "common/base/random.h"
-#include "server/store/record.h"
+#include "server/store/runs/record.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {

@@ -5,8 +5,8 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/store/record.h"
-#include "server/store/run.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {

@@ -6,9 +6,9 @@
 
 #include "absl/algorithm/container.h"
 #include "common/base/status.h"
-#include "server/store/record.h"
 #include "server/store/row_store.h"
-#include "server/store/run_reader.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run_reader.h"
 
 namespace paramo {
 namespace {

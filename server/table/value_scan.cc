@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "server/store/record.h"
+#include "server/store/runs/record.h"
 
 namespace paramo {
 namespace {

@@ -8,7 +8,7 @@
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "tests/fuzz/fuzz_input.h"
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
 
 namespace paramo {
 namespace {

@@ -1,6 +1,6 @@
 // A Debian package list, plain or gzip. Oracle: an accepted graph has its names
 // and edges in order, no edge twice, none from a package to itself.
-#include "worker/data/debgraph.h"
+#include "worker/data/formats/debgraph.h"
 
 #include "common/hash/name_key.h"
 #include "tests/fuzz/fuzz_input.h"

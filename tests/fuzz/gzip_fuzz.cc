@@ -1,11 +1,11 @@
 // A file, plain or gzip, read in steps; the last byte says how long they are.
 // Oracle: any steps give the same bytes or the same failure, and what is not
 // compressed comes as it lies.
-#include "worker/data/gzip_file.h"
+#include "worker/data/files/gzip_file.h"
 
 #include "tests/fuzz/fuzz_input.h"
-#include "worker/data/file_kind.h"
-#include "worker/data/input_file.h"
+#include "worker/data/files/file_kind.h"
+#include "worker/data/files/input_file.h"
 
 namespace paramo {
 namespace {

@@ -1,7 +1,7 @@
 // A data set of IDX files. The input is the training images; the last byte
 // says how many labels there are, and the test set is a good one of 2 images
 // of 2 x 2. Oracle: what is accepted can be read, each example of it.
-#include "worker/data/idx_dataset.h"
+#include "worker/data/formats/idx_dataset.h"
 
 #include <cmath>
 #include <cstdlib>

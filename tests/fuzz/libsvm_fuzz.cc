@@ -1,6 +1,6 @@
 // A LIBSVM file, plain or gzip. Oracle: accepted examples are whole, their
 // features ascending and finite.
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
 
 #include <cmath>
 

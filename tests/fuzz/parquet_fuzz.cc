@@ -4,7 +4,7 @@
 
 #include "absl/strings/match.h"
 #include "tests/fuzz/fuzz_input.h"
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   using namespace paramo;

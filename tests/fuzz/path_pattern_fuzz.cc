@@ -1,6 +1,6 @@
 // A glob, a line break and a path. Oracle: a selected path starts with the
 // prefix that S3 lists, and a file below it is selected too.
-#include "worker/data/path_pattern.h"
+#include "worker/data/files/path_pattern.h"
 
 #include <algorithm>
 

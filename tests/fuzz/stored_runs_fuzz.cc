@@ -2,9 +2,9 @@
 // accepted input encodes to the same bytes again, and a page finds exactly the
 // keys that it has.
 #include "common/base/check.h"
-#include "server/store/page.h"
-#include "server/store/record.h"
-#include "server/store/run.h"
+#include "server/store/pages/page.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run.h"
 
 namespace paramo {
 namespace {

@@ -1,8 +1,8 @@
 // A record of a data survey, or a training history.
 // Oracle: what is accepted encodes to the input.
 #include "tests/fuzz/fuzz_input.h"
-#include "worker/data/survey_records.h"
-#include "worker/data/training_history.h"
+#include "worker/data/shares/survey_records.h"
+#include "worker/data/split/training_history.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   using namespace paramo;

@@ -1,21 +1,27 @@
 paramo_library(worker/data
-  SOURCES batch_plan.cc block_cache.cc block_order.cc byte_source.cc
-          cell_values.cc csv.cc csv_layout.cc csv_row.cc dataset.cc debgraph.cc
-          example_files.cc example_store.cc feature_scaler.cc file_kind.cc
-          file_listing.cc folder_columns.cc gzip_file.cc idx_dataset.cc
-          indexed_dataset.cc input_file.cc label_set.cc labelled_data.cc
-          libsvm.cc line_reader.cc parquet.cc partition.cc row_report.cc
-          share_layout.cc shared_data.cc spill_buffer.cc survey_records.cc
-          text_examples.cc lake_tables.cc path_pattern.cc row_split.cc
-          row_hashes.cc run_files.cc s3_location.cc total_rows.cc
-          row_overlap.cc training_history.cc
+  SOURCES
+    dataset.cc example_store.cc feature_scaler.cc indexed_dataset.cc
+    label_set.cc labelled_data.cc spill_buffer.cc
+    files/byte_source.cc files/example_files.cc files/file_kind.cc
+    files/file_listing.cc files/folder_columns.cc files/gzip_file.cc
+    files/input_file.cc files/lake_tables.cc files/line_reader.cc
+    files/path_pattern.cc files/run_files.cc files/s3_location.cc
+    formats/cell_values.cc formats/csv.cc formats/csv_layout.cc
+    formats/csv_row.cc formats/debgraph.cc formats/idx_dataset.cc
+    formats/libsvm.cc formats/parquet.cc formats/row_report.cc
+    formats/text_examples.cc formats/total_rows.cc
+    shares/batch_plan.cc shares/block_cache.cc shares/block_order.cc
+    shares/partition.cc shares/share_layout.cc shares/shared_data.cc
+    shares/survey_records.cc
+    split/row_hashes.cc split/row_overlap.cc split/row_split.cc
+    split/training_history.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup
   PRIVATE_DEPS paramo::common_blob paramo::common_cuda
                paramo::common_hash ZLIB::ZLIB PkgConfig::LIBARCHIVE PkgConfig::LIBZSTD)
 
 if(PARAMO_HAS_PARQUET)
-  add_library(paramo_parquet MODULE parquet_module.cc)
+  add_library(paramo_parquet MODULE formats/parquet_module.cc)
   target_link_libraries(paramo_parquet PRIVATE paramo::common_base paramo_arrow)
   # In a wheel, the module is in paramo/bin, and pyarrow is beside paramo.
   set_target_properties(paramo_parquet PROPERTIES

@@ -9,8 +9,8 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "worker/data/line_reader.h"
-#include "worker/data/training_history.h"
+#include "worker/data/files/line_reader.h"
+#include "worker/data/split/training_history.h"
 
 namespace paramo {
 

@@ -7,9 +7,9 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
 #include "worker/data/label_set.h"
-#include "worker/data/row_overlap.h"
+#include "worker/data/split/row_overlap.h"
 
 namespace paramo {
 namespace {

@@ -9,7 +9,7 @@
 #include "worker/data/example.h"
 #include "worker/data/example_store.h"
 #include "worker/data/label_set.h"
-#include "worker/data/row_split.h"
+#include "worker/data/split/row_split.h"
 
 namespace paramo {
 

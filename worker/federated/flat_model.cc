@@ -12,8 +12,8 @@
 #include "common/tensor_file/tensor_writer.h"
 #include "worker/model/dense_layers.h"
 #include "worker/model/initial_weights.h"
-#include "worker/step/schema_table.h"
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/weights_file.h"
 
 namespace paramo {
 namespace {

@@ -6,7 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "worker/data/partition.h"
+#include "worker/data/shares/partition.h"
 #include "worker/model/metrics.h"
 #include "worker/model/scorer.h"
 

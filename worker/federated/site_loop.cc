@@ -9,7 +9,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/federated/settings.h"
-#include "worker/data/partition.h"
+#include "worker/data/shares/partition.h"
 #include "worker/federated/site_partition.h"
 #include "worker/step/client_status.h"
 

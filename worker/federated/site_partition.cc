@@ -5,7 +5,7 @@
 #include <random>
 
 #include "common/base/random.h"
-#include "worker/data/partition.h"
+#include "worker/data/shares/partition.h"
 
 namespace paramo {
 namespace {

@@ -11,7 +11,7 @@
 #include "common/tensor_file/tensor_file.h"
 #include "worker/model/initial_weights.h"
 #include "worker/step/evaluate.h"
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/weights_file.h"
 
 namespace paramo {
 namespace {

@@ -14,7 +14,7 @@
 #include "absl/strings/strip.h"
 #include "common/base/status.h"
 #include "common/text/unicode.h"
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
 #include "worker/job/job_data.h"
 
 namespace paramo {

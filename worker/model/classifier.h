@@ -6,7 +6,7 @@
 #include "worker/data/dataset.h"
 #include "worker/data/example.h"
 #include "worker/data/feature_scaler.h"
-#include "worker/data/run_files.h"
+#include "worker/data/files/run_files.h"
 #include "worker/model/feature_model.h"
 #include "worker/model/sparse_model.h"
 

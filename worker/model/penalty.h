@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/data/training_history.h"
+#include "worker/data/split/training_history.h"
 #include "worker/model/classifier.h"
 
 namespace paramo {

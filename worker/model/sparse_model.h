@@ -12,7 +12,7 @@
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
-#include "worker/data/debgraph.h"
+#include "worker/data/formats/debgraph.h"
 #include "worker/model/evaluation.h"
 #include "worker/model/gradient_listener.h"
 

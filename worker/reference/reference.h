@@ -12,7 +12,7 @@
 #include "worker/job/job_file.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
-#include "worker/step/model_state.h"
+#include "worker/step/stored/model_state.h"
 
 namespace paramo {
 

@@ -5,7 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "worker/data/batch_plan.h"
+#include "worker/data/shares/batch_plan.h"
 #include "worker/step/early_stopping.h"
 
 namespace paramo {

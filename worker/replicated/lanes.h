@@ -5,7 +5,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "worker/data/batch_plan.h"
+#include "worker/data/shares/batch_plan.h"
 
 namespace paramo {
 

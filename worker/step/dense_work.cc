@@ -5,7 +5,7 @@
 #include "worker/step/client_status.h"
 #include "worker/step/evaluate.h"
 #include "worker/step/step_work.h"
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/weights_file.h"
 
 namespace paramo {
 namespace {

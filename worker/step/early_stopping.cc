@@ -7,7 +7,7 @@
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
 #include "worker/step/step_work.h"
-#include "worker/step/table_rows.h"
+#include "worker/step/stored/table_rows.h"
 
 namespace paramo {
 namespace {

@@ -8,7 +8,7 @@
 #include "absl/status/status.h"
 #include "paramo/compression.h"
 #include "paramo/group.h"
-#include "worker/step/residual_store.h"
+#include "worker/step/stored/residual_store.h"
 
 namespace paramo {
 

@@ -6,8 +6,8 @@
 #include <utility>
 
 #include "absl/status/status.h"
-#include "worker/data/batch_plan.h"
 #include "worker/data/dataset.h"
+#include "worker/data/shares/batch_plan.h"
 
 namespace paramo {
 

@@ -2,12 +2,12 @@
 
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "worker/step/cluster_model.h"
 #include "worker/step/cluster_tables.h"
-#include "worker/step/schema_table.h"
 #include "worker/step/step_work.h"
-#include "worker/step/table_rows.h"
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/cluster_model.h"
+#include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/table_rows.h"
+#include "worker/step/stored/weights_file.h"
 
 namespace paramo {
 namespace {

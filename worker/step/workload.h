@@ -8,13 +8,13 @@
 #include "worker/compute/compute.h"
 #include "worker/compute/device_group.h"
 #include "worker/data/dataset.h"
-#include "worker/data/debgraph.h"
 #include "worker/data/feature_scaler.h"
+#include "worker/data/formats/debgraph.h"
 #include "worker/data/label_set.h"
-#include "worker/data/shared_data.h"
+#include "worker/data/shares/shared_data.h"
+#include "worker/job/job_file.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
-#include "worker/job/job_file.h"
 
 namespace paramo {
 

@@ -11,7 +11,7 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "server/log/mark.h"
-#include "server/store/marks.h"
+#include "server/store/disk/marks.h"
 
 namespace paramo {
 namespace {

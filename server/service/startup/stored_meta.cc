@@ -3,7 +3,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "server/service/startup/startup_damage.h"
-#include "server/store/replace_database.h"
+#include "server/store/disk/replace_database.h"
 
 namespace paramo {
 namespace {

@@ -19,7 +19,7 @@
 #include "server/service/startup/in_parallel.h"
 #include "server/service/startup/mark_copies.h"
 #include "server/service/startup/startup_damage.h"
-#include "server/store/replace_database.h"
+#include "server/store/disk/replace_database.h"
 #include "server/table/table_load.h"
 
 namespace paramo {

@@ -13,7 +13,7 @@
 #include "server/service/startup/stored_meta.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/memory_plan.h"
-#include "server/store/marks.h"
+#include "server/store/disk/marks.h"
 
 namespace paramo {
 namespace {

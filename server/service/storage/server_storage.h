@@ -19,10 +19,10 @@
 #include "server/service/storage/row_damage.h"
 #include "server/service/storage/server_log.h"
 #include "server/service/storage/storage_monitor.h"
-#include "server/store/data_dir.h"
-#include "server/store/disk_guard.h"
-#include "server/store/merger.h"
-#include "server/store/scrubber.h"
+#include "server/store/disk/data_dir.h"
+#include "server/store/disk/disk_guard.h"
+#include "server/store/disk/scrubber.h"
+#include "server/store/runs/merger.h"
 #include "server/store/write_behind.h"
 
 namespace paramo {

@@ -13,7 +13,7 @@
 #include "server/service/requests/push_pacer.h"
 #include "server/service/storage/log_budget.h"
 #include "server/shard/counters.h"
-#include "server/store/disk_guard.h"
+#include "server/store/disk/disk_guard.h"
 #include "server/store/row_store.h"
 #include "server/store/write_behind.h"
 #include "server/table/row_memory.h"

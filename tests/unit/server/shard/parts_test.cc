@@ -2,8 +2,8 @@
 #include <gtest/gtest.h>
 
 #include "server/shard/bootstrap.h"
-#include "server/shard/flush_progress.h"
-#include "server/shard/session_table.h"
+#include "server/shard/rows/flush_progress.h"
+#include "server/shard/sessions/session_table.h"
 
 namespace paramo {
 namespace {

@@ -1,5 +1,5 @@
 // Rounds that memory has no room for.
-#include "server/shard/round_memory.h"
+#include "server/shard/rounds/round_memory.h"
 
 #include <gmock/gmock.h>
 

@@ -1,4 +1,4 @@
-#include "server/shard/round.h"
+#include "server/shard/rounds/round.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -8,7 +8,7 @@
 #include <map>
 
 #include "common/base/random.h"
-#include "server/shard/round_mean.h"
+#include "server/shard/rounds/round_mean.h"
 
 namespace paramo {
 namespace {

@@ -1,4 +1,4 @@
-#include "server/shard/session.h"
+#include "server/shard/sessions/session.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

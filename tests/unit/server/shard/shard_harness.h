@@ -20,8 +20,8 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/decode.h"
 #include "server/shard/shard.h"
-#include "server/store/record.h"
 #include "server/store/row_store.h"
+#include "server/store/runs/record.h"
 #include "server/table/table_load.h"
 #include "tests/unit/server/shard/instant_port.h"
 

@@ -1,4 +1,4 @@
-#include "server/store/data_dir.h"
+#include "server/store/disk/data_dir.h"
 
 #include <sys/wait.h>
 #include <unistd.h>

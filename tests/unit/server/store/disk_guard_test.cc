@@ -1,4 +1,4 @@
-#include "server/store/disk_guard.h"
+#include "server/store/disk/disk_guard.h"
 
 #include <fcntl.h>
 #include <gmock/gmock.h>

@@ -1,4 +1,4 @@
-#include "server/store/merge_policy.h"
+#include "server/store/runs/merge_policy.h"
 
 #include <cmath>
 #include <numeric>

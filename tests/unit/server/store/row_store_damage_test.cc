@@ -7,9 +7,9 @@
 #include <rocksdb/convenience.h>
 #include <rocksdb/db.h>
 
+#include "server/store/disk/scrubber.h"
 #include "server/store/row_fetch.h"
 #include "server/store/row_store.h"
-#include "server/store/scrubber.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {

@@ -2,7 +2,7 @@
 #include <atomic>
 #include <functional>
 
-#include "server/store/merger.h"
+#include "server/store/runs/merger.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {

@@ -7,8 +7,8 @@
 #include <utility>
 #include <vector>
 
-#include "server/store/record.h"
-#include "server/store/run_reader.h"
+#include "server/store/runs/record.h"
+#include "server/store/runs/run_reader.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {

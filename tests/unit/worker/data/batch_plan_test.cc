@@ -1,4 +1,4 @@
-#include "worker/data/batch_plan.h"
+#include "worker/data/shares/batch_plan.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -16,8 +16,8 @@
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "tests/unit/worker/data/text_file.h"
-#include "worker/data/cell_values.h"
-#include "worker/data/example_files.h"
+#include "worker/data/files/example_files.h"
+#include "worker/data/formats/cell_values.h"
 
 namespace paramo {
 namespace {

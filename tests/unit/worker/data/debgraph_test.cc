@@ -1,4 +1,4 @@
-#include "worker/data/debgraph.h"
+#include "worker/data/formats/debgraph.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "worker/data/idx_dataset.h"
+#include "worker/data/formats/idx_dataset.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

@@ -1,4 +1,4 @@
-#include "worker/data/partition.h"
+#include "worker/data/shares/partition.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -8,8 +8,8 @@
 #include <map>
 #include <numeric>
 
-#include "worker/data/batch_plan.h"
 #include "worker/data/indexed_dataset.h"
+#include "worker/data/shares/batch_plan.h"
 
 namespace paramo {
 namespace {

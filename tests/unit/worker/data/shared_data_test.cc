@@ -1,4 +1,4 @@
-#include "worker/data/shared_data.h"
+#include "worker/data/shares/shared_data.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -12,8 +12,8 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "tests/unit/worker/data/text_file.h"
-#include "worker/data/batch_plan.h"
-#include "worker/data/block_order.h"
+#include "worker/data/shares/batch_plan.h"
+#include "worker/data/shares/block_order.h"
 
 namespace paramo {
 namespace {

@@ -10,7 +10,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "worker/reference/reference.h"
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/weights_file.h"
 #include "worker/step/workload.h"
 
 namespace paramo {

@@ -8,7 +8,7 @@
 #include <fstream>
 #include <string>
 
-#include "worker/step/weights_file.h"
+#include "worker/step/stored/weights_file.h"
 
 namespace paramo {
 namespace {

@@ -1,0 +1,61 @@
+#include "server/shard/rounds/closed_round.h"
+
+#include <algorithm>
+#include <atomic>
+#include <utility>
+#include <vector>
+
+#include "common/base/latest_rule.h"
+
+namespace paramo {
+
+ClosedRound::ClosedRound(Round round, WorkerClock clock, Lsn lsn,
+                         const JobContext& context)
+    : context_(context),
+      clock_(clock),
+      lsn_(lsn),
+      mean_(std::move(round), [&](TableId id) -> RoundMean::TableInfo {
+        const TableShard* table = context.tables.Find(id);
+        if (table == nullptr) return {};
+        most_rows_ = std::max(most_rows_, table->rows());
+        return {
+            .dim = table->config().dim,
+            .takes_latest = table->config().rule->info().name == kLatestRule,
+            .newest_lsn = table->newest_lsn()};
+      }) {}
+
+Lsn ClosedRound::NewestLsnBefore(const TableShard& table) const {
+  const RoundMean::TableInfo* info = mean_.Find(table.config().id);
+  return info != nullptr ? info->newest_lsn : table.newest_lsn();
+}
+
+void ClosedRound::ApplySelected() {
+  if (mean_.selected().empty()) return;
+  const absl::Duration began = context_.clock.Now();
+  ShardTables& tables = context_.tables;
+  std::vector<RowLookup> lookups;
+  lookups.reserve(mean_.selected().size());
+  for (const RoundMean::Selection& selection : mean_.selected()) {
+    lookups.push_back(tables.Find(selection.table)->ToUpdate(selection.keys));
+  }
+  RowFinder finder(lookups);
+  ShardTables::Update update(tables);
+  mean_.Sum([&](const MeanGradient& mean) {
+    update.Apply(*tables.Find(mean.table), mean.keys, mean.rows.data(),
+                 {.lsn = lsn_, .clock = clock_, .lr_scale = mean.lr_scale},
+                 &finder);
+  });
+  context_.counters.replay_work_ns.fetch_add(
+      absl::ToInt64Nanoseconds(context_.clock.Now() - began),
+      std::memory_order_relaxed);
+}
+
+void ClosedRound::Finish() {
+  mean_.SelectRest();
+  for (const RoundMean::Selection& selection : mean_.selected()) {
+    context_.tables.PrefetchTable(selection.table);
+  }
+  ApplySelected();
+}
+
+}  // namespace paramo

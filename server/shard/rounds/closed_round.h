@@ -1,0 +1,49 @@
+// A round whose close record is applied, on its way into the rows. Rows are
+// independent, so those that pulls wait for can go first.
+//
+//   close record -> for each pull: Select, ApplySelected, gather
+//                -> response -> Finish -> the shard's next task
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+
+#include "absl/types/span.h"
+#include "server/shard/rounds/round_mean.h"
+#include "server/shard/shard_job.h"
+
+namespace paramo {
+
+// Until Finish, nothing may change or evict a row of the shard, or read one
+// that was not selected and applied. Threads: the shard's strand.
+class ClosedRound {
+ public:
+  // `lsn` is that of the close record.
+  ClosedRound(Round round, WorkerClock clock, Lsn lsn,
+              const JobContext& context);
+
+  // False if Finish must come at once: its memory is outside the budget, or the
+  // order of its rows decides which of them a nearly full table still takes.
+  bool may_wait() const {
+    return mean_.charged() &&
+           most_rows_ + mean_.rows() <= kRowsPerShardTableMax;
+  }
+  // The last record before this round that changed the table.
+  Lsn NewestLsnBefore(const TableShard& table) const;
+
+  // See RoundMean::Select.
+  size_t Select(TableId table, absl::Span<const Key> keys, uint32_t* shared) {
+    return mean_.Select(table, keys, shared);
+  }
+  void ApplySelected();
+  void Finish();
+
+ private:
+  const JobContext context_;
+  const WorkerClock clock_;
+  const Lsn lsn_;
+  uint64_t most_rows_ = 0;  // of any of its tables; set while mean_ is made
+  RoundMean mean_;
+};
+
+}  // namespace paramo

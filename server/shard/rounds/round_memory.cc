@@ -1,0 +1,84 @@
+#include "server/shard/rounds/round_memory.h"
+
+#include <cstring>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/hash/crc32c.h"
+
+namespace paramo {
+namespace {
+
+// Its number 4, KeyNumbers up to 48, and RoundMean 36.
+constexpr size_t kGroupingBytesPerKey = 88;
+
+bool IsWhole(const Contribution& part) {
+  if (!part.crc32c.has_value()) return true;  // it never left memory
+  const Piece bytes = part.data->rope.pieces()[0];
+  return Crc32c(bytes.data, bytes.size) == *part.crc32c;
+}
+
+}  // namespace
+
+bool RoundMemory::HasRoom(size_t bytes) const {
+  return !IsHalfFull() || file_ == nullptr || file_->HasRoom(bytes);
+}
+
+void RoundMemory::Keep(Contribution& contribution) {
+  for (const ContributedRows& part : contribution.parts) {
+    contribution.bytes += part.keys.size() * (sizeof(Key) + part.row_bytes);
+  }
+  // Of a record, or the store: nobody has counted it yet.
+  RequestData& data = *contribution.data;
+  if (data.charge.empty())
+    held_.TryCharge(data.rope.pinned_bytes(), data.charge);
+  if (data.charge.empty() || IsHalfFull()) return Spill(contribution);
+  const size_t grouping = contribution.CountKeys() * kGroupingBytesPerKey;
+  if (held_.held() + grouping <= held_.bytes_max() / 4) {
+    held_.TryCharge(grouping, contribution.grouping);
+  }
+}
+
+// All keys come first, which keeps them aligned.
+void RoundMemory::Spill(Contribution& contribution) {
+  if (file_ == nullptr) return;
+  const std::shared_ptr<uint8_t[]> memory = file_->Allocate(contribution.bytes);
+  if (memory == nullptr) return;
+  const size_t count = contribution.CountKeys();
+  auto moved = std::make_shared<RequestData>();
+  moved->rows.reserve(count);
+  uint8_t* next = memory.get() + count * sizeof(Key);
+  for (ContributedRows& part : contribution.parts) {
+    const size_t first = moved->rows.size();
+    Key* keys = reinterpret_cast<Key*>(memory.get()) + first;
+    std::memcpy(keys, part.keys.data(), part.keys.size() * sizeof(Key));
+    for (const float* row : part.rows) {
+      std::memcpy(next, row, part.row_bytes);
+      moved->rows.push_back(reinterpret_cast<const float*>(next));
+      next += part.row_bytes;
+    }
+    part.keys = {keys, part.keys.size()};
+    part.rows = absl::MakeConstSpan(moved->rows).subspan(first);
+    part.seams.reset();
+  }
+  moved->rope =
+      Rope({{memory.get(), contribution.bytes}}, memory, /*pinned_bytes=*/0);
+  contribution.crc32c = Crc32c(memory.get(), contribution.bytes);
+  contribution.data = std::move(moved);
+}
+
+absl::Status RoundMemory::Check(const RoundBuffer& rounds, WorkerClock round) {
+  const auto steps = rounds.rounds().find(round);
+  if (steps == rounds.rounds().end()) return absl::OkStatus();
+  for (const auto& [worker, step] : steps->second.steps) {
+    for (const Contribution& part : step.contributions) {
+      if (IsWhole(part)) continue;
+      return absl::DataLossError(absl::StrCat("what worker ", worker,
+                                              " contributed to round ", round,
+                                              " was damaged on the disk"));
+    }
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

@@ -1,0 +1,256 @@
+#include "server/shard/rows/cold_row_loader.h"
+
+#include <algorithm>
+
+#include "absl/algorithm/container.h"
+#include "absl/strings/str_cat.h"
+
+namespace paramo {
+namespace {
+
+// Fetched rows are in memory twice until they are inserted.
+constexpr uint64_t kFetchBytes = uint64_t{4} << 20;
+
+bool Contains(const ColdTables& tables, TableId table, Key key) {
+  const auto keys = tables.find(table);
+  return keys != tables.end() && absl::c_binary_search(keys->second, key);
+}
+
+}  // namespace
+
+ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
+                                            absl::Span<const Key> keys,
+                                            TableShard::Look look) {
+  HeldRows held;
+  held.table = table.config().id;
+  held.pins = table.Pin(keys, held.missing, held.cold, look);
+  for (const Key key : held.cold) {
+    const auto lost = lost_.find({held.table, key});
+    if (lost == lost_.end()) continue;
+    held.failed = lost->second;
+    held.cold.clear();
+    break;
+  }
+  return held;
+}
+
+Refusal ColdRowLoader::HoldFor(TableShard& table, TablePart& part,
+                               bool waited) {
+  const bool again = waited && part.pinned != nullptr;
+  if (part.pinned == nullptr) part.pinned = std::make_unique<PinnedRows>();
+  // A pinned row may have been deleted, created again and evicted.
+  const absl::Span<const Key> keys = again && table.newest_deletion() == 0
+                                         ? absl::MakeSpan(part.pinned->missing)
+                                         : part.keys;
+  HeldRows held = Hold(
+      table, keys, again ? TableShard::Look::kAgain : TableShard::Look::kFirst);
+  part.pinned->pins.Add(std::move(held.pins));
+  part.pinned->missing = std::move(held.missing);
+  part.pinned->cold = std::move(held.cold);
+  return {held.failed, wire::Reason::kStore};
+}
+
+Refusal ColdRowLoader::Load(SectionTask& task) {
+  const auto has_cold = [](const TablePart& part) {
+    return part.pinned != nullptr && !part.pinned->cold.empty();
+  };
+  if (absl::c_none_of(task.parts, has_cold)) return {};
+  if (memory_ != nullptr) {
+    uint64_t bytes = 0;
+    for (const TablePart& part : task.parts) {
+      if (has_cold(part))
+        bytes += BytesOf(part.table(), part.pinned->cold.size());
+    }
+    if (bytes > memory_->load_bytes_max()) {
+      return {absl::ResourceExhaustedError(absl::StrCat(
+                  "the request needs ", bytes,
+                  " bytes of evicted rows on one shard, and the server loads "
+                  "at most ",
+                  memory_->load_bytes_max(),
+                  "; send fewer keys at a time, or raise --memory-limit")),
+              wire::Reason::kTooLarge};
+    }
+    if (!Enter(task.is_pull ? memory_->read_gate() : memory_->push_gate(),
+               bytes, task.ticket)) {
+      for (TablePart& part : task.parts) part.pinned.reset();
+      task.fetch = kAfterGrant;
+      return {};
+    }
+  }
+  bool later = false;
+  for (TablePart& part : task.parts) {
+    if (!has_cold(part)) continue;
+    later |= Want(part.table(), std::exchange(part.pinned->cold, {}));
+  }
+  // Within a batch the task resumes after each fetch, to pin what has arrived.
+  task.fetch = later && batch_.empty() ? fetch_ + 1 : fetch_;
+  StartFetch();
+  return {};
+}
+
+bool ColdRowLoader::LoadRecord(std::vector<HeldRows> rows) {
+  record_rows_ = std::move(rows);
+  uint64_t bytes = 0;
+  bool ready = true;
+  for (const HeldRows& held : record_rows_) {
+    bytes += BytesOf(held.table, held.cold.size());
+    ready = ready && held.cold.empty();
+  }
+  if (ready) return true;
+  if (memory_ != nullptr &&
+      !Enter(memory_->read_gate(), bytes, record_ticket_)) {
+    record_rows_.clear();
+    return false;
+  }
+  loading_record_ = true;
+  for (const HeldRows& held : record_rows_) Want(held.table, held.cold);
+  StartFetch();
+  record_fetch_ = fetch_;
+  return false;
+}
+
+bool ColdRowLoader::RecordMustWait() const {
+  if (record_ticket_ != nullptr && !record_ticket_->granted()) return true;
+  return loading_record_ && !fetching_.empty() && fetch_ == record_fetch_;
+}
+
+bool ColdRowLoader::ReleaseRecord() {
+  record_rows_.clear();
+  loading_record_ = false;
+  return std::exchange(record_ticket_, nullptr) != nullptr;
+}
+
+void ColdRowLoader::Prefetch(const HeldRows& rows, uint64_t bytes_max) {
+  if (rows.cold.empty()) return;
+  uint64_t bytes = BytesOf(rows.table, rows.cold.size());
+  for (const auto& [id, keys] : wanted_) bytes += BytesOf(id, keys.size());
+  if (bytes > bytes_max) return;
+  Want(rows.table, rows.cold);
+  StartFetch();
+}
+
+Refusal ColdRowLoader::Wait(SectionTask* task) {
+  if (task->is_pull) {
+    Refusal refusal = parking_.Park(*task);
+    if (refusal.refused()) return refusal;
+  }
+  waiting_.push_back(task);
+  counters_.waiting_for_rows.Add(1);
+  return {};
+}
+
+std::vector<SectionTask*> ColdRowLoader::TakeWaiting(
+    absl::FunctionRef<bool(const SectionTask&)> matches) {
+  std::vector<SectionTask*> tasks = TakeTasks(waiting_, matches);
+  counters_.waiting_for_rows.Add(-static_cast<int64_t>(tasks.size()));
+  for (const SectionTask* task : tasks) {
+    if (task->is_pull) parking_.Unpark();
+  }
+  return tasks;
+}
+
+void ColdRowLoader::Receive(uint64_t fetch, FetchedRows fetched,
+                            absl::FunctionRef<void()> resume) {
+  if (fetch != fetch_ || fetching_.empty()) return;
+  Insert(fetched);
+  StartFetch();
+  resume();
+  lost_.clear();
+}
+
+void ColdRowLoader::Reset() {
+  wanted_.clear();
+  batch_.clear();
+  fetching_.clear();
+  ReleaseRecord();
+}
+
+// An upper bound: some keys may be duplicates, pending or not stored.
+uint64_t ColdRowLoader::BytesOf(TableId table, size_t cold_keys) const {
+  const TableShard* rows = tables_.Find(table);
+  if (rows == nullptr) return 0;
+  uint64_t bytes = 0;
+  for (const auto part : TableShard::kParts) {
+    const uint64_t records = std::min<uint64_t>(cold_keys, rows->cold(part));
+    bytes += records * rows->pool(part).stride();
+    cold_keys -= records;
+  }
+  return bytes;
+}
+
+// Takes a ticket unless there is one, and returns whether it is granted.
+bool ColdRowLoader::Enter(LoadGate& gate, uint64_t bytes, TicketPtr& ticket) {
+  if (ticket == nullptr) {
+    ticket = std::make_unique<LoadGate::Ticket>(gate, bytes, granted_);
+  } else {
+    ticket->Cover(bytes);
+  }
+  return ticket->granted();
+}
+
+// Returns whether some of the rows come after the running fetch.
+bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
+  bool later = false;
+  for (const Key key : cold) {
+    if (Contains(fetching_, table, key)) continue;
+    later = true;
+    if (!Contains(batch_, table, key)) wanted_[table].insert(key);
+  }
+  return later;
+}
+
+// A fetch that has no keys left still runs, because requests wait for it.
+void ColdRowLoader::StartFetch() {
+  if (!fetching_.empty()) return;
+  if (batch_.empty()) {
+    for (const auto& [id, wanted] : std::exchange(wanted_, {})) {
+      batch_[id].assign(wanted.begin(), wanted.end());
+      absl::c_sort(batch_[id]);
+    }
+  }
+  if (batch_.empty()) return;
+  for (uint64_t bytes = 0; bytes < kFetchBytes && !batch_.empty();) {
+    auto& [id, rest] = *batch_.begin();
+    std::vector<Key>& keys = fetching_[id];
+    TableShard* table = tables_.Find(id);
+    if (table != nullptr) {
+      const size_t stride = table->layout().stride();
+      const size_t count =
+          std::min<size_t>(rest.size(), (kFetchBytes - bytes) / stride + 1);
+      keys.assign(rest.end() - static_cast<ptrdiff_t>(count), rest.end());
+      rest.resize(rest.size() - count);
+      table->BeginFetch(keys);
+      bytes += count * stride;
+    }
+    if (table == nullptr || rest.empty()) batch_.erase(batch_.begin());
+  }
+  fetch_started_ = clock_.Now();
+  start_read_(++fetch_, fetching_);
+}
+
+void ColdRowLoader::Insert(FetchedRows& fetched) {
+  lost_ = std::move(fetched.failed);
+  const absl::Duration took = clock_.Now() - fetch_started_;
+  counters_.fetch_ns.Record(
+      static_cast<uint64_t>(absl::ToInt64Nanoseconds(took)));
+  counters_.rows_fetched.Add(fetched.rows.rows.size());
+  auto row = fetched.rows.rows.begin();
+  for (const auto& [id, keys] : std::exchange(fetching_, {})) {
+    TableShard* table = tables_.Find(id);
+    for (const Key key : keys) {
+      const bool found =
+          row != fetched.rows.rows.end() && row->table == id && row->key == key;
+      const absl::string_view record = found ? fetched.rows.Record(*row++) : "";
+      if (table == nullptr) continue;
+      if (found) {
+        const absl::Status taken = table->FetchBack(record);
+        if (!taken.ok()) lost_[{id, key}] = taken;
+      } else if (!lost_.contains({id, key})) {
+        table->NoteNotStored(key);
+      }
+    }
+    if (table != nullptr) table->EndFetch();
+  }
+}
+
+}  // namespace paramo

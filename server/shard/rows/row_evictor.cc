@@ -1,0 +1,188 @@
+#include "server/shard/rows/row_evictor.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kEvictedAtOnce = 512;  // 0.1 ms of the strand
+constexpr uint64_t kSpareRows = 32;
+// While its rows are being stored, a table may use twice its budget plus this.
+constexpr uint64_t kOverBudgetBytes = uint64_t{1} << 20;
+
+// Stubs that only say that a key is not stored, kept for the records that
+// follow.
+constexpr uint64_t kLookupStubBytes = uint64_t{32} << 10;
+
+using Part = TableShard::Part;
+
+uint64_t BytesOverBudget(const TableShard& table, Part part) {
+  const uint64_t budget = table.budget(part);
+  return std::max(table.pool(part).resident_bytes(), budget) - budget;
+}
+
+// The bytes over the budget that cannot be evicted until they are stored.
+uint64_t UnstoredExcess(const TableShard& table, Part part) {
+  const RowPool& pool = table.pool(part);
+  return std::min<uint64_t>(BytesOverBudget(table, part),
+                            (pool.dirty() + pool.in_flush()) * pool.stride());
+}
+
+// Pushes are refused above 1.
+double Overdraft(const TableShard& table, Part part) {
+  const uint64_t over = UnstoredExcess(table, part);
+  if (over == 0) return 0;
+  return static_cast<double>(over) /
+         static_cast<double>(table.budget(part) + kOverBudgetBytes);
+}
+
+// A pool that is evicting stores its dirty records from three quarters of its
+// budget down to half, so that pushes need not wait for the disk.
+size_t DirtyAbove(const TableShard& table, Part part, uint64_t quarters) {
+  const RowPool& pool = table.pool(part);
+  if (table.cold(part) == 0 && BytesOverBudget(table, part) == 0) return 0;
+  const uint64_t allowed = table.budget(part) / pool.stride() / 4 * quarters;
+  return pool.dirty() - std::min<uint64_t>(pool.dirty(), allowed);
+}
+
+}  // namespace
+
+void RowEvictor::Track(const ShardTables& tables) {
+  budgeted_.clear();
+  if (memory_ != nullptr) generation_ = memory_->generation();
+  for (const auto& [id, table] : tables) {
+    table->SetStore(store_);
+    table->UpdateBudget(shard_count_, memory_);
+    if (table->budgeted()) budgeted_.push_back(table.get());
+  }
+}
+
+Refusal RowEvictor::CheckNewKeys(const TableShard& table,
+                                 absl::Span<const Key> keys) const {
+  const auto is_new = [&](Key key) {
+    return table.Find(key) == nullptr && !table.MayBeCold(key);
+  };
+  if (memory_ != nullptr && memory_->exhausted() &&
+      std::any_of(keys.begin(), keys.end(), is_new)) {
+    return {absl::ResourceExhaustedError(absl::StrCat(
+                "the server has no memory for new rows of table ",
+                table.config().name,
+                ": indexes and the tables' first blocks fill most of the ",
+                memory_->capacity(),
+                " bytes that --memory-limit leaves for rows; "
+                "each table takes 32 KiB on each shard")),
+            wire::Reason::kRows};
+  }
+  return {};
+}
+
+Refusal RowEvictor::CheckUnstoredRows(const TableShard& table) const {
+  for (const Part part : TableShard::kParts) {
+    const double overdraft = Overdraft(table, part);
+    if (overdraft == 0 || (overdraft <= 1 && !overcommitted())) continue;
+    return {
+        absl::ResourceExhaustedError(absl::StrCat(
+            "table ", table.config().name, " has ",
+            table.pool(part).resident_bytes(),
+            " bytes of rows in memory, its budget for shard ", table.shard(),
+            " is ", table.budget(part),
+            ": changed rows must reach the store first; push more slowly, or "
+            "raise the table's memory budget or --memory-limit")),
+        wire::Reason::kOverloaded};
+  }
+  return {};
+}
+
+bool RowEvictor::MustWaitForStore() const {
+  if (!overcommitted()) return false;
+  for (const TableShard* table : budgeted_) {
+    for (const Part part : TableShard::kParts) {
+      if (table->pool(part).dirty() > 0 && BytesOverBudget(*table, part) > 0) {
+        return true;
+      }
+    }
+  }
+  return false;
+}
+
+uint64_t RowEvictor::backlog_bytes_max() const {
+  return memory_ == nullptr ? kUnlimited
+                            : memory_->capacity() / 4 / shard_count_;
+}
+
+size_t RowEvictor::RowsToStore(const TableShard& table, Part part) const {
+  const RowPool& pool = table.pool(part);
+  const uint64_t over = BytesOverBudget(table, part);
+  // Without a margin, each small push would create a file.
+  const size_t needed =
+      over == 0 ? 0 : (over + table.budget(part) / 16) / pool.stride() + 1;
+  return std::max(needed - std::min(needed, pool.in_flush()),
+                  DirtyAbove(table, part, /*quarters=*/2));
+}
+
+RowEvictor::Result RowEvictor::EvictSome() {
+  if (budgeted_.empty() && resident_rows_ == 0) return {};
+  Result result;
+  for (TableShard* table : budgeted_) {
+    for (const Part part : TableShard::kParts) EvictFrom(*table, part, result);
+  }
+  CountResident();
+  return result;
+}
+
+void RowEvictor::SetStoring(bool storing) {
+  if (memory_ != nullptr && std::exchange(storing_, storing) != storing) {
+    memory_->AddShardsStoring(storing ? 1 : -1);
+  }
+}
+
+void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
+  const RowPool& pool = table.pool(part);
+  if (pool.slots() == 0) return;
+  const uint64_t budget = table.budget(part);
+  if (part == Part::kStubs && table.config().admit_after <= 1) {
+    table.Evict(kLookupStubBytes + pool.dirty() * pool.stride(), kEvictedAtOnce,
+                part);
+  }
+  // The pool keeps a sixteenth more slots for the rows that come next.
+  if (memory_ != nullptr && memory_->used() > memory_->capacity() &&
+      budget < memory_->capacity()) {
+    result.more |= table.Shrink(budget + budget / 16, kEvictedAtOnce, part) > 0;
+  }
+  if (BytesOverBudget(table, part) > 0) {
+    // The margin avoids an eviction after every request.
+    const uint64_t spare = std::min(budget / 64, kSpareRows * pool.stride());
+    const size_t evicted = table.Evict(budget - spare, kEvictedAtOnce, part);
+    counters_.rows_evicted.Add(evicted);
+    if (BytesOverBudget(table, part) > 0) {
+      result.more |= evicted > 0;
+      result.needs_flush |= evicted == 0 && pool.dirty() > 0;
+    }
+  }
+  result.needs_flush |= DirtyAbove(table, part, /*quarters=*/3) > 0;
+  result.storing |= UnstoredExcess(table, part) > 0;
+  // Only what flushing can relieve, and not yet the first quarter.
+  if (pool.dirty() + pool.in_flush() == pool.size() || result.needs_flush) {
+    const double overdraft = Overdraft(table, part);
+    result.pressure = std::max(
+        {result.pressure, (overdraft - 0.25) / 0.75,
+         overdraft > 0 && memory_ != nullptr ? memory_->pressure() : 0});
+  }
+}
+
+void RowEvictor::CountResident() {
+  int64_t rows = 0, bytes = 0;
+  for (const TableShard* table : budgeted_) {
+    rows += static_cast<int64_t>(table->resident_rows());
+    bytes += static_cast<int64_t>(table->resident_bytes());
+  }
+  counters_.resident_rows.Add(rows - resident_rows_);
+  counters_.resident_bytes.Add(bytes - resident_bytes_);
+  resident_rows_ = rows;
+  resident_bytes_ = bytes;
+}
+
+}  // namespace paramo

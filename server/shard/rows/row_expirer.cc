@@ -1,0 +1,159 @@
+#include "server/shard/rows/row_expirer.h"
+
+#include <algorithm>
+#include <atomic>
+#include <cstring>
+#include <utility>
+
+#include "absl/algorithm/container.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "server/table/table_scan.h"
+
+namespace paramo {
+namespace {
+
+constexpr uint64_t kRowsScannedAtOnce = 16384;
+
+// Evicted rows are loaded to be deleted, and later records wait for that.
+size_t BatchRows(const TableShard& table) {
+  constexpr size_t kBatchBytes = size_t{1} << 20;
+  constexpr size_t kBatchRowsMax = 4096;
+  return std::min(kBatchRowsMax,
+                  kBatchBytes / table.layout().record_bytes() + 1);
+}
+
+// Reading the store is costly, so only the scan of memory has an upper bound.
+constexpr uint32_t kResidentPeriodSecondsMax = 600;
+
+// Candidates that cannot be fetched in this many ticks wait for the next scan.
+constexpr int kFetchWaitsMax = 100;
+
+}  // namespace
+
+struct RowExpirer::Reading {
+  absl::StatusOr<StoredKeys> found;
+  std::atomic<bool> done{false};  // released after `found` is written
+  int waits = 0;                  // ticks spent waiting for the candidates
+};
+
+RowExpirer::Batch RowExpirer::Next(const ShardTables& tables, uint32_t now,
+                                   InUse in_use) {
+  // The last batch stayed pinned so that its record needed no second fetch.
+  if (reading_ == nullptr) candidates_.Release();
+  if (due_.empty() && now != checked_) FindDueTables(tables, now);
+  Batch batch = NextCold(tables, now, in_use);
+  return batch.keys.empty() ? NextResident(tables, now, in_use) : batch;
+}
+
+bool RowExpirer::HoldCandidates(const ShardTables& tables) {
+  if (reading_ == nullptr || !reading_->done.load(std::memory_order_acquire)) {
+    return false;
+  }
+  TableShard* table = tables.Find(cold_due_.front());
+  if (table == nullptr || !reading_->found.ok()) return false;
+  ColdRowLoader::HeldRows held =
+      loader_.Hold(*table, reading_->found->keys, TableShard::Look::kAgain);
+  candidates_ = std::move(held.pins);
+  loader_.Prefetch(held);
+  return !held.cold.empty();
+}
+
+void RowExpirer::Reset() {
+  cold_due_.clear();
+  cold_from_ = 0;
+  reading_ = nullptr;
+  candidates_.Release();
+}
+
+void RowExpirer::FindDueTables(const ShardTables& tables, uint32_t now) {
+  const auto is_due = [&](uint32_t period) {
+    return now / period != checked_ / period;
+  };
+  for (const auto& [id, table] : tables) {
+    if (table->config().expire_after_seconds == 0) continue;
+    const uint32_t period =
+        std::max(table->config().expire_after_seconds / 16, 1U);
+    if (is_due(std::min(period, kResidentPeriodSecondsMax))) due_.push_back(id);
+    if (is_due(period) && table->has_cold() && table->store() != nullptr &&
+        !absl::c_linear_search(cold_due_, id)) {
+      cold_due_.push_back(id);
+    }
+  }
+  checked_ = now;
+}
+
+RowExpirer::Batch RowExpirer::NextResident(const ShardTables& tables,
+                                           uint32_t now, InUse in_use) {
+  if (due_.empty()) return {};
+  Batch batch{.table = due_.back(), .keys = {}};
+  if (const TableShard* table = tables.Find(batch.table)) {
+    const size_t most = BatchRows(*table);
+    const uint64_t slice_rows =
+        (table->pool(TableShard::Part::kRows).slots() +
+         table->pool(TableShard::Part::kStubs).slots()) /
+        TableShard::kSlices;
+    std::optional<KeySet> spared;
+    for (uint64_t scanned = 0; slice_ < TableShard::kSlices; ++slice_) {
+      if (scanned >= kRowsScannedAtOnce) return batch;
+      scanned += slice_rows;
+      table->ForEachExpired(slice_, now, [&](Key key) {
+        if (batch.keys.size() == most) return;
+        if (!spared) spared = in_use(batch.table);
+        if (!spared->contains(key)) batch.keys.push_back(key);
+      });
+      if (batch.keys.size() == most) return batch;  // the slice may have more
+    }
+  }
+  due_.pop_back();
+  slice_ = 0;
+  return batch;
+}
+
+// The store only names candidates, because a row may have changed since it was
+// read. They are fetched and checked in memory.
+RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
+                                       InUse in_use) {
+  if (cold_due_.empty()) return {};
+  Batch batch{.table = cold_due_.front(), .keys = {}};
+  TableShard* table = tables.Find(batch.table);
+  if (table != nullptr && reading_ == nullptr) StartReading(*table, now);
+  if (table != nullptr && !reading_->done.load(std::memory_order_acquire)) {
+    return {};
+  }
+  std::optional<Key> next;
+  if (table != nullptr && reading_->found.ok()) {
+    const std::vector<Key>& keys = reading_->found->keys;
+    if (HoldCandidates(tables) && ++reading_->waits < kFetchWaitsMax) return {};
+    const KeySet spared = keys.empty() ? KeySet() : in_use(batch.table);
+    for (const Key key : keys) {
+      const absl::string_view record = table->FindRecord(key).value_or("");
+      if (record.empty() || spared.contains(key)) continue;
+      RowHeader header{};
+      std::memcpy(&header, record.data(), sizeof(header));
+      if (table->IsExpired(header.last_use, now)) batch.keys.push_back(key);
+    }
+    next = reading_->found->next;
+  } else if (table != nullptr) {
+    LogError("looking for expired rows of table %s: %s", table->config().name,
+             ToString(reading_->found.status()));
+  }
+  reading_ = nullptr;
+  cold_from_ = next.value_or(0);
+  if (!next) cold_due_.erase(cold_due_.begin());
+  return batch;
+}
+
+void RowExpirer::StartReading(const TableShard& table, uint32_t now) {
+  reading_ = std::make_shared<Reading>();
+  const uint32_t cutoff =
+      now - std::min(now, table.config().expire_after_seconds);
+  read_store_([reading = reading_, store = table.store(),
+               runs = table.stored_runs(), from = cold_from_, cutoff,
+               limit = BatchRows(table)] {
+    reading->found = FindUnusedSince(*store, *runs, from, cutoff, limit);
+    reading->done.store(true, std::memory_order_release);
+  });
+}
+
+}  // namespace paramo

@@ -1,0 +1,68 @@
+// Finds the rows that a primary deletes because they have not been updated.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "absl/container/flat_hash_set.h"
+#include "absl/functional/function_ref.h"
+#include "server/shard/rows/cold_row_loader.h"
+#include "server/shard/shard_tables.h"
+
+namespace paramo {
+
+// Scans each table with an expiry periodically, a little per call. Only the
+// resulting delete records are replicated. Threads: the shard's strand.
+class RowExpirer {
+ public:
+  struct Batch {
+    TableId table = 0;
+    std::vector<Key> keys;  // empty: nothing to delete now
+  };
+  using KeySet = absl::flat_hash_set<Key>;
+  using InUse = absl::FunctionRef<KeySet(TableId)>;
+  using ReadStore = std::function<void(std::function<void()>)>;
+
+  // `read_store` runs its argument on a thread that may wait for the disk.
+  RowExpirer(ColdRowLoader& loader, ReadStore read_store)
+      : loader_(loader), read_store_(std::move(read_store)) {}
+
+  // `now` is in seconds since 1970. `in_use` returns the keys of a table that
+  // have an update on its way; those do not expire.
+  Batch Next(const ShardTables& tables, uint32_t now, InUse in_use);
+
+  // Pins the cold rows that are being checked, as far as they have been
+  // fetched, and requests the others. Returns whether the loader is still
+  // fetching some. Call it after every fetch, before eviction can take the rows
+  // again.
+  bool HoldCandidates(const ShardTables& tables);
+
+  // Abandons the scans in progress, and releases their rows.
+  void Reset();
+
+ private:
+  struct Reading;
+
+  void FindDueTables(const ShardTables& tables, uint32_t now);
+  Batch NextResident(const ShardTables& tables, uint32_t now, InUse in_use);
+  Batch NextCold(const ShardTables& tables, uint32_t now, InUse in_use);
+  void StartReading(const TableShard& table, uint32_t now);
+
+  ColdRowLoader& loader_;
+  const ReadStore read_store_;
+  uint32_t checked_ = 0;  // `now` of the last FindDueTables
+
+  std::vector<TableId> due_;  // the last one is being scanned in memory
+  size_t slice_ = 0;
+
+  std::vector<TableId> cold_due_;  // the first one is being scanned on disk
+  Key cold_from_ = 0;
+  std::shared_ptr<Reading> reading_;  // shared with the reading thread
+  RowPins candidates_;
+};
+
+}  // namespace paramo

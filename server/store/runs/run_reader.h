@@ -1,0 +1,85 @@
+// Reads runs: in key order, or by key. Errors pass through
+// PageStore::ReportDamage, which may change their code.
+#pragma once
+
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
+#include "absl/types/span.h"
+#include "server/store/pages/page.h"
+#include "server/store/pages/page_store.h"
+#include "server/store/runs/run.h"
+
+namespace paramo {
+
+// Yields the newest record of each key in some runs, tombstones included, in
+// key order. Threads: one at a time.
+class RunCursor {
+ public:
+  // Sees every page that is read, with the position of its run in `runs`.
+  using OnPage = std::function<void(size_t run, const PageView& page)>;
+
+  // `runs` are oldest first. They need an index unless `from` is 0.
+  RunCursor(const PageStore& pages, absl::Span<const Run> runs, Key from = 0,
+            OnPage on_page = nullptr);
+  ~RunCursor();
+
+  // The next record, valid until the next call; empty at the end.
+  // Errors: DATA_LOSS  a page is missing or damaged; do not call again
+  absl::StatusOr<absl::string_view> Next();
+
+ private:
+  struct Source;
+  struct Head {
+    Key key;
+    size_t source;
+  };
+  static bool IsAfter(const Head& a, const Head& b);
+
+  absl::Status Start();
+  absl::Status Advance(size_t index);
+  absl::Status ReadPage(size_t index);
+  absl::Status TryReadPage(size_t index);
+
+  const PageStore& pages_;
+  const Key from_;
+  const OnPage on_page_;
+  std::vector<Source> sources_;
+  std::vector<Head> heap_;
+  std::vector<size_t> consumed_;  // sources that are at the last record's key
+  bool started_ = false;
+};
+
+// Finds records by key. Ascending keys share their page reads.
+// Threads: one at a time.
+class RunLookup {
+ public:
+  // The runs need an index.
+  RunLookup(const PageStore& pages, std::shared_ptr<const RunSet> set);
+
+  // The record, valid until the next call; empty if the key is not stored.
+  // Errors: DATA_LOSS  the page that would hold the key is missing or damaged
+  // Cost:   a filter probe per run, and usually one page read.
+  absl::StatusOr<absl::string_view> Find(Key key);
+  // The same, but a deleted key gives its tombstone.
+  absl::StatusOr<absl::string_view> FindWithTombstone(Key key);
+
+ private:
+  struct LastPage {
+    size_t number = SIZE_MAX;
+    std::string bytes;
+    PageView view;
+  };
+
+  absl::Status ReadPage(const Run& run, size_t number, LastPage& page) const;
+
+  const PageStore& pages_;
+  const std::shared_ptr<const RunSet> set_;
+  std::vector<LastPage> last_;  // by run
+};
+
+}  // namespace paramo

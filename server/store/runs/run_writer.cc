@@ -1,0 +1,51 @@
+#include "server/store/runs/run_writer.h"
+
+#include <utility>
+
+#include "common/base/check.h"
+#include "common/base/status.h"
+#include "server/store/runs/record.h"
+
+namespace paramo {
+
+void RunWriter::Begin(RunDensity density) {
+  page_bytes_ = density.page_bytes;
+  page_.Clear();
+  extent_ = {.file = file_.id(), .first_page = file_.pages()};
+  first_keys_.clear();
+  filter_ = std::make_shared<KeyFilter>(density.filter_bytes);
+}
+
+absl::Status RunWriter::Add(absl::string_view record) {
+  const Key key = RecordKey(record);
+  PARAMO_CHECK(extent_.records == 0 || key > last_key_);
+  last_key_ = key;
+  if (!page_.empty() && page_.SizeWith(record.size()) > page_bytes_) {
+    PARAMO_RETURN_IF_ERROR(WritePage());
+  }
+  if (page_.empty()) first_keys_.push_back(key);
+  page_.Add(record);
+  filter_->Add(KeyFilter::HashOf(key));
+  ++extent_.records;
+  extent_.bytes += record.size();
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::optional<Run>> RunWriter::End() {
+  if (page_.empty()) return std::nullopt;
+  PARAMO_RETURN_IF_ERROR(WritePage());
+  Run run;
+  run.extent = extent_;
+  run.first_keys = std::make_shared<const std::vector<Key>>(first_keys_);
+  run.filter = std::move(filter_);
+  return run;
+}
+
+absl::Status RunWriter::WritePage() {
+  PARAMO_RETURN_IF_ERROR(file_.Add(page_.Finish()));
+  page_.Clear();
+  ++extent_.pages;
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

@@ -1,0 +1,49 @@
+// Writes sorted records as runs into one file of pages.
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
+#include "server/store/pages/page.h"
+#include "server/store/pages/page_store.h"
+#include "server/store/runs/run.h"
+
+namespace paramo {
+
+// How much memory the index of a run may take.
+struct RunDensity {
+  size_t page_bytes = 4096;
+  size_t filter_bytes = 0;
+};
+
+// Threads: one at a time.
+class RunWriter {
+ public:
+  explicit RunWriter(PageFileWriter& file) : file_(file) {}
+
+  void Begin(RunDensity density);
+
+  // Keys must ascend within a run. Errors: of the disk
+  absl::Status Add(absl::string_view record);
+
+  // Returns the run without its file and sequence number, or nothing if it has
+  // no records. Errors: of the disk
+  absl::StatusOr<std::optional<Run>> End();
+
+ private:
+  absl::Status WritePage();
+
+  PageFileWriter& file_;
+  size_t page_bytes_ = 0;
+  PageBuilder page_;
+  RunExtent extent_;
+  Key last_key_ = 0;
+  std::vector<Key> first_keys_;
+  std::shared_ptr<KeyFilter> filter_;
+};
+
+}  // namespace paramo

@@ -1,0 +1,101 @@
+#include "worker/data/files/byte_source.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <utility>
+
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "common/blob/s3_client.h"
+
+namespace paramo {
+
+absl::StatusOr<std::unique_ptr<ByteSource>> ByteSource::Open(
+    const DataFile& file) {
+  std::unique_ptr<ByteSource> source(new ByteSource(file));
+  if (source->remote()) return source;
+  const int descriptor = ::open(file.path.c_str(), O_RDONLY | O_CLOEXEC);
+  source->descriptor_ = Descriptor(descriptor);
+  struct stat info = {};
+  if (descriptor < 0 || ::fstat(descriptor, &info) != 0) {
+    return ErrnoStatus(errno, "opening " + file.path);
+  }
+  source->pipe_ = !S_ISREG(info.st_mode);
+  if (!source->pipe_) PARAMO_RETURN_IF_ERROR(source->CheckSize(info.st_size));
+  return source;
+}
+
+absl::StatusOr<std::unique_ptr<ByteSource>> ByteSource::Open(
+    const std::string& path) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(path));
+  if (files.size() > 1 || files[0].path.starts_with(path + "/") ||
+      path.ends_with('/')) {
+    return absl::InvalidArgumentError(path + ": is a folder; give one file");
+  }
+  return Open(files[0]);
+}
+
+absl::StatusOr<size_t> ByteSource::Read(uint64_t offset, absl::Span<char> out) {
+  PARAMO_ASSIGN_OR_RETURN(const size_t got, remote() ? ReadRemote(offset, out)
+                                                     : ReadLocal(offset, out));
+  bytes_read_ += got;
+  return got;
+}
+
+absl::StatusOr<size_t> ByteSource::ReadLocal(uint64_t offset,
+                                             absl::Span<char> out) {
+  size_t done = 0;
+  while (done < out.size()) {
+    const absl::Span<char> rest = out.subspan(done);
+    const ssize_t got =
+        pipe_ ? ::read(descriptor_.get(), rest.data(), rest.size())
+              : ::pread(descriptor_.get(), rest.data(), rest.size(),
+                        static_cast<off_t>(offset + done));
+    if (got < 0 && errno == EINTR) continue;
+    if (got < 0) return ErrnoStatus(errno, "reading " + path());
+    if (got == 0 && offset + done < size()) return CheckSize(offset + done);
+    if (got == 0) break;
+    done += got;
+  }
+  return done;
+}
+
+absl::StatusOr<size_t> ByteSource::ReadRemote(uint64_t offset,
+                                              absl::Span<char> out) {
+  if (offset >= size() || out.empty()) return 0;
+  const size_t bytes = std::min<uint64_t>(out.size(), size() - offset);
+  const std::string range = absl::StrCat(offset, "-", offset + bytes - 1);
+  auto response = file_.s3->Send(
+      {.method = "GET",
+       .object = path().substr(path().find('/', sizeof("s3://")) + 1),
+       .headers = {{"range", "bytes=" + range}}});
+  if (absl::IsOutOfRange(response.status())) return CheckSize(offset);
+  PARAMO_RETURN_IF_ERROR(response.status());
+  const std::string& served = response->headers["content-range"];
+  if (uint64_t total = 0;
+      absl::SimpleAtoi(served.substr(served.find('/') + 1), &total)) {
+    PARAMO_RETURN_IF_ERROR(CheckSize(total));
+  }
+  if (response->body.size() != bytes) {
+    return absl::FailedPreconditionError(
+        absl::StrCat(path(), ": S3 sent ", response->body.size(),
+                     " bytes for the range ", range));
+  }
+  return response->body.copy(out.data(), bytes);
+}
+
+absl::Status ByteSource::CheckSize(uint64_t bytes) const {
+  if (bytes == size()) return absl::OkStatus();
+  return absl::FailedPreconditionError(
+      absl::StrCat(path(), ": the file has changed; it had ", size(),
+                   " bytes and has ", bytes < size() ? "shrunk" : "grown",
+                   ". Keep data files unchanged while "
+                   "a job reads them"));
+}
+
+}  // namespace paramo

@@ -1,0 +1,215 @@
+#include "worker/data/files/example_files.h"
+
+#include <algorithm>
+#include <set>
+#include <utility>
+
+#include "absl/strings/ascii.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "worker/data/files/folder_columns.h"
+#include "worker/data/files/line_reader.h"
+#include "worker/data/formats/csv_layout.h"
+#include "worker/data/formats/parquet.h"
+#include "worker/data/formats/text_examples.h"
+
+namespace paramo {
+namespace {
+
+absl::Status AddTextBlocks(const DataFile& file, const ExampleFormat& format,
+                           uint64_t target_bytes,
+                           std::vector<DataBlock>& blocks) {
+  const auto text = std::make_shared<TextExamples>(file);
+  uint64_t count = 1;
+  if (file.bytes > target_bytes) {
+    PARAMO_ASSIGN_OR_RETURN(const bool divisible, text->PrepareRanges(format));
+    if (divisible)
+      count += (file.bytes - 1) / std::max<uint64_t>(target_bytes, 1);
+  }
+  for (uint64_t begin = 0; count > 0; --count) {
+    const uint64_t bytes = (file.bytes - begin) / count;
+    blocks.push_back(
+        {file.path, file.bytes, begin, begin + bytes, bytes, file.s3, text});
+    begin += bytes;
+  }
+  return absl::OkStatus();
+}
+
+// A file to test or predict need not have the format of the training data.
+absl::StatusOr<bool> IsParquet(const DataFile& file,
+                               const ExampleFormat& format) {
+  const bool detect = format.detect_parquet || !format.needs_label;
+  if (!detect || !format.csv()) return format.parquet;
+  if (file.bytes == 0) return false;  // a pipe would lose what is read here
+  PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file));
+  std::string start(5, '\0');
+  PARAMO_RETURN_IF_ERROR(source->Read(0, absl::MakeSpan(start)).status());
+  // After the magic number comes a page header or, without rows, the footer.
+  return start == "PAR1\x15";
+}
+
+absl::Status AddParquetBlocks(const DataFile& file, const ExampleFormat& format,
+                              uint64_t target_bytes,
+                              std::vector<DataBlock>& blocks) {
+  PARAMO_ASSIGN_OR_RETURN(ParquetFile opened, ParquetFile::Open(file));
+  PARAMO_ASSIGN_OR_RETURN(const auto group_bytes, opened.GroupBytes(format));
+  const size_t first = blocks.size();
+  blocks.push_back({file.path, file.bytes, 0, 0, 0, file.s3});
+  for (uint64_t group = 0; group < group_bytes.size(); ++group) {
+    if (group > 0 && blocks.back().bytes + group_bytes[group] > target_bytes) {
+      blocks.push_back({file.path, file.bytes, group, group, 0, file.s3});
+    }
+    blocks.back().end = group + 1;
+    blocks.back().bytes += group_bytes[group];
+  }
+  // The footers of many small files would take much memory.
+  if (blocks.size() == first + 1) return absl::OkStatus();
+  const auto shared = std::make_shared<const ParquetFile>(std::move(opened));
+  for (size_t i = first; i < blocks.size(); ++i) blocks[i].parquet = shared;
+  return absl::OkStatus();
+}
+
+absl::StatusOr<BlockRead> ReadParquetBlock(const DataBlock& block,
+                                           const ExampleFormat& format,
+                                           const ExampleSink& sink) {
+  std::shared_ptr<const ParquetFile> file = block.parquet;
+  if (file == nullptr) {
+    PARAMO_ASSIGN_OR_RETURN(
+        ParquetFile opened,
+        ParquetFile::Open({block.path, block.file_bytes, block.s3}));
+    file = std::make_shared<const ParquetFile>(std::move(opened));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const uint64_t bytes,
+                          file->Read(format, block.begin, block.end, sink));
+  return BlockRead{block.begin, block.end, bytes};
+}
+
+// Returns nothing for a blank file.
+absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
+                                                    ExampleFormat format) {
+  PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
+  if (parquet) {
+    PARAMO_ASSIGN_OR_RETURN(const ParquetFile opened, ParquetFile::Open(file));
+    return opened.columns();
+  }
+  if (format.needs_label || !format.absent_is_missing) {
+    format.numeric = format.categorical = format.multi_valued = {};
+  }
+  format.weight = format.id = "";
+  std::vector<std::string> folders;
+  AddFolderColumns(file.path, folders);
+  if (std::ranges::count(folders, format.label) > 0) format.needs_label = false;
+  // Without a label to look for, any delimiter fits; the right one splits most.
+  std::vector<std::string> names;
+  const std::string delimiters = format.delimiters;
+  for (size_t i = 0; i < (format.needs_label ? 1 : delimiters.size()); ++i) {
+    if (!format.needs_label) format.delimiters = delimiters.substr(i);
+    PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(file));
+    PARAMO_ASSIGN_OR_RETURN(LineReader reader,
+                            LineReader::Open(std::move(source), UINT64_MAX));
+    absl::string_view line;
+    auto layout = FindCsvLayout(reader, format, line);
+    if (i == 0) PARAMO_RETURN_IF_ERROR(layout.status());
+    if (layout.ok() && *layout && (*layout)->names.size() > names.size()) {
+      names = std::move((*layout)->names);
+    }
+  }
+  if (!names.empty()) AddFolderColumns(file.path, names);
+  for (std::string& name : names) name = NormalizeText(name);
+  return names;
+}
+
+std::string ComparableName(const std::string& name) {
+  return absl::AsciiStrToLower(StripPadding(NormalizeText(name)));
+}
+
+}  // namespace
+
+absl::StatusOr<std::vector<std::string>> ListDataFiles(
+    const std::string& pattern) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  std::vector<std::string> paths;
+  paths.reserve(files.size());
+  for (const DataFile& file : files) paths.push_back(file.path);
+  return paths;
+}
+
+absl::StatusOr<std::vector<std::string>> ReadColumnNames(
+    const std::string& pattern, const ExampleFormat& format) {
+  if (!format.columns.empty()) return format.columns;
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  std::vector<std::string> all;
+  std::set<std::string> known;
+  for (const DataFile& file : files) {
+    if (file.bytes == 0) continue;  // a pipe would lose what is read here
+    PARAMO_ASSIGN_OR_RETURN(auto names, ReadHeader(file, format));
+    std::erase_if(names, [&](const std::string& name) {
+      return known.contains(ComparableName(name));
+    });
+    for (const std::string& name : names) known.insert(ComparableName(name));
+    all.insert(all.end(), names.begin(), names.end());
+    if (!all.empty() && !format.absent_is_missing) break;
+  }
+  if (!all.empty()) return all;
+  return absl::InvalidArgumentError(
+      pattern + ": cannot read the column names of an empty file or a pipe");
+}
+
+void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format) {
+  if (!format.absent_is_missing || pattern.empty()) return;
+  format.detect_parquet = true;
+  const auto columns = ReadColumnNames(pattern, format);
+  if (!columns.ok()) return;  // the reader reports this
+  std::set<std::string> known;
+  for (const std::string& name : *columns) known.insert(ComparableName(name));
+  for (const auto* names :
+       {&format.numeric, &format.categorical, &format.multi_valued}) {
+    for (const std::string& name : *names) {
+      if (known.contains(ComparableName(name))) continue;
+      LogWarning("%s: no file has the column %s, so all its values are missing",
+                 Readable(pattern, 100), Quoted(name));
+    }
+  }
+}
+
+absl::Status ReadExamples(const std::string& pattern,
+                          const ExampleFormat& format,
+                          const ExampleSink& sink) {
+  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
+                          ListDataBlocks(pattern, format, UINT64_MAX));
+  for (const DataBlock& block : blocks) {
+    PARAMO_RETURN_IF_ERROR(ReadBlock(block, format, sink).status());
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
+    const std::string& pattern, const ExampleFormat& format,
+    uint64_t target_bytes) {
+  PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
+  std::vector<DataBlock> blocks;
+  for (const DataFile& file : files) {
+    PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
+    // As in Spark, a part of no bytes is no error. As text, it has no rows.
+    const bool empty_part = file.bytes == 0 && files.size() > 1;
+    const auto add = parquet && !empty_part ? AddParquetBlocks : AddTextBlocks;
+    PARAMO_RETURN_IF_ERROR(add(file, format, target_bytes, blocks));
+  }
+  return blocks;
+}
+
+absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
+    const std::string& pattern, ExampleFormat format, uint64_t target_bytes) {
+  if (pattern.empty()) return std::vector<DataBlock>();
+  format.detect_parquet = true;
+  return ListDataBlocks(pattern, format, target_bytes);
+}
+
+absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
+                                    const ExampleFormat& format,
+                                    const ExampleSink& sink) {
+  if (block.text == nullptr) return ReadParquetBlock(block, format, sink);
+  return block.text->Read(block.begin, block.end, format, sink);
+}
+
+}  // namespace paramo

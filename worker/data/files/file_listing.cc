@@ -1,0 +1,276 @@
+// FindDataFiles of byte_source.h.
+#include <glob.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <map>
+#include <set>
+#include <utility>
+
+#include "absl/strings/ascii.h"
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_split.h"
+#include "common/base/status.h"
+#include "common/blob/s3_client.h"
+#include "common/blob/s3_store.h"
+#include "worker/data/files/byte_source.h"
+#include "worker/data/files/lake_tables.h"
+#include "worker/data/files/line_reader.h"
+#include "worker/data/files/path_pattern.h"
+#include "worker/data/files/s3_location.h"
+
+namespace paramo {
+namespace {
+
+namespace fs = std::filesystem;
+
+using FilesByPath = std::map<std::string, DataFile>;
+using Names = std::vector<std::string>;
+
+constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
+
+absl::Status OpeningStatus(std::error_code error, const std::string& path) {
+  return error ? ErrnoStatus(error.value(), "opening " + path)
+               : absl::OkStatus();
+}
+
+Names ListLocalFolder(const std::string& folder, std::error_code& error) {
+  Names names;
+  for (fs::directory_iterator entry(folder + ".", error), end;
+       !error && entry != end; entry.increment(error)) {
+    names.push_back(entry->path().filename().string());
+  }
+  return names;
+}
+
+absl::Status AddLocalFile(const std::string& path, FilesByPath& files) {
+  std::error_code error;
+  const bool regular = fs::is_regular_file(fs::status(path, error));
+  files[path] = {path, regular ? fs::file_size(path, error) : 0};
+  return OpeningStatus(error, path);
+}
+
+absl::Status WalkLocalFolder(const PathPattern& pattern,
+                             const PathPattern::State& state,
+                             const std::string& folder, FilesByPath& files) {
+  std::error_code error;
+  const Names names = ListLocalFolder(folder, error);
+  if (error == std::errc::no_such_file_or_directory) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(OpeningStatus(error, folder));
+  for (const std::string& name : names) {
+    const PathPattern::State next = pattern.Enter(state, name);
+    if (next.empty()) continue;
+    const std::string path = folder + name;
+    if (fs::is_directory(path, error)) {
+      PARAMO_RETURN_IF_ERROR(WalkLocalFolder(pattern, next, path + "/", files));
+    } else if (error == std::errc::too_many_symbolic_link_levels) {
+      return OpeningStatus(error, path);
+    } else if (pattern.Accepts(next)) {
+      PARAMO_RETURN_IF_ERROR(AddLocalFile(path, files));
+    }
+  }
+  return absl::OkStatus();
+}
+
+// A link to a folder may lead into a table. Links to files select those files.
+absl::Status RefuseLocalTables(const FilesByPath& files) {
+  std::error_code error;
+  LakeTableCheck tables("/", [&](const std::string& folder) {
+    return ListLocalFolder(absl::StrCat("/", folder), error);
+  });
+  std::set<fs::path> folders;
+  for (const auto& [path, file] : files) {
+    folders.insert(fs::absolute(path, error).parent_path());
+  }
+  for (const fs::path& folder : folders) {
+    PARAMO_RETURN_IF_ERROR(tables.Check(
+        fs::canonical(folder, error).relative_path().string() + "/"));
+  }
+  return absl::OkStatus();
+}
+
+// Resolves ~, ~USER and file:.
+std::string LocalPathOf(std::string path) {
+  if (path.starts_with("file:///")) return path.substr(7);
+  if (path.starts_with("file:/") && path[6] != '/') return path.substr(5);
+  if (!path.starts_with('~')) return path;
+  const std::string user = path.substr(0, path.find('/'));
+  glob_t found = {};
+  if (::glob(user.c_str(), GLOB_TILDE_CHECK, nullptr, &found) == 0) {
+    path.replace(0, user.size(), found.gl_pathv[0]);
+  }
+  ::globfree(&found);
+  return path;
+}
+
+// The name of an existing file is never treated as a pattern.
+absl::Status FindLocalFiles(std::string path, FilesByPath& files) {
+  const auto walk = [&](const PathPattern& pattern) {
+    return WalkLocalFolder(pattern, pattern.Start(), pattern.root(), files);
+  };
+  std::error_code error;
+  if (!fs::exists(path, error)) path = LocalPathOf(path);
+  if (fs::is_directory(path, error)) {
+    PARAMO_RETURN_IF_ERROR(walk(PathPattern::Folder(path)));
+    return RefuseLocalTables(files);
+  }
+  if (fs::exists(path, error)) return AddLocalFile(path, files);
+  if (const size_t end = path.find("://"); end != std::string::npos) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("cannot read data from ", path.substr(0, end),
+                     ":// URLs; give a local path or s3://BUCKET/PREFIX"));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(path));
+  for (const std::string& glob : globs) {
+    if (!glob.empty()) PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob)));
+  }
+  // Without a match, opening the path says what is wrong.
+  return files.empty() ? AddLocalFile(path, files) : RefuseLocalTables(files);
+}
+
+// `objects` is sorted.
+Names NamesBelow(const std::vector<BlobInfo>& objects,
+                 const std::string& folder) {
+  Names names;
+  for (auto at = std::ranges::lower_bound(objects, folder, {}, &BlobInfo::key);
+       at != objects.end() && at->key.starts_with(folder); ++at) {
+    names.push_back(at->key.substr(folder.size()));
+  }
+  return names;
+}
+
+// Lists one page. A policy may forbid listing above the data.
+absl::StatusOr<Names> ProbeS3Folder(S3Client& client,
+                                    const std::string& folder) {
+  const auto page = client.Send(
+      {.method = "GET", .query = {{"list-type", "2"}, {"prefix", folder}}});
+  if (absl::IsPermissionDenied(page.status())) return Names();
+  PARAMO_RETURN_IF_ERROR(page.status());
+  std::vector<BlobInfo> objects;
+  PARAMO_RETURN_IF_ERROR(ParseS3Listing(page->body, "", objects).status());
+  return NamesBelow(objects, folder);
+}
+
+absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
+                          FilesByPath& files) {
+  const std::string prefix = pattern.Prefix();
+  PARAMO_ASSIGN_OR_RETURN(const auto objects,
+                          ListS3Objects(*at.client, "", prefix));
+  LakeTableCheck tables(
+      at.origin, [&](const std::string& folder) -> absl::StatusOr<Names> {
+        if (folder.starts_with(prefix)) return NamesBelow(objects, folder);
+        return ProbeS3Folder(*at.client, folder);
+      });
+  for (const BlobInfo& object : objects) {
+    if (!pattern.Selects(object.key)) continue;
+    PARAMO_RETURN_IF_ERROR(tables.Check(object.key));
+    const std::string url = at.origin + object.key;
+    files[url] = {url, object.bytes, at.client};
+  }
+  return absl::OkStatus();
+}
+
+absl::Status FindS3Files(const S3Location& at, FilesByPath& files) {
+  const std::string url = at.origin + at.key;
+  // One object can be read without the permission to list its bucket.
+  if (!url.ends_with('/')) {
+    auto head = at.client->Send({.method = "HEAD", .object = at.key});
+    if (absl::IsUnavailable(head.status())) return head.status();
+    if (uint64_t bytes = 0;
+        head.ok() &&
+        absl::SimpleAtoi(head->headers["content-length"], &bytes)) {
+      files[url] = {url, bytes, at.client};
+      return absl::OkStatus();
+    }
+  }
+  if (at.key.find_first_of("*?[{") != std::string::npos) {
+    PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(at.key));
+    for (const std::string& glob : globs) {
+      PARAMO_RETURN_IF_ERROR(AddS3Matches(at, PathPattern::Parse(glob), files));
+    }
+  }
+  if (files.empty()) {
+    PARAMO_RETURN_IF_ERROR(
+        AddS3Matches(at, PathPattern::Folder(at.key), files));
+  }
+  if (!files.empty()) return absl::OkStatus();
+  return absl::NotFoundError(url + ": no such object, and no data files match");
+}
+
+// Collects the files of several patterns.
+class Listing {
+ public:
+  absl::Status AddPattern(const std::string& pattern) {
+    FilesByPath matches;
+    if (IsS3Url(pattern)) {
+      PARAMO_ASSIGN_OR_RETURN(const S3Location at, buckets_.Locate(pattern));
+      PARAMO_RETURN_IF_ERROR(FindS3Files(at, matches));
+    } else {
+      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, matches));
+    }
+    if (matches.empty()) {
+      return absl::NotFoundError(pattern + ": the folder has no data files");
+    }
+    for (auto& [path, file] : matches) {
+      std::error_code error;
+      const std::string name =
+          file.s3 ? path
+                  : fs::absolute(path, error).lexically_normal().string();
+      if (!seen_.insert(name).second) {
+        return absl::InvalidArgumentError(path + ": the file is named twice");
+      }
+      files_.push_back(std::move(file));
+    }
+    return absl::OkStatus();
+  }
+
+  absl::Status AddList(const std::string& path) {
+    Listing own;
+    PARAMO_RETURN_IF_ERROR(own.AddPattern(path));
+    // The list is read several times, which a pipe does not allow.
+    if (own.files_.size() > 1 || own.files_[0].bytes == 0) return NoList(path);
+    PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(own.files_[0]));
+    PARAMO_ASSIGN_OR_RETURN(
+        auto reader, LineReader::Open(std::move(source), kFileListBytesMax));
+    const size_t before = files_.size();
+    for (absl::string_view line;;) {
+      PARAMO_ASSIGN_OR_RETURN(const bool more, reader.Next(line));
+      if (!more) break;
+      line = absl::StripAsciiWhitespace(line);
+      if (line.empty()) continue;
+      PARAMO_RETURN_IF_ERROR(Annotate(AddPattern(std::string(line)),
+                                      absl::StrCat(path, ":", reader.line())));
+    }
+    return files_.size() > before ? absl::OkStatus() : NoList(path);
+  }
+
+  std::vector<DataFile> Take() { return std::move(files_); }
+
+ private:
+  static absl::Status NoList(const std::string& path) {
+    return absl::InvalidArgumentError(
+        path + ": expected a regular file that lists at least one data file");
+  }
+
+  S3Buckets buckets_;
+  std::set<std::string> seen_;
+  std::vector<DataFile> files_;
+};
+
+}  // namespace
+
+absl::StatusOr<std::vector<DataFile>> FindDataFiles(
+    const std::string& patterns) {
+  Listing listing;
+  const Names lines = absl::StrSplit(patterns, '\n');
+  for (const std::string& line : lines) {
+    std::error_code error;
+    const bool list = line.starts_with('@') && !fs::exists(line, error);
+    PARAMO_RETURN_IF_ERROR(list ? listing.AddList(line.substr(1))
+                                : listing.AddPattern(line));
+  }
+  return listing.Take();
+}
+
+}  // namespace paramo

@@ -1,0 +1,182 @@
+#include "worker/data/files/line_reader.h"
+
+#include <algorithm>
+#include <cstring>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
+#include "common/base/limits.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "worker/data/files/file_kind.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kReadBytes = size_t{1} << 20;
+constexpr size_t kRemoteReadBytes = size_t{8} << 20;
+// An error counts the lines before its range only if that takes seconds.
+constexpr uint64_t kCountedBytesMax = uint64_t{256} << 20;
+constexpr absl::Duration kTellEvery = absl::Seconds(2);
+
+}  // namespace
+
+LineReader::LineReader(ByteSource& source, Range range)
+    : source_(&source),
+      range_(range),
+      filled_(range.begin),
+      start_(clock_.Now()),
+      told_(start_) {}
+
+absl::StatusOr<LineReader> LineReader::Open(const std::string& path,
+                                            uint64_t bytes_max) {
+  PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(path));
+  return Open(std::move(source), bytes_max);
+}
+
+absl::StatusOr<LineReader> LineReader::Open(std::unique_ptr<ByteSource> source,
+                                            uint64_t bytes_max) {
+  LineReader reader(*source, {.end = UINT64_MAX});
+  reader.bytes_max_ = bytes_max;
+  PARAMO_ASSIGN_OR_RETURN(reader.file_, InputFile::Open(std::move(source)));
+  PARAMO_RETURN_IF_ERROR(reader.DetectEncoding());
+  return reader;
+}
+
+absl::StatusOr<LineReader> LineReader::Open(ByteSource& source, Range range) {
+  LineReader reader(source, range);
+  if (range.line_end == 0) PARAMO_RETURN_IF_ERROR(reader.DetectEncoding());
+  return reader;
+}
+
+// Lines end in CR if the first kReadBytes hold that and no LF.
+absl::Status LineReader::DetectEncoding() {
+  absl::string_view start;
+  while (!at_end_ && end_ < kReadBytes &&
+         start.find('\n') == absl::string_view::npos) {
+    PARAMO_RETURN_IF_ERROR(Fill());
+    start = {buffer_.data(), std::min(end_, kReadBytes)};
+  }
+  const bool carriage = start.find('\n') == absl::string_view::npos &&
+                        start.find('\r') < start.size() - 1;
+  range_.line_end = carriage ? '\r' : '\n';
+  if (const auto foreign = RecognizeForeignFile(start)) {
+    if (foreign->certain) return ErrorAt(1, "the file is " + foreign->what);
+    hint_ = ". The file looks like " + foreign->what;
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
+  size_t searched = 0;
+  for (;;) {
+    const char* start = buffer_.data() + begin_;
+    const size_t size = end_ - begin_;
+    const void* newline =
+        size > searched
+            ? std::memchr(start + searched, line_end(), size - searched)
+            : nullptr;
+    if (newline != nullptr || (at_end_ && size > 0)) {
+      const size_t length =
+          newline != nullptr
+              ? static_cast<size_t>(static_cast<const char*>(newline) - start)
+              : size;
+      begin_ += length + (newline != nullptr ? 1 : 0);
+      ++line_;
+      const bool carriage = length > 0 && start[length - 1] == '\r';
+      line = absl::string_view(start, length - (carriage ? 1 : 0));
+      // Concatenated files have byte order marks on later lines too.
+      absl::ConsumePrefix(&line, "\xef\xbb\xbf");
+      return true;
+    }
+    if (at_end_) {
+      TellProgress(/*at_end=*/true);
+      return false;
+    }
+    searched = size;
+    PARAMO_RETURN_IF_ERROR(Fill());
+  }
+}
+
+// Makes room behind what is left of the buffer, and reads into it.
+absl::Status LineReader::Fill() {
+  if (end_ - begin_ > kDataLineBytesMax) {
+    return absl::ResourceExhaustedError(
+        absl::StrCat(Locate(line_ + 1), ": the line is longer than ",
+                     kDataLineBytesMax, " bytes; is this a text file?", hint_));
+  }
+  if (begin_ > 0) {
+    std::memmove(buffer_.data(), buffer_.data() + begin_, end_ - begin_);
+    end_ -= begin_;
+    begin_ = 0;
+  }
+  size_t bytes = source_->remote() && !file_ ? kRemoteReadBytes : kReadBytes;
+  if (range_.probe) {
+    bytes =
+        std::clamp<uint64_t>(filled_ - range_.begin, kFileStartBytes, bytes);
+  }
+  bytes = std::min<uint64_t>(bytes, range_.end - filled_);
+  if (buffer_.size() < end_ + bytes) buffer_.resize(end_ + bytes);
+  char* out = buffer_.data() + end_;
+  PARAMO_ASSIGN_OR_RETURN(const size_t got,
+                          file_ ? file_->ReadSome(bytes, out)
+                                : source_->Read(filled_, {out, bytes}));
+  end_ += got;
+  filled_ += got;
+  at_end_ = got == 0;
+  if (filled_ > bytes_max_) {
+    return absl::ResourceExhaustedError(absl::StrCat(
+        path(), ": holds more than ", bytes_max_,
+        " bytes, the most a worker reads into memory; use a smaller file"));
+  }
+  TellProgress(/*at_end=*/false);
+  return absl::OkStatus();
+}
+
+void LineReader::TellProgress(bool at_end) {
+  const absl::Duration now = clock_.Now();
+  const bool told_before = told_ > start_;
+  if (at_end ? !told_before : now - told_ < kTellEvery) return;
+  told_ = now;
+  const double megabytes = static_cast<double>(filled_ - range_.begin) / 1e6;
+  LogInfo("%s %s: %d lines, %.1f MB, %.1f MB/s", at_end ? "read" : "reading",
+          path(), line_, megabytes,
+          megabytes / absl::ToDoubleSeconds(now - start_));
+}
+
+std::string LineReader::Describe(size_t line) const {
+  return absl::StrCat(
+      "line ", line,
+      range_.begin > 0 ? absl::StrCat(" from byte ", range_.begin) : "");
+}
+
+std::string LineReader::Locate(size_t line) const {
+  std::vector<char> text;
+  size_t before = 0;
+  for (uint64_t at = 0; at < range_.begin; at += text.size()) {
+    text.resize(std::min<uint64_t>(kRemoteReadBytes, range_.begin - at));
+    if (range_.begin > kCountedBytesMax ||
+        !source_->Read(at, absl::MakeSpan(text)).ok()) {
+      return absl::StrCat(path(), ", ", Describe(line));
+    }
+    before += std::ranges::count(text, line_end());
+  }
+  return absl::StrCat(path(), ":", before + line);
+}
+
+absl::Status LineReader::Error(size_t column, absl::string_view problem) const {
+  return absl::InvalidArgumentError(
+      absl::StrCat(Locate(line_), ":", column, ": ", problem, hint_));
+}
+
+absl::Status LineReader::Error(absl::string_view problem) const {
+  return ErrorAt(line_, problem);
+}
+
+absl::Status LineReader::ErrorAt(size_t line, absl::string_view problem) const {
+  return absl::InvalidArgumentError(
+      absl::StrCat(Locate(line), ": ", problem, hint_));
+}
+
+}  // namespace paramo

@@ -1,0 +1,134 @@
+#include "worker/data/files/run_files.h"
+
+#include <algorithm>
+#include <map>
+#include <string>
+
+#include "common/base/log.h"
+#include "worker/data/split/row_overlap.h"
+#include "worker/data/split/training_history.h"
+
+namespace paramo {
+namespace {
+
+// Whether the data has the rows of `history`, though perhaps in other files.
+bool HasRowsOf(const TrainingHistory& history, const DistinctHashes& data) {
+  return CompareSamples({history.sample}, data).share() > 0.99;
+}
+
+// Returns the chance that a row like those of `run` equals an earlier one.
+double EstimateEarlierChance(const ExampleFormat& format, const RunFiles& run) {
+  const DistinctHashes earlier = {format.earlier->history.sample};
+  return EstimateChance(run.sample, format) *
+         std::max(1.0, earlier.Estimate() / (run.sample.Estimate() + 1));
+}
+
+void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
+                   const DistinctHashes& test) {
+  const RowOverlap now = CompareSamples(test, run.sample);
+  if (now.Exceeds(EstimateChance(run.sample, format))) {
+    WarnOfOverlap(now, "the training data");
+  } else if (format.earlier != nullptr) {
+    const RowOverlap before =
+        CompareSamples(test, {format.earlier->history.sample});
+    if (before.Exceeds(EstimateEarlierChance(format, run))) {
+      WarnOfOverlap(before, "the data of earlier runs");
+    }
+  }
+}
+
+// Warns if more of the training `rows` are old than the known files hold.
+void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
+                         absl::Span<const BlockRows> rows) {
+  double all = 0;
+  double known = 0;
+  for (size_t block = 0; block < rows.size(); ++block) {
+    all += rows[block].totals.rows;
+    if (run.repeated[block]) known += rows[block].totals.rows;
+  }
+  const RowOverlap old =
+      CompareSamples(run.sample, {format.earlier->history.sample});
+  if (all > 0 &&
+      old.Exceeds(known / all + EstimateEarlierChance(format, run))) {
+    LogWarning(
+        "new or rewritten files repeat rows of earlier runs; these rows count "
+        "again, which weakens model.l2. Keep each day in files of its own, or "
+        "train on all of the data");
+  }
+}
+
+void AddHistory(const ExampleFormat& format, absl::Span<const BlockRows> rows,
+                bool distinct, RunFiles& run) {
+  const TrainingHistory& history = format.earlier->history;
+  // A model of an earlier release has no history.
+  const bool unknown = history.files.empty() && format.reading_version == 1;
+  if (!unknown && (std::ranges::includes(run.files, history.files) ||
+                   (distinct && HasRowsOf(history, run.sample)))) {
+    return;
+  }
+  if (format.count_keys && history.totals.examples == 0) {
+    LogWarning(
+        "the model has no counts of its earlier data, so model.l2 is weighed "
+        "against this run's rows alone and shrinks what was learned; train "
+        "once on all of the data");
+    return;
+  }
+  if (format.count_keys) {
+    run.mode = RunFiles::Mode::kIncrement;
+    CheckRewrittenFiles(format, run, rows);
+  }
+  std::vector<uint64_t> all;
+  std::ranges::set_union(run.files, history.files, std::back_inserter(all));
+  run.files.swap(all);
+  DistinctHashes both;  // a row that stays in the window is not a second copy
+  std::ranges::set_union(run.sample.smallest, history.sample,
+                         std::back_inserter(both.smallest));
+  run.sample = {};
+  run.sample.Merge(both);
+}
+
+}  // namespace
+
+RunFiles IdentifyFiles(const ExampleFormat& format,
+                       absl::Span<const DataBlock> blocks, size_t train_blocks,
+                       absl::Span<const BlockRows> rows, bool distinct) {
+  RunFiles run;
+  std::map<uint64_t, std::string> training;
+  DistinctHashes test;
+  for (size_t first = 0, end = 0; first < blocks.size(); first = end) {
+    uint64_t file = 0;
+    do {
+      if (end < train_blocks) run.sample.Merge(rows[end].labelled);
+      file += rows[end++].totals.contents;
+    } while (end < blocks.size() && blocks[end].begin != 0);
+    const bool repeated =
+        format.earlier != nullptr &&
+        std::ranges::binary_search(format.earlier->history.files, file);
+    run.repeated.resize(end, repeated);
+    if (file == 0) continue;  // it has no rows
+    const std::string& path = blocks[first].path;
+    if (first < train_blocks) {
+      training[file] = path;
+    } else if (training.contains(file)) {
+      LogWarning(
+          "%s is both training and test data%s, which inflates the held-out "
+          "figures",
+          path, training[file] == path ? "" : " (as " + training[file] + ")");
+    } else if (repeated) {
+      LogWarning(
+          "an earlier run trained on the test file %s, which inflates the "
+          "held-out figures",
+          path);
+    } else {
+      for (size_t b = first; b < end; ++b) test.Merge(rows[b].labelled);
+    }
+  }
+  CheckTestRows(format, run, test);
+  for (const auto& [file, path] : training) run.files.push_back(file);
+  if (format.earlier != nullptr) {
+    AddHistory(format, rows.first(train_blocks), distinct, run);
+  }
+  return run;
+}
+
+}  // namespace paramo

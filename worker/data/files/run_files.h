@@ -1,0 +1,34 @@
+// Compares the files of a run with those of the model's earlier runs. A file is
+// identified by its rows, in any order.
+#pragma once
+
+#include <cstdint>
+#include <vector>
+
+#include "absl/types/span.h"
+#include "worker/data/files/example_files.h"
+#include "worker/data/split/row_hashes.h"
+
+namespace paramo {
+
+struct RunFiles {
+  enum class Mode {
+    kWhole,  // trains on all files, and model.l2 ignores earlier runs
+    // With model.l2, if the data lacks rows of earlier runs:
+    kIncrement,  // trains on the new files; the history stands for the others
+    kRepeat,     // nothing is new, so nothing is learned
+  };
+  Mode mode = Mode::kWhole;
+  std::vector<bool> repeated;  // by block: an earlier run trained on its file
+  // For the TrainingHistory after this run.
+  std::vector<uint64_t> files;
+  DistinctHashes sample;
+};
+
+// The blocks from `train_blocks` on are test data; logs those that are or were
+// trained on. `distinct` says whether most rows differ from each other.
+RunFiles IdentifyFiles(const ExampleFormat& format,
+                       absl::Span<const DataBlock> blocks, size_t train_blocks,
+                       absl::Span<const BlockRows> rows, bool distinct);
+
+}  // namespace paramo

@@ -1,0 +1,24 @@
+// Reader of delimited text with named columns: CSV, TSV and the Criteo layout.
+#pragma once
+
+#include "absl/status/status.h"
+#include "worker/data/example.h"
+#include "worker/data/files/line_reader.h"
+#include "worker/data/formats/csv_layout.h"
+#include "worker/data/formats/row_report.h"
+
+namespace paramo {
+
+// Passes each row to `sink`, with its features in the order of their fields.
+// docs/data.md specifies the accepted forms and the keys.
+// Errors: INVALID_ARGUMENT  "file:line: what is wrong"
+//         those of `reader` and `sink`
+absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
+                     const ExampleSink& sink, RowCounts& counts);
+
+// As ReadCsv, for a `reader` that starts at a row behind the header.
+absl::Status ReadCsvRows(LineReader& reader, const ExampleFormat& format,
+                         const CsvLayout& layout, const ExampleSink& sink,
+                         RowCounts& counts);
+
+}  // namespace paramo

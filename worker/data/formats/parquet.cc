@@ -1,0 +1,397 @@
+#include "worker/data/formats/parquet.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <utility>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "common/base/status.h"
+#include "common/cuda/module.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
+#include "worker/data/files/folder_columns.h"
+#include "worker/data/formats/cell_values.h"
+#include "worker/data/formats/parquet_module.h"
+
+namespace paramo {
+namespace {
+
+constexpr ModuleAdvice kParquetAdvice = {
+    "-DPARAMO_PARQUET=ON (docs/install.md)",
+    "install that release of Apache Arrow, as with `pip install "
+    "paramo[parquet]`, or add its directory to LD_LIBRARY_PATH"};
+
+ParquetInput InputOf(ByteSource& source) {
+  return {source.size(), [&source](uint64_t offset, absl::Span<char> out) {
+            return source.Read(offset, out);
+          }};
+}
+
+absl::Status ExplainUnsupported(const std::string& path, absl::Status status) {
+  if (!absl::IsUnimplemented(status)) return status;
+  return absl::InvalidArgumentError(absl::StrCat(
+      path, ": Apache Arrow does not support a type or encoding of this file (",
+      Readable(status.message(), 200), "); cast or omit that column"));
+}
+
+// `status` is what Arrow says about the file's footer.
+absl::Status ExplainFooter(ByteSource& source, const absl::Status& status) {
+  if (!absl::IsDataLoss(status))
+    return ExplainUnsupported(source.path(), status);
+  std::string magic(4, '\0');
+  PARAMO_RETURN_IF_ERROR(source.Read(0, absl::MakeSpan(magic)).status());
+  if (magic == "PAR1") {
+    return absl::DataLossError(absl::StrCat(
+        source.path(), ": the Parquet file is damaged or incomplete (",
+        Readable(status.message(), 200), ")"));
+  }
+  return absl::InvalidArgumentError(absl::StrCat(
+      source.path(),
+      magic == "PARE" ? ": encrypted Parquet files are not supported"
+                      : ": not a Parquet file; unpack it if it is compressed, "
+                        "and set data.format to csv if it is text"));
+}
+
+}  // namespace
+
+// Turns batches of columns into examples. It parses or hashes each distinct
+// text of a batch once. Borrows its arguments.
+class ParquetFile::RowBuilder final : public Position {
+ public:
+  RowBuilder(const ParquetFile& file, const ExampleFormat& format)
+      : file_(file), format_(format) {}
+
+  // Finds the job's columns in the file.
+  absl::Status Locate() {
+    for (const auto& [names, role] :
+         {std::pair(&format_.numeric, kNumeric),
+          std::pair(&format_.categorical, kCategory),
+          std::pair(&format_.multi_valued, kCategories)}) {
+      for (const std::string& name : *names) {
+        PARAMO_RETURN_IF_ERROR(Add(name, role));
+      }
+    }
+    if (!format_.needs_label) {
+      example_.cells.resize(columns_.size());
+      return format_.id.empty() ? absl::OkStatus() : Add(format_.id, kId);
+    }
+    PARAMO_RETURN_IF_ERROR(Add(format_.label, kLabel));
+    if (!format_.split_id.empty() && Find(format_.split_id).size() == 1) {
+      PARAMO_RETURN_IF_ERROR(Add(format_.split_id, kId));
+    }
+    return format_.weight.empty() ? absl::OkStatus()
+                                  : Add(format_.weight, kWeight);
+  }
+
+  const std::vector<ParquetRequest>& requests() const { return requests_; }
+  void SkipRows(uint64_t rows) { row_ += rows; }
+
+  absl::Status Emit(size_t rows, absl::Span<const ParquetValues> batch,
+                    const ExampleSink& sink) {
+    const ParquetValues* next = batch.data();
+    for (Column& column : columns_) {
+      if (column.constant.texts.empty()) {
+        column.values = next++;
+      } else {
+        column.constant.codes.assign(rows, 0);
+        column.values = &column.constant;
+      }
+      ConvertTexts(static_cast<uint32_t>(&column - columns_.data()));
+    }
+    for (size_t row = 0; row < rows; ++row) {
+      ++row_;
+      example_.features.clear();
+      for (uint32_t field = 0; field < columns_.size(); ++field) {
+        if (!AddCell(field, row)) return CellError(columns_[field], row);
+      }
+      for (size_t field = 0; field < example_.cells.size(); ++field) {
+        example_.cells[field] = FirstText(*columns_[field].values, row);
+      }
+      PARAMO_RETURN_IF_ERROR(sink(example_, *this));
+    }
+    return absl::OkStatus();
+  }
+
+  const std::string& path() const override { return file_.file_.path; }
+  size_t line() const override { return row_; }
+  absl::Status Error(absl::string_view problem) const override {
+    return absl::InvalidArgumentError(
+        absl::StrCat(path(), ": row ", row_, ": ", problem));
+  }
+
+ private:
+  enum Role { kNumeric, kCategory, kCategories, kLabel, kWeight, kId };
+
+  struct Column {
+    absl::string_view name;
+    Role role = kNumeric;
+    uint64_t key = 0;
+    ParquetValues constant;  // of a partition or an absent column
+    const ParquetValues* values = nullptr;
+    // By code. A number is NaN if missing, and infinite if malformed.
+    std::vector<double> numbers;
+    std::vector<uint64_t> keys;
+    // For kCategories: items[first_item[code]] up to that of the next code.
+    std::vector<Feature> items;
+    std::vector<size_t> first_item;
+    std::vector<uint64_t> row_keys;  // for kCategory
+  };
+
+  // An exact name is preferred to one that differs in case.
+  std::vector<size_t> Find(const std::string& name) const {
+    const std::vector<std::string>& names = file_.columns_;
+    const std::string normal = NormalizeText(name);
+    std::vector<size_t> matches;
+    for (size_t i = 0; i < names.size(); ++i) {
+      if (names[i] == name) matches.push_back(i);
+    }
+    const bool exact = !matches.empty();
+    for (size_t i = 0; i < names.size() && !exact; ++i) {
+      if (absl::EqualsIgnoreCase(StripPadding(NormalizeText(names[i])),
+                                 normal)) {
+        matches.push_back(i);
+      }
+    }
+    return matches;
+  }
+
+  bool typed() const { return format_.reading_version >= 2; }
+
+  absl::Status Add(const std::string& name, Role role) {
+    const std::vector<size_t> matches = Find(name);
+    const bool absent = matches.empty() && role <= kCategories;
+    if (matches.size() != 1 && !(absent && format_.absent_is_missing)) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          path(), ": the file has ", matches.empty() ? "no" : "more than one",
+          " column ", Quoted(name), "; its columns are ",
+          Readable(absl::StrJoin(file_.columns_, ", "), 300),
+          absent ? kAbsentColumnAdvice : ""));
+    }
+    Column& column = columns_.emplace_back();
+    column.name = name;
+    column.role = role;
+    column.key = ColumnKey(name, format_.key_version);
+    if (absent) {
+      column.constant.texts = {""};
+      return absl::OkStatus();
+    }
+    const size_t index = matches[0];
+    const std::vector<ParquetField>& fields = file_.footer_->fields();
+    if (index >= fields.size()) {
+      column.constant.texts = {file_.partition_values_[index - fields.size()]};
+      column.constant.strings = true;
+      return absl::OkStatus();
+    }
+    requests_.push_back({index, role == kNumeric || role == kWeight, typed()});
+    const ParquetField& field = fields[index];
+    const bool list = field.shape == ParquetField::Shape::kList;
+    if (field.shape == ParquetField::Shape::kValue ||
+        (list && role == kCategories)) {
+      return absl::OkStatus();
+    }
+    return absl::InvalidArgumentError(absl::StrCat(
+        path(), ": column ", Quoted(name), " has the type ",
+        Readable(field.type, 100),
+        list ? "; only data.multi_valued takes lists"
+             : "; only single values and lists of them can be read"));
+  }
+
+  void ConvertTexts(uint32_t field) {
+    Column& column = columns_[field];
+    column.numbers.clear();
+    column.keys.clear();
+    column.items.clear();
+    column.first_item.assign(1, 0);
+    const int version = format_.key_version;
+    const bool literal = typed() && column.values->strings;
+    for (const absl::string_view text : column.values->texts) {
+      if (column.role == kCategory) {
+        column.keys.push_back(CellKey(column.key, text, version, literal));
+      } else if (column.role == kCategories) {
+        const absl::string_view cell = StripPadding(text);
+        if (column.values->offsets.empty()) {
+          AppendItems(cell, column.key, field, format_, column.items, literal);
+        } else if (!IsMissingCell(cell, literal)) {
+          column.items.push_back(
+              {CellKey(column.key, cell, version, literal), 1, field});
+        }
+        column.first_item.push_back(column.items.size());
+      } else if (column.role == kNumeric || column.role == kWeight) {
+        const absl::string_view cell = StripPadding(text);
+        float number = 0;
+        column.numbers.push_back(
+            IsMissingValue(cell) ? NAN
+            : ParseNumberCell(cell, /*decimal_comma=*/false, number)
+                ? number
+                : INFINITY);
+      }
+    }
+    if (column.role != kCategory) return;
+    // The keys of one column fit in the cache, but not those of all columns.
+    column.row_keys.resize(column.values->codes.size());
+    std::ranges::transform(column.values->codes, column.row_keys.begin(),
+                           [&](uint32_t code) { return column.keys[code]; });
+  }
+
+  static absl::string_view FirstText(const ParquetValues& values, size_t row) {
+    if (!values.numbers.empty()) return "";
+    if (values.offsets.empty()) return values.texts[values.codes[row]];
+    const uint32_t first = values.offsets[row];
+    return values
+        .texts[first < values.offsets[row + 1] ? values.codes[first] : 0];
+  }
+
+  static double NumberAt(const Column& column, size_t row) {
+    const ParquetValues& values = *column.values;
+    return values.numbers.empty() ? column.numbers[values.codes[row]]
+                                  : values.numbers[row];
+  }
+
+  // Returns false if the cell is invalid.
+  bool AddCell(uint32_t field, size_t row) {
+    constexpr double kMax = std::numeric_limits<float>::max();
+    const Column& column = columns_[field];
+    const ParquetValues& values = *column.values;
+    switch (column.role) {
+      case kNumeric: {
+        const double number = NumberAt(column, row);
+        if (!(std::abs(number) <= kMax)) return std::isnan(number);
+        example_.features.emplace_back() = {column.key,
+                                            static_cast<float>(number), field};
+        return true;
+      }
+      case kCategory:
+        example_.features.emplace_back() = {column.row_keys[row], 1, field};
+        return true;
+      case kCategories:
+        AddCategories(field, row);
+        return true;
+      case kLabel:
+        example_.label = StripPadding(values.texts[values.codes[row]]);
+        return !IsMissingCell(example_.label, typed() && values.strings);
+      case kWeight: {
+        const double number = NumberAt(column, row);
+        if (!(number >= 0 && number <= kMax)) return false;
+        example_.weight = static_cast<float>(number);
+        return true;
+      }
+      case kId:
+        example_.id = values.texts[values.codes[row]];
+        return true;
+    }
+    return false;
+  }
+
+  void AddCategories(uint32_t field, size_t row) {
+    const Column& column = columns_[field];
+    const ParquetValues& values = *column.values;
+    std::vector<Feature>& features = example_.features;
+    const size_t first = features.size();
+    const bool list = !values.offsets.empty();
+    const size_t end = list ? values.offsets[row + 1] : row + 1;
+    for (size_t i = list ? values.offsets[row] : row; i < end; ++i) {
+      const uint32_t code = values.codes[i];
+      features.insert(features.end(),
+                      column.items.data() + column.first_item[code],
+                      column.items.data() + column.first_item[code + 1]);
+    }
+    if (list) SortItems(first, features);
+  }
+
+  absl::Status CellError(const Column& column, size_t row) const {
+    const ParquetValues& values = *column.values;
+    const std::string where = " in column " + Quoted(column.name);
+    if (column.role == kLabel) return Error("the label is missing" + where);
+    if (std::isnan(NumberAt(column, row))) {
+      return Error("the weight is missing" + where);
+    }
+    const bool text = values.numbers.empty();
+    return Error(absl::StrCat(
+        text ? Quoted(values.texts[values.codes[row]])
+             : absl::StrCat(values.numbers[row]),
+        where,
+        column.role == kWeight ? " is not a finite weight of at least 0"
+        : text ? " is not a finite number; list the column in data.categorical"
+               : " is not a finite 32-bit number"));
+  }
+
+  const ParquetFile& file_;
+  const ExampleFormat& format_;
+  std::vector<Column> columns_;  // the fields in order, then the other roles
+  std::vector<ParquetRequest> requests_;  // for all but the partition columns
+  uint64_t row_ = 0;                      // in the file, from 1
+  Example example_;
+};
+
+absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
+  static const auto* const entry = new absl::StatusOr<void*>(FindModuleSymbol(
+      "paramo_parquet", "ParamoOpenParquetV2", kParquetAdvice));
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(entry->status(), "loading the Parquet module"));
+  if (file.bytes == 0) {
+    return absl::InvalidArgumentError(
+        file.path + ": is empty or a pipe; Parquet needs a complete file");
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file));
+  absl::StatusOr<std::unique_ptr<ParquetFooter>> footer;
+  reinterpret_cast<ParquetEntry*> (**entry)(InputOf(*source), &footer);
+  if (!footer.ok()) return ExplainFooter(*source, footer.status());
+
+  ParquetFile opened;
+  opened.file_ = file;
+  opened.footer_ = *std::move(footer);
+  std::vector<std::string>& columns = opened.columns_;
+  for (const ParquetField& field : opened.footer_->fields()) {
+    columns.push_back(field.name);
+  }
+  opened.partition_values_ = AddFolderColumns(file.path, columns);
+  return opened;
+}
+
+absl::StatusOr<std::vector<uint64_t>> ParquetFile::GroupBytes(
+    const ExampleFormat& format) const {
+  std::vector<uint64_t> bytes(footer_->group_rows().size());
+  if (bytes.empty()) return bytes;
+  RowBuilder builder(*this, format);
+  PARAMO_RETURN_IF_ERROR(builder.Locate());
+  for (size_t group = 0; group < bytes.size(); ++group) {
+    for (const ParquetRequest& request : builder.requests()) {
+      bytes[group] +=
+          std::min(footer_->ChunkBytes(group, request.field), file_.bytes);
+    }
+  }
+  return bytes;
+}
+
+absl::StatusOr<uint64_t> ParquetFile::Read(const ExampleFormat& format,
+                                           uint64_t begin, uint64_t end,
+                                           const ExampleSink& sink) const {
+  const std::vector<uint64_t>& rows = footer_->group_rows();
+  end = std::min<uint64_t>(end, rows.size());
+  if (begin >= end) return 0;
+  RowBuilder builder(*this, format);
+  PARAMO_RETURN_IF_ERROR(builder.Locate());
+  for (size_t group = 0; group < begin; ++group) builder.SkipRows(rows[group]);
+  PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(file_));
+  for (size_t group = begin; group < end; ++group) {
+    if (rows[group] == 0) continue;
+    absl::Status emitted;
+    const absl::Status read =
+        footer_->Read(InputOf(*source), group, builder.requests(),
+                      [&](size_t count, absl::Span<const ParquetValues> batch) {
+                        return emitted = builder.Emit(count, batch, sink);
+                      });
+    if (emitted.ok() && absl::IsDataLoss(read)) {
+      return absl::DataLossError(absl::StrCat(
+          file_.path, ": row group ", group + 1, " of ", rows.size(),
+          " is damaged (", Readable(read.message(), 200), ")"));
+    }
+    PARAMO_RETURN_IF_ERROR(ExplainUnsupported(file_.path, read));
+  }
+  return source->bytes_read();
+}
+
+}  // namespace paramo

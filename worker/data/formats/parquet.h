@@ -1,0 +1,49 @@
+// Reads examples from Parquet files, with the same keys and values that the
+// same table gives as CSV (docs/data.md).
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/data/example.h"
+#include "worker/data/files/byte_source.h"
+
+namespace paramo {
+
+class ParquetFooter;
+
+// The metadata of one file, which is not kept open. Threads: any.
+class ParquetFile {
+ public:
+  // Errors: FAILED_PRECONDITION without the Parquet module; INVALID_ARGUMENT
+  //         for another format; DATA_LOSS; those of ByteSource.
+  static absl::StatusOr<ParquetFile> Open(const DataFile& file);
+
+  // The file's columns, then one for each folder NAME=VALUE in its path.
+  const std::vector<std::string>& columns() const { return columns_; }
+
+  // Returns the bytes that Read takes for each row group.
+  // Errors: INVALID_ARGUMENT if a column is missing or has an unsuitable type.
+  absl::StatusOr<std::vector<uint64_t>> GroupBytes(
+      const ExampleFormat& format) const;
+
+  // Passes the examples of the row groups [begin, end) to `sink`, and returns
+  // the number of bytes read. `end` may exceed the number of groups.
+  // Errors: also INVALID_ARGUMENT for a bad value; DATA_LOSS; those of
+  //         ByteSource and `sink`.
+  absl::StatusOr<uint64_t> Read(const ExampleFormat& format, uint64_t begin,
+                                uint64_t end, const ExampleSink& sink) const;
+
+ private:
+  class RowBuilder;
+
+  DataFile file_;
+  std::shared_ptr<const ParquetFooter> footer_;  // shared by copies
+  std::vector<std::string> columns_;
+  std::vector<std::string> partition_values_;  // of the last columns
+};
+
+}  // namespace paramo

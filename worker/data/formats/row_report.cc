@@ -1,0 +1,72 @@
+#include "worker/data/formats/row_report.h"
+
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+
+namespace paramo {
+namespace {
+
+// In the order of Oddity.
+constexpr struct {
+  const char* what;
+  const char* advice;
+} kOddityTexts[] = {
+    {"lines skipped before the header", ""},
+    {"blank rows skipped", ""},
+    {"blank or comment lines that get no score", ""},
+    {"empty rows scored as missing values", ""},
+    {"rows skipped because they equal the header", ""},
+    {"rows that equal the header and are scored as values", ""},
+    {"rows that name a column and are read as data",
+     ". A header must name all needed columns as data.columns does"},
+    {"lines read as part of a quoted value on an earlier line",
+     ". If these are rows of their own, set `data.quote: none`, or "
+     "`data.escape: '\\'` for backslash escapes"},
+    {"rows with a category that is not UTF-8",
+     ". Version 2 of the key function takes it for Latin-1 (Windows-1252); "
+     "save "
+     "the file as UTF-8"},
+    {"rows with a multi-valued cell in brackets",
+     ". The brackets become part of the values; write a|b, or use Parquet "
+     "lists"},
+    {"rows that look like totals and are read as examples",
+     ". Remove the total rows of a spreadsheet"},
+};
+static_assert(std::size(kOddityTexts) == static_cast<size_t>(Oddity::kCount));
+
+}  // namespace
+
+RowReport::~RowReport() {
+  const MutexLock lock(mu_);
+  for (size_t i = 0; i < logged_.size(); ++i) {
+    if (total_.entries[i].count > logged_[i]) Log(i, " in all blocks read");
+  }
+}
+
+void RowReport::Add(uint64_t block, const RowCounts& counts) {
+  const MutexLock lock(mu_);
+  if (!blocks_.insert(block).second) return;
+  for (size_t i = 0; i < logged_.size(); ++i) {
+    if (logged_[i] > 0) {
+      total_.entries[i].count += counts.entries[i].count;
+    } else if (counts.entries[i].count > 0) {
+      total_.entries[i] = counts.entries[i];
+      Log(i, "");
+    }
+  }
+}
+
+void RowReport::Log(size_t oddity, const char* scope) {
+  const RowCounts::Entry& entry = total_.entries[oddity];
+  logged_[oddity] = entry.count;
+  const std::string text = absl::StrCat(
+      path_, ": ", kOddityTexts[oddity].what, ": ", entry.count, scope,
+      " (first at ", entry.first, ")", kOddityTexts[oddity].advice);
+  if (static_cast<Oddity>(oddity) == Oddity::kBlankRow) {
+    LogInfo("%s", text);
+  } else {
+    LogWarning("%s", text);
+  }
+}
+
+}  // namespace paramo

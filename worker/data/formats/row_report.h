@@ -1,0 +1,68 @@
+// Counts and logs the rows of a text file that are skipped or may be misread.
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <set>
+#include <string>
+#include <utility>
+
+#include "common/base/mutex.h"
+#include "worker/data/files/line_reader.h"
+
+namespace paramo {
+
+enum class Oddity {
+  kTitleLine,
+  kBlankRow,         // skipped in training
+  kUnscoredRow,      // blank or a comment, in a file to predict
+  kBlankValue,       // only empty cells, in a file to predict
+  kRepeatedHeader,   // skipped
+  kValueLikeHeader,  // the only column, in a file to predict
+  kRowLikeHeader,    // with data.columns
+  kMultiLineValue,
+  kNotUtf8,
+  kListSyntax,
+  kTotalRow,
+  kCount
+};
+
+// The oddities of one block.
+struct RowCounts {
+  struct Entry {
+    uint64_t count = 0;
+    std::string first;  // its place
+  };
+
+  void Add(Oddity oddity, const LineReader& reader, size_t line,
+           uint64_t count = 1) {
+    Entry& entry = entries[static_cast<size_t>(oddity)];
+    if (entry.count == 0 && count > 0) entry.first = reader.Describe(line);
+    entry.count += count;
+  }
+
+  std::array<Entry, static_cast<size_t>(Oddity::kCount)> entries;
+};
+
+// Logs each oddity of a file after the first block that has it, and again on
+// destruction if its count has grown. Threads: any.
+class RowReport {
+ public:
+  explicit RowReport(std::string path) : path_(std::move(path)) {}
+  ~RowReport();
+
+  // A block that is read again is not counted again.
+  void Add(uint64_t block, const RowCounts& counts);
+
+ private:
+  void Log(size_t oddity, const char* scope) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+
+  const std::string path_;
+  Mutex mu_;
+  std::set<uint64_t> blocks_ ABSL_GUARDED_BY(mu_);
+  RowCounts total_ ABSL_GUARDED_BY(mu_);
+  std::array<uint64_t, static_cast<size_t>(Oddity::kCount)> logged_
+      ABSL_GUARDED_BY(mu_) = {};
+};
+
+}  // namespace paramo

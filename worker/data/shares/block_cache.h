@@ -1,0 +1,56 @@
+// Parses blocks of the data on demand and keeps their examples.
+#pragma once
+
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "worker/data/example_store.h"
+#include "worker/data/files/example_files.h"
+#include "worker/data/label_set.h"
+#include "worker/data/shares/survey_records.h"
+
+namespace paramo {
+
+// Borrows the blocks and the format. Threads: one at a time.
+class BlockCache {
+ public:
+  struct Loaded {
+    uint32_t first_row = 0;  // in store(); the block's examples follow in order
+    BlockCounts counts;
+    BlockRows rows;
+    std::vector<std::string> labels;  // one spelling of each
+  };
+
+  BlockCache(const std::vector<DataBlock>& blocks, const ExampleFormat& format,
+             const std::string& cache_dir,
+             std::shared_ptr<const FeatureScaler> scaler);
+
+  // Reads the block unless it is cached. The result stays valid.
+  // Errors: INVALID_ARGUMENT if it differs from what Expect was given; those
+  //         of ReadBlock, LabelSet and ExampleStore.
+  absl::StatusOr<const Loaded*> Load(size_t block);
+
+  // Sets what the survey found in each block.
+  void Expect(std::vector<BlockCounts> counts) {
+    expected_ = std::move(counts);
+  }
+
+  ExampleStore& store() { return store_; }
+  LabelSet& labels() { return labels_; }
+
+ private:
+  absl::Status Parse(size_t block);
+
+  const std::vector<DataBlock>& blocks_;
+  const ExampleFormat& format_;
+  const RowHasher hasher_{format_};
+  LabelSet labels_;  // its ids are valid in this process only
+  ExampleStore store_;
+  std::vector<std::optional<Loaded>> loaded_;
+  std::vector<BlockCounts> expected_;
+};
+
+}  // namespace paramo

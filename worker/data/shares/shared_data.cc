@@ -1,0 +1,366 @@
+#include "worker/data/shares/shared_data.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "absl/cleanup/cleanup.h"
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+
+namespace paramo {
+namespace {
+
+constexpr uint64_t kMarkStep = 32;
+// Bounds what the held-out examples take in the cluster to about 200 MB.
+constexpr uint64_t kHeldOutFeaturesMax = uint64_t{1} << 23;
+constexpr uint64_t kHeldOutStride = 20;
+// How far a share's fraction of positive examples may be from that of all.
+constexpr double kSkewMax = 0.25;
+
+// The position of a label that another worker has read.
+class Elsewhere final : public Position {
+ public:
+  explicit Elsewhere(const std::string& path) : path_(path) {}
+  const std::string& path() const override { return path_; }
+  size_t line() const override { return 1; }
+  absl::Status Error(absl::string_view problem) const override {
+    return absl::InvalidArgumentError(absl::StrCat(path_, ": ", problem));
+  }
+
+ private:
+  const std::string& path_;
+};
+
+void Add(const ClassCounts& part, ClassCounts& sum) {
+  sum.examples += part.examples;
+  sum.positives += part.positives;
+}
+
+}  // namespace
+
+class SharedData::View final : public Dataset {
+ public:
+  using Filler = absl::Status (SharedData::*)(Batch&);
+  View(std::shared_ptr<SharedData> data, Filler fill, size_t examples,
+       size_t shares)
+      : data_(std::move(data)),
+        fill_(fill),
+        examples_(examples),
+        shares_(shares) {}
+
+  size_t examples() const override { return examples_; }
+  size_t features() const override { return 0; }
+  size_t classes() const override { return 2; }
+  size_t shares() const override { return shares_; }
+
+  absl::Status Read(absl::Span<const uint32_t> indices, absl::Span<float>,
+                    absl::Span<int32_t> labels) const override {
+    Batch batch;
+    batch.indices.assign(indices.begin(), indices.end());
+    PARAMO_RETURN_IF_ERROR(Fill(batch));
+    std::ranges::copy(batch.labels, labels.begin());
+    return absl::OkStatus();
+  }
+  absl::Status Fill(Batch& batch) const override {
+    const std::lock_guard lock(data_->mutex_);
+    return (*data_.*fill_)(batch);
+  }
+
+ private:
+  const std::shared_ptr<SharedData> data_;
+  const Filler fill_;
+  const size_t examples_;
+  const size_t shares_;
+};
+
+SharedData::SharedData(ShareLayout layout, DataPaths paths,
+                       ExampleFormat format)
+    : layout_(std::move(layout)),
+      paths_(std::move(paths)),
+      format_(std::move(format)),
+      scaler_(std::make_shared<FeatureScaler>(format_)),
+      cache_(layout_.blocks, format_, paths_.cache_dir, scaler_),
+      held_out_(paths_.cache_dir, format_, scaler_) {
+  held_out_.set_positive(1);
+}
+
+// Which examples are held out depends on the rows of all blocks, so the
+// summaries need a round of their own.
+absl::StatusOr<LabelledData> SharedData::Survey(
+    const SurveyExchange& exchange) {
+  const auto count = [&](size_t share) { return Count(share, exchange); };
+  PARAMO_ASSIGN_OR_RETURN(auto records,
+                          exchange.gather(SurveyTopic::kCounts, count));
+  PARAMO_ASSIGN_OR_RETURN(const std::string problem, MergeCounts(records));
+  if (!problem.empty()) {
+    LogWarning("every worker reads all data, since a part of it gave: %s",
+               problem);
+    return ReadWhole(exchange);
+  }
+  PARAMO_ASSIGN_OR_RETURN(auto rows, GatherRows(exchange));
+  split_ =
+      RowSplit(format_, layout_.blocks, layout_.train_blocks, std::move(rows));
+  ListPieces();
+  const auto summarize = [&](size_t share) -> absl::StatusOr<std::string> {
+    std::string held_out;
+    PARAMO_ASSIGN_OR_RETURN(const auto summary, Summarize(share, held_out));
+    PARAMO_RETURN_IF_ERROR(
+        exchange.put(SurveyTopic::kHeldOut, share, held_out));
+    return EncodeRecord(summary);
+  };
+  PARAMO_ASSIGN_OR_RETURN(records,
+                          exchange.gather(SurveyTopic::kSummary, summarize));
+  get_ = exchange.get;
+  return MergeSummaries(records);
+}
+
+absl::StatusOr<std::string> SharedData::Count(size_t share,
+                                              const SurveyExchange& exchange) {
+  ShareCounts counts;
+  for (const size_t block : layout_.shares[share]) {
+    PARAMO_RETURN_IF_ERROR(exchange.check());
+    const auto loaded = cache_.Load(block);
+    if (!loaded.ok()) {
+      // Within a file, a wrong guess of a row's start looks like bad data.
+      const absl::Status& error = loaded.status();
+      const DataBlock& part = layout_.blocks[block];
+      if (!absl::IsInvalidArgument(error) || part.text == nullptr ||
+          part.bytes == part.file_bytes) {
+        return error;
+      }
+      counts.problem = std::string(error.message());
+      break;
+    }
+    counts.blocks.push_back((*loaded)->counts);
+    for (const std::string& label : (*loaded)->labels) {
+      if (cache_.labels().numeric()) break;
+      if (!std::ranges::count(counts.labels, label)) {
+        counts.labels.push_back(label);
+      }
+    }
+  }
+  return EncodeRecord(counts);
+}
+
+absl::StatusOr<std::string> SharedData::MergeCounts(
+    const std::vector<std::string>& records) {
+  std::vector<BlockCounts> blocks(layout_.blocks.size());
+  std::vector<std::string> texts;
+  for (size_t share = 0; share < records.size(); ++share) {
+    PARAMO_ASSIGN_OR_RETURN(const auto counts, DecodeCounts(records[share]));
+    if (!counts.problem.empty()) return counts.problem;
+    if (counts.blocks.size() != layout_.shares[share].size()) {
+      return absl::DataLossError("the data survey does not fit the files");
+    }
+    for (size_t i = 0; i < counts.blocks.size(); ++i) {
+      blocks[layout_.shares[share][i]] = counts.blocks[i];
+    }
+    texts.insert(texts.end(), counts.labels.begin(), counts.labels.end());
+  }
+  PARAMO_RETURN_IF_ERROR(Number(blocks));
+  cache_.Expect(std::move(blocks));
+
+  std::vector<uint32_t> ids;
+  for (const std::string& text : texts) {
+    PARAMO_ASSIGN_OR_RETURN(const Label label,
+                            cache_.labels().Add(text, Elsewhere(paths_.file)));
+    ids.push_back(label.id);
+  }
+  PARAMO_ASSIGN_OR_RETURN(positive_, cache_.labels().Positive());
+  cache_.store().set_positive(positive_);
+  for (size_t i = texts.size(); i-- > 0;) {
+    (ids[i] == positive_ ? names_.positive : names_.negative) = texts[i];
+  }
+  return "";
+}
+
+absl::Status SharedData::Number(const std::vector<BlockCounts>& counts) {
+  const bool split = paths_.test_file.empty();
+  first_examples_ = {0};
+  uint64_t features = 0;
+  for (size_t block = 0; block < counts.size(); ++block) {
+    first_examples_.push_back(first_examples_.back() + counts[block].examples);
+    if (split || block >= layout_.train_blocks) {
+      features += counts[block].features + counts[block].examples;
+    }
+  }
+  PARAMO_RETURN_IF_ERROR(CheckExampleCount(first_examples_.back()));
+  if (first_examples_.back() == 0) return CheckSplit({}, {}, paths_, format_);
+  held_out_step_ =
+      features / (split ? kHeldOutStride : 1) / kHeldOutFeaturesMax + 1;
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<BlockRows>> SharedData::GatherRows(
+    const SurveyExchange& exchange) {
+  std::vector<BlockRows> all(layout_.blocks.size());
+  for (size_t block = 0; block < all.size(); ++block) {
+    all[block].totals.rows =
+        first_examples_[block + 1] - first_examples_[block];
+  }
+  if (format_.split == SplitRule::kOrder) return all;
+  const auto describe = [&](size_t share) -> absl::StatusOr<std::string> {
+    std::vector<BlockRows> rows;
+    for (const size_t block : layout_.shares[share]) {
+      PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
+      rows.push_back(loaded->rows);
+      if (block < layout_.train_blocks) rows.back().MoveSamplesTo(rows.front());
+    }
+    return EncodeRecord(rows);
+  };
+  PARAMO_ASSIGN_OR_RETURN(const auto records,
+                          exchange.gather(SurveyTopic::kRows, describe));
+  for (size_t share = 0; share < records.size(); ++share) {
+    PARAMO_ASSIGN_OR_RETURN(auto rows, DecodeRows(records[share]));
+    for (size_t i = 0; const size_t block : layout_.shares[share]) {
+      if (i == rows.size() || rows[i].totals.rows != all[block].totals.rows) {
+        return absl::DataLossError("the data survey does not fit the files");
+      }
+      all[block] = std::move(rows[i++]);
+    }
+  }
+  return all;
+}
+
+void SharedData::ListPieces() {
+  pieces_.clear();
+  uint64_t next = 0;
+  for (const std::vector<size_t>& share : layout_.shares) {
+    for (const size_t block : share) {
+      const uint64_t first = next;
+      for (uint64_t place = 0; place < split_.rows(block); ++place) {
+        next += split_.IsTraining(block, place);
+      }
+      if (next > first) pieces_.push_back({block, first});
+    }
+  }
+}
+
+absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
+                                                   std::string& held_out) {
+  ShareSummary summary;
+  FeatureScaler scaler(format_);
+  for (const size_t block : layout_.shares[share]) {
+    PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
+    uint64_t place = 0;
+    const auto visit = [&](StoredExample& example) {
+      example.label.id = example.label.id == positive_;
+      if (split_.IsTraining(block, place)) {
+        Add({1, example.label.id}, summary.train);
+        scaler.Observe(example.features);
+        if (format_.regression) scaler.ObserveLabel(example.label.target);
+      } else if (split_.HoldsOut(block, place) &&
+                 Mix64(~(first_examples_[block] + place)) % held_out_step_ ==
+                     0) {
+        Add({1, example.label.id}, summary.held_out);
+        AppendToRecord(example, held_out);
+      }
+      ++place;
+    };
+    PARAMO_RETURN_IF_ERROR(
+        cache_.store().Scan(loaded->first_row, loaded->counts.examples, visit));
+  }
+  summary.moments = scaler.Encode();
+  return summary;
+}
+
+absl::StatusOr<LabelledData> SharedData::MergeSummaries(
+    const std::vector<std::string>& records) {
+  ShareSummary all;
+  std::vector<ClassCounts> parts;
+  scaler_->Clear();
+  for (const std::string& record : records) {
+    PARAMO_ASSIGN_OR_RETURN(const ShareSummary summary, DecodeSummary(record));
+    PARAMO_RETURN_IF_ERROR(scaler_->Merge(summary.moments));
+    Add(summary.train, all.train);
+    Add(summary.held_out, all.held_out);
+    parts.push_back(summary.train);
+  }
+  PARAMO_RETURN_IF_ERROR(CheckSplit(all.train, all.held_out, paths_, format_));
+  if (held_out_step_ > 1) {
+    LogWarning("evaluating on a sample of one in %d held-out examples",
+               held_out_step_);
+  }
+  const double rate = 1.0 * all.train.positives / all.train.examples;
+  const bool skewed = std::ranges::any_of(parts, [&](const ClassCounts& part) {
+    return std::abs(part.positives - rate * part.examples) >
+           kSkewMax * part.examples;
+  });
+  if (skewed) {
+    LogWarning(
+        "every worker reads all data, since the shares differ in their "
+        "labels; to start faster, shuffle the data or use smaller files");
+  }
+  LabelledData data;
+  data.train =
+      std::make_unique<View>(shared_from_this(), &SharedData::FillTraining,
+                             all.train.examples, skewed ? 1 : parts.size());
+  data.held_out = std::make_unique<View>(
+      shared_from_this(), &SharedData::FillHeldOut, all.held_out.examples, 1);
+  data.labels = names_;
+  data.scaler = scaler_;
+  data.split = split_.rule();
+  data.files = split_.files();
+  return data;
+}
+
+absl::StatusOr<LabelledData> SharedData::ReadWhole(
+    const SurveyExchange& exchange) const {
+  PARAMO_ASSIGN_OR_RETURN(LabelledData data, LoadLabelledData(paths_, format_));
+  std::string own = absl::StrCat(data.fingerprint);
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto all,
+      exchange.gather(SurveyTopic::kWhole, [&](size_t) { return own; }));
+  if (std::cmp_equal(std::ranges::count(all, own), all.size())) return data;
+  return absl::InvalidArgumentError(
+      paths_.file +
+      " differs between the workers or has changed since the job started");
+}
+
+absl::StatusOr<uint32_t> SharedData::FindRow(uint32_t index) {
+  Piece& piece =
+      *std::prev(std::ranges::upper_bound(pieces_, index, {}, &Piece::first));
+  PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(piece.block));
+  if (piece.marks.empty()) {
+    for (uint32_t place = 0, n = 0; place < loaded->counts.examples; ++place) {
+      if (split_.IsTraining(piece.block, place) && n++ % kMarkStep == 0) {
+        piece.marks.push_back(place);
+      }
+    }
+  }
+  uint32_t place = piece.marks[(index - piece.first) / kMarkStep];
+  for (uint64_t left = (index - piece.first) % kMarkStep; left > 0;) {
+    left -= split_.IsTraining(piece.block, ++place);
+  }
+  return loaded->first_row + place;
+}
+
+absl::Status SharedData::FillTraining(Batch& batch) {
+  std::vector<uint32_t> indices = batch.indices;
+  const absl::Cleanup restore = [&] { batch.indices.swap(indices); };
+  for (uint32_t& index : batch.indices) {
+    PARAMO_ASSIGN_OR_RETURN(index, FindRow(index));
+  }
+  return cache_.store().Fill(batch);
+}
+
+// Only a worker that evaluates fetches the held-out examples.
+absl::Status SharedData::FillHeldOut(Batch& batch) {
+  for (; held_out_shares_ < layout_.shares.size(); ++held_out_shares_) {
+    PARAMO_ASSIGN_OR_RETURN(auto record,
+                            get_(SurveyTopic::kHeldOut, held_out_shares_));
+    if (!record.has_value()) {
+      PARAMO_RETURN_IF_ERROR(
+          Summarize(held_out_shares_, record.emplace()).status());
+    }
+    PARAMO_RETURN_IF_ERROR(DecodeExamples(*record, [&](const auto& example) {
+      return held_out_.Append(example.label, example.weight, example.features);
+    }));
+  }
+  return held_out_.Fill(batch);
+}
+
+}  // namespace paramo

@@ -1,0 +1,78 @@
+#include "worker/data/split/row_hashes.h"
+
+#include <algorithm>
+#include <bit>
+#include <utility>
+
+#include "common/base/random.h"
+#include "common/hash/hash128.h"
+#include "common/text/feature_key.h"
+#include "worker/data/indexed_dataset.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kSmallestHashes = 1024;
+
+}  // namespace
+
+// A repeated hash is kept twice, which shows how common equal rows are.
+void DistinctHashes::Add(uint64_t hash) {
+  if (full() && hash >= smallest.back()) return;
+  const auto at = std::ranges::lower_bound(smallest, hash);
+  if (smallest.end() - at >= 2 && at[1] == hash) return;
+  smallest.insert(at, hash);
+  if (smallest.size() > kSmallestHashes) smallest.pop_back();
+}
+
+void DistinctHashes::Merge(const DistinctHashes& other) {
+  for (const uint64_t hash : other.smallest) Add(hash);
+}
+
+double DistinctHashes::Estimate() const {
+  double count = 0;
+  for (size_t i = 0; i < smallest.size(); ++i) {
+    count += i == 0 || smallest[i] != smallest[i - 1];
+  }
+  return full() ? (count - 1) * 0x1p64 / smallest.back() : count;
+}
+
+bool DistinctHashes::full() const { return smallest.size() == kSmallestHashes; }
+
+void BlockRows::MoveSamplesTo(BlockRows& other) {
+  other.distinct.Merge(std::exchange(distinct, {}));
+  other.labelled.Merge(std::exchange(labelled, {}));
+}
+
+RowHasher::RowHasher(const ExampleFormat& format) {
+  for (const auto* names :
+       {&format.numeric, &format.categorical, &format.multi_valued}) {
+    for (const std::string& name : *names) {
+      hashed_.push_back(std::ranges::count(format.added_columns, name) == 0);
+    }
+  }
+  hashed_.resize(format.fields(), 1);  // LIBSVM has no names
+}
+
+void RowHasher::Add(const Example& example, BlockRows& block) const {
+  uint64_t hash = example.id.empty() ? 0 : CategoryKey(0, example.id);
+  for (const Feature& feature : example.features) {
+    if (hashed_[feature.field] == 0) continue;
+    // Adding zero turns -0 into 0.
+    const uint64_t value = std::bit_cast<uint32_t>(feature.value + 0.0f);
+    hash += Mix64(feature.key + (value << 32));
+  }
+  BlockRows::Totals& totals = block.totals;
+  if (totals.rows == 0) totals.first = hash;
+  if (totals.rows % 8 == 0) block.held_out.push_back(0);
+  if (IsHeldOut(hash)) block.held_out.back() |= 1 << (totals.rows % 8);
+  ++totals.rows;
+  totals.weighted += example.weight > 0;
+  const uint64_t labelled =
+      Mix64(hash + HashBytes64(example.label.data(), example.label.size()));
+  totals.contents += labelled;
+  block.labelled.Add(labelled);
+  block.distinct.Add(Mix64(~hash));
+}
+
+}  // namespace paramo

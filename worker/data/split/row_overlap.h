@@ -1,0 +1,38 @@
+// Finds rows that two sets of data share, beyond those that are equal by
+// chance.
+#pragma once
+
+#include <cstdint>
+
+#include "absl/status/statusor.h"
+#include "worker/data/spill_buffer.h"
+#include "worker/data/split/row_hashes.h"
+
+namespace paramo {
+
+struct RowOverlap {
+  // Whether the share is significantly above `expected`.
+  bool Exceeds(double expected) const;
+  double share() const { return compared == 0 ? 0 : found / compared; }
+
+  double compared = 0;
+  double found = 0;
+};
+
+// Counts the rows of `rows` that `other` has, as far as both samples reach.
+RowOverlap CompareSamples(const DistinctHashes& rows,
+                          const DistinctHashes& other);
+
+// Returns a high estimate of the chance that a new row equals one of `rows`.
+double EstimateChance(const DistinctHashes& rows, const ExampleFormat& format);
+
+// `hashes` has a uint64 for each training row, and then for each test row.
+// Samples the test rows if there are more than about a million.
+// Errors: those of `hashes`.
+absl::StatusOr<RowOverlap> CompareTestRows(const SpillBuffer& hashes,
+                                           uint64_t training_rows);
+
+// `source` names the data that has the test rows.
+void WarnOfOverlap(const RowOverlap& overlap, const char* source);
+
+}  // namespace paramo

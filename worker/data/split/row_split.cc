@@ -1,0 +1,114 @@
+#include "worker/data/split/row_split.h"
+
+#include <algorithm>
+#include <bit>
+#include <utility>
+
+#include "common/base/log.h"
+#include "common/text/unicode.h"
+#include "worker/data/indexed_dataset.h"
+#include "worker/data/split/training_history.h"
+
+namespace paramo {
+
+RowSplit::RowSplit(const ExampleFormat& format,
+                   absl::Span<const DataBlock> blocks, size_t train_blocks,
+                   std::vector<BlockRows> rows)
+    : rule_(format.split), train_blocks_(train_blocks), rows_(std::move(rows)) {
+  uint64_t number = 0;
+  bool starts_file = false;
+  for (size_t b = 0; b < rows_.size(); ++b) {
+    const BlockRows::Totals& totals = rows_[b].totals;
+    starts_file |= rule_ != SplitRule::kOrder && blocks[b].begin == 0;
+    if (totals.rows > 0 && std::exchange(starts_file, false)) {
+      number = totals.first;
+    }
+    numbers_.push_back(number);
+    number += totals.rows;
+  }
+  const SplitRule suitable = ChooseRule();
+  files_ = IdentifyFiles(format, blocks, train_blocks_, rows_,
+                         /*distinct=*/suitable == SplitRule::kValues);
+  if (rule_ == SplitRule::kOrder) {
+    files_ = {};
+    return;
+  }
+  if (rule_ == SplitRule::kUndecided) rule_ = suitable;
+  if (train_blocks_ < rows_.size()) rule_ = SplitRule::kUndecided;
+  if (files_.mode == RunFiles::Mode::kIncrement && !HasTrainingRows()) {
+    files_.mode = RunFiles::Mode::kRepeat;
+  }
+  LogWarnings(format);
+}
+
+bool RowSplit::IsTraining(size_t block, uint64_t place) const {
+  return !(files_.mode == RunFiles::Mode::kIncrement &&
+           files_.repeated[block]) &&
+         !HoldsOut(block, place);
+}
+
+bool RowSplit::HoldsOut(size_t block, uint64_t place) const {
+  if (train_blocks_ < rows_.size()) return block >= train_blocks_;
+  if (rule_ != SplitRule::kValues) return IsHeldOut(numbers_[block] + place);
+  return (rows_[block].held_out[place / 8] >> (place % 8) & 1) != 0;
+}
+
+// By values, equal rows are on one side. If they are common, whole categories
+// or a large part of the data would never be trained.
+SplitRule RowSplit::ChooseRule() const {
+  DistinctHashes distinct;
+  double rows = 0;
+  double held_out = 0;
+  for (const BlockRows& block : absl::MakeSpan(rows_).first(train_blocks_)) {
+    distinct.Merge(block.distinct);
+    rows += block.totals.rows;
+    for (const uint8_t bits : block.held_out) held_out += std::popcount(bits);
+  }
+  return distinct.Estimate() >= rows * 2 / 3 && held_out <= rows / 10 + 10
+             ? SplitRule::kValues
+             : SplitRule::kPlaceInFile;
+}
+
+bool RowSplit::HasTrainingRows() const {
+  for (size_t block = 0; block < train_blocks_; ++block) {
+    for (uint64_t place = 0; place < rows(block); ++place) {
+      if (IsTraining(block, place)) return true;
+    }
+  }
+  return false;
+}
+
+void RowSplit::LogWarnings(const ExampleFormat& format) const {
+  const bool repeats = std::ranges::count(files_.repeated, true) > 0;
+  if (files_.mode == RunFiles::Mode::kRepeat) {
+    LogWarning(
+        "earlier runs trained on all of these files, and with model.l2 a file "
+        "counts once, so this run learns nothing");
+  } else if (files_.mode == RunFiles::Mode::kIncrement && repeats) {
+    LogInfo("with model.l2, files of earlier runs supply only held-out rows");
+  }
+  BlockRows::Totals fresh;
+  for (size_t block = 0; block < train_blocks_; ++block) {
+    if (files_.repeated[block]) continue;
+    fresh.rows += rows(block);
+    fresh.weighted += rows_[block].totals.weighted;
+  }
+  if (fresh.rows > 0 && fresh.weighted == 0) {
+    LogWarning("all weights in column %s are zero in the new data",
+               Quoted(format.weight));
+  }
+  if (format.earlier == nullptr || rule_ == SplitRule::kUndecided) return;
+  if (format.split == SplitRule::kUndecided) {
+    LogWarning(
+        "the model's last run had a test file or was of an earlier release; "
+        "held-out figures are inflated as long as the data has rows of it");
+  } else if (rule_ == SplitRule::kPlaceInFile && !repeats &&
+             !format.earlier->history.files.empty()) {
+    LogWarning(
+        "many rows have equal features, so they are held out by their place in "
+        "their file; if these files repeat rows of earlier runs, held-out "
+        "figures are inflated. A model that starts with data.id avoids this");
+  }
+}
+
+}  // namespace paramo

@@ -1,0 +1,230 @@
+#include "worker/step/stored/cluster_model.h"
+
+#include <utility>
+
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "common/hash/hash128.h"
+#include "worker/step/client_status.h"
+#include "worker/step/job_identity.h"
+#include "worker/step/job_tables.h"
+#include "worker/step/stored/continuation.h"
+#include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/table_rows.h"
+
+namespace paramo {
+namespace {
+
+constexpr char kHistoryRecord[] = "worker/history";
+constexpr char kFinalHistoryRecord[] = "worker/final-history";
+constexpr char kLoadedRecord[] = "worker/loaded";
+constexpr char kReplaceableRecord[] = "worker/replaceable";
+
+Records RecordsOf(Cluster& cluster, const JobFile& job) {
+  return {cluster, job.table_prefix + ".model"};
+}
+
+// An absent record is empty, and has version 0.
+absl::StatusOr<Record> FetchRecord(const Records& records, const char* name) {
+  auto found = records.Get({name});
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  return std::move((*found)[name]);
+}
+
+// Valid names of jobs and tables need no escapes in JSON.
+absl::StatusOr<std::string> MakeManifest(Cluster& cluster, const JobFile& job) {
+  std::vector<std::string> names;
+  for (const SparseTable& table : job.feature_model.Tables()) {
+    names.push_back(table.name);
+  }
+  const size_t parameters = names.size();
+  names.insert(names.end(), {"schema", "checkpoint"});
+  std::vector<std::string> entries;
+  for (size_t i = 0; i < names.size(); ++i) {
+    const auto table = cluster.OpenTable(job.SpecOf(names[i], i).name);
+    if (i >= parameters && table.status().code() == Code::kNotFound) continue;
+    PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+    const TableSpec& spec = table->info().spec;
+    const bool sparse = spec.shape.empty();
+    entries.push_back(absl::StrFormat(
+        R"("%s": {"kind": "%s", "shape": [%s], "dtype": "float32", )"
+        R"("placement": "%s", "table": "%s"})",
+        names[i], i < parameters ? "parameter" : "buffer",
+        sparse ? absl::StrCat("null, ", spec.dim)
+               : absl::StrJoin(spec.shape, ", "),
+        sparse ? "table" : "servers", spec.name));
+  }
+  return absl::StrFormat(R"({"format": 1, "origin": "%s", "dense": "servers", )"
+                         R"("worker_job": "%s", "entries": {%s}})",
+                         job.table_prefix, job.job,
+                         absl::StrJoin(entries, ", "));
+}
+
+}  // namespace
+
+ClusterModel::ClusterModel(Cluster& cluster, const JobFile& job)
+    : cluster_(&cluster), records_(RecordsOf(cluster, job)) {}
+
+absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
+                                                 const std::string& file,
+                                                 JobFile& job) {
+  ClusterModel model(cluster, job);
+  model.from_file_ = !file.empty();
+  // Asked first, because a peer creates the job and the schema before rows.
+  PARAMO_ASSIGN_OR_RETURN(const bool has_rows, IsTrained(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
+                          FindUnfinishedJob(cluster, job));
+  if (unfinished == UnfinishedJob::kNone) {
+    PARAMO_RETURN_IF_ERROR(model.PrepareNewJob(job, has_rows));
+  }
+  if (model.from_file_) {
+    PARAMO_ASSIGN_OR_RETURN(model.trained_, AdoptSavedModel(file, job));
+  } else {
+    PARAMO_RETURN_IF_ERROR(model.AdoptStored(job, has_rows));
+  }
+  if (unfinished == UnfinishedJob::kSplitByOrder) {
+    job.example_format.split = SplitRule::kOrder;
+    job.example_format.split_id.clear();
+    job.example_format.reading_version = 1;
+  }
+  return model;
+}
+
+absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
+                                         bool has_rows) const {
+  auto found =
+      records_.Get({"manifest", kFinalHistoryRecord, kReplaceableRecord});
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  if (found->contains("manifest") &&
+      !absl::StrContains(found->at("manifest").value, "\"worker_job\"")) {
+    return absl::FailedPreconditionError(
+        absl::StrCat("model ", job.table_prefix,
+                     " belongs to another program; set another tables.prefix"));
+  }
+  if (from_file_ && has_rows && !found->contains(kReplaceableRecord)) {
+    return AddAdvice(
+        absl::FailedPreconditionError(absl::StrCat(
+            "--load-weights would replace model ", job.table_prefix,
+            ", whose last run saved no file; to continue it, omit the flag")),
+        job);
+  }
+  if (found->empty()) return absl::OkStatus();
+  const Record& last = (*found)[kFinalHistoryRecord];
+  RecordChanges changes = {{kLoadedRecord, std::nullopt},
+                           {kFinalHistoryRecord, std::nullopt}};
+  if (last.version != 0) changes[kHistoryRecord] = last.value;
+  if (!has_rows) changes[kHistoryRecord] = std::nullopt;
+  // If the expectation fails, a peer has done the same.
+  return FromClient(
+      records_.Commit(changes, {{kFinalHistoryRecord, last.version}}).status());
+}
+
+absl::Status ClusterModel::AdoptStored(JobFile& job, bool has_rows) {
+  if (!has_rows) return AdoptModel(nullptr, job);
+  ModelState& state = trained_.emplace();
+  PARAMO_ASSIGN_OR_RETURN(state.schema,
+                          FetchSchema(*cluster_, job.table_prefix));
+  PARAMO_ASSIGN_OR_RETURN(Record history,
+                          FetchRecord(records_, kHistoryRecord));
+  const ModelState with_history = {state.schema, {}, std::move(history.value)};
+  return AddAdvice(AdoptModel(&with_history, job), job);
+}
+
+absl::Status ClusterModel::AddAdvice(absl::Status status,
+                                     const JobFile& job) const {
+  if (!absl::IsFailedPrecondition(status)) return status;
+  return absl::FailedPreconditionError(
+      absl::StrCat(status.message(),
+                   "; to train a new model, set another tables.prefix, or run ",
+                   StartOverCommands(*cluster_, job)));
+}
+
+uint64_t ClusterModel::ComputeFingerprint() const {
+  if (!from_file_) return 0;
+  uint64_t hash = 0;
+  for (const TableState& table : trained_->tables) {
+    hash = Mix64(hash) + HashBytes64(table.values.data(),
+                                     table.values.size() * sizeof(float));
+  }
+  return hash;
+}
+
+absl::Status ClusterModel::Publish(const Workload& work) const {
+  const JobFile& job = work.job;
+  if (trained_ && trained_->schema) {
+    PARAMO_RETURN_IF_ERROR(
+        AddAdvice(AdoptStatistics(*trained_->schema, work), job));
+  }
+  // For a trained model without a schema, it would be a guess.
+  if (!trained_ || trained_->schema) {
+    PARAMO_RETURN_IF_ERROR(StoreSchema(*cluster_, work));
+  } else if (from_file_) {
+    PARAMO_RETURN_IF_ERROR(
+        DropIfPresent(*cluster_, job.table_prefix + ".schema"));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto manifest, MakeManifest(*cluster_, job));
+  PARAMO_ASSIGN_OR_RETURN(const Record stored,
+                          FetchRecord(records_, "manifest"));
+  RecordChanges changes = {{"run", R"({"phase": "unfinished"})"},
+                           {kReplaceableRecord, std::nullopt}};
+  if (from_file_) changes[kReplaceableRecord] = "1";
+  // A new version of the manifest would restart a copy.
+  if (stored.value != manifest) changes["manifest"] = manifest;
+  // A worker that arrives after the final evaluation changes nothing.
+  return FromClient(
+      records_.Commit(changes, {{kFinalHistoryRecord, 0}}).status());
+}
+
+absl::Status ClusterModel::LoadFile(const JobFile& job) {
+  if (!from_file_ || trained_->tables.empty()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const Record loaded,
+                          FetchRecord(records_, kLoadedRecord));
+  if (loaded.version == 0) {
+    LogInfo("loading the saved model into tables %s.*", job.table_prefix);
+    for (size_t t = 0; const SparseTable& table : job.feature_model.Tables()) {
+      PARAMO_RETURN_IF_ERROR(ReplaceTableRows(
+          *cluster_, job.SpecOf(table.name, t).name, trained_->tables[t]));
+      ++t;
+    }
+    // Row 0 may name a spare copy of the replaced dense layers.
+    const std::string checkpoint = job.table_prefix + ".checkpoint";
+    const absl::Status cleared = ReplaceTableRows(*cluster_, checkpoint, {});
+    if (!absl::IsNotFound(cleared)) PARAMO_RETURN_IF_ERROR(cleared);
+    const RecordChanges changes = {{kLoadedRecord, "1"},
+                                   {kHistoryRecord, trained_->history}};
+    PARAMO_RETURN_IF_ERROR(
+        FromClient(records_.Commit(changes, {{kLoadedRecord, 0}}).status()));
+  }
+  trained_->tables.clear();
+  return absl::OkStatus();
+}
+
+absl::Status StoreFinalHistory(Cluster& cluster, const JobFile& job,
+                               const std::string& history) {
+  const RecordChanges changes = {{kFinalHistoryRecord, history},
+                                 {"run", R"({"phase": "finished"})"}};
+  return FromClient(RecordsOf(cluster, job).Commit(changes).status());
+}
+
+absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
+                                              const JobFile& job) {
+  PARAMO_ASSIGN_OR_RETURN(
+      Record record, FetchRecord(RecordsOf(cluster, job), kFinalHistoryRecord));
+  if (record.version == 0) {  // the job was stopped
+    PARAMO_ASSIGN_OR_RETURN(
+        record, FetchRecord(RecordsOf(cluster, job), kHistoryRecord));
+  }
+  return std::move(record.value);
+}
+
+absl::Status MarkModelSaved(Cluster& cluster, const JobFile& job) {
+  const RecordChanges changes = {{kReplaceableRecord, "1"}};
+  return FromClient(RecordsOf(cluster, job).Commit(changes).status());
+}
+
+}  // namespace paramo

@@ -1,0 +1,60 @@
+// A logistic or deepfm model in a cluster, from one job to the next: its
+// manifest and records in PREFIX.model (docs/formats/model.md).
+#pragma once
+
+#include <optional>
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "paramo/cluster.h"
+#include "paramo/records.h"
+#include "worker/step/stored/model_state.h"
+#include "worker/step/workload.h"
+
+namespace paramo {
+
+// Every worker calls the methods in their order here. All of them write the
+// same values, so any may die at any point. Borrows the cluster. Threads: one.
+// Errors: those of the cluster, and of continuation.h.
+class ClusterModel {
+ public:
+  // Adopts the model in `file`, or else the cluster's. Call it before reading
+  // the data and creating the job.
+  // Errors: FAILED_PRECONDITION if `file` would replace a model that no file
+  //         holds, or the name is that of a PyTorch model.
+  static absl::StatusOr<ClusterModel> Adopt(Cluster& cluster,
+                                            const std::string& file,
+                                            JobFile& job);
+
+  // Identifies the weights of the file; 0 without one.
+  uint64_t ComputeFingerprint() const;
+
+  // Stores the schema and the manifest, once the tables exist.
+  absl::Status Publish(const Workload& work) const;
+
+  // Replaces the tables' rows with the file's, unless this job has done so.
+  // Call it as a member of the job, before its first barrier.
+  absl::Status LoadFile(const JobFile& job);
+
+ private:
+  ClusterModel(Cluster& cluster, const JobFile& job);
+  absl::Status PrepareNewJob(const JobFile& job, bool has_rows) const;
+  absl::Status AdoptStored(JobFile& job, bool has_rows);
+  absl::Status AddAdvice(absl::Status status, const JobFile& job) const;
+
+  Cluster* cluster_;
+  Records records_;
+  bool from_file_ = false;
+  std::optional<ModelState> trained_;  // has tables only until LoadFile
+};
+
+// The history after the job, which takes effect when the next job starts.
+absl::Status StoreFinalHistory(Cluster& cluster, const JobFile& job,
+                               const std::string& history);
+absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
+                                              const JobFile& job);
+
+// Notes that a file holds the model, so that --load-weights may replace it.
+absl::Status MarkModelSaved(Cluster& cluster, const JobFile& job);
+
+}  // namespace paramo

@@ -1,0 +1,178 @@
+#include "worker/step/stored/continuation.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/text/feature_key.h"
+#include "common/text/unicode.h"
+#include "worker/data/split/training_history.h"
+#include "worker/job/job_columns.h"
+#include "worker/model/reference_rule.h"
+#include "worker/model/unseen_values.h"
+#include "worker/step/stored/saved_tables.h"
+#include "worker/step/stored/schema_table.h"
+
+namespace paramo {
+namespace {
+
+// A logistic model can gain columns, because its rows do not depend on them.
+absl::Status CheckExtends(const ModelSchema& trained, ModelSchema job) {
+  const std::vector<std::string> known = FieldNames(trained.format);
+  ExampleFormat& format = job.format;
+  absl::Status same = CheckSameModel(trained, job);
+  if (same.ok() || job.model.dim > 0 || known.empty()) return same;
+  for (auto* names :
+       {&format.numeric, &format.categorical, &format.multi_valued}) {
+    std::erase_if(*names, [&](const std::string& name) {
+      return std::ranges::count(known, name) == 0;
+    });
+  }
+  absl::Status rest = CheckSameModel(trained, job);
+  if (format.absent_is_missing) return rest;
+  return absl::FailedPreconditionError(absl::StrCat(
+      same.message(),
+      rest.ok() ? "; to add columns, set `data.absent_columns: missing`" : ""));
+}
+
+absl::Status AdoptSchema(const ModelSchema& schema, JobFile& job) {
+  const ExampleFormat& stored = schema.format;
+  const std::vector<std::string> known = FieldNames(stored);
+  PARAMO_RETURN_IF_ERROR(ExpandColumnPatterns(job, known));
+  ExampleFormat& format = job.example_format;
+  format.key_version = stored.key_version;
+  format.reading_version = stored.reading_version;
+  if (stored.split != SplitRule::kOrder) {
+    format.split = stored.split;
+    format.split_id = stored.split_id;
+  }
+  PARAMO_RETURN_IF_ERROR(CheckExtends(schema, SchemaOf(job)));
+  format.added_columns = stored.added_columns;
+  for (const std::string& name : FieldNames(format)) {
+    if (std::ranges::count(known, name) > 0) continue;
+    LogInfo("the model gains the column %s", Quoted(name));
+    format.added_columns.push_back(name);
+  }
+  return absl::OkStatus();
+}
+
+absl::Status FitOptimizerState(const JobFile& job, ModelState& state) {
+  const bool kept = state.schema && state.schema->rule == job.rule;
+  if (!kept && job.rule != "sgd") {
+    LogWarning(
+        "the saved model has no state of the rule %s, so the first steps are "
+        "as large as for a new model; consider a lower optimizer.lr",
+        job.rule);
+  }
+  for (size_t t = 0; const SparseTable& table : job.feature_model.Tables()) {
+    TableState& rows = state.tables[t++];
+    const ReferenceRule rule(job.rule, job.rule_params, /*rows=*/0, table.dim);
+    if (!kept) {
+      rows.slots = rule.InitialSlots(rows.values);
+      rows.steps.clear();
+    }
+    const auto finite = [](float x) { return std::isfinite(x); };
+    if (rows.slots.size() != rows.keys.size() * rule.slot_floats() ||
+        (!rows.steps.empty() && rows.steps.size() != rows.keys.size()) ||
+        !std::ranges::all_of(rows.values, finite) ||
+        !std::ranges::all_of(rows.slots, finite)) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          "table ", table.name,
+          " has a value that is not finite, or lacks its optimizer state"));
+    }
+  }
+  return absl::OkStatus();
+}
+
+absl::Status ReadAndAdopt(const std::string& file, JobFile& job,
+                          ModelState& state) {
+  PARAMO_ASSIGN_OR_RETURN(state.schema, LoadSavedSchema(file));
+  PARAMO_ASSIGN_OR_RETURN(state.history, LoadSavedHistory(file));
+  PARAMO_RETURN_IF_ERROR(AdoptModel(&state, job));
+  PARAMO_ASSIGN_OR_RETURN(state.tables,
+                          LoadSavedState(file, job.feature_model));
+  return FitOptimizerState(job, state);
+}
+
+// Returns whether it has warned.
+bool WarnIfMoved(const std::string& name, const Standardizer& stored,
+                 const std::optional<Standardizer>& now) {
+  constexpr double kFarDeviations = 3;
+  constexpr double kFarRatio = 10;
+  if (!now.has_value()) return false;
+  const double ratio = now->deviation / stored.deviation;
+  // A column such as the weekday is constant within a day.
+  if (std::abs(now->mean - stored.mean) <= kFarDeviations * stored.deviation &&
+      ratio < kFarRatio && (ratio == 0 || ratio > 1 / kFarRatio)) {
+    return false;
+  }
+  LogWarning(
+      "column %s has moved far from the model's statistics: its mean is %g and "
+      "its standard deviation %g, but they were %g and %g; check its unit",
+      Quoted(name), now->mean, now->deviation, stored.mean, stored.deviation);
+  return true;
+}
+
+}  // namespace
+
+absl::Status AdoptModel(const ModelState* trained, JobFile& job) {
+  ExampleFormat& format = job.example_format;
+  format.split = SplitRule::kUndecided;
+  format.split_id = format.id;
+  if (trained == nullptr) {
+    format.reading_version = kReadingVersion;
+    return ExpandColumnPatterns(job);
+  }
+  const auto earlier = std::make_shared<EarlierTraining>();
+  PARAMO_ASSIGN_OR_RETURN(earlier->history, DecodeHistory(trained->history));
+  format.earlier = earlier;
+  if (const auto& schema = trained->schema) {
+    earlier->labels = {schema->positive_label, schema->negative_label};
+    return AdoptSchema(*schema, job);
+  }
+  PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(format));
+  format.split = SplitRule::kOrder;  // nothing could record another
+  LogWarning(
+      "model %s has no schema, so nothing checks that the columns and "
+      "data.scaling are those that trained it%s, and held-out rows may have "
+      "been trained on; to give it one, run paramo-worker --record-schema with "
+      "its original job file and data",
+      job.table_prefix,
+      format.scaling == Scaling::kStandard
+          ? ", and the scaling statistics are those of the present data"
+          : "");
+  return ExpandColumnPatterns(job);
+}
+
+absl::StatusOr<ModelState> AdoptSavedModel(const std::string& file,
+                                           JobFile& job) {
+  ModelState state;
+  PARAMO_RETURN_IF_ERROR(Annotate(ReadAndAdopt(file, job, state), file));
+  return state;
+}
+
+absl::Status AdoptStatistics(const ModelSchema& trained, const Workload& work) {
+  PARAMO_RETURN_IF_ERROR(CheckExtends(trained, SchemaOf(work)));
+  const ExampleFormat& format = work.job.example_format;
+  const ScalingStatistics& stored = trained.statistics;
+  FeatureScaler& scaler = *work.scaler;
+  for (const std::string& name : format.numeric) {
+    const auto found =
+        stored.features.find(ColumnKey(name, format.key_version));
+    if (found == stored.features.end()) continue;
+    WarnIfMoved(name, found->second, scaler.Observed(found->first));
+  }
+  if (!format.csv()) {  // LIBSVM may have millions, so one is enough
+    for (const auto& [key, scale] : stored.features) {
+      if (WarnIfMoved(absl::StrCat(key), scale, scaler.Observed(key))) break;
+    }
+  }
+  WarnIfMoved(format.label, stored.label, scaler.ObservedLabel());
+  scaler.Keep(stored);
+  return absl::OkStatus();
+}
+
+}  // namespace paramo

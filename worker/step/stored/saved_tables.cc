@@ -1,0 +1,159 @@
+#include "worker/step/stored/saved_tables.h"
+
+#include <algorithm>
+#include <memory>
+#include <utility>
+
+#include "common/base/status.h"
+#include "common/tensor_file/tensor_file.h"
+#include "worker/step/stored/weights_file.h"
+
+namespace paramo {
+namespace {
+
+struct SavedTable {
+  SparseTable table;  // with sorted keys
+  std::vector<float> values;
+
+  std::vector<float> Gather(const std::vector<uint64_t>& keys,
+                            uint64_t buckets) const {
+    const size_t dim = table.dim;
+    std::vector<float> rows(keys.size() * dim);
+    for (size_t i = 0; i < keys.size(); ++i) {
+      const uint64_t key =
+          buckets == 0 || table.dense ? keys[i] : keys[i] % buckets;
+      const size_t row =
+          std::ranges::lower_bound(table.keys, key) - table.keys.begin();
+      if (row < table.keys.size() && table.keys[row] == key) {
+        std::copy_n(&values[row * dim], dim, &rows[i * dim]);
+      }
+    }
+    return rows;
+  }
+};
+
+absl::Status Mismatch(const std::string& what) {
+  return absl::InvalidArgumentError(
+      what +
+      " is missing or does not match the model; give the file that "
+      "--save-weights wrote for the whole model");
+}
+
+template <typename T>
+absl::Status ReadArray(const TensorFile& file, const ArrayHeader& array,
+                       std::vector<T>& out) {
+  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
+  out.resize(array.elements);
+  return reader.Read(absl::MakeSpan(out));
+}
+
+absl::Status Load(const TensorFile& file, SavedTable& saved) {
+  SparseTable& table = saved.table;
+  const ArrayHeader* keys = file.Find(table.name + "_keys");
+  const ArrayHeader* values = file.Find(table.name + "_values");
+  if (keys == nullptr || values == nullptr || !keys->is_integer() ||
+      values->shape != std::vector<uint64_t>{keys->elements, table.dim} ||
+      (table.dense && keys->elements != table.keys.size())) {
+    return Mismatch("table " + table.name);
+  }
+  PARAMO_RETURN_IF_ERROR(ReadArray(file, *keys, table.keys));
+  if (table.dense && table.keys.back() >= table.keys.size()) {
+    return Mismatch("table " + table.name);
+  }
+  if (std::ranges::adjacent_find(table.keys, std::greater_equal()) !=
+      table.keys.end()) {
+    return absl::InvalidArgumentError(keys->name + " is not sorted");
+  }
+  return ReadArray(file, *values, saved.values);
+}
+
+absl::StatusOr<std::vector<SavedTable>> LoadAll(
+    const TensorFile& file, const FeatureModelOptions& model) {
+  const auto count = [&](const std::string& name) -> size_t {
+    return file.Find(name) != nullptr;
+  };
+  size_t arrays = count(kSchemaArray) + count(kHistoryArray);
+  std::vector<SavedTable> saved;
+  for (SparseTable& table : model.Tables()) {
+    arrays += 2 + count(table.name + "_slots") + count(table.name + "_steps");
+    saved.push_back({std::move(table), {}});
+    PARAMO_RETURN_IF_ERROR(Load(file, saved.back()));
+  }
+  if (file.arrays().size() != arrays) return Mismatch("an array");
+  return saved;
+}
+
+absl::StatusOr<std::string> ReadByteArray(const TensorFile& file,
+                                          const ArrayHeader& array) {
+  if (!array.is_integer()) return Mismatch("the " + array.name);
+  PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
+  std::string bytes;
+  for (std::vector<uint64_t> part; bytes.size() < array.elements;) {
+    part.resize(std::min<uint64_t>(1 << 16, array.elements - bytes.size()));
+    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(part)));
+    bytes.append(part.begin(), part.end());
+  }
+  return bytes;
+}
+
+}  // namespace
+
+absl::StatusOr<std::optional<ModelSchema>> LoadSavedSchema(
+    const std::string& file) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
+  const ArrayHeader* array = arrays.Find(kSchemaArray);
+  if (array == nullptr) return std::nullopt;
+  PARAMO_ASSIGN_OR_RETURN(const auto text, ReadByteArray(arrays, *array));
+  PARAMO_ASSIGN_OR_RETURN(ModelSchema schema, DecodeSchema(text));
+  return schema;
+}
+
+absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
+                                            const ModelSchema& schema) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
+  // Shared by the two functions of the result.
+  const auto saved = std::make_shared<std::vector<SavedTable>>();
+  PARAMO_ASSIGN_OR_RETURN(*saved, LoadAll(arrays, schema.model));
+  TrainedRows rows;
+  rows.fetch = [saved, buckets = schema.buckets](
+                   size_t table, const std::vector<uint64_t>& keys) {
+    return (*saved)[table].Gather(keys, buckets);
+  };
+  if (schema.buckets > 0) return rows;  // every bucket has a row
+  rows.existing = [saved](std::vector<uint64_t> keys) {
+    std::erase_if(keys, [&](uint64_t key) {
+      return !std::ranges::binary_search(saved->front().table.keys, key);
+    });
+    return keys;
+  };
+  return rows;
+}
+
+absl::StatusOr<std::string> LoadSavedHistory(const std::string& file) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
+  const ArrayHeader* array = arrays.Find(kHistoryArray);
+  if (array == nullptr) return "";
+  return ReadByteArray(arrays, *array);
+}
+
+absl::StatusOr<std::vector<TableState>> LoadSavedState(
+    const std::string& file, const FeatureModelOptions& model) {
+  PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
+  PARAMO_ASSIGN_OR_RETURN(auto saved, LoadAll(arrays, model));
+  std::vector<TableState> tables;
+  for (auto& [table, values] : saved) {
+    TableState& rows = tables.emplace_back();
+    rows.keys = std::move(table.keys);
+    rows.values = std::move(values);
+    if (const ArrayHeader* slots = arrays.Find(table.name + "_slots")) {
+      PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *slots, rows.slots));
+    }
+    if (const ArrayHeader* steps = arrays.Find(table.name + "_steps")) {
+      if (!steps->is_integer()) return Mismatch(steps->name);
+      PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *steps, rows.steps));
+    }
+  }
+  return tables;
+}
+
+}  // namespace paramo

@@ -1,0 +1,186 @@
+#include "worker/step/stored/schema_table.h"
+
+#include <algorithm>
+#include <cstring>
+#include <numeric>
+#include <utility>
+
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/codec/byte_floats.h"
+#include "worker/step/client_status.h"
+#include "worker/step/cluster_tables.h"
+
+namespace paramo {
+namespace {
+
+constexpr char kSchemaSuffix[] = ".schema";
+constexpr uint32_t kSchemaDim = 1024;
+constexpr float kIntegerEnd = 1 << 24;
+
+// The table's keys are an area in the upper half and a row in the lower half.
+// Row 0 of the header is {the text area in use, its floats / kSchemaDim}. It is
+// written last, so a writer may die at any point.
+enum Area : uint64_t { kHeaderArea, kFirstText, kSecondText, kUnseenArea };
+
+std::vector<uint64_t> AreaKeys(uint64_t area, size_t floats) {
+  std::vector<uint64_t> keys((floats + kSchemaDim - 1) / kSchemaDim);
+  std::iota(keys.begin(), keys.end(), area << 32);
+  return keys;
+}
+
+absl::StatusOr<std::vector<float>> ReadArea(const Table& table, uint64_t area,
+                                            size_t floats) {
+  const std::vector<uint64_t> keys = AreaKeys(area, floats);
+  std::vector<float> values(keys.size() * kSchemaDim);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.Pull(keys, values)));
+  if (!std::ranges::all_of(values,
+                           [](float x) { return x >= 0 && x < kIntegerEnd; })) {
+    return absl::DataLossError("the model's schema is damaged");
+  }
+  values.resize(floats);
+  return values;
+}
+
+absl::Status WriteArea(const Table& table, uint64_t area,
+                       std::vector<float> values) {
+  const std::vector<uint64_t> keys = AreaKeys(area, values.size());
+  values.resize(keys.size() * kSchemaDim);
+  return FromClient(table.Assign(keys, values).status());
+}
+
+absl::StatusOr<std::string> ReadText(const Table& table) {
+  constexpr float kRowsMax = 1 << 18;  // 768 MiB of text
+  PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
+  if (header[1] == 0) return "";
+  const auto rows = static_cast<size_t>(std::min(header[1], kRowsMax));
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto floats,
+      ReadArea(table, static_cast<uint64_t>(header[0]), rows * kSchemaDim));
+  std::string text(floats.size() * kBytesPerFloat, '\0');
+  UnpackBytes(floats, text);
+  text.resize(std::max<size_t>(1, std::strlen(text.c_str())));
+  return text;
+}
+
+// The workers of a job all write the same text, so they may do so at once.
+absl::Status WriteText(const Table& table, absl::string_view text) {
+  PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
+  PARAMO_ASSIGN_OR_RETURN(const std::string stored, ReadText(table));
+  if (stored == text) return absl::OkStatus();
+  std::vector<float> floats(FloatsForBytes(text.size()));
+  PackBytes({text.data(), text.size()}, floats);
+  const uint64_t area =
+      static_cast<uint64_t>(header[0]) == kFirstText ? kSecondText : kFirstText;
+  const size_t rows = AreaKeys(area, floats.size()).size();
+  PARAMO_RETURN_IF_ERROR(WriteArea(table, area, std::move(floats)));
+  return WriteArea(table, kHeaderArea,
+                   {static_cast<float>(area), static_cast<float>(rows)});
+}
+
+absl::StatusOr<std::optional<Table>> FindTable(Cluster& cluster,
+                                               const std::string& name) {
+  Result<Table> table = cluster.OpenTable(name);
+  if (table.status().code() == Code::kNotFound) return std::nullopt;
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  return *std::move(table);
+}
+
+}  // namespace
+
+absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
+  PARAMO_ASSIGN_OR_RETURN(const auto weights,
+                          FindTable(cluster, job.table_prefix + ".weight"));
+  if (!weights.has_value()) return false;
+  RowBatch batch;
+  const Result<bool> found = weights->Scan({.batch_rows = 1}).Next(batch);
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  return *found;
+}
+
+absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
+  TableSpec spec;
+  spec.name = work.job.table_prefix + kSchemaSuffix;
+  spec.dim = kSchemaDim;
+  const Result<Table> table = cluster.CreateTable(spec);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
+                  "storing the model's schema in table " + spec.name);
+}
+
+ModelSchema SchemaOf(const JobFile& job) {
+  ModelSchema schema = {job.example_format, job.feature_model};
+  if (job.strategy == Strategy::kFederated) {
+    schema.buckets = job.federated.buckets;
+  }
+  return schema;
+}
+
+ModelSchema SchemaOf(const Workload& work, std::vector<float> unseen) {
+  ModelSchema schema = SchemaOf(work.job);
+  schema.format.split = work.split;
+  schema.positive_label = work.labels.positive;
+  schema.negative_label = work.labels.negative;
+  schema.statistics = work.scaler->ComputeStatistics();
+  schema.unseen = std::move(unseen);
+  return schema;
+}
+
+absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
+    Cluster& cluster, const std::string& prefix) {
+  PARAMO_ASSIGN_OR_RETURN(const auto table,
+                          FindTable(cluster, prefix + kSchemaSuffix));
+  if (!table.has_value() || table->dim() != kSchemaDim) return std::nullopt;
+  const absl::StatusOr<std::string> text = ReadText(*table);
+  if (text.ok() && text->empty()) return std::nullopt;
+  absl::StatusOr<ModelSchema> schema =
+      text.ok() ? DecodeSchema(*text) : text.status();
+  if (!schema.ok()) return Annotate(schema.status(), "table " + table->name());
+  // Shares are stored plus 1, because a missing row reads as 0.
+  PARAMO_ASSIGN_OR_RETURN(
+      schema->unseen, ReadArea(*table, kUnseenArea, schema->format.fields()));
+  for (float& share : schema->unseen) share -= 1;
+  if (std::ranges::min(schema->unseen) < 0) schema->unseen.clear();
+  return *std::move(schema);
+}
+
+absl::Status AssumeEarlierRelease(ExampleFormat& format) {
+  format.key_version = 1;
+  if (!format.regression && format.multi_valued.empty())
+    return absl::OkStatus();
+  return absl::InvalidArgumentError(
+      "the model has no schema, so it has neither model.task regression nor "
+      "data.multi_valued; give the job file that trained it");
+}
+
+absl::Status RecordSchema(Cluster& cluster, JobFile job) {
+  PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          FetchSchema(cluster, job.table_prefix));
+  // A recorded schema has key version 1, and may be corrected.
+  if (!job.classifier() || !trained ||
+      (stored && stored->format.key_version > 1)) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "--record-schema: ", job.table_prefix,
+        " is not a logistic or deepfm model of release 0.2.0 or earlier"));
+  }
+  PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(job.example_format));
+  PARAMO_RETURN_IF_ERROR(
+      ClusterTables().Open(cluster, job, job.feature_model.Tables()));
+  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(std::move(job)));
+  PARAMO_RETURN_IF_ERROR(StoreSchema(cluster, work));
+  LogInfo("recorded the schema of model %s", work.job.table_prefix);
+  return absl::OkStatus();
+}
+
+absl::Status PublishUnseen(Cluster& cluster, const std::string& prefix,
+                           const std::vector<float>& shares) {
+  PARAMO_ASSIGN_OR_RETURN(const auto table,
+                          FindTable(cluster, prefix + kSchemaSuffix));
+  if (!table.has_value()) return absl::OkStatus();
+  std::vector<float> values = shares;
+  for (float& share : values) share += 1;
+  return WriteArea(*table, kUnseenArea, std::move(values));
+}
+
+}  // namespace paramo

@@ -1,0 +1,201 @@
+#include "worker/step/stored/survey_table.h"
+
+#include <functional>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "absl/time/clock.h"
+#include "common/base/limits.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/hash/hash128.h"
+#include "common/routing/record_table.h"
+#include "paramo/records.h"
+#include "worker/step/client_status.h"
+#include "worker/step/stored/released_survey.h"
+
+namespace paramo {
+namespace {
+
+constexpr size_t kJobNameBytes = 120;
+constexpr absl::Duration kPoll = absl::Milliseconds(50);
+constexpr int kPollsPerMessage = 200;
+
+std::string TableNameOf(const std::string& job) {
+  return job.substr(0, kJobNameBytes) + ".survey";
+}
+
+// The records of a job, as one of its workers sees them. They are only a cache,
+// so a dropped table is no error. Workers that write the same slot at once
+// write the same bytes.
+class SurveyRecords {
+ public:
+  struct Lookup {
+    std::optional<std::string> record;
+    bool shared = false;  // other workers can still publish the record
+  };
+
+  static absl::StatusOr<SurveyRecords> Open(Cluster& cluster, const Job& job) {
+    SurveyRecords records(cluster, job);
+    const Result<Table> table = cluster.OpenTable(TableNameOf(job.spec().name));
+    if (table.ok() && IsReleasedSurvey(*table)) {
+      records.released_ = *table;
+    } else {
+      PARAMO_RETURN_IF_ERROR(
+          FromClient(records.mailbox_.Write(records.OpenedSlot(), "")));
+    }
+    return records;
+  }
+
+  absl::Status Put(SurveyTopic topic, size_t share,
+                   const std::string& record) const {
+    if (released_.has_value()) return absl::OkStatus();
+    // A write would create a dropped table again.
+    const auto opened = mailbox_.Read({OpenedSlot()});
+    if (!opened.ok() || opened->empty()) return FromClient(opened.status());
+    return FromClient(
+        mailbox_.Write(SlotOf(static_cast<uint64_t>(topic), share), record));
+  }
+
+  absl::StatusOr<Lookup> Find(SurveyTopic topic, size_t share) const {
+    Lookup lookup;
+    if (released_.has_value()) {
+      PARAMO_ASSIGN_OR_RETURN(
+          lookup.record, ReadReleasedSurvey(*released_, job_, topic, share));
+      return lookup;
+    }
+    const uint64_t slot = SlotOf(static_cast<uint64_t>(topic), share);
+    auto found = mailbox_.Read({slot, OpenedSlot()});
+    PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+    if (found->contains(slot)) lookup.record = std::move(found->at(slot));
+    lookup.shared = found->contains(OpenedSlot());
+    return lookup;
+  }
+
+  absl::StatusOr<std::optional<std::string>> Get(SurveyTopic topic,
+                                                 size_t share) const {
+    PARAMO_ASSIGN_OR_RETURN(Lookup lookup, Find(topic, share));
+    return std::move(lookup.record);
+  }
+
+ private:
+  static constexpr int kShareBits = 12;
+  static constexpr int kTopicBits = 3;
+  static constexpr uint64_t kOpenedTopic = 7;
+  static_assert(kWorkersPerJobMax <= 1 << kShareBits);
+
+  SurveyRecords(Cluster& cluster, const Job& job)
+      : mailbox_(cluster, TableNameOf(job.spec().name)),
+        job_(HashBytes64(job.spec().definition.data(),
+                         job.spec().definition.size())),
+        rank_(job.rank()) {}
+
+  uint64_t SlotOf(uint64_t topic, uint64_t share) const {
+    return ((job_ << kTopicBits | topic) << kShareBits | share) % kMailboxSlots;
+  }
+  // Written by Open, so it is empty if the table has been dropped since.
+  uint64_t OpenedSlot() const { return SlotOf(kOpenedTopic, rank_); }
+
+  Mailbox mailbox_;
+  uint64_t job_;  // a hash of its definition
+  uint64_t rank_;
+  std::optional<Table> released_;  // read instead of the mailbox
+};
+
+absl::Status Check(const Job& job, const std::atomic<bool>& stop) {
+  if (stop || job.phase() == JobPhase::kStopped) {
+    return absl::CancelledError("asked to stop");
+  }
+  return job.member() ? absl::OkStatus()
+                      : absl::AbortedError("the lease has expired");
+}
+
+// Returns the first rank from `share` on that still takes part in the survey.
+// A worker that trains has left it.
+absl::StatusOr<size_t> FindSurveyor(Job& job, size_t share) {
+  const Result<JobReport> report = job.Describe();
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  std::vector<bool> present(job.spec().workers);
+  for (const WorkerReport& worker : report->workers) {
+    if (worker.live && worker.progress.examples == 0 &&
+        worker.worker < present.size()) {
+      present[worker.worker] = true;
+    }
+  }
+  while (!present[share] && share != job.rank()) {
+    share = (share + 1) % present.size();
+  }
+  return share;
+}
+
+absl::StatusOr<std::vector<std::string>> Gather(
+    const SurveyRecords& records, Job& job, const std::atomic<bool>& stop,
+    SurveyTopic topic, const SurveyExchange::Compute& compute) {
+  const size_t shares = job.spec().workers;
+  std::vector<std::string> all(shares);
+  // Counting down, a worker reaches the shares that it takes over before it
+  // waits for any other.
+  for (size_t step = 0; step < shares; ++step) {
+    const size_t share = (job.rank() + shares - step) % shares;
+    for (int poll = 1;; ++poll) {
+      PARAMO_RETURN_IF_ERROR(Check(job, stop));
+      // In this order: a worker publishes before it starts to train.
+      PARAMO_ASSIGN_OR_RETURN(const size_t rank, FindSurveyor(job, share));
+      PARAMO_ASSIGN_OR_RETURN(auto lookup, records.Find(topic, share));
+      if (lookup.record.has_value()) {
+        all[share] = *std::move(lookup.record);
+        break;
+      }
+      if (!lookup.shared || rank == job.rank()) {
+        PARAMO_ASSIGN_OR_RETURN(all[share], compute(share));
+        PARAMO_RETURN_IF_ERROR(records.Put(topic, share, all[share]));
+        break;
+      }
+      if (poll % kPollsPerMessage == 0) {
+        LogInfo("waiting for rank %d to read share %d", rank, share);
+      }
+      absl::SleepFor(kPoll);
+    }
+  }
+  return all;
+}
+
+}  // namespace
+
+absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
+                                               const std::atomic<bool>& stop) {
+  // The job's creator drops an old table before it joins.
+  for (int poll = 1;; ++poll) {
+    PARAMO_RETURN_IF_ERROR(Check(job, stop));
+    const Result<JobReport> report = job.Describe();
+    PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+    if (report->phase != JobPhase::kWaiting) break;
+    if (poll % kPollsPerMessage == 0) {
+      LogInfo("waiting for all %d workers to join", job.spec().workers);
+    }
+    absl::SleepFor(kPoll);
+  }
+  PARAMO_ASSIGN_OR_RETURN(const SurveyRecords records,
+                          SurveyRecords::Open(cluster, job));
+  return SurveyExchange{
+      [records, &job, &stop](SurveyTopic topic, const auto& compute) {
+        return Gather(records, job, stop, topic, compute);
+      },
+      std::bind_front(&SurveyRecords::Put, records),
+      std::bind_front(&SurveyRecords::Get, records),
+      [&job, &stop] { return Check(job, stop); }};
+}
+
+absl::Status DropSurveyTable(Cluster& cluster, const std::string& job) {
+  const Result<Table> table = cluster.OpenTable(TableNameOf(job));
+  absl::Status status = FromClient(table.status());
+  // Any other table of that name is a user's.
+  if (status.ok() && (IsReleasedSurvey(*table) ||
+                      IsMailbox(table->dim(), table->info().spec.seed))) {
+    status = FromClient(cluster.DropTable(table->name()));
+  }
+  return absl::IsNotFound(status) ? absl::OkStatus() : status;
+}
+
+}  // namespace paramo

@@ -1,0 +1,25 @@
+// Exchanges the survey of a job's data through the mailbox JOB.survey, which
+// snapshots cover (docs/adr/0026-workers-survey-their-shares.md).
+#pragma once
+
+#include <atomic>
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "paramo/job.h"
+#include "worker/data/shares/survey_records.h"
+
+namespace paramo {
+
+// Waits until the job's workers have joined. Rank r computes the records of
+// share r, and of the shares before it whose workers are gone. The exchange
+// borrows `job` and `stop`, except for `get`, which needs only the cluster.
+// Errors, also of the exchange: CANCELLED if the worker or the job is stopped;
+//         ABORTED if the membership is lost; those of the cluster.
+absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
+                                               const std::atomic<bool>& stop);
+
+// Drops the table if there is one. Errors: those of the cluster.
+absl::Status DropSurveyTable(Cluster& cluster, const std::string& job);
+
+}  // namespace paramo

@@ -1,0 +1,77 @@
+#include "worker/step/stored/weights_file.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "common/base/check.h"
+#include "common/tensor_file/tensor_writer.h"
+
+namespace paramo {
+
+absl::Status SaveWeights(const std::string& file, const Model& model,
+                         ConstTensors weights) {
+  const std::vector<TensorInfo>& tensors = model.tensors();
+  PARAMO_CHECK(weights.size() == tensors.size());
+  std::vector<OutputArray> arrays;
+  for (size_t t = 0; t < tensors.size(); ++t) {
+    arrays.push_back(
+        OutputArray::Of(tensors[t].name, "F32", tensors[t].shape, weights[t]));
+  }
+  return WriteArrays(file, arrays);
+}
+
+absl::Status SaveRows(const std::string& file,
+                      const std::vector<SparseTable>& tables, ConstRows rows,
+                      const ModelSchema* schema) {
+  std::vector<OutputArray> arrays;
+  for (size_t t = 0; t < tables.size(); ++t) {
+    const SparseTable& table = tables[t];
+    const uint64_t count = table.keys.size();
+    PARAMO_CHECK(rows[t].size() == count * table.dim);
+    arrays.push_back(OutputArray::Of(table.name + "_keys", "U64", {count},
+                                     absl::MakeConstSpan(table.keys)));
+    arrays.push_back(OutputArray::Of(table.name + "_values", "F32",
+                                     {count, table.dim}, rows[t]));
+  }
+  const std::string text = schema != nullptr ? EncodeSchema(*schema) : "";
+  if (schema != nullptr) {
+    arrays.push_back(OutputArray::Of(kSchemaArray, "U8", {text.size()},
+                                     absl::MakeConstSpan(text)));
+  }
+  return WriteArrays(file, arrays);
+}
+
+absl::Status SaveModelState(const std::string& file,
+                            const std::vector<SparseTable>& tables,
+                            const std::string& rule, ModelState state) {
+  std::vector<OutputArray> arrays;
+  const auto add = [&](std::string name, const char* type,
+                       std::vector<uint64_t> shape, const auto& values) {
+    arrays.push_back(OutputArray::Of(std::move(name), type, std::move(shape),
+                                     absl::MakeConstSpan(values)));
+  };
+  for (size_t t = 0; t < tables.size(); ++t) {
+    const std::string& name = tables[t].name;
+    const TableState& rows = state.tables[t];
+    const uint64_t count = rows.keys.size();
+    add(name + "_keys", "U64", {count}, rows.keys);
+    add(name + "_values", "F32", {count, tables[t].dim}, rows.values);
+    if (!state.schema || rows.slots.empty()) continue;
+    add(name + "_slots", "F32", {count, rows.slots.size() / count}, rows.slots);
+    if (std::ranges::any_of(rows.steps, [](uint64_t n) { return n > 0; })) {
+      add(name + "_steps", "U64", {count}, rows.steps);
+    }
+  }
+  std::string text;
+  if (state.schema) {
+    state.schema->rule = rule;
+    text = EncodeSchema(*state.schema);
+    add(kSchemaArray, "U8", {text.size()}, text);
+  }
+  if (!state.history.empty()) {
+    add(kHistoryArray, "U8", {state.history.size()}, state.history);
+  }
+  return WriteArrays(file, arrays);
+}
+
+}  // namespace paramo
