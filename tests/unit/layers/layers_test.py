@@ -57,12 +57,18 @@ def is_root(name):
     return name in ROOT_FILES or name.endswith("_main.cc")
 
 
+def layer_of(directory, allowed):
+    """A subfolder without a line of its own is part of its parent."""
+    while directory not in allowed and directory.count("/") > 1:
+        directory = os.path.dirname(directory)
+    return directory
+
+
 def allowed_for(path, allowed):
     """What a file may include; None when its directory has no line."""
     directory, name = os.path.split(path)
     if not is_root(name):
-        while directory not in allowed and directory.count("/") > 1:
-            directory = os.path.dirname(directory)
+        directory = layer_of(directory, allowed)
         if directory not in allowed:
             return None
         return allowed[directory] | {directory}
@@ -92,7 +98,8 @@ def complain_of_line(path, included, quoted, allowed):
                "protobuf")
     if owner is None:
         return
-    if included.endswith("_internal.h") and owner != directory:
+    if included.endswith("_internal.h") and (
+            layer_of(owner, allowed) != layer_of(directory, allowed)):
         yield f"{included} is for {owner} alone"
     may = allowed_for(path, allowed)
     if may is None:
