@@ -6,7 +6,7 @@
 # paramo_test(common_base SOURCES ... DEPS ... LABELS unit [ARGS ...])
 #   One GoogleTest executable; every TEST in it becomes a CTest test, or, with
 #   WHOLE, all together one: for tests that share something dear to start.
-#   Built by the target `tests`, not by `all`, and with PARAMO_QUICK_OPTIONS; what
+#   Built by the target `tests`, not by `all`, and with PARAMO_TEST_OPTIONS; what
 #   is tested is built as ever.
 # A library or test also takes ALONE a.cc; see paramo_unity.cmake.
 include(paramo_unity)
@@ -23,6 +23,8 @@ set(PARAMO_PCH_HEADERS
 # In a release, a quarter less time to compile. Not for the data path, nor what it
 # leans on: the linker keeps one copy of an inline function, and it might be this.
 set(PARAMO_QUICK_OPTIONS $<$<CONFIG:Release>:-O1>)
+# Another fifth less. Unlike -O0, it still inlines the containers' accessors.
+set(PARAMO_TEST_OPTIONS $<$<CONFIG:Release>:-Og>)
 
 function(_paramo_pch target owner)
   if(PARAMO_PCH AND NOT PARAMO_SANITIZE)
@@ -50,6 +52,7 @@ function(_paramo_make_pch_owner name)
     endif()
     if(name STREQUAL paramo_test_pch)
       target_link_libraries(${name} PRIVATE GTest::gtest)  # its definitions
+      target_compile_options(${name} PRIVATE ${PARAMO_TEST_OPTIONS})
       set_target_properties(${name} PROPERTIES EXCLUDE_FROM_ALL ON)
     endif()
     target_precompile_headers(${name} PRIVATE ${PARAMO_PCH_HEADERS} ${ARGN})
@@ -114,7 +117,7 @@ function(paramo_test name)
   target_link_libraries(${name}_test PRIVATE ${ARG_DEPS} paramo_test_main Threads::Threads)
   _paramo_make_pch_owner(paramo_test_pch <gtest/gtest.h> <gmock/gmock.h>)
   _paramo_pch(${name}_test paramo_test_pch)
-  target_compile_options(${name}_test PRIVATE ${PARAMO_QUICK_OPTIONS})
+  target_compile_options(${name}_test PRIVATE ${PARAMO_TEST_OPTIONS})
   target_compile_definitions(${name}_test PRIVATE
     PARAMO_SOURCE_DIR="${PROJECT_SOURCE_DIR}" PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin" ${ARG_DEFINES})
   if(ARG_WHOLE)

@@ -1,5 +1,5 @@
 # A real etcd (Debian's etcd-server): for tests, and for paramo-chaos.
-paramo_library(tests/etcd
+paramo_library(tests/etcd COLD
   SOURCES etcd_members.cc
   DEPS paramo::client_cli
   PRIVATE_DEPS paramo::common_base paramo::common_transport

@@ -1,5 +1,5 @@
 # Real processes for tests that need a cluster.
-paramo_library(tests/integration/client
+paramo_library(tests/integration/client COLD
   SOURCES local_cluster.cc
   DEPS paramo::common_base)
 target_compile_definitions(paramo_tests_integration_client PRIVATE

@@ -1,5 +1,5 @@
 # Real processes for the tests that need a cluster.
-paramo_library(tests/integration/cluster
+paramo_library(tests/integration/cluster COLD
   SOURCES harness.cc peer.cc
   DEPS paramo::client_cli paramo::client_core paramo::common_base paramo::proto
   PRIVATE_DEPS paramo::proto_grpc gRPC::grpc++)

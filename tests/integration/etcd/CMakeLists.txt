@@ -1,5 +1,5 @@
 # A real etcd (Debian's etcd-server), and what stands on it.
-paramo_library(tests/integration/etcd
+paramo_library(tests/integration/etcd COLD
   SOURCES etcd_cluster.cc etcd_proxy.cc
   DEPS paramo::tests_etcd paramo::tests_integration_cluster
   PRIVATE_DEPS paramo::common_transport paramo::proto_etcd GTest::gtest)
