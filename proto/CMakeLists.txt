@@ -1,7 +1,7 @@
 # Messages (paramo::proto) and services (paramo::proto_grpc), generated at
 # build time. Only .cc files include them: the headers cost seconds to parse.
 set(protos data cluster control admin stored shard_state log_record manifest snapshot monitor rendezvous
-  federated search serving)
+  federated hints search serving)
 set(out ${PROJECT_BINARY_DIR}/gen)
 set(messages)
 set(services)

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/announcer.h"
 #include "client/core/calls/errors.h"
 #include "client/core/control/convert.h"
 #include "client/core/core.h"
@@ -144,6 +145,12 @@ Result<bool> Cluster::CreateJob(const JobSpec& spec) {
 }
 
 // ---- About ------------------------------------------------------------------
+
+void Cluster::Announce(std::span<const AnnouncedKeys> parts, uint32_t keep) {
+  core_->announcer().Announce(parts, keep);
+}
+
+bool Cluster::AnnouncingHelps() const { return core_->announcer().Helps(); }
 
 Status Cluster::Flush(std::chrono::milliseconds deadline) {
   return core_->Flush(deadline);

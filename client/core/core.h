@@ -40,6 +40,8 @@ class DataChannel;
 
 namespace client {
 
+class Announcer;
+
 // What is said about a call besides its parts.
 struct CallOptions {
   uint64_t clock = 0;
@@ -60,6 +62,7 @@ class Core final : private Arrivals {
 
   Control& control() { return *control_; }
   View& view() { return *view_; }
+  Announcer& announcer() { return *announcer_; }
   absl::Duration Deadline(std::chrono::milliseconds wanted) const;
 
   // The session of pushes outside any job, which the first of them opens; null
@@ -153,6 +156,7 @@ class Core final : private Arrivals {
   std::unique_ptr<ClientExecutor> executor_;
   std::unique_ptr<Control> control_;
   std::unique_ptr<View> view_;
+  std::unique_ptr<Announcer> announcer_;
   std::thread timer_;
   StartupNotes startup_notes_;
   RecentSplits recent_splits_;

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "client/core/announcer.h"
 #include "client/core/calls/errors.h"
 #include "client/core/core.h"
 #include "common/base/random.h"
@@ -125,6 +126,8 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
   };
   core->view_ = std::make_unique<View>(*core->control_, *core->executor_, self,
                                        std::move(view));
+  core->announcer_ = std::make_unique<Announcer>(*core->control_, *core->view_,
+                                                 core->executor_->loop());
   core->view_->Start();
   core->timer_ = std::thread([self] { self->RunTimer(); });
   const absl::Status ready = core->WaitForShards();

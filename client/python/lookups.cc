@@ -40,6 +40,18 @@ py::bytearray Concatenated(const std::vector<KeyPlan>& plans,
   return result;
 }
 
+void Announce(ClusterHandle& cluster, const py::list& tables,
+              const py::list& keys, uint32_t keep) {
+  const auto use = cluster.Open();
+  Borrowed memory;
+  std::vector<AnnouncedKeys> parts;
+  for (size_t i = 0; i < tables.size(); ++i) {
+    parts.push_back({tables[i].cast<const Table&>(), memory.Keys(keys[i])});
+  }
+  const py::gil_scoped_release released;
+  (**use).Announce(parts, keep);
+}
+
 }  // namespace
 
 // Shared by the lookups, by pulls in flight and by Python's views of it.
@@ -73,6 +85,14 @@ struct Lookups::State {
     return parts;
   }
 
+  void Announce(Cluster& cluster, uint32_t keep) const {
+    std::vector<AnnouncedKeys> parts;
+    for (size_t i = 0; i < plans.size(); ++i) {
+      parts.push_back({tables[i], plans[i].keys()});
+    }
+    cluster.Announce(parts, keep);
+  }
+
   // Outside the job, so that it waits for no round.
   void PullEarly(Cluster& cluster) {
     rows = std::make_shared<RowBuffer>(floats);
@@ -96,9 +116,8 @@ struct Lookups::State {
 };
 
 Lookups::Lookups(ClusterHandle& cluster, const py::list& tables,
-                 const py::list& ids, bool on_thread, bool pulls_early)
+                 const py::list& ids, bool on_thread, uint32_t keep)
     : state_(std::make_shared<State>()) {
-  auto use = cluster.Open();
   Borrowed memory;
   for (size_t i = 0; i < tables.size(); ++i) {
     const std::span<const int64_t> keys = memory.Integers(ids[i]);
@@ -106,13 +125,26 @@ Lookups::Lookups(ClusterHandle& cluster, const py::list& tables,
     state_->tables.push_back(tables[i].cast<const Table&>());
     state_->ids.emplace_back(keys.begin(), keys.end());
   }
-  std::packaged_task<void()> plan(
-      [state = state_, use = std::move(use), pulls_early]() mutable {
-        // The future keeps this function, but must not keep the cluster open.
-        const auto open = std::move(use);
-        state->Plan();
-        if (pulls_early) state->PullEarly(**open);
-      });
+  Start(cluster, on_thread, [keep](State& state, Cluster& open) {
+    state.Plan();
+    if (keep > 0) state.Announce(open, keep);
+  });
+}
+
+void Lookups::PullEarly(ClusterHandle& cluster) {
+  Start(cluster, /*on_thread=*/true, &State::PullEarly);
+}
+
+void Lookups::Start(ClusterHandle& cluster, bool on_thread,
+                    std::function<void(State&, Cluster&)> work) {
+  std::packaged_task<void()> plan([state = state_, use = cluster.Open(),
+                                   before = planned_,
+                                   work = std::move(work)]() mutable {
+    // The future keeps this function, but must not keep the cluster open.
+    const auto open = std::move(use);
+    if (before.valid()) before.get();
+    work(*state, **open);
+  });
   planned_ = plan.get_future();
   if (on_thread) {
     std::thread([plan = std::move(plan)]() mutable {
@@ -172,9 +204,14 @@ void BindLookups(py::module_& module) {
       });
   py::class_<Lookups>(module, "Lookups")
       .def(py::init<ClusterHandle&, const py::list&, const py::list&, bool,
-                    bool>())
+                    uint32_t>())
+      .def("pull_early", &Lookups::PullEarly)
       .def("layout", &Lookups::Layout)
       .def("inverse", &Lookups::Inverse);
+  module.def("announce", &Announce);
+  module.def("announcing_helps", [](ClusterHandle& cluster) {
+    return (**cluster.Open()).AnnouncingHelps();
+  });
 }
 
 }  // namespace paramo::python

@@ -4,6 +4,8 @@
 
 #include <pybind11/pybind11.h>
 
+#include <cstdint>
+#include <functional>
 #include <future>
 #include <memory>
 #include <vector>
@@ -18,7 +20,10 @@ namespace paramo::python {
 class Lookups {
  public:
   Lookups(ClusterHandle& cluster, const pybind11::list& tables,
-          const pybind11::list& ids, bool on_thread, bool pulls_early);
+          const pybind11::list& ids, bool on_thread, uint32_t keep);
+
+  // Starts the early pull on a thread.
+  void PullEarly(ClusterHandle& cluster);
 
   // Appends the parts of a pull of all rows, which is a refresh if the early
   // pull has succeeded. The result must be kept until that pull is over.
@@ -32,6 +37,9 @@ class Lookups {
  private:
   struct State;
 
+  // Runs `work` after the work that was started before.
+  void Start(ClusterHandle& cluster, bool on_thread,
+             std::function<void(State&, Cluster&)> work);
   // Waits for the thread, which never waits for a server.
   State& Planned();
 

@@ -35,6 +35,7 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kLatestRule, "latest_rule", {0, 4, 0}},
     {Capability::kRefresh, "refresh", {0, 4, 0}},
     {Capability::kSearchFilters, "search_filters", {0, 4, 0}},
+    {Capability::kRowLimits, "row_limits", {0, 4, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

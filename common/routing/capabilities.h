@@ -25,6 +25,7 @@ enum class Capability {
   kLatestRule,
   kRefresh,        // SECTION_FLAG_REFRESH
   kSearchFilters,  // TopKRequest.allow and exclude
+  kRowLimits,      // TableSpec.max_rows; altered admission and expiry
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

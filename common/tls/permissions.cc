@@ -35,6 +35,7 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Admin/Checksum", kClients, kScoped},
     {"paramo.v1.Admin/ListKeys", kNode | kClients, kScoped},
     {"paramo.v1.Search/TopK", kClients, kScoped},
+    {"paramo.v1.Hints/Announce", kClients, kScoped},
 
     {"paramo.v1.Serving/DescribeVersion", kClients, kScoped},
     {"paramo.v1.Serving/ReadRecord", kClients, kScoped},

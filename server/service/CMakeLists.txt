@@ -3,7 +3,7 @@ paramo_library(server/service
     server.cc server_gauges.cc shard_host.cc watched_service.cc
     requests/data_service.cc requests/helpers.cc requests/key_lists.cc requests/plan.cc
     requests/push_pacer.cc requests/request.cc requests/request_health.cc
-    requests/section_access.cc
+    requests/section_access.cc requests/hint_service.cc
     peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
     peers/peer_service.cc peers/replica_io.cc peers/replica_port.cc
     storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc

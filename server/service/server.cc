@@ -30,6 +30,7 @@
 #include "server/service/peers/peer_service.h"
 #include "server/service/requests/data_service.h"
 #include "server/service/requests/helpers.h"
+#include "server/service/requests/hint_service.h"
 #include "server/service/run_on.h"
 #include "server/service/server_gauges.h"
 #include "server/service/startup/startup_reporter.h"
@@ -109,6 +110,11 @@ struct Server::Parts {
                   },
                   options.tls};
   PushPacer pacer{clock, metrics};
+  HintService hints{metrics,
+                    {.view = [this] { return data_service->view(); },
+                     .shards = [this] { return storage.shards().shards(); },
+                     .requests = &held,
+                     .memory_bytes = options.memory_limit / 64}};
   ServerStorage storage{{.options = options,
                          .clock = clock,
                          .counters = counters,
@@ -202,7 +208,7 @@ void Server::Parts::ReportStartup() {
 std::vector<SideService> Server::Parts::SideServices() {
   return {WatchService(admin->Service(), troubles),
           WatchService(search->Service(), troubles), snapshots->Service(),
-          state_watch.Service()};
+          hints.Service(), state_watch.Service()};
 }
 
 // Fails during local work only, and so never depends on another process.

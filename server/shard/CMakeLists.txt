@@ -6,6 +6,7 @@ paramo_library(server/shard
     shard_state.cc shard_tables.cc waiting.cc
     rounds/closed_round.cc rounds/key_numbers.cc rounds/round.cc
     rounds/round_durability.cc rounds/round_mean.cc rounds/round_memory.cc
+    rows/announced_rows.cc
     rows/cold_row_loader.cc rows/flush_progress.cc rows/pulled_rows.cc
     rows/row_evictor.cc rows/row_expirer.cc
     sessions/job_table.cc sessions/session.cc sessions/session_table.cc

@@ -31,6 +31,12 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
           "Rows that left memory for the store, for a table's memory budget")),
       rows_fetched(r.AddCounter("paramo_rows_fetched_total",
                                 "Evicted rows that were waited for")),
+      announced_keys(registry.AddCounter(
+          "paramo_announced_keys_total",
+          "Announced keys whose rows were protected from eviction")),
+      announced_keys_ignored(registry.AddCounter(
+          "paramo_announced_keys_ignored_total",
+          "Announced keys that were ignored for lack of memory")),
       fetch_ns(r.AddHistogram(
           "paramo_row_fetch_seconds",
           "From asking the store for evicted rows to having them; counted per "

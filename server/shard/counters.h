@@ -29,6 +29,8 @@ struct ShardCounters {
   Counter& contributions_dead;  // discarded: the worker left in mid-step
   Counter& rows_evicted;
   Counter& rows_fetched;
+  Counter& announced_keys;
+  Counter& announced_keys_ignored;
   Histogram& fetch_ns;
   Gauge& resident_rows;  // of tables with a memory budget, as is the next
   Gauge& resident_bytes;

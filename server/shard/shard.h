@@ -37,6 +37,7 @@
 #include "server/shard/rounds/round_board.h"
 #include "server/shard/rounds/round_hints.h"
 #include "server/shard/rounds/round_memory.h"
+#include "server/shard/rows/announced_rows.h"
 #include "server/shard/rows/cold_row_loader.h"
 #include "server/shard/rows/flush_progress.h"
 #include "server/shard/rows/row_evictor.h"
@@ -187,6 +188,9 @@ class Shard final : public ReplicaListener, public FlushSource {
   uint64_t version_in_force() const {
     return in_force_.load(std::memory_order_acquire);
   }
+
+  // Starts to load evicted rows that a client will use soon.
+  void Announce(const Announcement& announcement);
 
   // Answers parked and held work whose deadline has passed.
   void Expire(absl::Duration now);
@@ -387,6 +391,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   using HeldRows = ColdRowLoader::HeldRows;
   Refusal HoldPushedRows(SectionTask& task);
   void WaitForRows(SectionTask* task);
+  void PrefetchRows(const SectionTask& task, TableShard::Look look);
   bool ReadyForPush(const Record& record);
   bool ReadyForRound(const Record& record);
   bool AreReady(std::vector<HeldRows> rows);
@@ -446,6 +451,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   LsnWaiters behind_;
   std::shared_ptr<const CutLimits> hold_;  // null outside a snapshot's cut
   ColdRowLoader cold_;
+  AnnouncedRows announced_{tables_, cold_, *options_.counters};
   RowEvictor evictor_;
   RowExpirer expirer_;
   Lsn expiring_ = 0;  // the last record that ExpireRows appended

@@ -156,15 +156,33 @@ bool Shard::AreReady(std::vector<HeldRows> rows) {
 void Shard::Prefetch(const Record& record) {
   if (evictor_.budgeted().empty() || record.kind() != RecordKind::kPush) return;
   SectionTask push(nullptr);
-  if (!Decode(record, push).ok()) return;
-  for (const TablePart& part : push.parts) {
+  if (Decode(record, push).ok()) PrefetchRows(push, TableShard::Look::kFirst);
+}
+
+// ---- Reading ahead ----------------------------------------------------------
+
+void Shard::PrefetchRows(const SectionTask& task, TableShard::Look look) {
+  if (evictor_.budgeted().empty()) return;
+  std::vector<HeldRows> rows;
+  for (const TablePart& part : task.parts) {
     TableShard* table = tables_.Find(part.table());
     if (part.rejected() || part.keys.empty() || table == nullptr ||
         !table->budgeted()) {
       continue;
     }
-    cold_.Prefetch(cold_.Hold(*table, part.keys), evictor_.backlog_bytes_max());
+    rows.push_back(cold_.Hold(*table, part.keys, look));
   }
+  cold_.Prefetch(rows, evictor_.backlog_bytes_max());
+}
+
+void Shard::Announce(const Announcement& announcement) {
+  const Role role = replica_->role();
+  if ((role != Role::kPrimary && role != Role::kBackup) || stopping_ ||
+      replaying() || !bootstrap_.may_flush() || MustWaitForStore()) {
+    return;
+  }
+  announced_.Add(announcement, options_.clock->Now(),
+                 evictor_.backlog_bytes_max());
 }
 
 // ---- Fetching ---------------------------------------------------------------

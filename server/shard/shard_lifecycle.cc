@@ -275,6 +275,7 @@ void Shard::Expire(absl::Duration now) {
                  : "rows of the request are still being read from the store");
   }
   sessions_.ExpireHeld(now);
+  announced_.Expire(now);
 }
 
 void Shard::ExpireRows(uint32_t now) {

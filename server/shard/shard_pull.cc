@@ -36,7 +36,11 @@ void Shard::Pull(SectionTask* task) {
   ShardJob& job = *membership->job;
   if (job.policy().PullReady(task->header().clock)) return Gather(task);
   refusal = job.Park(task);
-  if (refusal.refused()) Refuse(task, refusal);
+  if (refusal.refused()) return Refuse(task, refusal);
+  // The pull that a refresh follows has loaded its rows.
+  if (!task->header().is_refresh()) {
+    PrefetchRows(*task, TableShard::Look::kAgain);
+  }
 }
 
 // What the answer must contain: all that the session has seen, and the pushes

@@ -137,7 +137,8 @@ RowPins::Set RowPool::NewPins() {
   return RowPins::Set(pins_);
 }
 
-size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before) {
+size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before,
+                      const ProtectedKeys* kept) {
   count = std::min<size_t>(count, size_ - dirty_count_);
   size_t looks = std::min<size_t>(
       (kUsesMax + 1) * slots(), std::max<size_t>(count, 2) * kLooksPerEviction);
@@ -155,10 +156,14 @@ size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before) {
     }
     for (size_t i = 0; i < n; ++i) PrefetchKey(Header(chosen[i]).key);
     for (size_t i = 0; i < n; ++i) {
+      if (kept != nullptr && kept->Contains(Header(chosen[i]).key)) {
+        live_[chosen[i] / 64] |= BitOf(chosen[i]);
+        continue;
+      }
       before(chosen[i]);
       Remove(chosen[i]);
+      ++evicted;
     }
-    evicted += n;
   }
   return evicted;
 }

@@ -11,6 +11,7 @@
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 #include "server/table/index.h"
+#include "server/table/protected_keys.h"
 #include "server/table/row.h"
 #include "server/table/row_arena.h"
 #include "server/table/row_finder.h"
@@ -132,9 +133,10 @@ class RowPool {
   }
 
   // Removes up to `count` records that are neither dirty, in flush nor pinned,
-  // and calls `before` with each. Returns how many.
+  // nor in `kept`, and calls `before` with each. Returns how many.
   // Cost: it may look at 64 records for each of `count`.
-  size_t Evict(size_t count, absl::FunctionRef<void(uint32_t row)> before);
+  size_t Evict(size_t count, absl::FunctionRef<void(uint32_t row)> before,
+               const ProtectedKeys* kept = nullptr);
 
   // Releases up to `count` free slots, down to `bytes` of slots, by moving the
   // last records into them. Stops at a record that is pinned, in flush or

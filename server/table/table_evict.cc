@@ -108,10 +108,21 @@ void TableShard::FitBudget(uint32_t shard_count, RowMemory* memory) {
   }
 }
 
+std::shared_ptr<ProtectedKeys> TableShard::Protect() {
+  std::shared_ptr<ProtectedKeys> keys = protected_.lock();
+  if (keys == nullptr) protected_ = keys = std::make_shared<ProtectedKeys>();
+  return keys;
+}
+
 size_t TableShard::Evict(uint64_t bytes, size_t rows_max, Part part) {
   RowPool& pool = mutable_pool(part);
   const uint64_t wanted = bytes / pool.stride();
   if (pool.size() <= wanted) return 0;
+  // A budget that has shrunk since the keys were announced comes first.
+  std::shared_ptr<const ProtectedKeys> kept = protected_.lock();
+  if (kept != nullptr && kept->size() * pool.stride() > budget(part) / 2) {
+    kept = nullptr;
+  }
   uint64_t now_cold = cold(part);
   const size_t evicted = pool.Evict(
       std::min<uint64_t>(rows_max, pool.size() - wanted), [&](uint32_t row) {
@@ -123,7 +134,8 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max, Part part) {
         other_checksum_ += hash;
         if (IsSummed(row)) checksum_ -= hash;
         ++now_cold;
-      });
+      },
+      kept.get());
   budget_of(part).SetEvicted(now_cold);
   budget_of(part).NoteChange(evicted);
   return evicted;

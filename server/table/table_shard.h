@@ -298,6 +298,9 @@ class TableShard {
   // Releases the slots of evicted rows to other tables. See RowPool::Shrink.
   size_t Shrink(uint64_t bytes, size_t rows_max, Part part = Part::kRows);
 
+  // The keys that Evict skips. The set exists while a caller holds it.
+  std::shared_ptr<ProtectedKeys> Protect();
+
   // Whether a request looks for its rows for the first time, which counts as a
   // use of those in memory, or again, when what it missed has come.
   enum class Look { kFirst, kAgain };
@@ -459,6 +462,7 @@ class TableShard {
   uint64_t sweep_replaces_up_to_ = 0;
   uint64_t flushes_settled_ = 0;
   std::vector<Key> fetching_;  // ascending
+  std::weak_ptr<ProtectedKeys> protected_;
 
   // Scratch of Apply.
   DistinctKeys distinct_;

@@ -156,6 +156,7 @@ absl::Status BulkLoad::Send(BulkRequest request, size_t quarter) {
     MutexLock lock(mu_);
     history_.push_back({.begin_ns = MonotonicNanos()});
   }
+  cluster_->Announce({{{*table_, keys}}}, /*keep=*/1);
   const Status status = Call(*table_, request, keys, rows);
   const Outcome outcome = OutcomeOf(status);
   model_[quarter].Apply(request, assigned, outcome);

@@ -76,6 +76,7 @@ class Load {
   LedgerWriter& ledger_;
   const ScalarRule rule_;
   BitGen random_;
+  int unannounced_ = 0;  // pushes
   std::unique_ptr<Cluster> cluster_;
   std::optional<Tables> tables_;
   uint64_t next_ = 0;
@@ -130,6 +131,14 @@ void Load::SendOne() {
       PushPart(tables_->own, push->own, one),
       PushPart(tables_->counter, push->counter, one),
       PushPart(tables_->pairs, push->pair, push->gradient)};
+  // Hints race with the pushes of their keys, and some name unused keys.
+  if (++unannounced_ == 8) {
+    unannounced_ = 0;
+    cluster_->Announce({{{tables_->own, push->own},
+                         {tables_->counter, push->pair},
+                         {tables_->pairs, push->pair}}},
+                       /*keep=*/1);
+  }
   PushOptions options;
   const bool impatient = random_.Below(kImpatientOneIn) == 0;
   options.deadline = impatient ? kImpatience : kPatience;

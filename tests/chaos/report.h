@@ -35,6 +35,7 @@ struct StorageWork {
   uint64_t rows_flushed = 0;
   uint64_t rows_evicted = 0;
   uint64_t rows_fetched = 0;
+  uint64_t keys_announced = 0;
   uint64_t merged_bytes = 0;
   uint64_t checkpoints = 0;  // installed by learners
 };

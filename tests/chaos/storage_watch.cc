@@ -68,6 +68,7 @@ void StorageWatch::Read(ChaosCluster& cluster) {
         .rows_flushed = MetricOf(page, "paramo_flushed_rows"),
         .rows_evicted = MetricOf(page, "paramo_rows_evicted_total"),
         .rows_fetched = MetricOf(page, "paramo_rows_fetched_total"),
+        .keys_announced = MetricOf(page, "paramo_announced_keys_total"),
         .merged_bytes = MetricOf(page, "paramo_merged_bytes")};
   }
 }
@@ -78,6 +79,7 @@ StorageWork StorageWatch::Total(ChaosCluster& cluster) const {
     total.rows_flushed += work.rows_flushed;
     total.rows_evicted += work.rows_evicted;
     total.rows_fetched += work.rows_fetched;
+    total.keys_announced += work.keys_announced;
     total.merged_bytes += work.merged_bytes;
   }
   total.checkpoints = cluster.CountLogLines("installed a checkpoint");
@@ -89,6 +91,7 @@ absl::Status CheckExercised(const StorageWork& work, bool expects_checkpoints) {
        {std::pair(work.rows_flushed == 0, "flushed a row"),
         std::pair(work.rows_evicted == 0, "evicted a row"),
         std::pair(work.rows_fetched == 0, "fetched a row"),
+        std::pair(work.keys_announced == 0, "protected an announced row"),
         std::pair(work.merged_bytes == 0, "merged runs"),
         std::pair(expects_checkpoints && work.checkpoints == 0,
                   "installed a checkpoint")}) {

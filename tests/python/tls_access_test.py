@@ -105,6 +105,8 @@ def test_no_rpc_reaches_a_name_outside_the_prefix(secure, identity):
     rows = [{**table, "keys": bytes(8)}]
     on_server = {"Admin/Checksum": table, "Admin/ListKeys": table,
                  "Search/TopK": table,
+                 "Hints/Announce": {"shards": [0], "tables": [table["table"]],
+                                    "counts": [0]},
                  "Data/Pull": {"pull": rows}, "Data/PushPull": {"pull": rows},
                  "Data/Push": {"push": [{**rows[0], "values": bytes(4)}]}}
     for process, calls in ("coordinator", requests), ("server-1", on_server):

@@ -62,6 +62,17 @@ std::vector<Tensor> ClusterTables::Tensors(size_t count) const {
   return tensors;
 }
 
+void ClusterTables::Announce(Cluster& cluster, const SparseStep& step) const {
+  std::vector<AnnouncedKeys> parts;
+  for (size_t t = 0; t < tables_.size(); ++t) {
+    if (const auto* table = std::get_if<Table>(&tables_[t])) {
+      parts.push_back({*table, step.parts[t].keys});
+    }
+  }
+  // The next step, this one, and two that a backup may still have to apply.
+  cluster.Announce(parts, /*keep=*/4);
+}
+
 TrainedRows ClusterTables::rows() const {
   using Keys = const std::vector<uint64_t>&;
   return {[this](size_t table, Keys keys) { return Fetch(table, keys); },

@@ -40,6 +40,9 @@ class ClusterTables {
                : Part(std::get<Table>(tables_[table]), keys, values);
   }
 
+  // Announces the keys of the current step or of the next one.
+  void Announce(Cluster& cluster, const SparseStep& step) const;
+
   // Pulls current rows without waiting for a clock. Borrows this object.
   TrainedRows rows() const;
 

@@ -21,9 +21,10 @@ class ReadAhead {
   // Puts batch `id` into `out`, whose buffers are reused, and starts to read
   // `following`. Errors: those of the data set.
   absl::Status Read(BatchId id, std::optional<BatchId> following, Batch& out) {
-    const bool ready = pending_.valid() && pending_.get().ok() &&
+    const bool ready = Peek() != nullptr &&
                        ahead_id_.data_shard == id.data_shard &&
                        ahead_id_.batch == id.batch;
+    has_ahead_ = false;
     if (ready) {
       std::swap(out, ahead_);
     } else if (absl::Status status = reader_.Read(id, out); !status.ok()) {
@@ -37,6 +38,12 @@ class ReadAhead {
     return absl::OkStatus();
   }
 
+  // Waits for the following batch. Null if there is none, or its read failed.
+  const Batch* Peek() {
+    if (pending_.valid()) has_ahead_ = pending_.get().ok();
+    return has_ahead_ ? &ahead_ : nullptr;
+  }
+
  private:
   // These belong to the reading thread while pending_ is valid.
   BatchReader reader_;
@@ -44,6 +51,7 @@ class ReadAhead {
   Batch ahead_;
 
   std::future<absl::Status> pending_;
+  bool has_ahead_ = false;
 };
 
 }  // namespace paramo

@@ -53,6 +53,8 @@ class SparseWork final : public StepWork {
   void Prepare(const Batch& batch, int side) override {
     Side& s = sides_[side];
     model_.Prepare(batch, s.step);
+    // This warms the backups, and asks the servers whether rows are evicted.
+    if (!std::exchange(announced_, false)) tables_.Announce(*cluster_, s.step);
     s.pull_parts.clear();
     s.push_parts.clear();
     for (size_t t = 0; t < count_; ++t) {
@@ -65,6 +67,12 @@ class SparseWork final : public StepWork {
       s.push_parts.push_back(
           tables_.MakePart<PushPart>(t, keys, s.gradients[t]));
     }
+  }
+  bool announces() const override { return cluster_->AnnouncingHelps(); }
+  void Announce(const Batch& next) override {
+    model_.Prepare(next, next_step_);
+    tables_.Announce(*cluster_, next_step_);
+    announced_ = true;
   }
   const std::vector<PullPart>& PullParts(int side) override {
     return sides_[side].pull_parts;
@@ -142,6 +150,8 @@ class SparseWork final : public StepWork {
   ClusterTables tables_;
   Evaluation evaluation_;  // the latest
   Side sides_[2];
+  SparseStep next_step_;    // scratch of Announce
+  bool announced_ = false;  // the batch of the next Prepare
 };
 
 }  // namespace

@@ -39,6 +39,10 @@ class StepWork {
   virtual bool pulls_ahead() const = 0;
 
   virtual void Prepare(const Batch& batch, int side) = 0;
+  // Whether some rows are evicted, so that the servers should learn the next
+  // batch's keys early, through Announce.
+  virtual bool announces() const { return false; }
+  virtual void Announce(const Batch& /*next*/) {}
   virtual const std::vector<PullPart>& PullParts(int side) = 0;
   // Mean loss of the batch, with what was pulled for step `clock`. Where models
   // are averaged these are several steps on a copy of it.

@@ -124,6 +124,11 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
 
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   if (!pull_.valid()) StartPull(clock_);
+  if (work_.announces()) {
+    const absl::Duration peeking = time_.Now();
+    if (const Batch* next = reader_.Peek()) work_.Announce(*next);
+    times_.Add(StepPhase::kInput, peeking, time_.Now());
+  }
   PARAMO_RETURN_IF_ERROR(AwaitPull());
   if (stops_early()) return absl::OkStatus();
   const BatchPlan plan = file_.Plan(options_.work->train->examples());

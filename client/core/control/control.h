@@ -195,10 +195,11 @@ class Control {
   // Whether the first lookup of the host name in `address` is still pending.
   bool IsResolving(const std::string& address);
 
+  // Valid for as long as this object.
+  ControlChannel& ChannelTo(const std::string& address);
+
  private:
   enum class Repeat { kYes, kNo };
-
-  ControlChannel& ChannelTo(const std::string& address);
 
   // Calls `method` of the Coordinator's stub; an error knows what was tried.
   // Defined in control_internal.h.

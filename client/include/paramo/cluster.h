@@ -74,6 +74,12 @@ struct ClusterStats {
   uint64_t keys_routed = 0;  // that were deduplicated and assigned to shards
 };
 
+// One table's part of Cluster::Announce.
+struct AnnouncedKeys {
+  Table table;
+  std::span<const uint64_t> keys;  // [n] u64, any order
+};
+
 // Owns the connections and threads. Destroy it after every future is ready
 // and every Job made from it is gone; handles it gave out are then invalid.
 // The destructor fails what is still in flight with CANCELLED.
@@ -138,6 +144,18 @@ class Cluster {
   Future<Result<PushAck>> PushPullAsync(std::span<const PushPart> pushes,
                                         std::span<const PullPart> pulls,
                                         const PushOptions& options = {});
+
+  // Tells all replicas that these keys will be used soon, so that they load the
+  // evicted rows meanwhile. Call it once for each coming batch. The rows stay
+  // in memory for `keep` further calls, or 30 s at most, within a quarter of
+  // the table's memory. Never waits for a server, and copies the keys.
+  //
+  // Effects: none on any result. Errors are ignored; they only cost time.
+  // Cost:    almost none for tables without evicted rows.
+  void Announce(std::span<const AnnouncedKeys> parts, uint32_t keep = 8);
+  // Whether a server has lately reported that an announced table has evicted
+  // rows. If not, reading further ahead to announce keys has no use.
+  bool AnnouncingHelps() const;
 
   // Waits until everything sent before has been answered or has failed.
   // Errors: DEADLINE_EXCEEDED

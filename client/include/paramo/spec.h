@@ -105,11 +105,10 @@ struct TableSpec {
   // for one replica; 0 = all. The others are read back as they are used.
   uint64_t memory_budget = 0;
   // A key gets a row at its admit_after-th push (or round); earlier gradients
-  // are discarded. 0 and 1 admit at once. Sparse tables only; fixed at
-  // creation.
+  // are discarded. 0 and 1 admit at once. Sparse tables only.
   uint32_t admit_after = 0;
   // A row is deleted after this long without a push or assign; 0 = never.
-  // Sparse tables only; fixed at creation.
+  // Sparse tables only.
   uint32_t expire_after_seconds = 0;
   // The number format of a row's value on the servers: "f32", "f16" or "bf16".
   // Optimizer state stays float32. Updates are computed in float32 and rounded
@@ -117,6 +116,9 @@ struct TableSpec {
   // Sparse tables only; fixed at creation. The 16-bit formats need release
   // 0.3.0 on the coordinator and on all servers.
   std::string storage = "f32";
+  // Beyond this many rows, the least recently trained ones are deleted; 0 = no
+  // limit (docs/tables.md). Sparse tables only. Needs release 0.4.0.
+  uint64_t max_rows = 0;
 };
 
 // What an altered table gets; what is absent stays as it is.
@@ -128,6 +130,10 @@ struct TableChanges {
   std::optional<bool> staleness_scaling;
   std::optional<double> delay_compensation;
   std::optional<uint64_t> memory_budget;
+  // These need release 0.4.0 on the coordinator and on all servers.
+  std::optional<uint32_t> admit_after = std::nullopt;
+  std::optional<uint32_t> expire_after_seconds = std::nullopt;
+  std::optional<uint64_t> max_rows = std::nullopt;
 };
 
 // A table as the catalogue has it.

@@ -61,14 +61,20 @@ class KeyPlan:
 
 class Lookups:
     """Plans a copy of each table's int64 ids. (None, lookups, None) is a part
-    of a pull, which after `pulls_early` transfers only the changed rows."""
+    of a pull, which after `pull_early` transfers only the changed rows.
+    Announces the keys unless `keep` is 0."""
     def __init__(self, cluster: Cluster, tables: list[Table], ids: list[Any],
-                 on_thread: bool, pulls_early: bool) -> None: ...
+                 on_thread: bool, keep: int) -> None: ...
+    def pull_early(self, cluster: Cluster) -> None: ...
     def layout(self) -> tuple[list[tuple[KeyPlan, int]], bytearray, Any]:
         """Each plan with its number of keys, all keys as uint64, and the last
         pull's buffer of float32 rows."""
     def inverse(self) -> bytearray:
         """For each id, the uint32 index of its key within its lookup."""
+
+def announce(cluster: Cluster, tables: list[Table], keys: list[Any],
+             keep: int) -> None: ...
+def announcing_helps(cluster: Cluster) -> bool: ...
 
 # Mode, number of bags, int64 offsets with or without the end, float32 weights
 # and padding key. Without offsets, all bags have the same number of keys.

@@ -17,7 +17,7 @@ from typing import Any, Mapping, TypeVar
 import numpy as np
 
 from paramo import _core, gpu
-from paramo.arrays import Context, Rows, array_of
+from paramo.arrays import Context, Rows, array_of, keys_of
 from paramo.dense import Dense
 from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
 from paramo.futures import Future, PullFuture, PushPull
@@ -261,6 +261,22 @@ class Cluster(GroupMethods, SnapshotMethods):
         return self._push(
             [self._own(table)._push_part(keys, rows, lr_scale)
              for table, (keys, rows) in grads.items()], deadline, codec=codec)
+
+    def announce(self, keys: Mapping[Table, Any], *, keep: int = 8) -> None:
+        """Tells all replicas that these keys, [n] for each table, will be used
+        soon, so that they load the evicted rows meanwhile.
+
+        Call it once for each coming batch; `prefetch` does so for PyTorch. The
+        rows stay in memory for `keep` further calls, or 30 s at most, within a
+        quarter of the table's memory. It never waits and changes no result.
+
+        Raises:
+            InvalidArgument: the keys or `keep`. Server errors are ignored.
+        """
+        _core.announce(
+            self._core, [self._own(table)._core for table in keys],
+            [keys_of(x, Context("announce", table.name))
+             for table, x in keys.items()], _count(keep, "keep"))
 
     def tables(self) -> list[dict[str, Any]]:
         """Name, dim, shape, rule of every table there is."""

@@ -120,12 +120,16 @@ bool ColdRowLoader::ReleaseRecord() {
   return std::exchange(record_ticket_, nullptr) != nullptr;
 }
 
-void ColdRowLoader::Prefetch(const HeldRows& rows, uint64_t bytes_max) {
-  if (rows.cold.empty()) return;
-  uint64_t bytes = BytesOf(rows.table, rows.cold.size());
+void ColdRowLoader::Prefetch(absl::Span<const HeldRows> rows,
+                             uint64_t bytes_max) {
+  uint64_t bytes = 0;
   for (const auto& [id, keys] : wanted_) bytes += BytesOf(id, keys.size());
-  if (bytes > bytes_max) return;
-  Want(rows.table, rows.cold);
+  for (const HeldRows& held : rows) {
+    if (held.cold.empty()) continue;
+    bytes += BytesOf(held.table, held.cold.size());
+    if (bytes > bytes_max) break;
+    Want(held.table, held.cold);
+  }
   StartFetch();
 }
 

@@ -73,7 +73,8 @@ class ColdRowLoader {
   bool ReleaseRecord();
   // Requests cold rows without a ticket, unless more than `bytes_max` of rows
   // would then wait to be read.
-  void Prefetch(const HeldRows& rows, uint64_t bytes_max = kUnlimited);
+  void Prefetch(absl::Span<const HeldRows> rows, uint64_t bytes_max);
+  void Prefetch(const HeldRows& rows) { Prefetch({&rows, 1}, kUnlimited); }
 
   // Whether a ticket has been granted since the last call.
   bool TakeGrantSignal() { return granted_ && granted_.exchange(false); }

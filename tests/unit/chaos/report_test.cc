@@ -46,7 +46,7 @@ TEST(Report, TheLastLineHasTheseFieldsAndNoOthers) {
 }
 
 TEST(Report, AnEvictingRunNamesTheWorkThatDidNotHappen) {
-  StorageWork work = {1, 1, 1, 1, /*checkpoints=*/0};
+  StorageWork work = {1, 1, 1, 1, 1, /*checkpoints=*/0};
   EXPECT_TRUE(CheckExercised(work, /*expects_checkpoints=*/false).ok());
   EXPECT_THAT(CheckExercised(work, /*expects_checkpoints=*/true).message(),
               testing::HasSubstr("checkpoint"));

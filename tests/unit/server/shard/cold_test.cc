@@ -25,6 +25,18 @@ void SetBudget(ShardHarness& h, size_t rows) {
   });
 }
 
+void AnnounceTo(ShardHarness& h, const std::vector<Key>& keys,
+                uint64_t sequence = 1, uint64_t sender = 1) {
+  static Budget memory(size_t{1} << 20);
+  h.shard().Post([&] {
+    h.shard().Announce({.sender = sender,
+                        .sequence = sequence,
+                        .keep = 2,
+                        .parts = {{kTable, keys}, {kTable + 99, keys}},
+                        .memory = &memory});
+  });
+}
+
 // One replica, whose table may have one row in memory.
 class ColdTest : public ::testing::Test {
  protected:
@@ -444,6 +456,79 @@ TEST_F(ColdRoundTest, ARoundFetchesItsRowsWhenItCloses) {
   EXPECT_THAT(pull->rows_out, ElementsAre(-5, -5, -5, -2, -2, -2));
 }
 
+TEST_F(ColdRoundTest, AParkedPullStartsItsReads) {
+  MakeCold(keys_);
+  wire::SectionHeader header = Numbered(1);
+  header.clock = 1;
+  auto pull = h_.Pull(header, keys_);
+  EXPECT_EQ(h_.parked(), 1u);
+  EXPECT_GE(h_.counters().rows_fetched.Value(), 9u);
+  h_.Expire(absl::Hours(1));
+}
+
+// ---- Announced rows ---------------------------------------------------------
+
+// 40 of 400 rows fit, so that 10 can be protected.
+class AnnouncedTest : public ColdTest {
+ protected:
+  AnnouncedTest() {
+    MakeCold(all_);
+    Resize(40);
+  }
+  void Resize(size_t rows) {
+    SetBudget(h_, rows);
+    h_.Apply();
+  }
+  std::vector<Key> First(int count) {
+    return {all_.begin(), all_.begin() + count};
+  }
+  // How many of the first 100 rows stay in memory while the others are pulled.
+  size_t Survivors() {
+    for (size_t i = 100; i < all_.size(); ++i) h_.Row(all_[i]);
+    return std::ranges::count_if(First(100),
+                                 [this](Key key) { return InMemory(key); });
+  }
+
+  std::vector<Key> all_ = KeysOf(2, 400);
+};
+
+TEST_F(AnnouncedTest, RowsAreReadOnceAndNoRequestWaitsForThem) {
+  const size_t records = Records();
+  AnnounceTo(h_, First(8));
+  AnnounceTo(h_, First(8), 2);
+  EXPECT_EQ(h_.counters().rows_fetched.Value(), 8u);
+  EXPECT_EQ(Records(), records);
+  EXPECT_EQ(Survivors(), 8u);
+  const int fetches = h_.port().fetches();
+  EXPECT_EQ(PushTo(First(8), 1)->outcome(), Outcome::kApplied);
+  EXPECT_THAT(h_.Pull(h_.Header(), First(8))->rows_out, Each(-2));
+  EXPECT_EQ(h_.port().fetches(), fetches);
+}
+
+TEST_F(AnnouncedTest, OnlyTheSendersLaterAnnouncementReleasesRows) {
+  AnnounceTo(h_, First(8));
+  AnnounceTo(h_, {}, 2);
+  AnnounceTo(h_, {}, 9, /*sender=*/2);
+  EXPECT_EQ(Survivors(), 8u);
+  AnnounceTo(h_, {}, 3);
+  EXPECT_EQ(Survivors(), 0u);
+}
+
+TEST_F(AnnouncedTest, RowsTakeAQuarterOfTheBudgetForThirtySeconds) {
+  AnnounceTo(h_, First(100));
+  EXPECT_EQ(h_.counters().announced_keys_ignored.Value(), 90u);
+  h_.Expire(h_.clock().Now() + absl::Seconds(29));
+  EXPECT_EQ(Survivors(), 10u);
+  h_.Expire(h_.clock().Now() + absl::Seconds(30));
+  EXPECT_EQ(Survivors(), 0u);
+}
+
+TEST_F(AnnouncedTest, ASmallerBudgetEndsTheProtection) {
+  AnnounceTo(h_, First(10));
+  Resize(4);
+  EXPECT_EQ(Survivors(), 0u);
+}
+
 // ---- The same bits ----------------------------------------------------------
 
 // Without a store, every key outside memory is a false positive. Fetches and
@@ -475,6 +560,7 @@ TEST(SlowFetchTest, NoUpdateIsLostOrRepeated) {
       }
       small.port().Hold();
       small.port().HoldFetches();
+      if (seed > 50) AnnounceTo(small, {keys[gen.Below(24)]}, 2 * seq);
       sent.push_back(small.Push(header, some, grads));
       sent.push_back(whole.Push(header, some, grads));
       sent.push_back(small.Pull(small.Header(), {keys[gen.Below(24)]}));
@@ -523,6 +609,7 @@ TEST_F(ColdTest, ABudgetChangesNoBit) {
       std::vector<float> grads(some.size() * kDim);
       for (float& grad : grads) grad = static_cast<float>(gen.Uniform() - 0.5);
       if (gen.Below(4) == 0) small.port().HoldFetches();
+      if (seed > 5) AnnounceTo(small, {some[0], keys[gen.Below(300)]}, i);
       // Waiting pushes of no session could pass each other.
       sent.push_back(small.Push(small.Header(), some, grads));
       small.port().GoFetches();

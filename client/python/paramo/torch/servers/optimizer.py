@@ -54,6 +54,16 @@ class DistributedOptimizer(torch.optim.Optimizer):
     With `sync`, all workers start from the values of rank 0, which is $RANK if
     $WORLD_SIZE is the number of workers.
 
+    It rejects `dampening`, `lr_decay`, `amsgrad`, `centered`,
+    `initial_accumulator_value` and RMSprop's `momentum`. `SparseAdam` keeps its
+    step count in a second table, `TABLE.steps`; include that in a snapshot of
+    selected tables. Gradient hooks see only the worker's own gradient.
+
+    Weights that the program modifies are uploaded at the next step, and a
+    loaded model with tables at once. With several workers, an upload takes one
+    extra step, and warns under BSP unless all of them do it. After `close`, a
+    load changes only the local model.
+
     Args:
         optimizer: supplies the rule, the moments and the shared `param_groups`.
             It may be TorchRec's `CombinedOptimizer`.
@@ -195,6 +205,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
         Returns the closure's result, or the push's `Ack` without a closure. A
         number as the first argument is taken as `examples`. In a job, `loss`
         or the closure's result is shown on the dashboard.
+
+        A step that Ctrl-C interrupts is still applied. If a gradient is
+        rejected, it raises, the others are applied, and the loop may continue.
         """
         if closure is not None and not callable(closure):
             closure, examples = None, closure
@@ -262,6 +275,27 @@ class DistributedOptimizer(torch.optim.Optimizer):
                  keys: KeysOf | None = None) -> PrefetchedLoader[T]:
         """Wraps a loader, so that each step pulls the next batch's rows.
 
+        It also announces their keys to all replicas. If the servers have
+        evicted rows, it reads and announces two more batches, unless the
+        loader is an iterator, such as a generator.
+
+        It learns from the first batch which tensor, row or columns each table
+        gets, checks the keys at every lookup, and pulls as usual if they
+        differ. With `keys`, only the named tables are prefetched; return their
+        ids in the model's order, with repetitions. Of several optimizers, call
+        it on the one that steps last.
+
+        The loader is read ahead, and `break` discards those batches unless
+        `batches` keeps the position. One that overwrites its last batch is read
+        inside `step`, which is slower. Without staleness, one that draws from a
+        global random generator warns and is not read ahead. Random numbers may
+        still differ if the loader shares a generator object with the loop, or
+        draws rarely, as for a new shuffle within a pass.
+
+        With staleness k, errors are raised up to k steps later. The end of the
+        loop, `state_dict`, a snapshot and `close` wait for all steps. A loop
+        that changes a dense parameter warns and continues with staleness 0.
+
         Args:
             staleness: with 0, results are the same as without prefetching, and
                 a step waits for the servers once. With k, `step` does not wait
@@ -328,6 +362,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """Returns PyTorch's format, with the moments from the servers.
 
         Once the model has a data position, group 0 holds that too.
+
+        Tables with hashed keys, Adam or their own `rule` save their moments by
+        key, which the plain optimizer does not load.
         """
         state = self._pipeline.save_moments()
         if self._batches and (ledger := self._batches.feed.current()).data:
@@ -357,6 +394,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
         It saves nothing if they would not belong to the cluster's other values:
         while dense parameters have changes that only the next step uploads, and
         after the model has been replaced or renamed.
+
+        Changed tensors are also saved at steps 1, 2, 4 and so on up to the
+        first `checkpoint_steps`, and before this connection takes a snapshot or
+        a copy, or closes. Running statistics that have overflowed are never
+        saved: the worker goes back to its last finite ones. A scheduler that
+        cannot catch up to a job's step is saved in the step after each change.
         """
         if self._matches_cluster():
             self._saves.save()

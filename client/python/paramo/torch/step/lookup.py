@@ -31,8 +31,7 @@ class Lookups:
 
     Args:
         on_thread: plans them in the background.
-        pulls_early: also pulls them now. The pull of `part` then transfers only
-            the rows that have changed since.
+        keep: if not 0, announces the keys as `Cluster.announce` does.
     """
 
     def __init__(
@@ -40,7 +39,7 @@ class Lookups:
         cluster: Cluster,
         wanted: Sequence[Wanted],
         on_thread: bool = False,
-        pulls_early: bool = False,
+        keep: int = 0,
     ) -> None:
         self.wanted, self.arrived = wanted, False
         self._core = _core.Lookups(
@@ -48,8 +47,14 @@ class Lookups:
             [x.table._core for x in wanted],
             [x.ids for x in wanted],
             on_thread,
-            pulls_early,
+            keep,
         )
+
+    def pull_early(self, cluster: Cluster) -> None:
+        """Pulls the rows in the background, so that the pull of `part`
+        transfers only those that have changed since."""
+        if self.wanted:
+            self._core.pull_early(cluster._core)
 
     def part(self) -> Any:
         """Returns its share of one pull. Call `receive` after that pull."""

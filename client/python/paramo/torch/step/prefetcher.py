@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Generic, TypeVar, cast
 
+from paramo import _core
 from paramo.cluster import Cluster
 from paramo.job import Shards
 from paramo.torch.messages import invalid, warn
@@ -16,7 +19,7 @@ from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
 from paramo.torch.step.key_sources import KeySource
 from paramo.torch.step.lookup import Lookup, Lookups, Wanted
-from paramo.torch.step.read_order import ReadOrder
+from paramo.torch.step.read_order import FAR_BATCHES, ReadOrder
 from paramo.torch.step.reads import reads
 from paramo.torch.step.steps import Steps
 from paramo.torch.table.rows import Rows
@@ -31,7 +34,7 @@ class _Prediction:
     """The expected lookups of one batch; `options` as for `Lookups`."""
 
     def __init__(self, cluster: Cluster, predictor: KeyPredictor, batch: Any,
-                 **options: bool) -> None:
+                 **options: Any) -> None:
         found = predictor.predict(batch)
         self._sources = dict(predictor.sources)
         self.lookups = Lookups(cluster, [x for _, x in found],
@@ -50,6 +53,7 @@ class _Prediction:
 class _Batch:
     value: Any
     state: Any = None  # the loader's, before it read this batch
+    is_near: bool = False  # its rows have been requested
     step: int = 0  # that pulled its lookups; 0: none
     prediction: _Prediction | None = None
 
@@ -125,6 +129,9 @@ class Prefetcher:
     While the loop computes a batch, a thread plans the next one's lookups and
     pulls their rows. The step then fetches the rows that have changed since.
     `ReadOrder` may leave the reading to the step, or to the loop itself.
+
+    Every planned batch is announced to the servers. If they report evicted
+    rows, `FAR_BATCHES` more batches are read, but only planned and announced.
     """
 
     def __init__(self, cluster: Cluster, steps: Steps, loader: Iterable[Any],
@@ -188,19 +195,21 @@ class Prefetcher:
         self._taken = 0
         if self.staleness or self.order.allows_ahead():
             before = self.order.contents(self._current.value)
-            if self._read_ahead() and before is not None:
+            if self._read_ahead(self._near) and before is not None:
                 self.order.compare(before, self._current.value,
                                    self._coming[-1].value)
+        self.order.watch(self._current.value, self._near + FAR_BATCHES)
         lookups = []
         for index, batch in enumerate(self._coming):
+            if index >= self._near and not batch.is_near:
+                break
             age = step + index // each - batch.step  # when it is used
             if batch.step and age <= self.staleness:
                 continue
             if (batch.step or not batch.prediction
                     or not batch.prediction.is_current(self.predictor)):
-                batch.prediction = _Prediction(self._cluster, self.predictor,
-                                               batch.value)
-            batch.step = step
+                batch.prediction = self._predict(batch)
+            batch.step, batch.is_near = step, True
             lookups.append(batch.prediction.lookups)
         return lookups
 
@@ -236,19 +245,43 @@ class Prefetcher:
         if (self._taken > self._step_batches or self._is_outside_batches()
                 or not self.order.allows_early()):
             return
-        for batch in self._read_ahead():
-            batch.prediction = _Prediction(
-                self._cluster, self.predictor, batch.value, on_thread=True,
-                pulls_early=not self.staleness)
+        self._read_ahead(self._near)
+        for batch in islice(self._coming, self._near):
+            if batch.is_near:
+                continue
+            batch.is_near = True
+            if not (batch.prediction
+                    and batch.prediction.is_current(self.predictor)):
+                batch.prediction = self._predict(batch, on_thread=True)
+            if not self.staleness:
+                batch.prediction.lookups.pull_early(self._cluster)
+        far = self._near + FAR_BATCHES
+        if (self.order.allows_far(far)
+                and _core.announcing_helps(self._cluster._core)):
+            for batch in self._read_ahead(far):
+                # The batch's own turn raises an error of `keys=` again.
+                with contextlib.suppress(Exception):
+                    batch.prediction = self._predict(batch, on_thread=True)
+
+    @property
+    def _near(self) -> int:
+        """The number of coming batches whose rows are pulled."""
+        return self._step_batches * (self.staleness + 1)
+
+    def _predict(self, batch: _Batch, on_thread: bool = False) -> _Prediction:
+        # A backup applies a step about one step after its primary.
+        keep = self._near + FAR_BATCHES + 2 * self._step_batches
+        return _Prediction(self._cluster, self.predictor, batch.value,
+                           on_thread=on_thread, keep=keep)
 
     def _is_outside_batches(self) -> bool:
         job, pushes = self._cluster._job, registry(self._cluster).pushes
         return (job is not None and job._batch is not None) or bool(
             pushes and pushes.is_in_loop and not self.is_inner)
 
-    def _read_ahead(self) -> list[_Batch]:
+    def _read_ahead(self, wanted: int) -> list[_Batch]:
         """Returns the batches that it has added."""
-        wanted, added = self._step_batches * (self.staleness + 1), []
+        added = []
         while len(self._coming) < wanted and self._read(is_ahead=True):
             added.append(self._coming[-1])
         return added

@@ -2,7 +2,8 @@
 
 A loader that overwrites its last batch is read inside `step`. One that draws
 from a global random generator is not read ahead at all, because the loop may
-draw from it at any time.
+draw from it at any time. Batches that are only announced are not read from an
+iterator, nor from a loader that reuses a few buffers.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ from torch import Tensor
 
 from paramo.torch.messages import warn
 from paramo.torch.step import key_sources, transfer
+
+# Batches that are read only to announce their keys.
+FAR_BATCHES = 2
 
 # Two equal batches prove nothing, so the loader is watched up to so often.
 _TRIALS = 3
@@ -35,6 +39,12 @@ class ReadOrder:
         self._loop_draws = False
         # An endless loader may shuffle only now and then.
         self._may_draw_later = not isinstance(loader, Sized)
+        # After `break`, the program could go on with an iterator.
+        self._is_iterator = isinstance(loader, Iterator)
+        self._reads = 0
+        self._survived = 0  # reads that have left a batch unchanged
+        self._watched: tuple[Any, list[bytes], int] | None = None
+        self._overwrites = False
 
     def allows_ahead(self) -> bool:
         """Whether `step` may read the next batch."""
@@ -53,10 +63,28 @@ class ReadOrder:
             self._drawing_reads or (self._loop_draws and self._may_draw_later)
         )
 
+    def allows_far(self, count: int) -> bool:
+        """Whether `count` batches may be read ahead, if `allows_early`."""
+        return self._is_stored or count <= self._survived
+
+    def watch(self, trained: Any, count: int) -> None:
+        """Checks that a batch survives `count` reads, which it does not if the
+        loader fills a few buffers in turn. Called in each step."""
+        if self._is_iterator or self._overwrites or self.allows_far(count):
+            return
+        if self._watched is None:
+            self._watched = trained, _contents(trained), self._reads
+        batch, before, first = self._watched
+        if self._reads - first >= count:
+            self._watched, self._overwrites = None, _contents(batch) != before
+            if not self._overwrites and _contents(trained) != before:
+                self._survived = count
+
     @contextlib.contextmanager
     def reading(self) -> Iterator[None]:
         self._loop_draws |= self._has_drawn()
         yield
+        self._reads += 1
         self._drawing_reads = (self._drawing_reads + 1) * self._has_drawn()
 
     def contents(self, batch: Any) -> list[bytes] | None:
