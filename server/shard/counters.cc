@@ -31,10 +31,10 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
           "Rows that left memory for the store, for a table's memory budget")),
       rows_fetched(r.AddCounter("paramo_rows_fetched_total",
                                 "Evicted rows that were waited for")),
-      announced_keys(registry.AddCounter(
+      announced_keys(r.AddCounter(
           "paramo_announced_keys_total",
           "Announced keys whose rows were protected from eviction")),
-      announced_keys_ignored(registry.AddCounter(
+      announced_keys_ignored(r.AddCounter(
           "paramo_announced_keys_ignored_total",
           "Announced keys that were ignored for lack of memory")),
       fetch_ns(r.AddHistogram(
