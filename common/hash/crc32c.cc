@@ -1,9 +1,10 @@
-// The crc32 instruction takes 3 cycles but one can start every cycle, so longer
-// inputs run as three streams over adjacent runs of equal length. A CRC is
-// linear: the CRC of A followed by B is crc(A) advanced over |B| zero bytes,
-// xor crc(B) started from zero. Advancing over n bytes is multiplying by
-// x^(8n) modulo the polynomial.
+// ISA-L computes the CRC of all but short inputs. It cannot combine two CRCs,
+// which works because a CRC is linear: the CRC of A followed by B is crc(A)
+// advanced over |B| zero bytes, xor crc(B) started from zero. Advancing over n
+// bytes is multiplying by x^(8n) modulo the polynomial.
 #include "common/hash/crc32c.h"
+
+#include <isa-l/crc.h>
 
 #include <algorithm>
 #include <array>
@@ -33,9 +34,9 @@ PARAMO_CRC_TARGET inline uint64_t MultiplyWithoutCarry(uint32_t a, uint32_t b) {
   return static_cast<uint64_t>(_mm_cvtsi128_si64(
       _mm_clmulepi64_si128(_mm_cvtsi64_si128(a), _mm_cvtsi64_si128(b), 0)));
 }
-// From here on three streams are faster than one: what they save, two thirds of
-// 3 cycles per 8 bytes, is more than what combining them takes, some 40 cycles.
-constexpr size_t kStreamsBytesMin = 256;
+// ISA-L 2.30 leaves the upper halves of the vector registers in use, which
+// slows SSE code in other libraries.
+inline void ReleaseVectors() { _mm256_zeroupper(); }
 #else
 PARAMO_CRC_TARGET inline uint64_t Step8(uint64_t crc, uint64_t data) {
   return __crc32cd(static_cast<uint32_t>(crc), data);
@@ -51,7 +52,7 @@ inline uint64_t MultiplyWithoutCarry(uint32_t a, uint32_t b) {
   }
   return product;
 }
-constexpr size_t kStreamsBytesMin = 2048;
+inline void ReleaseVectors() {}
 #endif
 
 inline uint64_t Load8(const uint8_t* p) {
@@ -119,30 +120,10 @@ PARAMO_CRC_TARGET inline uint32_t Advance(uint32_t crc, size_t bytes) {
   return crc;
 }
 
-// ---- Three streams ----------------------------------------------------------
-
-// Beyond it combining costs nothing any more, and all three stay close by.
-constexpr size_t kRunBytesMax = 4096;
-
-// Consumes all but a few bytes.
-PARAMO_CRC_TARGET uint64_t Interleaved(const uint8_t*& p, size_t& size,
-                                       uint64_t crc) {
-  while (size >= kStreamsBytesMin) {
-    const size_t run = std::min(size / 24 * 8, kRunBytesMax);
-    uint64_t crc1 = 0;
-    uint64_t crc2 = 0;
-    for (size_t i = 0; i < run; i += 8) {
-      crc = Step8(crc, Load8(p + i));
-      crc1 = Step8(crc1, Load8(p + run + i));
-      crc2 = Step8(crc2, Load8(p + 2 * run + i));
-    }
-    crc = Advance(static_cast<uint32_t>(crc), run) ^ crc1;
-    crc = Advance(static_cast<uint32_t>(crc), run) ^ crc2;
-    p += 3 * run;
-    size -= 3 * run;
-  }
-  return crc;
-}
+// Below this size the instruction is faster than a call of ISA-L: 8 ns against
+// 17 ns for 64 bytes, with AVX-512.
+constexpr size_t kLibraryBytesMin = 256;
+constexpr size_t kLibraryBytesMax = size_t{1} << 30;  // its length is an int
 
 }  // namespace
 
@@ -150,14 +131,22 @@ PARAMO_CRC_TARGET uint32_t Crc32c(const void* data, size_t size,
                                   uint32_t init) {
   const uint8_t* p = static_cast<const uint8_t*>(data);
   uint64_t crc = ~init;
-  crc = Interleaved(p, size, crc & 0xffffffffu);
+  while (size >= kLibraryBytesMin) {
+    const size_t bytes = std::min(size, kLibraryBytesMax);
+    crc = crc32_iscsi(const_cast<uint8_t*>(p), static_cast<int>(bytes),
+                      static_cast<uint32_t>(crc));
+    ReleaseVectors();
+    p += bytes;
+    size -= bytes;
+  }
   for (; size >= 8; p += 8, size -= 8) crc = Step8(crc, Load8(p));
   for (; size > 0; ++p, --size) crc = Step1(crc, *p);
   return ~static_cast<uint32_t>(crc);
 }
 
-// Three blocks are the three streams. They are too short for the processor to
-// see what is read next, so it is told.
+// ISA-L is up to a quarter slower on blocks of 512 bytes. The crc32 instruction
+// takes 3 cycles but one can start every cycle, so three blocks run together.
+// They are too short for the hardware prefetcher.
 PARAMO_CRC_TARGET void Crc32cRunning(const void* data, size_t block_bytes,
                                      size_t count, uint32_t init,
                                      uint32_t* sums) {
