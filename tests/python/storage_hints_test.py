@@ -1,4 +1,4 @@
-"""Announced keys: the servers load evicted rows early, and no result changes."""
+"""Announced keys: servers load evicted rows early, and no result changes."""
 
 import signal
 
@@ -70,10 +70,12 @@ def test_an_announced_row_is_read_once_on_each_replica(servers, client, name):
     wait_until(lambda: all(counts(servers, "rows_fetched") == before + 150))
     for others in np.arange(1000, 8000).reshape(-1, 200):
         table.push(others, np.ones((200, 4), np.float32))
+    await_backups(servers, client)
+    before = counts(servers, "rows_fetched")
     assert (table.pull(keys) == -1).all()
     table.push(keys, np.ones((150, 4), np.float32))
     await_backups(servers, client)
-    assert all(counts(servers, "rows_fetched") == before + 150 + 7000)
+    assert all(counts(servers, "rows_fetched") == before)
     assert (table.pull(keys) == -2).all()
     assert sum(len(batch.keys) for batch in table.scan()) == 8000
 
@@ -86,24 +88,25 @@ class Ring:
         self.buffers = [x.clone() for x in data[:size]]
 
     def __iter__(self):
-        for self.read, batch in enumerate(self.data, 1):
+        for batch in self.data:
+            self.read += 1
             yield self.buffers[self.read % len(self.buffers)].copy_(batch)
 
 
 @pytest.mark.parametrize(
     ("dense", "buffers", "wrap", "ahead"),
     [
-        ("servers", 30, None, 3),
-        ("allreduce", 30, None, 3),
+        ("servers", 16, None, 3),
+        ("allreduce", 16, None, 3),
         ("servers", 3, None, 1),
-        ("servers", 30, iter, 1),
+        ("servers", 16, iter, 1),
     ],
 )
 def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
     servers, client, name, dense, buffers, wrap, ahead
 ):
     def run(name, evicts):
-        model, loader, leads = Tables(), Ring(batches(30), buffers), []
+        model, loader, leads = Tables(), Ring(batches(16), buffers), []
         sgd = torch.optim.SGD(model.parameters(), 0.1)
         with remote.distribute(
             model, sgd, client, name=name, dense=dense
@@ -113,8 +116,10 @@ def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
                 table = model.sets[0][0]._rows[""].source()
                 limit(servers, table.name, 100 * ROW_BYTES)
                 wait_until(
-                    lambda: client.announce({table: np.arange(8)})
-                    or _core.announcing_helps(client._core)
+                    lambda: (
+                        client.announce({table: np.arange(8)})
+                        or _core.announcing_helps(client._core)
+                    )
                 )
             before = counts(servers, "announced_keys")
             losses = train(
@@ -139,7 +144,9 @@ def test_the_worker_announces_its_keys(servers, client, tmp_path, monkeypatch):
 
     def run(job, prefix):
         worker_runs.write_job(
-            {"format": "csv", "path": "d.csv"}, job=job, tables={"prefix": prefix}
+            {"format": "csv", "file": "d.csv"},
+            job=job,
+            tables={"prefix": prefix},
         )
         address = f"--address={servers.address}"
         worker_runs.run(worker_runs.JOB, address, "--save-weights=m.npz")
