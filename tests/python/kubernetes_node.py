@@ -7,22 +7,34 @@ probes of the pod spec. Resource limits and NetworkPolicies are not enforced.
 
 import base64
 import contextlib
+import dataclasses
 import http.client
 import os
 import re
 import shlex
 import subprocess
 import zlib
+from pathlib import Path
 
 from private_network import wait_until
 from storage_cluster import TIMEOUT
+
+
+@dataclasses.dataclass
+class Files:
+    """An image: its root, and this machine's paths by where they appear."""
+
+    root: Path
+    borrowed: dict[str, str] = dataclasses.field(default_factory=dict)
+    search_path: str = "/usr/bin"
 
 
 class Nodes:
     """Acts for every node, whenever sync() is called."""
 
     def __init__(self, api, network, rootfs):
-        self.api, self.network, self.rootfs = api, network, rootfs
+        self.api, self.network = api, network
+        self.images = {"paramo": Files(rootfs)}  # by repository
         self.pods = {}  # by UID, including deleted ones
         self._records = {}
 
@@ -135,6 +147,12 @@ class Pod:
         self.ready = ready
         status = {"phase": phase, "podIP": self.ip,
                   "conditions": [{"type": "Ready", "status": str(ready)}]}
+        if phase == "Failed":
+            # The early time spares the tests a Job's back-off of 10 s.
+            end = {"exitCode": self.process.returncode,
+                   "finishedAt": "2020-01-01T00:00:00Z"}
+            status["containerStatuses"] = [{"name": self._container["name"],
+                                            "state": {"terminated": end}}]
         if status != self._status:
             self._status = status
             self._write("PATCH", f"{self._path}/status", {
@@ -149,7 +167,8 @@ class Pod:
 
     def _start_next_container(self):
         self._container, self._started = self._pending.pop(0), False
-        self.env = {"PATH": "/usr/bin"}
+        self._image = self._nodes.images[self._container["image"].split(":")[0]]
+        self.env = {"PATH": self._image.search_path}
         for source in self._container.get("envFrom", []):
             self.env |= self.secret(source["secretRef"]["name"])
         for entry in self._container["env"]:
@@ -195,8 +214,10 @@ class Pod:
         return folder
 
     def _in_container(self, command):
-        root, user = self._nodes.rootfs, self.spec["securityContext"]
+        root, user = self._image.root, self.spec["securityContext"]
         mounts = [(root, "/", "bind,ro"), ("/proc", "/proc", "rbind")]
+        mounts += [(source, path, "bind,ro")
+                   for path, source in self._image.borrowed.items()]
         mounts += [(path, path, "bind") for path in (
             "/dev/null", "/dev/urandom", "/etc/hosts", "/etc/resolv.conf")]
         mounts += [(self.volumes[mount["name"]], mount["mountPath"],

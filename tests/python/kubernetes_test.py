@@ -2,8 +2,10 @@
 
 import base64
 import contextlib
+import importlib.util
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -15,14 +17,17 @@ import pytest
 import yaml
 from dockerfile import Image
 from kubernetes_control_plane import ETCD, ControlPlane, inside
-from kubernetes_node import Nodes
+from kubernetes_node import Files, Nodes
 from private_network import Network, wait_until
+from s3_server import ACCESS_KEY, SECRET_KEY, Minio
 from storage_cluster import TIMEOUT
 
+import paramo
 from paramo.local import binary
 
 DEPLOY = Path(os.environ["PARAMO_SOURCE"]) / "deploy"
 CHART = DEPLOY / "helm/paramo"
+EXAMPLE = DEPLOY / "helm/example"
 JOB = {
     "version": 1, "job": "clicks", "workers": 2, "epochs": 5,
     "data": {"format": "libsvm", "file": "/data/train", "global_batch": 64},
@@ -73,6 +78,16 @@ with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
             print("started", flush=True)
 """
 
+# Evaluates the served version of deploy/helm/example/train.py.
+SCORER = """
+import os, runpy, paramo.torch
+example = runpy.run_path(os.environ["PROGRAM"])
+model = example["Recommender"]()
+with paramo.torch.attach(model, "shop", replicas=os.environ["REPLICAS"]):
+    assert example["evaluate"](model) > 0.9
+    print("started", flush=True)
+"""
+
 for tool in ("helm", "kube-apiserver", "etcd", "dnsmasq", "busybox"):
     if not shutil.which(tool):
         pytest.skip(f"{tool} is not installed", allow_module_level=True)
@@ -104,7 +119,7 @@ def nodes(tmp_path_factory):
                 "storageclass.kubernetes.io/is-default-class": "true"}},
             "provisioner": "kubernetes.io/no-provisioner",
             "allowVolumeExpansion": True})
-        for mode in ["ReadWriteOnce"] * 14 + ["ReadWriteMany"] * 2:
+        for mode in ["ReadWriteOnce"] * 16 + ["ReadWriteMany"] * 2:
             api.call("POST", "persistentvolumes", {
                 "metadata": {"generateName": "volume-"},
                 "spec": {"capacity": {"storage": "20Gi"}, "accessModes": [mode],
@@ -371,6 +386,79 @@ def test_sharded_replicas_serve_through_a_rolling_restart(release):
     assert len(release.items("apps", "statefulsets")) == 2
 
 
+@pytest.fixture
+def example(release, tmp_path):
+    """The example's values, with a bucket and this Python as its image."""
+    if not (shutil.which("minio") and importlib.util.find_spec("torch")):
+        pytest.skip("MinIO or torch is not installed")
+    root = tmp_path / "image"
+    shutil.copytree(Path(paramo.__file__).parent, root / "app/paramo")
+    shutil.copy(EXAMPLE / "train.py", root / "app")
+    system = ["/usr", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache"]
+    borrowed = {path: path for path in system if os.path.exists(path)}
+    release.nodes.images["shop"] = Files(
+        root, borrowed | {"/venv": sys.prefix}, "/venv/bin")
+
+    minio = Minio(tmp_path, host=ETCD.split(":")[0])
+    try:
+        minio.start()
+        minio.request("PUT", "/models")
+        release.create("secrets", "s3", stringData={
+            "AWS_ENDPOINT_URL": f"http://{minio.address}",
+            "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET_KEY})
+        yield yaml.safe_load((EXAMPLE / "values.yaml").read_text())
+    finally:
+        minio.kill()
+
+
+def test_pytorch_workers_come_and_go_and_their_model_is_served(
+        release, example):
+    def steps(pod):
+        """Returns the first step, and the last step of each epoch."""
+        return [*map(int, re.findall(r"(?:starting|ended) at step (\d+)",
+                                     pod.log.read_text()))]
+
+    def both_train():
+        workers = release.pods("worker")
+        return sum(len(steps(pod)) > 2 for pod in workers) == 2 and workers
+
+    def job_status():
+        return release.items("batch", "jobs")[0]["status"]
+
+    command = example["worker"]["command"]
+    example["worker"]["command"] = [*command, "--epochs=1000000"]
+    release.apply(shards=2, replicationFactor=1, server={"replicas": 1},
+                  **example)
+    victim, survivor = release.run_until(both_train)
+    release.api.call("DELETE", f"{release.path}/pods/{victim.name}")
+    release.run_until(lambda: victim.deleted)
+    _, replacement = release.run_until(both_train)
+    assert steps(replacement)[0] >= steps(victim)[-1]
+    assert "failed" not in job_status()
+
+    release.apply(worker={"replicas": 0})
+    release.run_until(lambda: not release.pods("worker"))
+    for pod in (victim, survivor, replacement):
+        assert pod.process.returncode == 143
+    assert not any(pod.ready for pod in release.pods("serve-shop"))
+
+    # A worker that resumes has the step of the save at SIGTERM.
+    epochs = len(steps(survivor)) + 1
+    release.apply(
+        worker={"replicas": 1, "command": [*command, f"--epochs={epochs}"]})
+    release.run_until(lambda: "completionTime" in job_status())
+    [last] = release.pods("worker")
+    assert steps(last)[0] >= steps(survivor)[-1]
+    assert "promoted version 1" in last.log.read_text()
+
+    release.run_until(release.is_rolled_out)
+    address = last.get("configmaps/paramo-serve-shop")["data"]["address"]
+    with release.checked_client(SCORER, f"REPLICAS={address}",
+                                f"PROGRAM={EXAMPLE}/train.py"):
+        assert len(release.pods("serve-shop")) == 2
+
+
 def test_gpu_workers_and_optional_fields_are_admitted(release):
     peers = [{"ipBlock": {"cidr": "198.51.100.0/24"}}]
     release.apply(
@@ -496,6 +584,44 @@ def test_serving_groups_have_their_own_values_and_the_stores_credentials():
     assert {"port": 7730} in clients["ports"]
 
 
+BUILT_IN = "worker.job.job=j,worker.job.workers=1"
+OWN = "worker.image=shop:1,worker.command={train}"
+
+
+@pytest.mark.parametrize("kind", [BUILT_IN, OWN])
+def test_workers_have_their_own_identity_and_grace_period(kind):
+    result = render(
+        f"{kind},snapshots.credentialsSecret=all,worker.credentialsSecret=data,"
+        "worker.serviceAccount.create=true,worker.serviceAccount.annotations.a=b,"
+        "worker.terminationGracePeriodSeconds=900")
+    items = {item["kind"]: item for item in yaml.safe_load_all(result.stdout)}
+    account = items["ServiceAccount"]["metadata"]
+    pod = items["Job"]["spec"]["template"]["spec"]
+    assert pod["serviceAccountName"] == account["name"] == "ads-paramo-worker"
+    assert account["annotations"] == {"a": "b"}
+    assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "data"}}]
+    assert pod["terminationGracePeriodSeconds"] == 900
+
+
+def test_own_workers_get_a_gpu_the_store_and_their_variables():
+    [job] = rendered(
+        f"{OWN},worker.gpus=1,image.digest={DIGEST},snapshots.claim=store,"
+        "worker.env[0].name=HOME,worker.env[0].value=/data", "Job").values()
+    pod = job["template"]["spec"]
+    [waiter], [worker] = pod["initContainers"], pod["containers"]
+    assert (waiter["image"], worker["image"]) == (f"paramo@{DIGEST}", "shop:1")
+    assert worker["resources"]["limits"] == {"nvidia.com/gpu": 1}
+    assert [x["value"] for x in worker["env"]
+            if x["name"] in ("MODEL_STORE", "HOME")] == ["/snapshots", "/data"]
+    mounts = {x["mountPath"]: x["name"] for x in worker["volumeMounts"]}
+    assert {mounts["/snapshots"], mounts["/dev/shm"]} < {
+        volume["name"] for volume in pod["volumes"]}
+
+
+def test_released_values_keep_their_job():
+    assert list(rendered(BUILT_IN, "Job")) == ["-worker-0466b271"]  # of 0.3.0
+
+
 def test_cert_manager_renews_before_its_ca_expires():
     settings = "tls.source=cert-manager,tls.createIssuer=true"
     certificates = rendered(settings, "Certificate")
@@ -541,6 +667,10 @@ def test_images_and_switches_are_rendered_usably(settings, image):
     ("snapshots.url=s3://a,snapshots.claim=b", "only one of"),
     ("tls.source=cert-manager", "needs tls.issuerRef.name"),
     ("worker.job.epochs=1", "worker.job.workers is required"),
+    ("worker.command={train}", "needs worker.image"),
+    (f"{OWN},{BUILT_IN}", "are for the built-in worker"),
+    (f"{BUILT_IN},worker.replicas=2", "set worker.job.workers"),
+    ("worker.serviceAccount.annotations.a=b", "worker.serviceAccount.create"),
 ])
 def test_invalid_values_are_refused(settings, message):
     result = render(settings)

@@ -18,10 +18,10 @@ SECRET_KEY = "test/secret+with:symbols"
 
 
 class Minio:
-    def __init__(self, folder):
+    def __init__(self, folder, host="127.0.0.1"):
         self._folder = folder
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        with socket.create_server((host, 0)) as probe:
+            self.address = f"{host}:{probe.getsockname()[1]}"
         self.process = None
 
     def start(self):

@@ -60,8 +60,15 @@ admin:
   resources:
     requests: {cpu: 10m, memory: 64Mi}
 
+# Setting either `job` or `command` creates a Job. Its name is a hash of these
+# values, so optional ones are comments: a new default would replace the Job.
 worker:
-  job: {}  # The contents of a job file. If set, a Job trains it.
+  job: {}  # The contents of a job file, for the built-in worker.
+  # command: [python, /app/train.py]  # Your own program, in `image`.
+  # replicas: 1  # Pods that run `command`; 0 pauses the training.
+  # terminationGracePeriodSeconds: 120  # Covers a step and the save.
+  # credentialsSecret: ""  # A Secret whose keys are AWS_* variables.
+  # serviceAccount: {create: false, annotations: {}}  # Named NAME-worker.
   gpus: 0  # Per worker.
   image: ""  # Defaults to the main image, with the tag suffix -cuda for GPUs.
   backoffLimit: 20  # Failed pods before the Job fails.

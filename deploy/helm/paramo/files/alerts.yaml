@@ -105,6 +105,13 @@ groups:
         annotations:
           summary: The server refuses pushes because its disk is full.
           runbook: docs/runbook.md#paramodiskfull
+      - alert: ParamoTableFillsServer
+        expr: paramo_largest_table_fill > 0.75
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The server is nearly full; its largest table is {{ $labels.table }}.
+          runbook: docs/runbook.md#paramotablefillsserver
       - alert: ParamoStoragePressureHigh
         # The pressure rises and falls with each flush, so the rule averages it.
         expr: avg_over_time(paramo_storage_pressure[5m]) > 0.5

@@ -1,5 +1,5 @@
-{{/* Parts that all pods share. Each takes (list $ COMPONENT), or for a group
-of serving replicas (list $ VALUES COMPONENT). */}}
+{{/* Parts that all pods share. Each takes (list $ COMPONENT), or with other
+values than the component's (list $ VALUES COMPONENT). */}}
 
 {{- define "paramo.podMetadata" -}}
 {{- $values := eq (len .) 3 | ternary (index . 1) (get (first .).Values (last .)) -}}
@@ -28,8 +28,10 @@ imagePullSecrets:
 {{- with pick $values "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" "serviceAccountName" }}
 {{ toYaml . }}
 {{- end }}
-{{- if and (dig "serviceAccount" "create" false $.Values.AsMap) (ne $component "worker") (not $values.serviceAccountName) }}
-serviceAccountName: {{ include "paramo.name" $ }}
+{{- $trains := eq $component "worker" }}
+{{- $account := $trains | ternary $values.serviceAccount $.Values.serviceAccount }}
+{{- if and ($account).create (not $values.serviceAccountName) }}
+serviceAccountName: {{ include "paramo.name" $ }}{{ if $trains }}-worker{{ end }}
 {{- end }}
 {{- if or $values.nodeAffinity $values.antiAffinity }}
 affinity:
@@ -63,7 +65,7 @@ volumes:
       secretName: {{ include "paramo.name" $ }}-tls-{{ get $roles $component | default "node" }}
       defaultMode: 0440
   {{- end }}
-  {{- if and $.Values.snapshots.claim (ne $component "worker") }}
+  {{- if and $.Values.snapshots.claim (or (ne $component "worker") $values.command) }}
   - name: snapshots
     persistentVolumeClaim: {claimName: {{ quote $.Values.snapshots.claim }}}
   {{- end }}
@@ -93,9 +95,9 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
-{{- if and $.Values.snapshots.credentialsSecret (ne $component "worker") }}
+{{- with eq $component "worker" | ternary $values.credentialsSecret $.Values.snapshots.credentialsSecret }}
 envFrom:
-  - secretRef: {name: {{ quote $.Values.snapshots.credentialsSecret }}}
+  - secretRef: {name: {{ quote . }}}
 {{- end }}
 env:
   - name: POD_NAME
@@ -128,7 +130,7 @@ volumeMounts:
   {{- if $.Values.tls.enabled }}
   - {name: tls, mountPath: /etc/paramo/tls, readOnly: true}
   {{- end }}
-  {{- if and $.Values.snapshots.claim (ne $component "worker") }}
+  {{- if and $.Values.snapshots.claim (or (ne $component "worker") $values.command) }}
   - {name: snapshots, mountPath: /snapshots{{ if $serves }}, readOnly: true{{ end }}}
   {{- end }}
   {{- with $values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}

@@ -31,3 +31,17 @@ upgrade.yaml those about changes. */}}
   {{- fail "serviceAccount.annotations needs serviceAccount.create" }}
 {{- end }}
 {{- end }}
+{{- with .Values.worker }}
+{{- if and (.serviceAccount).annotations (not .serviceAccount.create) }}
+  {{- fail "worker.serviceAccount.annotations needs worker.serviceAccount.create" }}
+{{- end }}
+{{- if and .command (or .job .flags) }}
+  {{- fail "worker.job and worker.flags are for the built-in worker; remove them or worker.command" }}
+{{- end }}
+{{- if and .command (not .image) }}
+  {{- fail "worker.command needs worker.image, because Paramo's image has no Python" }}
+{{- end }}
+{{- if and .job (hasKey . "replicas") }}
+  {{- fail "worker.replicas is for worker.command; set worker.job.workers instead" }}
+{{- end }}
+{{- end }}

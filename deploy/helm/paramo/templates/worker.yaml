@@ -1,30 +1,39 @@
-{{- if .Values.worker.job }}
+{{- if or .Values.worker.job .Values.worker.command }}
 {{- $this := list . "worker" }}
 {{- $worker := .Values.worker }}
 {{- /* A Job is immutable, so other `worker` values give it another name. */}}
 {{- $suffix := print "worker-" (toJson $worker | sha256sum | trunc 8) }}
 {{- $name := print (include "paramo.name" .) "-" $suffix }}
-{{- $flags := dict "job" "/etc/paramo/job/job.yaml" "listen" "$(POD_IP):0" }}
-{{- with $worker.gpus }}
-  {{- $_ := set $flags "device" (print "cuda:" (until (int .) | join ",")) }}
-{{- end -}}
+{{- /* NCCL and PyTorch's DataLoader need more than the default 64 MiB. */}}
+{{- $shm := or $worker.gpus $worker.command }}
+{{- range $worker.volumeMounts }}{{ if eq .mountPath "/dev/shm" }}{{ $shm = false }}{{ end }}{{ end }}
+{{- if $worker.job }}
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "paramo.metadata" (list . $suffix) | nindent 2 }}
 data:
   job.yaml: | {{- toYaml $worker.job | nindent 4 }}
 ---
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "paramo.metadata" (list . $suffix) | nindent 2 }}
 spec:
   # Without `completions`, no pod is created once one has succeeded.
+  {{- if $worker.command }}
+  parallelism: {{ dig "replicas" 1 $worker }}
+  {{- else }}
   parallelism: {{ required "worker.job.workers is required" $worker.job.workers }}
+  {{- end }}
   backoffLimit: {{ int $worker.backoffLimit }}
   podFailurePolicy:
     rules:
       - action: Ignore
         onPodConditions: [{type: DisruptionTarget, status: "True"}]
+      {{- if $worker.command }}
+      - action: Ignore  # The worker has saved after SIGTERM.
+        onExitCodes: {operator: In, values: [143]}
+      {{- end }}
       - action: FailJob  # Invalid flags or an invalid job file.
         onExitCodes: {operator: In, values: [2, 78]}
   template:
@@ -35,11 +44,17 @@ spec:
     {{- else }}
     spec:
       restartPolicy: Never
-      terminationGracePeriodSeconds: 120
+      terminationGracePeriodSeconds: {{ $worker.terminationGracePeriodSeconds | default 120 | int }}
+      {{- if $worker.command }}
+      # As process 1, a program would ignore SIGTERM until its first step.
+      shareProcessNamespace: true
+      {{- end }}
       {{- include "paramo.pod" $this | nindent 6 }}
+        {{- if $worker.job }}
         - {name: job, configMap: {name: {{ $name }}}}
-        {{- if $worker.gpus }}
-        - {name: shm, emptyDir: {medium: Memory}}  # NCCL needs more than 64 MiB.
+        {{- end }}
+        {{- if $shm }}
+        - {name: shm, emptyDir: {medium: Memory}}
         {{- end }}
       initContainers:
         - name: wait-for-cluster
@@ -47,28 +62,13 @@ spec:
             - sh
             - -c
             - trap 'exit 1' TERM; until paramo shard describe 0 | grep serving; do sleep 2; done
-          {{- include "paramo.container" $this | nindent 10 }}
+          {{- /* The user's image need not have a shell or the CLI. */}}
+          {{- $waiter := empty $worker.command | ternary $worker (pick $worker "resources") }}
+          {{- include "paramo.container" (list . $waiter "worker") | nindent 10 }}
       containers:
         - name: worker
-          # A pod that starts after the end must not train the model again.
-          command:
-            - sh
-            - -c
-            - |
-              until report=`paramo job describe "$0" --output json 2>&1` ||
-                echo "$report" | grep -q 'no job is named'; do
-                echo "$report"; sleep 2
-              done
-              if echo "$report" | grep -Eq '"phase": *"(done|stopped)"'; then
-                echo "job $0 has ended; to train again, rename or delete it"
-              else
-                exec paramo-worker "$@"
-              fi
-            - {{ required "worker.job.job is required" $worker.job.job | quote }}
-          {{- include "paramo.args" (list $flags $worker.flags) | nindent 10 }}
-          {{- include "paramo.container" $this | nindent 10 }}
-            - {name: job, mountPath: /etc/paramo/job, readOnly: true}
-            {{- if $worker.gpus }}
+          {{- include (empty $worker.command | ternary "paramo.builtInWorker" "paramo.ownWorker") . | nindent 10 }}
+            {{- if $shm }}
             - {name: shm, mountPath: /dev/shm}
             {{- end }}
     {{- end }}

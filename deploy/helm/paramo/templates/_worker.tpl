@@ -1,0 +1,47 @@
+{{/* The two kinds of worker container. Each takes the root, and ends with the
+volume mounts. */}}
+
+{{- define "paramo.builtInWorker" -}}
+{{- $worker := .Values.worker }}
+{{- $flags := dict "job" "/etc/paramo/job/job.yaml" "listen" "$(POD_IP):0" }}
+{{- with $worker.gpus }}
+  {{- $_ := set $flags "device" (print "cuda:" (until (int .) | join ",")) }}
+{{- end -}}
+# A pod that starts after the end must not train the model again.
+command:
+  - sh
+  - -c
+  - |
+    until report=`paramo job describe "$0" --output json 2>&1` ||
+      echo "$report" | grep -q 'no job is named'; do
+      echo "$report"; sleep 2
+    done
+    if echo "$report" | grep -Eq '"phase": *"(done|stopped)"'; then
+      echo "job $0 has ended; to train again, rename or delete it"
+    else
+      exec paramo-worker "$@"
+    fi
+  - {{ required "worker.job.job is required" $worker.job.job | quote }}
+{{ include "paramo.args" (list $flags $worker.flags) }}
+{{ include "paramo.container" (list . "worker") }}
+  - {name: job, mountPath: /etc/paramo/job, readOnly: true}
+{{- end }}
+
+{{- define "paramo.ownWorker" -}}
+{{- $worker := deepCopy .Values.worker }}
+{{- /* The image is read-only and may not know the pod's user, but PyTorch needs
+a home and a user name for its caches. */}}
+{{- $defaults := dict
+  "WORLD_SIZE" (dig "replicas" 1 $worker | toString)
+  "MODEL_STORE" (include "paramo.snapshotStore" .)
+  "HOME" "/tmp"
+  "USER" "paramo"
+  "PYTHONUNBUFFERED" "1" }}
+{{- $env := $worker.env | default list }}
+{{- range $env }}{{ $_ := unset $defaults .name }}{{ end }}
+{{- range $name, $value := $defaults }}
+  {{- if $value }}{{ $env = prepend $env (dict "name" $name "value" $value) }}{{ end }}
+{{- end -}}
+command: {{ toJson $worker.command }}
+{{ include "paramo.container" (list . (set $worker "env" $env) "worker") }}
+{{- end }}
