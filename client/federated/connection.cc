@@ -1,6 +1,7 @@
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
 #include <grpcpp/impl/codegen/proto_utils.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <cstdio>
@@ -27,7 +28,7 @@ constexpr absl::Duration kWarnAfter = absl::Seconds(5);
 // The main thread reacts to Ctrl-C. A process that simulates a thousand sites
 // cannot afford to wake all of its threads that often.
 absl::Duration InterruptPeriod() {
-  return absl::Milliseconds(gettid() == getpid() ? 80 : 2000);
+  return absl::Milliseconds(syscall(SYS_gettid) == getpid() ? 80 : 2000);
 }
 
 std::string Variable(const char* name) {

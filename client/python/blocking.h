@@ -2,6 +2,7 @@
 #pragma once
 
 #include <pybind11/pybind11.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "client/python/errors.h"
@@ -22,7 +23,7 @@ void Block(Call call) {
 
 // Python runs signal handlers only on the main thread.
 inline bool SignalRaised() {
-  if (gettid() != getpid()) return false;
+  if (syscall(SYS_gettid) != getpid()) return false;
   const pybind11::gil_scoped_acquire held;
   return PyErr_Occurred() != nullptr || PyErr_CheckSignals() != 0;
 }

@@ -1,6 +1,7 @@
 #include "common/blob/http_client.h"
 
 #include <curl/curl.h>
+#include <unistd.h>
 
 #include <utility>
 
@@ -108,6 +109,21 @@ absl::Status TransferStatus(CURLcode result, const Transfer& transfer) {
   return absl::UnavailableError(error);
 }
 
+// The libcurl of the portable wheel cannot know where this system keeps its
+// certificates. A default that exists is left in place.
+void UseSystemCertificates(CURL* curl) {
+  const char* built_in = curl_version_info(CURLVERSION_NOW)->cainfo;
+  if (built_in == nullptr || access(built_in, R_OK) == 0) return;
+  for (const char* path : {"/etc/ssl/certs/ca-certificates.crt",  // Debian
+                           "/etc/pki/tls/certs/ca-bundle.crt",    // Red Hat
+                           "/etc/ssl/ca-bundle.pem",              // SUSE
+                           "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+                           "/etc/ssl/cert.pem"}) {
+    curl_easy_setopt(curl, CURLOPT_CAINFO, path);
+    if (access(path, R_OK) == 0) return;
+  }
+}
+
 }  // namespace
 
 std::string PercentEncode(absl::string_view text, absl::string_view keep) {
@@ -138,7 +154,9 @@ absl::StatusOr<HttpReply> HttpClient::Perform(const HttpCall& call) {
   const auto headers = MakeHeaderList(call.headers);
   Configure(curl, transfer);
   curl_easy_setopt(curl, CURLOPT_HTTPHEADER, headers.get());
-  if (!ca_bundle_.empty()) {
+  if (ca_bundle_.empty()) {
+    UseSystemCertificates(curl);
+  } else {
     curl_easy_setopt(curl, CURLOPT_CAINFO, ca_bundle_.c_str());
   }
   const CURLcode result = curl_easy_perform(curl);

@@ -17,6 +17,14 @@
 #include "absl/time/clock.h"
 #include "common/base/status.h"
 
+// The portable wheel is compiled with the headers of Linux 4.18.
+#ifndef SYS_pidfd_open
+#define SYS_pidfd_open 434
+#endif
+#ifndef SYS_pidfd_send_signal
+#define SYS_pidfd_send_signal 424
+#endif
+
 namespace paramo::cli {
 namespace {
 
