@@ -1,9 +1,14 @@
 # Paramo: a parameter server run as a service.
 # One target per directory; see docs/layers.txt for who may include whom.
 cmake_minimum_required(VERSION 3.22)
-project(paramo VERSION 0.4.0 LANGUAGES CXX)
+file(STRINGS common/base/build.h version REGEX "kBuild")
+string(REGEX MATCH "[0-9]+\\.[0-9]+\\.[0-9]+" version "${version}")
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS common/base/build.h)
+project(paramo VERSION ${version} LANGUAGES NONE)
 
 list(APPEND CMAKE_MODULE_PATH ${PROJECT_SOURCE_DIR}/deploy/cmake)
+include(paramo_preflight)     # under pip, lists the missing packages
+enable_language(CXX)
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache
 include(paramo_dependencies)  # every third-party package, found in one place
 include(paramo_targets)       # paramo_library, paramo_binary, paramo_test
@@ -24,4 +29,5 @@ endif()
 if(PROJECT_IS_TOP_LEVEL)
   include(paramo_install)
   include(paramo_package)
+  include(paramo_portable)
 endif()

@@ -6,9 +6,11 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "client/core/announcer.h"
 #include "client/core/calls/errors.h"
 #include "client/core/core.h"
+#include "common/base/build.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/tls/credentials.h"
@@ -17,7 +19,12 @@
 #include "common/transport/tune.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
+#include "paramo/release.h"
 #include "paramo/v1/control.pb.h"
+
+std::string paramo::ReleaseVersion() {
+  return std::string(absl::StripPrefix(kBuild, "paramo "));
+}
 
 namespace paramo::client {
 namespace {
@@ -249,7 +256,7 @@ std::unique_ptr<DataChannel> Core::MakeChannel(const std::string& address,
   wire::Hello hello;
   hello.cluster_id = map->cluster_id();
   hello.cluster_incarnation = map->cluster_incarnation();
-  hello.build = "paramo client 0.4.0";
+  hello.build = "paramo client " + ReleaseVersion();
   options.hello = [hello] { return wire::WriteHelloRequest(/*id=*/0, hello); };
   options.check_hello = [cluster_id = hello.cluster_id](const Rope& reply) {
     return CheckHello(reply, cluster_id);

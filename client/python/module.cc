@@ -8,6 +8,7 @@
 #include "absl/synchronization/mutex.h"
 #include "client/python/bind.h"
 #include "paramo/feature_key.h"
+#include "paramo/release.h"
 
 namespace {
 
@@ -28,6 +29,7 @@ pybind11::bytearray CategoryKeys(const std::string& column,
 
 PYBIND11_MODULE(_core, module) {
   module.doc() = "The C++ client; use the package paramo.";
+  module.attr("VERSION") = paramo::ReleaseVersion();
   // Debian's Abseil records the order of gRPC's locks on every request.
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
   paramo::python::BindCluster(module);

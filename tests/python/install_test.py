@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+import paramo
+
 SOURCE = Path(os.environ["PARAMO_SOURCE"])
 BUILD = Path(os.environ["PARAMO_BIN"]).parent
 CLEAN = {name: value for name, value in os.environ.items()
@@ -112,21 +114,31 @@ def test_the_files_of_the_wheel_train(tmp_path):
     assert run(sys.executable, "-c", PYTHON_TRAINER) == FITTED
 
 
-def test_the_packages_have_the_version_of_the_programs():
-    for name in ("pyproject.toml", "client/python/pyproject.toml"):
-        version = re.findall('\nversion = "(.*)"', (SOURCE / name).read_text())
-        assert version[0] in run(BUILD / "bin/paramo", "--version").split()
+def test_the_chart_and_the_module_have_the_version_of_the_programs():
+    version = run(BUILD / "bin/paramo", "--version").split()[-1]
+    assert paramo.__version__ == version
+    chart = (SOURCE / "deploy/helm/paramo/Chart.yaml").read_text()
+    assert f"\nversion: {version}\nappVersion: {version}\n" in chart
 
 
-# Each case compiles the product again, so only soak.install collects this.
-@pytest.mark.parametrize("origin", ["wheel", "git"])
-def soak_pip_installs_a_working_cluster(origin):
-    package = f"git+file://{SOURCE}"
-    if origin == "wheel":
-        run(SOURCE / "deploy/wheel")
-        (package,) = SOURCE.glob("build/dist/paramo-*.whl")
+def test_a_build_by_pip_names_all_missing_libraries(tmp_path):
+    done = subprocess.run(
+        ["cmake", "-GNinja", SOURCE, "-DSKBUILD=2", "-DPython_INCLUDE_DIR=/",
+         f"-DCMAKE_FIND_ROOT_PATH={tmp_path}",
+         "-DCMAKE_FIND_ROOT_PATH_MODE_INCLUDE=ONLY"],
+        env=CLEAN, text=True, capture_output=True)
+    assert done.returncode != 0
+    (named,) = re.findall("apt-get install (.*)", done.stderr)
+    packages = (SOURCE / "deploy/packages.txt").read_text()
+    section = packages.split("# Libraries")[1].split("\n\n")[0]
+    libraries = set(re.findall(r"\n(\S+)", section))
+    assert set(named.split()) == libraries - {"pybind11-dev"}  # pip has it
+
+
+# This compiles the product again, so only soak.install collects it.
+def soak_pip_installs_a_working_cluster():
     run("python3", "-m", "venv", "venv")
-    run("venv/bin/pip", "install", package)
+    run("venv/bin/pip", "install", f"git+file://{SOURCE}")
     assert run("venv/bin/python", "-c", PYTHON_TRAINER) == FITTED
     with dev_cluster("venv/bin/paramo") as address:
         run("venv/bin/paramo", "status", PARAMO_ADDRESS=address)

@@ -11,6 +11,8 @@ _Part = tuple[Any, ...]
 _Ack = tuple[int, int, int, int, int, int, int]
 _Done = Callable[[Any, BaseException | None], None]
 
+VERSION: str
+
 class Table:
     @property
     def info(self) -> dict[str, Any]: ...

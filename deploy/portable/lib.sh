@@ -1,0 +1,25 @@
+# shellcheck shell=bash
+# What deploy/wheel and deploy/check_wheel have in common. Sourced, not run.
+# shellcheck source=deploy/side_build.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../side_build.sh"
+
+python_versions=(3.10 3.11 3.12 3.13)
+
+# conda_environment DIRECTORY PACKAGE...  creates or updates it. An update keeps
+# the files of unchanged packages, so it does not cause a full build.
+conda_environment() {
+  local prefix=$1 client verb=create
+  shift
+  [ "$*" != "$(cat "$prefix/installed" 2>/dev/null)" ] || return 0
+  client=$(type -P micromamba || type -P mamba || type -P conda) ||
+    die "this command needs micromamba, mamba or conda on PATH"
+  [ ! -d "$prefix/conda-meta" ] || verb=install
+  say "installing $prefix"
+  CONDA_OVERRIDE_GLIBC=2.28 "$client" "$verb" -y -p "$prefix" \
+    --override-channels -c conda-forge "$@" >"$log" 2>&1 ||
+    die_with_log "installing $prefix failed"
+  echo "$*" >"$prefix/installed"
+}
+
+# quietly COMMAND...  shows its output only if it fails.
+quietly() { "$@" >"$log" 2>&1 || die_with_log "this failed: $*"; }

@@ -1,0 +1,90 @@
+"""Adds the licences of third-party code to an unpacked wheel.
+
+    notices.py TOOLCHAIN TREE
+
+Run it after bundle.py, with the interpreter that provided pybind11.
+"""
+
+import importlib.metadata
+import json
+import shutil
+import sys
+from pathlib import Path
+from typing import Any
+
+from bundle import PRIVATE
+
+# Headers and static libraries, which leave no file of their own in the wheel.
+COMPILED_IN = {
+    "cli11",
+    "cpp-httplib",
+    "dlpack",
+    "libarchive",
+    "libhwy",
+    "nlohmann_json",
+    "openblas",
+    "xxhash",
+}
+DEBIAN_PACKAGES = ("libhnswlib-dev", "libjs-chart.js")
+INTRODUCTION = """\
+This wheel contains code of the projects below. Each folder has the project's
+licence and, for a package of conda-forge, the recipe that locates its source.
+The files and symbols in paramo.libs were renamed by deploy/portable/bundle.py.
+
+"""
+
+
+def main(toolchain: Path, tree: Path) -> None:
+    (information,) = tree.glob("*.dist-info")
+    notices = information / "third_party"
+    bundled = {
+        "lib/" + file.name.removeprefix(PRIVATE)
+        for file in tree.glob("paramo.libs/*")
+    }
+    index = []
+    for file in toolchain.glob("conda-meta/*.json"):
+        package = json.loads(file.read_text())
+        if package["name"] in COMPILED_IN or bundled & set(package["files"]):
+            copy_conda_notices(package, toolchain, notices / package["name"])
+            index.append("{name} {version}: {license}".format_map(package))
+    for name in DEBIAN_PACKAGES:
+        copy_into(notices / name, [Path("/usr/share/doc", name, "copyright")])
+    # The package of libstdc++ has only the exception to this licence.
+    shutil.copy("/usr/share/common-licenses/GPL-3", notices / "libstdcxx")
+    files = importlib.metadata.files("pybind11") or []
+    copy_into(
+        notices / "pybind11",
+        [Path(file.locate()) for file in files if file.name == "LICENSE"],
+    )
+    index += [*DEBIAN_PACKAGES, "pybind11"]
+    (notices / "README").write_text(
+        INTRODUCTION + "\n".join(sorted(index)) + "\n"
+    )
+
+
+def copy_conda_notices(
+    package: dict[str, Any], toolchain: Path, folder: Path
+) -> None:
+    info = Path(package["link"]["source"], "info")
+    if not info.is_dir():
+        sys.exit(f"{info} has left conda's cache; delete {toolchain}")
+    if (info / "licenses").is_dir():
+        shutil.copytree(info / "licenses", folder)
+    else:
+        names = [name for name in package["files"] if "/licenses/" in name]
+        copy_into(folder, [toolchain / name for name in names])
+    for name in ("meta.yaml", "recipe.yaml"):
+        if (info / "recipe" / name).exists():
+            shutil.copy(info / "recipe" / name, folder)
+
+
+def copy_into(folder: Path, licences: list[Path]) -> None:
+    if not licences:
+        sys.exit(f"found no licence of {folder.name}")
+    folder.mkdir(parents=True)
+    for licence in licences:
+        shutil.copy(licence, folder)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), Path(sys.argv[2]))
