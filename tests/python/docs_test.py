@@ -4,24 +4,34 @@ The `sh` and `python` blocks of a page run in order. A `text` block is the exact
 output of the block before it.
 """
 
+import atexit
 import contextlib
+import importlib.util
+import multiprocessing
 import os
 import re
 import shlex
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
+from manual_blocks import BLOCK, SOURCE, blocks, read
 
 import paramo
 
-SOURCE = Path(os.environ["PARAMO_SOURCE"])
 BUILD = Path(os.environ["PARAMO_BIN"]).parent
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
-BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-TIMEOUT_S = 120
+TIMEOUT_S = 240
+MANUAL_BYTES_MAX = 300_000
+# Importing these takes longer than any example, so PyTorch blocks are forked
+# from one process that has done it.
+PYTHON = multiprocessing.get_context("forkserver")
+PYTHON.set_forkserver_preload(
+    ["pytest", "torch._dynamo", "pytorch_lightning", "transformers.trainer"]
+)
 
 
 class Terminal(contextlib.ExitStack):
@@ -35,12 +45,12 @@ class Terminal(contextlib.ExitStack):
         (directory / "build/release").symlink_to(BUILD)
 
     def follow(self, text):
-        blocks = BLOCK.findall(text)
-        assert blocks, "the page has no code blocks"
         output = None
-        for language, code in blocks:
+        for language, _, code in blocks(text):
             if language == "text":
                 assert output == code
+            elif language == "python" and "torch" in code:
+                output = self.start_python(code)()
             elif language == "python":
                 output = self._run([sys.executable, "-c", code])
             elif language != "sh":
@@ -51,6 +61,23 @@ class Terminal(contextlib.ExitStack):
                 self._start_cluster(code)
             else:
                 output = self._shell(code)
+
+    def start_python(self, code, **env):
+        """Returns a function that waits for the program's output."""
+        output = self.enter_context(tempfile.NamedTemporaryFile("r"))
+        process = PYTHON.Process(
+            target=run_python,
+            args=(code, self.directory, self.env | env, output.name),
+        )
+        process.start()
+        self.callback(process.kill)
+
+        def wait():
+            process.join(TIMEOUT_S)
+            assert process.exitcode == 0, f"{code}\n{output.read()}"
+            return output.read()
+
+        return wait
 
     def _start_cluster(self, command):
         """Leaves the command running and pastes the export line it prints."""
@@ -88,6 +115,18 @@ class Terminal(contextlib.ExitStack):
         return process
 
 
+def run_python(code, directory, env, output):
+    os.chdir(directory)
+    os.environ.clear()
+    os.environ.update(env)
+    os.dup2(os.open(output, os.O_WRONLY), 1)
+    variables = {"__name__": "__main__"}
+    try:
+        exec(code, variables)
+    finally:
+        atexit._run_exitfuncs()  # multiprocessing would skip them
+
+
 def stop(process):
     """Stops an unfinished block, including its background commands."""
     if process.returncode is None:
@@ -106,10 +145,6 @@ def check_build_commands(code):
         assert os.access(SOURCE / script, os.X_OK), line
 
 
-def read(page):
-    return (SOURCE / page).read_text(encoding="utf-8")
-
-
 def anchors(page):
     headings = re.findall(r"^#+ (.*)", BLOCK.sub("", read(page)), re.MULTILINE)
     return {
@@ -125,26 +160,70 @@ def links(page):
         yield (page.parent / path if path else page).resolve(), anchor
 
 
+def require(package):
+    if not importlib.util.find_spec(package):
+        pytest.skip(f"{package} is not installed")
+
+
 @pytest.fixture
 def terminal(tmp_path):
     with Terminal(tmp_path) as terminal:
         yield terminal
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/getting_started.md"])
-def test_introduction_runs_in_a_fresh_shell(terminal, page):
-    terminal.follow(read(page))
+def test_getting_started_runs_in_a_fresh_shell(terminal):
+    terminal.follow(read("docs/getting_started.md"))
+
+
+def test_the_readme_trains_the_model_of_the_benchmark(terminal):
+    require("torch")
+    _, program = blocks(read("README.md"))
+    comparison = f"""
+import runpy
+bench = runpy.run_path("{SOURCE}/tests/bench/python/recommender_bench.py")
+with torch.device("meta"):
+    theirs = bench["Model"](bench["PlainTables"]()).parameters()
+assert [x.shape for x in model.parameters()] == [x.shape for x in theirs]
+assert (len(clicks), optimizer.defaults["lr"]) == (bench["BATCH"], bench["LR"])
+"""
+    output = terminal.start_python(program.code + comparison, **os.environ)()
+    assert float(output.removeprefix("step 40: loss ")) < 0.6
+
+
+@pytest.mark.parametrize(
+    "page, package",
+    [
+        ("from_ddp", "torch"),
+        ("from_torchrec", "torchrec"),
+        ("frameworks", "pytorch_lightning"),
+        ("frameworks", "accelerate"),
+        ("frameworks", "transformers"),
+    ],
+)
+def test_guides_train_with_two_workers(terminal, address, page, package):
+    require(package)
+    found = blocks(read(f"docs/{page}.md"))
+    (code,) = (x.code for x in found if f"import {package}" in x.code)
+    terminal.env = {**os.environ, "PARAMO_ADDRESS": address}
+    if page == "frameworks":
+        shown, envs = "[0, 1, 2, 3]\n", [{"WORKER": x} for x in "01"]
+    else:
+        shown = found[-1].code
+        envs = [{"RANK": x, "WORLD_SIZE": "2"} for x in "01"]
+    code = f"import torch; torch.manual_seed(0)\n{code}"
+    for wait in [terminal.start_python(code, **env) for env in envs]:
+        assert wait().endswith(shown)
 
 
 @pytest.mark.parametrize(
     "page",
     ["attach", "tables", "python", "pytorch", "snapshots", "import_export",
      "collectives", "compression", "security", "federated", "models",
-     "versions"],
+     "versions", "data_position"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
-    if page in ("attach", "pytorch", "versions", "federated"):
-        pytest.importorskip("torch")
+    if "import torch" in read(f"docs/{page}.md"):
+        require("torch")
     with paramo.LocalCluster() as cluster:
         terminal.env = {
             **os.environ,
@@ -155,7 +234,7 @@ def test_examples_run_against_a_cluster(terminal, page):
 
 
 def test_serving_examples_run_after_the_cluster_stops(terminal):
-    pytest.importorskip("torch")
+    require("torch")
     with paramo.LocalCluster() as cluster:
         terminal.env = {**os.environ, "PARAMO_ADDRESS": cluster.address}
         terminal.follow(BLOCK.search(read("docs/versions.md"))[0])
@@ -163,7 +242,7 @@ def test_serving_examples_run_after_the_cluster_stops(terminal):
 
 
 def test_gossip_examples_run_without_a_cluster(terminal):
-    pytest.importorskip("torch")
+    require("torch")
     terminal.env = dict(os.environ)
     terminal.follow(read("docs/gossip.md"))
 
@@ -180,6 +259,11 @@ def test_gossip_examples_run_without_a_cluster(terminal):
 def test_broken_page_fails(terminal, text):
     with pytest.raises(AssertionError):
         terminal.follow(text)
+
+
+def test_the_manual_stays_short():
+    pages = [SOURCE / "README.md", *SOURCE.glob("docs/*.md")]
+    assert sum(page.stat().st_size for page in pages) < MANUAL_BYTES_MAX
 
 
 def test_links_resolve():

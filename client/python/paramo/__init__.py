@@ -45,6 +45,13 @@ __version__ = "0.4.0"
 def torchrec_library() -> str:
     """The shared library for `torch.ops.tde.register_io`, with which torchrec's
     dynamic embeddings live in a cluster: `tde.wrap("paramo://host:port", ...)`.
+
+    TorchRec's wheels do not ship that interface, so build it from source. The
+    plugin's entry points are tested directly, not through TorchRec.
+
+    The interface cannot return errors, so the plugin prints them to stderr. It
+    returns a row only with all its optimizer states. Those are stored one after
+    another, so an outage can leave a row with states of different ages.
     """
     from paramo import _core
     return str(_core.__file__)

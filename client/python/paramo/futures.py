@@ -19,6 +19,15 @@ class Future(concurrent.futures.Future, Generic[T]):  # type: ignore[type-arg]
     It is ready at the latest at the call's deadline, and cannot be cancelled:
     the arrays of the call are in use until then.
 
+    For a pull, `result` is the fastest way to wait, because the calling thread
+    reads the response itself.
+
+    One thread runs the callbacks in order; one that is added to a completed
+    future runs at once. A callback may take locks, pull, push or close the
+    cluster. It delays all other futures, so it must not wait for one.
+    `Cluster.close`, `Cluster.flush` and the interpreter's exit wait for
+    callbacks, so do not hold a lock then that a callback takes.
+
     >>> import paramo, numpy as np
     >>> table = getfixture("cluster").table("futures", dim=2)
     >>> table.pull_async(np.arange(3)).result().shape

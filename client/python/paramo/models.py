@@ -61,6 +61,18 @@ class Models:
 
         The servers copy the rows. The target appears complete or not at all.
 
+        The copy has the source's table options, seeds, evicted rows and
+        admission counts, but no job; an idle `TARGET-job` is removed. The
+        workers of a hybrid run save and pause for it, as for a snapshot. A run
+        of `replicate` is copied as of its last save.
+
+        After a failure of a server or the coordinator, or if the workers do not
+        pause, it starts again, for up to 8 attempts. A server that dies in a
+        copy counts as a client that stopped in a push, of which snapshots warn.
+        A killed client leaves tables named `restoring.*`, which copying again
+        or deleting the target removes. Of two simultaneous copies to one
+        target, at most one succeeds.
+
         Args:
             moments: False gives the copy new optimizer state.
 
@@ -77,6 +89,10 @@ class Models:
     def rename(self, source: str, target: str) -> None:
         """Renames a model in one step, and removes its job. No rows move.
 
+        It also removes the run's helper tables, the names of further
+        optimizers, and an idle `TARGET-job`. A trainer without `sync` fails at
+        its next save, and writes nothing under the old name.
+
         Raises:
             InvalidArgument: `target` is not a valid table name.
             AlreadyExists: the target or one of its tables exists.
@@ -87,6 +103,8 @@ class Models:
 
     def delete(self, name: str) -> None:
         """Removes a model's job and tables, except tables that others use.
+
+        The manifest goes last, so repeating an interrupted call finishes it.
 
         Raises:
             FailedPrecondition: it has live workers.

@@ -24,6 +24,12 @@ class Nccl:
     uint8. Errors are those of `Group`. A call first waits for all work on the
     GPU, and makes it the thread's current one.
 
+    A call blocks, and successive calls may come from different threads. Ranks
+    compare their arguments over the CPU ring before each call and confirm
+    success after it, so combine small arrays. The result goes through a scratch
+    buffer of its size, so an aborted call leaves the output unchanged; only a
+    GPU error in the final copy leaves it undefined.
+
     Args:
         group: provides ranks and failure detection.
         device: this rank's CUDA ordinal. Ranks cannot share a GPU.

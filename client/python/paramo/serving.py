@@ -62,6 +62,9 @@ class Replicas:
     number, a `Version`, or a result of `describe`, which also detects a
     replaced store. A table may also be named by its entry in the manifest.
 
+    A call moves on to the next address when a replica fails, or is silent for a
+    quarter of the deadline; a lookup waits at most 200 ms for that.
+
     Args:
         addresses: of any of the replicas, as a list or separated by commas.
         model: if given, replicas of another model are refused.

@@ -52,6 +52,21 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     An optimizer that Accelerate has prepared is returned itself. It then drives
     Paramo's optimizer, and has all its attributes.
 
+    Move a model with meta tables to its device afterwards, with `to`.
+    `to_empty` would discard the dense values, and before this call it would
+    allocate the embeddings.
+
+    A subclass that keeps `forward` converts too, and keeps its class, methods
+    and other parameters. On the meta device, its `reset_parameters` gives the
+    initial scale. If the cluster has it as a dense parameter, it stays one.
+
+    A table rejects a checkpoint of another size. Its ids may be jagged nested
+    tensors wherever `torch.nn` accepts them. 16-bit storage does not change the
+    dtype of its outputs and gradients.
+
+    For several optimizers, call it once for each. They share a job, and those
+    of one module share one model, which has the first one's name.
+
     Args:
         tables: the embeddings to convert instead, under any optimizer: modules,
             or their names with wildcards. A module stands for all embeddings

@@ -78,6 +78,18 @@ class EmbeddingBags(TableModule):
     accumulate until its `step`. Otherwise each backward pass pushes them, and
     the next `forward` or `flush` raises any error.
 
+    It pulls all its tables at once, needs a cluster at construction, and loads
+    the `state_dict` of a TorchRec collection's `embedding_bags`. Without
+    `init`, rows start at zero. Until a `scaler`'s first `update`, a forward
+    pass also sends the waiting pushes.
+
+    While a `DistributedOptimizer` is open, the oldest one drives the step, and
+    `parameters()` has one placeholder per table. Otherwise it is empty, so that
+    checkpoints of a plain optimizer load, and freezing a parent module does not
+    freeze the rows. The module then warns once if `parameters()` is called for
+    anything but constructing an optimizer. Call `requires_grad_` on the module
+    itself to freeze it, or to train it without the warning.
+
     Args:
         dims: the row width of each feature.
         rule, init, seed, options: as for `Cluster.table`.

@@ -55,6 +55,14 @@ def attach(
     call uses one version. Without `version`, `store` or `replicas`, tables read
     the cluster's current rows, and dense values are those of the last refresh.
 
+    Parts that have buffers but no `reset_parameters` cannot be on the meta
+    device. A version's buffers must have the model's shapes. An id beyond the
+    size of an `nn.Embedding` raises IndexError; with `unknown="zeros"` it gives
+    zeros, which count in a bag's mean. Replicas cannot list rows, so
+    `state_dict` and `copy.deepcopy` of a table need the live model or a
+    snapshot. Refreshes keep a version loaded if `refresh_every` is well below
+    the replicas' `--grace`.
+
     Args:
         name: as given to `distribute`.
         cluster: by default, a connection to $PARAMO_ADDRESS, if one is needed.
@@ -175,6 +183,12 @@ class Attached:
         """Switches to the present version, or to the live model's last step.
 
         It waits for the calls in progress. An error changes nothing.
+
+        For the live model, it repeats its read until the dense layers are from
+        one step. If steps overlap every read for 3 s, it warns and takes the
+        last read. After a restore, reset, adaptation or rename, the first call
+        that misses a table refreshes and runs again. It raises NotFound instead
+        inside `pin`, or if its inputs may have changed; the next call succeeds.
         """
         self._follower.refresh()
 

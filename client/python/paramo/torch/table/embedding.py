@@ -197,6 +197,28 @@ def _accumulate(grads: Gradients) -> None:
 class Embedding(_SingleTable, nn.Embedding):
     """`nn.Embedding` in a cluster. Any int64 is a key.
 
+    Initial rows are standard normal, whatever `torch.manual_seed` is. Without
+    `num_embeddings`, `weight` is a placeholder of shape [1, 1] that carries
+    `requires_grad` and `grad`. That `grad` has one row per key used since
+    `zero_grad`, as does one with keys beyond `num_embeddings`. It can be
+    scaled, clamped, cloned and assigned.
+
+    `state_dict` holds PyTorch's `weight` if all keys are below
+    `num_embeddings`, and otherwise `keys` and `values`. It omits a table above
+    1 GiB, with a warning. The module keeps those rows until its next lookup, to
+    detect changes. With `snapshots`, each call instead takes a snapshot of rows
+    and moments, which all workers must load together. `copy.deepcopy` copies
+    the stored rows into the process.
+
+    The optimizer that holds `parameters()` drives the step. With `rule`, that
+    can be any optimizer, and its scheduler scales the rule's rate. It need not
+    be wrapped, because the constructor installs a step hook on all optimizers
+    of the process; `distribute` does not. An unwrapped optimizer's `state_dict`
+    lacks the table's moments, and a new one resets them for all workers. The
+    module may then be inside or beside `DistributedDataParallel`: row gradients
+    are averaged over the default process group after each backward pass, in
+    which every rank must use a table.
+
     Args:
         num_embeddings: sizes the weight in `state_dict`; may be None.
         cluster: by default, a connection to $PARAMO_ADDRESS, opened at its
