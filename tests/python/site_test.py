@@ -1,0 +1,63 @@
+"""deploy/site builds the manual with search and the API reference."""
+
+import html
+import json
+import re
+import shutil
+import subprocess
+
+import pytest
+from manual_blocks import SOURCE, read
+
+import paramo
+
+pytest.importorskip("mkdocs")
+
+
+def build(checkout, site):
+    command = [checkout / "deploy/site", site]
+    return subprocess.run(command, capture_output=True, text=True, timeout=500)
+
+
+def test_the_site_has_the_manual_the_examples_and_every_name(tmp_path):
+    result = build(SOURCE, tmp_path)
+    assert result.returncode == 0, result.stderr
+
+    index = json.loads((tmp_path / "search/search_index.json").read_text())
+    texts = {entry["location"]: entry["text"] for entry in index["docs"]}
+    assert "rollback" in texts["docs/tutorial.html#roll-back"]
+    exports = read("client/python/paramo/torch/__init__.py").split("__all__")[1]
+    for module, names in [
+        ("paramo", [*paramo.__all__, "Table.pull"]),
+        ("paramo.torch", re.findall(r'"(\w+)"', exports)),
+    ]:
+        for name in names:
+            text = texts[f"api/{module}.html#{module}.{name}"]
+            assert re.search("<p> *(?! |Bases:)", text), (
+                f"{name} has no docstring"
+            )
+
+    example = "client/python/examples/recommender.py"
+    page = (tmp_path / f"{example}.html").read_text()
+    assert read(example) in html.unescape(re.sub("<[^>]*>", "", page))
+
+
+@pytest.mark.parametrize("link", ["absent.py", "README.md#absent"])
+def test_a_broken_link_fails_the_build(tmp_path, link):
+    shutil.copytree(SOURCE / "deploy", tmp_path / "deploy")
+    package = tmp_path / "client/python/paramo"
+    package.mkdir(parents=True)
+    for module in "__init__", "torch", "federated", "snapshot":
+        (package / f"{module}.py").touch()
+    (tmp_path / "README.md").write_text(f"# A\n\n[a](#a) [b]({link})\n")
+
+    result = build(tmp_path, tmp_path / "site")
+
+    (warning,) = re.findall("WARNING.*", result.stderr)
+    assert result.returncode and link in warning
+
+
+def test_a_directory_with_other_files_is_left_alone(tmp_path):
+    (tmp_path / "notes").touch()
+    assert "has other files" in build(SOURCE, tmp_path).stderr
+    assert [x.name for x in tmp_path.iterdir()] == ["notes"]
