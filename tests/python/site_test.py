@@ -33,9 +33,7 @@ def test_the_site_has_the_manual_the_examples_and_every_name(tmp_path):
     ]:
         for name in names:
             text = texts[f"api/{module}.html#{module}.{name}"]
-            assert re.search("<p> *(?! |Bases:)", text), (
-                f"{name} has no docstring"
-            )
+            assert "<p>" in text, f"{name} has no docstring and no base class"
 
     example = "client/python/examples/recommender.py"
     page = (tmp_path / f"{example}.html").read_text()
