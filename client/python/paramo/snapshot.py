@@ -41,6 +41,8 @@ class SnapshotProgress:
 
 @dataclass(frozen=True)
 class CreatedSnapshot:
+    """What a new snapshot wrote; pushes waited for `pause_seconds`."""
+
     rows: int
     bytes_written: int
     seconds: float
@@ -61,6 +63,8 @@ class SnapshotTable:
 
 @dataclass(frozen=True)
 class SnapshotInfo:
+    """A stored snapshot. It needs `bytes`, of which it added `new_bytes`."""
+
     name: str
     created: float  # seconds since 1970
     parent: str  # the snapshot that it shares files with, or ""
@@ -87,6 +91,8 @@ class RestoreStep(NamedTuple):
 
 @dataclass(frozen=True)
 class RestorePlan:
+    """What a restore would do; `refusal` says why it would fail, if so."""
+
     steps: list[RestoreStep]
     warnings: list[str]
     refusal: str  # why the restore would fail now, or ""
@@ -94,6 +100,8 @@ class RestorePlan:
 
 @dataclass(frozen=True)
 class SnapshotSchedule:
+    """A schedule's settings, and the outcome of its last attempt."""
+
     name: str
     url: str
     tables: list[str]  # empty means all

@@ -30,6 +30,7 @@ from paramo.torch.tensor import gradient, jagged
 
 # The arguments of nn.EmbeddingBag.forward, by feature.
 Bags = Mapping[str, tuple[Any, ...]]
+"""The input of `EmbeddingBags.forward`."""
 
 
 @dataclass
