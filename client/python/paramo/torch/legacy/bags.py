@@ -28,9 +28,8 @@ from paramo.torch.table.module import TableModule
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import gradient, jagged
 
-# The arguments of nn.EmbeddingBag.forward, by feature.
 Bags = Mapping[str, tuple[Any, ...]]
-"""The input of `EmbeddingBags.forward`."""
+"""The arguments of `nn.EmbeddingBag.forward`, by feature."""
 
 
 @dataclass
