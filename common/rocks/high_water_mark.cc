@@ -16,6 +16,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "common/rocks/opened_db.h"
 
 namespace paramo {
 namespace {
@@ -81,11 +82,11 @@ rocksdb::Status HighWaterMark::Verify(
   rocksdb::DBOptions existing = options;
   existing.create_if_missing = false;
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  rocksdb::DB* opened = nullptr;
-  const rocksdb::Status status =
-      rocksdb::DB::OpenForReadOnly(existing, dir, families, &handles, &opened);
+  OpenedDb opened;
+  const rocksdb::Status status = rocksdb::DB::OpenForReadOnly(
+      existing, dir, families, &handles, &opened.db);
   if (!status.ok()) return status.IsCorruption() ? status : rocksdb::Status();
-  const std::unique_ptr<rocksdb::DB> db(opened);
+  const std::unique_ptr<rocksdb::DB> db = opened.Take();
   for (auto* handle : handles) db->DestroyColumnFamilyHandle(handle);
 
   const uint64_t sequence = db->GetLatestSequenceNumber();

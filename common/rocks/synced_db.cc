@@ -8,6 +8,7 @@
 
 #include "common/base/reserved_space.h"
 #include "common/base/status.h"
+#include "common/rocks/opened_db.h"
 #include "common/rocks/out_of_space.h"
 
 namespace paramo {
@@ -36,9 +37,9 @@ SyncedDb::~SyncedDb() = default;
 rocksdb::Status SyncedDb::Open() {
   PARAMO_RETURN_IF_ERROR(mark_.Verify(
       dir_, *options_, {{rocksdb::kDefaultColumnFamilyName, *options_}}));
-  rocksdb::DB* opened = nullptr;
-  PARAMO_RETURN_IF_ERROR(rocksdb::DB::Open(*options_, dir_, &opened));
-  db_.reset(opened);
+  OpenedDb opened;
+  PARAMO_RETURN_IF_ERROR(rocksdb::DB::Open(*options_, dir_, &opened.db));
+  db_ = opened.Take();
   options_->create_if_missing = false;
   return rocksdb::Status::OK();
 }

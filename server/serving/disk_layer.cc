@@ -8,14 +8,15 @@
 
 #include "common/base/status.h"
 #include "server/store/runs/record.h"
+#include "server/store/runs/run_lookup.h"
 #include "server/store/runs/run_reader.h"
 #include "server/store/runs/run_writer.h"
 
 namespace paramo::serving {
 namespace {
 
-// A page's entries in the run's index and in RocksDB's.
-constexpr size_t kIndexBytesPerPage = 16;
+// A page's entries in the run's index, in its file's map and in RocksDB's.
+constexpr size_t kIndexBytesPerPage = 21;
 
 // A record is a key and its value, padded to the store's minimum.
 const uint8_t* ValueOfRecord(absl::string_view record) {
@@ -28,30 +29,34 @@ class DiskLayer final : public Layer {
   DiskLayer(const PageStore& pages, std::vector<Run> runs, size_t value_bytes,
             uint64_t rows)
       : pages_(pages),
-        set_(std::make_shared<RunSet>(RunSet{.runs = std::move(runs)})),
+        runs_(std::move(runs)),
         value_bytes_(value_bytes),
         rows_(rows) {}
 
   absl::Status Find(absl::Span<const Key> keys, std::vector<uint32_t>& pending,
                     OnKey visit) const override {
     std::ranges::sort(pending, {}, [&](uint32_t i) { return keys[i]; });
-    RunLookup lookup(pages_, set_);
+    std::vector<KeyLookup> lookups;
+    lookups.reserve(pending.size());
+    for (const uint32_t i : pending) lookups.push_back({runs_, keys[i]});
+    absl::Status status;
+    std::vector<bool> found(pending.size());
+    FindRecords(pages_, lookups, [&](size_t i, const auto& record) {
+      status.Update(record.status());
+      if (record.ok()) visit(pending[i], ValueOfRecord(*record));
+      found[i] = true;
+    });
+    if (!status.ok()) return Damage(status);
     size_t kept = 0;
-    for (const uint32_t index : pending) {
-      const auto record = lookup.FindWithTombstone(keys[index]);
-      if (!record.ok()) return Damage(record.status());
-      if (record->empty()) {
-        pending[kept++] = index;
-      } else {
-        visit(index, ValueOfRecord(*record));
-      }
+    for (size_t i = 0; i < pending.size(); ++i) {
+      if (!found[i]) pending[kept++] = pending[i];
     }
     pending.resize(kept);
     return absl::OkStatus();
   }
 
   absl::Status Scan(OnBatch visit) const override {
-    RunCursor cursor(pages_, set_->runs);
+    RunCursor cursor(pages_, runs_);
     std::vector<Key> keys;
     std::vector<uint8_t> values;
     for (;;) {
@@ -72,12 +77,12 @@ class DiskLayer final : public Layer {
 
   uint64_t rows() const override { return rows_; }
   uint64_t memory_bytes() const override {
-    if (set_->runs.empty()) return 0;
-    const Run& run = set_->runs[0];
+    if (runs_.empty()) return 0;
+    const Run& run = runs_[0];
     return run.filter->bytes() + run.extent.pages * kIndexBytesPerPage;
   }
   uint64_t disk_bytes() const override {
-    return set_->runs.empty() ? 0 : set_->runs[0].file->bytes();
+    return runs_.empty() ? 0 : runs_[0].file->bytes();
   }
   bool damaged() const override { return damaged_.load(); }
 
@@ -88,7 +93,7 @@ class DiskLayer final : public Layer {
   }
 
   const PageStore& pages_;
-  const std::shared_ptr<const RunSet> set_;  // shared with lookups; 0 or 1 run
+  const std::vector<Run> runs_;  // none or one
   const size_t value_bytes_;
   const uint64_t rows_;
   mutable std::atomic<bool> damaged_ = false;

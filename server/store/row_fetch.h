@@ -24,7 +24,8 @@ struct FetchedRows {
   std::map<std::pair<TableId, Key>, absl::Status> failed;
 };
 
-// Blocks on the disk.
+// Blocks on the disk. The reads of all tables are in flight together, so a key
+// costs least in calls with a hundred keys or more.
 FetchedRows FetchRows(const RowStore& store, ShardId shard,
                       const ColdTables& tables);
 

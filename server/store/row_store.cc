@@ -39,8 +39,8 @@ std::string RunsEntryKey(TableShardId id) {
 
 absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
     const std::string& data_dir, const RowStoreOptions& options) {
-  PARAMO_ASSIGN_OR_RETURN(auto pages,
-                          PageStore::Open(data_dir, options.create));
+  PARAMO_ASSIGN_OR_RETURN(
+      auto pages, PageStore::Open(data_dir, options.create, options.reads));
   std::unique_ptr<RowStore> store(new RowStore(std::move(pages), options));
   if (store->needs_migration()) return store;
   store->damage_ = Annotate(store->ReadDirectory(),
@@ -112,12 +112,15 @@ absl::Status RowStore::LoadTable(TableId table, ShardId shard, Visit visit) {
     filters.push_back(std::make_shared<KeyFilter>(
         directory_.DensityFor(run.extent.records, records).filter_bytes));
     run.filter = filters.back();
+    run.record_bytes_max = 0;
   }
   RunCursor cursor(*pages_, set.runs, /*from=*/0,
                    [&](size_t run, const PageView& page) {
                      first_keys[run]->push_back(RecordKey(page[0]));
+                     size_t& widest = set.runs[run].record_bytes_max;
                      for (size_t i = 0; i < page.size(); ++i) {
                        filters[run]->Add(KeyFilter::HashOf(RecordKey(page[i])));
+                       widest = std::max(widest, page[i].size());
                      }
                    });
   PARAMO_RETURN_IF_ERROR(VisitRows(cursor, visit));

@@ -36,6 +36,7 @@ struct RowStoreOptions {
   // Memory for the runs' filters and page indexes. With less than about 2 bytes
   // per row, more lookups of new keys have to read the disk.
   uint64_t index_bytes_max = uint64_t{1} << 30;
+  PageReadOptions reads = {};
 };
 
 struct RowStoreStats {
@@ -147,8 +148,8 @@ class RowStore {
 
   // ---- Reading --------------------------------------------------------------
 
-  // The current runs, for a RunCursor or RunLookup on pages(). Never null, and
-  // never waits for the disk.
+  // The current runs, for a RunCursor or FindRecords on pages(). Never null,
+  // and never waits for the disk.
   std::shared_ptr<const RunSet> Runs(TableId table, ShardId shard) const {
     return directory_.Get({shard, table});
   }
@@ -192,6 +193,7 @@ class RowStore {
   std::vector<RunExtent> ListRuns() const;
 
   RowStoreStats Stats() const;
+  StoredTableSize LargestTable() const { return directory_.LargestTable(); }
   uint64_t ingests() const { return ingests_.load(std::memory_order_relaxed); }
 
  private:

@@ -76,6 +76,18 @@ absl::StatusOr<bool> IsWorthPruning(const PageStore& pages,
          (!limits.may_write || limits.may_write(kept_bytes));
 }
 
+// Pruning frees space, so it adds no padding.
+bool ShouldAlign(const std::vector<MergeTask>& tasks) {
+  AlignmentChoice choice;
+  for (const MergeTask& task : tasks) {
+    if (task.pruned_by != nullptr) return false;
+    for (const Run& run : task.inputs) {
+      choice.AddRun(run.extent.bytes, run.record_bytes_max, task.resident);
+    }
+  }
+  return choice.aligned();
+}
+
 // False if a sweep, a drop or a checkpoint has removed one of the inputs.
 bool ReplaceInputs(const MergeTask& task, std::optional<Run> merged,
                    RunSet& set) {
@@ -134,7 +146,9 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
                              const MergeLimits& limits) {
   const bool cached = absl::c_any_of(
       tasks, [](const MergeTask& task) { return !task.resident; });
-  PARAMO_ASSIGN_OR_RETURN(const auto file, pages_->NewFile({.cached = cached}));
+  const bool aligned = !disk_full() && ShouldAlign(tasks);
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto file, pages_->NewFile({.cached = cached, .aligned = aligned}));
   RunWriter writer(*file);
   std::vector<std::optional<Run>> merged;
   uint64_t bytes = 0;

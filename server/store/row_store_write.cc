@@ -23,6 +23,8 @@ struct SortedRecord {
 // What a batch has for one table shard.
 struct TableBatch {
   std::vector<SortedRecord> records;
+  uint64_t bytes = 0;
+  size_t record_bytes_max = 0;
   std::optional<TableUse> use;
   uint64_t replaces_up_to = 0;
   Lsn newest_lsn = 0;
@@ -41,6 +43,9 @@ TableBatches GroupByTable(absl::Span<const ShardFlush> batch) {
         table = &tables[{flush.shard, id}];
       }
       table->records.push_back({row.key, flush.Record(row)});
+      table->bytes += row.bytes;
+      table->record_bytes_max =
+          std::max<size_t>(table->record_bytes_max, row.bytes);
     }
     for (const TableFlush& about : flush.tables) {
       table = &tables[{flush.shard, about.table}];
@@ -50,6 +55,16 @@ TableBatches GroupByTable(absl::Span<const ShardFlush> batch) {
     }
   }
   return tables;
+}
+
+// `resident` applies to the tables whose use the batch does not state.
+bool ShouldAlign(const TableBatches& tables, bool resident) {
+  AlignmentChoice choice;
+  for (const auto& [id, table] : tables) {
+    choice.AddRun(table.bytes, table.record_bytes_max,
+                  table.use ? table.use->resident : resident);
+  }
+  return choice.aligned();
 }
 
 // Keeps the record with the highest lsn of each key (invariant 2).
@@ -101,9 +116,11 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
   const bool cached = absl::c_any_of(tables, [](const auto& entry) {
     return entry.second.use && !entry.second.use->resident;
   });
-  PARAMO_ASSIGN_OR_RETURN(
-      const auto file,
-      pages_->NewFile({.cached = cached, .hurried = pace == Pace::kHurried}));
+  const bool aligned = !disk_full() && ShouldAlign(tables, /*resident=*/true);
+  PARAMO_ASSIGN_OR_RETURN(const auto file,
+                          pages_->NewFile({.cached = cached,
+                                           .hurried = pace == Pace::kHurried,
+                                           .aligned = aligned}));
   RunWriter writer(*file);
   RunExtent written;
   for (auto& [id, table] : tables) {
@@ -147,8 +164,10 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
 
 absl::Status RowStore::Stage(const ShardFlush& rows, Staged& staged) {
   TableBatches tables = GroupByTable({&rows, 1});
-  PARAMO_ASSIGN_OR_RETURN(const auto writing,
-                          pages_->NewFile({.cached = true, .hurried = true}));
+  const bool aligned = ShouldAlign(tables, /*resident=*/false);
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto writing,
+      pages_->NewFile({.cached = true, .hurried = true, .aligned = aligned}));
   RunWriter writer(*writing);
   for (auto& [id, table] : tables) {
     PARAMO_RETURN_IF_ERROR(

@@ -1,8 +1,9 @@
-// The input is read both as a page of rows and as a list of runs. Oracles: an
-// accepted input encodes to the same bytes again, and a page finds exactly the
-// keys that it has.
+// The input is read as a page of rows, as a list of runs and as each part of an
+// SST file. Oracles: an accepted page or list encodes to the same bytes again,
+// a page finds exactly the keys that it has, and results lie within the input.
 #include "common/base/check.h"
 #include "server/store/pages/page.h"
+#include "server/store/pages/sst_format.h"
 #include "server/store/runs/record.h"
 #include "server/store/runs/run.h"
 
@@ -36,6 +37,18 @@ void CheckRunSet(absl::string_view bytes) {
   PARAMO_CHECK(EncodeRunSet(*set) == bytes);
 }
 
+void CheckSstParts(absl::string_view bytes) {
+  constexpr uint64_t kFile = 1;
+  PARAMO_CHECK(!sst::ParseFooter(bytes) || bytes.size() == sst::kFooterBytes);
+  const auto index = sst::ParseIndex(bytes, kFile);
+  PARAMO_CHECK(!index || index->size() <= 128 * bytes.size());
+  for (const auto& part :
+       {sst::VerifyBlock(bytes), sst::FindPage(bytes, kFile, /*page=*/1)}) {
+    PARAMO_CHECK(!part ||
+                 (part->begin() >= bytes.begin() && part->end() < bytes.end()));
+  }
+}
+
 }  // namespace
 }  // namespace paramo
 
@@ -43,5 +56,6 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   const absl::string_view bytes(reinterpret_cast<const char*>(data), size);
   paramo::CheckPage(bytes);
   paramo::CheckRunSet(bytes);
+  paramo::CheckSstParts(bytes);
   return 0;
 }

@@ -100,8 +100,8 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
               // log has again, but perhaps not on the disk.
               .before_install = [&log] { return log.Sync(); }}),
       on_failed_(std::move(on_failed)),
-      // A disk serves several reads at once, and each thread waits for one.
-      readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 64)) {}
+      // Each thread waits for one shard's batch of reads, which may be small.
+      readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 32)) {}
 
 ReplicaIo::~ReplicaIo() { Stop(); }
 

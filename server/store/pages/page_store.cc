@@ -17,9 +17,11 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/rocks/opened_db.h"
 #include "server/store/disk/marks.h"
 #include "server/store/huge_writes_internal.h"
 #include "server/store/pages/page_store_internal.h"
+#include "server/store/pages/sst_format.h"
 #include "server/store/rocks_internal.h"
 #include "server/store/runs/record.h"
 
@@ -43,10 +45,13 @@ rocksdb::Options MakeEntryOptions(bool create) {
 }
 
 // Every file is ingested into level 1 and stays there.
-rocksdb::Options MakePageOptions(rocksdb::Options rocks) {
+rocksdb::Options MakePageOptions(rocksdb::Options rocks, bool aligned) {
   rocksdb::BlockBasedTableOptions table;
-  table.block_size = 2 << 10;  // a full page gets a block of its own
-  table.index_block_restart_interval = 16;  // about 6 bytes per page
+  table.format_version = sst::kFormatVersion;
+  // Either way, a full page gets a block of its own.
+  table.block_size = aligned ? kDiskBlockBytes : kDiskBlockBytes / 2;
+  table.block_align = aligned;
+  table.index_block_restart_interval = 64;  // 5 bytes per page; 10 if aligned
   table.no_block_cache = true;
   table.checksum = rocksdb::kXXH3;
   rocks.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
@@ -87,6 +92,27 @@ bool TakesDirectWrites(const std::string& dir) {
   return takes;
 }
 
+bool CanReadDirectly(const std::string& scratch_dir) {
+  std::error_code ignored;
+  std::filesystem::create_directories(scratch_dir, ignored);
+  const absl::Status status =
+      TakesDirectWrites(scratch_dir)
+          ? MakeDirectReadQueue().status()
+          : absl::UnavailableError("O_DIRECT fails in " + scratch_dir);
+  if (!status.ok()) {
+    LogWarning("--direct-reads is ignored, and rows use the page cache: %s",
+               status.message());
+  }
+  return status.ok();
+}
+
+// What a page takes in its file, assuming that small gaps are padded.
+size_t FileBytesOf(size_t page_bytes) {
+  const size_t framed = page_bytes + kPageFramingBytes;
+  const size_t padded = RoundUpToDiskBlock(framed);
+  return padded - framed <= kDiskBlockBytes / 5 ? padded : framed;
+}
+
 // A row store keeps nothing in the default column family.
 absl::Status CheckIsRowStore(rocksdb::DB& db, const std::string& dir) {
   const std::unique_ptr<rocksdb::Iterator> entries(
@@ -112,13 +138,18 @@ absl::Status PageError(const rocksdb::Status& status, uint64_t file,
 }  // namespace
 
 absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
-    const std::string& data_dir, bool create) {
+    const std::string& data_dir, bool create, PageReadOptions reads) {
   const std::string dir = absl::StrCat(data_dir, "/rows");
   PARAMO_ASSIGN_OR_RETURN(const auto mark, PrepareMark(data_dir, "rows"));
   auto impl = std::make_unique<Impl>(mark);
+  impl->sst_dir = absl::StrCat(data_dir, "/rows.ingest");
+  reads.direct = reads.direct && CanReadDirectly(impl->sst_dir);
   impl->entry_options = MakeEntryOptions(create);
+  impl->entry_options.use_direct_reads = reads.direct;
   impl->entry_options.listeners.push_back(impl->full_disk);
-  impl->page_options = MakePageOptions(impl->entry_options);
+  impl->page_options = MakePageOptions(impl->entry_options, /*aligned=*/false);
+  impl->aligned_page_options =
+      MakePageOptions(impl->entry_options, /*aligned=*/true);
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
     const rocksdb::Options& rocks = impl->entry_options;
     std::vector<rocksdb::ColumnFamilyDescriptor> families = {
@@ -134,8 +165,10 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
     if (status.ok()) status = impl->mark.Verify(dir, rocks, families);
     if (!status.ok()) return status;
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
-    status = rocksdb::DB::Open(rocks, dir, families, &handles, &impl->db);
+    OpenedDb opened;
+    status = rocksdb::DB::Open(rocks, dir, families, &handles, &opened.db);
     if (!status.ok()) return status;
+    impl->db = opened.Take().release();
     impl->default_cf = handles[0];
     impl->pages_cf = handles[1];
     impl->entries_cf = handles[2];
@@ -144,7 +177,6 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
   PARAMO_RETURN_IF_ERROR(CheckIsRowStore(*impl->db, dir));
   PARAMO_RETURN_IF_ERROR(FromRocks(impl->mark.Attach(*impl->db), dir));
   // RocksDB's lock now shows that no other process is writing there.
-  impl->sst_dir = absl::StrCat(data_dir, "/rows.ingest");
   PARAMO_RETURN_IF_ERROR(EmptyDirectory(impl->sst_dir));
   impl->sst_env = MakeHugeWritesEnv();
   impl->takes_direct_writes = TakesDirectWrites(impl->sst_dir);
@@ -161,10 +193,12 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
         std::make_shared<PageFile>(id, file.size, impl->released);
     impl->next_file = std::max<uint64_t>(impl->next_file, id + 1);
   }
-  return std::unique_ptr<PageStore>(new PageStore(std::move(impl)));
+  return std::unique_ptr<PageStore>(
+      new PageStore(std::move(impl), std::move(reads)));
 }
 
-PageStore::PageStore(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
+PageStore::PageStore(std::unique_ptr<Impl> impl, PageReadOptions reads)
+    : impl_(std::move(impl)), fetcher_(*this, std::move(reads)) {}
 
 PageStore::~PageStore() = default;
 
@@ -235,19 +269,12 @@ absl::Status PageStore::ScanEntries(
   return FromRocks(entries->status(), "reading the row store");
 }
 
-absl::Status PageStore::ReadPage(uint64_t file, uint32_t page,
-                                 std::string& bytes) const {
-  const rocksdb::Status status =
-      impl_->db->Get(rocksdb::ReadOptions(), impl_->pages_cf,
-                     PageKey(file, page).slice(), &bytes);
-  return status.ok() ? absl::OkStatus() : PageError(status, file, page);
-}
-
 std::unique_ptr<PageReader> PageStore::ReadPages(uint64_t file,
                                                  uint32_t first_page,
+                                                 uint32_t pages,
                                                  size_t readahead_bytes) const {
   return std::unique_ptr<PageReader>(
-      new PageReader(*this, file, first_page, readahead_bytes));
+      new PageReader(*this, file, first_page, pages, readahead_bytes));
 }
 
 void PageStore::SetDamageHandler(DamageHandler handler) {
@@ -286,8 +313,12 @@ uint64_t PageStore::bytes() const {
 }
 
 PageReader::PageReader(const PageStore& store, uint64_t file, uint32_t page,
-                       size_t buffer_bytes)
-    : store_(store), file_(file), buffer_bytes_(buffer_bytes), page_(page) {}
+                       uint32_t pages, size_t buffer_bytes)
+    : store_(store),
+      file_(file),
+      buffer_bytes_(buffer_bytes),
+      end_page_(page + pages),
+      page_(page) {}
 
 absl::StatusOr<absl::string_view> PageReader::Next() {
   if (next_ == ends_.size()) PARAMO_RETURN_IF_ERROR(Refill());
@@ -296,9 +327,8 @@ absl::StatusOr<absl::string_view> PageReader::Next() {
 }
 
 // Copies the pages that one read of the disk brings. An error behind the first
-// page waits until that page is asked for, since it may belong to another run.
+// page waits until that page is asked for.
 absl::Status PageReader::Refill() {
-  constexpr size_t kFramingBytes = 48;  // of a page in RocksDB's file
   buffer_.clear();
   buffer_.reserve(buffer_bytes_);
   ends_.clear();
@@ -310,15 +340,16 @@ absl::Status PageReader::Refill() {
   read.iterate_upper_bound = &bound;
   const std::unique_ptr<rocksdb::Iterator> pages(
       store_.impl_->db->NewIterator(read, store_.impl_->pages_cf));
+  size_t read_bytes = 0;
   for (pages->Seek(PageKey(file_, page_).slice());
        pages->Valid() && pages->key() == PageKey(file_, page_).slice();
        pages->Next()) {
     const rocksdb::Slice page = pages->value();
     buffer_.append(page.data(), page.size());
     ends_.push_back(buffer_.size());
-    ++page_;
-    const size_t read_bytes = buffer_.size() + ends_.size() * kFramingBytes;
-    if (read_bytes + page.size() > buffer_bytes_) break;
+    const size_t file_bytes = FileBytesOf(page.size());
+    read_bytes += file_bytes;
+    if (++page_ == end_page_ || read_bytes + file_bytes > buffer_bytes_) break;
   }
   return ends_.empty() ? PageError(pages->status(), file_, page_)
                        : absl::OkStatus();

@@ -17,6 +17,8 @@
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
 #include "common/base/ids.h"
+#include "common/base/mutex.h"
+#include "server/store/pages/page_fetcher.h"
 
 namespace rocksdb {
 class SstFileWriter;
@@ -31,8 +33,8 @@ struct RunExtent;
 // A file in the database. It is deleted after its last owner has released it.
 class PageFile {
  public:
-  PageFile(uint64_t id, uint64_t bytes, std::shared_ptr<ReleasedFiles> released)
-      : id_(id), bytes_(bytes), released_(std::move(released)) {}
+  PageFile(uint64_t id, uint64_t bytes,
+           std::shared_ptr<ReleasedFiles> released);
   ~PageFile();
   PageFile(const PageFile&) = delete;
   PageFile& operator=(const PageFile&) = delete;
@@ -41,15 +43,21 @@ class PageFile {
   uint64_t bytes() const { return bytes_; }  // on disk
 
  private:
+  friend class PageFetcher;
+
   const uint64_t id_;
   const uint64_t bytes_;
   const std::shared_ptr<ReleasedFiles> released_;  // shared with the PageStore
+
+  mutable Mutex map_mu_;  // held while the map is read, so that it is read once
+  mutable std::unique_ptr<const PageMap> map_ ABSL_GUARDED_BY(map_mu_);
 };
 
 // How a file is written.
 struct WriteStyle {
   bool cached = false;   // through the page cache, because it will be read soon
   bool hurried = false;  // in large writes, which leave less disk to the log
+  bool aligned = false;  // padded, so that a page is read in one disk block
 };
 
 // A file under construction, outside the database. Threads: one at a time.
@@ -60,20 +68,27 @@ class PageFileWriter {
   uint64_t id() const { return id_; }
   uint32_t pages() const { return pages_; }
 
+  // The size at which to end the next page, which begins with `first_bytes` and
+  // should take about `page_bytes` on disk. In an aligned file the page fills
+  // the rest of a block, so that small runs need no padding.
+  size_t NextPageBytes(size_t first_bytes, size_t page_bytes) const;
+
   // Errors: of the disk
   absl::Status Add(absl::string_view page);
   absl::Status Finish();
 
  private:
   friend class PageStore;
-  PageFileWriter(uint64_t id, std::string path,
+  PageFileWriter(uint64_t id, std::string path, bool aligned,
                  std::unique_ptr<rocksdb::SstFileWriter> writer);
 
   const uint64_t id_;
   const std::string path_;
+  const bool aligned_;
   const std::unique_ptr<rocksdb::SstFileWriter> writer_;
   uint32_t pages_ = 0;
   uint64_t bytes_ = 0;
+  size_t block_room_ = 0;  // the largest page that fits the last disk block
 };
 
 // Reads consecutive pages of a file, which the caller keeps alive. It holds no
@@ -88,12 +103,13 @@ class PageReader {
  private:
   friend class PageStore;
   PageReader(const PageStore& store, uint64_t file, uint32_t page,
-             size_t buffer_bytes);
+             uint32_t pages, size_t buffer_bytes);
   absl::Status Refill();
 
   const PageStore& store_;
   const uint64_t file_;
   const size_t buffer_bytes_;
+  const uint32_t end_page_;
   uint32_t page_;  // the first one that is not in the buffer
   std::string buffer_;
   std::vector<size_t> ends_;  // of the pages in buffer_
@@ -106,7 +122,7 @@ class PageStore {
  public:
   // Errors: as RowStore::Open
   static absl::StatusOr<std::unique_ptr<PageStore>> Open(
-      const std::string& data_dir, bool create);
+      const std::string& data_dir, bool create, PageReadOptions reads = {});
   ~PageStore();
 
   // Whether the database has the layout of releases 0.1.0 and 0.2.0, with one
@@ -148,9 +164,10 @@ class PageStore {
                                absl::string_view key, absl::string_view value)>
                                visit) const;
 
-  // Errors: DATA_LOSS  the page is missing or damaged
-  absl::Status ReadPage(uint64_t file, uint32_t page, std::string& bytes) const;
+  // The readers of scattered and of consecutive pages.
+  PageFetcher& fetcher() const { return fetcher_; }
   std::unique_ptr<PageReader> ReadPages(uint64_t file, uint32_t first_page,
+                                        uint32_t pages,
                                         size_t readahead_bytes) const;
 
   // Every reader of a run passes its error through ReportDamage, and returns
@@ -173,9 +190,10 @@ class PageStore {
  private:
   friend class PageReader;
   struct Impl;
-  explicit PageStore(std::unique_ptr<Impl> impl);
+  PageStore(std::unique_ptr<Impl> impl, PageReadOptions reads);
 
   const std::unique_ptr<Impl> impl_;
+  mutable PageFetcher fetcher_;
 };
 
 }  // namespace paramo

@@ -33,6 +33,10 @@ class PageKey {
   std::array<char, 12> bytes_{};
 };
 
+// What RocksDB sets aside in a block for each page, and in all for the first.
+inline constexpr size_t kPageEntryBytes = 31;
+inline constexpr size_t kPageFramingBytes = kPageEntryBytes + 13;
+
 struct ReleasedFiles {
   Mutex mu;
   std::vector<uint64_t> ids ABSL_GUARDED_BY(mu);
@@ -48,6 +52,7 @@ struct PageStore::Impl {
   std::string sst_dir;  // where files wait for their commit; same file system
   std::unique_ptr<rocksdb::Env> sst_env;
   rocksdb::Options page_options;
+  rocksdb::Options aligned_page_options;  // only for writing
   rocksdb::Options entry_options;
   bool takes_direct_writes = false;
   // Shared with the database.

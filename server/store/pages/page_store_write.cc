@@ -1,5 +1,6 @@
 // Changing the database. It is written only by ingesting SST files, which
 // bypasses RocksDB's log and memtables.
+#include <algorithm>
 #include <cstdio>
 #include <utility>
 
@@ -12,6 +13,7 @@
 #include "common/base/check.h"
 #include "common/base/status.h"
 #include "server/store/huge_writes_internal.h"
+#include "server/store/pages/page_map.h"
 #include "server/store/pages/page_store_internal.h"
 #include "server/store/rocks_internal.h"
 
@@ -44,18 +46,37 @@ rocksdb::IngestExternalFileArg IngestArg(rocksdb::ColumnFamilyHandle* family,
 
 }  // namespace
 
+PageFile::PageFile(uint64_t id, uint64_t bytes,
+                   std::shared_ptr<ReleasedFiles> released)
+    : id_(id), bytes_(bytes), released_(std::move(released)) {}
+
 PageFile::~PageFile() {
+  map_.reset();  // closing it after its deletion would free its blocks here
   MutexLock lock(released_->mu);
   released_->ids.push_back(id_);
 }
 
-PageFileWriter::PageFileWriter(uint64_t id, std::string path,
+PageFileWriter::PageFileWriter(uint64_t id, std::string path, bool aligned,
                                std::unique_ptr<rocksdb::SstFileWriter> writer)
-    : id_(id), path_(std::move(path)), writer_(std::move(writer)) {}
+    : id_(id),
+      path_(std::move(path)),
+      aligned_(aligned),
+      writer_(std::move(writer)) {}
 
 PageFileWriter::~PageFileWriter() { std::remove(path_.c_str()); }
 
+size_t PageFileWriter::NextPageBytes(size_t first_bytes,
+                                     size_t page_bytes) const {
+  if (!aligned_) return page_bytes;
+  return first_bytes <= block_room_ ? block_room_
+                                    : page_bytes - kPageFramingBytes;
+}
+
 absl::Status PageFileWriter::Add(absl::string_view page) {
+  if (page.size() > block_room_) {
+    block_room_ = kDiskBlockBytes - kPageFramingBytes;
+  }
+  block_room_ -= std::min(block_room_, page.size() + kPageEntryBytes);
   rocksdb::Status status;
   if (pages_ == 0) status = writer_->Open(path_);
   if (status.ok()) {
@@ -76,17 +97,19 @@ absl::Status PageFileWriter::Finish() {
 absl::StatusOr<std::unique_ptr<PageFileWriter>> PageStore::NewFile(
     WriteStyle style) {
   PARAMO_CHECK(!impl_->has_row_layout);
-  rocksdb::Options options = impl_->page_options;
+  rocksdb::Options options =
+      style.aligned ? impl_->aligned_page_options : impl_->page_options;
+  if (options.use_direct_reads) style.cached = false;
   options.env = impl_->sst_env.get();
   if (style.hurried) options.writable_file_max_buffer_size = kHugeWriteBytes;
   rocksdb::EnvOptions env(options);
   env.use_direct_writes = impl_->takes_direct_writes && !style.cached;
   const uint64_t id = impl_->next_file.fetch_add(1, std::memory_order_relaxed);
-  return std::unique_ptr<PageFileWriter>(
-      new PageFileWriter(id, absl::StrCat(impl_->sst_dir, "/", id, ".sst"),
-                         std::make_unique<rocksdb::SstFileWriter>(
-                             env, options, /*column_family=*/nullptr,
-                             /*invalidate_page_cache=*/!style.cached)));
+  return std::unique_ptr<PageFileWriter>(new PageFileWriter(
+      id, absl::StrCat(impl_->sst_dir, "/", id, ".sst"), style.aligned,
+      std::make_unique<rocksdb::SstFileWriter>(
+          env, options, /*column_family=*/nullptr,
+          /*invalidate_page_cache=*/!style.cached)));
 }
 
 absl::StatusOr<std::shared_ptr<const PageFile>> PageStore::Commit(

@@ -1,7 +1,8 @@
 // Yields the records that a merge writes.
 #pragma once
 
-#include <optional>
+#include <string>
+#include <vector>
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
@@ -24,14 +25,19 @@ class MergeCursor {
   absl::string_view record() const { return record_; }
 
  private:
-  absl::StatusOr<bool> IsObsolete(absl::string_view record);
+  absl::Status PruneBatch();
 
+  const PageStore& pages_;
   const MergeTask& task_;
   RunCursor inputs_;
-  // The other runs of the table shard, if the task prunes.
-  std::optional<RunLookup> older_;
-  std::optional<RunLookup> newer_;
   absl::string_view record_;
+
+  // If the task prunes: the other runs of the table shard, and a batch of the
+  // input whose obsolete records are empty.
+  std::vector<Run> older_;
+  std::vector<Run> newer_;
+  std::vector<std::string> pruned_;
+  size_t next_ = 0;  // in pruned_
 };
 
 }  // namespace paramo

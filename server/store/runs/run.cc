@@ -1,7 +1,9 @@
 #include "server/store/runs/run.h"
 
+#include <algorithm>
 #include <cstring>
 
+#include "common/base/check.h"
 #include "server/store/runs/record.h"
 
 namespace paramo {
@@ -25,6 +27,15 @@ bool IsPlausible(const RunExtent& extent) {
 }
 
 }  // namespace
+
+uint32_t Run::PagesUpTo(Key key) const {
+  PARAMO_CHECK(first_keys != nullptr);
+  return std::ranges::upper_bound(*first_keys, key) - first_keys->begin();
+}
+
+absl::Status ForeignPageError() {
+  return absl::DataLossError("a page of rows does not belong to its run");
+}
 
 uint64_t RunSet::bytes() const {
   uint64_t bytes = 0;

@@ -37,11 +37,17 @@ struct Run {
   // Null in a run that was found at startup, until RowStore::LoadTable.
   std::shared_ptr<const std::vector<Key>> first_keys;  // of each page
   std::shared_ptr<const KeyFilter> filter;
+  size_t record_bytes_max = SIZE_MAX;  // known once the run has an index
 
   bool MayContain(uint64_t key_hash) const {
     return filter == nullptr || filter->MayContain(key_hash);
   }
+  // The number of pages that begin at or below `key`. Needs the index.
+  uint32_t PagesUpTo(Key key) const;
 };
+
+// DATA_LOSS, for an intact page whose keys do not fit its place in a run.
+absl::Status ForeignPageError();
 
 // The stored rows of one table on one shard. Its files exist as long as it
 // does.

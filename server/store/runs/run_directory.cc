@@ -10,8 +10,8 @@
 namespace paramo {
 namespace {
 
-// A page's first key, and its entry in RocksDB's index.
-constexpr uint64_t kIndexBytesPerPage = sizeof(Key) + 6;
+// A page's first key, and its entries in a PageMap and in RocksDB's index.
+constexpr uint64_t kIndexBytesPerPage = sizeof(Key) + 8 + 10;
 constexpr uint64_t kPageBytesMin = 4 << 10;
 constexpr uint64_t kPageBytesMax = 256 << 10;
 
@@ -64,7 +64,7 @@ void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
   MutexLock lock(mu_);
   Entry& entry = entries_[id];
   old = std::move(entry.set);
-  if (old != nullptr) Count(*old, -1);
+  if (old != nullptr) Count(id.second, *old, -1);
   if (!set) {
     entries_.erase(id);
     due_.erase(id);
@@ -75,7 +75,7 @@ void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
     SetDamaged(id, false);
   }
   entry.set = std::make_shared<const RunSet>(*std::move(set));
-  Count(*entry.set, +1);
+  Count(id.second, *entry.set, +1);
   Review(id, entry);
 }
 
@@ -87,7 +87,18 @@ void RunDirectory::SetUse(TableShardId id, TableUse use) {
   Review(id, entry->second);
 }
 
-void RunDirectory::Count(const RunSet& set, int sign) {
+StoredTableSize RunDirectory::LargestTable() const {
+  MutexLock lock(mu_);
+  StoredTableSize largest;
+  for (const auto& [table, bytes] : table_bytes_) {
+    if (bytes > largest.bytes) largest = {table, bytes};
+  }
+  return largest;
+}
+
+void RunDirectory::Count(TableId table, const RunSet& set, int sign) {
+  table_bytes_[table] += sign * set.bytes();
+  if (table_bytes_[table] == 0) table_bytes_.erase(table);
   for (const Run& run : set.runs) {
     totals_.runs += sign;
     totals_.records += sign * run.extent.records;
@@ -117,9 +128,10 @@ RunDensity RunDirectory::DensityFor(uint64_t records,
                                     uint64_t all_records) const {
   const uint64_t bits_per_key = records < all_records / 8 ? 16 : 10;
   MutexLock lock(mu_);
-  return {.page_bytes = std::clamp(totals_.run_bytes * kIndexBytesPerPage /
-                                       (index_bytes_max_ / 3 + 1),
-                                   kPageBytesMin, kPageBytesMax),
+  const uint64_t page_bytes = std::clamp(
+      totals_.run_bytes * kIndexBytesPerPage / (index_bytes_max_ / 3 + 1),
+      kPageBytesMin, kPageBytesMax);
+  return {.page_bytes = RoundUpToDiskBlock(page_bytes - kDiskBlockBytes / 2),
           .filter_bytes =
               std::min(records * bits_per_key / 8, index_bytes_max_ / 4)};
 }

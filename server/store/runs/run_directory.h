@@ -24,6 +24,12 @@ using TableShardId = std::pair<ShardId, TableId>;
 // With the offsets in its pages and the framing of RocksDB's blocks.
 uint64_t DiskBytes(const RunExtent& extent);
 
+// Of all shards in the store.
+struct StoredTableSize {
+  TableId table = 0;  // 0: none
+  uint64_t bytes = 0;
+};
+
 // Consecutive runs of one table shard that are to become one run.
 struct MergeTask {
   TableShardId id;
@@ -88,6 +94,7 @@ class RunDirectory {
     uint64_t index_bytes = 0;
   };
   Totals totals() const;
+  StoredTableSize LargestTable() const;
   // The highest MergeDebt of any table shard.
   double merge_debt() const;
 
@@ -104,7 +111,8 @@ class RunDirectory {
 
   void SetDamaged(TableShardId id, bool damaged)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Count(const RunSet& set, int sign) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Count(TableId table, const RunSet& set, int sign)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Review(TableShardId id, const Entry& entry)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   std::optional<MergeTask> PlanMerge(TableShardId id) const
@@ -125,6 +133,7 @@ class RunDirectory {
   std::multiset<std::pair<TableShardId, uint64_t>> claimed_
       ABSL_GUARDED_BY(mu_);
   Totals totals_ ABSL_GUARDED_BY(mu_);
+  absl::flat_hash_map<TableId, uint64_t> table_bytes_ ABSL_GUARDED_BY(mu_);
   std::set<TableShardId> damaged_ ABSL_GUARDED_BY(mu_);
   std::atomic<bool> has_damage_{false};  // written under mu_; relaxed
 };

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "common/base/check.h"
 #include "common/base/status.h"
 #include "server/store/runs/record.h"
 
@@ -13,17 +12,6 @@ namespace {
 // The read buffers of all runs of a cursor, and of one run.
 constexpr size_t kCursorBufferBytes = size_t{4} << 20;
 constexpr size_t kRunBufferBytesMax = size_t{1} << 20;
-
-// The number of the run's pages that begin at or below `key`.
-size_t PagesUpTo(const Run& run, Key key) {
-  PARAMO_CHECK(run.first_keys != nullptr);
-  const std::vector<Key>& keys = *run.first_keys;
-  return std::upper_bound(keys.begin(), keys.end(), key) - keys.begin();
-}
-
-absl::Status Mismatch() {
-  return absl::DataLossError("a page of rows does not belong to its run");
-}
 
 }  // namespace
 
@@ -76,13 +64,16 @@ absl::Status RunCursor::Start() {
     Source& source = sources_[i];
     const RunExtent& extent = source.run.extent;
     if (from_ > 0) {
-      source.pages_read = std::max<size_t>(PagesUpTo(source.run, from_), 1) - 1;
+      source.pages_read = std::max<size_t>(source.run.PagesUpTo(from_), 1) - 1;
     }
+    // Enough for the padding, so that a small run takes one read.
+    const size_t run_bytes = extent.bytes / 4 * 5 + kDiskBlockBytes;
     const size_t buffer_bytes =
         std::min({kCursorBufferBytes / sources_.size(), kRunBufferBytesMax,
-                  extent.pages > 1 ? size_t{extent.bytes} : 0});
-    source.reader = pages_.ReadPages(
-        extent.file, extent.first_page + source.pages_read, buffer_bytes);
+                  extent.pages > 1 ? run_bytes : 0});
+    source.reader =
+        pages_.ReadPages(extent.file, extent.first_page + source.pages_read,
+                         extent.pages - source.pages_read, buffer_bytes);
     PARAMO_RETURN_IF_ERROR(ReadPage(i));
     source.next = source.page.LowerBound(from_);
     PARAMO_RETURN_IF_ERROR(Advance(i));
@@ -98,8 +89,9 @@ absl::Status RunCursor::Advance(size_t index) {
       source.reader = nullptr;
       const bool complete =
           from_ > 0 || source.records_read == source.run.extent.records;
-      return complete ? absl::OkStatus()
-                      : pages_.ReportDamage(source.run.extent, Mismatch());
+      return complete
+                 ? absl::OkStatus()
+                 : pages_.ReportDamage(source.run.extent, ForeignPageError());
     }
     PARAMO_RETURN_IF_ERROR(ReadPage(index));
   }
@@ -119,7 +111,7 @@ absl::Status RunCursor::TryReadPage(size_t index) {
   PARAMO_ASSIGN_OR_RETURN(const absl::string_view bytes, source.reader->Next());
   PARAMO_ASSIGN_OR_RETURN(source.page, PageView::Parse(bytes));
   if (source.records_read > 0 && RecordKey(source.page[0]) <= source.last_key) {
-    return Mismatch();
+    return ForeignPageError();
   }
   source.last_key = RecordKey(source.page[source.page.size() - 1]);
   source.records_read += source.page.size();
@@ -127,43 +119,6 @@ absl::Status RunCursor::TryReadPage(size_t index) {
   source.next = 0;
   if (on_page_) on_page_(index, source.page);
   return absl::OkStatus();
-}
-
-RunLookup::RunLookup(const PageStore& pages, std::shared_ptr<const RunSet> set)
-    : pages_(pages), set_(std::move(set)), last_(set_->runs.size()) {}
-
-absl::StatusOr<absl::string_view> RunLookup::Find(Key key) {
-  PARAMO_ASSIGN_OR_RETURN(const absl::string_view record,
-                          FindWithTombstone(key));
-  return record.empty() || IsTombstone(record) ? absl::string_view() : record;
-}
-
-absl::StatusOr<absl::string_view> RunLookup::FindWithTombstone(Key key) {
-  const uint64_t hash = KeyFilter::HashOf(key);
-  for (size_t i = set_->runs.size(); i-- > 0;) {
-    const Run& run = set_->runs[i];
-    if (!run.MayContain(hash)) continue;
-    const size_t pages = PagesUpTo(run, key);
-    if (pages == 0) continue;
-    const size_t number = pages - 1;
-    LastPage& last = last_[i];
-    if (std::exchange(last.number, SIZE_MAX) != number) {
-      const absl::Status read = ReadPage(run, number, last);
-      if (!read.ok()) return pages_.ReportDamage(run.extent, read);
-    }
-    last.number = number;
-    if (const auto record = last.view.Find(key)) return *record;
-  }
-  return absl::string_view();
-}
-
-absl::Status RunLookup::ReadPage(const Run& run, size_t number,
-                                 LastPage& page) const {
-  PARAMO_RETURN_IF_ERROR(pages_.ReadPage(
-      run.extent.file, run.extent.first_page + number, page.bytes));
-  PARAMO_ASSIGN_OR_RETURN(page.view, PageView::Parse(page.bytes));
-  return RecordKey(page.view[0]) == (*run.first_keys)[number] ? absl::OkStatus()
-                                                              : Mismatch();
 }
 
 }  // namespace paramo

@@ -1,10 +1,9 @@
-// Reads runs: in key order, or by key. Errors pass through
-// PageStore::ReportDamage, which may change their code.
+// Reads runs in key order. Errors pass through PageStore::ReportDamage, which
+// may change their code.
 #pragma once
 
 #include <functional>
 #include <memory>
-#include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
@@ -52,34 +51,6 @@ class RunCursor {
   std::vector<Head> heap_;
   std::vector<size_t> consumed_;  // sources that are at the last record's key
   bool started_ = false;
-};
-
-// Finds records by key. Ascending keys share their page reads.
-// Threads: one at a time.
-class RunLookup {
- public:
-  // The runs need an index.
-  RunLookup(const PageStore& pages, std::shared_ptr<const RunSet> set);
-
-  // The record, valid until the next call; empty if the key is not stored.
-  // Errors: DATA_LOSS  the page that would hold the key is missing or damaged
-  // Cost:   a filter probe per run, and usually one page read.
-  absl::StatusOr<absl::string_view> Find(Key key);
-  // The same, but a deleted key gives its tombstone.
-  absl::StatusOr<absl::string_view> FindWithTombstone(Key key);
-
- private:
-  struct LastPage {
-    size_t number = SIZE_MAX;
-    std::string bytes;
-    PageView view;
-  };
-
-  absl::Status ReadPage(const Run& run, size_t number, LastPage& page) const;
-
-  const PageStore& pages_;
-  const std::shared_ptr<const RunSet> set_;
-  std::vector<LastPage> last_;  // by run
 };
 
 }  // namespace paramo

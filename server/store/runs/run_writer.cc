@@ -1,5 +1,6 @@
 #include "server/store/runs/run_writer.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "common/base/check.h"
@@ -8,8 +9,18 @@
 
 namespace paramo {
 
+// The gap in a block is smaller than the record that did not fit.
+void AlignmentChoice::AddRun(uint64_t bytes, size_t record_bytes_max,
+                             bool resident) {
+  const uint64_t gap = std::min(record_bytes_max, kDiskBlockBytes / 2);
+  fetched_ |= !resident;
+  bytes_ += bytes;
+  padding_bytes_ += bytes * gap / (kDiskBlockBytes - gap);
+}
+
 void RunWriter::Begin(RunDensity density) {
   page_bytes_ = density.page_bytes;
+  record_bytes_max_ = 0;
   page_.Clear();
   extent_ = {.file = file_.id(), .first_page = file_.pages()};
   first_keys_.clear();
@@ -20,10 +31,15 @@ absl::Status RunWriter::Add(absl::string_view record) {
   const Key key = RecordKey(record);
   PARAMO_CHECK(extent_.records == 0 || key > last_key_);
   last_key_ = key;
-  if (!page_.empty() && page_.SizeWith(record.size()) > page_bytes_) {
+  if (!page_.empty() && page_.SizeWith(record.size()) > page_end_bytes_) {
     PARAMO_RETURN_IF_ERROR(WritePage());
   }
-  if (page_.empty()) first_keys_.push_back(key);
+  if (page_.empty()) {
+    first_keys_.push_back(key);
+    page_end_bytes_ =
+        file_.NextPageBytes(page_.SizeWith(record.size()), page_bytes_);
+  }
+  record_bytes_max_ = std::max(record_bytes_max_, record.size());
   page_.Add(record);
   filter_->Add(KeyFilter::HashOf(key));
   ++extent_.records;
@@ -38,6 +54,7 @@ absl::StatusOr<std::optional<Run>> RunWriter::End() {
   run.extent = extent_;
   run.first_keys = std::make_shared<const std::vector<Key>>(first_keys_);
   run.filter = std::move(filter_);
+  run.record_bytes_max = record_bytes_max_;
   return run;
 }
 

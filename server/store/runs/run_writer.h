@@ -16,8 +16,21 @@ namespace paramo {
 
 // How much memory the index of a run may take.
 struct RunDensity {
-  size_t page_bytes = 4096;
+  size_t page_bytes = kDiskBlockBytes;  // or a multiple
   size_t filter_bytes = 0;
+};
+
+// Decides whether a file is aligned: if it has rows that will be fetched, and
+// padding adds at most a fifth. That holds for records of up to 682 bytes.
+class AlignmentChoice {
+ public:
+  void AddRun(uint64_t bytes, size_t record_bytes_max, bool resident);
+  bool aligned() const { return fetched_ && padding_bytes_ <= bytes_ / 5; }
+
+ private:
+  bool fetched_ = false;
+  uint64_t bytes_ = 0;
+  uint64_t padding_bytes_ = 0;  // in the worst case
 };
 
 // Threads: one at a time.
@@ -39,6 +52,8 @@ class RunWriter {
 
   PageFileWriter& file_;
   size_t page_bytes_ = 0;
+  size_t page_end_bytes_ = 0;  // the limit of page_
+  size_t record_bytes_max_ = 0;
   PageBuilder page_;
   RunExtent extent_;
   Key last_key_ = 0;

@@ -113,8 +113,7 @@ TEST_F(RowStoreDamage, MissingPagesAreDataLossAndNotAbsentRows) {
   set->runs[0].file = nullptr;
   ASSERT_TRUE(store->Ingest({MakeFlush(2, 0, 0, 2000, 2)}).ok());
   ASSERT_TRUE(store->DropTable(1).ok());
-  EXPECT_TRUE(
-      absl::IsDataLoss(RunLookup(store->pages(), set).Find(7).status()));
+  EXPECT_TRUE(absl::IsDataLoss(LookUpRows(*store, *set, {7}).status()));
   for (const Key from : {0, 1000}) {
     EXPECT_TRUE(absl::IsDataLoss(
         RunCursor(store->pages(), set->runs, from).Next().status()));
@@ -264,8 +263,7 @@ TEST_F(RowStoreDamage, APageOfAnotherRunIsDataLoss) {
   auto shifted = std::make_shared<RunSet>(*store->Runs(1, 0));
   ++shifted->runs[0].extent.first_page;
   --shifted->runs[0].extent.pages;
-  EXPECT_TRUE(
-      absl::IsDataLoss(RunLookup(store->pages(), shifted).Find(7).status()));
+  EXPECT_TRUE(absl::IsDataLoss(LookUpRows(*store, *shifted, {7}).status()));
   EXPECT_TRUE(absl::IsDataLoss(store->ScanRuns(*shifted, IgnoreRecord)));
 }
 

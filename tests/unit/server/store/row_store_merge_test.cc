@@ -203,7 +203,7 @@ TEST_F(RowStoreMerge, MergerPaysOffTheDebtInTheBackground) {
 
 // 200,000 keys need 250 KB of filters at the usual 10 bits per key.
 TEST(RowStoreIndex, StaysWithinItsBudgetAndFindsEveryRow) {
-  constexpr RowStoreOptions kOptions = {.index_bytes_max = 100'000};
+  const RowStoreOptions kOptions = {.index_bytes_max = 100'000};
   constexpr Key kKeys = 200'000;
   const TempDir dir;
   auto store = MustOpen(dir.path(), kOptions);
@@ -222,10 +222,11 @@ TEST(RowStoreIndex, StaysWithinItsBudgetAndFindsEveryRow) {
       ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
     }
     EXPECT_LE(store->Stats().index_bytes, kOptions.index_bytes_max);
-    RunLookup lookup(store->pages(), store->Runs(1, 0));
+    std::vector<Key> keys(2 * kKeys);
+    for (Key key = 0; key < 2 * kKeys; ++key) keys[key] = key;
+    const auto records = LookUpRows(*store, *store->Runs(1, 0), keys).value();
     for (Key key = 0; key < 2 * kKeys; ++key) {
-      ASSERT_EQ(lookup.Find(key).value(),
-                key % 2 == 0 ? MakeRecord(key, 1, 32) : "");
+      ASSERT_EQ(records[key], key % 2 == 0 ? MakeRecord(key, 1, 32) : "");
     }
   }
 }

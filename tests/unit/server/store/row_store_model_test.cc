@@ -213,12 +213,14 @@ class RowStoreModel : public testing::TestWithParam<ModelCase> {
   }
 
   void CheckLookups(TableShardId id) {
-    RunLookup lookup(store_->pages(), store_->Runs(id.second, id.first));
-    for (int i = 0; i < 20; ++i) {
-      const Key key = AnyKey();
-      const auto row = rows_[id].find(key);
-      ASSERT_EQ(lookup.Find(key).value(),
-                row == rows_[id].end() ? "" : row->second);
+    std::vector<Key> keys(20);
+    for (Key& key : keys) key = AnyKey();
+    const std::vector<std::string> records =
+        LookUpRows(*store_, *store_->Runs(id.second, id.first), keys).value();
+    ASSERT_EQ(store_->pages().fetcher().slow_reads(), 0u);
+    for (size_t i = 0; i < keys.size(); ++i) {
+      const auto row = rows_[id].find(keys[i]);
+      ASSERT_EQ(records[i], row == rows_[id].end() ? "" : row->second);
     }
   }
 

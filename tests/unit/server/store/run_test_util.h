@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "server/store/runs/record.h"
+#include "server/store/runs/run_lookup.h"
 #include "server/store/runs/run_reader.h"
 #include "tests/unit/server/store/store_test_util.h"
 
@@ -55,13 +56,28 @@ inline absl::Status MergeUntilDone(RowStore& store,
 
 inline absl::Status IgnoreRecord(absl::string_view) { return absl::OkStatus(); }
 
-// The record of `key`; empty if it is not stored.
+// The record of each key; empty if it is not stored.
+inline absl::StatusOr<std::vector<std::string>> LookUpRows(
+    const RowStore& store, const RunSet& set, const std::vector<Key>& keys) {
+  std::vector<KeyLookup> lookups;
+  lookups.reserve(keys.size());
+  for (const Key key : keys) lookups.push_back({set.runs, key});
+  absl::Status status;
+  std::vector<std::string> records(keys.size());
+  FindRecords(store.pages(), lookups, [&](size_t i, const auto& record) {
+    status.Update(record.status());
+    if (record.ok() && !IsTombstone(*record)) records[i] = std::string(*record);
+  });
+  PARAMO_RETURN_IF_ERROR(status);
+  return records;
+}
+
 inline absl::StatusOr<std::string> LookUpRow(const RowStore& store,
                                              TableId table, ShardId shard,
                                              Key key) {
-  RunLookup lookup(store.pages(), store.Runs(table, shard));
-  PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, lookup.Find(key));
-  return std::string(record);
+  PARAMO_ASSIGN_OR_RETURN(const std::vector<std::string> records,
+                          LookUpRows(store, *store.Runs(table, shard), {key}));
+  return records[0];
 }
 
 // The sizes and paths of the store's SST files, largest first.
