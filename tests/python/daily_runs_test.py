@@ -198,6 +198,59 @@ def test_a_day_does_not_overwrite_what_deepfm_has_learned():
     assert daily > once - 0.015
 
 
+def write_days_with_interactions():
+    """Writes twelve days, and returns the labels of later.csv."""
+    random = np.random.default_rng(SEED)
+    users, ads = random.normal(size=(400, 4)), random.normal(size=(50, 4))
+    user, ad = random.integers([400, 50], size=(46_000, 2)).T
+    logit = 0.6 * (users[user, 0] + ads[ad, 0])
+    logit += (users[user, 1:] * ads[ad, 1:]).sum(axis=1)
+    y = random.logistic(size=len(logit)) < logit
+    frame = pd.DataFrame({"y": y, "user": user, "ad": ad})
+    for day in range(12):
+        frame[3000 * day :][:3000].to_csv(f"day{day}.csv")
+    frame[36_000:].to_csv("later.csv")
+    return y[36_000:]
+
+
+def write_deepfm_job(file, epochs, l2, lr=0.2, **keys):
+    write_job(
+        {"format": "csv", "file": file, "categorical": ["user", "ad"]},
+        epochs=epochs,
+        model={"kind": "deepfm", "l2": l2, "hidden": [16]},
+        optimizer={"rule": "adagrad", "lr": lr},
+        **keys,
+    )
+
+
+@pytest.mark.parametrize("epochs", [1, 4])
+def test_l2_lets_daily_runs_of_deepfm_find_interactions(epochs):
+    labels = write_days_with_interactions()
+
+    def auc(days, l2):
+        for number, day in enumerate(days):
+            write_deepfm_job(f"day{day}.csv", epochs, l2)
+            train(*["--load-weights=m.npz"] * (number > 0))
+        return roc_auc_score(labels, predict("later.csv"))
+
+    gaps = {l2: auc(["*"], l2) - auc(range(12), l2) for l2 in (0, 10)}
+    print("AUC of one run minus that of daily runs, by l2:", gaps)
+    # The gap without l2 comes from the order of the data.
+    assert gaps[10] < max(gaps[0], 0) + 0.015
+
+
+def test_deepfm_continues_alike_from_a_file_and_on_a_cluster(address, name):
+    write_days_with_interactions()
+    flags = (JOB, "--address", address)
+    for day in range(2):
+        write_deepfm_job(f"day{day}.csv", epochs=2, l2=3, job=name)
+        train(*["--load-weights=m.npz"] * day)
+        run(*flags)
+    np.testing.assert_allclose(
+        predict("day2.csv", *flags), predict("day2.csv"), atol=1e-4
+    )
+
+
 @pytest.mark.parametrize("workers", [1, 2])
 def test_training_rows_in_a_test_file_are_reported(workers):
     def log(file, test, *flags):

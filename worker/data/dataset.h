@@ -59,6 +59,7 @@ struct SparseFeatures {
 struct Batch {
   size_t size = 0;
   uint64_t number = 0;  // no other batch of the job has it; seeds draws
+  uint64_t epoch = 0;   // of the job
   std::vector<uint32_t> indices;  // [size], in the data set
   std::vector<float> features;    // [size, features]
   std::vector<int32_t> labels;    // [size]

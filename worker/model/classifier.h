@@ -2,6 +2,7 @@
 #pragma once
 
 #include <memory>
+#include <vector>
 
 #include "worker/data/dataset.h"
 #include "worker/data/example.h"
@@ -22,6 +23,7 @@ struct ClassifierData {
   double l2 = 0;
   bool test_file = false;  // whether `held_out` has files of its own
   RunFiles files = {};
+  std::vector<uint64_t> seeds = {};  // of each table's initial rows, for `l2`
 };
 
 // The model reads Batch::sparse, and logs a warning if large feature values

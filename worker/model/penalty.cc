@@ -5,6 +5,7 @@
 
 #include "absl/container/flat_hash_map.h"
 #include "common/base/status.h"
+#include "worker/model/initial_weights.h"
 
 namespace paramo {
 namespace {
@@ -28,13 +29,38 @@ void PullBack(double stiffness, double offset, float& gradient) {
              std::max(1.0, stiffness / kCurvatureMax);
 }
 
-// For DeepFM's embeddings and layers, which have no parabola. `share` is this
-// run's part of all examples that have used the parameter, and `penalty` the
-// gradient of the penalty spread over all of them. Scaling the step keeps a
-// small run from overwriting the earlier ones. The penalty is scaled once more,
-// because those runs weighed it against fewer examples and shrank too much.
-void AddShare(float share, float penalty, float& gradient) {
-  gradient = share * (gradient + share * penalty);
+// The penalty of a row of DeepFM's embeddings or layers, which have no
+// parabola. In a model's first run, it is the plain one.
+struct RowPenalty {
+  float factor = 0;  // the batch's part of l2, among the examples of all runs
+  float share = 1;   // this run's part of all examples that have used the row
+};
+
+// Earlier runs weighed the penalty against fewer examples and shrank too much,
+// so it is scaled by the share. They may have reached zero, a saddle point that
+// no gradient of the loss leaves, so it pulls toward the initial values.
+//
+// The first epoch takes full steps, as one pass over all data would. Further
+// epochs repeat only this run's rows, and would overwrite the earlier runs.
+void AddRowPenalties(const SparseTable& table, uint64_t seed, uint64_t epoch,
+                     absl::Span<const uint64_t> keys,
+                     absl::Span<const RowPenalty> penalties,
+                     absl::Span<const float> rows,
+                     absl::Span<float> gradients) {
+  std::vector<float> centre(table.dim);
+  for (size_t k = 0; k < keys.size(); ++k) {
+    const auto [factor, share] = penalties[k];
+    if (share < 1) {
+      UniformRow(table.uniform, seed, keys[k], absl::MakeSpan(centre));
+    } else {
+      std::ranges::fill(centre, 0.0f);
+    }
+    const float scale = epoch == 0 ? 1 : share;
+    for (size_t d = 0, i = k * table.dim; d < table.dim; ++d, ++i) {
+      const float penalty = factor * (rows[i] - centre[d]);
+      gradients[i] = scale * (gradients[i] + share * penalty);
+    }
+  }
 }
 
 }  // namespace
@@ -65,17 +91,17 @@ void AddPenalty(const ClassifierData& data,
   const TrainingHistory& prior = PriorOf(data);
   const auto [examples, curvature, bias] = prior.totals;
   const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
-  std::vector<float> factors(keys.size());
-  std::vector<float> shares(keys.size());
+  std::vector<RowPenalty> penalties(keys.size());
   for (size_t k = 0; k < keys.size(); ++k) {
     const Use use = uses[keys[k]];
     const TrainingHistory::Key earlier = prior.Find(keys[k]);
     const double count = std::max(data.scaler->count(keys[k]), use.count);
-    factors[k] = data.l2 * use.count / (count + earlier.uses) / batch.size;
-    shares[k] = count / (count + earlier.uses);
+    auto& [factor, share] = penalties[k];
+    factor = data.l2 * use.count / (count + earlier.uses) / batch.size;
+    share = count / (count + earlier.uses);
     const float weight = rows[kWeightTable][k];
     if (earlier.uses == 0) {
-      gradients[kWeightTable][k] += factors[k] * weight;
+      gradients[kWeightTable][k] += factor * weight;
       continue;
     }
     const double stiffness =
@@ -91,14 +117,11 @@ void AddPenalty(const ClassifierData& data,
     const SparseTable& table = tables[t];
     const bool is_bias = table.uniform == 0;
     const float dense_factor = is_bias ? 0 : data.l2 / total;
-    for (size_t i = 0; i < rows[t].size(); ++i) {
-      if (table.dense) {
-        AddShare(dense_share, dense_factor * rows[t][i], gradients[t][i]);
-      } else {
-        const size_t k = i / table.dim;
-        AddShare(shares[k], factors[k] * rows[t][i], gradients[t][i]);
-      }
+    if (table.dense) {
+      penalties.assign(table.keys.size(), {dense_factor, dense_share});
     }
+    AddRowPenalties(table, data.seeds[t], batch.epoch, step.parts[t].keys,
+                    penalties, rows[t], gradients[t]);
   }
 }
 

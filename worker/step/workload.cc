@@ -48,9 +48,11 @@ absl::Status OpenIdx(Workload& work) {
 
 ClassifierData ClassifierDataOf(const Workload& work) {
   const JobFile& job = work.job;
-  return {*work.train,       *work.test, job.example_format,
-          work.scaler.get(), job.l2,     !job.test_file.empty(),
-          work.files};
+  std::vector<uint64_t> seeds(job.feature_model.Tables().size());
+  for (size_t t = 0; t < seeds.size(); ++t) seeds[t] = job.TensorSeed(t);
+  return {*work.train,       *work.test,      job.example_format,
+          work.scaler.get(), job.l2,          !job.test_file.empty(),
+          work.files,        std::move(seeds)};
 }
 
 absl::Status AddClassifier(LabelledData data, Workload& work) {

@@ -91,17 +91,17 @@ absl::Status BatchReader::Read(BatchId id, Batch& out) {
   const BatchPlan::Range range = plan_.RangeOf(id);
   out.size = range.size;
   out.number = id.data_shard << 32 | id.batch;
+  out.epoch = plan_.EpochOf(id.data_shard);
   out.indices.clear();
   if (plan_.partition == Partition::kBlocks &&
       (dataset_.shares() > 1 || plan_.examples > kWindowExamples)) {
     OrderByBlocks(id, out);
     return dataset_.Fill(out);
   }
-  const uint64_t epoch = plan_.EpochOf(id.data_shard);
   for (size_t at = range.begin; at < range.begin + range.size; ++at) {
     const size_t window =
         plan_.partition == Partition::kWindowed ? at / kWindowExamples : 0;
-    PARAMO_RETURN_IF_ERROR(SortOut(epoch, window));
+    PARAMO_RETURN_IF_ERROR(SortOut(out.epoch, window));
     const size_t first = window * kWindowExamples;
     out.indices.push_back(static_cast<uint32_t>(first + order_[at - first]));
   }
