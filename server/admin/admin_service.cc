@@ -17,6 +17,7 @@
 #include "common/routing/capabilities.h"
 #include "paramo/v1/admin.pb.h"
 #include "server/admin/list_keys.h"
+#include "server/admin/table_memory.h"
 #include "server/service/blocking_method.h"
 
 namespace paramo {
@@ -51,8 +52,10 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     }
     health::AddTroubles(troubles, reply);
   }
+  TableMemory tables;
   for_each_(std::nullopt, [&](Shard& shard) {
     ShardReport report = shard.Report();
+    tables.Add(shard.tables(), report.serving);
     const bool held = request.all_replicas() && report.last.lsn > 0;
     if (!report.serving && !held) return;
     v1::ShardStats& stats = *reply.add_shards();
@@ -70,6 +73,7 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     stats.set_sessions(report.sessions);
     stats.set_parked(report.parked);
   });
+  tables.AppendMetrics(reply);
   return absl::OkStatus();
 }
 

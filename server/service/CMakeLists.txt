@@ -1,13 +1,15 @@
 paramo_library(server/service
   SOURCES
     server.cc server_gauges.cc shard_host.cc watched_service.cc
-    requests/data_service.cc requests/helpers.cc requests/key_lists.cc requests/plan.cc
+    requests/data_service.cc requests/helpers.cc requests/plan.cc
     requests/push_pacer.cc requests/request.cc requests/request_health.cc
     requests/section_access.cc requests/hint_service.cc
     peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
     peers/peer_service.cc peers/replica_io.cc peers/replica_port.cc
     storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
+    storage/memory_governor.cc storage/process_memory.cc
     storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
+    storage/table_growth.cc
     startup/log_replayer.cc startup/mark_copies.cc
     startup/replay_plan.cc startup/startup_progress.cc
     startup/startup_damage.cc startup/startup_reporter.cc startup/stored_meta.cc

@@ -35,9 +35,13 @@
 #include "server/service/server_gauges.h"
 #include "server/service/startup/startup_reporter.h"
 #include "server/service/startup/stored_rows.h"
+#include "server/service/storage/memory_governor.h"
 #include "server/service/storage/memory_plan.h"
+#include "server/service/storage/process_memory.h"
 #include "server/service/storage/server_storage.h"
+#include "server/service/storage/table_growth.h"
 #include "server/service/watched_service.h"
+#include "server/shard/rows/largest_table.h"
 #include "server/snapshot/snapshot_agent.h"
 
 namespace paramo {
@@ -125,6 +129,12 @@ struct Server::Parts {
                          .troubles = troubles,
                          .on_in_force = [this] { BeatNow(); },
                          .on_fatal = on_fatal}};
+  MemoryGovernor memory{{.limit_bytes = options.memory_limit,
+                         .clock = clock,
+                         .rows = storage.row_memory(),
+                         .replies = replies,
+                         .measure = MeasureProcessMemory,
+                         .release_free = ReleaseFreeMemory}};
   std::unique_ptr<Helpers> helpers;
   std::unique_ptr<DataService> data_service;
   std::unique_ptr<PeerService> peer_service;
@@ -138,6 +148,7 @@ struct Server::Parts {
   std::unique_ptr<DataServer> data_server;
   std::unique_ptr<CoordinatorLink> link;
   std::vector<MetricsRegistry::Token> gauges;
+  TableGrowth table_growth{metrics};
   std::unique_ptr<health::TroubleMonitor> trouble_monitor;
   std::string address;          // as advertised
   std::string metrics_address;  // as advertised
@@ -239,7 +250,10 @@ absl::Status Server::Parts::CheckReady() {
 // Clients that get no shared memory, for whatever reason, use gRPC.
 void Server::Parts::OfferShm() {
   if (!options.shm) return;
+  const LanePlan plan = PlanLanes(options.memory_limit);
   ShmLanes::Options lanes;
+  lanes.lanes_max = plan.count_max;
+  lanes.lane_bytes = plan.bytes;
   lanes.directory = std::filesystem::absolute(options.data_dir) / "shm";
   // Kubernetes' fsGroup opens all of a volume to a group whenever it is
   // mounted.
@@ -263,6 +277,7 @@ absl::Status Server::Parts::Listen() {
                                                counters, helpers.get());
   data_service->SetStartup(storage.progress());
   data_service->SetPacer(pacer);
+  data_service->SetMemory(memory);
   data_service->SetHealth(request_health);
   peer_service = std::make_unique<PeerService>(storage.shards(), links, pacer,
                                                *helpers, metrics);
@@ -311,12 +326,17 @@ absl::Status Server::Parts::Listen() {
 // have given up.
 void Server::Parts::SampleHealth() {
   request_health.Sample();
+  const auto view = data_service->view();
+  if (view == nullptr) return;
+  table_growth.Sample(*view, storage);
   const health::Work new_rows = {health::Activity::kPush, ~uint32_t{0}};
   if (!storage.row_memory().exhausted()) return troubles.NoteSuccess(new_rows);
-  troubles.NoteFailure(new_rows,
-                       "the server has no memory for new rows: raise "
-                       "--memory-limit, add servers or drop tables",
-                       kRequestPatience);
+  const absl::Status cause = NameLargestTable(
+      absl::ResourceExhaustedError(
+          "the server has no memory for new rows: raise --memory-limit, add "
+          "servers or drop tables"),
+      &storage.rows(), *view);
+  troubles.NoteFailure(new_rows, cause.message(), kRequestPatience);
 }
 
 absl::Status Server::Parts::Join() {
@@ -449,6 +469,7 @@ absl::StatusOr<std::unique_ptr<Server>> Server::Start(
       std::make_unique<Parts>(std::move(options), std::move(on_fatal))));
   absl::Status status = server->parts_->ServeProbes();
   server->parts_->ReportStartup();
+  server->parts_->memory.Start();
   if (status.ok()) status = server->parts_->storage.Open();
   if (status.ok()) status = server->parts_->Listen();
   if (status.ok()) status = server->parts_->Join();

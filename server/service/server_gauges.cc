@@ -23,6 +23,8 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
         [&] { return static_cast<double>(storage.row_memory().capacity()); });
   gauge("paramo_row_memory_bytes", "Memory of rows and their indexes",
         [&] { return static_cast<double>(storage.row_memory().used()); });
+  gauge("paramo_row_overhead_bytes", "Row memory that eviction cannot release",
+        [&] { return static_cast<double>(storage.row_memory().overhead()); });
   gauge("paramo_dirty_rows", "Rows that the store does not have yet", [&] {
     return static_cast<double>(storage.write_behind().Stats().dirty_rows);
   });
@@ -43,6 +45,12 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge(
       "paramo_store_index_bytes", "Memory of the runs' filters and indexes",
       [&] { return static_cast<double>(storage.rows().Stats().index_bytes); });
+  gauge("paramo_page_reads", "Pages read to find rows by key", [&] {
+    return static_cast<double>(storage.rows().pages().fetcher().reads());
+  });
+  gauge("paramo_slow_page_reads", "Page reads that could not be batched", [&] {
+    return static_cast<double>(storage.rows().pages().fetcher().slow_reads());
+  });
   gauge("paramo_merged_bytes", "Bytes of rows that merges have rewritten", [&] {
     return static_cast<double>(storage.rows().Stats().bytes_merged);
   });

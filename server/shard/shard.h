@@ -22,6 +22,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -42,6 +43,7 @@
 #include "server/shard/rows/flush_progress.h"
 #include "server/shard/rows/row_evictor.h"
 #include "server/shard/rows/row_expirer.h"
+#include "server/shard/rows/row_limiter.h"
 #include "server/shard/section_task.h"
 #include "server/shard/sessions/job_table.h"
 #include "server/shard/sessions/session_table.h"
@@ -196,8 +198,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   void Expire(absl::Duration now);
   void ExpireNow() { Expire(options_.clock->Now()); }
 
-  // On a primary, logs the deletion of some expired rows. Called every tick
-  // with the time in seconds since 1970.
+  // On a primary, logs the deletion of some rows that have expired or exceed
+  // max_rows. Called every tick with the time in seconds since 1970.
   void ExpireRows(uint32_t now);
 
   // Refuses everything from now on; parked and held work is answered.
@@ -232,8 +234,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   // are read with a TableScan.
   struct Checkpoint {
     Lsn lsn = 0;
-    std::string state;  // as of lsn
-    std::vector<TableId> tables;
+    std::string state;                                 // as of lsn
+    std::vector<std::pair<TableId, uint32_t>> tables;  // with admit_after
   };
   void QueueCheckpoint();
   Checkpoint BeginCheckpoint();
@@ -281,6 +283,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool serving() const { return serving_ != Serving::kNothing; }
   // Strand; null when not there.
   const TableShard* table(TableId id) const { return tables_.Find(id); }
+  const ShardTables& tables() const { return tables_; }
 
   // ReplicaListener.
   void Apply(const Record& record) override;
@@ -364,6 +367,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void ProposeTables(const ClusterView& view);
   void ProposeMembers(const JobView& view);
   void RetireJobs();
+  void AppendDeletion(RowExpirer::Batch& batch);
   RowExpirer::KeySet KeysInUse(TableId table) const;
   bool IsInForce() const;
   void Propose(RecordKind kind, std::string payload);
@@ -454,6 +458,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   AnnouncedRows announced_{tables_, cold_, *options_.counters};
   RowEvictor evictor_;
   RowExpirer expirer_;
+  RowLimiter limiter_;
   Lsn expiring_ = 0;  // the last record that ExpireRows appended
   FlushProgress flush_{tables_};
   bool summing_ = false;       // a task that continues the checksum is posted

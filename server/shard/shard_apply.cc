@@ -264,14 +264,19 @@ absl::Status Shard::ApplyCatalogue(const Record& record) {
   PARAMO_RETURN_IF_ERROR(Parse(record, proto));
   if (proto.dropped() != 0) {
     tables_.Drop(proto.dropped(), record.lsn());
+    evictor_.Track(tables_);
+    if (serving()) {
+      limiter_.Track(proto.dropped() != 0 ? proto.dropped()
+                                          : proto.table().id());
+    }
   } else {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(proto.table()));
     tables_.Put(*config, record.lsn());
+    evictor_.Track(tables_, *tables_.Find(config->id));
   }
   const TableConfig* known =
       view_ ? view_->FindTable(proto.table().id()) : nullptr;
   if (known != nullptr) tables_.Share(*known);
-  evictor_.Track(tables_);
   return absl::OkStatus();
 }
 

@@ -55,7 +55,7 @@ void Shard::WaitForRows(SectionTask* task) {
 
 bool Shard::IsBacklogged() const {
   return applied_ < replica_->committed() &&
-         replica_->unapplied_bytes() > evictor_.backlog_bytes_max();
+         replica_->unapplied_bytes() > evictor_.unapplied_bytes_max();
 }
 
 // Records without rows, and deletes, still commit on a full disk.
@@ -170,6 +170,8 @@ void Shard::PrefetchRows(const SectionTask& task, TableShard::Look look) {
         !table->budgeted()) {
       continue;
     }
+    // Above its budget, the table would evict the rows as they arrive.
+    if (table->resident_bytes() > table->budget()) continue;
     rows.push_back(cold_.Hold(*table, part.keys, look));
   }
   cold_.Prefetch(rows, evictor_.backlog_bytes_max());
@@ -203,6 +205,7 @@ void Shard::OnFetched(uint64_t fetch, FetchedRows fetched) {
   };
   cold_.Receive(fetch, std::move(fetched), [&] {
     expirer_.HoldCandidates(tables_);
+    limiter_.HoldCandidates();
     ResumeLoaded(has_rows);
   });
   UpdateDirty();

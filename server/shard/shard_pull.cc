@@ -115,6 +115,7 @@ void Shard::Gather(SectionTask* task) {
                          wire::Reason::kUnknownTable});
     }
     rows += part.keys.size();
+    if (!waited && !is_refresh) table->CountKeys(part.keys.size());
     if (table->budgeted()) {
       if (!waited && !cold && !is_refresh && part.form().plain() &&
           table->TryGather(part.keys, *part.codec,

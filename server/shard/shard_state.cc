@@ -75,7 +75,8 @@ std::optional<uint64_t> Shard::Checksum() {
 
 bool Shard::HasChecksum() {
   if (applied_ < tables_.newest_stored()) return false;
-  return tables_.Checksum().has_value() || Checksum().has_value();
+  return tables_.summed() || tables_.Checksum().has_value() ||
+         Checksum().has_value();
 }
 
 absl::Status Shard::Restore(Stored stored) {
@@ -153,6 +154,7 @@ absl::Status Shard::ReplaceState(
   FinishRound();
   cold_.Reset();
   expirer_.Reset();
+  limiter_.Reset();
   RefuseAll(
       cold_.TakeWaiting([](const SectionTask&) { return true; }),
       {absl::AbortedError("the shard begins anew here; refresh the shard map"),

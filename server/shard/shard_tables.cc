@@ -22,6 +22,8 @@ void ShardTables::Put(const TableConfig& config, Lsn lsn) {
   if (table == nullptr) {
     tables_[config.id] = std::make_unique<TableShard>(config, shard_);
     by_id_[config.id] = tables_[config.id].get();
+    if (summed_) Find(config.id)->RollingChecksum(0);
+    if (tables_.size() > 1 && config.durability <= control_level_) return;
   } else if (config.version > table->config().version) {
     newest_alter_ = lsn;
     const absl::Status altered = table->SetConfig(config);
@@ -56,6 +58,7 @@ void ShardTables::Drop(TableId id, Lsn lsn) {
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
   tables_.clear();
   by_id_.clear();
+  summed_ = false;
   dirty_rows_ = 0;
   newest_stored_ = newest_drop_ = newest_alter_ = 0;
   for (auto& table : tables) {
@@ -95,6 +98,7 @@ void ShardTables::Update::Apply(TableShard& table, absl::Span<const Key> keys,
   tables_.newest_deletion_ =
       std::max(tables_.newest_deletion_, table.newest_deletion());
   if (!stamp.form.has(wire::Form::kDelete)) rows_pushed_ += keys.size();
+  table.CountKeys(keys.size());
   total_.rows_deleted += result.rows_deleted;
   total_.rows_created += result.rows_created;
   total_.rows_skipped += result.rows_skipped;
@@ -119,6 +123,7 @@ std::optional<uint64_t> ShardTables::Checksum() {
     if (!rows) return std::nullopt;
     sum += Mix64(id) + *rows;
   }
+  summed_ = true;
   return sum;
 }
 

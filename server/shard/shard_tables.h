@@ -24,6 +24,7 @@ class ShardTables {
   // Iterates over (id, table) in order of id, until a Put or Drop.
   auto begin() const { return tables_.begin(); }
   auto end() const { return tables_.end(); }
+  size_t size() const { return tables_.size(); }
 
   // Null if the shard has no such table.
   TableShard* Find(TableId id) const {
@@ -91,6 +92,8 @@ class ShardTables {
 
   // Empty until all rows are summed; each call sums a bounded number more.
   std::optional<uint64_t> Checksum();
+  // Whether Checksum is known to have a value. Visits no table.
+  bool summed() const { return summed_; }
 
  private:
   void UpdateControlLevel();
@@ -106,6 +109,7 @@ class ShardTables {
   Lsn newest_drop_ = 0;
   Lsn newest_alter_ = 0;
   size_t dirty_rows_ = 0;
+  bool summed_ = false;
 };
 
 }  // namespace paramo

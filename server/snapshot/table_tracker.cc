@@ -24,7 +24,8 @@ uint64_t DeletionsMax(const TableShard& table) {
 
 std::vector<Key> TableTracker::DeletedKeys(LsnRange range) const {
   std::vector<Key> keys;
-  for (const Deletion& deletion : deletions_) {
+  for (size_t i = 0; i < deletions_.size(); ++i) {
+    const Deletion& deletion = deletions_[i];
     if (range.Contains(deletion.lsn)) keys.push_back(deletion.key);
   }
   std::sort(keys.begin(), keys.end());
@@ -67,11 +68,11 @@ void TableTracker::BeforeDelete(absl::string_view record, Lsn lsn) {
   BeforeChange(record);
   RowHeader header;
   std::memcpy(&header, record.data(), sizeof(header));
-  deletions_.push_back({header.key, lsn});
-  while (deletions_.size() > DeletionsMax(table_)) {
+  while (deletions_.size() >= DeletionsMax(table_)) {
     tracked_since_ = deletions_.front().lsn;
     deletions_.pop_front();
   }
+  deletions_.push_back({header.key, lsn});
 }
 
 }  // namespace paramo

@@ -1,11 +1,11 @@
 // What snapshots keep of one table on one shard, from its first cut on.
 #pragma once
 
-#include <deque>
 #include <map>
 #include <memory>
 #include <vector>
 
+#include "common/base/ring.h"
 #include "server/snapshot/table_capture.h"
 #include "server/table/row_observer.h"
 
@@ -47,7 +47,7 @@ class TableTracker final : public RowObserver {
 
   const TableShard& table_;
   Lsn tracked_since_;
-  std::deque<Deletion> deletions_;     // in order of lsn
+  Ring<Deletion> deletions_;           // in order of lsn
   std::map<Lsn, uint64_t> run_marks_;  // the newest stored run at recent cuts
   // More than one only while a snapshot waits for its store.
   std::vector<std::shared_ptr<TableCapture>> captures_;

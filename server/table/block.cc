@@ -3,9 +3,11 @@
 #include <pthread.h>
 #include <sys/mman.h>
 
+#include <bit>
 #include <cstdint>
 #include <cstdlib>
 #include <map>
+#include <set>
 #include <thread>
 #include <utility>
 
@@ -59,9 +61,29 @@ class HugePages {
     MutexLock lock(mu_);
     uint64_t& free = open_[page];  // none if the page was full
     free |= Units(offset / kBlockUnitBytes, count);
-    if (free != kAllFree) return;
+    if (free != kAllFree) {
+      unreleased_.insert(page);
+      return;
+    }
     open_.erase(page);
+    unreleased_.erase(page);
     munmap(page, kPageBytes);
+  }
+
+  // Releases the free units of one page. Returns false if none is left.
+  bool ReleaseSome() {
+    MutexLock lock(mu_);
+    if (unreleased_.empty()) return false;
+    std::byte* page = unreleased_.extract(unreleased_.begin()).value();
+    const auto open = open_.find(page);
+    for (uint64_t free = open == open_.end() ? 0 : open->second; free != 0;) {
+      const size_t first = std::countr_zero(free);
+      const size_t count = std::countr_one(free >> first);
+      (void)madvise(page + first * kBlockUnitBytes, count * kBlockUnitBytes,
+                    MADV_DONTNEED);
+      free &= ~Units(first, count);
+    }
+    return true;
   }
 
  private:
@@ -118,6 +140,8 @@ class HugePages {
   std::byte* ready_ ABSL_GUARDED_BY(mu_) = nullptr;
   // Pages with room, and a bit for each unit that is free.
   std::map<std::byte*, uint64_t> open_ ABSL_GUARDED_BY(mu_);
+  // Pages in which units were freed since their last release.
+  std::set<std::byte*> unreleased_ ABSL_GUARDED_BY(mu_);
 };
 
 // One for the process, as malloc's heap is, and like that never destroyed.
@@ -142,6 +166,15 @@ Block AllocateBlock(size_t bytes) {
                                std::aligned_alloc(64, (bytes + 63) / 64 * 64));
   PARAMO_CHECK(block != nullptr);
   return Block(block, {bytes});
+}
+
+size_t RoundUpToBlock(size_t bytes) {
+  return IsOfPages(bytes) ? UnitsOf(bytes) * kBlockUnitBytes : bytes;
+}
+
+void ReleaseFreeBlocks() {
+  while (Pages().ReleaseSome()) {
+  }
 }
 
 void FreeBlock::operator()(std::byte* block) const {

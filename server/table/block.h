@@ -22,4 +22,11 @@ using Block = std::unique_ptr<std::byte, FreeBlock>;
 // ask for it), it comes from malloc. Threads: any.
 Block AllocateBlock(size_t bytes);
 
+// The memory that a block of `bytes` takes.
+size_t RoundUpToBlock(size_t bytes);
+
+// Returns the free units of partly used huge pages to the kernel. That splits
+// the pages, which makes their rows slower to reach.
+void ReleaseFreeBlocks();
+
 }  // namespace paramo

@@ -6,6 +6,12 @@
 #include "server/table/block.h"
 
 namespace paramo {
+namespace {
+
+// The account, scratch vectors, and the store's entries for a few small runs.
+constexpr uint64_t kUsedPoolBytes = 1024;
+
+}  // namespace
 
 void PoolBudget::Update(uint64_t configured, RowMemory* memory) {
   bytes_ = configured;
@@ -25,12 +31,15 @@ void PoolBudget::Expect(uint64_t records) {
   Report();
 }
 
-// A report takes a lock of the server and walks the parts of the index, so it
-// is made once per block of a small pool and per 0.4 % of a large one.
+// A report takes a lock of the server, so it is made once per block of a small
+// pool and per 0.4 % of a large one.
 void PoolBudget::NoteChange(size_t records) {
   if (memory_ == nullptr || records == 0) return;
   unreported_bytes_ += records * pool_.stride();
-  if (pool_.slots() <= 1 ||
+  const bool small_block_resized =
+      pool_.block_bytes() != reported_block_bytes_ &&
+      std::min(pool_.block_bytes(), reported_block_bytes_) < kBlockUnitBytes;
+  if (small_block_resized ||
       unreported_bytes_ >=
           std::max<size_t>(kBlockUnitBytes,
                            pool_.slots() * pool_.stride() / 256)) {
@@ -45,6 +54,7 @@ uint64_t PoolBudget::wanted_records() const {
 
 void PoolBudget::Report() {
   unreported_bytes_ = 0;
+  reported_block_bytes_ = pool_.block_bytes();
   if (memory_ == nullptr) return;
   if (account_ == nullptr) {
     if (wanted_records() == 0) return;
@@ -55,7 +65,8 @@ void PoolBudget::Report() {
       {.rows = pool_.slots() * cost,
        .demand =
            std::min(wanted_records(), configured_ / pool_.stride()) * cost,
-       .overhead = pool_.slots() > 0 ? kBlockUnitBytes : 0});
+       .overhead = kUsedPoolBytes + pool_.block_bytes() -
+                   pool_.slots() * pool_.stride()});
 }
 
 }  // namespace paramo

@@ -45,6 +45,7 @@ class PoolBudget {
   RowMemory* memory_ = nullptr;
   std::unique_ptr<RowMemory::Account> account_;  // from the first record on
   size_t unreported_bytes_ = 0;
+  size_t reported_block_bytes_ = 0;
 };
 
 }  // namespace paramo

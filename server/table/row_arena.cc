@@ -1,26 +1,28 @@
 #include "server/table/row_arena.h"
 
 #include <algorithm>
+#include <cstring>
+#include <utility>
 
 namespace paramo {
 namespace {
 
-// Grow adds a unit, and four such blocks fill a huge page exactly.
-constexpr size_t kGrowthBytesMax = (size_t{512} << 10) - kBlockUnitBytes;
+constexpr size_t kBlockBytesMax = size_t{512} << 10;
 
-// The largest k with 2^k rows within a unit; wide rows have units of one.
-uint32_t UnitShift(size_t stride) {
-  uint32_t shift = 0;
-  while ((stride << (shift + 1)) <= kBlockUnitBytes) ++shift;
-  return shift;
+// The smallest block that wastes at most a sixteenth. Powers of two fill a huge
+// page exactly.
+size_t RowsPerBlock(size_t stride) {
+  size_t bytes = kBlockUnitBytes;
+  while (bytes < kBlockBytesMax && bytes % stride > bytes / 16) bytes *= 2;
+  return std::max<size_t>(1, bytes / stride);
 }
 
 }  // namespace
 
 RowArena::RowArena(size_t stride)
     : stride_(stride),
-      unit_shift_(UnitShift(stride)),
-      unit_mask_((uint32_t{1} << unit_shift_) - 1) {}
+      block_rows_(RowsPerBlock(stride)),
+      reciprocal_(UINT64_MAX / block_rows_) {}
 
 uint32_t RowArena::Take() {
   if (freed_ == 0) {
@@ -52,23 +54,37 @@ void RowArena::PopFree() {
     if (next != kNoRow) HeaderOf(Row(next)).count = previous;
   }
   --freed_;
-  if (Row(row) != blocks_.back().get()) return;
-  bytes_ -= blocks_.back().get_deleter().bytes;
-  blocks_.pop_back();
-  units_.resize(rows_ >> unit_shift_);
+  if (rows_ % block_rows_ == 0) {
+    bytes_ -= blocks_.back().get_deleter().bytes;
+    blocks_.pop_back();
+    starts_.pop_back();
+    capacity_ = rows_;
+  } else if (rows_ <= capacity_ / 3) {
+    ResizeOnlyBlock(rows_ + rows_ / 4);
+  }
 }
 
 void RowArena::Grow() {
-  const size_t unit_bytes = stride_ << unit_shift_;
-  const size_t wanted = std::min(bytes_ / 2, kGrowthBytesMax);
-  const size_t block_units = wanted / kBlockUnitBytes + 1;
-  const size_t growth =
-      std::max<size_t>(1, block_units * kBlockUnitBytes / unit_bytes);
-  blocks_.push_back(AllocateBlock(growth * unit_bytes));
-  for (size_t i = 0; i < growth; ++i) {
-    units_.push_back(blocks_.back().get() + i * unit_bytes);
-  }
-  bytes_ += growth * unit_bytes;
+  if (capacity_ == 0) return AddBlock(1);
+  if (capacity_ >= block_rows_) return AddBlock(block_rows_);
+  ResizeOnlyBlock(std::min<size_t>(rows_ + rows_ / 2 + 1, block_rows_));
+}
+
+void RowArena::ResizeOnlyBlock(size_t rows) {
+  const Block old = std::move(blocks_.front());
+  blocks_.clear();
+  starts_.clear();
+  capacity_ = bytes_ = 0;
+  AddBlock(rows);
+  std::memcpy(starts_.front(), old.get(), rows_ * stride_);
+}
+
+void RowArena::AddBlock(size_t rows) {
+  const size_t bytes = RoundUpToBlock(rows * stride_);
+  blocks_.push_back(AllocateBlock(bytes));
+  starts_.push_back(blocks_.back().get());
+  capacity_ += std::min(bytes / stride_, block_rows_);
+  bytes_ += bytes;
 }
 
 }  // namespace paramo

@@ -1,5 +1,4 @@
-// The rows' memory: fixed-size records in blocks, so that the address of a row
-// never changes and nothing is copied when a table grows.
+// The rows' memory: fixed-size records in blocks.
 #pragma once
 
 #include <algorithm>
@@ -18,30 +17,34 @@ inline constexpr uint32_t kNoRow = ~uint32_t{0};
 // Rows are numbered from 0 in order of Append; a number that is freed is used
 // again. Threads: one at a time.
 //
-// Numbers map to addresses through a directory of units of 2^k rows (about
-// 32 KiB each); units are allocated several at once as the table grows, half
-// as much as there is already, between one unit and 512 KiB. So a small table
-// stays small although it has one arena per shard.
+// All blocks hold the same number of rows, and take 32 KiB unless rows are
+// wide. A server has an arena for each table and shard, so an arena's only
+// block is resized to fit its rows. Append, Take and PopFree may then move
+// them.
 class RowArena {
  public:
   explicit RowArena(size_t stride);
 
   // Shapes: `row` < rows(). Cost: one read of the (small) directory.
   std::byte* Row(uint32_t row) {
-    return units_[row >> unit_shift_] + size_t{row & unit_mask_} * stride_;
+    // row / block_rows_, without a division.
+    const auto block = static_cast<size_t>(
+        (static_cast<unsigned __int128>(uint64_t{row} + 1) * reciprocal_) >>
+        64);
+    return starts_[block] + (row - block * block_rows_) * stride_;
   }
   const std::byte* Row(uint32_t row) const {
     return const_cast<RowArena*>(this)->Row(row);
   }
 
   [[gnu::always_inline]] void PrefetchLayout() const {
-    Prefetch(units_.data(),
-             std::min<size_t>(units_.size(), 16) * sizeof(void*));
+    Prefetch(starts_.data(),
+             std::min<size_t>(starts_.size(), 16) * sizeof(void*));
   }
 
   // Adds row number rows(), uninitialised.
   std::byte* Append() {
-    if (rows_ == units_.size() << unit_shift_) Grow();
+    if (rows_ == capacity_) Grow();
     return Row(static_cast<uint32_t>(rows_++));
   }
 
@@ -67,12 +70,15 @@ class RowArena {
   static constexpr Lsn kFreed = ~Lsn{0};
 
   void Grow();
+  void ResizeOnlyBlock(size_t rows);
+  void AddBlock(size_t rows);
 
   const size_t stride_;
-  const uint32_t unit_shift_;
-  const uint32_t unit_mask_;
-  std::vector<std::byte*> units_;
+  const size_t block_rows_;
+  const uint64_t reciprocal_;       // (2^64 - 1) / block_rows_
+  std::vector<std::byte*> starts_;  // of blocks_, packed for lookups
   std::vector<Block> blocks_;
+  uint64_t capacity_ = 0;  // in rows
   uint64_t rows_ = 0;
   uint64_t freed_ = 0;
   uint32_t first_freed_ = kNoRow;

@@ -7,8 +7,11 @@
 namespace paramo {
 namespace {
 
-// The share is recomputed when usage has changed by 1/64 of the capacity.
-constexpr uint64_t kDriftDivisor = 64;
+// The share is recomputed when usage has changed by 1/32 of the overdraft. That
+// visits every account, so many accounts raise the threshold up to 1/8.
+uint64_t DriftMax(uint64_t overdraft, size_t accounts) {
+  return std::clamp<uint64_t>(256 * accounts, overdraft / 32, overdraft / 8);
+}
 
 uint64_t Distance(uint64_t a, uint64_t b) { return a > b ? a - b : b - a; }
 
@@ -32,19 +35,33 @@ void RowMemory::Account::Set(const Usage& usage) {
   memory_.overhead_ += usage.overhead - old.overhead;
   memory_.drift_ += Distance(usage.demand, old.demand) +
                     Distance(usage.overhead, old.overhead);
-  if (memory_.drift_ < memory_.capacity_ / kDriftDivisor) return;
-  memory_.drift_ = 0;
-  memory_.share_ = memory_.ComputeShare();
-  ++memory_.generation_;
+  memory_.demand_ += usage.demand - old.demand;
+  if (memory_.drift_ >= DriftMax(memory_.overdraft_, memory_.usages_.size())) {
+    memory_.Divide();
+  }
+}
+
+void RowMemory::SetCapacity(uint64_t capacity) {
+  MutexLock lock(mu_);
+  if (capacity_.exchange(capacity) != capacity) Divide();
+}
+
+// An unchanged share is announced too, because a pool may have grown past it.
+void RowMemory::Divide() {
+  drift_ = 0;
+  const uint64_t share = ComputeShare();
+  if (share_.exchange(share) != kUnlimited || share != kUnlimited)
+    ++generation_;
 }
 
 uint64_t RowMemory::ComputeShare() const {
+  uint64_t left = capacity_ - std::min(overhead_.load(), overhead_max());
+  if (demand_ <= left) return kUnlimited;
   std::vector<uint64_t> demands;
   for (const Usage& usage : usages_) {
     if (usage.demand > 0) demands.push_back(usage.demand);
   }
   std::sort(demands.begin(), demands.end());
-  uint64_t left = capacity_ - std::min(overhead_.load(), overhead_max());
   for (size_t i = 0; i < demands.size(); ++i) {
     const uint64_t share = left / (demands.size() - i);
     if (demands[i] > share) return share;

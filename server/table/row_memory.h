@@ -41,31 +41,57 @@ class RowMemory {
     std::list<Usage>::iterator usage_;
   };
 
-  explicit RowMemory(uint64_t capacity)
-      : capacity_(capacity), reads_(capacity / 8), pushes_(capacity / 8) {}
+  // `overdraft`: the bytes by which rows may exceed the capacity while they
+  // wait for the store.
+  RowMemory(uint64_t capacity_max, uint64_t overdraft)
+      : capacity_max_(capacity_max),
+        overdraft_(overdraft),
+        reads_(overdraft / 4),
+        pushes_(overdraft / 4),
+        capacity_(capacity_max) {}
+  explicit RowMemory(uint64_t capacity_max)
+      : RowMemory(capacity_max, capacity_max / 2) {}
 
+  // Eviction starts at capacity(). It is below capacity_max() while the server
+  // needs the memory for something else.
   uint64_t capacity() const { return capacity_; }
+  uint64_t capacity_max() const { return capacity_max_; }
+  void SetCapacity(uint64_t capacity);
+  uint64_t overdraft() const { return overdraft_; }
+
   uint64_t used() const { return used_; }
+  uint64_t overhead() const { return overhead_; }  // part of used()
   // Bytes of rows that one table shard may keep; kUnlimited while all fit.
   uint64_t share() const { return share_; }
   uint64_t generation() const { return generation_; }
 
   // How close the server is to overcommitted(), from 0 to 1.
   double pressure() const {
-    const double over = static_cast<double>(charged()) / capacity_ - 1.1;
-    return std::clamp(over / 0.15, 0.0, 1.0);
+    const double over =
+        static_cast<double>(excess()) / static_cast<double>(overdraft_);
+    return std::clamp((over - 0.2) / 0.3, 0.0, 1.0);
   }
 
   // Changed rows must reach the store before more are admitted.
-  bool overcommitted() const { return charged() > capacity_ + capacity_ / 4; }
+  bool overcommitted() const { return excess() > overdraft_ / 2; }
   // No shard may change rows until other changed rows have reached the store.
   bool saturated() const {
-    return shards_storing_ > 0 && charged() > capacity_ + capacity_ / 2;
+    return shards_storing_ > 0 && excess() > overdraft_;
   }
   // Counts the shards that will release memory once their rows are stored.
   void AddShardsStoring(int count) { shards_storing_ += count; }
   // Eviction cannot make room for more rows.
-  bool exhausted() const { return overhead_ > capacity_ - capacity_ / 4; }
+  bool exhausted() const { return overhead_ > capacity_max_ / 4 * 3; }
+
+  // The free slots that an evicting pool keeps for the rows that come next, in
+  // bytes. Together they take an eighth of the overdraft.
+  uint64_t SpareBytes(uint64_t budget) const {
+    return budget / (8 * capacity_max_ / overdraft_);
+  }
+  // The most that one use of memory outside the budgets should take.
+  uint64_t burst_bytes() const {
+    return std::min(capacity_max_ / 4, overdraft_);
+  }
 
   // Evicted rows are loaded on top of the capacity, through one of two gates. A
   // ticket of the first is held only while the disk is read. A push holds its
@@ -75,31 +101,36 @@ class RowMemory {
   // The most that one request may load on one shard. Current clients ask for at
   // most 16 MiB.
   uint64_t load_bytes_max() const {
-    return std::max(capacity_ / 4, uint64_t{32} << 20);
+    return std::max(burst_bytes(), uint64_t{32} << 20);
   }
 
  private:
   // Rows keep an eighth even after a restart with too low a limit.
   uint64_t overhead_max() const { return capacity_ / 8 * 7; }
-  // used() without the overhead above that, which no flush could release.
-  uint64_t charged() const {
+  // The bytes above the capacity that a flush could release.
+  uint64_t excess() const {
     const uint64_t used = used_;
     const uint64_t overhead = overhead_;
-    return used - std::min(used, overhead - std::min(overhead, overhead_max()));
+    const uint64_t stuck = overhead - std::min(overhead, overhead_max());
+    return used - std::min(used, capacity_ + stuck);
   }
+  void Divide() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   uint64_t ComputeShare() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
-  const uint64_t capacity_;
+  const uint64_t capacity_max_;
+  const uint64_t overdraft_;
   LoadGate reads_;
   LoadGate pushes_;
   std::atomic<int> shards_storing_{0};  // sequentially consistent
 
   Mutex mu_;
   std::list<Usage> usages_ ABSL_GUARDED_BY(mu_);
-  uint64_t drift_ ABSL_GUARDED_BY(mu_) = 0;  // bytes changed since ComputeShare
+  uint64_t drift_ ABSL_GUARDED_BY(mu_) = 0;  // bytes changed since Divide
+  uint64_t demand_ ABSL_GUARDED_BY(mu_) = 0;
 
   // Written under mu_ and read without it, sequentially consistent: a reader
   // that sees a generation also sees its share.
+  std::atomic<uint64_t> capacity_;
   std::atomic<uint64_t> used_{0};
   std::atomic<uint64_t> overhead_{0};
   std::atomic<uint64_t> share_{kUnlimited};

@@ -20,7 +20,8 @@
 namespace paramo {
 
 // A record is known by its number, which Shrink may change and which is reused
-// after Remove. Threads: one at a time.
+// after Remove. Its address is valid until the next Allocate or Shrink.
+// Threads: one at a time.
 //
 // Invariants:
 //   1. A record is dirty from its last change until StartFlush, and in flush
@@ -43,6 +44,7 @@ class RowPool {
   // Numbers are below this. It includes free ones.
   uint64_t slots() const { return arena_.rows(); }
   size_t bytes() const;  // all memory held
+  size_t block_bytes() const { return arena_.bytes(); }
 
   // ---- Records --------------------------------------------------------------
 

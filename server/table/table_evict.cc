@@ -7,18 +7,10 @@
 #include "common/base/status.h"
 #include "server/store/runs/record.h"
 #include "server/store/runs/run.h"
+#include "server/table/admission.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
-namespace {
-
-RowHeader CopyHeader(absl::string_view record) {
-  RowHeader header{};
-  std::memcpy(&header, record.data(), sizeof(header));
-  return header;
-}
-
-}  // namespace
 
 // ---- Loading ----------------------------------------------------------------
 
@@ -54,20 +46,13 @@ absl::Status TableShard::Restore(absl::string_view record) {
     CountPending(header, +1);
     if (fits) AddStub(header);
   } else if (fits) {
-    AddRow(record);
+    const uint32_t row = AddRow(record);
+    if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
   } else {
     other_checksum_ += HashOf(record);
   }
   if (!fits) budget_of(part).SetEvicted(cold(part) + 1);
   return absl::OkStatus();
-}
-
-bool TableShard::IsPendingRecord(absl::string_view record) const {
-  if (config_.admit_after <= 1 || record.size() < sizeof(RowHeader)) {
-    return false;
-  }
-  const uint32_t count = CopyHeader(record).count;
-  return count > 0 && count < config_.admit_after;
 }
 
 absl::Status TableShard::CheckRecord(absl::string_view record) const {
@@ -84,11 +69,12 @@ absl::Status TableShard::CheckRecord(absl::string_view record) const {
       " holds a NaN or an infinity; the data directory is damaged"));
 }
 
-void TableShard::AddRow(absl::string_view record) {
+// The caller adds the row to the checksum.
+uint32_t TableShard::AddRow(absl::string_view record) {
   const uint32_t row = AllocateRow();
   std::memcpy(rows_.Row(row), record.data(), record.size());
-  if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
   rows_.Link(row);
+  return row;
 }
 
 // ---- Evicting ---------------------------------------------------------------
@@ -125,7 +111,8 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max, Part part) {
   }
   uint64_t now_cold = cold(part);
   const size_t evicted = pool.Evict(
-      std::min<uint64_t>(rows_max, pool.size() - wanted), [&](uint32_t row) {
+      std::min<uint64_t>(rows_max, pool.size() - wanted),
+      [&](uint32_t row) {
         if (part == Part::kStubs) {
           now_cold += pool.Header(row).count > 0 ? 1 : 0;
           return;
@@ -241,11 +228,14 @@ absl::Status TableShard::FetchBack(absl::string_view record) {
                                             config_.name, " did not evict"));
   }
   budget_of(part).SetEvicted(cold(part) - 1);
+  hits_.AddRead();
   if (part == Part::kStubs) {
     AddStub(header);
   } else {
-    other_checksum_ -= HashOf(record);
-    AddRow(record);
+    const uint32_t row = AddRow(record);
+    const uint64_t hash = HashOf(rows_.Row(row));
+    other_checksum_ -= hash;
+    if (IsSummed(row)) checksum_ += hash;
   }
   return absl::OkStatus();
 }

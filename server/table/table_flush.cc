@@ -116,6 +116,7 @@ void TableShard::FlushSettled(bool stored, size_t count) {
       ++forgotten;
     }
   }
+  if (in_flush_.empty()) in_flush_.clear();  // frees its memory
   stub_budget_.NoteChange(forgotten);
   if (forgotten > 0) Shrink(0, 2 * forgotten, Part::kStubs);
 }

@@ -4,7 +4,6 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <deque>
 #include <memory>
 #include <optional>
 #include <vector>
@@ -15,10 +14,12 @@
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
+#include "common/base/ring.h"
 #include "common/codec/codec.h"
 #include "common/wire/form.h"
 #include "server/store/shard_flush.h"
 #include "server/table/distinct.h"
+#include "server/table/hit_counts.h"
 #include "server/table/pool_budget.h"
 #include "server/table/row.h"
 #include "server/table/row_format.h"
@@ -78,8 +79,8 @@ absl::Status CheckStorageRange(const TableConfig& table,
 // Invariants:
 //   1. Every row is finite: value and slots.
 //   2. A row exists if and only if some push was applied to it (or it was
-//      restored) since its last deletion; a pull creates nothing. A key with
-//      fewer updates than admit_after is pending: it has a count and no row.
+//      restored) since its last deletion; a pull creates nothing. A key that
+//      has not reached admit_after in any push is pending: it has only a count.
 //   3. Equal sequences of Apply give equal rows, bit for bit, on any machine.
 //   4. A record is dirty from its last change until it is collected, and in
 //      flush from then until FlushSettled.
@@ -182,7 +183,8 @@ class TableShard {
   // Whether a record that was last changed at `last_use` has expired at `now`.
   // Both are in seconds since 1970, rounded down.
   bool IsExpired(uint32_t last_use, uint32_t now) const {
-    return uint64_t{last_use} + config_.expire_after_seconds < now;
+    return config_.expire_after_seconds > 0 &&
+           uint64_t{last_use} + config_.expire_after_seconds < now;
   }
 
   // Calls visit(key) for the expired rows and pending keys in memory, of one of
@@ -267,7 +269,6 @@ class TableShard {
   // Of a record from the store or from a peer.
   // Errors: DATA_LOSS  wrong size, or not finite
   absl::Status CheckRecord(absl::string_view record) const;
-  bool IsPendingRecord(absl::string_view record) const;
 
   // Whether rows may be cold: who does not hold them must look.
   bool budgeted() const {
@@ -330,6 +331,10 @@ class TableShard {
   // Errors: DATA_LOSS  wrong size, or not finite; the key is cold as before
   absl::Status FetchBack(absl::string_view record);
   void NoteNotStored(Key key);
+
+  // The caller counts keys, and FetchBack counts reads.
+  void CountKeys(size_t count) { hits_.AddKeys(count); }
+  const HitCounts& hits() const { return hits_; }
 
   uint64_t resident_rows() const { return rows_.size(); }
   uint64_t resident_bytes() const { return rows_.resident_bytes(); }
@@ -413,7 +418,7 @@ class TableShard {
   void Collect(Part part, uint32_t row, Take take);
 
   // table_evict.cc
-  void AddRow(absl::string_view record);
+  uint32_t AddRow(absl::string_view record);
   void KeepCold(std::vector<Key>& keys, size_t first) const;
 
   // table_shard.cc
@@ -442,6 +447,7 @@ class TableShard {
   std::shared_ptr<RowObserver> observer_;  // shared with a running snapshot
   Lsn newest_lsn_ = 0;
   Lsn newest_deletion_ = 0;
+  HitCounts hits_;
 
   bool sums_ = false;            // RollingChecksum was called
   size_t summed_ = 0;            // rows below this number are in checksum_
@@ -454,7 +460,7 @@ class TableShard {
   PoolBudget stub_budget_{stubs_};
 
   const RowStore* store_ = nullptr;
-  std::deque<InFlush> in_flush_;
+  Ring<InFlush> in_flush_;
   // Stubs of keys that moved between the pools while the sweep awaited them.
   // The sweep may miss the new record. Replay would then start from an outdated
   // one, and runs that replace all others would lack the key.

@@ -52,6 +52,10 @@ add_test(NAME soak.snapshot_chaos CONFIGURATIONS soak
   COMMAND ${pytest} ${CMAKE_CURRENT_SOURCE_DIR}/snapshot_chaos_test.py)
 set_tests_properties(soak.snapshot_chaos PROPERTIES LABELS soak TIMEOUT 7200
   ENVIRONMENT "${python_environment};PARAMO_CHAOS_SEEDS=2-21")
+add_test(NAME soak.storage_memory CONFIGURATIONS soak
+  COMMAND ${pytest} -s -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/storage_memory_test.py)
+set_tests_properties(soak.storage_memory PROPERTIES LABELS soak TIMEOUT 7200
+  ENVIRONMENT "${python_environment}")
 add_test(NAME soak.install CONFIGURATIONS soak
   COMMAND ${pytest} -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/install_test.py)
 set_tests_properties(soak.install PROPERTIES LABELS soak TIMEOUT 7200

@@ -45,7 +45,7 @@ def test_refused_keys_show_although_other_pushes_succeed(
         first.push(keys, ones)
         assert reports(local) == ["", "", ""]
         with pytest.raises(paramo.ResourceExhausted):
-            for index in range(100):
+            for index in range(200):
                 cluster.table(f"t{index}", dim=4).push(keys, ones)
         first.push(keys, ones)
         wait_until(lambda: all("no memory for new rows" in found

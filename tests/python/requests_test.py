@@ -45,10 +45,10 @@ def test_requests_above_the_row_memory_complete_on_every_replica(tmp_path):
 
 
 def test_existing_keys_train_after_a_restart_with_a_lower_limit(tmp_path):
-    """24 tables x 64 shards x 32 KiB of first blocks are 48 MiB."""
+    """48 tables x 256 shards x 3.5 KiB of fixed costs are 42 MiB."""
     keys, ones = np.arange(1000), np.ones((1000, 16), np.float32)
-    names = [f"t{i}" for i in range(24)]
-    with StorageCluster(tmp_path, shards=64,
+    names = [f"t{i}" for i in range(48)]
+    with StorageCluster(tmp_path, shards=256,
                         flags=["--memory-limit=2GiB"]) as cluster:
         cluster.start()
         with connect(cluster) as client:

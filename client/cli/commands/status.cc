@@ -1,12 +1,13 @@
 // `paramo status`, `paramo job ...`: what a cluster is doing.
+#include "common/base/status.h"
 #include "absl/strings/str_cat.h"
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/demo/staleness.h"
 #include "client/cli/describe.h"
+#include "client/cli/memory_records.h"
 #include "client/core/control/control.h"
 #include "common/base/log.h"
-#include "common/base/status.h"
 #include "common/health/shard_health.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
@@ -61,6 +62,8 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   const ClusterHealth checked = FetchHealth(control, *state, kStatsTime);
   const Records coordinators = CoordinatorRecords(checked.processes);
   const Records problems = FindingRecords(health::Problems(checked.findings));
+  const Records memory = ServerMemoryRecords(*state, checked.processes);
+  const Records table_memory = TableMemoryRecords(*state, checked.processes);
   const char* verdict =
       health::VerdictName(health::WorstVerdict(checked.findings));
   const std::string id =
@@ -79,6 +82,8 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
         ", \"coordinators\": ", coordinators.Json(),
         ", \"servers\": ", ServerRecords(*state).Json(),
         ", \"tables\": ", TableRecords(*state).Json(),
+        ", \"memory\": ", memory.Json(),
+        ", \"table_memory\": ", table_memory.Json(),
         ", \"jobs\": ", jobs.ok() ? JobRecords(**jobs).Json() : "null", "}\n");
   }
   return absl::StrCat(
@@ -98,7 +103,9 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       problems.empty() ? "" : Section("problems", problems),
       coordinators.empty() ? "" : Section("coordinators", coordinators),
       Section("servers", ServerRecords(*state)),
+      memory.empty() ? "" : Section("memory", memory),
       Section("tables", TableRecords(*state)),
+      table_memory.empty() ? "" : Section("table memory", table_memory),
       jobs.ok()
           ? Section("jobs", JobRecords(**jobs))
           : absl::StrCat("\njobs unknown: ", jobs.status().message(), "\n"),

@@ -9,6 +9,7 @@
 #include "common/wire/reply.h"
 #include "server/service/requests/plan.h"
 #include "server/service/requests/section_access.h"
+#include "server/service/storage/memory_governor.h"
 #include "server/shard/refusal.h"
 
 namespace paramo {
@@ -50,7 +51,6 @@ DataService::DataService(const Clock& clock, Budget& held, Budget& replies,
                                     1e-9)),
       kept_requests_(kKeptRequests, kKeptBytesMax),
       kept_data_(kKeptRequests, kKeptBytesMax),
-      key_lists_(metrics),
       denials_(metrics) {}
 
 void DataService::SetIdentity(const ServerIdentity& identity) {
@@ -129,7 +129,6 @@ void DataService::Handle(std::unique_ptr<IncomingCall> call) {
   }
   std::shared_ptr<RequestData> data;
   if (status.ok()) {
-    key_lists_.Expand(request);
     data = kept_data_.Take(kKeptPerByte * request.rope.size());
     status = Admit(request, routing, *data, served->reply_charge, reason);
   }
@@ -190,7 +189,6 @@ void DataService::AnswerHello(IncomingCall& call,
   hello.build = kBuild;
   hello.shm_directory = shm_directory_;
   hello.shm_token = shm_token_;
-  hello.key_lists = true;
   call.Reply(wire::WriteReply(request.id, 0, wire::Reason::kNone,
                               routing.version(), "", &hello));
 }
@@ -269,6 +267,11 @@ absl::Status DataService::Admit(const wire::RequestView& request,
   }
   if (!replies_.TryCharge(answer, reply_charge)) {
     return refuse("replies", "--reply-bytes", answer, replies_);
+  }
+  if (memory_ != nullptr && !memory_->Admit(request.rope.size() + answer)) {
+    return absl::ResourceExhaustedError(
+        absl::StrCat("the server is close to its --memory-limit; try again in ",
+                     kRetryAfterMs, " ms"));
   }
   return absl::OkStatus();
 }

@@ -18,7 +18,6 @@
 #include "common/tls/denial_log.h"
 #include "common/transport/server/incoming_call.h"
 #include "common/wire/request.h"
-#include "server/service/requests/key_lists.h"
 #include "server/service/requests/push_pacer.h"
 #include "server/service/requests/queue_age.h"
 #include "server/service/requests/request.h"
@@ -27,6 +26,8 @@
 #include "server/shard/counters.h"
 
 namespace paramo {
+
+class MemoryGovernor;
 
 class Helpers;
 class Shard;
@@ -61,6 +62,8 @@ class DataService {
   void SetStartup(const StartupProgress& startup) { startup_ = &startup; }
   // Before the first request; `pacer` is stopped before the service ends.
   void SetPacer(PushPacer& pacer) { pacer_ = &pacer; }
+  // Before the first request; `memory` outlives the service.
+  void SetMemory(MemoryGovernor& memory) { memory_ = &memory; }
   // Before the first request; `health` outlives the service.
   void SetHealth(RequestHealth& health) { health_ = &health; }
   void SetView(std::shared_ptr<const ClusterView> view,
@@ -106,6 +109,7 @@ class DataService {
   uint64_t shm_token_ = 0;
   const StartupProgress* startup_ = nullptr;
   PushPacer* pacer_ = nullptr;
+  MemoryGovernor* memory_ = nullptr;
   RequestHealth* health_ = nullptr;
 
   // Fixed at construction.
@@ -123,7 +127,6 @@ class DataService {
 
   Pool<ServedRequest> kept_requests_;
   Pool<RequestData> kept_data_;
-  KeyLists key_lists_;  // has its own lock
   tls::DenialLog denials_;
   QueueAge queue_age_;
   std::atomic<uint64_t> progress_{0};  // relaxed: a number on its own

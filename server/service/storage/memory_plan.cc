@@ -11,8 +11,8 @@ namespace paramo {
 namespace {
 
 constexpr uint64_t kMiB = uint64_t{1} << 20;
-// Code, stacks, key lists and RocksDB's buffers.
-constexpr uint64_t kBaseBytes = 128 * kMiB;
+// Code, stacks, the log's buffer and a flush.
+constexpr uint64_t kBaseBytes = 256 * kMiB;
 // The largest message, with the read blocks that it pins.
 constexpr uint64_t kOneMessageBytes = kMessageBytesMax + 8 * kMiB;
 // The server starts four pools of this size.
@@ -30,9 +30,9 @@ ServerOptions WithDerivedSizes(ServerOptions options) {
     if (bytes != 0) return;
     bytes = std::clamp(options.memory_limit / divisor / kMiB * kMiB, min, max);
   };
-  derive(options.held_bytes_max, 8, kOneMessageBytes, kHeldBytesDefault);
+  derive(options.held_bytes_max, 12, kOneMessageBytes, kHeldBytesDefault);
   derive(options.reply_bytes_max, 8, kOneMessageBytes, kReplyBytesDefault);
-  derive(options.receive_bytes_max, 4, 2 * kOneMessageBytes,
+  derive(options.receive_bytes_max, 6, 2 * kOneMessageBytes,
          kReceiveBytesDefault);
   derive(options.log_buffer_bytes, 16, kMessageBytesMax,
          kLogBufferBytesDefault);
@@ -50,18 +50,20 @@ uint64_t StoreBatchBytes(const ServerOptions& options) {
   return std::min(64 * kMiB, options.memory_limit / 32);
 }
 
-uint64_t RowMemoryBytes(const ServerOptions& options) {
-  uint64_t left = options.memory_limit;
-  // Held requests are part of the received bytes. A flush and incoming
-  // checkpoints each take a batch and a half.
-  for (const uint64_t bytes :
-       {kBaseBytes, std::max(options.receive_bytes_max, options.held_bytes_max),
-        options.reply_bytes_max, options.log_buffer_bytes,
-        3 * StoreBatchBytes(options)}) {
-    left -= std::min(left, bytes);
-  }
-  // The last third is for rows that wait for the store, and for fragmentation.
-  return std::max(left / 3 * 2, options.memory_limit / 8);
+uint64_t RowMemoryBytes(uint64_t memory_limit) {
+  const uint64_t usable = memory_limit / 5 * 4;
+  return std::max(usable - std::min(usable, kBaseBytes), memory_limit / 8);
+}
+
+uint64_t RowOverdraftBytes(uint64_t memory_limit) {
+  return std::min(RowMemoryBytes(memory_limit) / 2, memory_limit / 12);
+}
+
+LanePlan PlanLanes(uint64_t memory_limit) {
+  const uint64_t total = memory_limit / 8;
+  const uint64_t bytes =
+      std::clamp<uint64_t>(total / 16 / kMiB * kMiB, 16 * kMiB, kShmLaneBytes);
+  return {std::clamp<uint64_t>(total / bytes, 1, kShmLanesMax), bytes};
 }
 
 void LimitAllocator(uint64_t memory_limit) {

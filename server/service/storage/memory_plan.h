@@ -1,5 +1,5 @@
-// Derives the sizes of a server's buffers, and the memory left for rows, from
-// its memory limit. See docs/configuration.md.
+// Derives upper bounds for a server's buffers and rows from its memory limit.
+// They add up to more than the limit, which memory_governor.h enforces.
 #pragma once
 
 #include <cstdint>
@@ -17,8 +17,19 @@ ServerOptions WithDerivedSizes(ServerOptions options);
 // Returns the bytes of rows that are written to the store at a time.
 uint64_t StoreBatchBytes(const ServerOptions& options);
 
-// Returns the bytes for rows and their indexes. `options` has derived sizes.
-uint64_t RowMemoryBytes(const ServerOptions& options);
+// Returns the most bytes that rows and their indexes get.
+uint64_t RowMemoryBytes(uint64_t memory_limit);
+
+// Returns the bytes by which changed rows may exceed that.
+uint64_t RowOverdraftBytes(uint64_t memory_limit);
+
+// The shared memory for local clients; further clients use gRPC. A client fills
+// its lane before the server can refuse a request, so lanes need a fixed bound.
+struct LanePlan {
+  uint64_t count_max;
+  uint64_t bytes;  // of each
+};
+LanePlan PlanLanes(uint64_t memory_limit);
 
 // Bounds the free memory that malloc keeps. Affects the whole process; call it
 // before threads start.

@@ -33,11 +33,12 @@ bool AllTablesAreSynced(const v1::ClusterState& state) {
 ServerStorage::ServerStorage(Context context)
     : context_(std::move(context)),
       options_(context_.options),
-      row_memory_(RowMemoryBytes(options_)) {}
+      row_memory_(RowMemoryBytes(options_.memory_limit),
+                  RowOverdraftBytes(options_.memory_limit)) {}
 
 absl::Status ServerStorage::Open() {
-  LogInfo("memory limit %d MiB, of which %d MiB for rows; %d threads",
-          options_.memory_limit >> 20, row_memory_.capacity() >> 20,
+  LogInfo("memory limit %d MiB, of which up to %d MiB for rows; %d threads",
+          options_.memory_limit >> 20, row_memory_.capacity_max() >> 20,
           options_.threads);
   PARAMO_RETURN_IF_ERROR(OpenDataDir());
   // A server that has joined a cluster has had both stores before.
@@ -52,8 +53,9 @@ absl::Status ServerStorage::Open() {
   PARAMO_RETURN_IF_ERROR(MarkCopies::Restore(options_.data_dir, *meta_));
   progress_.Set("loading rows");
   RowStoreOptions store;
+  store.reads.direct = options_.direct_reads;
   store.create = fresh;
-  store.index_bytes_max = row_memory_.capacity() / 5 * 2;
+  store.index_bytes_max = row_memory_.capacity_max() / 5 * 2;
   PARAMO_ASSIGN_OR_RETURN(
       StoredRows stored,
       OpenStoredRows(options_.data_dir, store, *meta_, row_memory_, progress_));

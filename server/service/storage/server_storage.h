@@ -66,7 +66,7 @@ class ServerStorage {
   ShardHost& shards() { return *shards_; }
   WriteBehind& write_behind() { return *write_behind_; }
   const PushPacer& pacer() const { return context_.pacer; }
-  const RowMemory& row_memory() const { return row_memory_; }
+  RowMemory& row_memory() { return row_memory_; }
   // Null in a new directory until Adopt.
   ServerLog* log() { return log_.get(); }
   const DiskGuard* disk() const {

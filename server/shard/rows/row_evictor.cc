@@ -17,6 +17,10 @@ constexpr uint64_t kOverBudgetBytes = uint64_t{1} << 20;
 // follow.
 constexpr uint64_t kLookupStubBytes = uint64_t{32} << 10;
 
+// What a table takes on a shard even without rows: the object, its
+// configuration, its empty indexes and its snapshot tracker.
+constexpr uint64_t kEmptyTableBytes = sizeof(TableShard) + 1024;
+
 using Part = TableShard::Part;
 
 uint64_t BytesOverBudget(const TableShard& table, Part part) {
@@ -53,11 +57,26 @@ size_t DirtyAbove(const TableShard& table, Part part, uint64_t quarters) {
 void RowEvictor::Track(const ShardTables& tables) {
   budgeted_.clear();
   if (memory_ != nullptr) generation_ = memory_->generation();
-  for (const auto& [id, table] : tables) {
-    table->SetStore(store_);
-    table->UpdateBudget(shard_count_, memory_);
-    if (table->budgeted()) budgeted_.push_back(table.get());
-  }
+  for (const auto& [id, table] : tables) Add(*table);
+  ChargeTables(tables.size());
+}
+
+void RowEvictor::Track(const ShardTables& tables, TableShard& table) {
+  std::erase(budgeted_, &table);
+  Add(table);
+  ChargeTables(tables.size());
+}
+
+void RowEvictor::Add(TableShard& table) {
+  table.SetStore(store_);
+  table.UpdateBudget(shard_count_, memory_);
+  if (table.budgeted()) budgeted_.push_back(&table);
+}
+
+void RowEvictor::ChargeTables(size_t count) {
+  if (memory_ == nullptr) return;
+  if (!tables_account_) tables_account_.emplace(*memory_);
+  tables_account_->Set({.overhead = count * kEmptyTableBytes});
 }
 
 Refusal RowEvictor::CheckNewKeys(const TableShard& table,
@@ -70,10 +89,9 @@ Refusal RowEvictor::CheckNewKeys(const TableShard& table,
     return {absl::ResourceExhaustedError(absl::StrCat(
                 "the server has no memory for new rows of table ",
                 table.config().name,
-                ": indexes and the tables' first blocks fill most of the ",
-                memory_->capacity(),
-                " bytes that --memory-limit leaves for rows; "
-                "each table takes 32 KiB on each shard")),
+                ": indexes and the tables' fixed costs fill most of the ",
+                memory_->capacity_max(),
+                " bytes that --memory-limit leaves for rows")),
             wire::Reason::kRows};
   }
   return {};
@@ -108,6 +126,11 @@ bool RowEvictor::MustWaitForStore() const {
   return false;
 }
 
+uint64_t RowEvictor::unapplied_bytes_max() const {
+  return memory_ == nullptr ? kUnlimited
+                            : memory_->burst_bytes() / shard_count_;
+}
+
 uint64_t RowEvictor::backlog_bytes_max() const {
   return memory_ == nullptr ? kUnlimited
                             : memory_->capacity() / 4 / shard_count_;
@@ -119,8 +142,14 @@ size_t RowEvictor::RowsToStore(const TableShard& table, Part part) const {
   // Without a margin, each small push would create a file.
   const size_t needed =
       over == 0 ? 0 : (over + table.budget(part) / 16) / pool.stride() + 1;
-  return std::max(needed - std::min(needed, pool.in_flush()),
-                  DirtyAbove(table, part, /*quarters=*/2));
+  size_t ahead = DirtyAbove(table, part, /*quarters=*/2);
+  // While the server takes memory back, every shard needs its turn soon.
+  if (memory_ != nullptr && memory_->capacity() < memory_->capacity_max() &&
+      memory_->pressure() > 0) {
+    const size_t turn = table.budget(part) / 16 / pool.stride() + 1;
+    ahead = std::min(ahead, turn - std::min(turn, pool.in_flush()));
+  }
+  return std::max(needed - std::min(needed, pool.in_flush()), ahead);
 }
 
 RowEvictor::Result RowEvictor::EvictSome() {
@@ -143,14 +172,15 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
   const RowPool& pool = table.pool(part);
   if (pool.slots() == 0) return;
   const uint64_t budget = table.budget(part);
-  if (part == Part::kStubs && table.config().admit_after <= 1) {
+  if (part == Part::kStubs && table.config().admit_after <= 1 &&
+      table.pending_keys() == 0) {
     table.Evict(kLookupStubBytes + pool.dirty() * pool.stride(), kEvictedAtOnce,
                 part);
   }
-  // The pool keeps a sixteenth more slots for the rows that come next.
   if (memory_ != nullptr && memory_->used() > memory_->capacity() &&
       budget < memory_->capacity()) {
-    result.more |= table.Shrink(budget + budget / 16, kEvictedAtOnce, part) > 0;
+    result.more |= table.Shrink(budget + memory_->SpareBytes(budget),
+                                kEvictedAtOnce, part) > 0;
   }
   if (BytesOverBudget(table, part) > 0) {
     // The margin avoids an eviction after every request.

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <vector>
 
 #include "server/shard/refusal.h"
@@ -28,6 +29,8 @@ class RowEvictor {
 
   // Must be called after a table is created, altered, dropped or replaced.
   void Track(const ShardTables& tables);
+  // The same after only `table` was created or altered.
+  void Track(const ShardTables& tables, TableShard& table);
   // Calls Track if the server's memory has been divided again.
   void Refresh(const ShardTables& tables) {
     if (memory_ != nullptr && memory_->generation() != generation_) {
@@ -47,6 +50,8 @@ class RowEvictor {
   // rows are stored.
   bool MustWaitForStore() const;
   // Bytes of unapplied records above which a follower takes no more.
+  uint64_t unapplied_bytes_max() const;
+  // Bytes of rows that the shard may load before they are needed.
   uint64_t backlog_bytes_max() const;
   // How many dirty rows should be stored now so that they can be evicted.
   size_t RowsToStore(const TableShard& table, TableShard::Part part) const;
@@ -63,6 +68,8 @@ class RowEvictor {
   void SetStoring(bool storing);
 
  private:
+  void Add(TableShard& table);
+  void ChargeTables(size_t count);
   void EvictFrom(TableShard& table, TableShard::Part part, Result& result);
   bool overcommitted() const {
     return memory_ != nullptr && memory_->overcommitted();
@@ -75,6 +82,7 @@ class RowEvictor {
   ShardCounters& counters_;
   uint64_t generation_ = 0;  // of memory_, at the last Track
   std::vector<TableShard*> budgeted_;
+  std::optional<RowMemory::Account> tables_account_;
   bool storing_ = false;
   int64_t resident_rows_ = 0;  // as last added to the gauges
   int64_t resident_bytes_ = 0;

@@ -1,5 +1,5 @@
 paramo_test(server_service
-  SOURCES checkpoint_test.cc data_service_test.cc helpers_test.cc key_lists_test.cc log_replay_test.cc peer_links_test.cc
+  SOURCES checkpoint_test.cc data_service_test.cc helpers_test.cc log_replay_test.cc peer_links_test.cc
           shard_host_test.cc
   ALONE checkpoint_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
@@ -18,6 +18,6 @@ paramo_test(server_health
   DEPS paramo::server_service paramo::proto
   LABELS unit)
 paramo_test(server_pacing
-  SOURCES pacing_test.cc
+  SOURCES memory_governor_test.cc pacing_test.cc
   DEPS paramo::server_service
   LABELS unit)

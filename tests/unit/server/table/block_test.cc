@@ -50,6 +50,7 @@ TEST(Block, KeepsItsBytesWhileOthersComeAndGo) {
     Filled& old = blocks[gen.Below(blocks.size())];
     ASSERT_TRUE(old.Intact()) << i;
     old = std::move(made);
+    if (i % 100 == 0) ReleaseFreeBlocks();
   }
   for (const Filled& block : blocks) EXPECT_TRUE(block.Intact());
 }
@@ -66,6 +67,18 @@ TEST(Block, SmallOnesShareAHugePage) {
     if (pages.empty() || pages.back() != page) pages.push_back(page);
   }
   EXPECT_LE(pages.size(), 11u);
+}
+
+TEST(Block, AFreeOneIsReleasedAlthoughItsPageIsInUse) {
+  Filled gone = Make(kBlockUnitBytes, 1);
+  const Filled kept = Make(kBlockUnitBytes, 2);
+  std::byte* address = gone.block.get();
+  gone.block.reset();
+  ReleaseFreeBlocks();
+  unsigned char resident = 1;
+  ASSERT_EQ(mincore(address, 1, &resident), 0);
+  EXPECT_EQ(resident & 1, 0);
+  EXPECT_TRUE(kept.Intact());
 }
 
 // Who takes a new page does not wait until the kernel has cleared it.

@@ -36,6 +36,17 @@ TEST(RowMemory, OverheadAloneNeverOvercommitsIt) {
   EXPECT_TRUE(memory.overcommitted());
 }
 
+TEST(HitCounts, FollowTheRecentLoad) {
+  HitCounts counts;
+  for (const int keys_per_read : {2, 10}) {
+    for (int i = 0; i < 200'000; ++i) {
+      counts.AddRead();
+      counts.AddKeys(keys_per_read);
+    }
+    EXPECT_NEAR(1.0 * counts.keys() / counts.reads(), keys_per_read, 0.01);
+  }
+}
+
 TEST(LoadGate, GrantsTicketsOfAnySizeInOrder) {
   LoadGate gate(/*limit_bytes=*/100);
   std::atomic<bool> signal = false;
@@ -86,7 +97,7 @@ TEST(PoolBudget, IsUnlimitedOnlyWhileThePoolFitsItsShare) {
 
   budget.Expect(kCapacity);
   budget.Update(kUnlimited, &memory);
-  EXPECT_EQ(budget.bytes(), kCapacity / kCost * 64);
+  EXPECT_EQ(budget.bytes(), (kCapacity - memory.overhead()) / kCost * 64);
   budget.Update(/*configured=*/640, &memory);
   EXPECT_EQ(budget.bytes(), 640u);
   EXPECT_EQ(memory.share(), kUnlimited);  // the pool asks only for its budget
@@ -105,7 +116,7 @@ TEST(PoolBudget, ATableIsCountedAsLongAsItExists) {
     for (Key key = 0; key < 1000; ++key) {
       Apply(table, {{key}, {std::vector<float>(1024, 1)}}, key + 1);
     }
-    EXPECT_NEAR(memory.used(), table.resident_bytes(), 2 * kBlockUnitBytes);
+    EXPECT_NEAR(memory.used(), table.bytes(), 2 * kBlockUnitBytes);
   }
   EXPECT_EQ(memory.used(), 0u);
 }
@@ -157,11 +168,12 @@ TEST_P(ShrinkTest, PreservesRowsSweepsPinsAndChecksums) {
     const Key pinned = random() % 300;
     std::vector<Key> missing, cold;
     const RowPins pins = table_.Pin({pinned}, missing, cold);
-    const std::byte* address = table_.Find(pinned);
+    const RowPool& pool = table_.pool(TableShard::Part::kRows);
+    const uint32_t number = pool.Find(pinned);
     Sweep(random() % 40);
     table_.Evict(0, random() % 40);
     released += table_.Shrink(0, random() % 100);
-    ASSERT_EQ(table_.Find(pinned), address);
+    ASSERT_EQ(pool.Find(pinned), number);
     const uint64_t sum = twin_.Checksum();
     ASSERT_EQ(table_.Checksum(), sum);
     ASSERT_EQ(table_.RollingChecksum(random() % 2).value_or(sum), sum);

@@ -32,31 +32,33 @@ TEST(RowLayout, HeaderIsLittleEndianAtItsOffsets) {
   EXPECT_EQ(std::memcmp(&header, expected, sizeof(expected)), 0);
 }
 
-TEST(RowArena, AddressesStayAndDoNotOverlap) {
-  for (const size_t stride : {48, 288, 65536, 786464}) {
+TEST(RowArena, RowsKeepTheirBytesWhileItGrowsAndShrinks) {
+  for (const size_t stride : {48, 288, 8224, 65536, 786464}) {
     RowArena arena(stride);
-    std::vector<std::byte*> rows;
-    const size_t n = stride > 10000 ? 20 : 20000;
-    for (size_t i = 0; i < n; ++i) {
-      rows.push_back(arena.Append());
-      std::memset(rows.back(), static_cast<int>(i % 251), stride);
-    }
+    const uint32_t n = stride > 1000 ? 100 : 20000;
     for (uint32_t i = 0; i < n; ++i) {
-      ASSERT_EQ(arena.Row(i), rows[i]);
-      ASSERT_EQ(reinterpret_cast<uintptr_t>(rows[i]) % 16, 0u);
-      ASSERT_EQ(rows[i][0], static_cast<std::byte>(i % 251));
-      ASSERT_EQ(rows[i][stride - 1], static_cast<std::byte>(i % 251));
+      std::memset(arena.Append(), static_cast<int>(i % 251), stride);
     }
-    EXPECT_GE(arena.bytes(), n * stride);
-    EXPECT_LE(arena.bytes(), n * stride * 3 / 2 + (64 << 10) + stride);
+    EXPECT_LE(arena.bytes(), n * stride * 9 / 8);
+    for (uint32_t i = n; i-- > 0;) {
+      const std::byte* row = arena.Row(i);
+      ASSERT_EQ(reinterpret_cast<uintptr_t>(row) % 16, 0u);
+      ASSERT_EQ(row[0], static_cast<std::byte>(i % 251));
+      ASSERT_EQ(row[stride - 1], static_cast<std::byte>(i % 251));
+      arena.Free(i);
+      arena.PopFree();
+      ASSERT_GE(arena.bytes(), i * stride);
+      ASSERT_LE(arena.bytes(), 4 * stride * i);
+    }
   }
 }
 
 TEST(RowArena, SmallTableStaysSmall) {
-  // 64 shards x a few rows: 2 MiB, not 64 large blocks.
   RowArena arena(288);
-  for (int i = 0; i < 10; ++i) arena.Append();
-  EXPECT_LE(arena.bytes(), size_t{32} << 10);
+  for (size_t rows = 1; rows <= 30; ++rows) {
+    arena.Append();
+    EXPECT_LE(arena.bytes(), rows * 288 * 3 / 2);
+  }
 }
 
 TEST(RowArena, FreedRowsAreTakenAgainTheLastFirst) {

@@ -48,6 +48,7 @@ class StoredTable {
   // A small `index_bytes_max` makes the filters report most keys as stored.
   StoredTable(TableConfig config, uint64_t index_bytes_max)
       : config_(std::move(config)), index_bytes_max_(index_bytes_max) {
+    overhead_.Set({.overhead = memory_.capacity()});
     // Syncing a disk would take most of the time of these tests.
     std::error_code error;
     const auto space = std::filesystem::space("/dev/shm", error);
@@ -240,6 +241,7 @@ class StoredTable {
   const uint64_t index_bytes_max_;
   std::string dir_;
   RowMemory memory_{8000};  // of which records get an eighth
+  RowMemory::Account overhead_{memory_};
   bool limited_ = true;
   std::unique_ptr<RowStore> store_;
   std::optional<TableShard> table_;

@@ -1,0 +1,19 @@
+// The memory sections of `paramo status`.
+#pragma once
+
+#include <vector>
+
+#include "client/cli/output.h"
+#include "common/health/observation.h"
+
+namespace paramo::cli {
+
+// One record for each server that responded.
+Records ServerMemoryRecords(const v1::ClusterState& state,
+                            const std::vector<health::Process>& processes);
+
+// One record for each table, summed over the servers that report it.
+Records TableMemoryRecords(const v1::ClusterState& state,
+                           const std::vector<health::Process>& processes);
+
+}  // namespace paramo::cli

@@ -1,0 +1,84 @@
+// Keeps a server within its memory limit, which rows and buffers share.
+// See docs/internals/storage.md.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <functional>
+#include <thread>
+
+#include "common/base/mutex.h"
+#include "common/clock/clock.h"
+#include "common/mem/budget.h"
+#include "server/table/row_memory.h"
+
+namespace paramo {
+
+// The governor measures the process, so it also covers memory that nothing
+// accounts for: gRPC's buffers, shared memory, snapshots and fragmentation.
+//
+// Invariants:
+//   1. Above 90 % of the limit, requests are admitted only slowly. They never
+//      stop, because a push may be what ends a round and frees its memory.
+//   2. Above 87 %, rows give up memory, down to half of their maximum. They
+//      get it back below 85 %.
+//   3. Rows give it up no faster than they are evicted, so that alone never
+//      overcommits them.
+//
+// Owned by the server. Threads: any; Start adds one, "memory-governor".
+class MemoryGovernor {
+ public:
+  // All referenced objects outlive the governor.
+  struct Context {
+    uint64_t limit_bytes;
+    const Clock& clock;
+    RowMemory& rows;
+    const Budget& replies;
+    // See process_memory.h.
+    std::function<uint64_t()> measure;
+    std::function<void()> release_free;
+  };
+
+  explicit MemoryGovernor(Context context);
+  ~MemoryGovernor();
+  MemoryGovernor(const MemoryGovernor&) = delete;
+  MemoryGovernor& operator=(const MemoryGovernor&) = delete;
+
+  // Calls Rebalance periodically, until the governor is destroyed.
+  void Start();
+
+  // Whether a request may begin that takes `bytes`, with its reply.
+  // Cost: one atomic operation while memory is plentiful.
+  bool Admit(uint64_t bytes) {
+    const auto cost = static_cast<int64_t>(bytes);
+    return credit_.fetch_sub(cost, std::memory_order_relaxed) >= cost ||
+           AdmitMeasured(bytes);
+  }
+
+  // Moves the capacity of the rows by one step. One thread at a time.
+  void Rebalance();
+
+ private:
+  void Run();
+  bool AdmitMeasured(uint64_t bytes);
+  uint64_t Measure();
+  uint64_t RowCapacityMin() const;
+  uint64_t Percent(int percent) const {
+    return context_.limit_bytes / 100 * percent;
+  }
+
+  const Context context_;
+
+  // Bytes to admit before the next measurement. Relaxed: it orders nothing.
+  std::atomic<int64_t> credit_{0};
+
+  Mutex mu_;
+  CondVar wake_;
+  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
+  absl::Duration next_admission_ ABSL_GUARDED_BY(mu_) =
+      -absl::InfiniteDuration();
+
+  std::thread thread_;
+};
+
+}  // namespace paramo

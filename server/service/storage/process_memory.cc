@@ -1,0 +1,41 @@
+#include "server/service/storage/process_memory.h"
+
+#include <malloc.h>
+
+#include <algorithm>
+#include <fstream>
+#include <limits>
+#include <string>
+
+#include "common/base/limits.h"
+#include "server/table/block.h"
+
+namespace paramo {
+namespace {
+
+// The code and the log's buffer must stay in memory. The remaining file pages
+// are those of spilled rounds.
+constexpr uint64_t kFileBytesMax = (uint64_t{48} << 20) + kLogKeptBytes;
+
+}  // namespace
+
+uint64_t MeasureProcessMemory() {
+  std::ifstream status("/proc/self/status");
+  uint64_t bytes = 0;
+  for (std::string field; status >> field;) {
+    uint64_t kib = 0;
+    if (field.starts_with("Rss") && status >> kib) {
+      bytes +=
+          field == "RssFile:" ? std::min(kib << 10, kFileBytesMax) : kib << 10;
+    }
+    status.ignore(std::numeric_limits<std::streamsize>::max(), '\n');
+  }
+  return bytes;
+}
+
+void ReleaseFreeMemory() {
+  malloc_trim(0);
+  ReleaseFreeBlocks();
+}
+
+}  // namespace paramo

@@ -1,0 +1,16 @@
+// The memory of this process, as the kernel counts it.
+#pragma once
+
+#include <cstdint>
+
+namespace paramo {
+
+// Returns the resident bytes, without mapped files that the kernel can reclaim
+// at little cost. Returns 0 without /proc. Cost: reads one small file.
+uint64_t MeasureProcessMemory();
+
+// Returns free memory of the heap and of row blocks to the kernel.
+// Cost: delays allocations on other threads while it runs.
+void ReleaseFreeMemory();
+
+}  // namespace paramo

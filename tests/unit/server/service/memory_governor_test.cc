@@ -1,0 +1,97 @@
+#include "server/service/storage/memory_governor.h"
+
+#include <gtest/gtest.h>
+
+#include <algorithm>
+#include <cstdint>
+
+#include "common/base/random.h"
+#include "server/service/storage/memory_plan.h"
+
+namespace paramo {
+namespace {
+
+class MemoryGovernorTest : public testing::Test {
+ protected:
+  static constexpr uint64_t kLimit = uint64_t{2} << 30;
+  static constexpr uint64_t kPercent = kLimit / 100;
+
+  uint64_t Resident() const { return rows_.used() + other_ + free_; }
+
+  // A table that wants `demand` bytes grows or shrinks to its share.
+  void Settle(uint64_t demand) {
+    table_.Set({.rows = rows_.used(), .demand = demand});
+    for (int step = 0; step < 200; ++step) {
+      table_.Set({.rows = std::min(demand, rows_.share()), .demand = demand});
+      governor_.Rebalance();
+      ASSERT_FALSE(rows_.overcommitted());
+    }
+  }
+
+  FakeClock clock_;
+  RowMemory rows_{RowMemoryBytes(kLimit), RowOverdraftBytes(kLimit)};
+  RowMemory::Account table_{rows_};
+  Budget replies_{kLimit};
+  uint64_t other_ = 0;
+  uint64_t free_ = 0;
+  MemoryGovernor governor_{{.limit_bytes = kLimit,
+                            .clock = clock_,
+                            .rows = rows_,
+                            .replies = replies_,
+                            .measure = [this] { return Resident(); },
+                            .release_free = [this] { free_ = 0; }}};
+};
+
+TEST_F(MemoryGovernorTest, ReleasesFreeMemoryBeforeRows) {
+  other_ = 20 * kPercent;
+  free_ = 10 * kPercent;
+  table_.Set({.rows = 66 * kPercent, .demand = 66 * kPercent});
+  governor_.Rebalance();
+  EXPECT_EQ(free_, 0U);
+  EXPECT_EQ(rows_.share(), kUnlimited);
+}
+
+TEST_F(MemoryGovernorTest, RowsGetWhatTheRestLeaves) {
+  BitGen random(/*seed=*/1);
+  for (int i = 0; i < 100; ++i) {
+    other_ = random.Below(80) * kPercent;
+    const uint64_t demand = random.Below(150) * kPercent;
+    Settle(demand);
+    const auto expected = [&](uint64_t percent) {
+      return std::min(
+          demand, std::clamp(percent * kPercent - other_,
+                             rows_.capacity_max() / 2, rows_.capacity_max()));
+    };
+    ASSERT_GE(rows_.used(), expected(84)) << i;
+    ASSERT_LE(rows_.used(), expected(87)) << i;
+  }
+}
+
+TEST_F(MemoryGovernorTest, StopsABurstBetweenTwoRebalances) {
+  governor_.Rebalance();
+  while (governor_.Admit(kPercent)) other_ += 4 * kPercent;
+  EXPECT_GT(other_, 90 * kPercent);
+  EXPECT_LT(other_, kLimit);
+}
+
+TEST_F(MemoryGovernorTest, AdmitsSlowlyWhileWaitingPullsFillTheMemory) {
+  other_ = 80 * kPercent;
+  BudgetCharge pulls;
+  ASSERT_TRUE(replies_.TryCharge(11 * kPercent, pulls));
+  const auto percent_admitted_in_20_s = [&] {
+    int admitted = 0;
+    for (int ms = 0; ms < 20'000; ++ms) {
+      admitted += governor_.Admit(kPercent) ? 1 : 0;
+      clock_.Advance(absl::Milliseconds(1));
+    }
+    return admitted;
+  };
+  EXPECT_NEAR(percent_admitted_in_20_s(), 40, 1);
+  other_ += 3 * kPercent;
+  EXPECT_NEAR(percent_admitted_in_20_s(), 5, 1);
+  pulls = {};
+  for (int i = 0; i < 100; ++i) EXPECT_TRUE(governor_.Admit(kPercent));
+}
+
+}  // namespace
+}  // namespace paramo
