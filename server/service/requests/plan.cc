@@ -85,10 +85,8 @@ class Planner {
       RefuseWhole(section, error.status, error.reason, refused);
     } else if (section.list.has_value()) {
       Refuse(refused,
-             absl::AbortedError(absl::StrCat(
-                 "no list of ", section.list->count,
-                 " keys with this hash is known here (any more); nothing was "
-                 "done: send the section again with its keys")),
+             absl::AbortedError("this server takes no keys by hash: send the "
+                                "section again with its keys"),
              wire::Reason::kNeedKeys);
     } else if (!section.header.has(wire::kShard)) {
       Split(std::move(whole), refused);

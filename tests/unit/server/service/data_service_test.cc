@@ -2,6 +2,7 @@
 // behind are real; only the transport is not there.
 #include "server/service/requests/data_service.h"
 #include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/data.pb.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -189,8 +190,22 @@ TEST_F(DataServiceTest, PushAndPullGoToTheirShard) {
   EXPECT_EQ(replies_.held(), 0u);
 }
 
+// Gives the push the form in which clients before 0.3.0 may send it.
+void ReplaceKeysByHash(Buffer& block) {
+  v1::Request request;
+  ASSERT_TRUE(request.ParseFromArray(block.data(), block.size()));
+  v1::Section& push = *request.mutable_push(0);
+  const Hash128 hash = HashBytes128(push.keys().data(), push.keys().size());
+  push.set_key_list_low(hash.low);
+  push.set_key_list_high(hash.high);
+  push.set_key_list_count(push.keys().size() / sizeof(Key));
+  push.clear_keys();
+  block = Buffer(request.ByteSizeLong());
+  ASSERT_TRUE(request.SerializeToArray(block.data(), block.size()));
+}
+
 // The number is not consumed, and what is logged has the keys.
-TEST_F(DataServiceTest, Rule2_4_AsksForTheKeysOfAnUnknownListAndLogsThem) {
+TEST_F(DataServiceTest, Rule2_4_AsksForHashedKeysAndLogsThem) {
   std::vector<Key> keys;
   for (Key key = 0; keys.size() < kKeyListKeysMin; ++key) {
     if (ShardOf(kTable, key, kShards) == 0) keys.push_back(key);
@@ -205,12 +220,13 @@ TEST_F(DataServiceTest, Rule2_4_AsksForTheKeysOfAnUnknownListAndLogsThem) {
     header.session = 600;
     header.seq = seq;
     writer.AddPush(header, keys.size(), ones.size() * 4);
-    const Hash128 hash = HashBytes128(keys.data(), keys.size() * sizeof(Key));
-    writer.SetKeys(keys.data(), as_hash ? std::optional(hash) : std::nullopt);
     writer.Allocate();
+    memcpy(writer.keys(0), keys.data(), keys.size() * sizeof(Key));
     memcpy(writer.values(0), ones.data(), ones.size() * 4);
     writer.Seal(0);
-    return Send(writer.Take())->reply->push[0];
+    Message message = writer.Take();
+    if (as_hash) ReplaceKeysByHash(message[0]);
+    return Send(std::move(message))->reply->push[0];
   };
   const auto needs = push(1, true);
   EXPECT_EQ(needs.header.code,
@@ -218,8 +234,8 @@ TEST_F(DataServiceTest, Rule2_4_AsksForTheKeysOfAnUnknownListAndLogsThem) {
   EXPECT_EQ(needs.header.reason, static_cast<uint32_t>(Reason::kNeedKeys));
   EXPECT_EQ(Refused(Reason::kNeedKeys), 1u);
   EXPECT_EQ(push(1, false).header.code, 0u);
-  EXPECT_EQ(push(2, true).header.code, 0u);
-  EXPECT_EQ(push(2, true).header.code, 0u);  // a duplicate
+  EXPECT_EQ(push(2, true).header.reason, needs.header.reason);
+  EXPECT_EQ(push(2, false).header.code, 0u);
 
   for (const Record& record : ports_[0]->log()) {
     if (record.kind() != RecordKind::kPush) continue;
