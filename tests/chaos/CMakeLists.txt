@@ -25,9 +25,9 @@ set_source_files_properties(
   client_load.cc clients.cc cluster_shape.cc inspect.cc run.cc
   PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 
-add_test(NAME chaos.ShortRun
-  COMMAND paramo-chaos --replicas 2 --faults 34 --seed 1
-    --kinds kill9,stop,delay,partition,disk_full,coordinator_kill,worker_kill)
+set(short_run paramo-chaos --replicas 2 --seed 1
+  --kinds kill9,stop,delay,partition,disk_full,coordinator_kill,worker_kill)
+add_test(NAME chaos.ShortRun COMMAND ${short_run} --faults 17)
 add_test(NAME chaos.Etcd
   COMMAND paramo-chaos --store etcd --replicas 2 --faults 14 --seed 1
     --kinds etcd_kill,coordinator_kill,kill9)
@@ -47,6 +47,10 @@ set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
   chaos.Storage
   PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100)
 
+add_test(NAME soak.replication_chaos CONFIGURATIONS soak
+  COMMAND ${short_run} --faults 34)
+set_tests_properties(soak.replication_chaos
+  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2)
 foreach(seed 1 2 3)
   add_test(NAME soak.storage_chaos_${seed} CONFIGURATIONS soak
     COMMAND paramo-chaos --store etcd --evict --faults 60 --seed ${seed})
