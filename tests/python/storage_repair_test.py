@@ -100,7 +100,8 @@ def test_clients_see_no_error_and_the_replica_is_repaired(tmp_path, use):
 
 @pytest.mark.parametrize("fault", [flip_bits, lambda file: file.unlink()])
 def test_the_scrub_repairs_unread_rows_before_they_are_needed(tmp_path, fault):
-    with StorageCluster(tmp_path, servers=2, flags=SCRUB) as cluster:
+    flags = [*SCRUB, "--direct-reads"]
+    with StorageCluster(tmp_path, servers=2, flags=flags) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
         files = row_files(cluster)
         for file in files:

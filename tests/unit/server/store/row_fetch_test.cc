@@ -2,11 +2,16 @@
 #include "server/store/row_fetch.h"
 
 #include <fcntl.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
 
 #include <algorithm>
 #include <map>
 #include <memory>
 #include <set>
+#include <thread>
 #include <vector>
 
 #include "common/base/descriptor.h"
@@ -51,6 +56,21 @@ class CountingQueue final : public ReadQueue {
   const std::unique_ptr<ReadQueue> real_;
   DiskCounts& counts_;
 };
+
+// Runs `action` on a thread that may not use AIO, as in a strict container.
+void WithoutAio(absl::FunctionRef<void()> action) {
+  std::thread([&] {
+    sock_filter filter[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_io_setup, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | ENOSYS),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW)};
+    const sock_fprog program = {std::size(filter), filter};
+    ASSERT_EQ(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
+    ASSERT_EQ(prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program), 0);
+    action();
+  }).join();
+}
 
 // The parameter asks for direct reads.
 class RowFetch : public testing::TestWithParam<bool> {
@@ -159,6 +179,16 @@ TEST_P(RowFetch, MissesInManyTablesAndFilesAreReadTogether) {
   ASSERT_TRUE(MergeUntilDone(*store_).ok());
   ASSERT_EQ(store_->Stats().runs, 26u);
   ExpectBatchedAlignedReads();
+}
+
+TEST_P(RowFetch, WithoutAioAStoreReadsBatchesThroughThePageCache) {
+  Flush({.rows = 30'000});
+  WithoutAio([&] {
+    Fetch();  // the store was opened while AIO was available
+    Reopen();
+    ExpectBatchedAlignedReads();
+    EXPECT_EQ(counts_.direct_reads, 0u);
+  });
 }
 
 // Release 0.3.0 wrote all files like this.
