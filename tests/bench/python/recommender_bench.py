@@ -50,7 +50,14 @@ class Model(nn.Module):
         return self.top(self.tables(ids)).squeeze(1)
 
 
-class PlainTables(nn.ModuleList):
+class Tables(nn.ModuleList):
+    def forward(self, ids):
+        offsets = torch.arange(ids.shape[1])
+        pooled = [bag(ids[i], offsets) for i, bag in enumerate(self)]
+        return torch.cat(pooled, 1)
+
+
+class PlainTables(Tables):
     def __init__(self):
         super().__init__(
             nn.EmbeddingBag(ROWS, DIM, mode="sum", sparse=True)
@@ -59,10 +66,22 @@ class PlainTables(nn.ModuleList):
         for bag in self:
             nn.init.uniform_(bag.weight, -(ROWS**-0.5), ROWS**-0.5)
 
-    def forward(self, ids):
-        offsets = torch.arange(ids.shape[1])
-        pooled = [bag(ids[i], offsets) for i, bag in enumerate(self)]
-        return torch.cat(pooled, 1)
+
+def zipf_ranks(rows, steps, batch):
+    """Returns [steps, TABLES, batch] ranks below `rows`, with exponent 1."""
+    return (rows ** torch.rand(steps, TABLES, batch) - 1).long()
+
+
+def labels_of(ranks):
+    return (ranks[:, 0] + ranks[:, 1] < 600).float()
+
+
+def train_step(model, optimizer, ids, labels):
+    optimizer.zero_grad()
+    loss = nn.functional.binary_cross_entropy_with_logits(model(ids), labels)
+    loss.backward()
+    optimizer.step()
+    return loss
 
 
 def with_torchrec(args):
@@ -117,10 +136,9 @@ def with_torchrec(args):
 def work(system, args):
     torch.set_num_threads(1)
     torch.manual_seed(0)
-    shape = WARM_UP + args.steps, TABLES, args.batch
-    keys = (ROWS ** torch.rand(shape) - 1).long()
+    keys = zipf_ranks(ROWS, WARM_UP + args.steps, args.batch)
     keys = keys.chunk(args.workers, 2)[args.rank].contiguous()
-    loader = zip(keys, (keys[:, 0] + keys[:, 1] < 600).float(), strict=True)
+    loader = zip(keys, labels_of(keys), strict=True)
     with contextlib.ExitStack() as stack:
         if system == "torchrec":
             optimizer, model = with_torchrec(args)
@@ -142,12 +160,7 @@ def work(system, args):
         for step, (ids, labels) in enumerate(loader):
             if step == WARM_UP:
                 start = time.monotonic()
-            optimizer.zero_grad()
-            loss = nn.functional.binary_cross_entropy_with_logits(
-                model(ids), labels
-            )
-            loss.backward()
-            optimizer.step()
+            loss = train_step(model, optimizer, ids, labels)
         print(args.steps * args.batch / (time.monotonic() - start), loss.item())
 
 
