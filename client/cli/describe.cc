@@ -186,7 +186,8 @@ Records ServerRecords(const v1::ClusterState& state) {
 Records EmptyTableRecords() {
   return Records({"table", "id", "version", "dim", "shape", "rule",
                   "initializer", "gradients", "durability", "codec",
-                  "memory_budget", "admit_after", "expire_after", "storage"});
+                  "memory_budget", "admit_after", "expire_after", "storage",
+                  "max_rows"});
 }
 
 // As --durability takes it.
@@ -221,7 +222,7 @@ void AddTable(const v1::Table& table, Records& records) {
        spec.expire_after_seconds() == 0
            ? "never"
            : absl::FormatDuration(absl::Seconds(spec.expire_after_seconds())),
-       StorageFormatName(spec.storage())});
+       StorageFormatName(spec.storage()), spec.max_rows()});
 }
 
 Records TableRecords(const v1::ClusterState& state) {

@@ -38,15 +38,15 @@ Status Fetch(PullPart part, bool with_slots, std::chrono::milliseconds deadline,
       .get();
 }
 
-// Drops the rows that were deleted between listing and reading.
-void DropMissing(const TableSpec& spec, RowBatch& batch) {
-  const uint32_t count_min = std::max(spec.admit_after, 1U);
+// Drops the rows that were deleted between listing and reading. One that awaits
+// admission again stays, because the handle's admit_after may be outdated.
+void DropMissing(RowBatch& batch) {
   const size_t n = batch.keys.size();
   const auto compact = [&](auto& items) {
     const size_t width = items.size() / n;
     size_t kept = 0;
     for (size_t i = 0; i < n; ++i) {
-      if (batch.counters[i].count < count_min) continue;
+      if (batch.counters[i].count == 0) continue;
       if (kept != i) {
         std::copy_n(items.data() + i * width, width,
                     items.data() + kept * width);
@@ -164,7 +164,7 @@ Result<bool> RowScanner::Next(RowBatch& batch) {
                               options_.deadline, batch);
     if (!read.ok()) return read;
     next_ += keys.size();
-    DropMissing(table.info().spec, batch);
+    DropMissing(batch);
     if (!batch.keys.empty()) return true;
   }
   return false;

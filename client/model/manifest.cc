@@ -149,6 +149,7 @@ Json OptionsOf(const TableSpec& spec) {
           {"memory_budget", spec.memory_budget},
           {"admit_after", std::max(spec.admit_after, 1U)},
           {"expire_after", spec.expire_after_seconds},
+          {"max_rows", spec.max_rows},
           {"clip_value", spec.clipping.value},
           {"clip_norm", spec.clipping.norm}};
 }

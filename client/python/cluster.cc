@@ -66,6 +66,7 @@ TableSpec SpecOf(const py::dict& in) {
   Take(in, "storage", spec.storage);
   Take(in, "admit_after", spec.admit_after);
   Take(in, "expire_after", spec.expire_after_seconds);
+  Take(in, "max_rows", spec.max_rows);
   return spec;
 }
 
@@ -84,6 +85,7 @@ py::dict DictOf(const TableInfo& info) {
   out["storage"] = spec.storage;
   out["admit_after"] = std::max(spec.admit_after, 1u);
   out["expire_after"] = spec.expire_after_seconds;
+  out["max_rows"] = spec.max_rows;
   constexpr std::array kKinds = {"constant", "step", "cosine"};
   const auto& schedule = spec.schedule;
   out["schedule"] = py::make_tuple(
@@ -161,6 +163,32 @@ Table OpenTable(const Handle& handle, const std::string& name) {
 Tensor OpenTensor(const Handle& handle, const std::string& name) {
   return ValueOrRaise(Ask(
       handle, [name](Cluster& cluster) { return cluster.OpenTensor(name); }));
+}
+
+// Returns the table as altered, which this client's state may not show yet.
+Table AlterTable(const Handle& handle, const std::string& name,
+                 const py::dict& limits) {
+  TableChanges changes;
+  Take(limits, "admit_after", changes.admit_after);
+  Take(limits, "expire_after", changes.expire_after_seconds);
+  Take(limits, "max_rows", changes.max_rows);
+  return ValueOrRaise(
+      Ask(handle, [name, changes](Cluster& cluster) -> Result<Table> {
+        const Result<TableInfo> altered = cluster.AlterTable(name, changes);
+        if (!altered.ok()) return altered.status();
+        return cluster.OpenTable(name);
+      }));
+}
+
+// Returns admit_after, expire_after and max_rows as this client last heard
+// them, or None if the table has lost its name. Only that takes a request.
+py::object RowLimits(const Handle& handle, const Table& table) {
+  const auto use = handle->Open();
+  const Result<Table> newest = (**use).OpenTable(table.info().spec.name);
+  if (!newest.ok() || newest->info().id != table.info().id) return py::none();
+  const TableSpec& spec = newest->info().spec;
+  return py::make_tuple(std::max(spec.admit_after, 1U),
+                        spec.expire_after_seconds, spec.max_rows);
 }
 
 void DropTable(const Handle& handle, const std::string& name) {
@@ -267,6 +295,8 @@ void BindCluster(py::module_& module) {
       .def("create_tensor", &CreateTensor)
       .def("open_table", &OpenTable)
       .def("open_tensor", &OpenTensor)
+      .def("alter_table", &AlterTable)
+      .def("row_limits", &RowLimits)
       .def("drop_table", &DropTable)
       .def("list_tables", &ListTables)
       .def("scan", &Scan)

@@ -327,6 +327,32 @@ Result Disks(const Observation& seen) {
       "disk or its quota");
 }
 
+Result LargestTables(const Observation& seen) {
+  constexpr double kFillMax = 0.75;
+  const std::string prefix = "paramo_largest_table_fill{table=\"";
+  bool reported = false;
+  Names tables;
+  for (const Process& process : seen.processes) {
+    const auto metric = process.metrics.lower_bound(prefix);
+    if (metric == process.metrics.end() || !metric->first.starts_with(prefix)) {
+      continue;
+    }
+    reported = true;
+    if (metric->second > kFillMax) {
+      const std::string rest = metric->first.substr(prefix.size());
+      tables.push_back(absl::StrCat(Printable(rest.substr(0, rest.find('"'))),
+                                    " on ", process.address));
+    }
+  }
+  if (!reported) return std::nullopt;
+  Finding finding = Good("every table has room to grow");
+  AddProblem(finding, Verdict::kCare,
+             "the largest table of a nearly full server", tables,
+             "limit it with `paramo table alter TABLE --max-rows N`, or add "
+             "servers");
+  return finding;
+}
+
 Result Flushes(const Observation& seen) {
   return StorageFault(seen, "paramo_flush_failing", "none is failing",
                       "failing to write rows to disk",
@@ -457,6 +483,7 @@ std::vector<Check> AllChecks() {
       {"background work", {"ParamoWorkStalled"}, BackgroundWork},
       {"damage", {"ParamoReplicasDamaged"}, Damage},
       {"server disks", {"ParamoDiskFull"}, Disks},
+      {"table growth", {"ParamoTableFillsServer"}, LargestTables},
       {"server flushes", {"ParamoFlushFailing"}, Flushes},
       {"server pacing", {"ParamoStoragePressureHigh"}, Pressure},
       {"server memory", {"ParamoMemoryHigh"}, ServerMemory},

@@ -186,6 +186,9 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   if (absl::StartsWith(key, Schedules::kKeyPrefix)) {
     return schedules_.Load(value);
   }
+  if (absl::ConsumePrefix(&rest, Catalogue::kAdmissionPrefix)) {
+    return catalogue_->LoadAlteredAdmission(rest);
+  }
   if (key == SnapshotHistory::kKey) return snapshot_history_.Load(value);
   if (key == kClusterKey) return absl::OkStatus();
   if (key.starts_with(FederationHost::kKeyPrefix)) return absl::OkStatus();

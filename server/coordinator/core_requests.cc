@@ -4,6 +4,7 @@
 #include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/routing/capabilities.h"
 #include "common/routing/features.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -30,6 +31,13 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
     v1::ClusterState state;
     catalogue_->FillState(&state);
     status = CheckServerSupportsTables(state, request);
+    const v1::Table* altered = catalogue_->FindAlteredAdmission();
+    if (altered != nullptr && !HasCapability(request, Capability::kRowLimits)) {
+      status.Update(absl::FailedPreconditionError(
+          absl::StrCat("table ", altered->spec().name(),
+                       " has an altered admit_after, which ", request.build(),
+                       " lacks; upgrade this server to 0.4.0 or later")));
+    }
   }
   if (status.ok()) status = membership_->Register(request, reply, now);
   if (status.ok()) {
@@ -109,6 +117,8 @@ void Core::AlterTable(const v1::AlterTableRequest& request, v1::Table* reply,
                       absl::Duration, Done done) {
   v1::TableSpec wanted;
   *wanted.mutable_rule() = request.rule();
+  // Altering any limit needs the capability that max_rows needs.
+  if (AltersRowLimits(request)) wanted.set_max_rows(1);
   if (NeedsNewServers(wanted)) {
     v1::ClusterState state;
     membership_->FillState(&state);

@@ -6,12 +6,12 @@ paramo_library(server/shard
     shard_state.cc shard_tables.cc waiting.cc
     rounds/closed_round.cc rounds/key_numbers.cc rounds/round.cc
     rounds/round_durability.cc rounds/round_mean.cc rounds/round_memory.cc
-    rows/announced_rows.cc
+    rows/announced_rows.cc rows/largest_table.cc
     rows/cold_row_loader.cc rows/flush_progress.cc rows/pulled_rows.cc
-    rows/row_evictor.cc rows/row_expirer.cc
+    rows/row_evictor.cc rows/row_expirer.cc rows/row_limiter.cc rows/row_trim.cc
     sessions/job_table.cc sessions/session.cc sessions/session_table.cc
   DEPS paramo::common_wire paramo::common_strand paramo::common_metrics
     paramo::common_clock paramo::common_mem paramo::common_routing
     paramo::server_replication paramo::server_sync paramo::server_table
     paramo::server_rule paramo::server_store
-  PRIVATE_DEPS paramo::proto)
+  PRIVATE_DEPS paramo::proto paramo::common_snapshot)

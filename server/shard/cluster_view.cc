@@ -10,6 +10,7 @@
 #include "common/base/status.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
+#include "common/snapshot/manifest.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
@@ -156,6 +157,8 @@ absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
   config->memory_budget = spec.memory_budget();
   config->admit_after = spec.admit_after();
   config->expire_after_seconds = spec.expire_after_seconds();
+  // A restore loads old layers first, so it cannot tell yet which rows stay.
+  config->max_rows = IsStagingTableName(spec.name()) ? 0 : spec.max_rows();
   if (!v1::Storage_IsValid(spec.storage())) {
     return absl::InvalidArgumentError("unknown storage; upgrade this server");
   }

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/codec/compressed.h"
 #include "server/shard/decode.h"
+#include "server/shard/rows/largest_table.h"
 
 namespace paramo {
 
@@ -54,11 +55,14 @@ Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
   const absl::Status room = table->CheckRoom(added);
   if (!room.ok()) return {room, wire::Reason::kRows};
   Refusal refusal = evictor.CheckNewKeys(*table, added);
+  refusal.status = NameLargestTable(refusal.status, table->store(), view);
   // A push that has waited for its rows was admitted before they were loaded.
   if (refusal.refused() || task.fetch != 0) return refusal;
   // On a full disk no flush would end this refusal. The check of the log's room
   // names the real cause, and admits the deletes that free space.
-  return disk_full ? Refusal{} : evictor.CheckUnstoredRows(*table);
+  if (disk_full) return {};
+  refusal = limiter.CheckNewKeys(*table, added);
+  return refusal.refused() ? refusal : evictor.CheckUnstoredRows(*table);
 }
 
 // In a round every contribution is computed at the same values: nothing to

@@ -7,6 +7,7 @@
 #include "server/shard/cluster_view.h"
 #include "server/shard/refusal.h"
 #include "server/shard/rows/row_evictor.h"
+#include "server/shard/rows/row_limiter.h"
 #include "server/shard/section_task.h"
 #include "server/shard/sessions/job_table.h"
 #include "server/shard/shard_tables.h"
@@ -27,6 +28,7 @@ struct PushChecker {
   const ShardTables& tables;
   const JobTable& jobs;
   const RowEvictor& evictor;
+  const RowLimiter& limiter;
   bool disk_full;
 
   // Also decodes the part's keys and rows.

@@ -33,7 +33,9 @@ Shard::Shard(const Options& options)
             options.row_memory, std::bind_front(&Shard::StartFetch, this)),
       evictor_(options.shard_count, options.store, options.row_memory,
                *options.counters),
-      expirer_(cold_, std::bind_front(&ShardPort::ReadStore, options.port)) {}
+      expirer_(cold_, std::bind_front(&ShardPort::ReadStore, options.port)),
+      limiter_(tables_, options.shard_count, cold_,
+               std::bind_front(&ShardPort::ReadStore, options.port)) {}
 
 Shard::~Shard() = default;
 

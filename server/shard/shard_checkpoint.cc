@@ -36,7 +36,9 @@ Shard::Checkpoint Shard::BeginCheckpoint() {
   Checkpoint checkpoint;
   checkpoint.lsn = applied_;
   checkpoint.state = SaveState();
-  for (const auto& [id, table] : tables_) checkpoint.tables.push_back(id);
+  for (const auto& [id, table] : tables_) {
+    checkpoint.tables.emplace_back(id, table->config().admit_after);
+  }
   return checkpoint;
 }
 

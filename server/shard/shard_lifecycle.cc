@@ -62,6 +62,7 @@ void Shard::OnServing(Serving serving) {
   const Serving before = std::exchange(serving_, serving);
   if (serving == Serving::kNothing) return StepDown();
   if (before != Serving::kNothing) return;
+  for (const auto& [id, table] : tables_) limiter_.Track(id);
   ProposeChanges();
   for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
   const auto is_early = [](Lsn lsn, const SectionTask&) {
@@ -88,6 +89,7 @@ void Shard::StepDown() {
   proposed_ = 0;
   expiring_ = 0;
   expirer_.Reset();
+  limiter_.Reset();
   for (auto& [id, job] : jobs_) job->StepDown();
 }
 
@@ -278,10 +280,19 @@ void Shard::Expire(absl::Duration now) {
   announced_.Expire(now);
 }
 
+// A proposed record may lift the limit that a deletion would be based on.
 void Shard::ExpireRows(uint32_t now) {
-  if (serving_ != Serving::kAll || stopping_ || applied_ < expiring_ ||
+  if (serving_ != Serving::kAll || stopping_ ||
+      applied_ < std::max(expiring_, proposed_) ||
       view_->shards[options_.id].has_old_replica) {
     return;
+  }
+  const auto in_use = [this](TableId table) { return KeysInUse(table); };
+  if (limiter_.Continue(now)) {
+    FinishRound();
+    for (RowExpirer::Batch& batch : limiter_.Next(now, in_use)) {
+      AppendDeletion(batch);
+    }
   }
   const auto expires = [](const auto& entry) {
     return entry.second->config().expire_after_seconds > 0;
@@ -290,8 +301,11 @@ void Shard::ExpireRows(uint32_t now) {
       std::none_of(tables_.begin(), tables_.end(), expires))
     return;
   FinishRound();
-  RowExpirer::Batch batch = expirer_.Next(
-      tables_, now, [this](TableId table) { return KeysInUse(table); });
+  RowExpirer::Batch batch = expirer_.Next(tables_, now, in_use);
+  AppendDeletion(batch);
+}
+
+void Shard::AppendDeletion(RowExpirer::Batch& batch) {
   const size_t bytes = batch.keys.size() * sizeof(Key);
   if (bytes == 0 || !replica_->HasRoom(bytes) ||
       !options_.port->HasRoom(bytes)) {

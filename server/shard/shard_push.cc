@@ -13,6 +13,7 @@
 #include "server/shard/push_checker.h"
 #include "server/shard/push_record.h"
 #include "server/shard/rounds/round_durability.h"
+#include "server/shard/rows/largest_table.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -137,9 +138,10 @@ Refusal Shard::Validate(SectionTask& task) {
     ListParts(task);
   }
   const bool disk_full = !options_.port->CheckDisk().ok();
-  const PushChecker checker{
-      options_.id, options_.shard_count, *view_, tables_, jobs_, evictor_,
-      disk_full};
+  const PushChecker checker{options_.id, options_.shard_count,
+                            *view_,      tables_,
+                            jobs_,       evictor_,
+                            limiter_,    disk_full};
   for (TablePart& part : task.parts) {
     if (part.rejected()) continue;  // before the push waited for rows
     const Refusal refusal = checker.Check(task, part);
@@ -215,7 +217,8 @@ Refusal Shard::CheckLogRoom(const SectionTask& task) const {
       !disk.ok() &&
       !(OnlyDeletes(task.data->rope, task.section) &&
         options_.port->AdmitDelete(task.keys.size() * sizeof(Key)))) {
-    return {std::move(disk), wire::Reason::kOverloaded};
+    return {NameLargestTable(disk, options_.store, *view_),
+            wire::Reason::kOverloaded};
   }
   if (replica_->HasRoom(bytes) && options_.port->HasRoom(bytes)) return {};
   return {absl::ResourceExhaustedError(

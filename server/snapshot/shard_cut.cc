@@ -118,7 +118,8 @@ CapturedTable ShardCut::Capture(TableShard& table, LsnRange range,
           .shard = shard_.id(),
           .range = range,
           .record_bytes = table.format().wide().record_bytes(),
-          .rows = table.rows() + table.pending_keys(),
+          .rows = table.rows() +
+                  (table.config().admit_after > 1 ? table.pending_keys() : 0),
           .deleted = range.since == 0 ? std::vector<Key>()
                                       : tracker->DeletedKeys(range),
           .capture = tracker->Capture(range, spool)};

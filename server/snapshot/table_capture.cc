@@ -4,6 +4,7 @@
 
 #include "common/base/status.h"
 #include "server/store/runs/record.h"
+#include "server/table/admission.h"
 
 namespace paramo {
 namespace {
@@ -21,6 +22,7 @@ TableCapture::TableCapture(const TableShard& table, LsnRange range,
       range_(range),
       old_runs_(old_runs),
       buffer_bytes_(BufferBytesFor(table)),
+      admit_after_(table.config().admit_after),
       spool_(std::move(spool)) {}
 
 void TableCapture::BeforeChange(absl::string_view record) {
@@ -35,8 +37,8 @@ void TableCapture::BeforeChange(absl::string_view record) {
     SpoolBuffer();
   }
   saved_.buffered.reserve(buffer_bytes_);
-  table_.format().AppendWide(record, saved_.buffered);
-  just_saved_ = true;
+  just_saved_ =
+      AppendToSnapshot(table_.format(), record, admit_after_, saved_.buffered);
 }
 
 // The row keeps its lsn, so the reader or a later change will find it.
@@ -60,7 +62,7 @@ void TableCapture::CopyRows(TableScan& scan, std::string& records) {
   const std::optional<Key> passed =
       scan.Take(table_, [&](absl::string_view record) {
         if (range_.Wrote(record.data())) {
-          table_.format().AppendWide(record, records);
+          AppendToSnapshot(table_.format(), record, admit_after_, records);
         }
       });
   if (passed) passed_ = passed;

@@ -68,6 +68,7 @@ class TableCapture {
   const LsnRange range_;
   const uint64_t old_runs_;
   const size_t buffer_bytes_;
+  const uint32_t admit_after_;  // at the cut
 
   std::shared_ptr<Spool> spool_;  // null after Finish or an error
   absl::Status error_;

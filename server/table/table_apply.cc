@@ -147,7 +147,8 @@ void TableShard::ApplyDistinct(absl::Span<const Key> keys,
     const float* grad = codec.Floats(grads[i], config_.dim, per_key, decoded);
     if (row == kNoRow) {
       const uint32_t stub = stubs_.Find(keys[i]);
-      if (config_.admit_after > 1 && !Admit(keys[i], stub, update.stamp)) {
+      if ((config_.admit_after > 1 || stub != kNoRow) &&
+          !Admit(keys[i], stub, update.stamp)) {
         continue;
       }
       const bool created = CreateRow(keys[i], stub, grad, update);
@@ -246,12 +247,15 @@ const float* TableShard::Prepare(const float* grad, const std::byte* row,
 bool TableShard::CreateRow(Key key, uint32_t stub, const float* grad,
                            const Update& update) {
   if (rows() >= rows_max_) return false;
+  const uint32_t seen =
+      std::max(std::max(config_.admit_after, 1U) - 1,
+               stub == kNoRow ? 0 : stubs_.Header(stub).count);
   const uint32_t number = AllocateRow();
   std::byte* row = rows_.Row(number);
   HeaderOf(row) = RowHeader{.key = key,
                             .lsn = 0,
                             .last_use = 0,
-                            .count = std::max(config_.admit_after, 1u) - 1,
+                            .count = seen,
                             .snapshot_generation = 0,
                             .step = 0};
   if (update.stamp.initial) {

@@ -45,8 +45,9 @@ struct TableConfig {
   float delay_compensation = 0;                  // lambda; 0 = off
   Durability durability = Durability::kWritten;  // when a replica has a push
   uint64_t memory_budget = 0;  // bytes of rows in memory; 0 = all stay there
-  uint32_t admit_after = 0;    // keys with fewer updates are pending
+  uint32_t admit_after = 0;    // the push that creates a row
   uint32_t expire_after_seconds = 0;  // 0 = never
+  uint64_t max_rows = 0;              // of all shards; 0 = no limit
   Storage storage = Storage::kF32;
   // The catalogue's words: a serialized paramo.v1.Table, which is what log
   // records and saved states carry.

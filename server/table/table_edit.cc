@@ -6,6 +6,7 @@
 
 #include "common/base/random.h"
 #include "server/store/runs/record.h"
+#include "server/table/admission.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -51,7 +52,6 @@ ApplyResult TableShard::Edit(absl::Span<const Key> keys,
     } else if (row == kNoRow && this->rows() >= rows_max_) {
       ++result.rows_skipped;
     } else {
-      if (observer_ != nullptr && !old.empty()) observer_->BeforeChange(old);
       Assign(key, row, reinterpret_cast<const uint8_t*>(rows[i]), stamp,
              result);
     }
@@ -69,7 +69,16 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
   if (has_counters) std::memcpy(&given, from + float_bytes, sizeof(given));
   if (given.last_use == 0) given.last_use = stamp.last_use;
 
-  if (given.count != 0 && given.count < config_.admit_after) {
+  const bool is_pending = IsPendingCount(given.count, config_.admit_after);
+  const absl::string_view old =
+      observer_ == nullptr ? "" : FindRecord(key).value_or("");
+  // A snapshot omits the pending key if admission is off by then.
+  if (!old.empty() && is_pending && row != kNoRow) {
+    observer_->BeforeDelete(old, stamp.lsn);
+  } else if (!old.empty()) {
+    observer_->BeforeChange(old);
+  }
+  if (is_pending) {
     const RowHeader pending{key, stamp.lsn, given.last_use, given.count, 0, 0};
     if (row != kNoRow) {
       if (rows_.SweepAwaits(row)) owed_.push_back(pending);
@@ -192,7 +201,8 @@ void TableShard::GatherState(absl::Span<const Key> keys, wire::Form form,
     if (record.empty()) {
       record = {reinterpret_cast<const char*>(&header), sizeof(header)};
     } else {
-      std::memcpy(&header, record.data(), sizeof(header));
+      header = CopyHeader(record);
+      header.count = ReportedCount(record, config_.admit_after);
     }
     if (row == kNoRow || format_.is_narrow()) {
       wide.clear();

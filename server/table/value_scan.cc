@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "server/store/runs/record.h"
+#include "server/table/admission.h"
 
 namespace paramo {
 namespace {
@@ -130,7 +131,7 @@ absl::Status ValueScan::TakeStored(const TableShard& table, Batch& batch) {
   absl::Status status;
   const std::optional<Key> passed =
       stored_->Take(table, [&](absl::string_view record) {
-        if (table.IsPendingRecord(record)) return;
+        if (IsPendingRecord(record)) return;
         status.Update(table.CheckRecord(record));
         if (status.ok()) Append(table, record, batch);
       });

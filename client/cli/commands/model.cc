@@ -44,6 +44,9 @@ std::string EntryOptionsText(const TableSpec& spec) {
   if (spec.expire_after_seconds > 0) {
     options.push_back(absl::StrCat("expire_after=", spec.expire_after_seconds));
   }
+  if (spec.max_rows > 0) {
+    options.push_back(absl::StrCat("max_rows=", spec.max_rows));
+  }
   if (spec.memory_budget > 0) {
     options.push_back(absl::StrCat("memory_budget=", spec.memory_budget));
   }

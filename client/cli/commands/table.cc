@@ -6,6 +6,7 @@
 #include "client/core/control/control.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/routing/features.h"
 #include "paramo/tensor.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -19,6 +20,41 @@ int ShowTable(const ClusterFlags& flags, const v1::Table& table) {
   Print(flags.json() ? records.Json() + "\n" : records.Table());
   return kExitOk;
 }
+
+// The flags of `table alter` that bound its rows. Below 0: not given.
+struct RowLimitFlags {
+  int64_t admit_after = -1;
+  absl::Duration expire_after = -absl::Seconds(1);
+  int64_t max_rows = -1;
+
+  void AddTo(Config& config) {
+    config
+        .Int("admit-after", admit_after, {1, UINT32_MAX},
+             "pushes until a key gets a row")
+        .Default("as it is")
+        .FlagOnly();
+    config
+        .Duration("expire-after", expire_after,
+                  {absl::ZeroDuration(), absl::Hours(24 * 3650)},
+                  "of rows not updated; 0s lifts it")
+        .Default("as it is")
+        .FlagOnly();
+    config.Int("max-rows", max_rows, {0, INT64_MAX}, "rows to keep; 0 lifts it")
+        .Default("as it is")
+        .FlagOnly();
+  }
+
+  void Fill(v1::AlterTableRequest& request) const {
+    if (admit_after >= 0) {
+      request.set_admit_after(static_cast<uint32_t>(admit_after));
+    }
+    if (expire_after >= absl::ZeroDuration()) {
+      request.set_expire_after_seconds(static_cast<uint32_t>(
+          absl::ToInt64Seconds(absl::Ceil(expire_after, absl::Seconds(1)))));
+    }
+    if (max_rows >= 0) request.set_max_rows(static_cast<uint64_t>(max_rows));
+  }
+};
 
 }  // namespace
 
@@ -87,6 +123,11 @@ int RunTableCreate(const Args& args) {
                 "delete rows not updated for this long")
       .Default("never")
       .FlagOnly();
+  config
+      .Int("max-rows", table.max_rows, {0, INT64_MAX},
+           "drop the oldest rows beyond this")
+      .Default("none")
+      .FlagOnly();
   table.gradients.AddTo(config);
   flags.AddTo(config);
   config.Check([&] { return ReadTableSpec(table, spec); });
@@ -143,6 +184,7 @@ int RunTableAlter(const Args& args) {
   std::vector<std::string> params;
   int64_t memory_budget = -1;
   GradientFlags gradients;
+  RowLimitFlags limits;
   v1::AlterTableRequest request;
   Config config("paramo table alter", "changes hyper-parameters of a table");
   config.Positional("table", name, "its name");
@@ -158,10 +200,12 @@ int RunTableAlter(const Args& args) {
             "of rows in memory; 0 lifts it")
       .Default("as it is")
       .FlagOnly();
+  limits.AddTo(config);
   gradients.AddTo(config);
   flags.AddTo(config);
   config.Check([&]() -> absl::Status {
     request.set_name(name);
+    limits.Fill(request);
     if (memory_budget >= 0) {
       request.set_memory_budget(static_cast<uint64_t>(memory_budget));
     }
@@ -175,13 +219,13 @@ int RunTableAlter(const Args& args) {
     }
     PARAMO_RETURN_IF_ERROR(ReadGradientFlags(gradients, request));
     if (request.has_rule() || request.has_non_finite() || gradients.any() ||
-        request.has_memory_budget()) {
+        request.has_memory_budget() || AltersRowLimits(request)) {
       return absl::OkStatus();
     }
     return absl::InvalidArgumentError(
         "nothing to change; give --param, --rule, --non-finite, --clipping, "
-        "--schedule, --staleness-scaling, --delay-compensation or "
-        "--memory-budget");
+        "--schedule, --staleness-scaling, --delay-compensation, "
+        "--admit-after, --expire-after, --max-rows or --memory-budget");
   });
   config.Example("paramo table alter ads --param lr=0.01");
   config.Example("paramo table alter ads --schedule warmup:500+cosine:10000");

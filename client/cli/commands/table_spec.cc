@@ -160,6 +160,7 @@ absl::Status ReadTableSpec(const TableFlags& flags, v1::TableSpec& spec) {
   spec.set_durability(DurabilityOf(flags.durability));
   spec.set_memory_budget(flags.memory_budget);
   if (flags.admit_after > 1) spec.set_admit_after(flags.admit_after);
+  spec.set_max_rows(flags.max_rows);
   spec.set_expire_after_seconds(static_cast<uint32_t>(
       absl::ToInt64Seconds(absl::Ceil(flags.expire_after, absl::Seconds(1)))));
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,

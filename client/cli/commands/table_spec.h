@@ -34,6 +34,7 @@ struct TableFlags {
   GradientFlags gradients;
   uint32_t admit_after = 1;
   absl::Duration expire_after;  // zero: never
+  uint64_t max_rows = 0;
   std::string storage = "f32";
 };
 

@@ -13,6 +13,22 @@ namespace paramo::client {
 
 using Coordinator = v1::Coordinator::Stub;
 
+namespace {
+
+// An older coordinator would ignore the fields. Call it after a request that
+// has found the leader.
+absl::Status CheckRowLimits(Control& control, const std::string& leader,
+                            absl::Duration timeout) {
+  PARAMO_ASSIGN_OR_RETURN(const auto stats, control.Stats(leader, timeout));
+  if (HasCapability(*stats, Capability::kRowLimits)) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      "the coordinator runs ", stats->build(),
+      ", which lacks max_rows and alterable admission and expiry; upgrade the "
+      "coordinator and the servers to 0.4.0 or later"));
+}
+
+}  // namespace
+
 Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
                                                   absl::Duration timeout) {
   if (HasRowLifecycle(spec)) {  // a 0.1.0 coordinator does not check this
@@ -32,6 +48,11 @@ Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
           StorageFormatName(spec.storage()),
           "; upgrade the coordinator and the servers to 0.3.0 or later"));
     }
+  }
+  if (spec.max_rows() > 0) {
+    PARAMO_RETURN_IF_ERROR(ListTables(timeout).status());
+    PARAMO_RETURN_IF_ERROR(
+        CheckRowLimits(*this, addresses_[preferred_], timeout));
   }
   v1::CreateTableRequest request;
   *request.mutable_spec() = spec;
@@ -58,6 +79,11 @@ Answer<v1::Table> Control::DescribeTable(const std::string& name,
 
 Answer<v1::Table> Control::AlterTable(const v1::AlterTableRequest& request,
                                       absl::Duration timeout) {
+  if (AltersRowLimits(request)) {
+    PARAMO_RETURN_IF_ERROR(DescribeTable(request.name(), timeout).status());
+    PARAMO_RETURN_IF_ERROR(
+        CheckRowLimits(*this, addresses_[preferred_], timeout));
+  }
   return Ask<v1::Table>(&Coordinator::AlterTable, request, timeout);
 }
 

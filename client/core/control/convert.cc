@@ -110,6 +110,7 @@ absl::Status ToProto(const TableSpec& spec, v1::TableSpec& out) {
       static_cast<v1::Durability>(static_cast<int>(spec.durability)));
   out.set_memory_budget(spec.memory_budget);
   out.set_admit_after(spec.admit_after);
+  out.set_max_rows(spec.max_rows);
   out.set_expire_after_seconds(spec.expire_after_seconds);
   PARAMO_ASSIGN_OR_RETURN(const Codec* codec,
                           FindCodec(absl::string_view(spec.codec)));
@@ -134,6 +135,11 @@ void ToProto(const TableChanges& changes, v1::AlterTableRequest& out) {
     out.set_delay_compensation(*changes.delay_compensation);
   }
   if (changes.memory_budget) out.set_memory_budget(*changes.memory_budget);
+  if (changes.admit_after) out.set_admit_after(*changes.admit_after);
+  if (changes.expire_after_seconds) {
+    out.set_expire_after_seconds(*changes.expire_after_seconds);
+  }
+  if (changes.max_rows) out.set_max_rows(*changes.max_rows);
 }
 
 void ToProto(const JobSpec& spec, v1::JobSpec& out) {
@@ -208,6 +214,7 @@ absl::StatusOr<TableInfo> FromProto(const v1::Table& table) {
   spec.durability = static_cast<Durability>(static_cast<int>(in.durability()));
   spec.memory_budget = in.memory_budget();
   spec.admit_after = in.admit_after();
+  spec.max_rows = in.max_rows();
   spec.expire_after_seconds = in.expire_after_seconds();
   spec.storage = StorageFormatName(in.storage());
   // One that this build does not have is a name that no request is sent with.

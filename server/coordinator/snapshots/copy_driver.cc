@@ -30,9 +30,10 @@ absl::Status CheckCopiedTables(const tls::Identity& caller,
     return absl::InvalidArgumentError("the copy names no tables");
   }
   std::map<uint32_t, std::string> name_of;
-  std::set<std::string> names;
+  std::map<std::string, uint32_t> admit_after;
   for (const v1::Table& table : state.tables()) {
-    names.insert(name_of[table.id()] = table.spec().name());
+    name_of[table.id()] = table.spec().name();
+    admit_after[table.spec().name()] = table.spec().admit_after();
   }
   std::set<std::string> used;
   for (const v1::TableCopy& table : request.tables()) {
@@ -42,13 +43,18 @@ absl::Status CheckCopiedTables(const tls::Identity& caller,
           absl::StrCat(Printable(table.target()), " is not a staging table"));
     }
     const auto source = name_of.find(table.source_id());
-    if (source == name_of.end() || !names.contains(table.target())) {
+    if (source == name_of.end() || !admit_after.contains(table.target())) {
       return absl::NotFoundError("a table was dropped during the copy");
     }
     PARAMO_RETURN_IF_ERROR(caller.CheckName(source->second));
     if (!used.insert(source->second).second ||
         !used.insert(table.target()).second) {
       return absl::InvalidArgumentError("the copy names a table twice");
+    }
+    if (admit_after[source->second] != admit_after[table.target()]) {
+      return absl::FailedPreconditionError(
+          absl::StrCat("the admit_after of table ", source->second,
+                       " was altered as the copy began; copy again"));
     }
   }
   return absl::OkStatus();

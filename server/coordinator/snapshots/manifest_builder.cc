@@ -120,7 +120,11 @@ v1::CapturePlan InheritLayers(const v1::Manifest& parent,
   }
   for (v1::ManifestTable& table : *manifest.mutable_tables()) {
     const v1::ManifestTable* base = bases[table.id()];
-    if (base != nullptr) *table.mutable_layers() = base->layers();
+    // The counts in a layer tell rows from pending keys for one admit_after.
+    if (base != nullptr &&
+        base->spec().admit_after() == table.spec().admit_after()) {
+      *table.mutable_layers() = base->layers();
+    }
     (*plan.mutable_tables())[table.id()] = !table.layers().empty();
   }
   manifest.set_parent(parent.name());

@@ -2,12 +2,14 @@
 
 #include <algorithm>
 
+#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/routing/features.h"
 #include "common/routing/lineage.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -29,11 +31,26 @@ void KeepOperationalSettings(const v1::Table& there, v1::TableSpec& wanted) {
   if (altered || wanted.memory_budget() == 0) {
     wanted.set_memory_budget(there.spec().memory_budget());
   }
+  if (altered) {
+    wanted.set_admit_after(there.spec().admit_after());
+    wanted.set_expire_after_seconds(there.spec().expire_after_seconds());
+    wanted.set_max_rows(there.spec().max_rows());
+  }
   const v1::NonFinite& non_finite = there.spec().non_finite();
   if (altered && non_finite.policy() != v1::NonFinite::CLIP &&
       wanted.non_finite().policy() != v1::NonFinite::CLIP) {
     *wanted.mutable_non_finite() = non_finite;
   }
+}
+
+absl::Status AlterRowLimits(const v1::AlterTableRequest& request,
+                            v1::TableSpec& spec) {
+  if (request.has_admit_after()) spec.set_admit_after(request.admit_after());
+  if (request.has_expire_after_seconds()) {
+    spec.set_expire_after_seconds(request.expire_after_seconds());
+  }
+  if (request.has_max_rows()) spec.set_max_rows(request.max_rows());
+  return NormaliseRowLimits(&spec);
 }
 
 absl::Status ValidateImported(const v1::ImportedExport& imported) {
@@ -59,6 +76,22 @@ Catalogue::~Catalogue() = default;
 absl::Status Catalogue::LoadDropped(absl::string_view value) {
   if (dropped_->ParseFromString(std::string(value))) return absl::OkStatus();
   return absl::DataLossError("unreadable list of dropped tables");
+}
+
+absl::Status Catalogue::LoadAlteredAdmission(absl::string_view id) {
+  TableId table = 0;
+  if (!absl::SimpleAtoi(id, &table)) {
+    return absl::DataLossError("unreadable table id");
+  }
+  altered_admission_.insert(table);
+  return absl::OkStatus();
+}
+
+const v1::Table* Catalogue::FindAlteredAdmission() const {
+  for (const auto& [name, table] : tables_) {
+    if (altered_admission_.contains(table->id())) return table.get();
+  }
+  return nullptr;
 }
 
 void Catalogue::InferDropped() {
@@ -149,10 +182,12 @@ absl::Status Catalogue::Alter(const v1::AlterTableRequest& request,
   if (!request.has_rule() && !request.has_non_finite() &&
       !request.has_clipping() && !request.has_schedule() &&
       !request.has_staleness_scaling() && !request.has_delay_compensation() &&
-      !request.has_memory_budget() && !request.has_imported()) {
+      !request.has_memory_budget() && !request.has_imported() &&
+      !AltersRowLimits(request)) {
     return absl::InvalidArgumentError(
         "nothing to alter: set rule, non_finite, clipping, schedule, "
-        "staleness_scaling, delay_compensation or memory_budget");
+        "staleness_scaling, delay_compensation, memory_budget, admit_after, "
+        "expire_after_seconds or max_rows");
   }
   v1::TableSpec spec = found->spec();
   if (request.has_rule()) {
@@ -185,6 +220,11 @@ absl::Status Catalogue::Alter(const v1::AlterTableRequest& request,
   }
   PARAMO_RETURN_IF_ERROR(ValidateGradientOptions(spec));
   PARAMO_RETURN_IF_ERROR(ValidateImported(request.imported()));
+  PARAMO_RETURN_IF_ERROR(AlterRowLimits(request, spec));
+  if (spec.admit_after() != found->spec().admit_after() &&
+      altered_admission_.insert(found->id()).second) {
+    changes_.Reserve(absl::StrCat(kAdmissionPrefix, found->id()), "1");
+  }
   bool changed = !DescribeDifference(found->spec(), spec).empty();
   if (changed) {
     *found->mutable_spec() = std::move(spec);
@@ -211,6 +251,9 @@ absl::Status Catalogue::Drop(absl::string_view name, TableId id) {
   std::string key = (*found)->spec().name();
   InsertId(*dropped_, (*found)->id());
   changes_.Reserve(kDroppedKey, dropped_->SerializeAsString());
+  if (altered_admission_.erase((*found)->id()) > 0) {
+    changes_.Delete(absl::StrCat(kAdmissionPrefix, (*found)->id()));
+  }
   tables_.erase(key);
   changes_.Delete(KeyOf(key));
   changes_.MarkStateChanged();

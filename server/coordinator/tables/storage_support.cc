@@ -30,6 +30,9 @@ bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
 // Returns an option of `spec` that `server` lacks, or "".
 template <typename Server>
 std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
+  if (spec.max_rows() > 0 && !HasCapability(server, Capability::kRowLimits)) {
+    return "max_rows and alterable admission and expiry";
+  }
   if (spec.storage() != v1::STORAGE_F32 &&
       !HasCapability(server, Capability::k16BitStorage)) {
     return absl::StrCat("storage ", StorageFormatName(spec.storage()));
@@ -46,7 +49,8 @@ std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
 }
 
 const char* FirstReleaseWith(const v1::TableSpec& spec) {
-  return spec.rule().name() == kLatestRule ? "0.4.0" : "0.3.0";
+  return spec.rule().name() == kLatestRule || spec.max_rows() > 0 ? "0.4.0"
+                                                                  : "0.3.0";
 }
 
 }  // namespace
@@ -72,6 +76,7 @@ absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
 bool SupportsAllTables(const v1::RegisterServerRequest& server) {
   return HasCapability(server, Capability::k16BitStorage) &&
          HasCapability(server, Capability::kUncorrectedAdam) &&
+         HasCapability(server, Capability::kRowLimits) &&
          HasCapability(server, Capability::kLatestRule);
 }
 

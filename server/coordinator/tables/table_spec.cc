@@ -10,6 +10,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/codec/codec.h"
+#include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/coordinator/validate.h"
@@ -179,6 +180,16 @@ absl::Status ValidateNonFinite(const v1::NonFinite& non_finite) {
       clips ? "above 0 and finite in f32" : "0 unless the policy is CLIP"));
 }
 
+absl::Status NormaliseRowLimits(v1::TableSpec* spec) {
+  if (spec->admit_after() == 1) spec->clear_admit_after();  // the same as 0
+  if (spec->has_tensor() && (HasRowLifecycle(*spec) || spec->max_rows() > 0)) {
+    return absl::InvalidArgumentError(
+        "max_rows, admission and expiry apply to sparse tables, not to dense "
+        "tensors");
+  }
+  return absl::OkStatus();
+}
+
 absl::Status NormaliseTableSpec(const RuleCheck& check, v1::TableSpec* spec) {
   if (!v1::Durability_IsValid(spec->durability())) {
     return absl::InvalidArgumentError(
@@ -190,14 +201,10 @@ absl::Status NormaliseTableSpec(const RuleCheck& check, v1::TableSpec* spec) {
   PARAMO_RETURN_IF_ERROR(ValidateRange("dim", spec->dim(), 1, kDimMax));
   if (spec->has_tensor()) {
     PARAMO_RETURN_IF_ERROR(ValidateTensor(spec->tensor(), spec->dim()));
-    if (spec->admit_after() > 1 || spec->expire_after_seconds() > 0) {
-      return absl::InvalidArgumentError(
-          "admission and expiry apply to sparse tables, not to dense tensors");
-    }
   }
+  PARAMO_RETURN_IF_ERROR(NormaliseRowLimits(spec));
   PARAMO_RETURN_IF_ERROR(NormaliseRule(check, spec->mutable_rule()).status());
   FillFans(spec);
-  if (spec->admit_after() == 1) spec->clear_admit_after();  // the same as 0
   PARAMO_RETURN_IF_ERROR(ValidateInitializer(spec->initializer()));
   PARAMO_RETURN_IF_ERROR(ValidateStorage(*spec));
   spec->mutable_non_finite();
@@ -240,6 +247,7 @@ std::string DescribeDifference(const v1::TableSpec& there,
   difference.Compare("admit_after", there.admit_after(), asked.admit_after());
   difference.Compare("expire_after_seconds", there.expire_after_seconds(),
                      asked.expire_after_seconds());
+  difference.Compare("max_rows", there.max_rows(), asked.max_rows());
   CompareGradientOptions(there, asked, difference);
   return difference.Text();
 }

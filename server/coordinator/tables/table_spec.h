@@ -46,4 +46,8 @@ absl::Status ValidateGradientOptions(const v1::TableSpec& spec);
 std::string DescribeDifference(const v1::TableSpec& there,
                                const v1::TableSpec& asked);
 
+// Of admission, expiry and max_rows.
+// Errors: INVALID_ARGUMENT  a dense tensor has one of them
+absl::Status NormaliseRowLimits(v1::TableSpec* spec);
+
 }  // namespace paramo

@@ -12,6 +12,7 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
 #include "server/shard/shard.h"
+#include "server/table/admission.h"
 #include "server/table/table_scan.h"
 
 namespace paramo {
@@ -48,8 +49,8 @@ class Copy {
     PARAMO_RETURN_IF_ERROR(SendPart());
     // The learner may refuse, and listing the keys is not free.
     PARAMO_RETURN_IF_ERROR(AwaitResponse());
-    for (const TableId table : checkpoint.tables) {
-      PARAMO_RETURN_IF_ERROR(SendTable(table));
+    for (const auto& [table, admit_after] : checkpoint.tables) {
+      PARAMO_RETURN_IF_ERROR(SendTable(table, admit_after));
     }
     part_.set_last(true);
     PARAMO_RETURN_IF_ERROR(
@@ -60,7 +61,7 @@ class Copy {
 
  private:
   // A table that is dropped meanwhile ends early; the log has the drop.
-  absl::Status SendTable(TableId id) {
+  absl::Status SendTable(TableId id, uint32_t admit_after) {
     if (!part_.rows().empty()) PARAMO_RETURN_IF_ERROR(SendPart());
     part_.set_table(id);
     TableScan scan(kStrandBatchBytes);
@@ -78,7 +79,8 @@ class Copy {
       PARAMO_RETURN_IF_ERROR(scan.Prepare());
       PARAMO_RETURN_IF_ERROR(with_table([&](const TableShard& table) {
         scan.Take(table, [&](absl::string_view record) {
-          table.format().AppendStored(record, *part_.mutable_rows());
+          AppendToCheckpoint(table.format(), record, admit_after,
+                             *part_.mutable_rows());
         });
       }));
       if (part_.rows().size() >= kPartBytes) PARAMO_RETURN_IF_ERROR(SendPart());

@@ -9,6 +9,7 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
 #include "server/shard/shard.h"
+#include "server/table/admission.h"
 #include "server/table/table_load.h"
 
 namespace paramo {
@@ -165,12 +166,13 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
   if (part.rows().size() % record_bytes != 0) {
     return absl::InvalidArgumentError("rows of impossible length");
   }
+  std::string scratch;
   for (size_t at = 0; at < part.rows().size(); at += record_bytes) {
-    const absl::string_view record(part.rows().data() + at, record_bytes);
+    const absl::string_view record =
+        FromCheckpoint({part.rows().data() + at, record_bytes},
+                       table.config().admit_after, scratch);
     PARAMO_RETURN_IF_ERROR(table.CheckRecord(record));
-    incoming.rows.AddRow(part.table(), table.IsPendingRecord(record)
-                                           ? record.substr(0, sizeof(RowHeader))
-                                           : record);
+    incoming.rows.AddRow(part.table(), record);
   }
   incoming.buffered_bytes = incoming.rows.arena.size() +
                             incoming.rows.rows.size() * sizeof(RowRecord);

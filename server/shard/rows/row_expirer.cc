@@ -15,14 +15,6 @@ namespace {
 
 constexpr uint64_t kRowsScannedAtOnce = 16384;
 
-// Evicted rows are loaded to be deleted, and later records wait for that.
-size_t BatchRows(const TableShard& table) {
-  constexpr size_t kBatchBytes = size_t{1} << 20;
-  constexpr size_t kBatchRowsMax = 4096;
-  return std::min(kBatchRowsMax,
-                  kBatchBytes / table.layout().record_bytes() + 1);
-}
-
 // Reading the store is costly, so only the scan of memory has an upper bound.
 constexpr uint32_t kResidentPeriodSecondsMax = 600;
 
@@ -30,6 +22,13 @@ constexpr uint32_t kResidentPeriodSecondsMax = 600;
 constexpr int kFetchWaitsMax = 100;
 
 }  // namespace
+
+size_t DeletionBatchRows(const TableShard& table) {
+  constexpr size_t kBatchBytes = size_t{1} << 20;
+  constexpr size_t kBatchRowsMax = 4096;
+  return std::min(kBatchRowsMax,
+                  kBatchBytes / table.layout().record_bytes() + 1);
+}
 
 struct RowExpirer::Reading {
   absl::StatusOr<StoredKeys> found;
@@ -88,7 +87,7 @@ RowExpirer::Batch RowExpirer::NextResident(const ShardTables& tables,
   if (due_.empty()) return {};
   Batch batch{.table = due_.back(), .keys = {}};
   if (const TableShard* table = tables.Find(batch.table)) {
-    const size_t most = BatchRows(*table);
+    const size_t most = DeletionBatchRows(*table);
     const uint64_t slice_rows =
         (table->pool(TableShard::Part::kRows).slots() +
          table->pool(TableShard::Part::kStubs).slots()) /
@@ -117,6 +116,9 @@ RowExpirer::Batch RowExpirer::NextCold(const ShardTables& tables, uint32_t now,
   if (cold_due_.empty()) return {};
   Batch batch{.table = cold_due_.front(), .keys = {}};
   TableShard* table = tables.Find(batch.table);
+  if (table != nullptr && table->config().expire_after_seconds == 0) {
+    table = nullptr;  // altered during the scan
+  }
   if (table != nullptr && reading_ == nullptr) StartReading(*table, now);
   if (table != nullptr && !reading_->done.load(std::memory_order_acquire)) {
     return {};
@@ -150,7 +152,7 @@ void RowExpirer::StartReading(const TableShard& table, uint32_t now) {
       now - std::min(now, table.config().expire_after_seconds);
   read_store_([reading = reading_, store = table.store(),
                runs = table.stored_runs(), from = cold_from_, cutoff,
-               limit = BatchRows(table)] {
+               limit = DeletionBatchRows(table)] {
     reading->found = FindUnusedSince(*store, *runs, from, cutoff, limit);
     reading->done.store(true, std::memory_order_release);
   });

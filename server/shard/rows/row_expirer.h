@@ -15,6 +15,10 @@
 
 namespace paramo {
 
+// The most keys of one delete record. Evicted rows are loaded to be deleted,
+// and later records wait for that.
+size_t DeletionBatchRows(const TableShard& table);
+
 // Scans each table with an expiry periodically, a little per call. Only the
 // resulting delete records are replicated. Threads: the shard's strand.
 class RowExpirer {

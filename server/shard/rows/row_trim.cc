@@ -1,0 +1,119 @@
+#include "server/shard/rows/row_trim.h"
+
+#include <algorithm>
+
+#include "server/shard/rows/row_expirer.h"
+
+namespace paramo {
+
+RowTrim::RowTrim(const TableShard& table, TableShard::Part part, uint64_t limit)
+    : table_(&table), part_(part), limit_(limit), ceiling_(limit + slack()) {
+  // Training goes on while a table shrinks to a much lower limit.
+  if (count() > ceiling_ + slack()) ceiling_ = count() + count() / 8;
+}
+
+bool RowTrim::Continue(uint32_t now) {
+  if (running_) return true;
+  if (now < retry_at_) return false;
+  running_ = count() > limit_;
+  cutoff_.reset();
+  if (!running_) {
+    ceiling_ = limit_ + slack();
+    stuck_ = false;
+  } else if (!sample_.empty()) {
+    cutoff_ = sample_.Cutoff(count() - (limit_ - limit_ / 16));
+  }
+  sample_ = {};
+  slots_left_ = table_->pool(part_).slots();
+  return running_;
+}
+
+std::vector<Key> RowTrim::TakeResident(const KeySet& spared, int64_t& looks) {
+  constexpr int64_t kLooksPerDeletion = 8;
+  const RowPool& pool = table_->pool(part_);
+  const size_t most = DeletionBatchRows(*table_);
+  std::vector<Key> dropped;
+  slots_left_ = std::min(slots_left_, pool.slots());
+  for (; slots_left_ > 0 && looks > 0 && dropped.size() < most; --looks) {
+    const auto row = static_cast<uint32_t>(--slots_left_);
+    if (pool.IsLive(row)) Visit(row, spared, dropped);
+  }
+  looks -= kLooksPerDeletion * std::ssize(dropped);
+  NoteDropped(dropped.size());
+  if (slots_left_ > 0) return dropped;
+  if (table_->cold(part_) > 0 && table_->store() != nullptr) {
+    stored_from_ = 0;
+  } else {
+    EndPass();
+  }
+  return dropped;
+}
+
+// A stored record is outdated if memory has its key.
+std::vector<Key> RowTrim::TakeStored(const StoredAges& found,
+                                     const KeySet& spared) {
+  std::vector<Key> dropped;
+  const RowPool& pool = table_->pool(part_);
+  for (const Key key : found.old) {
+    const uint32_t row = pool.Find(key);
+    if (row != kNoRow) Visit(row, spared, dropped);
+  }
+  for (const RowAge& age : found.newer) {
+    if (!table_->FindRecord(age.key) && !spared.contains(age.key)) {
+      sample_.Add(age);
+    }
+  }
+  NoteDropped(dropped.size());
+  stored_from_ = found.next;
+  if (!stored_from_) EndPass();
+  return dropped;
+}
+
+AgeQuery RowTrim::NextQuery() const {
+  return {.record_bytes = table_->pool(part_).record_bytes(),
+          .from = stored_from_.value_or(0),
+          .cutoff = cutoff_,
+          .old_max = DeletionBatchRows(*table_)};
+}
+
+void RowTrim::Postpone(uint32_t now) {
+  constexpr uint32_t kRetrySeconds = 10;
+  retry_at_ = now + kRetrySeconds;
+  sample_ = {};
+  stored_from_.reset();
+  running_ = false;
+  stuck_ = true;
+}
+
+uint64_t RowTrim::count() const {
+  return part_ == TableShard::Part::kRows ? table_->rows()
+                                          : table_->pending_keys();
+}
+
+// The minimum lets a small table take the keys that arrive between two passes.
+uint64_t RowTrim::slack() const { return std::max<uint64_t>(limit_ / 8, 1024); }
+
+void RowTrim::Visit(uint32_t row, const KeySet& spared,
+                    std::vector<Key>& dropped) {
+  const RowHeader& header = table_->pool(part_).Header(row);
+  if (header.count == 0 || spared.contains(header.key)) return;
+  const RowAge age = RowAge::Of(header);
+  if (cutoff_ && age <= *cutoff_ &&
+      count() - dropped.size() > limit_ - limit_ / 8) {
+    dropped.push_back(header.key);
+  } else {
+    sample_.Add(age);
+  }
+}
+
+// A shrinking table gets one new key for every two that it drops.
+void RowTrim::NoteDropped(size_t records) {
+  ceiling_ -= std::min<uint64_t>(records / 2, ceiling_ - limit_ - slack());
+}
+
+void RowTrim::EndPass() {
+  running_ = false;
+  stuck_ = sample_.empty() && !cutoff_;
+}
+
+}  // namespace paramo
