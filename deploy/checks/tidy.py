@@ -12,7 +12,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from batches import Unit, combine, joined
+from batches import FUZZ_FLAGS, Unit, combine, joined, split
 
 # The first line of a finding. Source excerpts and notes follow it.
 FINDING = re.compile(r"^(?=.+?:\d+:\d+: (?:warning|error): )", re.MULTILINE)
@@ -35,11 +35,11 @@ class Tidy:
         batches = combine(units, self._flags_of)
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
             inputs = list(pool.map(self._inputs, map(joined, batches)))
-            # A header is parsed alone only if none of the sources includes it.
-            headers = [(name,) for name in
-                       sorted(set(files).difference(*units, *inputs))]
-            inputs += pool.map(self._inputs, headers)
-            batches += [[header] for header in headers]
+            # The headers that none of the sources includes.
+            left = sorted(set(files).difference(*units, *inputs))
+            headers = combine([(name,) for name in left], self._flags_of)
+            inputs += pool.map(self._inputs, map(joined, headers))
+            batches += headers
             results = list(pool.map(self._run_batch, batches, inputs))
         findings = {
             finding.strip()
@@ -62,7 +62,7 @@ class Tidy:
 
     def _flags_of(self, unit: Unit) -> list[str]:
         flags = (flag for name in unit for flag in self._flags_of_file(name))
-        return [*dict.fromkeys(flags),
+        return [*dict.fromkeys(flags), *FUZZ_FLAGS,
                 *(f"-include{name}" for name in unit[:-1])]
 
     def _flags_of_file(self, file: str) -> list[str]:
@@ -81,16 +81,15 @@ class Tidy:
 
     def _run_batch(self, batch: list[Unit],
                    inputs: list[str]) -> list[tuple[bool, str]]:
-        """Parses the units together, or in halves if their names clash."""
+        """Parses the units together, or in parts if their names clash."""
         clash = self._entry(joined(batch), inputs).with_suffix(".clash")
         if not clash.exists():
             completed, output = self._run(joined(batch), inputs)
             if completed or len(batch) == 1:
                 return [(completed, output)]
-            clash.touch()
-        halves = batch[:len(batch) // 2], batch[len(batch) // 2:]
-        return [result for half in halves
-                for result in self._run_batch(half, self._inputs(joined(half)))]
+            clash.write_text(output)
+        return [result for part in split(batch, clash.read_text())
+                for result in self._run_batch(part, self._inputs(joined(part)))]
 
     def _command(self, unit: Unit) -> list[str]:
         return ["clang-tidy", "--quiet", unit[-1], "--", *self._flags_of(unit)]
