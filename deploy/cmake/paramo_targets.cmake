@@ -26,6 +26,12 @@ set(PARAMO_QUICK_OPTIONS $<$<CONFIG:Release>:-O1>)
 # Another fifth less. Unlike -O0, it still inlines the containers' accessors.
 set(PARAMO_TEST_OPTIONS $<$<CONFIG:Release>:-Og>)
 
+# LLD links each of the hundred test programs in 0.2 s, and GNU ld in 1.4 s.
+find_program(PARAMO_LLD ld.lld)
+if(PARAMO_LLD)
+  set(PARAMO_TEST_LINK_OPTIONS $<$<CONFIG:Release>:-fuse-ld=lld>)
+endif()
+
 function(_paramo_pch target owner)
   if(PARAMO_PCH AND NOT PARAMO_SANITIZE)
     target_precompile_headers(${target} REUSE_FROM ${owner})
@@ -118,6 +124,7 @@ function(paramo_test name)
   _paramo_make_pch_owner(paramo_test_pch <gtest/gtest.h> <gmock/gmock.h>)
   _paramo_pch(${name}_test paramo_test_pch)
   target_compile_options(${name}_test PRIVATE ${PARAMO_TEST_OPTIONS})
+  target_link_options(${name}_test PRIVATE ${PARAMO_TEST_LINK_OPTIONS})
   target_compile_definitions(${name}_test PRIVATE
     PARAMO_SOURCE_DIR="${PROJECT_SOURCE_DIR}" PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin" ${ARG_DEFINES})
   if(ARG_WHOLE)
