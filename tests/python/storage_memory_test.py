@@ -3,7 +3,7 @@
 import os
 import shutil
 import subprocess
-import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -228,14 +228,14 @@ def soak_a_table_of_60_percent_of_the_limit(root):
     limit, dim, clients = 2 << 30, 248, 12  # 1 KiB rows
     parts = np.arange(limit * 6 // 10 >> 23 << 13).reshape(-1, 8192)  # 8 MiB
     ones = np.ones((parts.shape[1], dim), np.float32)
-    done = threading.Event()
 
     def overload(seed):
-        """Keeps 64 MiB in flight. Returns how often it pushed each part."""
+        """Keeps 64 MiB in flight for 10 s. Returns its pushes by part."""
+        end = time.monotonic() + 10
         rng, pushes = np.random.default_rng(seed), np.zeros(len(parts))
         with connect(cluster) as own:
             rows = own.table("t")
-            while not done.is_set():
+            while time.monotonic() < end:
                 chosen = rng.choice(len(parts), 4, replace=False)
                 calls = [rows.push_async(parts[i], ones) for i in chosen]
                 calls += [rows.pull_async(parts[i]) for i in chosen]
@@ -259,15 +259,12 @@ def soak_a_table_of_60_percent_of_the_limit(root):
                 table.push(keys, ones)
             assert evicted_rows() == 0
             check_peak(cluster, "server-1", limit=limit)
-            loads = [pool.submit(overload, seed) for seed in range(clients)]
-            try:
-                cluster.start()  # server-2 copies the table
-                threading.Timer(20, done.set).start()
-                assert client.snapshot("s", str(root / "snapshots"))
-                wait_for_replicas(cluster)
-            finally:
-                done.set()
-            pushes = 2 + sum(load.result() for load in loads)
+            loads = pool.map(overload, range(clients))
+            assert client.snapshot("s", str(root / "snapshots"))
+            pushes = 2 + sum(loads)
+            cluster.start()  # server-2 copies the table
+            pushes += sum(pool.map(overload, range(clients)))
+            wait_for_replicas(cluster)
         print(f"{pushes.sum():.0f} pushes, {evicted_rows()} rows evicted")
         check_peak(cluster, *cluster.servers, limit=limit)
         cluster.kill()
