@@ -41,6 +41,7 @@ struct ServerOptions {
   absl::Duration flush_interval = absl::Seconds(10);
   bool flush_interval_is_fixed = false;  // also for tables that take longer
   absl::Duration scrub_interval = absl::Hours(24);  // 0: no scrub
+  bool direct_reads = false;
   absl::Duration replay_time = absl::Seconds(30);
   uint64_t flush_log_bytes = 0;  // 0: see LogBudget
   absl::Duration register_timeout = absl::Seconds(30);

@@ -142,6 +142,10 @@ void Declare(Config& config, Options& options) {
                 "time in which all row files are checked once; 0 = never")
       .Rare();
   config
+      .Switch("direct-reads", server.direct_reads,
+              "read stored rows without the page cache")
+      .Rare();
+  config
       .Duration("register-timeout", server.register_timeout, {},
                 "how long to look for the coordinator at the start")
       .Rare();
