@@ -23,7 +23,7 @@ area(data common_tensor_file worker_job python.own_data python.parquet
 area(deploy python.cuda_image python.image "(python|soak).install"
   python.kubernetes "[a-z0-9_.]*debian")
 area(devices device gpu python.gpu python.replica_gpu)
-area(docs protocol python.doctest python.examples python.reference)
+area(docs protocol python.doctest python.examples python.site python.tutorial)
 area(federated)
 area(gossip)
 area(health common_metrics server_admin server_monitor python.dashboard
@@ -37,7 +37,7 @@ area(replication chaos model sim server_operations
 area(requests bad_input cluster common_codec common_ranking
   "server_(allocations|compression|pacing|rule|service|shard|step|table)"
   python.request python.rows python.compression_push
-  "fuzz.(compressed|data_service|decode)")
+  "fuzz.(compressed|data_service|decode|hints)")
 area(security coordinators python.tls python.copied_directory common_etcd
   "common_blob.*(Auth|Sign|Credential)" fuzz.tls)
 area(serving python.versions python.version_chain python.torch_versions
