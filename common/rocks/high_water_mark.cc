@@ -82,7 +82,7 @@ rocksdb::Status HighWaterMark::Verify(
   rocksdb::DBOptions existing = options;
   existing.create_if_missing = false;
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  OpenedDb opened;
+  OpenedDb<rocksdb::DB, ROCKSDB_MAJOR> opened;
   const rocksdb::Status status = rocksdb::DB::OpenForReadOnly(
       existing, dir, families, &handles, &opened.db);
   if (!status.ok()) return status.IsCorruption() ? status : rocksdb::Status();

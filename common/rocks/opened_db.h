@@ -5,17 +5,16 @@
 #include <type_traits>
 #include <utility>
 
-#include <rocksdb/db.h>
-#include <rocksdb/version.h>
-
 namespace paramo {
 
+// Pass rocksdb::DB and ROCKSDB_MAJOR; a shared header may not include RocksDB.
+template <typename Db, int kMajor>
 struct OpenedDb {
-  using Owner = std::unique_ptr<rocksdb::DB>;
+  using Owner = std::unique_ptr<Db>;
 
   Owner Take() { return Owner(std::exchange(db, nullptr)); }
 
-  std::conditional_t<ROCKSDB_MAJOR >= 11, Owner, rocksdb::DB*> db = nullptr;
+  std::conditional_t<kMajor >= 11, Owner, Db*> db = nullptr;
 };
 
 }  // namespace paramo

@@ -37,7 +37,7 @@ SyncedDb::~SyncedDb() = default;
 rocksdb::Status SyncedDb::Open() {
   PARAMO_RETURN_IF_ERROR(mark_.Verify(
       dir_, *options_, {{rocksdb::kDefaultColumnFamilyName, *options_}}));
-  OpenedDb opened;
+  OpenedDb<rocksdb::DB, ROCKSDB_MAJOR> opened;
   PARAMO_RETURN_IF_ERROR(rocksdb::DB::Open(*options_, dir_, &opened.db));
   db_ = opened.Take();
   options_->create_if_missing = false;

@@ -165,7 +165,7 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
     if (status.ok()) status = impl->mark.Verify(dir, rocks, families);
     if (!status.ok()) return status;
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
-    OpenedDb opened;
+    OpenedDb<rocksdb::DB, ROCKSDB_MAJOR> opened;
     status = rocksdb::DB::Open(rocks, dir, families, &handles, &opened.db);
     if (!status.ok()) return status;
     impl->db = opened.Take().release();
