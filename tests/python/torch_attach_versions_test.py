@@ -135,3 +135,32 @@ def test_a_fixed_version_is_ranked_with_filters(published, replicas):
                     queries, 3, approximate=approximate, **options
                 )
                 assert_close(found, tuple(best))
+
+
+@pytest.mark.parametrize("options", [{}, {"dense": "allreduce", "workers": 1}])
+def test_a_rollback_resets_a_buffer_that_the_version_lacks(
+    cluster, name, tmp_path, options
+):
+    def make(offset=None):
+        model = torch.nn.Linear(2, 1)
+        if offset is not None:
+            model.register_buffer("offset", torch.tensor([offset]))
+        return model
+
+    versions = paramo.Versions(name, tmp_path)
+    for model, existing in ((make(), None), (make(7.0), "adapt")):
+        if existing and options:
+            paramo.torch.continue_run(name, cluster)
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        with paramo.torch.distribute(
+            model, plain, cluster, name=name, existing=existing, **options
+        ) as optimizer:
+            model(torch.ones(2)).sum().backward()
+            optimizer.step()
+            versions.promote(optimizer.publish(store=tmp_path).result())
+    model = make(1.0)
+    with attach(model, name, version="production", store=tmp_path) as attached:
+        for number, offset in ((2, 7), (1, 1), (1, 1), (2, 7), (1, 1)):
+            versions.promote(number)
+            attached.refresh()
+            assert model.offset.item() == offset

@@ -37,12 +37,14 @@ class Weights(NamedTuple):
     Attributes:
         values: dense ones that the module lacks; `Binding.apply` takes them.
         records: the version of each stored value.
+        stored: the names of all dense values that the view has.
     """
 
     view: View
     values: dict[str, Tensor]
     tables: dict[str, BoundTable]
     records: dict[str, int]
+    stored: frozenset[str]
 
 
 class Binding:
@@ -66,6 +68,8 @@ class Binding:
             *self._parts.names.values(),
             *self._parts.tables.keys() - self._parts.features,
         }
+        # The program's values of the buffers that stored ones have replaced.
+        self._displaced: dict[str, Tensor] = {}
 
     @property
     def rows(self) -> dict[str, Rows]:
@@ -86,6 +90,7 @@ class Binding:
         tables = self._open_tables(view, entries)
         records = self._own(view.records)
         found = self._saved_by_workers(view)
+        names = frozenset(records if found is None else ())
         if found is None:
             dense = [key for key, _ in self._parts.dense() if key not in tables]
             found = self._pull(view, entries, dense)
@@ -101,7 +106,7 @@ class Binding:
             # A buffer that does not fit would keep another version's values.
             checked = found.keys() if view.number else self._parameters
             self._check_shapes({k: x for k, x in found.items() if k in checked})
-        return Weights(view, found, tables, records)
+        return Weights(view, found, tables, records, names.union(found))
 
     def convert(self, first: Weights) -> None:
         """Turns embeddings into tables, and allocates the other parameters."""
@@ -129,6 +134,12 @@ class Binding:
 
     def apply(self, weights: Weights) -> None:
         found, own = weights.values, self._parts.tensors
+        for name in found.keys() - self._parameters - self._displaced.keys():
+            if not nn.parameter.is_lazy(own[name]):
+                self._displaced[name] = own[name].detach().cpu().clone()
+        # After a rollback, the module is as if it had attached to this view.
+        for name in self._displaced.keys() - weights.stored:
+            found[name] = self._displaced.pop(name)
         plain = [k for k, x in found.items() if x.layout == torch.strided]
         moved = transfer.upload_like(
             [found[k] for k in plain], [own[k].data for k in plain]
