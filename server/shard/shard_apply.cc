@@ -265,13 +265,11 @@ absl::Status Shard::ApplyCatalogue(const Record& record) {
   if (proto.dropped() != 0) {
     tables_.Drop(proto.dropped(), record.lsn());
     evictor_.Track(tables_);
-    if (serving()) {
-      limiter_.Track(proto.dropped() != 0 ? proto.dropped()
-                                          : proto.table().id());
-    }
+    limiter_.Track(proto.dropped());
   } else {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(proto.table()));
     tables_.Put(*config, record.lsn());
+    if (serving()) limiter_.Track(config->id);
     evictor_.Track(tables_, *tables_.Find(config->id));
   }
   const TableConfig* known =

@@ -102,6 +102,15 @@ tests:
       - expr: *firing
         eval_time: 21m
         exp_samples: [{labels: '{alertname="ParamoDiskFull"}', value: 1}]
+  - name: A table grows towards the size of the disk
+    interval: 1m
+    input_series:
+      - {series: 'paramo_largest_table_fill{job="paramo",table="ads"}', values: 0.7x19 0.8x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="ParamoTableFillsServer"}', value: 1}]
   - name: Storage pressure stays high, apart from one dip
     interval: 1m
     input_series:

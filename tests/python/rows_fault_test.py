@@ -24,7 +24,8 @@ class ModelledTable:
         self.table = cluster.table(
             name, dim=DIM, rule=paramo.Momentum(lr=1, momentum=0.5),
             admit_after=admit_after, **options)
-        self.admit_after = admit_after
+        self.cluster, self.admit_after = cluster, admit_after
+        self.admitted = np.zeros(KEYS, bool)
         self.value, self.velocity = np.zeros((2, KEYS, DIM), np.float32)
         self.count = np.zeros(KEYS, int)
 
@@ -32,7 +33,11 @@ class ModelledTable:
         keys = rng.choice(KEYS, rng.integers(1, 300), replace=False)
         rows, velocity = rng.standard_normal((2, len(keys), DIM), np.float32)
         choice = rng.integers(6)
+        if rng.integers(40) == 0:
+            self.admit_after = int(rng.integers(1, 6))
+            self.cluster.alter(self.table.name, admit_after=self.admit_after)
         if choice == 0:
+            self.admitted[keys] = False
             self.table.delete(keys)
             self.value[keys] = self.velocity[keys] = self.count[keys] = 0
         elif choice == 1:
@@ -40,13 +45,15 @@ class ModelledTable:
             self.table.assign(keys, rows, state)
             self.value[keys] = rows
             self.velocity[keys] = state.get("velocity", self.velocity[keys])
-            self.count[keys] = np.maximum(self.count[keys] + 1,
-                                          self.admit_after)
+            self.count[keys] = np.maximum(
+                self.count[keys] * self.admitted[keys] + 1, self.admit_after)
+            self.admitted[keys] = True
         else:
             scale = float(rng.choice([0.25, 1, 2]))
             self.table.push(keys, rows, lr_scale=scale)
             self.count[keys] += 1
-            admitted = self.count[keys] >= self.admit_after
+            self.admitted[keys] |= self.count[keys] >= self.admit_after
+            admitted = self.admitted[keys]
             keys = keys[admitted]
             self.velocity[keys] = self.velocity[keys] / 2 + rows[admitted]
             self.value[keys] -= scale * self.velocity[keys]
@@ -57,10 +64,11 @@ class ModelledTable:
             assert_array_equal(values, self.value[keys])
             assert_array_equal(state["velocity"], self.velocity[keys])
             seen += keys.tolist()
-        assert_array_equal(sorted(seen),
-                           np.flatnonzero(self.count >= self.admit_after))
-        assert_array_equal(self.table.read(range(KEYS)).state["count"],
-                           self.count)
+        assert_array_equal(sorted(seen), np.flatnonzero(self.admitted))
+        assert_array_equal(
+            self.table.read(range(KEYS)).state["count"],
+            np.where(self.admitted, np.maximum(self.count, self.admit_after),
+                     np.minimum(self.count, self.admit_after - 1)))
 
 
 @pytest.fixture
@@ -159,3 +167,28 @@ def test_rows_expire_on_every_replica(servers):
         servers.kill("server-1")
         assert list(table.scan()) == []
         wait_until(lambda: table.read([1000]).state["count"] == 0, period=0.2)
+
+
+def test_replicas_drop_the_same_oldest_rows(servers, rng):
+    def stored():
+        return np.sort(np.concatenate([x.keys for x in table.scan()]))
+
+    servers.cli("table", "create", "t", "--dim=1", "--max-rows=5",
+                "--memory-budget=32KiB")
+    keys = rng.permutation(90_000).reshape(3, 30, 1000)
+    faults = [["server-1"], servers.servers, ["server-2"]]
+    with paramo.connect(servers.address, deadline=120) as cluster:
+        table = cluster.table("t")
+        for limit, batches, fault in zip((12_000, 20_000, 4000), keys, faults):
+            [altered] = servers.cli("table", "alter", "t", f"--max-rows={limit}")
+            assert altered["max_rows"] == limit
+            for batch in batches:
+                table.push(batch, np.ones((len(batch), 1), np.float32))
+            wait_until(lambda most=limit: len(stored()) <= most, period=0.1)
+            cluster.alter("t", max_rows=0)
+            kept = stored()
+            assert len(kept) >= limit * 7 // 8
+            assert np.isin(batches.ravel()[-limit * 3 // 4:], kept).all()
+            servers.kill(*fault)
+            heal(servers)
+            assert_array_equal(stored(), kept)

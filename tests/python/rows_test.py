@@ -7,6 +7,7 @@ import pytest
 from job_test import in_threads
 from numpy.testing import assert_array_equal
 from storage_cluster import StorageCluster, wait_until
+from storage_cluster import wait_until
 
 import paramo
 
@@ -190,3 +191,26 @@ def test_rounds_use_per_table_scales_and_order_edits(address, name):
             return [*table.pull(range(4)).ravel(), *dense.pull()["w"]]
 
     assert in_threads(address, 2, work) == [[0, -1, -8, 9, -90]] * 2
+
+
+def test_altered_expiry_deletes_only_idle_rows(cluster, name):
+    table = cluster.table(name, dim=1)
+    table.assign([1, 2], [[1], [2]], {"step": 0, "last_use": [1000, 0]})
+    cluster.alter(name, expire_after=30.5)
+    wait_until(lambda: not table.pull([1]).any())
+    # A program that restarts with the earlier options still opens the table.
+    assert cluster.table(name, dim=1).pull([2]) == 2
+
+
+def test_bad_row_limits_are_refused(cluster, name):
+    cluster.dense(name, {"w": np.ones(3, np.float32)})
+    with pytest.raises(paramo.InvalidArgument, match="dense"):
+        cluster.alter(f"{name}.w", max_rows=1)
+    with pytest.raises(paramo.NotFound):
+        cluster.alter(name, max_rows=1)
+    cluster.table(name, dim=1, max_rows=100)
+    with pytest.raises(paramo.SchemaMismatch, match="max_rows"):
+        cluster.table(name, dim=1)
+    for limits in ({}, {"max_rows": -1}, {"admit_after": 0}):
+        with pytest.raises(paramo.InvalidArgument):
+            cluster.alter(name, **limits)

@@ -190,6 +190,12 @@ def test_dropping_a_table_resumes_pushes(nodes: StorageCluster,
     dropped.push_until_refused(deadline=2)
     kept.check()
     dropped.check()
+    if cause == "growth":
+        with pytest.raises(paramo.DeadlineExceeded,
+                           match="largest table is dropped"):
+            wait_until(lambda: kept.push(deadline=1))
+        wait_until(lambda: "nearly full server: dropped"
+                   in str(nodes.cli("status")["problems"]), period=0.2)
     client.drop("dropped")
     expect_recovery(nodes, kept)
 

@@ -481,6 +481,45 @@ def test_options_differ_by_table(client, name):
     assert client.table(f"{name}.rows.rows.goods").storage == "f16"
 
 
+def test_a_resumed_run_alters_the_limits_that_it_names(client, name):
+    def start(existing="resume", **options):
+        model = nn.Embedding(5000, 4, padding_idx=0)
+        return model, distribute(
+            model,
+            optim.SGD(model.parameters(), 1),
+            client,
+            name=name,
+            existing=existing,
+            table_options=options,
+        )
+
+    def limits():
+        [found] = [x for x in client.tables() if x["name"] == table.name]
+        return found["admit_after"], found["max_rows"]
+
+    model, optimizer = start(None)
+    with optimizer:
+        model(IDS[1:]).sum().backward()
+        optimizer.step()
+        trained = model(IDS).detach().clone()
+        [table] = [rows.table for rows in model._rows.values()]
+        client.alter(table.name, max_rows=640)
+        wait_until(lambda: sum(len(x.keys) for x in table.scan()) <= 640)
+        assert table.read([0]).state["count"] == 0
+        assert model(IDS).equal(trained)
+    for options, expected in [
+        ({}, (1, 640)),
+        ({"max_rows": 1280}, (1, 1280)),
+        ({"admit_after": 9, "init": paramo.Normal(1)}, (9, 1280)),
+        ({"admit_after": 1, "max_rows": 0}, (1, 0)),
+    ]:
+        assert sum(len(x.keys) for x in table.scan()) <= 640
+        model, optimizer = start(**options)
+        with optimizer:
+            assert model(IDS).equal(trained)
+            assert limits() == expected
+
+
 def test_admission_and_expiry_keep_the_models_scale(client, name):
     def start(seed, existing):
         torch.manual_seed(seed)

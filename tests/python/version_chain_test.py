@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
 from serving_support import release, serve
-from snapshot_support import contents, rows, train
+from snapshot_support import contents, rows, train, wait_until
 from version_support import ROW_BYTES, contents_of, make_model
 
 import paramo
@@ -124,3 +124,42 @@ def test_deleted_keys_do_not_accumulate(cluster, name, tmp_path):
     old = publish_up_to_the_limit(cluster, name, tmp_path, create_and_delete)
     create_and_delete(LAYERS_MAX)
     assert cluster.models.publish(name).bytes < old.bytes - 300 * 8
+
+
+def test_versions_and_copies_follow_altered_limits(cluster, name, tmp_path):
+    random, keys = np.random.default_rng(0), np.arange(2000, dtype=np.uint64)
+    table = make_model(cluster, name, 1000, admit_after=2)
+    train(table, range(500))
+    versions, path = paramo.Versions(name, tmp_path), tmp_path / "delta.npz"
+    old, exported = cluster.models.publish(name, tmp_path), rows(table)
+    versions.promote(old)
+    with serve(name, tmp_path) as (_, client):
+        for turn, admit_after in enumerate([5, 5, 1, 1, 3, 2]):
+            before = rows(table)
+            cluster.alter(table.name, admit_after=admit_after)
+            assert rows(table) == before
+            train(table, random.choice(keys, 200), turn)
+            if turn % 2:
+                cluster.alter(table.name, max_rows=448)
+                wait_until(lambda: len(rows(table)) <= 448)
+                cluster.alter(table.name, max_rows=10**6)
+            new = versions.get(release(cluster, name, tmp_path))
+            expected = contents(table)
+            got = client.lookup({table.name: keys}, version=new.number)
+            assert_array_equal(got.rows[table.name], table.pull(keys))
+            assert set(keys[got.found[table.name]]) == expected.keys()
+            assert contents_of(cluster, name, new) == expected
+            cluster.models.copy(name, f"{name}-{turn}")
+            assert contents(cluster.table(f"{name}-{turn}.rows")) == expected
+
+            path.unlink(missing_ok=True)
+            paramo.SnapshotStore(new.snapshot_url).export(
+                new.snapshot, table.name, path, since=old.snapshot
+            )
+            with np.load(path) as delta:
+                for key in delta["deleted"].tolist():
+                    exported.pop(key, None)
+                values = delta["values"].tolist()
+                exported |= zip(delta["keys"].tolist(), values, strict=True)
+            assert exported == rows(table)
+            old = new

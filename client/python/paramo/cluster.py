@@ -133,7 +133,7 @@ class Cluster(GroupMethods, SnapshotMethods):
               memory_budget: int = 0, admit_after: int = 1,
               expire_after: float = 0,
               schedule: Schedule | None = None,
-              storage: str = "f32") -> Table:
+              storage: str = "f32", max_rows: int = 0) -> Table:
         """Creates a table, or opens one that has an equal spec; without `dim`
         it only opens.
 
@@ -158,6 +158,9 @@ class Cluster(GroupMethods, SnapshotMethods):
             storage: the number format of values on the servers: "f32", "f16"
                 or "bf16". Updates are computed in float32 and rounded
                 stochastically. Optimizer state and arrays stay float32.
+            max_rows: beyond this many rows, the least recently trained ones
+                are deleted; 0: no limit. A table that has been altered keeps
+                its own max_rows, admit_after and expire_after.
 
         Raises:
             SchemaMismatch: it is there with another spec; with the difference.
@@ -175,7 +178,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         if dim is None:
             if (rule is not None or init is not None or admit_after != 1
                     or expire_after or schedule is not None
-                    or storage != "f32"):
+                    or storage != "f32" or max_rows):
                 raise InvalidArgument(
                     f"table {name!r} is to be created without a width",
                     action=f"create table {name}", hint="dim=16, say")
@@ -188,10 +191,8 @@ class Cluster(GroupMethods, SnapshotMethods):
             durability=_choice(durability, "durability", _DURABILITY),
             codec=codec, memory_budget=_count(memory_budget, "memory_budget",
                                               least=0, below=2**64))
-        if isinstance(expire_after, float) and 0 <= expire_after < math.inf:
-            expire_after = math.ceil(expire_after)
-        spec.update(admit_after=_count(admit_after, "admit_after"),
-                    expire_after=_count(expire_after, "expire_after", least=0),
+        spec.update(checked_limits(admit_after=admit_after, max_rows=max_rows,
+                                   expire_after=expire_after),
                     storage=str(storage))
         if schedule is not None:
             if not isinstance(schedule, Schedule):
@@ -202,6 +203,27 @@ class Cluster(GroupMethods, SnapshotMethods):
                         period=_count(schedule.period, "period", 0, 2**64),
                         decay=float(schedule.decay), floor=float(schedule.floor))
         return Table(self, self._core.create_table(spec))
+
+    def alter(self, name: str, *, admit_after: int | None = None,
+              expire_after: float | None = None,
+              max_rows: int | None = None) -> Table:
+        """Changes the limits on a table's rows, also while it trains.
+
+        The arguments are those of `table`; None leaves one as it is. Rows that
+        exist stay admitted. Expiry counts from each row's last update, so
+        turning it on deletes the rows that have been idle for longer.
+
+        Raises:
+            NotFound: no such table.
+            InvalidArgument: nothing to change, or the table is a dense tensor.
+            FailedPrecondition: the coordinator or a server is older than 0.4.0.
+        """
+        given = {"admit_after": admit_after, "expire_after": expire_after,
+                 "max_rows": max_rows}
+        limits = checked_limits(
+            **{key: x for key, x in given.items() if x is not None})
+        self._before_write()
+        return Table(self, self._core.alter_table(name, limits))
 
     def dense(self, name: str, values: Mapping[str, Any], *,
               rule: Rule | None = None, durability: str = "logged",
@@ -538,6 +560,16 @@ def _count(value: Any, name: str, least: int = 1, below: int = 2**31) -> int:
         raise InvalidArgument(f"{name} is {value!r}",
                               hint=f"{name} is a number from {least} on")
     return int(value)
+
+
+def checked_limits(**limits: Any) -> dict[str, int]:
+    """Validates any of admit_after, expire_after and max_rows."""
+    seconds = limits.get("expire_after")
+    if isinstance(seconds, float) and 0 <= seconds < math.inf:
+        limits["expire_after"] = math.ceil(seconds)
+    return {key: _count(value, key, least=int(key == "admit_after"),
+                        below=2**63 if key == "max_rows" else 2**31)
+            for key, value in limits.items()}
 
 
 def _choice(value: str, name: str, choices: dict[str, int]) -> int:

@@ -17,6 +17,18 @@ from paramo.row_state import (RowBatch, StateLayout, scanned_batch,
 from paramo.rules import Schedule
 
 
+class RowLimits(NamedTuple):
+    """The options of `Cluster.table` that `Cluster.alter` changes."""
+
+    admit_after: int = 1
+    expire_after: int = 0
+    max_rows: int = 0
+
+    @classmethod
+    def of(cls, info: Mapping[str, Any]) -> RowLimits:
+        return cls(**{key: info[key] for key in cls._fields if key in info})
+
+
 class TopK(NamedTuple):
     """The result of `Table.topk`: for each query, the highest score first, and
     the lowest key first among equal scores.
@@ -59,6 +71,7 @@ class Table:
         self.schedule = Schedule(*info["schedule"])
         # Floats per row of each part of the optimizer state.
         self.slots: dict[str, int] = info["slots"]
+        self._known_limits, self._has_name = RowLimits.of(info), True
         self._pulling = Context("pull", self.name)
         self._pushing = Context("push", self.name)
 
@@ -263,6 +276,14 @@ class Table:
         shape = (*shape[:-1], columns)
         return TopK(np.frombuffer(keys, np.uint64).reshape(shape),
                     np.frombuffer(scores, np.float32).reshape(shape))
+
+    def _limits(self) -> RowLimits:
+        """Follows alterations for as long as the table keeps its name."""
+        if self._has_name:
+            newest = self._cluster._core.row_limits(self._core)
+            self._has_name = newest is not None
+            self._known_limits = RowLimits(*(newest or self._known_limits))
+        return self._known_limits
 
     def __repr__(self) -> str:
         params = ", ".join(f"{k}={v:g}" for k, v in self.rule_params.items())

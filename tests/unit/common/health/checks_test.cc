@@ -24,6 +24,7 @@ using ::testing::EndsWith;
 using ::testing::IsEmpty;
 
 constexpr double kDay = 86400;
+constexpr char kFill[] = R"(paramo_largest_table_fill{table="ads"})";
 constexpr char kAge[] = "paramo_coordinator_snapshot_age_seconds";
 constexpr char kFailing[] = "paramo_coordinator_snapshot_schedules_failing";
 
@@ -52,6 +53,7 @@ struct Cluster {
           {.address = server.address(),
            .metrics = {{"paramo_disk_full", 0},
                        {"paramo_flush_failing", 0},
+                       {kFill, 0.75},
                        {"paramo_damaged_shards", 0},
                        {R"(paramo_requests_failing{activity="push"})", 0},
                        {"paramo_storage_pressure", 0.5},
@@ -144,6 +146,9 @@ std::map<std::string, Fault> FaultsByAlert() {
       {"ParamoDiskFull",
        {[](Cluster& c) { c.Set(3, "paramo_disk_full", 1); },
         "full, so pushes are refused: s3"}},
+      {"ParamoTableFillsServer",
+       {[](Cluster& c) { c.Set(2, kFill, 0.76); },
+        "the largest table of a nearly full server: ads on s2"}},
       {"ParamoStoragePressureHigh",
        {[](Cluster& c) { c.Set(1, "paramo_storage_pressure", 0.51); },
         "over 50% storage pressure: s1"}},

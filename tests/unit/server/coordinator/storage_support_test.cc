@@ -97,6 +97,33 @@ TEST_F(StorageSupportTest, TheLatestAdvertisedListDecidesAfterARestart) {
   EXPECT_TRUE(CheckServersSupportStorage(*published_, spec).ok());
 }
 
+TEST_F(StorageSupportTest, KeepsRowLimitsFromAnOldServer) {
+  ASSERT_TRUE(Create(v1::STORAGE_F32).ok());
+  v1::AlterTableRequest alter;
+  alter.set_name("ads");
+  v1::Table table;
+  for (const uint32_t admit_after : {3, 1}) {
+    alter.set_admit_after(admit_after);
+    ASSERT_TRUE(Do(&Core::AlterTable, alter, &table).ok());
+  }
+  ASSERT_TRUE(Open().ok());
+  EXPECT_THAT(std::string(Register("paramo 0.3.0").message()),
+              HasSubstr("table ads has an altered admit_after"));
+  v1::DropTableRequest drop;
+  drop.set_name("ads");
+  v1::DropTableReply dropped;
+  ASSERT_TRUE(Do(&Core::DropTable, drop, &dropped).ok());
+  ASSERT_TRUE(Create(v1::STORAGE_F32).ok());
+  ASSERT_TRUE(Register("paramo 0.3.0").ok());
+
+  EXPECT_CODE(kFailedPrecondition, Do(&Core::AlterTable, alter, &table));
+  v1::CreateTableRequest create = Table();
+  create.mutable_spec()->set_name("bounded");
+  create.mutable_spec()->set_max_rows(100);
+  v1::CreateTableReply created;
+  EXPECT_CODE(kFailedPrecondition, Do(&Core::CreateTable, create, &created));
+}
+
 TEST(CheckServersSupportStorage, IgnoresOnlyRetiredServers) {
   v1::TableSpec spec;
   spec.set_storage(v1::STORAGE_BF16);

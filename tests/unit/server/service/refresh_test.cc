@@ -144,6 +144,7 @@ TEST(RefreshTest, PatchedRowsEqualAPlainPullAfterAnyChanges) {
         {.sync = seed % 4 == 0 ? SyncKind::kAsync : SyncKind::kBsp,
          .customize = [](TableId id, v1::TableSpec& spec) {
            if (id == 2) spec.set_admit_after(3);
+           if (id == 1) spec.set_max_rows(40);
          }});
     for (WorkerClock clock = 0; clock < 100; ++clock) {
       StepParts parts = server.Draw(gen, 1 + gen.Below(90), 100);
@@ -151,6 +152,7 @@ TEST(RefreshTest, PatchedRowsEqualAPlainPullAfterAnyChanges) {
       for (StepPart& part : parts) part.codec = codecs[gen.Below(4)];
       EarlyRows early(server, parts);
       Disturb(server, gen);
+      server.shard().Post([&] { server.shard().ExpireRows(/*now=*/1); });
       if (gen.Below(20) == 0) server.NextTerm();
       Disturb(server, gen);
       const auto response = server.Send(

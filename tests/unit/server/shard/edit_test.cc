@@ -1,4 +1,4 @@
-// Assign, delete, admission, expiry and scaled learning rates on one shard.
+// Assign, delete, row limits and scaled learning rates on one shard.
 #include <gmock/gmock.h>
 
 #include <algorithm>
@@ -9,6 +9,7 @@
 #include <optional>
 
 #include "common/base/random.h"
+#include "server/table/admission.h"
 #include "tests/unit/server/shard/shard_harness.h"
 #include "tests/unit/server/store/store_test_util.h"
 
@@ -61,6 +62,17 @@ class EditHarness : public ShardHarness {
     header.codec = form;
     return header;
   }
+  void SetRowsPerShard(uint64_t rows) {
+    SetTable(
+        [&](v1::TableSpec& spec) { spec.set_max_rows(rows * kShardCount); });
+    Apply();
+  }
+  auto Train(const std::vector<Key>& keys) {
+    return Push(Header(), keys, std::vector<float>(keys.size() * 3, 1));
+  }
+  void Tick(int ticks) {
+    for (; ticks > 0; --ticks) ExpireRows(Now());
+  }
   void ExpireRows(uint32_t now) {
     shard().Post([this, now] { shard().ExpireRows(now); });
   }
@@ -73,11 +85,17 @@ class ModelRun {
   explicit ModelRun(uint64_t seed)
       : gen_(seed),
         admit_after_(seed % 2 == 0 ? 1 : 3),
-        h_(admit_after_, seed / 2 % 2 * 3) {}
+        h_(admit_after_, seed / 2 % 2 * 3) {
+    h_.Flush();  // stores the first options
+  }
 
   void Step() {
     const uint64_t choice = gen_.Below(40);
-    if (choice < 24) {
+    if (choice == 0) {
+      admit_after_ = static_cast<uint32_t>(1 + gen_.Below(5));
+      h_.SetTable([&](v1::TableSpec& to) { to.set_admit_after(admit_after_); });
+      h_.Apply();
+    } else if (choice < 24) {
       Change(keys_[gen_.Below(keys_.size())]);
     } else if (choice < 39) {
       AdvanceFlush();
@@ -104,6 +122,7 @@ class ModelRun {
   struct Row {
     float value = 0;
     uint32_t count = 0;
+    bool admitted = false;
   };
 
   void Change(Key key) {
@@ -112,15 +131,16 @@ class ModelRun {
     Row& row = model_[key];
     if (choice < 4) {
       h_.Send(0, key, {x, x, x});
-      if (++row.count >= admit_after_) row.value -= x;
+      row.admitted |= ++row.count >= admit_after_;
+      if (row.admitted) row.value -= x;
     } else if (choice == 4) {
       h_.Send(Form::kAssign, key, {x, x, x});
-      row = {x, std::max(row.count + 1, admit_after_)};
+      row = {x, std::max(row.admitted ? row.count + 1 : 1, admit_after_), true};
     } else if (choice == 5) {
       const auto count = static_cast<uint32_t>(1 + gen_.Below(4));
       h_.Send(Form::kAssign | Form::kCounters, key,
               {x, x, x, 0, std::bit_cast<float>(count), 0});
-      row = {count >= admit_after_ ? x : 0, count};
+      row = {count >= admit_after_ ? x : 0, count, count >= admit_after_};
     } else {
       h_.Send(Form::kDelete, key);
       model_.erase(key);
@@ -148,12 +168,13 @@ class ModelRun {
       EXPECT_THAT(h_.Row(key), Each(row.value));
       const auto record = h_.table().FindRecord(key);
       if (!record) continue;  // evicted again
-      EXPECT_EQ(h_.table().IsPendingRecord(*record), row.count < admit_after_);
+      EXPECT_EQ(IsPendingRecord(*record), !row.admitted);
+      EXPECT_EQ(CopyHeader(*record).count, row.count);
     }
   }
 
   BitGen gen_;
-  const uint32_t admit_after_;
+  uint32_t admit_after_;
   EditHarness h_;
   const std::vector<Key> keys_ = KeysOf(2, 10);
   std::map<Key, Row> model_;
@@ -274,6 +295,99 @@ TEST(ExpiryTest, SparesRowsOfUncommittedPushesAndOpenRounds) {
   EXPECT_THAT(h.Row(keys[0]), Each(-1));
   EXPECT_THAT(h.Row(keys[1]), Each(-2));
   EXPECT_THAT(h.Row(keys[2]), Each(0));
+}
+
+TEST(ExpiryTest, TurningItOffEndsARunningScan) {
+  EditHarness h;
+  h.Train(KeysOf(2, 10000));
+  h.ExpireRows(Now() + 2 * kHour);
+  const uint64_t rows = h.table().rows();
+  ASSERT_GT(rows, 0U);
+  h.SetTable([](v1::TableSpec& spec) { spec.set_expire_after_seconds(0); });
+  h.Apply();
+  for (int tick = 0; tick < 3; ++tick) h.ExpireRows(Now() + 2 * kHour);
+  EXPECT_EQ(h.table().rows(), rows);
+}
+
+// The oracle lists the keys in order of their last push. Most of them have the
+// same last_use.
+TEST(RowLimitTest, KeepsExactlyTheMostRecentlyTrainedRows) {
+  const std::vector<Key> keys = KeysOf(2, 200);
+  for (uint64_t seed = 1; seed <= 8 && !HasFailure(); ++seed) {
+    SCOPED_TRACE(testing::Message() << "seed " << seed);
+    BitGen gen(seed);
+    const TempDir dir;
+    const auto store = *RowStore::Open(dir.path(), {});
+    EditHarness h(0, /*budget_rows=*/seed % 2 * 5, store.get());
+    std::vector<Key> order;
+    for (int round = 0; round < 12; ++round) {
+      const uint64_t limit = 1 + gen.Below(100);
+      h.SetRowsPerShard(limit);
+      for (int push = 0; push < 50; ++push) {
+        const Key key = keys[gen.Below(keys.size())];
+        h.Train({key});
+        std::erase(order, key);
+        order.push_back(key);
+      }
+      h.FlushSome(1000);
+      h.Tick(20);
+      const uint64_t checksum = h.table().Checksum();
+      if (gen.Below(3) == 0) h.Kill();
+      EXPECT_EQ(h.table().Checksum(), checksum);
+      const uint64_t rows = h.table().rows();
+      ASSERT_EQ(rows, order.size() > limit ? limit - limit / 16 : order.size());
+      order.erase(order.begin(), order.end() - static_cast<ptrdiff_t>(rows));
+      for (const Key key : order) EXPECT_LT(h.Row(key)[0], 0);
+    }
+  }
+}
+
+TEST(RowLimitTest, NewKeysWaitAnEighthAboveTheLimit) {
+  constexpr uint64_t kLimit = 16000;
+  constexpr int kBatch = 500;
+  const std::vector<Key> keys = KeysOf(2, 4 * kLimit);
+  for (const uint32_t admit_after : {1, 2}) {
+    EditHarness h(admit_after);
+    h.SetRowsPerShard(kLimit);
+    for (auto next = keys.begin(); next != keys.end(); next += kBatch) {
+      int ticks = 0;
+      while (h.Train({next, next + kBatch})->reason() == Reason::kOverloaded) {
+        ASSERT_LT(++ticks, 10);
+        h.Tick(1);
+      }
+      ASSERT_LE(h.table().rows() + h.table().pending_keys(),
+                kLimit + kLimit / 8 + kBatch);
+    }
+    for (size_t i = keys.size() - kLimit / 8 * 7; i < keys.size(); ++i) {
+      ASSERT_NE(h.table().FindRecord(keys[i]).value_or(""), "");
+    }
+  }
+}
+
+TEST(RowLimitTest, ATableTakesNewKeysWhileItShrinks) {
+  EditHarness h;
+  const std::vector<Key> keys = KeysOf(2, 30000);
+  h.Train({keys.begin() + 1, keys.end()});
+  h.SetRowsPerShard(160);
+  EXPECT_EQ(h.Train({keys[0]})->outcome(), wire::Outcome::kApplied);
+  h.Tick(50);
+  EXPECT_EQ(h.table().rows(), 150U);
+  EXPECT_THAT(h.Row(keys[0]), Each(-1));
+}
+
+TEST(RowLimitTest, ARoundWithMoreKeysThanTheLimitCloses) {
+  EditHarness h;
+  h.SetRowsPerShard(16);
+  const std::vector<Key> keys = KeysOf(2, 2000);
+  h.Train(keys);
+  h.Join(0, 100);
+  h.Join(1, 101);
+  h.Push(h.First(100, 0), keys, std::vector<float>(keys.size() * 3, 1));
+  h.Tick(3);
+  EXPECT_EQ(h.table().rows(), keys.size());
+  h.Push(h.First(101, 0), {KeysOf(2, 2001).back()}, {1, 1, 1});
+  h.Tick(3);
+  EXPECT_EQ(h.table().rows(), 15U);
 }
 
 TEST(LrScaleTest, ARoundAveragesScalesPerRowAcrossARestart) {

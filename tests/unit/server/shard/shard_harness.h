@@ -346,8 +346,12 @@ class ShardHarness {
     std::vector<std::unique_ptr<TableShard>> tables;
     v1::ShardState state;
     EXPECT_TRUE(state.ParseFromString(stored_state_));
-    tables.push_back(
-        std::make_unique<TableShard>(*view_.tables.at(kTable), ShardId{2}));
+    // Replay must start from the options that the table had then.
+    auto options = view_.tables.at(kTable);
+    for (const v1::Table& table : state.tables()) {
+      if (table.id() == kTable) options = *MakeTableConfig(table);
+    }
+    tables.push_back(std::make_unique<TableShard>(*options, ShardId{2}));
     tables[0]->SetStore(store_);
     const auto scan = [this](RowStore::Visit restore) {
       absl::Status status;

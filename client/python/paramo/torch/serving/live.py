@@ -70,12 +70,10 @@ class LiveView:
         self._store = ModelStore(cluster, self.manifest.name)
         self.records = self._store.versions()
         self._tables: dict[str, Table] = {}
-        self._admit_after: dict[str, int] = {}
 
     def table(self, name: str) -> Table:
         if name not in self._tables:
-            table = self._tables[name] = self._cluster.table(name)
-            self._admit_after[name] = table._core.info["admit_after"]
+            self._tables[name] = self._cluster.table(name)
         return self._tables[name]
 
     def replica(self) -> bytes | None:
@@ -100,7 +98,9 @@ class LiveView:
         return {
             name: (
                 x[2],
-                _counts(x) >= self._admit_after[name] if masks else None,
+                _counts(x) >= self._tables[name]._limits().admit_after
+                if masks
+                else None,
             )
             for name, x in parts.items()
         }

@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 import paramo
 from paramo.arrays import Keys, Rows
 from paramo.snapshot import Location
-from paramo.table import TopK
+from paramo.table import RowLimits, TopK
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.store import REPLICA, VALUE
 from paramo.torch.registry import lazy_cluster
@@ -148,6 +148,9 @@ class VersionTable:
     def __init__(self, view: VersionView, name: str, options: Any) -> None:
         self._view, self.name, self.dim = view, name, options["dim"]
         self._core = types.SimpleNamespace(info=options)
+
+    def _limits(self) -> RowLimits:
+        return RowLimits.of(self._core.info)
 
     def pull(self, keys: Keys, codec: str = "f32") -> Rows:
         return self._view.look_up({self.name: keys}, False, None)[self.name][0]

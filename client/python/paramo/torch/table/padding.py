@@ -1,4 +1,4 @@
-"""Keeps the row of `padding_idx` in a table whose rows expire."""
+"""Keeps the row of `padding_idx` in a table that drops idle rows."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from paramo.table import Table
 class Padding:
     """The value that this process last gave to the padding row.
 
-    No gradient changes that row. Once it has expired, the servers would return
+    No gradient changes that row. Once it is dropped, the servers would return
     an initial value for it.
     """
 
@@ -18,6 +18,10 @@ class Padding:
         self._key, self._row = key, row.clone()
         self._table: Table | None = None
         self._expires = False
+
+    @property
+    def key(self) -> int:
+        return self._key
 
     def note(self, keys: Tensor, rows: Tensor) -> None:
         """Call this with all rows that the program writes or loads."""
@@ -28,8 +32,10 @@ class Padding:
     def overlay(self, table: Table | None, keys: Tensor, rows: Tensor) -> None:
         """Corrects `rows`, [n, dim], which were read from `table`."""
         if table is not self._table:
-            self._table = table
-            self._expires = bool(table and table._core.info["expire_after"])
+            self._table, self._expires = table, False
+        if table and not self._expires:  # it may be altered at any time
+            limits = table._limits()
+            self._expires = bool(limits.expire_after or limits.max_rows)
         if self._expires:
             rows[keys.cpu() == self._key] = self._row
 

@@ -17,12 +17,13 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.row_state import with_lr_scale
 from paramo.rules import AdamW, Initializer, Normal, Rule, UncorrectedAdam
-from paramo.table import Table
+from paramo.table import RowLimits, Table
 from paramo.torch import assigns, peers
 from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.names import digest, find_table, step_count_name, table_name
 from paramo.torch.step import translate
 from paramo.torch.step.translate import Group, array, key_array
+from paramo.torch.table import limits
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.padding import Padding
 from paramo.torch.table.sparse_adam import StepCount
@@ -283,11 +284,17 @@ class Rows:
         return f"{self.name.partition('.copy-')[0][:80]}.{kind}-{number:x}"
 
     def open(self) -> Table:
-        """Creates or opens the table. An existing one keeps its schedule."""
+        """Creates or opens the table. An existing one keeps its schedule, and
+        the limits that the options do not name."""
         options = copy.copy(self.options)
         if found := find_table(self.cluster, self.name):
             options.setdefault("schedule", found.schedule)
-            if isinstance(options.get("init"), ModelScale):
+            options |= RowLimits.of(found._core.info)._asdict()
+            init = options.get("init")
+            # The program that created it may have had limits, and so a scale.
+            if isinstance(init, ModelScale) or (
+                    self.is_bounded and init == Normal(1)
+                    and limits.may_have_had_any(found)):
                 options["init"] = Normal(found._core.info["initializer"][1])
             if self.has_sparse_adam and found.rule == "adam":
                 self.rule = translate.with_row_steps(self.rule)
@@ -309,6 +316,7 @@ class Rows:
                 raise
             self.rule = translate.with_row_steps(self.rule)  # an older cluster
             return self.open()
+        self.table = limits.apply(self.cluster, self.table, self.options)
         if self.state is State.STAGED:
             self.state = State.BOUND
         return self.table
@@ -343,8 +351,12 @@ class Rows:
         return table
 
     def _add_missing(self, table: Table, keys: Tensor, values: Tensor) -> None:
-        """Uploads the rows by which a vocabulary has grown."""
-        if not table.read(key_array(keys[-1:])).state["count"].all():
+        """Uploads the rows by which a vocabulary has grown, or that a limit
+        has dropped. Under max_rows they would displace the trained rows."""
+        probes = keys[-1:].tolist() + (
+            [self.padding.key] if self.padding else [])
+        if not (table._limits().max_rows
+                or table.read(probes).state["count"].all()):
             part = table._push_part(key_array(keys), array(values))
             self.cluster._core.push([part], initial=True)
 

@@ -42,13 +42,14 @@ def by_module(
 
 
 def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
-    """Gives rows that expire or await admission the scale of the module's.
+    """Gives rows that are dropped or not yet admitted the module's scale.
 
     Returns whether the table must start without the module's rows, which would
     all count as admitted.
     """
     admits = options.get("admit_after", 1) not in (0, 1)
-    if module.weight.is_meta or not (admits or options.get("expire_after")):
+    drops = options.get("expire_after") or options.get("max_rows")
+    if module.weight.is_meta or not (admits or drops):
         return False
     if options.get("init") is None:
         scale = float(module.weight.detach().float().square().mean().sqrt())

@@ -1,0 +1,39 @@
+"""Gives an existing table the row limits that a program names."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from paramo.cluster import Cluster, checked_limits
+from paramo.rules import Normal
+from paramo.table import RowLimits, Table
+from paramo.torch.messages import warn
+
+
+def may_have_had_any(table: Table) -> bool:
+    """Whether the table has limits, or has been altered."""
+    info = table._core.info
+    return bool(info["version"] > 1 or RowLimits.of(info) != RowLimits())
+
+
+def apply(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
+    """Alters the table if `options` name other limits, and returns it."""
+    info = table._core.info
+    named = {key: options[key] for key in RowLimits._fields if key in options}
+    changes = {k: x for k, x in checked_limits(**named).items() if x != info[k]}
+    if not changes:
+        return table
+    init, scale = options.get("init"), info["initializer"][1]
+    if isinstance(init, Normal) and scale > 2 * init.std:
+        warn(
+            f"the rows that {table.name} drops will start again from its "
+            f"Normal({scale:.3g}), but the module has a scale of "
+            f'{init.std:.3g}. To change that, pass "init" in table_options '
+            'with existing="adapt"'
+        )
+    altered = Table(cluster, cluster._core.alter_table(table.name, changes))
+    text = ", ".join(f"{k} from {info[k]} to {x}" for k, x in changes.items())
+    print(f"paramo: altered table {table.name}: {text}", file=sys.stderr)
+    return altered
