@@ -179,9 +179,10 @@ def test_replicas_drop_the_same_oldest_rows(servers, rng):
     faults = [["server-1"], servers.servers, ["server-2"]]
     with paramo.connect(servers.address, deadline=120) as cluster:
         table = cluster.table("t")
-        for limit, batches, fault in zip((12_000, 20_000, 4000), keys, faults):
-            [altered] = servers.cli("table", "alter", "t", f"--max-rows={limit}")
-            assert altered["max_rows"] == limit
+        for limit, batches, fault in zip((12_000, 20_000, 4000), keys, faults,
+                                         strict=True):
+            [shown] = servers.cli("table", "alter", "t", f"--max-rows={limit}")
+            assert shown["max_rows"] == limit
             for batch in batches:
                 table.push(batch, np.ones((len(batch), 1), np.float32))
             wait_until(lambda most=limit: len(stored()) <= most, period=0.1)

@@ -7,7 +7,6 @@ import pytest
 from job_test import in_threads
 from numpy.testing import assert_array_equal
 from storage_cluster import StorageCluster, wait_until
-from storage_cluster import wait_until
 
 import paramo
 

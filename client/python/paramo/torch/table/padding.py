@@ -33,11 +33,15 @@ class Padding:
         """Corrects `rows`, [n, dim], which were read from `table`."""
         if table is not self._table:
             self._table, self._expires = table, False
-        if table and not self._expires:  # it may be altered at any time
+        places = (keys.cpu().numpy() == self._key).nonzero()[0]
+        if table is None or len(places) == 0:
+            return
+        # The table may be altered at any time; a changed row is the sign.
+        if not (self._expires or rows[int(places[0])].cpu().equal(self._row)):
             limits = table._limits()
             self._expires = bool(limits.expire_after or limits.max_rows)
         if self._expires:
-            rows[keys.cpu() == self._key] = self._row
+            rows[places] = self._row
 
     def __deepcopy__(self, memo: object) -> Padding:
         return Padding(self._key, self._row)
