@@ -8,6 +8,7 @@
 (3, 16)
 """
 
+from paramo import _core
 from paramo.cluster import Cluster, connect
 from paramo.compression import CompressedAllReduce
 from paramo.dense import Dense
@@ -39,7 +40,7 @@ from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
 from paramo.table import Ack, Table, TopK
 from paramo.versions import AliasChange, Version, Versions
 
-__version__ = "0.4.0"
+__version__ = _core.VERSION
 
 
 def torchrec_library() -> str:
@@ -53,7 +54,6 @@ def torchrec_library() -> str:
     returns a row only with all its optimizer states. Those are stored one after
     another, so an outage can leave a row with states of different ages.
     """
-    from paramo import _core
     return str(_core.__file__)
 
 
