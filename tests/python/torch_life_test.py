@@ -520,6 +520,22 @@ def test_a_resumed_run_alters_the_limits_that_it_names(client, name):
             assert limits() == expected
 
 
+def test_a_later_row_limit_keeps_the_models_scale(client, name):
+    for existing, std in (None, 0.01), ("resume", 1), ("adapt", 0.3):
+        model = nn.Embedding(5000, 8)
+        nn.init.normal_(model.weight, std=std)
+        plain = optim.SGD(model.parameters(), 0.01)
+        with distribute(
+            model, plain, client, name=name, existing=existing
+        ) as optimizer:
+            model(IDS).sum().backward()
+            optimizer.step()
+            table = model._rows[""].table
+            client.alter(table.name, max_rows=640)
+            wait_until(lambda t=table: sum(len(x.keys) for x in t.scan()) < 641)
+            assert 0.009 < model(torch.arange(5000)).std() < 0.011
+
+
 def test_admission_and_expiry_keep_the_models_scale(client, name):
     def start(seed, existing):
         torch.manual_seed(seed)

@@ -12,12 +12,6 @@ from paramo.table import RowLimits, Table
 from paramo.torch.messages import warn
 
 
-def may_have_had_any(table: Table) -> bool:
-    """Whether the table has limits, or has been altered."""
-    info = table._core.info
-    return bool(info["version"] > 1 or RowLimits.of(info) != RowLimits())
-
-
 def apply(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
     """Alters the table if `options` name other limits, and returns it."""
     info = table._core.info

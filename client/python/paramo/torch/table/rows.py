@@ -287,14 +287,13 @@ class Rows:
         """Creates or opens the table. An existing one keeps its schedule, and
         the limits that the options do not name."""
         options = copy.copy(self.options)
+        # Another module's weight may have given the table its scale.
+        is_measured = isinstance(options.get("init"), ModelScale) or (
+            self.is_bounded and options.get("init") == Normal(1))
         if found := find_table(self.cluster, self.name):
             options.setdefault("schedule", found.schedule)
             options |= RowLimits.of(found._core.info)._asdict()
-            init = options.get("init")
-            # The program that created it may have had limits, and so a scale.
-            if isinstance(init, ModelScale) or (
-                    self.is_bounded and init == Normal(1)
-                    and limits.may_have_had_any(found)):
+            if is_measured:
                 options["init"] = Normal(found._core.info["initializer"][1])
             if self.has_sparse_adam and found.rule == "adam":
                 self.rule = translate.with_row_steps(self.rule)
@@ -305,6 +304,8 @@ class Rows:
             self.table = self.cluster.table(self.name, self.dim, rule=self.rule,
                                             **options)
         except SchemaMismatch:
+            if is_measured and not found:  # a peer has just created it
+                return self.open()
             if self.options.get("init") is self._given_init:
                 raise
             # Release 0.2.0 ignored the call that `set_init` stands for.

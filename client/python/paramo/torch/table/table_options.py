@@ -11,6 +11,8 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.table import selection
 from paramo.torch.table.rows import ModelScale
 
+_SCALE_MAX = 1000  # initial values must fit 16-bit storage
+
 
 def by_module(
     model: nn.Module, options: Mapping[str, Any], weights: Collection[Tensor]
@@ -44,16 +46,18 @@ def by_module(
 def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
     """Gives rows that are dropped or not yet admitted the module's scale.
 
+    A table without limits needs it too, because it can get limits later.
     Returns whether the table must start without the module's rows, which would
     all count as admitted.
     """
     admits = options.get("admit_after", 1) not in (0, 1)
-    drops = options.get("expire_after") or options.get("max_rows")
-    if module.weight.is_meta or not (admits or drops):
+    if module.weight.is_meta:
         return False
     if options.get("init") is None:
-        scale = float(module.weight.detach().float().square().mean().sqrt())
-        options["init"] = ModelScale(max(scale, 1e-30))
+        scale = _measure_scale(module.weight)
+        drops = options.get("expire_after") or options.get("max_rows")
+        if admits or drops or not 0.8 < scale < 1.25:  # the default is 1
+            options["init"] = ModelScale(scale)
         if admits:
             warn(
                 f"with admit_after, the rows of {path or 'the model'} start "
@@ -62,3 +66,10 @@ def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
                 "pretrained rows after distribute"
             )
     return admits
+
+
+def _measure_scale(weight: Tensor) -> float:
+    """Returns the root mean square of about a million of the values."""
+    sample = weight.detach()[:: weight.numel() // 2**20 + 1]
+    scale = float(sample.float().square().mean().sqrt())
+    return max(scale, 1e-30) if scale < _SCALE_MAX else 1.0  # also for NaN
