@@ -88,7 +88,8 @@ absl::Status CheckAnnotations(const std::map<std::string, double>& metrics,
 absl::StatusOr<Version> VersionList::Find(absl::string_view reference) const {
   if (versions.empty()) {
     return absl::NotFoundError(
-        "no version is published; see `paramo model publish`");
+        "no version is published; see `paramo model publish`, or check the "
+        "spelling of the store and the model");
   }
   uint64_t number = versions.rbegin()->first;
   if (reference != kLatest && !absl::SimpleAtoi(reference, &number)) {

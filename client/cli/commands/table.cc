@@ -197,7 +197,7 @@ int RunTableAlter(const Args& args) {
       .FlagOnly();
   config
       .Size("memory-budget", memory_budget, {0, INT64_MAX},
-            "of rows in memory; 0 lifts it")
+            "bytes of rows in memory, such as 512MiB; 0 lifts it")
       .Default("as it is")
       .FlagOnly();
   limits.AddTo(config);

@@ -558,7 +558,7 @@ def _milliseconds(seconds: float, name: str) -> int:
 def _count(value: Any, name: str, least: int = 1, below: int = 2**31) -> int:
     if not isinstance(value, (int, np.integer)) or not least <= value < below:
         raise InvalidArgument(f"{name} is {value!r}",
-                              hint=f"{name} is a number from {least} on")
+                              hint=f"{name} is an int from {least} on")
     return int(value)
 
 

@@ -238,6 +238,10 @@ class BoundModel:
             if isinstance(error, SchemaMismatch):
                 error.message = error.message.partition("; open it as")[0]
                 error.hint = ADAPT
+                if "differs: memory_budget" in error.message:
+                    error.hint = (
+                        f"run `paramo table alter {table} --memory-budget SIZE`"
+                    )
 
     def _table_of(self, name: str, rows: Rows) -> str:
         entry = self.entries.get(name)
