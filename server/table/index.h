@@ -16,7 +16,7 @@
 #include "common/base/ids.h"
 #include "common/base/random.h"
 #include "server/table/block.h"
-#include "server/table/row_arena.h"
+#include "server/table/memory/row_arena.h"
 
 namespace paramo {
 

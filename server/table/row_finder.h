@@ -14,7 +14,7 @@
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/mem/prefetch.h"
-#include "server/table/row_arena.h"
+#include "server/table/memory/row_arena.h"
 
 namespace paramo {
 

@@ -11,9 +11,9 @@
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 #include "server/table/index.h"
+#include "server/table/memory/row_arena.h"
 #include "server/table/protected_keys.h"
 #include "server/table/row.h"
-#include "server/table/row_arena.h"
 #include "server/table/row_finder.h"
 #include "server/table/row_pins.h"
 

@@ -6,7 +6,7 @@
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "server/store/row_store.h"
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {

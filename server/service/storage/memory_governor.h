@@ -10,7 +10,7 @@
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 
 namespace paramo {
 

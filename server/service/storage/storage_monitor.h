@@ -16,7 +16,7 @@
 #include "server/store/disk/disk_guard.h"
 #include "server/store/row_store.h"
 #include "server/store/write_behind.h"
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 
 namespace paramo {
 

@@ -16,7 +16,7 @@
 #include "server/shard/waiting.h"
 #include "server/store/row_fetch.h"
 #include "server/table/load_gate.h"
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 
 namespace paramo {
 

@@ -6,7 +6,7 @@
 #include <optional>
 #include <vector>
 
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 #include "tests/unit/server/shard/shard_harness.h"
 
 namespace paramo {

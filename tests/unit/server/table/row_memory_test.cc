@@ -1,4 +1,4 @@
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 
 #include <gtest/gtest.h>
 

@@ -3,8 +3,8 @@
 
 #include <gtest/gtest.h>
 
+#include "server/table/memory/row_arena.h"
 #include "server/table/row.h"
-#include "server/table/row_arena.h"
 
 namespace paramo {
 namespace {

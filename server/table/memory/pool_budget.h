@@ -6,7 +6,7 @@
 #include <memory>
 
 #include "common/base/resources.h"
-#include "server/table/row_memory.h"
+#include "server/table/memory/row_memory.h"
 #include "server/table/row_pool.h"
 
 namespace paramo {

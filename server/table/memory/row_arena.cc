@@ -1,4 +1,4 @@
-#include "server/table/row_arena.h"
+#include "server/table/memory/row_arena.h"
 
 #include <algorithm>
 #include <cstring>

@@ -1,4 +1,4 @@
-#include "server/table/pool_budget.h"
+#include "server/table/memory/pool_budget.h"
 
 #include <algorithm>
 #include <utility>
