@@ -96,15 +96,9 @@ inline constexpr size_t kUnappliedBytesMax = size_t{1} << 20;
 
 // ---- Key lists --------------------------------------------------------------
 
-// Lists of so many keys are remembered by servers, and named by their hash when
-// a released client sends them again. Shorter ones cost more to look up than to
-// send at 10 Gb/s; a client's largest section has a list of 4 MiB.
+// Servers before 0.4.0 cache lists of so many keys, unless the section has
+// kFlagNoKeyList.
 inline constexpr size_t kKeyListKeysMin = 256;
-inline constexpr size_t kKeyListKeysMax = size_t{512} << 10;
-
-// Of a server. 8 Mi keys: what 500 workers that pull 16,384 keys a step have
-// pulled and not pushed yet.
-inline constexpr size_t kKeyListsBytesMax = size_t{64} << 20;
 
 // ---- Sessions ---------------------------------------------------------------
 

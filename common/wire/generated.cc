@@ -126,7 +126,6 @@ Hello FromProto(const v1::Hello& proto) {
   hello.build = proto.build();
   hello.shm_directory = proto.shm_directory();
   hello.shm_token = proto.shm_token();
-  hello.key_lists = proto.key_lists();
   return hello;
 }
 
@@ -140,7 +139,6 @@ void ToProto(const Hello& hello, v1::Hello& proto) {
   proto.set_build(hello.build);
   proto.set_shm_directory(hello.shm_directory);
   proto.set_shm_token(hello.shm_token);
-  proto.set_key_lists(hello.key_lists);
 }
 
 // Keys themselves, or all that stands for them.
@@ -190,10 +188,7 @@ SectionView FromProto(const v1::Section& proto, BlockCollector& blocks) {
        proto.payload_hash_high(), h.payload_hash_high);
   take(proto.has_crc32c(), kCrc32c, proto.crc32c(), h.crc32c);
   view.keys = blocks.Add(proto.keys());
-  if (proto.has_key_list_low()) {
-    view.list = {{proto.key_list_low(), proto.key_list_high()},
-                 proto.key_list_count()};
-  }
+  view.keys_by_hash = proto.has_key_list_low();
   view.values = blocks.Add(proto.values());
   return view;
 }

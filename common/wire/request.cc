@@ -19,8 +19,7 @@ namespace {
 constexpr int kKeysField = 20;
 constexpr int kValuesField = 21;
 
-// Header and blocks, up to `end`. Where no key block follows the header a list
-// comes last.
+// Header and blocks, up to `end`.
 bool TakeSectionBody(Cursor& cursor, size_t end, SectionView& section) {
   if (!TakeHeaderFields<kSectionHeaderBytes>(
           cursor, end, section.header,
@@ -28,15 +27,9 @@ bool TakeSectionBody(Cursor& cursor, size_t end, SectionView& section) {
     return false;
   }
   if (cursor.offset() == end) return true;  // it has neither keys nor values
-  const bool named = cursor.Peek() != ((BytesTag(kKeysField) & 0x7f) | 0x80);
-  if (!named && !TakeBlock(cursor, kKeysField, section.keys)) return false;
-  if (cursor.offset() + (named ? kKeyListBytes : 0) < end &&
+  if (!TakeBlock(cursor, kKeysField, section.keys)) return false;
+  if (cursor.offset() < end &&
       !TakeBlock(cursor, kValuesField, section.values)) {
-    return false;
-  }
-  if (named && !TakeHeaderFields<kKeyListBytes>(
-                   cursor, end, section.list.emplace(),
-                   [](auto& list, auto visit) { VisitKeyList(list, visit); })) {
     return false;
   }
   return cursor.offset() == end;
@@ -75,7 +68,6 @@ absl::Status CheckLimits(const RequestView& view) {
   for (const auto* sections : {&view.push, &view.pull}) {
     for (const SectionView& section : *sections) {
       keys += section.keys.size / 8;
-      if (section.list.has_value()) keys += section.list->count;
     }
   }
   if (keys > kKeysMax) {
@@ -137,8 +129,7 @@ Rope EncodeSection(const SectionHeader& header, const Rope& rope,
 absl::StatusOr<SectionView> ParseSection(const Rope& rope) {
   SectionView section;
   Cursor cursor(rope);
-  if (!TakeSectionBody(cursor, rope.size(), section) ||
-      section.list.has_value()) {
+  if (!TakeSectionBody(cursor, rope.size(), section)) {
     return absl::DataLossError("not a canonical push section");
   }
   return section;
@@ -168,19 +159,10 @@ size_t RequestWriter::AddPull(const SectionHeader& header, size_t keys) {
   return sections_.size() - 1;
 }
 
-void RequestWriter::SetKeys(const Key* keys,
-                            const std::optional<Hash128>& hash) {
-  Section& section = sections_.back();
-  section.given_keys = reinterpret_cast<const uint8_t*>(keys);
-  if (!hash.has_value()) return;
-  section.list = {*hash, static_cast<uint32_t>(section.keys.size / 8)};
-}
-
 // Without its own tag and length.
 size_t RequestWriter::BytesOf(const Section& s) {
   const auto block = [](size_t size) { return 2 + VarintBytes(size) + size; };
-  return kSectionHeaderBytes +
-         (s.list.has_value() ? kKeyListBytes : block(s.keys.size)) +
+  return kSectionHeaderBytes + block(s.keys.size) +
          (s.is_pull ? 0 : block(s.values.size));
 }
 
@@ -211,9 +193,8 @@ void RequestWriter::Allocate(Buffer block) {
       block.offset = offset();
       out += block.size;
     };
-    if (!s.list.has_value()) reserve(kKeysField, s.keys);
+    reserve(kKeysField, s.keys);
     if (!s.is_pull) reserve(kValuesField, s.values);
-    if (s.list.has_value()) out = PutKeyList(out, *s.list);
   }
   PARAMO_CHECK(offset() == block_.size());
 }
@@ -221,11 +202,7 @@ void RequestWriter::Allocate(Buffer block) {
 void RequestWriter::Seal(size_t s) {
   Section& section = sections_[s];
   SectionHeader& header = section.header;
-  const uint8_t* keys = section.given_keys;
-  if (!section.list.has_value()) {
-    if (keys != nullptr) std::memcpy(this->keys(s), keys, section.keys.size);
-    keys = this->keys(s);
-  }
+  const uint8_t* keys = this->keys(s);
   if (!section.is_pull) {
     Hash128 hash =
         PayloadHash(keys, section.keys.size, values(s), section.values.size);

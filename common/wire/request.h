@@ -20,9 +20,9 @@ namespace paramo::wire {
 
 struct SectionView {
   SectionHeader header;
-  ByteRange keys;                  // within the rope, n x 8 bytes
-  std::optional<KeyListRef> list;  // instead of them
-  ByteRange values;                // within the rope
+  ByteRange keys;             // within the rope, n x 8 bytes
+  bool keys_by_hash = false;  // a client before 0.3.0 sent a hash instead
+  ByteRange values;           // within the rope
 };
 
 // A parsed Request. Canonical messages are read in place; anything else that
@@ -84,16 +84,12 @@ class RequestWriter {
   // Return the index of the section. All pushes come before all pulls.
   size_t AddPush(const SectionHeader& header, size_t keys, size_t value_bytes);
   size_t AddPull(const SectionHeader& header, size_t keys);
-  // The keys of the section added last lie at `keys` until it is sealed, which
-  // copies them; with their hash, that is sent instead.
-  void SetKeys(const Key* keys, const std::optional<Hash128>& hash);
 
   size_t ByteSize() const;
   void Allocate() { Allocate(Buffer(ByteSize())); }
   void Allocate(Buffer block);  // of that size
 
-  // [n] u64, unless they were set, and the value bytes of section `s`;
-  // unaligned: write with memcpy.
+  // [n] u64 and the value bytes of section `s`; unaligned: write with memcpy.
   uint8_t* keys(size_t s) { return block_.data() + sections_[s].keys.offset; }
   uint8_t* values(size_t s) {
     return block_.data() + sections_[s].values.offset;
@@ -109,9 +105,7 @@ class RequestWriter {
     size_t header_offset;
     ByteRange keys;
     ByteRange values;
-    const uint8_t* given_keys = nullptr;  // by SetKeys
-    std::optional<KeyListRef> list = {};  // sent instead
-    uint32_t values_crc = 0;              // by Seal
+    uint32_t values_crc = 0;  // by Seal
   };
   static size_t BytesOf(const Section& section);
 

@@ -23,7 +23,7 @@ absl::StatusOr<Parts> ReturnedParts(const Rope& rope, const SectionView& push) {
   PARAMO_RETURN_IF_ERROR(ForEachEntry(rope, push, [&](const PartView& part) {
     if (index++ >= first && parts.size() < count) parts.push_back(part);
   }));
-  if (parts.size() < count || push.list.has_value()) {
+  if (parts.size() < count || push.keys_by_hash) {
     return absl::InvalidArgumentError(
         "a push returns parts or keys that it does not carry; see "
         "docs/formats/wire.md");

@@ -76,12 +76,6 @@ struct SectionHeader {
 };
 inline constexpr size_t kSectionHeaderBytes = 139;  // as it is encoded
 
-// What stands for a section's keys when the server was sent them before.
-struct KeyListRef {
-  Hash128 hash;  // of the key block
-  uint32_t count = 0;
-};
-
 // Header of the answer to one section.
 struct SectionReplyHeader {
   uint32_t shard = 0;
@@ -151,7 +145,6 @@ struct Hello {
   std::string build;
   std::string shm_directory;
   uint64_t shm_token = 0;
-  bool key_lists = false;  // from servers: they take a KeyListRef
 };
 inline constexpr uint32_t kProtocolVersion = 1;
 

@@ -70,7 +70,7 @@ class Planner {
     wire::SectionReply& refused = replies.emplace_back();
     const DecodeError error = is_pull ? ReserveRows(whole) : DecodeError();
     if (section.header.is_bundle() &&
-        (section.list.has_value() || !section.header.has(wire::kShard))) {
+        (section.keys_by_hash || !section.header.has(wire::kShard))) {
       RefuseWhole(section,
                   absl::InvalidArgumentError(
                       "a bundle must name its shard and carry its keys"),
@@ -83,7 +83,7 @@ class Planner {
                   wire::Reason::kUnsupported, refused);
     } else if (!error.status.ok()) {
       RefuseWhole(section, error.status, error.reason, refused);
-    } else if (section.list.has_value()) {
+    } else if (section.keys_by_hash) {
       Refuse(refused,
              absl::AbortedError("this server takes no keys by hash: send the "
                                 "section again with its keys"),

@@ -34,7 +34,7 @@ absl::Status CheckOneSection(const tls::Identity& caller, const Rope& rope,
   }
   // A section without keys touches no row. Clients send one to end a step, and
   // to use up the sequence number of a denied push.
-  if (section.keys.size == 0 && !section.list) {
+  if (section.keys.size == 0 && !section.keys_by_hash) {
     return absl::OkStatus();
   }
   absl::Status status;
