@@ -18,18 +18,24 @@ foreach(name ${protos})
             ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/control.proto
     COMMENT "protoc ${name}.proto")
   list(APPEND messages ${stem}.pb.cc)
+  if(name MATCHES "^(data|cluster|shard_state|log_record|hints|search|serving)$")
+    # The data path uses these messages, so they are fully optimized.
+    set_source_files_properties(${stem}.pb.cc PROPERTIES
+      COMPILE_OPTIONS $<$<CONFIG:Release>:-O3> SKIP_PRECOMPILE_HEADERS ON)
+  endif()
   if(NOT name MATCHES "^(cluster|stored|shard_state|log_record|monitor|manifest)$")
     list(APPEND services ${stem}.grpc.pb.cc)
   endif()
 endforeach()
 
 add_library(paramo_proto STATIC ${messages})
+paramo_compile_quickly(paramo_proto)
 target_include_directories(paramo_proto SYSTEM PUBLIC ${out}/proto)
 target_link_libraries(paramo_proto PUBLIC protobuf::libprotobuf)
 add_library(paramo::proto ALIAS paramo_proto)
 
 add_library(paramo_proto_grpc STATIC ${services})
-target_compile_options(paramo_proto_grpc PRIVATE ${PARAMO_QUICK_OPTIONS})
+paramo_compile_quickly(paramo_proto_grpc)
 target_link_libraries(paramo_proto_grpc PUBLIC paramo_proto gRPC::grpc++ absl::synchronization)
 add_library(paramo::proto_grpc ALIAS paramo_proto_grpc)
 
@@ -45,7 +51,7 @@ add_custom_command(
   COMMENT "protoc etcd.proto")
 add_library(paramo_proto_etcd STATIC ${stem}.pb.cc ${stem}.grpc.pb.cc)
 target_include_directories(paramo_proto_etcd SYSTEM PUBLIC ${out}/proto)
-target_compile_options(paramo_proto_etcd PRIVATE ${PARAMO_QUICK_OPTIONS})
+paramo_compile_quickly(paramo_proto_etcd)
 target_link_libraries(paramo_proto_etcd PUBLIC
   protobuf::libprotobuf gRPC::grpc++ absl::synchronization)
 add_library(paramo::proto_etcd ALIAS paramo_proto_etcd)

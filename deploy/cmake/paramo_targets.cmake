@@ -65,7 +65,7 @@ function(_paramo_make_pch_owner name)
   endif()
 endfunction()
 
-# Compiles a test tool as a COLD library is compiled.
+# Compiles any other target as a COLD library is compiled.
 function(paramo_compile_quickly target)
   target_compile_options(${target} PRIVATE ${PARAMO_QUICK_OPTIONS})
   _paramo_make_pch_owner(paramo_cold_pch)

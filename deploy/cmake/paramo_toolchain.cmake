@@ -39,6 +39,10 @@ if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   add_compile_options(-Wthread-safety -Werror=thread-safety)
 endif()
 
+# GCC collects its garbage only above 768 MiB, which saves a tenth of its time
+# and does not change its output.
+add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=786432>)
+
 if(PARAMO_SANITIZE)
   add_compile_options(-fsanitize=${PARAMO_SANITIZE} -fno-sanitize-recover=all)
   add_link_options(-fsanitize=${PARAMO_SANITIZE})
