@@ -78,7 +78,7 @@ int RunTableCreate(const Args& args) {
       .Unit("NAME=NUMBER")
       .FlagOnly();
   config
-      .Text("init", table.init, "constant:A, uniform:A, normal:A or xavier:I,O")
+      .Text("init", table.init, "constant|uniform|normal:A, xavier:I,O")
       .Unit("KIND")
       .FlagOnly();
   config.Text("tensor", table.tensor, "a dense tensor of this shape, 784,256")
