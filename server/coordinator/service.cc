@@ -43,9 +43,7 @@ absl::Duration TimeLeft(const grpc::CallbackServerContext& context) {
   }
   absl::Duration left =
       absl::FromChrono(deadline - std::chrono::system_clock::now());
-  // A late response loses its explanation, so a long wait leaves more room.
-  left -= std::min(std::clamp(left / 12, kAnswerTime, 4 * kAnswerTime),
-                   left / 4);
+  left -= std::min(kAnswerTime, left / 4);
   return std::min(std::max(left, absl::ZeroDuration()), most);
 }
 
