@@ -122,11 +122,12 @@ class RowStore {
   };
 
   // Does the most urgent merges, about 64 MiB or one large one. Returns false
-  // if none is due. Several threads may merge at once.
+  // if none is due or the disk is full. Several threads may merge at once.
   //
   // Errors: DATA_LOSS           a run is damaged; from then on only newer runs
   //                             of its table shard are merged
-  //         RESOURCE_EXHAUSTED  the disk has room for none of the merges
+  //         RESOURCE_EXHAUSTED  the disk has room for none of the merges, or
+  //                             has become full
   //         CANCELLED; others of the disk
   absl::StatusOr<bool> MergeSome(const MergeLimits& limits);
 
@@ -136,7 +137,7 @@ class RowStore {
   // Cost: reads every table shard that has obsolete records.
   absl::StatusOr<bool> Reclaim(const MergeLimits& limits);
 
-  // While this is set, the merger calls Reclaim, and sweeps do not write a
+  // While this is set, only Reclaim rewrites runs, and sweeps do not write a
   // second copy of a table in order to replace its runs.
   void SetDiskFull(bool full) {
     disk_full_.store(full, std::memory_order_relaxed);

@@ -15,7 +15,7 @@ namespace {
 // Small merges share a file and a commit.
 constexpr uint64_t kMergedTogetherBytes = uint64_t{64} << 20;
 
-// On a nearly full disk the smaller merges still run, because they free space.
+// On a nearly full disk the smaller merges still run.
 absl::StatusOr<std::vector<MergeTask>> ClaimMergesThatFit(
     RunDirectory& directory, const RowStore::MergeLimits& limits) {
   uint64_t refused_bytes = 0;
@@ -108,6 +108,7 @@ bool ReplaceInputs(const MergeTask& task, std::optional<Run> merged,
 absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   PARAMO_RETURN_IF_ERROR(damage_);
   pages_->DeleteReleasedFiles();
+  if (disk_full()) return false;
   PARAMO_ASSIGN_OR_RETURN(std::vector<MergeTask> tasks,
                           ClaimMergesThatFit(directory_, limits));
   const bool due = !tasks.empty();
@@ -146,7 +147,14 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
                              const MergeLimits& limits) {
   const bool cached = absl::c_any_of(
       tasks, [](const MergeTask& task) { return !task.resident; });
-  const bool aligned = !disk_full() && ShouldAlign(tasks);
+  const bool aligned = ShouldAlign(tasks);
+  // Other merges may free no file, and would keep the room that deletes need.
+  const bool prunes = tasks.front().pruned_by != nullptr;
+  const auto check_room = [&] {
+    return prunes || !disk_full()
+               ? absl::OkStatus()
+               : absl::ResourceExhaustedError("the disk has become full");
+  };
   PARAMO_ASSIGN_OR_RETURN(
       const auto file, pages_->NewFile({.cached = cached, .aligned = aligned}));
   RunWriter writer(*file);
@@ -157,15 +165,18 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
     for (const Run& run : task.inputs) records += run.extent.records;
     writer.Begin(
         directory_.DensityFor(records, directory_.Get(task.id)->records()));
-    PARAMO_RETURN_IF_ERROR(ForEachKept(
-        *pages_, task, limits.cancelled,
-        [&](absl::string_view record) { return writer.Add(record); }));
+    PARAMO_RETURN_IF_ERROR(ForEachKept(*pages_, task, limits.cancelled,
+                                       [&](absl::string_view record) {
+                                         PARAMO_RETURN_IF_ERROR(check_room());
+                                         return writer.Add(record);
+                                       }));
     PARAMO_ASSIGN_OR_RETURN(merged.emplace_back(), writer.End());
     if (merged.back()) bytes += merged.back()->extent.bytes;
   }
   PARAMO_RETURN_IF_ERROR(file->Finish());
 
   MutexLock lock(commit_mu_);
+  PARAMO_RETURN_IF_ERROR(check_room());
   Changes changes;
   for (size_t i = 0; i < tasks.size(); ++i) {
     const TableShardId id = tasks[i].id;

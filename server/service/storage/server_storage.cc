@@ -162,7 +162,7 @@ absl::Status ServerStorage::StartWatching() {
                                                   .on_change = on_change}));
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
-      *rows_, [this](uint64_t bytes) { return MayWrite(bytes); },
+      *rows_, [this](uint64_t bytes) { return disk_->MayMerge(bytes); },
       // Successes are not noted, because they may be of other shards.
       [this](const absl::Status& status) {
         context_.troubles.NoteFailure({health::Activity::kMerge},

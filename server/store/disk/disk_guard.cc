@@ -108,7 +108,14 @@ bool DiskGuard::MayWrite(uint64_t bytes) const {
   const Space space = Measure();
   const bool lends = full() && dropped_.load(std::memory_order_relaxed);
   const uint64_t kept = lends ? space.marks.control / 2 : space.marks.control;
-  return space.free >= kept && bytes <= space.free - kept;
+  return space.Leaves(kept, bytes);
+}
+
+bool DiskGuard::MayMerge(uint64_t bytes) const {
+  const Space space = Measure();
+  const DiskMarks& marks = space.marks;
+  return space.Leaves(
+      full() ? marks.control / 2 : std::max(marks.low, marks.control), bytes);
 }
 
 bool DiskGuard::AdmitDelete(uint64_t key_bytes) {

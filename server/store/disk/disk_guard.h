@@ -69,10 +69,15 @@ class DiskGuard {
     return free_bytes_.load(std::memory_order_relaxed);
   }
 
-  // Whether a flush or merge that writes `bytes` leaves the space that control
-  // records need. May be true while full(), since both free space in the end.
+  // Whether a flush that writes `bytes` leaves the space that control records
+  // need. May be true while full(), since a flush frees log.
   // Cost: one system call.
   bool MayWrite(uint64_t bytes) const;
+
+  // The same for a merge. It may free nothing, because its inputs share files
+  // with other runs, so it must not fill the disk. While full(), the store only
+  // replaces files with smaller ones, which borrow half of the control space.
+  bool MayMerge(uint64_t bytes) const;
 
   // Whether a delete with `key_bytes` of keys may be logged on a full disk.
   // True while the deletes of the last half second, this one included, and
@@ -93,6 +98,10 @@ class DiskGuard {
     uint64_t free = 0;
     uint64_t shown_free = 0;  // by statvfs
     DiskMarks marks;
+
+    bool Leaves(uint64_t kept, uint64_t written) const {
+      return free >= kept && written <= free - kept;
+    }
   };
 
   DiskGuard(DiskGuardOptions options, int directory);

@@ -175,6 +175,23 @@ TEST_F(DiskGuardTest, AllowsWritesThatLeaveRoomForControlRecords) {
   EXPECT_FALSE(guard_->MayWrite(1));
 }
 
+TEST_F(DiskGuardTest, AMergeMayNotFillTheDisk) {
+  ASSERT_EQ(mount("", dir_.path().c_str(), nullptr, MS_REMOUNT, "size=200m"),
+            0);
+  Open();
+  // The reserve and the low mark take 10 MiB each.
+  EXPECT_TRUE(guard_->MayMerge(180 * kMiB));
+  EXPECT_FALSE(guard_->MayMerge(180 * kMiB + 1));
+}
+
+TEST_F(DiskGuardTest, ReclaimingMayUseHalfOfTheControlSpace) {
+  Take(27 * kMiB);
+  Open();
+  ASSERT_TRUE(guard_->full());
+  EXPECT_TRUE(guard_->MayMerge(4 * kMiB));
+  EXPECT_FALSE(guard_->MayMerge(4 * kMiB + 1));
+}
+
 TEST_F(DiskGuardTest, AdmitsDeletesUntilTheyCouldFillTheDisk) {
   Take(27 * kMiB);
   Open();

@@ -193,6 +193,22 @@ TEST_F(RowStoreMerge, AMergeThatDoesNotFitTheDiskHoldsUpNoSmallerOne) {
   EXPECT_EQ(RunsOf(1), 1U);
 }
 
+TEST_F(RowStoreMerge, AMergeTakesNoSpaceOfAFullDisk) {
+  Overwrite(0, 100, 4);
+  const auto fill_disk = [&](uint64_t) {
+    store_->SetDiskFull(true);
+    return true;
+  };
+  EXPECT_TRUE(absl::IsResourceExhausted(
+      store_->MergeSome({.may_write = fill_disk}).status()));
+  EXPECT_EQ(MergeUntilDone(*store_), absl::OkStatus());
+  EXPECT_EQ(RunsOf(0), 4U);
+  EXPECT_TRUE(std::filesystem::is_empty(dir_.path() + "/rows.ingest"));
+  store_->SetDiskFull(false);
+  EXPECT_EQ(MergeUntilDone(*store_), absl::OkStatus());
+  EXPECT_EQ(RunsOf(0), 1U);
+}
+
 TEST_F(RowStoreMerge, MergerPaysOffTheDebtInTheBackground) {
   Overwrite(0, 10, 30);
   EXPECT_GT(store_->merge_debt(), 0);
