@@ -233,6 +233,13 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   FinishRound();
   if (hold_ != nullptr && !hold_->Admits(task->header()) &&
       jobs_.Admit(task->header()) == Admission::kApply) {
+    // The pushes that the cut waits for must still be admitted.
+    if (options_.round_memory->IsNearlyFull()) {
+      return Refuse(task, {absl::ResourceExhaustedError(
+                               "too many bytes of pushes wait for a "
+                               "snapshot's cut (--held-bytes)"),
+                           wire::Reason::kOverloaded});
+    }
     task->ReleaseRows();  // the cut may wait for pushes that need the memory
     task->fetch = 0;
     return behind_.Add(LsnWaiters::kUntilCut, task);

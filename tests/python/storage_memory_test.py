@@ -3,7 +3,7 @@
 import os
 import shutil
 import subprocess
-import time
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -224,18 +224,41 @@ def soak_1000_small_tables_fit_into_1_gib(root):
     check_small_tables(root, 1000, 1 << 30)
 
 
+@pytest.mark.parametrize("dim", [4, 16])
+def soak_narrow_rows_of_60_percent_of_the_limit_stay_in_memory(root, dim):
+    """A row in memory takes 14 bytes more, for its index."""
+    limit, batch = 2 << 30, 1 << 15
+    count = limit * 6 // 10 // (32 + 4 * dim + 14) // batch * batch
+    keys = np.arange(count, dtype=np.uint64) * np.uint64(0x9E3779B97F4A7C15)
+    ones = np.ones((batch, dim), np.float32)
+    flags = [f"--memory-limit={limit}", "--threads=2"]
+    with StorageCluster(root, shards=64, flags=flags) as cluster:
+        for step in (1, 2):
+            cluster.start()
+            with connect(cluster) as client:
+                table = client.table("t", dim=dim, rule=paramo.SGD(lr=1))
+                for part in keys.reshape(-1, batch):
+                    table.push(part, ones)
+                assert client.snapshot(f"s{step}", str(root / "snapshots"))
+                assert (table.pull(keys[::1000]) == -step).all()
+            memory, = cluster.cli("status")["table_memory"]
+            assert memory["resident_rows"] == count
+            check_peak(cluster, "server-1", limit=limit)
+            cluster.kill()
+
+
 def soak_a_table_of_60_percent_of_the_limit(root):
     limit, dim, clients = 2 << 30, 248, 12  # 1 KiB rows
     parts = np.arange(limit * 6 // 10 >> 23 << 13).reshape(-1, 8192)  # 8 MiB
     ones = np.ones((parts.shape[1], dim), np.float32)
+    done = threading.Event()
 
     def overload(seed):
-        """Keeps 64 MiB in flight for 10 s. Returns its pushes by part."""
-        end = time.monotonic() + 10
+        """Keeps 64 MiB in flight until `done`. Returns its pushes by part."""
         rng, pushes = np.random.default_rng(seed), np.zeros(len(parts))
         with connect(cluster) as own:
             rows = own.table("t")
-            while time.monotonic() < end:
+            while not done.is_set():
                 chosen = rng.choice(len(parts), 4, replace=False)
                 calls = [rows.push_async(parts[i], ones) for i in chosen]
                 calls += [rows.pull_async(parts[i]) for i in chosen]
@@ -260,11 +283,13 @@ def soak_a_table_of_60_percent_of_the_limit(root):
             assert evicted_rows() == 0
             check_peak(cluster, "server-1", limit=limit)
             loads = pool.map(overload, range(clients))
-            assert client.snapshot("s", str(root / "snapshots"))
+            try:
+                cluster.start()  # server-2 copies the table
+                assert client.snapshot("s", str(root / "snapshots"))
+                wait_for_replicas(cluster)
+            finally:
+                done.set()
             pushes = 2 + sum(loads)
-            cluster.start()  # server-2 copies the table
-            pushes += sum(pool.map(overload, range(clients)))
-            wait_for_replicas(cluster)
         print(f"{pushes.sum():.0f} pushes, {evicted_rows()} rows evicted")
         check_peak(cluster, *cluster.servers, limit=limit)
         cluster.kill()

@@ -15,11 +15,17 @@ namespace paramo {
 namespace {
 
 constexpr absl::Duration kCutTimeout = absl::Minutes(1);
+// A change of the cluster state ends an attempt, and rebuilding a replica makes
+// one for each shard. The timeout then starts again, up to this total.
+constexpr absl::Duration kChangingCutTimeout = absl::Minutes(10);
 // A hold that times out is doubled, until it outlasts the slowest push.
 constexpr absl::Duration kHoldFirst = absl::Milliseconds(100);
 constexpr absl::Duration kHoldMax = absl::Seconds(3);
 static_assert(kHoldMax < kStalledAfter,
               "a hold must not make a client seem dead");
+// Overloaded servers have more begun pushes than they apply in kHoldMax. Such a
+// hold continues while these arrive, for a third of the default push timeout.
+constexpr absl::Duration kDrainingHoldMax = absl::Seconds(10);
 // Pushes run this many times as long as they were held before the next hold.
 constexpr int kRestPerHold = 4;
 constexpr absl::Duration kRestMin = absl::Milliseconds(50);
@@ -127,16 +133,22 @@ void ClusterCut::ResumeGroups() const {
 
 absl::Status ClusterCut::HoldConsistentState() {
   const absl::Duration began = Now();
+  absl::Duration timeout = kCutTimeout;
   while (true) {
     held_at_ = absl::InfiniteDuration();
     absl::Status status = TryHold(Now() - began);
     if (!absl::IsAborted(status)) return status;
     const absl::Duration held = std::min(Now() - held_at_, hold_limit_);
     agents_ = nullptr;
-    if (Now() - began > kCutTimeout) {
-      return absl::UnavailableError(absl::StrCat(
-          "found no consistent cut within ", absl::FormatDuration(kCutTimeout),
-          ": ", status.message()));
+    if (status == StateChanged()) {
+      timeout =
+          std::min(absl::Floor(Now() - began, absl::Seconds(1)) + kCutTimeout,
+                   kChangingCutTimeout);
+    }
+    if (Now() - began > timeout) {
+      return absl::UnavailableError(
+          absl::StrCat("found no consistent cut within ",
+                       absl::FormatDuration(timeout), ": ", status.message()));
     }
     progress_.set_error(Printable(status.message(), kErrorBytesMax));
     PARAMO_RETURN_IF_ERROR(
@@ -166,6 +178,7 @@ absl::Status ClusterCut::TryHold(absl::Duration waited) {
 // Holds the shards and lets those that lag catch up.
 absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
   CutLevel level;
+  absl::Duration limit = hold_limit_;
   do {
     v1::HoldRequest request;
     *request.mutable_plan() = request_->plan();
@@ -181,10 +194,16 @@ absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
       settled &= report.state_version() == state_->version();
     }
     subject_.Revise(*reports, *request_->mutable_plan());
+    const uint64_t missing = level.missing_sections;
     level = context_.leveler.Assess(*reports, Now());
     if (settled && level.consistent()) return level;
-    PARAMO_RETURN_IF_ERROR(context_.report(progress_, (Now() - held_at_) / 8));
-  } while (Now() - held_at_ < hold_limit_);
+    if (hold_limit_ == kHoldMax && level.missing_sections < missing) {
+      limit = std::min(Now() - held_at_ + kHoldMax, kDrainingHoldMax);
+      context_.leveler.ExcuseDelay();
+    }
+    PARAMO_RETURN_IF_ERROR(
+        context_.report(progress_, std::min(Now() - held_at_, kHoldMax) / 8));
+  } while (Now() - held_at_ < limit);
   // A longer hold does not help if the same push is missing as last time.
   if (level.consistent() || level.colours != last_level_.colours ||
       level.rounds != last_level_.rounds) {

@@ -70,6 +70,7 @@ CutLevel Leveler::Assess(const std::vector<v1::HoldReply>& reports,
       level.stalled.push_back(id);
     } else {
       level.colours[id] = session.sections() + missing;
+      level.missing_sections += missing;
     }
   }
   for (const auto& [id, job] : MergeJobs(reports)) {

@@ -26,6 +26,7 @@ struct CutLevel {
   std::vector<SessionId> stalled;
   // By job: the first step that the cut does not contain in full.
   std::map<uint32_t, WorkerClock> clocks;
+  uint64_t missing_sections = 0;  // of the sessions in `colours`
 
   bool consistent() const { return colours.empty() && rounds.empty(); }
 };
@@ -38,7 +39,8 @@ class Leveler {
   CutLevel Assess(const std::vector<v1::HoldReply>& reports,
                   absl::Duration now);
 
-  // Restarts the timeouts: a server was unreachable, which blocks live clients.
+  // Restarts the timeouts: a server was unreachable or overloaded, which blocks
+  // live clients.
   void ExcuseDelay();
 
  private:

@@ -67,6 +67,25 @@ TEST_F(RoundMemoryTest, Rule5_4_BeyondHalfTheBudgetARoundIsInAFile) {
   EXPECT_TRUE(file_->Allocate(RoundFile::kChunkBytes)) << "it is held still";
 }
 
+TEST_F(RoundMemoryTest, PushesBehindACutLeaveRoomForThoseBeforeIt) {
+  const auto limits = std::make_shared<CutLimits>();
+  limits->colours[200] = 0;
+  h_.shard().Post([&] { h_.shard().SetHold(limits); });
+  const auto push = [&](SessionId session) {
+    return h_.Push(Step(h_, session, 1, false), {keys_[0]}, {1, 1, 1});
+  };
+  const auto queued = push(201);
+  BudgetCharge others;
+  ASSERT_TRUE(held_.TryCharge(kBudget / 5 * 4, others));
+  const auto refused = push(202);
+  EXPECT_EQ(refused->reason(), Reason::kOverloaded);
+  EXPECT_EQ(push(200)->outcome(), wire::Outcome::kApplied);
+  EXPECT_FALSE(queued->done());
+  h_.shard().Post([&] { h_.shard().SetHold(nullptr); });
+  EXPECT_EQ(push(202)->outcome(), wire::Outcome::kApplied);
+  EXPECT_THAT(h_.Row(keys_[0]), Each(-3));
+}
+
 TEST_F(RoundMemoryTest, WhatFindsNoRoomIsRefusedAndNamesTheWayOut) {
   BudgetCharge requests;
   ASSERT_TRUE(held_.TryCharge(kBudget / 2 + 1, requests));
