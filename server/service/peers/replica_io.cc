@@ -101,7 +101,8 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
               .before_install = [&log] { return log.Sync(); }}),
       on_failed_(std::move(on_failed)),
       // Each thread waits for one shard's batch of reads, which may be small.
-      readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 32)) {}
+      readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 32)),
+      scanners_("row-scan", std::clamp(AvailableCpus(), 2, 8)) {}
 
 ReplicaIo::~ReplicaIo() { Stop(); }
 
@@ -120,6 +121,7 @@ void ReplicaIo::Stop() {
   sender_.Stop();
   taker_.Stop();
   readers_.Stop();
+  scanners_.Stop();
   MutexLock lock(mu_);
   jobs_.clear();  // they may hold files of the store
 }

@@ -77,7 +77,7 @@ class ReplicaIo {
   // `done` is called on another thread; not when it has been stopped meanwhile.
   void FetchRows(ShardId shard, ColdTables rows,
                  std::function<void(FetchedRows)> done);
-  void ReadStore(std::function<void()> read) { readers_.Run(std::move(read)); }
+  void ReadStore(std::function<void()> read) { scanners_.Run(std::move(read)); }
 
   // A part has come for one of our shards; `done` is called when it is stored.
   void TakeCheckpoint(std::string part, std::function<void(absl::Status)> done);
@@ -98,6 +98,7 @@ class ReplicaIo {
   std::vector<Shard*> shards_;  // fixed by Start
   std::thread thread_;
   WorkerPool readers_;
+  WorkerPool scanners_;  // their long reads must not delay a fetch
 
   Mutex mu_;
   CondVar wake_;

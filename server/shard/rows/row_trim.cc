@@ -5,11 +5,31 @@
 #include "server/shard/rows/row_expirer.h"
 
 namespace paramo {
+namespace {
+
+// Up to two passes come before the first drop, and take half of the slack.
+constexpr uint64_t kExaminedPerNewKey = 32;
+// Lets a small table take the keys that arrive between two passes.
+constexpr uint64_t kSlackMin = 1024;
+
+uint64_t LowestCeiling(uint64_t records) {
+  return records + std::max(records / 32, kSlackMin);
+}
+
+uint64_t HighestCeiling(uint64_t records) {
+  return records + std::max(records / 8, kSlackMin);
+}
+
+}  // namespace
 
 RowTrim::RowTrim(const TableShard& table, TableShard::Part part, uint64_t limit)
-    : table_(&table), part_(part), limit_(limit), ceiling_(limit + slack()) {
-  // Training goes on while a table shrinks to a much lower limit.
-  if (count() > ceiling_ + slack()) ceiling_ = count() + count() / 8;
+    : table_(&table),
+      part_(part),
+      limit_(limit),
+      // Training goes on while a table shrinks to a lower limit.
+      ceiling_(LowestCeiling(std::max(limit, count()))),
+      ceiling_max_(std::max(HighestCeiling(limit), count() + count() / 8)) {
+  ceiling_ = std::min(ceiling_, ceiling_max_);
 }
 
 bool RowTrim::Continue(uint32_t now) {
@@ -18,7 +38,8 @@ bool RowTrim::Continue(uint32_t now) {
   running_ = count() > limit_;
   cutoff_.reset();
   if (!running_) {
-    ceiling_ = limit_ + slack();
+    ceiling_ = LowestCeiling(limit_);
+    ceiling_max_ = HighestCeiling(limit_);
     stuck_ = false;
   } else if (!sample_.empty()) {
     cutoff_ = sample_.Cutoff(count() - (limit_ - limit_ / 16));
@@ -34,12 +55,13 @@ std::vector<Key> RowTrim::TakeResident(const KeySet& spared, int64_t& looks) {
   const size_t most = DeletionBatchRows(*table_);
   std::vector<Key> dropped;
   slots_left_ = std::min(slots_left_, pool.slots());
+  const uint64_t slots = slots_left_;
   for (; slots_left_ > 0 && looks > 0 && dropped.size() < most; --looks) {
     const auto row = static_cast<uint32_t>(--slots_left_);
     if (pool.IsLive(row)) Visit(row, spared, dropped);
   }
   looks -= kLooksPerDeletion * std::ssize(dropped);
-  NoteDropped(dropped.size());
+  NoteProgress(slots - slots_left_, dropped.size());
   if (slots_left_ > 0) return dropped;
   if (table_->cold(part_) > 0 && table_->store() != nullptr) {
     stored_from_ = 0;
@@ -63,7 +85,7 @@ std::vector<Key> RowTrim::TakeStored(const StoredAges& found,
       sample_.Add(age);
     }
   }
-  NoteDropped(dropped.size());
+  NoteProgress(found.old.size() + found.newer.size(), dropped.size());
   stored_from_ = found.next;
   if (!stored_from_) EndPass();
   return dropped;
@@ -90,9 +112,6 @@ uint64_t RowTrim::count() const {
                                           : table_->pending_keys();
 }
 
-// The minimum lets a small table take the keys that arrive between two passes.
-uint64_t RowTrim::slack() const { return std::max<uint64_t>(limit_ / 8, 1024); }
-
 void RowTrim::Visit(uint32_t row, const KeySet& spared,
                     std::vector<Key>& dropped) {
   const RowHeader& header = table_->pool(part_).Header(row);
@@ -107,8 +126,11 @@ void RowTrim::Visit(uint32_t row, const KeySet& spared,
 }
 
 // A shrinking table gets one new key for every two that it drops.
-void RowTrim::NoteDropped(size_t records) {
-  ceiling_ -= std::min<uint64_t>(records / 2, ceiling_ - limit_ - slack());
+void RowTrim::NoteProgress(uint64_t examined, uint64_t dropped) {
+  ceiling_max_ -= std::min(dropped / 2, ceiling_max_ - HighestCeiling(limit_));
+  ceiling_ += examined / kExaminedPerNewKey;
+  ceiling_ -= std::min(dropped / 2, ceiling_ - LowestCeiling(limit_));
+  ceiling_ = std::min(ceiling_, ceiling_max_);
 }
 
 void RowTrim::EndPass() {

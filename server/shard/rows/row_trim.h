@@ -19,6 +19,9 @@ namespace paramo {
 // Invariants:
 //   1. A pass begins only above the limit, and aims at 15/16 of it.
 //   2. No record is dropped at or below 7/8 of the limit.
+//   3. The ceiling for new keys rises as records are examined, so a push waits
+//      for a part of a pass and not for all of it. It falls as they are
+//      dropped.
 //
 // Threads: the shard's strand. It does no I/O.
 class RowTrim {
@@ -52,15 +55,15 @@ class RowTrim {
 
  private:
   uint64_t count() const;
-  uint64_t slack() const;
   void Visit(uint32_t row, const KeySet& spared, std::vector<Key>& dropped);
-  void NoteDropped(size_t records);
+  void NoteProgress(uint64_t examined, uint64_t dropped);
   void EndPass();
 
   const TableShard* table_;
   TableShard::Part part_;
   uint64_t limit_;
   uint64_t ceiling_;
+  uint64_t ceiling_max_;
   // The last pass found nothing that it may drop. Waiting could then block the
   // round that uses the records.
   bool stuck_ = false;

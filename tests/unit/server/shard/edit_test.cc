@@ -364,6 +364,23 @@ TEST(RowLimitTest, NewKeysWaitAnEighthAboveTheLimit) {
   }
 }
 
+// A pass takes ten ticks, and the first one drops nothing.
+TEST(RowLimitTest, NewKeysDoNotWaitForAWholePass) {
+  constexpr int kLimit = 320'000;
+  constexpr int kBatch = 500;
+  const std::vector<Key> keys = KeysOf(2, kLimit + kLimit / 2);
+  EditHarness h;
+  h.SetRowsPerShard(kLimit);
+  for (auto next = keys.begin(); next != keys.end(); next += kBatch) {
+    int ticks = 0;
+    while (h.Train({next, next + kBatch})->reason() == Reason::kOverloaded) {
+      ASSERT_LE(++ticks, 2);
+      h.Tick(1);
+    }
+    ASSERT_LE(h.table().rows(), uint64_t{kLimit + kLimit / 8 + kBatch});
+  }
+}
+
 TEST(RowLimitTest, ATableTakesNewKeysWhileItShrinks) {
   EditHarness h;
   const std::vector<Key> keys = KeysOf(2, 30000);
