@@ -89,7 +89,7 @@ struct ShardReport {
 //   4. Every task that was submitted is done exactly once.
 //   5. The round of the last applied record may be unfinished (closed_round.h).
 //      A pull applies the rows that it reads, and anything else that uses rows
-//      calls FinishRound first.
+//      calls FinishRound first. No row is evicted until then.
 //
 // Threads: Submit to round_hints, Collect, Flushed and DirtyRows from any;
 // everything else runs on the strand.
@@ -394,11 +394,12 @@ class Shard final : public ReplicaListener, public FlushSource {
   // shard_cold.cc
   using HeldRows = ColdRowLoader::HeldRows;
   Refusal HoldPushedRows(SectionTask& task);
+  bool HoldPulledRows(SectionTask* task, bool waited);
   void WaitForRows(SectionTask* task);
-  void PrefetchRows(const SectionTask& task, TableShard::Look look);
+  void PrefetchRows(const SectionTask& task);
   bool ReadyForPush(const Record& record);
   bool ReadyForRound(const Record& record);
-  bool AreReady(std::vector<HeldRows> rows);
+  bool AreReady(absl::Span<const TableKeys> parts);
   void StartFetch(uint64_t fetch, const ColdTables& rows);
   void OnFetched(uint64_t fetch, FetchedRows fetched);
   void ResumeLoaded(absl::FunctionRef<bool(const SectionTask&)> may_resume);

@@ -93,6 +93,7 @@ void Shard::Apply(const Record& record) {
         std::memory_order_relaxed);
   }
   cold_.ReleaseRecord();
+  evictor_.NoteGrowth();
   if (applied.ok()) return;
   replica_->Stop(
       Annotate(applied, absl::StrCat("shard ", options_.id, ", record ", lsn)));
@@ -320,9 +321,10 @@ absl::Status Shard::ApplyRoundClose(const Record& record) {
                                             proto.job(), " is not open here"));
   }
   PARAMO_ASSIGN_OR_RETURN(unfinished_, job->CloseRound(record.lsn()));
-  // Rows that can be evicted are pinned only while the record is applied.
+  // Rows that were loaded for the record overdraw the budget, and its ticket
+  // covers them only while it is applied.
   if (unfinished_ != nullptr && unfinished_->may_wait() &&
-      evictor_.budgeted().empty()) {
+      !cold_.loading_record()) {
     hints_.SetUnfinished(true);
   } else {
     FinishRound();

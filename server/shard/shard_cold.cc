@@ -46,6 +46,23 @@ Refusal Shard::HoldPushedRows(SectionTask& task) {
   return cold_.Load(task);
 }
 
+// Returns whether all rows are in memory. If not, the task waits or is refused.
+bool Shard::HoldPulledRows(SectionTask* task, bool waited) {
+  FinishRound();
+  for (TablePart& part : task->parts) {
+    TableShard& table = *tables_.Find(part.table());
+    if (!table.budgeted()) continue;
+    const Refusal lost = cold_.HoldFor(table, part, waited);
+    if (!lost.refused()) continue;
+    RefusePart(task, part, lost);
+    return false;
+  }
+  const Refusal refusal = cold_.Load(*task);
+  if (!refusal.refused() && task->fetch == 0) return true;
+  refusal.refused() ? Refuse(task, refusal) : WaitForRows(task);
+  return false;
+}
+
 void Shard::WaitForRows(SectionTask* task) {
   const Refusal refusal = cold_.Wait(task);
   if (refusal.refused()) Refuse(task, refusal);
@@ -99,7 +116,7 @@ bool Shard::ReadyForPush(const Record& record) {
   const SectionTask& push = ours ? *waiting_.front().task : decoded;
   if (!ours && !Decode(record, decoded).ok()) return true;
   if (jobs_.Admit(push.header()) != Admission::kApply) return true;
-  std::vector<HeldRows> rows;
+  TableKeysList parts;
   for (const TablePart& part : push.parts) {
     // A row that was missing then may have been made, stored and evicted since.
     // So may a pinned row that was deleted.
@@ -109,9 +126,9 @@ bool Shard::ReadyForPush(const Record& record) {
     }
     TableShard* table = tables_.Find(part.table());
     if (part.rejected() || table == nullptr || !table->budgeted()) continue;
-    rows.push_back(cold_.Hold(*table, part.keys));
+    parts.push_back({table, part.keys});
   }
-  return rows.empty() || AreReady(std::move(rows));
+  return parts.empty() || AreReady(parts);
 }
 
 bool Shard::ReadyForRound(const Record& record) {
@@ -121,23 +138,26 @@ bool Shard::ReadyForRound(const Record& record) {
   if (job == nullptr) return true;
   auto round = job->rounds().rounds().find(proto.round());
   if (round == job->rounds().rounds().end()) return true;
-  std::vector<HeldRows> rows;
+  TableKeysList parts;
   for (const auto& [worker, step] : round->second.steps) {
     for (const Contribution& contribution : step.contributions) {
       for (const ContributedRows& part : contribution.parts) {
         TableShard* table = tables_.Find(part.table);
         if (table == nullptr || !table->budgeted()) continue;
-        rows.push_back(cold_.Hold(*table, part.keys));
+        parts.push_back({table, part.keys});
       }
     }
   }
-  return AreReady(std::move(rows));
+  return AreReady(parts);
 }
 
-// Held until the record is applied. A committed record whose rows are lost
-// cannot be applied here (rule 2.6).
-bool Shard::AreReady(std::vector<HeldRows> rows) {
-  for (const HeldRows& held : rows) {
+// While some rows are being fetched, the others are pinned. A committed record
+// whose rows are lost cannot be applied here (rule 2.6).
+bool Shard::AreReady(absl::Span<const TableKeys> parts) {
+  if (NoneIsCold(parts)) return true;
+  std::vector<HeldRows> rows;
+  for (const auto& [table, keys] : parts) {
+    const HeldRows& held = rows.emplace_back(cold_.Hold(*table, keys));
     if (held.failed.ok()) continue;
     // UNAVAILABLE: another replica is intact, so this one waits for its repair.
     if (absl::IsUnavailable(held.failed) && !replaying()) {
@@ -156,14 +176,15 @@ bool Shard::AreReady(std::vector<HeldRows> rows) {
 void Shard::Prefetch(const Record& record) {
   if (evictor_.budgeted().empty() || record.kind() != RecordKind::kPush) return;
   SectionTask push(nullptr);
-  if (Decode(record, push).ok()) PrefetchRows(push, TableShard::Look::kFirst);
+  if (Decode(record, push).ok()) PrefetchRows(push);
 }
 
 // ---- Reading ahead ----------------------------------------------------------
 
-void Shard::PrefetchRows(const SectionTask& task, TableShard::Look look) {
+void Shard::PrefetchRows(const SectionTask& task) {
   if (evictor_.budgeted().empty()) return;
-  std::vector<HeldRows> rows;
+  FinishRound();
+  TableKeysList parts;
   for (const TablePart& part : task.parts) {
     TableShard* table = tables_.Find(part.table());
     if (part.rejected() || part.keys.empty() || table == nullptr ||
@@ -172,9 +193,9 @@ void Shard::PrefetchRows(const SectionTask& task, TableShard::Look look) {
     }
     // Above its budget, the table would evict the rows as they arrive.
     if (table->resident_bytes() > table->budget()) continue;
-    rows.push_back(cold_.Hold(*table, part.keys, look));
+    parts.push_back({table, part.keys});
   }
-  cold_.Prefetch(rows, evictor_.backlog_bytes_max());
+  cold_.Prefetch(parts, evictor_.backlog_bytes_max());
 }
 
 void Shard::Announce(const Announcement& announcement) {
@@ -203,6 +224,7 @@ void Shard::OnFetched(uint64_t fetch, FetchedRows fetched) {
   const auto has_rows = [fetch](const SectionTask& task) {
     return task.fetch <= fetch;
   };
+  evictor_.NoteGrowth();
   cold_.Receive(fetch, std::move(fetched), [&] {
     expirer_.HoldCandidates(tables_);
     limiter_.HoldCandidates();
@@ -233,7 +255,7 @@ bool Shard::MustWaitForStore() const {
 // released memory or tickets.
 void Shard::KeepBudgets() {
   evictor_.Refresh(tables_);
-  if (!evictor_.budgeted().empty()) FinishRound();
+  if (unfinished_ != nullptr && !evictor_.budgeted().empty()) return;
   const RowEvictor::Result result = evictor_.EvictSome();
   const bool stopped = replica_->role() == Role::kStopped;
   evictor_.SetStoring(result.storing && bootstrap_.may_flush() && !stopped);

@@ -103,6 +103,7 @@ void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
       flush_.Discarded(outcome);
       return WipeWhenQuiet();
     }
+    evictor_.NoteGrowth();
     if (flush_.Finished(outcome)) ReleaseLog();
     UpdateDirty();
   });

@@ -38,9 +38,7 @@ void Shard::Pull(SectionTask* task) {
   refusal = job.Park(task);
   if (refusal.refused()) return Refuse(task, refusal);
   // The pull that a refresh follows has loaded its rows.
-  if (!task->header().is_refresh()) {
-    PrefetchRows(*task, TableShard::Look::kAgain);
-  }
+  if (!task->header().is_refresh()) PrefetchRows(*task);
 }
 
 // What the answer must contain: all that the session has seen, and the pushes
@@ -106,7 +104,9 @@ void Shard::Gather(SectionTask* task) {
   absl::InlinedVector<PulledPart, 64> left;
   left.reserve(task->parts.size());
   size_t rows = 0;
-  bool cold = false;
+  const std::optional<Lsn> since =
+      is_refresh ? RefreshedSince(task->header()) : std::nullopt;
+  TableKeysList evictable;
   for (TablePart& part : task->parts) {
     TableShard* table = tables_.Find(part.table());
     if (table == nullptr) {  // dropped while the pull was parked
@@ -116,25 +116,17 @@ void Shard::Gather(SectionTask* task) {
     }
     rows += part.keys.size();
     if (!waited && !is_refresh) table->CountKeys(part.keys.size());
-    if (table->budgeted()) {
-      if (!waited && !cold && !is_refresh && part.form().plain() &&
-          table->TryGather(part.keys, *part.codec,
-                           [&](size_t i) { return task->OutOf(part, i); })) {
-        continue;
-      }
-      const Refusal lost = cold_.HoldFor(*table, part, waited);
-      if (lost.refused()) return RefusePart(task, part, lost);
-      cold = cold || !part.pinned->cold.empty();
-    }
     left.push_back({&part, table});
+    if (table->has_cold() &&
+        !ReadsOnlyFromRound(left.back(), since, unfinished_.get())) {
+      evictable.push_back({table, part.keys});
+    }
   }
-  if (cold) {
-    const Refusal refusal = cold_.Load(*task);
-    return refusal.refused() ? Refuse(task, refusal) : WaitForRows(task);
+  if ((waited || !NoneIsCold(evictable)) && !HoldPulledRows(task, waited)) {
+    return;
   }
   if (is_refresh) {
-    rows = CopyChangedRows(*task, left, RefreshedSince(task->header()),
-                           unfinished_.get());
+    rows = CopyChangedRows(*task, left, since, unfinished_.get());
   } else {
     CopyPulledRows(*task, left, unfinished_.get());
   }

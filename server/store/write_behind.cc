@@ -46,6 +46,16 @@ size_t LargestBatch(const WriteBehindOptions& options, size_t spare_bytes) {
   return bytes;
 }
 
+// Merges write the rows of a table that evicts about three more times.
+int CostFactor(const FlushBatch& batch) {
+  for (const ShardFlush& flush : batch) {
+    for (const TableFlush& table : flush.tables) {
+      if (!table.use.resident) return 4;
+    }
+  }
+  return 1;
+}
+
 }  // namespace
 
 WriteBehind::WriteBehind(RowStore& store, const Clock& clock,
@@ -286,7 +296,7 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
   }
   if (status.ok()) {
     NoteSwept(absl::MakeConstSpan(sources).first(swept), due,
-              clock_.Now() - began);
+              (clock_.Now() - began) * CostFactor(batch));
   }
   NoteOutcome(rows, bytes, status);
 }

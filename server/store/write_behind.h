@@ -189,7 +189,8 @@ class WriteBehind {
   Due last_due_ ABSL_GUARDED_BY(mu_) = Due::kNothing;  // of the last round
   uint64_t log_bytes_high_ ABSL_GUARDED_BY(mu_);
   uint64_t log_bytes_hurry_ ABSL_GUARDED_BY(mu_);
-  // The time spent in the rounds of the current pass, and of the last one.
+  // The time spent in the rounds of the current pass, and of the last one, with
+  // an estimate for the merges that they cause.
   absl::Duration pass_time_ ABSL_GUARDED_BY(mu_);
   absl::Duration last_pass_time_ ABSL_GUARDED_BY(mu_);
   bool round_running_ ABSL_GUARDED_BY(mu_) = false;

@@ -42,7 +42,9 @@ class RowIndex {
     const Part& part = parts_[PartOf(hash)];
     return part.groups() + part.HomeOf(hash);
   }
-  void Prefetch(uint64_t hash) const { __builtin_prefetch(HomeOf(hash)); }
+  [[gnu::always_inline]] void Prefetch(uint64_t hash) const {
+    __builtin_prefetch(HomeOf(hash));
+  }
   // Reads `home`, and prefetches the next group if the search may continue.
   [[gnu::always_inline]] static void PrefetchOverflow(const void* home,
                                                       uint64_t hash) {

@@ -18,7 +18,7 @@ class ProtectedKeys {
   bool Contains(Key key) const { return counts_.contains(key); }
 
   // Starts to load the keys' entries into the cache.
-  void Prefetch(absl::Span<const Key> keys) const {
+  [[gnu::always_inline]] void Prefetch(absl::Span<const Key> keys) const {
     for (const Key key : keys) counts_.prefetch(key);
   }
 

@@ -56,6 +56,7 @@ void RowFinder::LoadRecords() {
     records_[i] = rows_[i] == kNoRow ? nullptr : pool.Row(rows_[i]);
     if (lookups_[i]->updates && rows_[i] != kNoRow)
       pool.PrefetchDirtyBit(rows_[i]);
+    if (lookups_[i]->bytes > sizeof(RowHeader)) pool.PrefetchUse(rows_[i]);
   }
   for (size_t i = 0; i < n; ++i) {
     if (records_[i] != nullptr) Prefetch(records_[i], lookups_[i]->bytes);

@@ -13,10 +13,10 @@ namespace {
 // A table that is all dirty, or all in use, must not hold the strand.
 constexpr size_t kLooksPerEviction = 64;
 
-// Under Zipf 1.0 with a tenth of a million rows in memory and batches of 1,024,
-// a count of 1 misses 0.214 of the rows and 3 misses 0.206; more gains nothing.
-constexpr uint8_t kUsesMax = 3;
-
+constexpr size_t kTurnsMax = UseCredit::kPassesMax + 1;
+// A hand takes the next record regardless, so that a pool whose records are all
+// used often still makes room promptly.
+constexpr int kSparedMax = 32;
 // Their cache misses overlap.
 constexpr size_t kEvictedTogether = 32;
 
@@ -41,7 +41,7 @@ uint32_t RowPool::Allocate() {
   if (row / 64 == live_.size()) {
     for (Bits* bits : {&live_, &dirty_, &flushing_}) bits->push_back(0);
   }
-  if (row < uses_.size()) uses_[row] = 0;
+  if (row < uses_.size()) uses_[row] = {};
   return row;
 }
 
@@ -86,26 +86,29 @@ uint32_t RowPool::NextToSweep() {
 }
 
 uint32_t RowPool::NextToClean(size_t& looks) {
-  looks = std::min<size_t>(looks, (kUsesMax + 1) * slots());
+  looks = std::min<size_t>(looks, kTurnsMax * slots());
   return AdvanceHand(cleaning_hand_, /*dirty=*/true, looks);
 }
 
-// The next dirty or clean record that is not in flush and has no use left.
-uint32_t RowPool::AdvanceHand(size_t& hand, bool dirty, size_t& looks) {
+// The next dirty or clean record that is not in flush and has no credit left.
+uint32_t RowPool::AdvanceHand(Hand& hand, bool dirty, size_t& looks) {
   while (looks > 0 && size_ > 0) {
-    if (hand >= slots()) hand = 0;
-    const size_t word = hand / 64;
+    if (hand.at >= slots()) hand.at = 0;
+    const size_t word = hand.at / 64;
     const uint64_t ahead = (dirty ? dirty_[word] : ~dirty_[word]) &
                            live_[word] & ~flushing_[word] &
-                           (~uint64_t{0} << (hand % 64));
+                           (~uint64_t{0} << (hand.at % 64));
     const size_t next = std::min<size_t>(
         word * 64 + (ahead == 0 ? 64 : __builtin_ctzll(ahead) + 1), slots());
-    looks -= std::min(looks, next - hand);
-    hand = next;
+    looks -= std::min(looks, next - hand.at);
+    hand.at = next;
     if (ahead == 0) continue;
     const auto row = static_cast<uint32_t>(next - 1);
-    if (row >= uses_.size() || uses_[row] == 0) return row;
-    --uses_[row];
+    if (row >= uses_.size() || !uses_[row].Spend() ||
+        ++hand.spared > kSparedMax) {
+      hand.spared = 0;
+      return row;
+    }
   }
   return kNoRow;
 }
@@ -127,9 +130,9 @@ void RowPool::EndFlush(uint32_t row, bool stored) {
   }
 }
 
-void RowPool::CountUse(uint32_t row) {
+void RowPool::CountUse(uint32_t row, RowUse use) const {
   if (row >= uses_.size()) GrowTo(uses_, slots());
-  if (uses_[row] < kUsesMax) ++uses_[row];
+  uses_[row].Add(use);
 }
 
 RowPins::Set RowPool::NewPins() {
@@ -141,7 +144,7 @@ size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before,
                       const ProtectedKeys* kept) {
   count = std::min<size_t>(count, size_ - dirty_count_);
   size_t looks = std::min<size_t>(
-      (kUsesMax + 1) * slots(), std::max<size_t>(count, 2) * kLooksPerEviction);
+      kTurnsMax * slots(), std::max<size_t>(count, 2) * kLooksPerEviction);
   size_t evicted = 0;
   while (evicted < count && looks > 0 && size_ > 0) {
     uint32_t chosen[kEvictedTogether];

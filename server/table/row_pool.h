@@ -12,6 +12,7 @@
 #include "absl/types/span.h"
 #include "server/table/index.h"
 #include "server/table/memory/row_arena.h"
+#include "server/table/memory/use_credit.h"
 #include "server/table/protected_keys.h"
 #include "server/table/row.h"
 #include "server/table/row_finder.h"
@@ -63,7 +64,9 @@ class RowPool {
     index_.PrefetchLayout();
     arena_.PrefetchLayout();
   }
-  void PrefetchKey(Key key) const { index_.Prefetch(RowIndex::HashOf(key)); }
+  [[gnu::always_inline]] void PrefetchKey(Key key) const {
+    index_.Prefetch(RowIndex::HashOf(key));
+  }
 
   bool IsLive(uint32_t row) const { return Has(live_, row); }
   std::byte* Row(uint32_t row) { return arena_.Row(row); }
@@ -127,8 +130,10 @@ class RowPool {
 
   // ---- Eviction -------------------------------------------------------------
 
-  // The clock hand passes a record once for each use, up to three.
-  void CountUse(uint32_t row);
+  void CountUse(uint32_t row, RowUse use) const;
+  [[gnu::always_inline]] void PrefetchUse(uint32_t row) const {
+    if (row < uses_.size()) __builtin_prefetch(&uses_[row], /*rw=*/1);
+  }
   RowPins::Set NewPins();
   bool IsPinned(uint32_t row) const {
     return row < pins_->size() && (*pins_)[row] > 0;
@@ -148,13 +153,17 @@ class RowPool {
 
  private:
   using Bits = std::vector<uint64_t>;
+  struct Hand {
+    size_t at = 0;
+    int spared = 0;  // records since it last took one
+  };
   static uint64_t BitOf(uint32_t row) { return uint64_t{1} << (row % 64); }
   static bool Has(const Bits& bits, uint32_t row) {
     return (bits[row / 64] & BitOf(row)) != 0;
   }
 
   void SetClean(uint32_t row);
-  uint32_t AdvanceHand(size_t& hand, bool dirty, size_t& looks);
+  uint32_t AdvanceHand(Hand& hand, bool dirty, size_t& looks);
 
   const size_t record_bytes_;
   const size_t stride_;
@@ -170,11 +179,11 @@ class RowPool {
   size_t sweep_cursor_ = 0;
   size_t sweep_end_ = 0;
 
-  std::vector<uint8_t> uses_;  // by number; 0 beyond its end
+  mutable std::vector<UseCredit> uses_;  // by number; none beyond its end
   // Shared with the RowPins, which may outlive the table.
   std::shared_ptr<PinCounts> pins_ = std::make_shared<PinCounts>();
-  size_t evicting_hand_ = 0;
-  size_t cleaning_hand_ = 0;
+  Hand evicting_hand_;
+  Hand cleaning_hand_;
 };
 
 }  // namespace paramo

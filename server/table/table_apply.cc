@@ -288,6 +288,7 @@ void TableShard::Touch(uint32_t row, const PushStamp& stamp) {
   header.last_use = stamp.last_use;
   if (header.count != std::numeric_limits<uint32_t>::max()) ++header.count;
   rows_.SetDirty(row);
+  if (budgeted()) rows_.CountUse(row, RowUse::kUpdate);
 }
 
 }  // namespace paramo

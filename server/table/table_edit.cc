@@ -143,6 +143,7 @@ void TableShard::ChangeStub(const RowHeader& header) {
   }
   CountPending(header, +1);
   stubs_.SetDirty(stub);
+  if (budgeted()) stubs_.CountUse(stub, RowUse::kUpdate);
   newest_lsn_ = std::max(newest_lsn_, header.lsn);
 }
 

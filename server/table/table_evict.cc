@@ -143,7 +143,7 @@ size_t TableShard::Shrink(uint64_t bytes, size_t rows_max, Part part) {
 // ---- Fetching ---------------------------------------------------------------
 
 RowPins TableShard::Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
-                        std::vector<Key>& cold, Look look) {
+                        std::vector<Key>& cold) {
   RowPins::Set rows = rows_.NewPins();
   rows.Reserve(keys.size());
   const size_t first_missing = missing.size();
@@ -154,7 +154,6 @@ RowPins TableShard::Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
       missing.push_back(key);
       continue;
     }
-    if (look == Look::kFirst) rows_.CountUse(row);
     rows.Add(row);
   }
   const auto rest = absl::MakeConstSpan(missing).subspan(first_missing);
@@ -169,7 +168,6 @@ RowPins TableShard::Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
       cold.push_back(key);
       continue;
     }
-    if (look == Look::kFirst) stubs_.CountUse(stub);
     stubs.Add(stub);
   }
   KeepCold(cold, first_cold);
@@ -183,20 +181,15 @@ bool TableShard::MayBeCold(Key key) const {
   return !keys.empty();
 }
 
-// Removes the keys from `first` on that are certainly not stored. None of them
-// is in memory.
 void TableShard::KeepCold(std::vector<Key>& keys, size_t first) const {
   if (!has_cold()) return keys.resize(first);
   if (store_ == nullptr || first == keys.size()) return;
   const std::shared_ptr<const RunSet> set = stored_runs();
   constexpr size_t kKeysAhead = 4;
   size_t kept = first;
-  for (size_t i = first; i < keys.size(); ++i) {
-    if (i + kKeysAhead < keys.size()) {
-      const uint64_t ahead = KeyFilter::HashOf(keys[i + kKeysAhead]);
-      for (const Run& run : set->runs) {
-        if (run.filter != nullptr) run.filter->Prefetch(ahead);
-      }
+  for (size_t i = first, ahead = first; i < keys.size(); ++i) {
+    for (; ahead < keys.size() && ahead <= i + kKeysAhead; ++ahead) {
+      PrefetchFilters(set->runs, keys[ahead]);
     }
     const uint64_t hash = KeyFilter::HashOf(keys[i]);
     const auto may_have = [hash](const Run& run) {
@@ -214,6 +207,7 @@ void TableShard::BeginFetch(std::vector<Key>& keys) {
   if (!has_cold()) keys.clear();
   absl::c_sort(keys);
   keys.erase(std::unique(keys.begin(), keys.end()), keys.end());
+  for (const Key key : keys) rows_.PrefetchKey(key);
   std::erase_if(keys, [&](Key key) { return FindRecord(key).has_value(); });
   fetching_ = keys;
 }

@@ -6,6 +6,12 @@
 
 namespace paramo {
 
+inline uint32_t TableShard::NextToRead(RowFinder& finder) const {
+  const uint32_t row = finder.Next();
+  if (row != kNoRow && budgeted()) rows_.CountUse(row, RowUse::kRead);
+  return row;
+}
+
 inline void TableShard::EncodeValue(Key key, uint32_t row, const Codec& codec,
                                     uint8_t* out) const {
   if (row == kNoRow) return format_.EncodeInitialValue(key, codec, out);
@@ -22,7 +28,7 @@ void TableShard::Gather(absl::Span<const Key> keys, uint8_t* out,
                         const Codec& codec, RowFinder& finder) const {
   const size_t row_bytes = codec.row_bytes(config_.dim);
   for (const Key key : keys) {
-    EncodeValue(key, finder.Next(), codec, out);
+    EncodeValue(key, NextToRead(finder), codec, out);
     out += row_bytes;
   }
 }
@@ -31,7 +37,7 @@ void TableShard::Gather(absl::Span<const Key> keys, uint8_t* const* outs,
                         const Codec& codec) const {
   RowFinder finder(ToRead(keys));
   for (size_t i = 0; i < keys.size(); ++i) {
-    EncodeValue(keys[i], finder.Next(), codec, outs[i]);
+    EncodeValue(keys[i], NextToRead(finder), codec, outs[i]);
   }
 }
 
@@ -50,18 +56,6 @@ void TableShard::GatherChanged(absl::Span<const Key> keys, Lsn since,
     out += row_bytes;
     written(i);
   }
-}
-
-bool TableShard::TryGather(absl::Span<const Key> keys, const Codec& codec,
-                           absl::FunctionRef<uint8_t*(size_t)> out_of) {
-  RowFinder finder(ToRead(keys));
-  for (size_t i = 0; i < keys.size(); ++i) {
-    const uint32_t row = finder.Next();
-    if (row == kNoRow && has_cold()) return false;
-    if (row != kNoRow) rows_.CountUse(row);
-    EncodeValue(keys[i], row, codec, out_of(i));
-  }
-  return true;
 }
 
 }  // namespace paramo

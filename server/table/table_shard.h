@@ -236,7 +236,7 @@ class TableShard {
   size_t CollectDirty(size_t rows_max, Take take);
 
   // The same, of rows that are to make room: it goes round as Evict does, past
-  // a dirty row once for each use that it had. Between sweeps or during one.
+  // the dirty rows that have UseCredit. Between sweeps or during one.
   // Cost: as Evict, it may look at 64 rows for each of `rows_max`.
   size_t CollectLeaving(size_t rows_max, Take take, Part part = Part::kRows);
 
@@ -302,22 +302,15 @@ class TableShard {
   // The keys that Evict skips. The set exists while a caller holds it.
   std::shared_ptr<ProtectedKeys> Protect();
 
-  // Whether a request looks for its rows for the first time, which counts as a
-  // use of those in memory, or again, when what it missed has come.
-  enum class Look { kFirst, kAgain };
-
   // Keeps the rows and stubs of `keys` in memory as long as the pins. Appends
   // to `missing` the keys that have no row in memory, and to `cold` those of
   // them that must be fetched before they can be used. A few of the latter turn
   // out not to be stored. Cost: as Gather without the copying.
   RowPins Pin(absl::Span<const Key> keys, std::vector<Key>& missing,
-              std::vector<Key>& cold, Look look = Look::kFirst);
-
-  // Gather for a request that holds no rows. False, and anything in the outs:
-  // some of the keys must be fetched.
-  bool TryGather(absl::Span<const Key> keys, const Codec& codec,
-                 absl::FunctionRef<uint8_t*(size_t)> out_of);
-
+              std::vector<Key>& cold);
+  // Removes the keys from `first` on that are certainly not stored. None of
+  // them may be in memory.
+  void KeepCold(std::vector<Key>& keys, size_t first) const;
   // Whether Pin would report the key as cold.
   bool MayBeCold(Key key) const;
 
@@ -410,6 +403,7 @@ class TableShard {
   void CountPending(const RowHeader& stub, int sign);
 
   // table_gather.cc
+  uint32_t NextToRead(RowFinder& finder) const;
   void EncodeValue(Key key, uint32_t row, const Codec& codec,
                    uint8_t* out) const;
 
@@ -419,7 +413,6 @@ class TableShard {
 
   // table_evict.cc
   uint32_t AddRow(absl::string_view record);
-  void KeepCold(std::vector<Key>& keys, size_t first) const;
 
   // table_shard.cc
   uint32_t AllocateRow();

@@ -17,6 +17,7 @@ constexpr size_t kProtectionsMax = 4096;
 }  // namespace
 
 AnnouncedRows::Protection::~Protection() {
+  for (const Part& part : parts) __builtin_prefetch(part.table.get());
   absl::Span<const Key> rest = keys;
   for (const Part& part : parts) {
     part.table->Prefetch(rest.first(part.count));
@@ -31,12 +32,13 @@ void AnnouncedRows::Add(const Announcement& announcement, absl::Duration now,
     return old.sender == announcement.sender &&
            old.until_sequence <= announcement.sequence;
   });
-  std::vector<std::pair<TableShard*, absl::Span<const Key>>> parts;
+  for (const auto& part : announcement.parts) tables_.PrefetchTable(part.table);
+  TableKeysList parts;
   size_t key_count = 0;
   for (const Announcement::Part& part : announcement.parts) {
     TableShard* table = tables_.Find(part.table);
     if (table == nullptr || !table->has_cold()) continue;
-    parts.emplace_back(table, part.keys);
+    parts.push_back({table, part.keys});
     key_count += part.keys.size();
   }
   if (key_count == 0) return;
@@ -56,16 +58,14 @@ void AnnouncedRows::Add(const Announcement& announcement, absl::Duration now,
   protection.charge = std::move(charge);
   protection.parts.reserve(parts.size());
   protection.keys.reserve(key_count);
-  std::vector<ColdRowLoader::HeldRows> rows;
-  rows.reserve(parts.size());
   std::vector<Key> added;
-  for (const auto& [table, keys] : parts) {
-    added.clear();
+  added.reserve(key_count);  // the parts point into it
+  for (auto& [table, keys] : parts) {
+    const size_t first = added.size();
     Protect(*table, keys, protection, added);
-    // An announcement does not count as a use of the rows.
-    rows.push_back(loader_.Hold(*table, added, TableShard::Look::kAgain));
+    keys = absl::MakeConstSpan(added).subspan(first);
   }
-  loader_.Prefetch(rows, bytes_max);
+  loader_.Prefetch(parts, bytes_max);
   counters_.announced_keys.Add(protection.keys.size());
   counters_.announced_keys_ignored.Add(key_count - protection.keys.size());
 }

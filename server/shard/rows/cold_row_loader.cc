@@ -19,11 +19,10 @@ bool Contains(const ColdTables& tables, TableId table, Key key) {
 }  // namespace
 
 ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
-                                            absl::Span<const Key> keys,
-                                            TableShard::Look look) {
+                                            absl::Span<const Key> keys) {
   HeldRows held;
   held.table = table.config().id;
-  held.pins = table.Pin(keys, held.missing, held.cold, look);
+  held.pins = table.Pin(keys, held.missing, held.cold);
   for (const Key key : held.cold) {
     const auto lost = lost_.find({held.table, key});
     if (lost == lost_.end()) continue;
@@ -42,8 +41,7 @@ Refusal ColdRowLoader::HoldFor(TableShard& table, TablePart& part,
   const absl::Span<const Key> keys = again && table.newest_deletion() == 0
                                          ? absl::MakeSpan(part.pinned->missing)
                                          : part.keys;
-  HeldRows held = Hold(
-      table, keys, again ? TableShard::Look::kAgain : TableShard::Look::kFirst);
+  HeldRows held = Hold(table, keys);
   part.pinned->pins.Add(std::move(held.pins));
   part.pinned->missing = std::move(held.missing);
   part.pinned->cold = std::move(held.cold);
@@ -120,16 +118,21 @@ bool ColdRowLoader::ReleaseRecord() {
   return std::exchange(record_ticket_, nullptr) != nullptr;
 }
 
-void ColdRowLoader::Prefetch(absl::Span<const HeldRows> rows,
+void ColdRowLoader::Prefetch(absl::Span<const TableKeys> parts,
                              uint64_t bytes_max) {
   uint64_t bytes = 0;
   for (const auto& [id, keys] : wanted_) bytes += BytesOf(id, keys.size());
-  for (const HeldRows& held : rows) {
-    if (held.cold.empty()) continue;
-    bytes += BytesOf(held.table, held.cold.size());
-    if (bytes > bytes_max) break;
-    Want(held.table, held.cold);
-  }
+  ForEachCold(parts, [&](const TableKeys& cold) {
+    const TableId table = cold.table->config().id;
+    bytes += BytesOf(table, cold.keys.size());
+    if (bytes <= bytes_max) Want(table, cold.keys);
+    return bytes <= bytes_max;
+  });
+  StartFetch();
+}
+
+void ColdRowLoader::Prefetch(const HeldRows& rows) {
+  Want(rows.table, rows.cold);
   StartFetch();
 }
 
@@ -238,9 +241,14 @@ void ColdRowLoader::Insert(FetchedRows& fetched) {
   counters_.fetch_ns.Record(
       static_cast<uint64_t>(absl::ToInt64Nanoseconds(took)));
   counters_.rows_fetched.Add(fetched.rows.rows.size());
+  for (const auto& [id, keys] : fetching_) tables_.PrefetchTable(id);
   auto row = fetched.rows.rows.begin();
   for (const auto& [id, keys] : std::exchange(fetching_, {})) {
     TableShard* table = tables_.Find(id);
+    if (table != nullptr) {
+      const RowPool& pool = table->pool(TableShard::Part::kRows);
+      for (const Key key : keys) pool.PrefetchKey(key);
+    }
     for (const Key key : keys) {
       const bool found =
           row != fetched.rows.rows.end() && row->table == id && row->key == key;

@@ -15,6 +15,7 @@
 #include "server/shard/shard_tables.h"
 #include "server/shard/waiting.h"
 #include "server/store/row_fetch.h"
+#include "server/table/cold_keys.h"
 #include "server/table/load_gate.h"
 #include "server/table/memory/row_memory.h"
 
@@ -51,8 +52,7 @@ class ColdRowLoader {
     absl::Status failed;       // the store cannot return one of the rows
   };
   // Pins the resident rows of `keys`.
-  HeldRows Hold(TableShard& table, absl::Span<const Key> keys,
-                TableShard::Look look = TableShard::Look::kFirst);
+  HeldRows Hold(TableShard& table, absl::Span<const Key> keys);
   // The same for a part of a request. `waited`: the request has waited for a
   // fetch since it last asked.
   Refusal HoldFor(TableShard& table, TablePart& part, bool waited);
@@ -73,8 +73,8 @@ class ColdRowLoader {
   bool ReleaseRecord();
   // Requests cold rows without a ticket, unless more than `bytes_max` of rows
   // would then wait to be read.
-  void Prefetch(absl::Span<const HeldRows> rows, uint64_t bytes_max);
-  void Prefetch(const HeldRows& rows) { Prefetch({&rows, 1}, kUnlimited); }
+  void Prefetch(absl::Span<const TableKeys> parts, uint64_t bytes_max);
+  void Prefetch(const HeldRows& rows);
 
   // Whether a ticket has been granted since the last call.
   bool TakeGrantSignal() { return granted_ && granted_.exchange(false); }

@@ -23,15 +23,11 @@ struct RefreshCandidates {
     size_t offset = 0;
     for (const auto& [part, table] : parts) {
       uint32_t* own = &indices[offset];
-      size_t shared = 0;
-      Lsn newest = table->newest_lsn();
-      if (round != nullptr) {
-        shared = round->Select(part->table(), part->keys, own);
-        newest = round->NewestLsnBefore(*table);
-      }
+      const size_t shared =
+          round == nullptr ? 0 : round->Select(part->table(), part->keys, own);
       if (!part->form().plain()) {
         lookups.push_back(table->ToRead({}));  // GatherState finds its rows
-      } else if (since.has_value() && newest <= *since) {
+      } else if (ReadsOnlyFromRound({part, table}, since, round)) {
         for (size_t i = 0; i < shared; ++i)
           keys[offset + i] = part->keys[own[i]];
         lookups.push_back(table->ToRead({&keys[offset], shared}));
@@ -49,6 +45,13 @@ struct RefreshCandidates {
 };
 
 }  // namespace
+
+bool ReadsOnlyFromRound(const PulledPart& part, std::optional<Lsn> since,
+                        const ClosedRound* round) {
+  if (!since.has_value() || !part.part->form().plain()) return false;
+  return *since >= (round == nullptr ? part.table->newest_lsn()
+                                     : round->NewestLsnBefore(*part.table));
+}
 
 void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
                     ClosedRound* round) {

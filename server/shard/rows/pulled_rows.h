@@ -11,11 +11,16 @@ namespace paramo {
 
 class ClosedRound;
 
-// A part of a pull, none of whose rows is evicted.
+// A part of a pull. None of the rows that it reads is evicted.
 struct PulledPart {
   const TablePart* part;
   const TableShard* table;
 };
+
+// Whether a refresh of `part` reads no rows but those that `round` changes.
+// `round` may be null.
+bool ReadsOnlyFromRound(const PulledPart& part, std::optional<Lsn> since,
+                        const ClosedRound* round);
 
 // `round` may be null. The rows that it has for these keys are applied first.
 void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,

@@ -56,6 +56,7 @@ size_t DirtyAbove(const TableShard& table, Part part, uint64_t quarters) {
 
 void RowEvictor::Track(const ShardTables& tables) {
   budgeted_.clear();
+  settled_ = false;
   if (memory_ != nullptr) generation_ = memory_->generation();
   for (const auto& [id, table] : tables) Add(*table);
   ChargeTables(tables.size());
@@ -63,6 +64,7 @@ void RowEvictor::Track(const ShardTables& tables) {
 
 void RowEvictor::Track(const ShardTables& tables, TableShard& table) {
   std::erase(budgeted_, &table);
+  settled_ = false;
   Add(table);
   ChargeTables(tables.size());
 }
@@ -154,10 +156,15 @@ size_t RowEvictor::RowsToStore(const TableShard& table, Part part) const {
 
 RowEvictor::Result RowEvictor::EvictSome() {
   if (budgeted_.empty() && resident_rows_ == 0) return {};
+  const bool shrinks =
+      memory_ != nullptr && memory_->used() > memory_->capacity();
+  if (std::exchange(settled_, true) && !shrinks) return {};
   Result result;
+  for (const TableShard* table : budgeted_) table->PrefetchFields();
   for (TableShard* table : budgeted_) {
     for (const Part part : TableShard::kParts) EvictFrom(*table, part, result);
   }
+  if (result.needs_flush) settled_ = false;
   CountResident();
   return result;
 }
@@ -174,8 +181,9 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
   const uint64_t budget = table.budget(part);
   if (part == Part::kStubs && table.config().admit_after <= 1 &&
       table.pending_keys() == 0) {
-    table.Evict(kLookupStubBytes + pool.dirty() * pool.stride(), kEvictedAtOnce,
-                part);
+    const uint64_t kept = kLookupStubBytes + pool.dirty() * pool.stride();
+    table.Evict(kept, kEvictedAtOnce, part);
+    if (pool.resident_bytes() > kept) settled_ = false;
   }
   if (memory_ != nullptr && memory_->used() > memory_->capacity() &&
       budget < memory_->capacity()) {
@@ -188,6 +196,7 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
     const size_t evicted = table.Evict(budget - spare, kEvictedAtOnce, part);
     counters_.rows_evicted.Add(evicted);
     if (BytesOverBudget(table, part) > 0) {
+      settled_ = false;
       result.more |= evicted > 0;
       result.needs_flush |= evicted == 0 && pool.dirty() > 0;
     }

@@ -64,6 +64,8 @@ class RowEvictor {
   };
   // Evicts a bounded number of rows from each table above its budget.
   Result EvictSome();
+  // Must be called when records may have been added or become dirty.
+  void NoteGrowth() { settled_ = false; }
   // Tells the server whether this shard is about to release memory by a flush.
   void SetStoring(bool storing);
 
@@ -84,6 +86,7 @@ class RowEvictor {
   std::vector<TableShard*> budgeted_;
   std::optional<RowMemory::Account> tables_account_;
   bool storing_ = false;
+  bool settled_ = false;       // EvictSome has left nothing to do
   int64_t resident_rows_ = 0;  // as last added to the gauges
   int64_t resident_bytes_ = 0;
 };

@@ -51,8 +51,7 @@ bool RowExpirer::HoldCandidates(const ShardTables& tables) {
   }
   TableShard* table = tables.Find(cold_due_.front());
   if (table == nullptr || !reading_->found.ok()) return false;
-  ColdRowLoader::HeldRows held =
-      loader_.Hold(*table, reading_->found->keys, TableShard::Look::kAgain);
+  ColdRowLoader::HeldRows held = loader_.Hold(*table, reading_->found->keys);
   candidates_ = std::move(held.pins);
   loader_.Prefetch(held);
   return !held.cold.empty();

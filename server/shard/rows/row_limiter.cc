@@ -97,8 +97,7 @@ bool RowLimiter::HoldCandidates() {
     return false;
   }
   ColdRowLoader::HeldRows held =
-      loader_.Hold(*tables_.Find(last_read_.first), reading_->found->old,
-                   TableShard::Look::kAgain);
+      loader_.Hold(*tables_.Find(last_read_.first), reading_->found->old);
   candidates_ = std::move(held.pins);
   if (!held.failed.ok()) reading_->found = held.failed;
   loader_.Prefetch(held);

@@ -81,9 +81,15 @@ void PageFetcher::Fetch(absl::Span<const Address> pages, Visit visit) {
     if (page) return visit(index, *page);
     ReadThroughRocks(address, index, visit);
   };
+  std::vector<const PageMap*> maps(pages.size());
+  for (size_t i = 0; i < pages.size(); ++i) {
+    const bool same_file = i > 0 && pages[i].file == pages[i - 1].file;
+    maps[i] = same_file ? maps[i - 1] : TryMap(pages[i].file);
+    if (maps[i] != nullptr) maps[i]->Prefetch(pages[i].page);
+  }
   std::unique_ptr<Batch> batch = TakeBatch();
   for (size_t i = 0; i < pages.size(); ++i) {
-    const PageMap* map = TryMap(pages[i].file);
+    const PageMap* map = maps[i];
     if (const auto block = map ? map->Find(pages[i].page) : std::nullopt) {
       if (batch->TryAdd(i, map->fd(), *block)) continue;
       batch->Read(on_block);

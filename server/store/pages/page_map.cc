@@ -35,8 +35,11 @@ std::unique_ptr<PageMap> PageMap::TryOpen(const std::string& path,
   posix_fadvise(map->fd(), 0, 0, POSIX_FADV_RANDOM);
   auto blocks = ReadIndex(map->fd(), file);
   if (blocks) map->blocks_ = *std::move(blocks);
+  if (!direct) return map;
+  // Each direct read searches the file's cached pages, if it has any.
+  posix_fadvise(map->fd(), 0, 0, POSIX_FADV_DONTNEED);
   // If this fails, the same reads go through the page cache.
-  if (direct) fcntl(map->fd(), F_SETFL, O_DIRECT);
+  fcntl(map->fd(), F_SETFL, O_DIRECT);
   return map;
 }
 

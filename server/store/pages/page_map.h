@@ -24,6 +24,9 @@ class PageMap {
   std::optional<sst::BlockRange> Find(uint32_t page) const {
     return page < blocks_.size() ? std::optional(blocks_[page]) : std::nullopt;
   }
+  [[gnu::always_inline]] void Prefetch(uint32_t page) const {
+    if (page < blocks_.size()) __builtin_prefetch(&blocks_[page]);
+  }
 
  private:
   Descriptor fd_;

@@ -35,7 +35,7 @@ class KeyFilter {
     return missing == 0;
   }
 
-  void Prefetch(uint64_t hash) const {
+  [[gnu::always_inline]] void Prefetch(uint64_t hash) const {
     __builtin_prefetch(&blocks_[IndexOf(hash)]);
   }
 

@@ -9,6 +9,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "server/store/runs/key_filter.h"
 
@@ -45,6 +46,15 @@ struct Run {
   // The number of pages that begin at or below `key`. Needs the index.
   uint32_t PagesUpTo(Key key) const;
 };
+
+// Starts to load what MayContain reads for `key`.
+[[gnu::always_inline]] inline void PrefetchFilters(absl::Span<const Run> runs,
+                                                   Key key) {
+  const uint64_t hash = KeyFilter::HashOf(key);
+  for (const Run& run : runs) {
+    if (run.filter != nullptr) run.filter->Prefetch(hash);
+  }
+}
 
 // DATA_LOSS, for an intact page whose keys do not fit its place in a run.
 absl::Status ForeignPageError();

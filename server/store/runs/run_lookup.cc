@@ -1,6 +1,7 @@
 #include "server/store/runs/run_lookup.h"
 
 #include <algorithm>
+#include <array>
 #include <cstdint>
 #include <utility>
 #include <vector>
@@ -26,15 +27,55 @@ struct Probe {
   }
 };
 
-// Probes the newest of `runs` whose filter accepts the key, if there is one.
-void AddProbe(absl::Span<const Run> runs, Key key, size_t lookup,
-              std::vector<Probe>& probes) {
+// Returns the newest of `runs` whose filter accepts the key, or null.
+const Run* NewestAccepting(absl::Span<const Run> runs, Key key) {
   const uint64_t hash = KeyFilter::HashOf(key);
   for (size_t i = runs.size(); i-- > 0;) {
-    if (!runs[i].MayContain(hash)) continue;
-    const uint32_t pages = runs[i].PagesUpTo(key);
-    if (pages > 0) return probes.push_back({&runs[i], pages - 1, lookup});
+    if (runs[i].MayContain(hash)) return &runs[i];
   }
+  return nullptr;
+}
+
+// Probes the newest of `runs` that may have the key, if there is one.
+void AddProbe(absl::Span<const Run> runs, Key key, size_t lookup,
+              std::vector<Probe>& probes) {
+  while (const Run* run = NewestAccepting(runs, key)) {
+    const uint32_t pages = run->PagesUpTo(key);
+    if (pages > 0) return probes.push_back({run, pages - 1, lookup});
+    runs = runs.first(run - runs.data());
+  }
+}
+
+// AddProbe for lookups [begin, end). Each level of the indexes has its own loop
+// over a few keys, so that their cache misses overlap.
+std::vector<Probe> FirstProbes(absl::Span<const KeyLookup> lookups,
+                               size_t begin, size_t end) {
+  constexpr size_t kGroup = 32;
+  std::vector<Probe> probes;
+  probes.reserve(end - begin);
+  for (; begin < end; begin += kGroup) {
+    const auto group = lookups.first(end).subspan(begin, kGroup);
+    for (const auto& [runs, key] : group) PrefetchFilters(runs, key);
+    std::array<const Run*, kGroup> newest{};
+    for (size_t i = 0; i < group.size(); ++i) {
+      newest[i] = NewestAccepting(group[i].runs, group[i].key);
+      if (newest[i] != nullptr) __builtin_prefetch(newest[i]->first_keys.get());
+    }
+    for (const Run* run : newest) {
+      if (run == nullptr || run->first_keys == nullptr) continue;
+      // The first three steps of the binary search.
+      const std::vector<Key>& keys = *run->first_keys;
+      for (size_t eighth = 1; eighth < 8; ++eighth) {
+        __builtin_prefetch(keys.data() + keys.size() * eighth / 8);
+      }
+    }
+    for (size_t i = 0; i < group.size(); ++i) {
+      if (newest[i] == nullptr) continue;
+      const auto& [runs, key] = group[i];
+      AddProbe(runs.first(newest[i] - runs.data() + 1), key, begin + i, probes);
+    }
+  }
+  return probes;
 }
 
 absl::StatusOr<PageView> ParsePage(
@@ -90,11 +131,7 @@ void FindRecords(const PageStore& pages, absl::Span<const KeyLookup> lookups,
                  OnRecord visit) {
   for (size_t begin = 0; begin < lookups.size(); begin += kLookupsTogether) {
     const size_t end = std::min(begin + kLookupsTogether, lookups.size());
-    std::vector<Probe> probes;
-    probes.reserve(end - begin);
-    for (size_t i = begin; i < end; ++i) {
-      AddProbe(lookups[i].runs, lookups[i].key, i, probes);
-    }
+    std::vector<Probe> probes = FirstProbes(lookups, begin, end);
     while (!probes.empty()) {
       probes = ReadProbes(pages, lookups, std::move(probes), visit);
     }

@@ -4,8 +4,7 @@
 
 #include <gmock/gmock.h>
 
-#include "common/base/random.h"
-#include "tests/unit/server/shard/shard_harness.h"
+#include "tests/unit/server/shard/cold_test_util.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {
@@ -16,26 +15,6 @@ using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using wire::Outcome;
 using Sent = std::unique_ptr<ShardHarness::Sent>;
-
-constexpr size_t kRowBytes = 48;  // of dim 3, sgd
-
-void SetBudget(ShardHarness& h, size_t rows) {
-  h.SetTable([&](v1::TableSpec& spec) {
-    spec.set_memory_budget(rows * kRowBytes * kShardCount);
-  });
-}
-
-void AnnounceTo(ShardHarness& h, const std::vector<Key>& keys,
-                uint64_t sequence = 1, uint64_t sender = 1) {
-  static Budget memory(size_t{1} << 20);
-  h.shard().Post([&] {
-    h.shard().Announce({.sender = sender,
-                        .sequence = sequence,
-                        .keep = 2,
-                        .parts = {{kTable, keys}, {kTable + 99, keys}},
-                        .memory = &memory});
-  });
-}
 
 // One replica, whose table may have one row in memory.
 class ColdTest : public ::testing::Test {
@@ -76,7 +55,7 @@ class ColdTest : public ::testing::Test {
 };
 
 TEST_F(ColdTest, AFullDiskIsNamedAndTakesDeletesAlthoughRowsWaitForIt) {
-  const std::vector<Key> keys = KeysOf(2, (size_t{2} << 20) / kRowBytes);
+  const std::vector<Key> keys = KeysOf(2, (size_t{2} << 20) / kColdRowBytes);
   ASSERT_EQ(PushTo(keys, 1)->outcome(), Outcome::kApplied);
   EXPECT_THAT(PushTo(keys_, 1)->reply.message, HasSubstr("reach the store"));
   h_.port().FillDisk();
@@ -527,116 +506,6 @@ TEST_F(AnnouncedTest, ASmallerBudgetEndsTheProtection) {
   AnnounceTo(h_, First(10));
   Resize(4);
   EXPECT_EQ(Survivors(), 0u);
-}
-
-// ---- The same bits ----------------------------------------------------------
-
-// Without a store, every key outside memory is a false positive. Fetches and
-// commits lag behind the pushes, deletes and flushes.
-TEST(SlowFetchTest, NoUpdateIsLostOrRepeated) {
-  for (uint64_t seed = 1; seed <= 100; ++seed) {
-    SCOPED_TRACE(testing::Message() << "seed " << seed);
-    BitGen gen(seed);
-    ShardHarness small, whole;
-    for (ShardHarness* h : {&small, &whole}) {
-      h->SetTable([&](v1::TableSpec& spec) { spec.set_admit_after(seed % 3); });
-      if (h == &small) SetBudget(small, 2);
-      h->Apply();
-    }
-    const std::vector<Key> keys = KeysOf(2, 24);
-    std::vector<Sent> sent;
-    for (SeqNo seq = 1; seq <= 120; ++seq) {
-      const size_t first = gen.Below(keys.size() - 3);
-      const std::vector<Key> some = {keys[first],
-                                     keys[first + 1 + gen.Below(3)]};
-      wire::SectionHeader header = small.Header();
-      header.session = 100;
-      header.session_epoch = 1;
-      header.seq = seq;
-      std::vector<float> grads(2 * kDim, static_cast<float>(seq));
-      if (seed % 2 == 0 && gen.Below(4) == 0) {
-        header.codec = wire::Form::kDelete;
-        grads.clear();
-      }
-      small.port().Hold();
-      small.port().HoldFetches();
-      if (seed > 50) AnnounceTo(small, {keys[gen.Below(24)]}, 2 * seq);
-      sent.push_back(small.Push(header, some, grads));
-      sent.push_back(whole.Push(header, some, grads));
-      sent.push_back(small.Pull(small.Header(), {keys[gen.Below(24)]}));
-      if (gen.Below(3) == 0 || seq % 8 == 0) small.port().GoFetches();
-      if (gen.Below(3) == 0 || seq % 8 == 0) small.port().Go();
-      if (seq % 8 == 0) small.port().GoFetches();
-      if (gen.Below(2) == 0) small.FlushLeaving();
-      if (gen.Below(4) == 0) small.FlushSome();
-    }
-    for (const Sent& request : sent) {
-      ASSERT_TRUE(request->done());
-      ASSERT_EQ(request->code(), absl::StatusCode::kOk);
-    }
-    EXPECT_EQ(small.shard().table(kTable)->Checksum(),
-              whole.shard().table(kTable)->Checksum());
-    EXPECT_EQ(small.Pull(small.Header(), keys)->rows_out,
-              whole.Pull(whole.Header(), keys)->rows_out);
-  }
-}
-
-// Random pushes, flushes that succeed or fail, restarts, fetches that come
-// late, at a shard with a budget of a tenth; the other keeps everything.
-TEST_F(ColdTest, ABudgetChangesNoBit) {
-  for (uint64_t seed = 1; seed <= 10; ++seed) {
-    SCOPED_TRACE(seed);
-    BitGen gen(seed);
-    ShardHarness small, whole;
-    for (ShardHarness* h : {&small, &whole}) {
-      h->SetTable([](v1::TableSpec& spec) {
-        *spec.mutable_rule() = {};
-        spec.mutable_rule()->set_name("adagrad");
-      });
-    }
-    small.SetTable([](v1::TableSpec& spec) {
-      spec.set_memory_budget(30 * 64 * kShardCount);
-    });
-    small.Apply();
-    whole.Apply();
-    const std::vector<Key> keys = KeysOf(2, 300);
-    std::vector<Sent> sent;
-    for (int i = 0; i < 200; ++i) {
-      std::vector<Key> some;
-      for (size_t n = 1 + gen.Below(20); n > 0; --n) {
-        some.push_back(keys[gen.Below(1 + gen.Below(keys.size()))]);
-      }
-      std::vector<float> grads(some.size() * kDim);
-      for (float& grad : grads) grad = static_cast<float>(gen.Uniform() - 0.5);
-      if (gen.Below(4) == 0) small.port().HoldFetches();
-      if (seed > 5) AnnounceTo(small, {some[0], keys[gen.Below(300)]}, i);
-      // Waiting pushes of no session could pass each other.
-      sent.push_back(small.Push(small.Header(), some, grads));
-      small.port().GoFetches();
-      sent.push_back(whole.Push(whole.Header(), some, grads));
-      if (gen.Below(2) == 0) small.FlushLeaving();
-      if (gen.Below(8) == 0) small.Flush();
-      if (gen.Below(6) == 0) {
-        ShardFlush flush;
-        small.shard().Collect(10, [&](ShardFlush f) { flush = std::move(f); });
-        small.shard().Flushed(flush, absl::UnavailableError("disk"));
-      }
-      if (gen.Below(40) == 0) {
-        small.Restart();
-        whole.Restart();
-      }
-      ASSERT_EQ(small.shard().Checksum(), whole.shard().Checksum());
-      ASSERT_EQ(small.Pull(small.Header(), some)->rows_out,
-                whole.Pull(whole.Header(), some)->rows_out);
-    }
-    for (const Sent& push : sent) ASSERT_EQ(push->outcome(), Outcome::kApplied);
-    small.Flush();
-    EXPECT_LE(small.shard().Report().resident_rows, 30u);
-    EXPECT_GT(small.port().fetches(), 10);
-    EXPECT_EQ(small.shard().table(kTable)->Checksum(),
-              whole.shard().table(kTable)->Checksum());
-    EXPECT_EQ(small.shard().Checksum().has_value(), true);
-  }
 }
 
 }  // namespace

@@ -32,9 +32,10 @@ class InstantPort : public ShardPort {
     if (!fetches_held_) GoFetches();
   }
   void ReadStore(std::function<void()> read) override { read(); }
-  bool WriteLog(const Record& record, Durability) override {
+  bool WriteLog(const Record& record, Durability level) override {
     // A copy: a log does not keep the request that a push came with.
     log_.push_back({record.header, Rope::FromString(record.payload.Flatten())});
+    if (buffered_ && level != Durability::kSynced) return true;
     if (!held_) Tell(record.lsn());
     return false;
   }
@@ -62,6 +63,8 @@ class InstantPort : public ShardPort {
   void SetCheckpointSender(std::function<void(const ReplicaId&)> send) {
     send_checkpoint_ = std::move(send);
   }
+  // Records count as written at once, as in the log's mapped buffer.
+  void Buffer() { buffered_ = true; }
   // Until Go, nothing that is written counts as written.
   void Hold() { held_ = true; }
   // But for these last ones.
@@ -105,6 +108,7 @@ class InstantPort : public ShardPort {
 
   Shard* shard_ = nullptr;
   bool held_ = false;
+  bool buffered_ = false;
   bool short_of_log_ = false;
   bool disk_full_ = false;
   std::function<void(const ReplicaId&)> send_checkpoint_;

@@ -102,6 +102,12 @@ class ShardHarness {
     view_.tables[kTable] = *MakeTableConfig(spec_);
   }
 
+  // Requests leave their rounds unfinished, as they do in a server.
+  void DeferRounds() {
+    defers_rounds_ = true;
+    port_.Buffer();
+  }
+
   Shard& shard() { return *shard_; }
   FakeClock& clock() { return clock_; }
   InstantPort& port() { return port_; }
@@ -423,6 +429,7 @@ class ShardHarness {
     auto sent = std::make_unique<Sent>();
     sent->shard = shard_.get();
     sent->deadline = absl::Hours(1);
+    sent->defers_rounds = defers_rounds_;
     sent->data = std::make_shared<RequestData>();
     size_t n = 0;
     for (const auto& s : view_of_.push) n += s.keys.size / 8;
@@ -445,6 +452,7 @@ class ShardHarness {
   RoundMemory in_memory_{held_, nullptr};
   RoundMemory* round_memory_ = &in_memory_;
   RowMemory* row_memory_ = nullptr;
+  bool defers_rounds_ = false;
   RoundBoard rounds_;
   v1::Table spec_;
   ClusterView view_;

@@ -125,7 +125,7 @@ class StoredTable {
     while (fetch_) AdvanceFetch();
     BeginFetch(std::exchange(cold, {}));
     while (fetch_) AdvanceFetch();
-    pins.Add(table_->Pin(keys, missing, cold, TableShard::Look::kAgain));
+    pins.Add(table_->Pin(keys, missing, cold));
     EXPECT_TRUE(cold.empty());
     return pins;
   }

@@ -3,6 +3,7 @@
 
 #include <gtest/gtest.h>
 
+#include "server/table/cold_keys.h"
 #include "tests/unit/server/table/table_history.h"
 
 namespace paramo {
@@ -56,14 +57,9 @@ void ExpectPullEqualsTwin(TableHistory& history) {
   const std::vector<Key> keys = history.RandomKeys();
   const std::vector<float> expected = Pull(history.twin(), keys);
   TableShard& table = history.stored().table();
-  std::vector<float> pulled(expected.size());
-  if (!table.TryGather(keys, F32(), [&](size_t i) {
-        return reinterpret_cast<uint8_t*>(&pulled[i * table.config().dim]);
-      })) {
-    const RowPins pins = history.stored().Hold(keys);
-    pulled = Pull(table, keys);
-  }
-  EXPECT_EQ(pulled, expected);
+  RowPins pins;
+  if (!NoneIsCold({{&table, keys}})) pins = history.stored().Hold(keys);
+  EXPECT_EQ(Pull(table, keys), expected);
 }
 
 struct Coverage {

@@ -8,6 +8,7 @@
 #include <gtest/gtest.h>
 
 #include "common/base/random.h"
+#include "server/table/cold_keys.h"
 #include "tests/unit/server/table/table_test_util.h"
 
 namespace paramo {
@@ -52,7 +53,7 @@ class EvictTest : public ::testing::Test {
     Collect();
     Settled(/*stored=*/true);
   }
-  // As the shard does it; returns the keys that had to be fetched.
+  // Pulls as the shard does; returns the keys that had to be fetched.
   std::set<Key> Fetch(const std::vector<Key>& keys) {
     std::vector<Key> missing, cold;
     table_->Pin(keys, missing, cold);
@@ -64,6 +65,7 @@ class EvictTest : public ::testing::Test {
       fetched.insert(key);
     }
     table_->EndFetch();
+    Pull(*table_, keys);
     return fetched;
   }
   std::set<Key> Resident() const {
@@ -164,14 +166,38 @@ TEST_F(EvictTest, RowsThatWereUsedOftenOutliveThoseThatWereUsedOnce) {
   EXPECT_TRUE(Resident().contains(50));
 }
 
-TEST_F(EvictTest, AskingAgainWhenTheRestHasComeIsNoSecondUse) {
-  Apply(*table_, Ones({1, 2}), 1);
+TEST_F(EvictTest, RowsOfOneTrainingStepDoNotDisplaceARowOfSeveral) {
+  std::vector<Key> keys;
+  for (Key key = 0; key < 100; ++key) keys.push_back(key);
+  Lsn lsn = 0;
+  Apply(*table_, Ones(keys), ++lsn);
   Flush();
-  std::vector<Key> missing, cold;
-  table_->Pin({1}, missing, cold, TableShard::Look::kAgain);
-  table_->Pin({2}, missing, cold);
-  EXPECT_EQ(table_->Evict(table_->layout().stride(), 1), 1u);
-  EXPECT_THAT(Resident(), ElementsAre(2));
+  EvictAll();
+  // Returns whether the row was read from the store.
+  const auto step = [&](Key key) {
+    const bool missed = !Fetch({key}).empty();
+    Apply(*table_, Ones({key}), ++lsn);
+    Flush();
+    table_->Evict(10 * table_->layout().stride(), 1000);
+    return missed;
+  };
+  EXPECT_TRUE(step(0));
+  for (Key key = 1; key < 100; ++key) {
+    // Least recently used, key 0 would leave after 10 others.
+    EXPECT_FALSE(key % 25 == 1 && step(0)) << key;
+    EXPECT_TRUE(step(key));
+  }
+}
+
+TEST_F(EvictTest, MakesRoomAtOnceAlthoughAllRowsAreUsedOften) {
+  std::vector<Key> keys;
+  for (Key key = 0; key < 5000; ++key) keys.push_back(key);
+  for (Lsn lsn = 1; lsn < 10; ++lsn) Apply(*table_, Ones(keys), lsn);
+  EXPECT_EQ(table_->CollectLeaving(10, Store()), 10u);
+  Settled(/*stored=*/true);
+  Collect(keys.size());
+  Settled(/*stored=*/true);
+  EXPECT_EQ(table_->Evict(0, 10), 10u);
 }
 
 TEST_F(EvictTest, PinnedRowsStayUntilTheyAreReleased) {
@@ -216,17 +242,11 @@ TEST_F(EvictTest, APullWithoutPinsGivesUpOnAKeyThatMayBeCold) {
   Flush();
   const std::vector<Key> keys = {1, 2, 9};
   const std::vector<float> expected = Pull(*table_, keys);
-  std::vector<float> pulled(expected.size());
-  const auto gather = [&] {
-    return table_->TryGather(keys, F32(), [&](size_t i) {
-      return reinterpret_cast<uint8_t*>(pulled.data() + 3 * i);
-    });
-  };
   EXPECT_EQ(EvictAll(), 2u);
-  EXPECT_FALSE(gather());
+  EXPECT_FALSE(NoneIsCold({{&*table_, keys}}));
   Fetch(keys);
-  EXPECT_TRUE(gather());
-  EXPECT_EQ(pulled, expected);
+  EXPECT_TRUE(NoneIsCold({{&*table_, keys}}));
+  EXPECT_EQ(Pull(*table_, keys), expected);
 }
 
 // Of two copies of a row on their way to the store the older one is settled
