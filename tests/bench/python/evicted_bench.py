@@ -208,7 +208,7 @@ def main() -> None:
     add("--shards", type=int, default=64)
     add("--memory-limit", default="4GiB", help="must hold all rows")
     add("--disk-reads", type=float, default=1e5, help="a second, to predict")
-    add("--miss-cpu-us", type=float, default=17, help="to predict")
+    add("--miss-cpu-us", type=float, default=15, help="to predict")
     args = parser.parse_args()
     torch.set_num_threads(1)
     torch.manual_seed(0)
