@@ -86,6 +86,7 @@ py::dict DictOf(const TableInfo& info) {
   out["admit_after"] = std::max(spec.admit_after, 1u);
   out["expire_after"] = spec.expire_after_seconds;
   out["max_rows"] = spec.max_rows;
+  out["memory_budget"] = spec.memory_budget;
   constexpr std::array kKinds = {"constant", "step", "cosine"};
   const auto& schedule = spec.schedule;
   out["schedule"] = py::make_tuple(
@@ -172,6 +173,7 @@ Table AlterTable(const Handle& handle, const std::string& name,
   Take(limits, "admit_after", changes.admit_after);
   Take(limits, "expire_after", changes.expire_after_seconds);
   Take(limits, "max_rows", changes.max_rows);
+  Take(limits, "memory_budget", changes.memory_budget);
   return ValueOrRaise(
       Ask(handle, [name, changes](Cluster& cluster) -> Result<Table> {
         const Result<TableInfo> altered = cluster.AlterTable(name, changes);

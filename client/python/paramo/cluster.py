@@ -563,12 +563,13 @@ def _count(value: Any, name: str, least: int = 1, below: int = 2**31) -> int:
 
 
 def checked_limits(**limits: Any) -> dict[str, int]:
-    """Validates any of admit_after, expire_after and max_rows."""
+    """Validates any of admit_after, expire_after, max_rows, memory_budget."""
     seconds = limits.get("expire_after")
     if isinstance(seconds, float) and 0 <= seconds < math.inf:
         limits["expire_after"] = math.ceil(seconds)
+    ends = {"max_rows": 2**63, "memory_budget": 2**64}
     return {key: _count(value, key, least=int(key == "admit_after"),
-                        below=2**63 if key == "max_rows" else 2**31)
+                        below=ends.get(key, 2**31))
             for key, value in limits.items()}
 
 

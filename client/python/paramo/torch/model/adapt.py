@@ -144,6 +144,8 @@ class Adaptation:
             return self._note("kept", name)
         self._replaced.add(name)
         self._records[VALUE + name] = None
+        if old is not None:
+            rows.inherit_limits(old)
         rows.redirect(self._free_name(rows))
         if weight is not None and weight.shape[1:] == (rows.dim,):
             rows.stage_first(weight)

@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError, SchemaMismatch
 from paramo.torch.messages import ADAPT
-from paramo.torch.model import values
+from paramo.torch.model import numbered, values
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, shape_of
 from paramo.torch.model.publisher import Publisher
@@ -238,20 +238,20 @@ class BoundModel:
             if isinstance(error, SchemaMismatch):
                 error.message = error.message.partition("; open it as")[0]
                 error.hint = ADAPT
-                if "differs: memory_budget" in error.message:
-                    error.hint = (
-                        f"run `paramo table alter {table} --memory-budget SIZE`"
-                    )
 
     def _table_of(self, name: str, rows: Rows) -> str:
         entry = self.entries.get(name)
         if entry and entry.table and entry.placement == "table":
             if rows.is_bounded or entry.declared == rows.declared:
                 return entry.table
+            if numbered.continues(rows, entry):
+                return entry.table
             # Released layouts do not say what the program called the table.
             if not entry.declared and entry.table.endswith(rows.declared):
                 return entry.table
-        if rows.is_closed:  # its table may be that of another model
+        # The table of a closed module may also be that of another model.
+        own = self.parts.tables
+        if rows.is_closed or numbered.is_taken(rows, self.name, own):
             return self.table_for(name.removesuffix("weight").rstrip("."))
         return rows.name if rows.is_bounded else rows.declared
 

@@ -57,11 +57,12 @@ class _SingleTable(TableModule):
         self.padding_idx = padding_idx
         self.norm_type, self.sparse = norm_type, sparse
         self.max_norm, self.scale_grad_by_freq = None, False
+        is_numbered = not name
         name = name or registry(self.cluster).unused_name("embedding")
         rows = self._rows[""] = Rows(self.cluster, name, embedding_dim, rule, {
             **options, "init": init or Normal(1),
             "seed": digest(f"{seed} {name}")}, num_embeddings,
-            existing=existing)
+            existing=existing, is_numbered=is_numbered)
         if _weight is not None and not _weight.is_meta:
             rows.stage((torch.arange(len(_weight), device="cpu"),
                         _weight.detach().cpu().float()))
@@ -224,6 +225,7 @@ class Embedding(_SingleTable, nn.Embedding):
         cluster: by default, a connection to $PARAMO_ADDRESS, opened at its
             first use.
         name: of the table; by default numbered in order of construction.
+            `distribute` replaces a default name that another model uses.
         rule: by default, that of the optimizer that holds `parameters()`.
         init, seed: initial rows depend on these and on the name.
         existing: "resume" or "reset" a table that has rows. The default

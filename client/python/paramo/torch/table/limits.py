@@ -1,4 +1,4 @@
-"""Gives an existing table the row limits that a program names."""
+"""Gives an existing table the row limits and budget that a program names."""
 
 from __future__ import annotations
 
@@ -12,15 +12,24 @@ from paramo.table import RowLimits, Table
 from paramo.torch.messages import warn
 
 
+def of(table: Table) -> dict[str, Any]:
+    """Returns the options of the table that `apply` can change."""
+    info = table._core.info
+    return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
+
+
 def apply(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
     """Alters the table if `options` name other limits, and returns it."""
     info = table._core.info
     named = {key: options[key] for key in RowLimits._fields if key in options}
+    if budget := options.get("memory_budget"):
+        named["memory_budget"] = budget
     changes = {k: x for k, x in checked_limits(**named).items() if x != info[k]}
     if not changes:
         return table
     init, scale = options.get("init"), info["initializer"][1]
-    if isinstance(init, Normal) and scale > 2 * init.std:
+    drops = changes.keys() != {"memory_budget"}
+    if drops and isinstance(init, Normal) and scale > 2 * init.std:
         warn(
             f"the rows that {table.name} drops will start again from its "
             f"Normal({scale:.3g}), but the module has a scale of "

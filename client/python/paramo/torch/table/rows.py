@@ -17,7 +17,7 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.row_state import with_lr_scale
 from paramo.rules import AdamW, Initializer, Normal, Rule, UncorrectedAdam
-from paramo.table import RowLimits, Table
+from paramo.table import Table
 from paramo.torch import assigns, peers
 from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.names import digest, find_table, step_count_name, table_name
@@ -73,16 +73,17 @@ class Rows:
         existing: what to do with rows that the cluster has.
         pushes_in_backward: while it has no owner.
         unscaled: the module removes the loss scale itself.
+        is_numbered: `name` is a default; see `model.numbered`.
     """
 
     def __init__(self, cluster: Cluster, name: str, dim: int,
                  rule: Rule | None, options: dict[str, Any],
                  count: int | None = None, *, existing: str | None = None,
                  pushes_in_backward: bool = False,
-                 unscaled: bool = False) -> None:
+                 unscaled: bool = False, is_numbered: bool = False) -> None:
         self.cluster, self.state = cluster, State.STAGED
         self.name = self.declared = table_name(name)  # see `redirect`
-        self.dim = dim
+        self.dim, self.is_numbered = dim, is_numbered
         self.options = options
         self.rule = rule
         self.has_own_rule = rule is not None
@@ -155,6 +156,10 @@ class Rows:
 
     def use_seed(self, seed: int) -> None:
         self.options["seed"] = seed
+
+    def inherit_limits(self, table: Table) -> None:
+        """Takes those that the program does not name."""
+        self.options = limits.of(table) | self.options
 
     def use_rule(self, rule: Rule) -> None:
         self.rule = rule
@@ -292,7 +297,7 @@ class Rows:
             self.is_bounded and options.get("init") == Normal(1))
         if found := find_table(self.cluster, self.name):
             options.setdefault("schedule", found.schedule)
-            options |= RowLimits.of(found._core.info)._asdict()
+            options |= limits.of(found)
             if is_measured:
                 options["init"] = Normal(found._core.info["initializer"][1])
             if self.has_sparse_adam and found.rule == "adam":
