@@ -18,6 +18,7 @@ import paramo
 DIM = 64
 BLOCK_ROWS = 1024  # 256 KiB a push
 DISK_MIB = 128  # the log's buffer takes half
+DISK_IS_FULL = "the disk is full: data directory"
 
 
 class Blocks:
@@ -41,13 +42,14 @@ class Blocks:
                         deadline=deadline)
         self.acknowledged.append(keys)
 
-    def push_until_refused(self, deadline: float = 0.5) -> None:
+    def push_until_refused(self, deadline: float = 0.5,
+                           cause: str = DISK_IS_FULL) -> None:
         def is_refused() -> bool:
             try:
                 self.push(deadline)
             except paramo.DeadlineExceeded as error:
                 # On a busy machine a push may also time out for other reasons.
-                return "the disk is full: data directory" in str(error)
+                return cause in str(error)
             return False
 
         wait_until(is_refused, period=0)
@@ -191,9 +193,7 @@ def test_dropping_a_table_resumes_pushes(nodes: StorageCluster,
     kept.check()
     dropped.check()
     if cause == "growth":
-        with pytest.raises(paramo.DeadlineExceeded,
-                           match="largest table is dropped"):
-            wait_until(lambda: kept.push(deadline=1))
+        kept.push_until_refused(deadline=1, cause="largest table is dropped")
         wait_until(lambda: "nearly full server: dropped"
                    in str(nodes.cli("status")["problems"]), period=0.2)
     client.drop("dropped")
