@@ -22,7 +22,7 @@ def train(request, address):
     """Each call is a program that takes one step, which subtracts 1 from the
     row of each embedding. It returns these rows."""
 
-    def run(model_name, existing, paths="x", earlier=0, **options):
+    def run(model_name, existing, /, paths="x", earlier=0, **options):
         with paramo.connect(address) as cluster:
             options |= {"init": paramo.Zeros(), "cluster": cluster}
             for _ in range(earlier):
@@ -73,11 +73,17 @@ def test_an_unnamed_table_resumes_whatever_its_number(train):
 
 
 def test_a_new_budget_keeps_the_table_and_its_pending_keys(train, address):
-    for step, existing in enumerate(["reset", "resume", "adapt"], 1):
-        rows = train("a", existing, admit_after=3, memory_budget=step << 20)
-        assert rows == [-1 if step == 3 else 0]
-        with paramo.connect(address) as cluster:
-            assert table_of(cluster, "a")["memory_budget"] == step << 20
+    assert train("a", "reset", admit_after=2, memory_budget=1 << 20) == [0]
+    assert train("a", "adapt", admit_after=2, memory_budget=2 << 20) == [-1]
+    with pytest.warns(Warning, match="keeps its memory budget"):
+        train("a", "resume", memory_budget=1 << 20)
+    with paramo.connect(address) as cluster:
+        assert table_of(cluster, "a")["memory_budget"] == 2 << 20
+
+
+def test_a_module_can_ask_for_the_unnamed_table_of_another_model(train):
+    assert train("a", "reset") == [-1]
+    assert train("b", "reset", existing="resume") == [-2]
 
 
 def test_an_adapted_table_keeps_the_limits_that_are_not_named(train, address):

@@ -57,7 +57,8 @@ class _SingleTable(TableModule):
         self.padding_idx = padding_idx
         self.norm_type, self.sparse = norm_type, sparse
         self.max_norm, self.scale_grad_by_freq = None, False
-        is_numbered = not name
+        # "resume" asks for the existing table, even that of another model.
+        is_numbered = not name and existing != "resume"
         name = name or registry(self.cluster).unused_name("embedding")
         rows = self._rows[""] = Rows(self.cluster, name, embedding_dim, rule, {
             **options, "init": init or Normal(1),

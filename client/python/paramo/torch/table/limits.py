@@ -25,6 +25,13 @@ def apply(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
     if budget := options.get("memory_budget"):
         named["memory_budget"] = budget
     changes = {k: x for k, x in checked_limits(**named).items() if x != info[k]}
+    # A restarted worker must not undo an operator's change of the budget.
+    if info["version"] > 1 and changes.pop("memory_budget", None):
+        warn(
+            f"table {table.name} has been altered, so it keeps its memory "
+            f"budget. To change it, run `paramo table alter {table.name} "
+            f"--memory-budget {budget}`"
+        )
     if not changes:
         return table
     init, scale = options.get("init"), info["initializer"][1]

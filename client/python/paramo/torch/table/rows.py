@@ -158,7 +158,7 @@ class Rows:
         self.options["seed"] = seed
 
     def inherit_limits(self, table: Table) -> None:
-        """Takes those that the program does not name."""
+        """Copies the limits of `table` that the program does not set."""
         self.options = limits.of(table) | self.options
 
     def use_rule(self, rule: Rule) -> None:
