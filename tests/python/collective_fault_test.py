@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from storage_cluster import TIMEOUT, StorageCluster, wait_until
+from storage_cluster import TIMEOUT, StorageCluster, freeze, wait_until
 
 
 class Members:
@@ -111,7 +111,7 @@ def test_state_survives_faults_in_random_order(servers, members):
 
 def test_ctrl_c_ends_a_wait_that_nothing_else_can(servers, members):
     servers.kill("coordinator")
-    members.running[0].send_signal(signal.SIGSTOP)
+    freeze(members.running[0].pid)
     for member in members.running[1:]:
         member.send_signal(signal.SIGINT)
         assert member.wait(TIMEOUT) == -signal.SIGINT

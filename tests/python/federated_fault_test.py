@@ -2,7 +2,6 @@
 
 import os
 import random
-import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +11,7 @@ import pytest
 from federated_support import Sites, random_updates
 from numpy.testing import assert_array_equal
 from recovery_cluster import RecoveryCluster
-from storage_cluster import StorageCluster, wait_until
+from storage_cluster import StorageCluster, frozen, wait_until
 from tls_support import TlsCluster, call
 
 import paramo
@@ -185,9 +184,8 @@ def test_a_standby_finishes_the_round_of_a_paused_leader(tmp_path):
                                   f"--coordinator={both}"])
         with Sites(both, "f", [[1], [2], [6]], secure=True, rounds=2) as run:
             run.step(0, 1, 2, 0, 1, 2, 0)
-            nodes.processes["coordinator"].send_signal(signal.SIGSTOP)
-            run.step(1)
-            nodes.processes["coordinator"].send_signal(signal.SIGCONT)
+            with frozen(nodes.processes["coordinator"].pid):
+                run.step(1)
             assert run.finish().aborted == 0
             assert (len(run.trained), run.model) == (6, [6])
 

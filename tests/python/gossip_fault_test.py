@@ -16,6 +16,7 @@ import pytest
 from gossip_support import Peers
 from network_test import network as network
 from private_network import wait_until
+from storage_cluster import freeze
 
 SEED = int(os.environ.get("PARAMO_SEED", 1))
 HELLO, SHARE = 0, 5
@@ -169,10 +170,10 @@ def test_survivors_agree_after_random_faults(stack, asynchronous):
         choices.choice(peers).add(1)
         if fault == "leave":
             victim.process.stdin.close()
+        elif fault == "kill":
+            victim.process.kill()
         else:
-            victim.process.send_signal(
-                signal.SIGKILL if fault == "kill" else signal.SIGSTOP
-            )
+            freeze(victim.process.pid)
         reported = consensus(peers)["unreachable"]
         assert (victim.address in reported) == (fault != "leave")
         if fault == "pause":

@@ -1,8 +1,6 @@
 """Every report of health says so when a server fails its clients."""
 
 import json
-import os
-import signal
 import subprocess
 import threading
 from typing import Any
@@ -10,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 from dashboard_support import request
-from storage_cluster import TIMEOUT, wait_until
+from storage_cluster import TIMEOUT, frozen, wait_until
 
 import paramo
 from paramo.local import binary
@@ -66,12 +64,9 @@ def test_a_push_that_hangs_shows_until_it_completes(
         table.push(keys, ones)
         primary, backup = local.processes[1:]
         push = threading.Thread(target=table.push, args=(keys, ones))
-        os.kill(backup["pid"], signal.SIGSTOP)
-        try:
+        with frozen(backup["pid"]):
             push.start()
             wait_until(lambda: failing in metrics(primary), period=0.2)
-        finally:
-            os.kill(backup["pid"], signal.SIGCONT)
         push.join()
         wait_until(lambda: reports(local) == ["", "", ""], period=0.2)
         assert failing not in metrics(primary)

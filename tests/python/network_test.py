@@ -3,12 +3,12 @@
 import contextlib
 import json
 import shutil
-import signal
 import subprocess
 import sys
 
 import pytest
 from private_network import Network, wait_until
+from storage_cluster import freeze, frozen
 
 from paramo.local import binary
 
@@ -146,17 +146,16 @@ def test_a_known_address_is_kept_while_dns_is_down(network):
     client = Client(host, BY_NAME)
     wait_until(client.trains)
 
-    network.dns.send_signal(signal.SIGSTOP)
-    coordinator.send_signal(signal.SIGSTOP)
-    assert not client.trains()
-    coordinator.send_signal(signal.SIGCONT)
+    freeze(network.dns.pid)
+    with frozen(coordinator.pid):
+        assert not client.trains()
     wait_until(client.trains)
 
 
 def test_names_in_the_hosts_file_work_while_dns_is_down(network):
     (network.folder / "hosts").write_text(
         "192.0.2.1 coordinator.test\n192.0.2.2 server.test\n")
-    network.dns.send_signal(signal.SIGSTOP)
+    freeze(network.dns.pid)
     first = network.add_host("192.0.2.1")
     start_coordinator(first)
     network.add_host("192.0.2.2").serve(
@@ -169,7 +168,7 @@ def test_names_in_the_hosts_file_work_while_dns_is_down(network):
 def test_an_unresolvable_name_is_reported_with_its_cause(network, dns_is_down,
                                                          cause):
     if dns_is_down:
-        network.dns.send_signal(signal.SIGSTOP)
+        freeze(network.dns.pid)
     host = network.add_host("192.0.2.1")
     cli = binary("paramo")
     for command in (

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from storage_cluster import TIMEOUT, StorageCluster, wait_until
+from storage_cluster import TIMEOUT, StorageCluster, frozen, wait_until
 
 import paramo
 from paramo.local import binary
@@ -141,11 +141,10 @@ def test_a_server_serves_until_its_primaries_are_handed_over(pods):
     # returning server unready.
     pods.kill("coordinator")
     pods.start_coordinator()
-    pods.processes["pod-1"].send_signal(signal.SIGSTOP)
-    pods.start_pod("pod-0")
-    assert pods.probe("pod-0", "/readyz") == 503
-    assert pods.probe("pod-0", "/healthz") == 200
-    pods.processes["pod-1"].send_signal(signal.SIGCONT)
+    with frozen(pods.processes["pod-1"].pid):
+        pods.start_pod("pod-0")
+        assert pods.probe("pod-0", "/readyz") == 503
+        assert pods.probe("pod-0", "/healthz") == 200
     pods.await_ready("pod-0")
     assert pods.column("replicas") == held
 

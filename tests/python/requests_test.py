@@ -1,11 +1,10 @@
 """Every request completes, or fails with its cause."""
 
-import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from storage_cluster import TIMEOUT, StorageCluster, wait_until
+from storage_cluster import TIMEOUT, StorageCluster, freeze, wait_until
 
 import paramo
 
@@ -87,7 +86,7 @@ def test_a_scan_leaves_a_primary_that_does_not_answer(tmp_path):
         with connect(cluster) as client:
             table = client.table("t", dim=1)
             table.assign(np.arange(100), np.ones((100, 1), np.float32))
-            cluster.processes["server-1"].send_signal(signal.SIGSTOP)
+            freeze(cluster.processes["server-1"].pid)
             assert sum(len(batch.keys) for batch in table.scan()) == 100
 
 
@@ -97,7 +96,7 @@ def test_a_missed_deadline_names_the_server(tmp_path):
         with connect(cluster) as client:
             table = client.table("t", dim=1)
             cluster.kill("coordinator")  # so that the server stays the primary
-            cluster.processes["server-1"].send_signal(signal.SIGSTOP)
+            freeze(cluster.processes["server-1"].pid)
             with pytest.raises(paramo.DeadlineExceeded,
                                match=r":\d+: no \w+ before the deadline"):
                 next(table.scan(deadline=1))

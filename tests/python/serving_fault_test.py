@@ -2,14 +2,13 @@
 
 import os
 import random
-import signal
 import subprocess
 
 import numpy as np
 import pytest
 from serving_support import page, plain_channel, release, repeating, serve
 from snapshot_support import command, train
-from storage_cluster import TIMEOUT, wait_until
+from storage_cluster import TIMEOUT, frozen, wait_until
 from tls_support import call, cli, sign
 from version_support import describe, make_model
 
@@ -86,12 +85,11 @@ def test_a_frozen_replica_is_bypassed(published):
     with group as (local, client):
         alone = paramo.Replicas(local.addresses[1], deadline=TIMEOUT)
         assert read(alone) == 3
-        os.kill(local.pids[1], signal.SIGSTOP)
-        os.waitpid(local.pids[1], os.WUNTRACED)
-        assert {read(client) for _ in range(12)} == {3}
-        with pytest.raises(paramo.DeadlineExceeded, match=local.addresses[1]):
-            read(alone, deadline=0.1)
-        os.kill(local.pids[1], signal.SIGCONT)
+        with frozen(local.pids[1]):
+            assert {read(client) for _ in range(12)} == {3}
+            with pytest.raises(paramo.DeadlineExceeded,
+                               match=local.addresses[1]):
+                read(alone, deadline=0.1)
         assert read(alone) == 3
 
 

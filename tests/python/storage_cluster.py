@@ -1,5 +1,6 @@
 """A coordinator and servers whose directories outlive their processes."""
 
+import contextlib
 import json
 import os
 import signal
@@ -19,6 +20,33 @@ def wait_until(condition, period=0.01):
     while not condition():
         assert time.monotonic() < deadline, "the condition never held"
         time.sleep(period)
+
+
+def freeze(pid):
+    """Sends SIGSTOP and returns when all threads of the process have stopped.
+
+    The kernel gives the signal to one thread. Until that thread gets a
+    processor, the others continue to handle requests.
+    """
+    def runs(thread):
+        try:
+            stat = (thread / "stat").read_text()
+        except (FileNotFoundError, ProcessLookupError):  # it has just ended
+            return False
+        return stat.rpartition(")")[2].split()[0] not in "TZ"
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_until(lambda: not any(map(runs, Path(f"/proc/{pid}/task").iterdir())))
+
+
+@contextlib.contextmanager
+def frozen(pid):
+    """Keeps the process stopped during the block."""
+    freeze(pid)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 class StartFailed(Exception):

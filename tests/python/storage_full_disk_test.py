@@ -4,14 +4,13 @@ resume. An exceeded quota is a full disk."""
 import contextlib
 import os
 import shutil
-import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
 import pytest
-from storage_cluster import TIMEOUT, StorageCluster, wait_until
+from storage_cluster import TIMEOUT, StorageCluster, frozen, wait_until
 
 import paramo
 
@@ -116,17 +115,6 @@ def wait_for_replicas(nodes: StorageCluster) -> None:
         shard["state"] == "serving"
         and len(shard["in_sync"].split()) == len(nodes.servers)
         for shard in nodes.cli("shard", "list")), period=0.1)
-
-
-@contextlib.contextmanager
-def paused(process: subprocess.Popen) -> Iterator[None]:
-    """Enters the block once all threads of the process have stopped."""
-    process.send_signal(signal.SIGSTOP)
-    os.waitid(os.P_PID, process.pid, os.WSTOPPED)
-    try:
-        yield
-    finally:
-        process.send_signal(signal.SIGCONT)
 
 
 def fill_disk(folder: Path) -> None:
@@ -234,7 +222,7 @@ def test_deletes_make_room_for_rows_that_do_not_fit(tmp_path: Path,
         # The reserve adds 8 MiB, of which 4 are for control records. The
         # 12 MiB of rows in the log do not fit.
         filler = tmp_path / "server-1" / "filler"
-        with paused(nodes.processes["server-1"]):  # it prepares log segments
+        with frozen(nodes.processes["server-1"].pid):  # it prepares segments
             filler.write_bytes(bytes(shutil.disk_usage(filler.parent).free
                                      - (1 << 20)))
         wait_until(lambda: "could not be stored" in nodes.output("server-1"))

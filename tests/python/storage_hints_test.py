@@ -5,7 +5,7 @@ import signal
 import numpy as np
 import pytest
 import worker_runs
-from storage_cluster import StorageCluster, wait_until
+from storage_cluster import StorageCluster, freeze, wait_until
 
 import paramo
 from paramo import _core
@@ -166,7 +166,7 @@ def test_announcing_and_closing_do_not_wait_for_a_server(servers, client, name):
     table = evicted_table(servers, client, name)
     with paramo.connect(servers.address) as other:
         same = other.table(name)
-        servers.processes["server-2"].send_signal(signal.SIGSTOP)
+        freeze(servers.processes["server-2"].pid)
         for _ in range(100):
             other.announce({same: np.arange(8000)})
     servers.processes["server-2"].send_signal(signal.SIGCONT)

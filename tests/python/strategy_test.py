@@ -8,7 +8,7 @@ import subprocess
 
 import numpy as np
 import pytest
-from storage_cluster import TIMEOUT, wait_until
+from storage_cluster import TIMEOUT, freeze, wait_until
 
 import paramo
 from paramo.local import binary
@@ -199,7 +199,7 @@ def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
     workers = job.start()
     wait_until(lambda: any("after epoch 1" in job.log(w) for w in workers))
     victim, *rest = sorted(workers, key=lambda w: "after " not in job.log(w))
-    victim.send_signal(signal.SIGSTOP)
+    freeze(victim.pid)
     job.finish(rest)
     checkpoint = cluster.table(f"{name}.checkpoint")
     final = checkpoint.pull([0, 1])
