@@ -162,6 +162,8 @@ def test_odd_days_give_warnings():
         (frame.assign(price=frame.price * 100), {}, "`price` has moved far"),
         (frame.assign(price=frame.price + 9), {}, "`price` has moved far"),
         (frame.assign(w=0), {}, "all weights in column `w` are zero"),
+        (pd.read_parquet("a").assign(w=0), {}, "`w` are zero"),
+        (frame.assign(price=np.nan), {}, "values of column `price` are miss"),
         (frame.assign(y=True), {}, "has no AUC"),
         (frame[:2], {}, "has no AUC"),
         (frame, {"test_file": ["c", "b"]}, "b is both training and test"),

@@ -248,3 +248,23 @@ def test_a_total_row_gives_a_warning(last, warns):
     out, log = run("--predict=new.csv", LOAD)
     assert len(out.split()) == 11
     assert bool(re.search("totals .*line 12", log)) == warns
+
+
+@pytest.mark.parametrize(
+    ("delimiter", "last", "warns"),
+    [(";", "12.000", True), (";", "12.5", False), (",", "12.000", False)],
+)
+def test_points_that_may_separate_thousands_give_a_warning(
+    delimiter, last, warns
+):
+    write_job({"file": "train", "categorical": "day", "numeric": "user"})
+    train()
+    rows = [("day", "user"), ("a", "950"), ("a", "1.400"), ("a", last)]
+    Path("new.csv").write_text("\n".join(map(delimiter.join, rows)))
+    log = run("--predict=new.csv", LOAD)[1]
+    assert bool(re.search("decimal point: 2 .*line 3", log)) == warns
+
+
+def test_an_unquoted_list_name_gets_advice():
+    Path("job.yaml").write_text("version: 1\ndata:\n  file: @live.txt\n")
+    assert "put quotes around" in run(JOB, "--reference", status=78)[1]

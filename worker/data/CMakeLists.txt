@@ -9,11 +9,11 @@ paramo_library(worker/data
     formats/cell_values.cc formats/csv.cc formats/csv_layout.cc
     formats/csv_row.cc formats/debgraph.cc formats/idx_dataset.cc
     formats/libsvm.cc formats/parquet.cc formats/row_report.cc
-    formats/text_examples.cc formats/total_rows.cc
+    formats/grouped_numbers.cc formats/text_examples.cc formats/total_rows.cc
     shares/batch_plan.cc shares/block_cache.cc shares/block_order.cc
     shares/partition.cc shares/share_layout.cc shares/shared_data.cc
     shares/survey_records.cc
-    split/row_hashes.cc split/row_overlap.cc split/row_split.cc
+    split/row_census.cc split/row_hashes.cc split/row_overlap.cc split/row_split.cc
     split/training_history.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup

@@ -18,9 +18,10 @@ enum class Scaling { kNone, kLog, kStandard };
 // What decides whether a row is held out.
 enum class SplitRule {
   kOrder,      // its number in all data: federations, and jobs of release 0.3.0
-  kUndecided,  // the data chooses one of the next two
+  kUndecided,  // the data chooses one of the next three
   kValues,
   kPlaceInFile,
+  kId,
 };
 
 // Version 1 reads a Parquet value as its text in a CSV file. Version 2 keeps

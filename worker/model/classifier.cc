@@ -132,13 +132,15 @@ class Classifier final : public SparseModel {
     warned_ = true;
     LogWarning(
         "training diverges (loss %.3g), and feature %s has values as large as "
-        "%g; scale the features with `scaling: standard` under `data`, or "
-        "lower optimizer.lr",
+        "%g; %s, or lower optimizer.lr",
         loss,
         sparse.fields[at] < data_.format.numeric.size()
             ? data_.format.numeric[sparse.fields[at]]
             : absl::StrCat(sparse.keys[at]),
-        *largest);
+        *largest,
+        data_.format.scaling == Scaling::kStandard
+            ? "check its unit and its outliers"
+            : "scale the features with `scaling: standard` under `data`");
   }
 
   const std::unique_ptr<FeatureModel> model_;

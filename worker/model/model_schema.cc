@@ -27,7 +27,8 @@ using Standardizers = decltype(ScalingStatistics::features);
 constexpr int kSchemaVersion = 1;
 constexpr std::array kScalingNames = {"none", "log", "standard"};
 
-constexpr std::array kSplitNames = {"order", "undecided", "values", "place"};
+constexpr std::array kSplitNames = {"order", "undecided", "values", "place",
+                                    "id"};
 
 // Whether a job file must agree with an entry. An optional one is free, and
 // release 0.3.0 did not write it.

@@ -166,8 +166,16 @@ void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format) {
        {&format.numeric, &format.categorical, &format.multi_valued}) {
     for (const std::string& name : *names) {
       if (known.contains(ComparableName(name))) continue;
-      LogWarning("%s: no file has the column %s, so all its values are missing",
-                 Readable(pattern, 100), Quoted(name));
+      const bool hashed = format.needs_label &&
+                          format.split == SplitRule::kValues &&
+                          std::ranges::count(format.added_columns, name) == 0;
+      LogWarning(
+          "%s: no file has the column %s, so all its values are missing%s",
+          Readable(pattern, 100), Quoted(name),
+          hashed ? ". The column helps to choose the held-out rows; if these "
+                   "files repeat rows of earlier runs, held-out figures are "
+                   "inflated. A model that starts with data.id avoids this"
+                 : "");
     }
   }
 }

@@ -108,7 +108,11 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
     if (file == 0) continue;  // it has no rows
     const std::string& path = blocks[first].path;
     if (first < train_blocks) {
-      training[file] = path;
+      if (const auto [first_copy, is_new] = training.emplace(file, path);
+          !is_new) {
+        LogWarning("%s has the same rows as %s, so they are trained twice",
+                   path, first_copy->second);
+      }
     } else if (training.contains(file)) {
       LogWarning(
           "%s is both training and test data%s, which inflates the held-out "

@@ -10,6 +10,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/formats/cell_values.h"
 #include "worker/data/formats/csv_row.h"
+#include "worker/data/formats/grouped_numbers.h"
 #include "worker/data/formats/total_rows.h"
 
 namespace paramo {
@@ -64,6 +65,8 @@ class RowParser {
     if (totals_.Observe(row_.cells(), example_.features)) {
       Count(Oddity::kTotalRow);
     }
+    // Spreadsheets write semicolons where the decimal mark is a comma.
+    if (layout_.delimiter == ';') grouped_.Observe(example_.cells, number);
     if (!ascii &&
         !std::all_of(example_.cells.begin(), example_.cells.end(), IsUtf8)) {
       Count(Oddity::kNotUtf8);
@@ -74,9 +77,12 @@ class RowParser {
   absl::Status ParseRest() {
     for (absl::string_view line;;) {
       PARAMO_ASSIGN_OR_RETURN(const bool more, reader_.Next(line));
-      if (!more) return absl::OkStatus();
+      if (!more) break;
       PARAMO_RETURN_IF_ERROR(Parse(line, reader_.line()));
     }
+    const auto [cells, first_line] = grouped_.Count();
+    counts_.Add(Oddity::kGroupedNumber, reader_, first_line, cells);
+    return absl::OkStatus();
   }
 
   // Whether the line that FindCsvLayout stopped at names the columns.
@@ -220,6 +226,7 @@ class RowParser {
   size_t row_line_ = 0;  // where row_ starts
   Example example_;
   TotalRows totals_{format_.numeric.size()};
+  GroupedNumbers grouped_{format_.numeric.size()};
 };
 
 }  // namespace

@@ -24,6 +24,7 @@ enum class Oddity {
   kNotUtf8,
   kListSyntax,
   kTotalRow,
+  kGroupedNumber,
   kCount
 };
 

@@ -54,7 +54,9 @@ std::string EncodeRecord(const std::vector<BlockRows>& blocks) {
   for (const BlockRows& block : blocks) {
     Put(block.totals, record);
     PutList(block.held_out, record);
+    PutList(block.held_out_by_id, record);
     PutList(block.distinct.smallest, record);
+    PutList(block.ids.smallest, record);
     PutList(block.labelled.smallest, record);
   }
   return record;
@@ -90,9 +92,12 @@ absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record) {
   while (!record.empty()) {
     BlockRows& block = blocks.emplace_back();
     if (!Take(record, block.totals) || !TakeList(record, block.held_out) ||
+        !TakeList(record, block.held_out_by_id) ||
         !TakeList(record, block.distinct.smallest) ||
+        !TakeList(record, block.ids.smallest) ||
         !TakeList(record, block.labelled.smallest) ||
-        block.held_out.size() * 8 < block.totals.rows) {
+        block.held_out.size() * 8 < block.totals.rows ||
+        block.held_out_by_id.size() != block.held_out.size()) {
       return Malformed();
     }
   }

@@ -14,6 +14,11 @@ namespace {
 
 constexpr size_t kSmallestHashes = 1024;
 
+void AppendBit(bool bit, uint64_t place, std::vector<uint8_t>& bits) {
+  if (place % 8 == 0) bits.push_back(0);
+  if (bit) bits.back() |= 1 << (place % 8);
+}
+
 }  // namespace
 
 // A repeated hash is kept twice, which shows how common equal rows are.
@@ -41,6 +46,7 @@ bool DistinctHashes::full() const { return smallest.size() == kSmallestHashes; }
 
 void BlockRows::MoveSamplesTo(BlockRows& other) {
   other.distinct.Merge(std::exchange(distinct, {}));
+  other.ids.Merge(std::exchange(ids, {}));
   other.labelled.Merge(std::exchange(labelled, {}));
 }
 
@@ -55,7 +61,8 @@ RowHasher::RowHasher(const ExampleFormat& format) {
 }
 
 void RowHasher::Add(const Example& example, BlockRows& block) const {
-  uint64_t hash = example.id.empty() ? 0 : CategoryKey(0, example.id);
+  const uint64_t id = example.id.empty() ? 0 : CategoryKey(0, example.id);
+  uint64_t hash = id;
   for (const Feature& feature : example.features) {
     if (hashed_[feature.field] == 0) continue;
     // Adding zero turns -0 into 0.
@@ -64,8 +71,11 @@ void RowHasher::Add(const Example& example, BlockRows& block) const {
   }
   BlockRows::Totals& totals = block.totals;
   if (totals.rows == 0) totals.first = hash;
-  if (totals.rows % 8 == 0) block.held_out.push_back(0);
-  if (IsHeldOut(hash)) block.held_out.back() |= 1 << (totals.rows % 8);
+  const bool has_id = !IsMissingValue(example.id);
+  AppendBit(IsHeldOut(hash), totals.rows, block.held_out);
+  AppendBit(has_id && IsHeldOut(id), totals.rows, block.held_out_by_id);
+  if (has_id) block.ids.Add(Mix64(~id));
+  totals.with_id += has_id;
   ++totals.rows;
   totals.weighted += example.weight > 0;
   const uint64_t labelled =

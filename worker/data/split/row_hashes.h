@@ -24,6 +24,7 @@ struct BlockRows {
   struct Totals {
     uint64_t rows = 0;
     uint64_t weighted = 0;  // rows with a weight above 0
+    uint64_t with_id = 0;
     uint64_t first = 0;     // the hash of the first row
     uint64_t contents = 0;  // the sum of the hashes of all rows with labels
   };
@@ -32,8 +33,11 @@ struct BlockRows {
   void MoveSamplesTo(BlockRows& other);
 
   Totals totals;
-  std::vector<uint8_t> held_out;  // a bit per row, under SplitRule::kValues
+  // A bit per row, under SplitRule::kValues and kId.
+  std::vector<uint8_t> held_out;
+  std::vector<uint8_t> held_out_by_id;
   DistinctHashes distinct;
+  DistinctHashes ids;
   DistinctHashes labelled;  // of the rows with their labels
 };
 

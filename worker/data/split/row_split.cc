@@ -1,12 +1,12 @@
 #include "worker/data/split/row_split.h"
 
 #include <algorithm>
-#include <bit>
 #include <utility>
 
 #include "common/base/log.h"
 #include "common/text/unicode.h"
 #include "worker/data/indexed_dataset.h"
+#include "worker/data/split/row_census.h"
 #include "worker/data/split/training_history.h"
 
 namespace paramo {
@@ -26,9 +26,10 @@ RowSplit::RowSplit(const ExampleFormat& format,
     numbers_.push_back(number);
     number += totals.rows;
   }
-  const SplitRule suitable = ChooseRule();
+  const RowCensus census(absl::MakeSpan(rows_).first(train_blocks_));
+  const SplitRule suitable = census.ChooseRule();
   files_ = IdentifyFiles(format, blocks, train_blocks_, rows_,
-                         /*distinct=*/suitable == SplitRule::kValues);
+                         /*distinct=*/suitable != SplitRule::kPlaceInFile);
   if (rule_ == SplitRule::kOrder) {
     files_ = {};
     return;
@@ -38,6 +39,7 @@ RowSplit::RowSplit(const ExampleFormat& format,
   if (files_.mode == RunFiles::Mode::kIncrement && !HasTrainingRows()) {
     files_.mode = RunFiles::Mode::kRepeat;
   }
+  census.LogWarnings(format, rule_);
   LogWarnings(format);
 }
 
@@ -49,24 +51,13 @@ bool RowSplit::IsTraining(size_t block, uint64_t place) const {
 
 bool RowSplit::HoldsOut(size_t block, uint64_t place) const {
   if (train_blocks_ < rows_.size()) return block >= train_blocks_;
-  if (rule_ != SplitRule::kValues) return IsHeldOut(numbers_[block] + place);
-  return (rows_[block].held_out[place / 8] >> (place % 8) & 1) != 0;
-}
-
-// By values, equal rows are on one side. If they are common, whole categories
-// or a large part of the data would never be trained.
-SplitRule RowSplit::ChooseRule() const {
-  DistinctHashes distinct;
-  double rows = 0;
-  double held_out = 0;
-  for (const BlockRows& block : absl::MakeSpan(rows_).first(train_blocks_)) {
-    distinct.Merge(block.distinct);
-    rows += block.totals.rows;
-    for (const uint8_t bits : block.held_out) held_out += std::popcount(bits);
+  if (rule_ != SplitRule::kValues && rule_ != SplitRule::kId) {
+    return IsHeldOut(numbers_[block] + place);
   }
-  return distinct.Estimate() >= rows * 2 / 3 && held_out <= rows / 10 + 10
-             ? SplitRule::kValues
-             : SplitRule::kPlaceInFile;
+  const std::vector<uint8_t>& bits = rule_ == SplitRule::kId
+                                         ? rows_[block].held_out_by_id
+                                         : rows_[block].held_out;
+  return (bits[place / 8] >> (place % 8) & 1) != 0;
 }
 
 bool RowSplit::HasTrainingRows() const {
@@ -88,14 +79,16 @@ void RowSplit::LogWarnings(const ExampleFormat& format) const {
     LogInfo("with model.l2, files of earlier runs supply only held-out rows");
   }
   BlockRows::Totals fresh;
+  BlockRows::Totals known;
   for (size_t block = 0; block < train_blocks_; ++block) {
-    if (files_.repeated[block]) continue;
-    fresh.rows += rows(block);
-    fresh.weighted += rows_[block].totals.weighted;
+    BlockRows::Totals& sum = files_.repeated[block] ? known : fresh;
+    sum.rows += rows(block);
+    sum.weighted += rows_[block].totals.weighted;
   }
-  if (fresh.rows > 0 && fresh.weighted == 0) {
-    LogWarning("all weights in column %s are zero in the new data",
-               Quoted(format.weight));
+  if (fresh.weighted == 0 &&
+      (fresh.rows > 0 || (known.rows > 0 && known.weighted == 0))) {
+    LogWarning("all weights in column %s are zero%s", Quoted(format.weight),
+               fresh.rows > 0 ? " in the new data" : "");
   }
   if (format.earlier == nullptr || rule_ == SplitRule::kUndecided) return;
   if (format.split == SplitRule::kUndecided) {

@@ -30,7 +30,6 @@ class RowSplit {
   SplitRule rule() const { return rule_; }
 
  private:
-  SplitRule ChooseRule() const;
   bool HasTrainingRows() const;
   void LogWarnings(const ExampleFormat& format) const;
 

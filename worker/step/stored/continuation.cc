@@ -163,6 +163,10 @@ absl::Status AdoptStatistics(const ModelSchema& trained, const Workload& work) {
     const auto found =
         stored.features.find(ColumnKey(name, format.key_version));
     if (found == stored.features.end()) continue;
+    if (scaler.count(found->first) == 0) {
+      LogWarning("all values of column %s are missing in the training data",
+                 Quoted(name));
+    }
     WarnIfMoved(name, found->second, scaler.Observed(found->first));
   }
   if (!format.csv()) {  // LIBSVM may have millions, so one is enough

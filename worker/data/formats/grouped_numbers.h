@@ -1,0 +1,38 @@
+// Recognizes columns whose points may separate thousands, as in 1.400.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <vector>
+
+#include "absl/strings/string_view.h"
+#include "absl/types/span.h"
+
+namespace paramo {
+
+// Threads: one.
+class GroupedNumbers {
+ public:
+  struct Found {
+    uint64_t cells = 0;
+    size_t first_line = 0;
+  };
+
+  explicit GroupedNumbers(size_t numeric_fields) : columns_(numeric_fields) {}
+
+  // Takes each row in turn. `cells` begins with those of the numeric fields.
+  void Observe(absl::Span<const absl::string_view> cells, size_t line);
+
+  // Returns the cells with a point, in the columns where every point could
+  // separate thousands.
+  Found Count() const;
+
+ private:
+  struct Column {
+    Found found;
+    bool has_fraction = false;
+  };
+  std::vector<Column> columns_;
+};
+
+}  // namespace paramo
