@@ -216,6 +216,16 @@ class TextStream : public std::streambuf, public std::istream {
   }
 };
 
+// `place` is the offset of the parser's error in `text`.
+const char* SyntaxAdvice(const std::string& text, size_t place) {
+  if (HasTabIndent(text)) {
+    return "; a line starts with a tab, but YAML must be indented with spaces";
+  }
+  return place < text.size() && text[place] == '@'
+             ? "; put quotes around a value that starts with @"
+             : "";
+}
+
 }  // namespace
 
 absl::StatusOr<YamlNode> ParseYaml(absl::string_view text,
@@ -240,9 +250,7 @@ absl::StatusOr<YamlNode> ParseYaml(absl::string_view text,
     return absl::InvalidArgumentError(
         absl::StrCat(Where(name, error.mark.line + 1, error.mark.column + 1),
                      ": not YAML: ", Readable(error.msg, 256),
-                     HasTabIndent(plain) ? "; a line starts with a tab, but "
-                                           "YAML must be indented with spaces"
-                                         : ""));
+                     SyntaxAdvice(plain, error.mark.pos)));
   } catch (const std::exception& error) {
     return absl::InvalidArgumentError(
         absl::StrCat(name, ": not YAML: ", Readable(error.what(), 256)));

@@ -37,7 +37,8 @@ absl::Status CheckMayOpen(const Job& job, const std::string& difference) {
   if (difference.empty()) return absl::OkStatus();
   return absl::AlreadyExistsError(absl::StrCat(
       "job ", name, " differs: ", difference,
-      "; choose another name, or discard its progress with `paramo job delete ",
+      "; finish it with its earlier settings, choose another name, or discard "
+      "its progress with `paramo job delete ",
       name, "`"));
 }
 
