@@ -2,7 +2,6 @@
 resume. An exceeded quota is a full disk."""
 
 import contextlib
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator
