@@ -349,7 +349,8 @@ Result LargestTables(const Observation& seen) {
   AddProblem(finding, Verdict::kCare,
              "the largest table of a nearly full server", tables,
              "limit it with `paramo table alter TABLE --max-rows N`, or add "
-             "servers");
+             "servers; if memory is full and `paramo status` shows a large "
+             "overhead, drop unused tables instead");
   return finding;
 }
 
