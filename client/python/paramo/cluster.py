@@ -222,6 +222,9 @@ class Cluster(GroupMethods, SnapshotMethods):
                  "max_rows": max_rows}
         limits = checked_limits(
             **{key: x for key, x in given.items() if x is not None})
+        if not limits:
+            raise InvalidArgument("nothing to alter",
+                                  hint=f"pass any of {', '.join(given)}")
         self._before_write()
         return Table(self, self._core.alter_table(name, limits))
 

@@ -203,7 +203,9 @@ def _copy_rows(old: Table, rows: Rows) -> str:
     for keys, stored, state in old.scan(state=True):
         inside = keys < count if count else slice(None)
         if not keeps_moments:
-            state = {"step": 0 * state["step"], "count": state["count"]}
+            state = {key: state[key] for key in ("count", "last_use")} | {
+                "step": 0 * state["step"]
+            }
         state["count"] = np.maximum(
             state["count"], new._core.info["admit_after"]
         )

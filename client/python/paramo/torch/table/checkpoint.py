@@ -14,6 +14,7 @@ from paramo.torch import peers
 from paramo.torch.messages import invalid, warn
 from paramo.torch.names import step_count_name
 from paramo.torch.step import translate
+from paramo.torch.table import loaded_rows, row_ages
 from paramo.torch.table.rows import Rows
 
 ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
@@ -56,8 +57,13 @@ class Resizable(Tensor):
         return super().new_empty(*args, **kwargs).as_subclass(Resizable)
 
 
-def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
-    """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows."""
+def save_rows(rows: Rows, snapshots: str | None,
+              metadata: dict[str, Any]) -> dict[str, Tensor]:
+    """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows.
+
+    Under max_rows, the stored keys are added to `metadata`, newest first. A
+    plain module ignores it.
+    """
     if snapshots is not None and rows.source().name == rows.name:
         name = f"torch-{uuid.uuid4().hex}"
         rows.source()._await_steps(None)
@@ -72,6 +78,8 @@ def save_rows(rows: Rows, snapshots: str | None) -> dict[str, Tensor]:
     if stored is None:
         return {}
     keys, values = stored
+    if loaded_rows.limits_of(rows).max_rows:
+        metadata["stored_keys"] = row_ages.newest_first(rows.source(), keys)
     if (ids := _dense_keys(rows, keys)) is not None:
         return {"weight": rows.pull(ids)}
     return {"keys": keys, "values": values,
@@ -98,7 +106,8 @@ def _restore(rows: Rows, snapshot: str, url: str, table: str) -> None:
                          overwrite=True, jobs=False)
 
 
-def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
+def load_rows(rows: Rows, entries: dict[str, Tensor],
+              metadata: dict[str, Any]) -> None:
     rows.check_writable()
     if "snapshot" in entries:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
@@ -120,8 +129,17 @@ def load_rows(rows: Rows, entries: dict[str, Tensor]) -> None:
         warn(f"{rows.name} has another seed than the saved table, so untrained "
              "keys differ; give both the same name, and the same nonzero seed= "
              "if they are EmbeddingBags")
+    saved_keys = metadata.get("stored_keys")
+    if "weight" in entries:
+        chosen = loaded_rows.choose_values(rows, values, saved_keys)
+        if rows.padding is not None:
+            rows.padding.note(keys, values.detach().cpu().float())
+        keys, values = chosen
+    if loaded_rows.exceeds_limit(rows, len(keys)):
+        warn(f"the checkpoint has {len(keys)} rows for {rows.name}, so its "
+             "max_rows drops some of them")
     rows.checks.watch_data(None)
-    rows.replace(keys, values)
+    rows.replace(keys, values, saved_keys)
 
 
 def save_moments(rows: Rows) -> dict[str, Tensor]:
@@ -172,9 +190,12 @@ def load_moments(rows: Rows, state: dict[str, Any]) -> None:
         state = rows.step_count.load(state)
     if not table.slots or "omitted" in state:
         return
+    keeps_ages = table._limits().max_rows > 0
     for keys, values, old in table.scan(state=True):
-        table.assign(keys, values, {name: np.zeros_like(old[name])
-                                    for name in ("step", *table.slots)})
+        zeros = {x: np.zeros_like(old[x]) for x in ("step", *table.slots)}
+        if keeps_ages:
+            zeros = row_ages.counters_of(table, old) | zeros
+        table.assign(keys, values, zeros)
     if "keys" in state:
         ids = state["keys"]
         slots = {name: state[name].cpu().numpy()
@@ -182,7 +203,10 @@ def load_moments(rows: Rows, state: dict[str, Any]) -> None:
     elif state:
         shape = next(v.shape for name, v in state.items() if name != "step")
         ids = torch.arange(shape[0], device="cpu")
-        slots = translate.from_torch(table.rule, state, shape)
+        ids, slots = loaded_rows.choose_moments(
+            rows, ids, translate.from_torch(table.rule, state, shape))
     else:
         return
+    if keeps_ages:
+        slots = row_ages.kept_counters(table, ids) | slots
     table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)

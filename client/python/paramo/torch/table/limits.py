@@ -18,6 +18,17 @@ def of(table: Table) -> dict[str, Any]:
     return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
 
 
+def check_upload(table: Table, count: int) -> None:
+    """Warns if the table cannot keep `count` rows of its module."""
+    if 0 < (limit := table._limits().max_rows) < count:
+        warn(
+            f"with max_rows={limit}, {table.name} keeps only some of its "
+            f"module's {count} rows, and the others start from random values. "
+            'Pass "init" in table_options to confirm this; load a checkpoint '
+            "after distribute"
+        )
+
+
 def apply(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
     """Alters the table if `options` name other limits, and returns it."""
     info = table._core.info

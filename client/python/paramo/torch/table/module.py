@@ -98,7 +98,11 @@ class TableModule(nn.Module):
         self._settle()
         for index, (name, rows) in enumerate(self._rows.items()):
             rows.checks.check_saved()
-            entries = checkpoint.save_rows(rows, self._snapshots)
+            metadata: dict[str, Any] = {}
+            entries = checkpoint.save_rows(rows, self._snapshots, metadata)
+            if metadata and hasattr(destination, "_metadata"):
+                own = destination._metadata.setdefault(prefix[:-1], {})
+                own[_parameter_name(name, index)] = metadata
             is_plain = "weight" in entries and not name  # as in torch.nn
             if not is_plain and callers.in_distributed_checkpoint():
                 destination[prefix + _parameter_name(name, index)] = (
@@ -115,7 +119,7 @@ class TableModule(nn.Module):
 
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
                               *results: Any, **_: Any) -> None:
-        missing = results[2]
+        metadata, missing = results[0], results[2]
         self._settle()
         left = {key[len(prefix):]: value for key, value in state_dict.items()
                 if key.startswith(prefix)}
@@ -135,7 +139,7 @@ class TableModule(nn.Module):
                     "call model.train() first")
             if entries:
                 rows.checks.watch(None)
-                checkpoint.load_rows(rows, entries)
+                checkpoint.load_rows(rows, entries, metadata.get(packed, {}))
             elif rows.pushes_in_backward:  # 0.1.0 saved no rows
                 warn(f"the state_dict has no rows for {rows.name}; the table "
                      "is unchanged")

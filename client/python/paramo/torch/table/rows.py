@@ -23,7 +23,7 @@ from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.names import digest, find_table, step_count_name, table_name
 from paramo.torch.step import translate
 from paramo.torch.step.translate import Group, array, key_array
-from paramo.torch.table import limits
+from paramo.torch.table import limits, row_ages
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.padding import Padding
 from paramo.torch.table.sparse_adam import StepCount
@@ -113,7 +113,7 @@ class Rows:
         by_handle[id(self.gradient.handle)] = self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
-        other = Rows(self.cluster, self._helper_name("copy", uuid.uuid4().int),
+        other = Rows(self.cluster, self.helper_name("copy", uuid.uuid4().int),
                      self.dim, self.rule if self.has_own_rule else None,
                      {**self.options, "seed": self.seed}, self.count)
         other.staged, other.is_copy = self.stored(), True
@@ -266,7 +266,7 @@ class Rows:
                 self._initial, self.staged = found, None
             elif not (awaited or self.is_bounded) and self.existing == "resume":
                 self._warn_of_similar_tables()
-        self._initial = self._initial or self._blank()
+        self._initial = self._initial or self.blank()
         return self._initial
 
     def _warn_of_similar_tables(self) -> None:
@@ -276,15 +276,15 @@ class Rows:
                  f"rows have initial values. It has {', '.join(names)}; to "
                  "read a model that distribute trains, call attach")
 
-    def _blank(self) -> Table:
+    def blank(self) -> Table:
         """Returns an empty table with this one's initial rows."""
         spec = {key: self.options[key] for key in ("init", "seed", "storage")
                 if key in self.options}
         return self.cluster.table(
-            self._helper_name("initial", digest(repr((self.dim, spec)))),
+            self.helper_name("initial", digest(repr((self.dim, spec)))),
             self.dim, **spec)
 
-    def _helper_name(self, kind: str, number: int) -> str:
+    def helper_name(self, kind: str, number: int) -> str:
         """Extends the table's name, to stay within a certificate's prefix."""
         return f"{self.name.partition('.copy-')[0][:80]}.{kind}-{number:x}"
 
@@ -331,7 +331,7 @@ class Rows:
         """Raises what creating the table would, before a reset drops it."""
         if (self.options.keys() - {"init", "seed"} or not isinstance(
                 self.options.get("init"), Initializer | None)):
-            name = self._helper_name("probe", uuid.uuid4().int >> 64)
+            name = self.helper_name("probe", uuid.uuid4().int >> 64)
             self.cluster.table(name, self.dim, **self.options)
             self.cluster.drop(name)
 
@@ -348,6 +348,8 @@ class Rows:
             self._add_missing(table, *self.staged)
         elif not resumes and self.staged is not None:
             keys, values = self.staged
+            if isinstance(self.options.get("init"), ModelScale):
+                limits.check_upload(table, len(keys))
             if moments and len(keys) != self.count:  # with admission
                 moments = {name: x.to_dense()[keys] if getattr(x, "ndim", 0)
                            else x for name, x in moments.items()}
@@ -428,14 +430,15 @@ class Rows:
         ordered, order = torch.cat(keys).sort()
         return ordered, self.overlay(ordered, torch.cat(values)[order])
 
-    def replace(self, keys: Tensor, values: Tensor) -> None:
-        """Makes these the only stored rows."""
+    def replace(self, keys: Tensor, values: Tensor,
+                newest_first: Tensor | None = None) -> None:
+        """Makes these the only stored rows; see `row_ages` for the order."""
         keys, order = keys.cpu().sort()
         values = values.detach().cpu().float()[order]
         if self.padding is not None:
             self.padding.note(keys, values)
         if self.is_closed:  # the cluster's dense layers would not follow
-            self.staged, self._initial = (keys, values), self._blank()
+            self.staged, self._initial = (keys, values), self.blank()
             self.table = self.existing = None
             return
         if self.table is None:
@@ -445,17 +448,20 @@ class Rows:
         if not assigns.prepare(self.cluster):
             return
         self.staged, self.was_loaded = None, True
-        self.table.assign(key_array(keys), array(values))
+        # Deleting first leaves room for the new rows under max_rows.
         for batch in self.table.scan():
             found = torch.from_numpy(batch.keys.view("int64"))
             self.table.delete(key_array(found[~torch.isin(found, keys)]))
+        state = None if newest_first is None else row_ages.loaded_counters(
+            self.table, keys, newest_first.cpu())
+        self.table.assign(key_array(keys), array(values), state)
 
     def pull_for_write(self, keys: Tensor) -> Tensor:
         """As `pull`, but does not decide yet whether the table resumes."""
         if self.table or self._initial:
             return self.pull(keys)
         return self.overlay(keys, torch.from_numpy(
-            self._blank().pull(key_array(keys), codec="f32")))
+            self.blank().pull(key_array(keys), codec="f32")))
 
     def write(self, keys: Tensor, values: Tensor) -> None:
         """Sets some rows; before the first step, the rows to start from."""

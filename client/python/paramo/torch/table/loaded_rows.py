@@ -1,0 +1,110 @@
+"""Chooses which rows of a dense checkpoint a table with limits stores.
+
+Such a checkpoint also has the initial values of rows that were not stored.
+Storing those would admit their keys, or displace trained rows under max_rows.
+"""
+
+from __future__ import annotations
+
+import uuid
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from paramo.rules import Constant, Initializer, Normal, Uniform, Xavier, Zeros
+from paramo.table import RowLimits, Table
+from paramo.torch.messages import invalid
+from paramo.torch.step.translate import key_array
+from paramo.torch.table.rows import Rows
+
+
+def limits_of(rows: Rows) -> RowLimits:
+    """Returns the table's limits, also before it is created."""
+    if rows.table is not None:
+        return rows.table._limits()
+    return RowLimits.of({key: x for key, x in rows.options.items() if x})
+
+
+def exceeds_limit(rows: Rows, count: int) -> bool:
+    """Allows the eighth by which a table may exceed its max_rows."""
+    return 0 < limits_of(rows).max_rows * 9 // 8 < count
+
+
+def choose_values(
+    rows: Rows, values: Tensor, saved_keys: Tensor | None
+) -> tuple[Tensor, Tensor]:
+    """Returns the keys [n] and the rows [n, dim] to store.
+
+    Args:
+        values: [num_embeddings, dim].
+        saved_keys: those that the saved table stored, if they are known.
+
+    Raises:
+        InvalidArgument: max_rows would drop rows that may be trained.
+    """
+    keys = torch.arange(len(values), device="cpu")
+    if rows.is_closed or limits_of(rows) == RowLimits():
+        return keys, values
+    values = values.detach().cpu().float()
+    chosen = (values != _initial_values(rows, keys)).any(1)
+    if rows.table is not None:  # an unchanged row keeps its moments
+        is_stored, current = _read(rows.table, keys)
+        chosen |= is_stored & (values == current).all(1)
+    if not exceeds_limit(rows, count := int(chosen.sum())):
+        return keys[chosen], values[chosen]
+    if saved_keys is None:
+        raise invalid(
+            f"the checkpoint has {count} rows for {rows.name} that differ from "
+            f"their initial values, but max_rows is {limits_of(rows).max_rows}",
+            "raise max_rows, or load under the name and the init of the saved "
+            "table",
+        )
+    saved_keys = saved_keys.cpu()
+    return saved_keys, values[saved_keys]
+
+
+def choose_moments(
+    rows: Rows, keys: Tensor, slots: dict[str, Any]
+) -> tuple[Tensor, dict[str, Any]]:
+    """Leaves out the rows that are not stored and have only zero moments."""
+    table = rows.source()
+    if table._limits() == RowLimits():
+        return keys, slots
+    chosen = _read(table, keys)[0].numpy()
+    for name in table.slots:
+        chosen |= slots[name].any(1)
+    return keys[chosen], {
+        name: x[chosen] if np.ndim(x) else x for name, x in slots.items()
+    }
+
+
+def _read(table: Table, keys: Tensor) -> tuple[Tensor, Tensor]:
+    """Returns whether each key has a row, [n], and the values, [n, dim]."""
+    batch = table.read(key_array(keys))
+    is_stored = batch.state["count"] >= table._limits().admit_after
+    return torch.from_numpy(is_stored), torch.from_numpy(batch.values)
+
+
+def _initial_values(rows: Rows, keys: Tensor) -> Tensor:
+    """Reads them from an empty table, as the real one hides some with rows."""
+    if rows.table is None:
+        return torch.from_numpy(rows.blank().pull(key_array(keys), codec="f32"))
+    info = rows.table._core.info
+    empty = rows.cluster.table(
+        rows.helper_name("probe", uuid.uuid4().int >> 64),
+        rows.dim,
+        init=_initializer(*info["initializer"]),
+        seed=info["seed"],
+        storage=rows.table.storage,
+    )
+    try:
+        return torch.from_numpy(empty.pull(key_array(keys), codec="f32"))
+    finally:
+        rows.cluster.drop(empty.name)
+
+
+def _initializer(kind: int, a: float, fan_in: int, fan_out: int) -> Initializer:
+    known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
+    return next(x for x in known if x.kind == kind)

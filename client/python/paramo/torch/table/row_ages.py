@@ -1,0 +1,62 @@
+"""Carries the order in which max_rows drops rows through a checkpoint.
+
+A loaded table can be above its limit on some shards. Without the order, these
+would drop rows by key, whether they were recently trained or not.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from paramo.row_state import State
+from paramo.table import Table
+from paramo.torch.step.translate import key_array
+
+_GROUPS = 16  # of loaded rows, whose times are a second apart
+
+
+def newest_first(table: Table, keys: Tensor) -> Tensor:
+    """Sorts `keys`, [n], by their last update, and then by their counts."""
+    state = table.read(key_array(keys)).state
+    order = np.lexsort((state["count"], state["last_use"]))
+    return keys[torch.from_numpy(order).flip(0)]
+
+
+def kept_counters(table: Table, keys: Tensor) -> dict[str, Any]:
+    """Returns the state for an assign that does not count as training."""
+    return counters_of(table, table.read(key_array(keys)).state)
+
+
+def counters_of(table: Table, state: State) -> dict[str, Any]:
+    """As `kept_counters`. A count below admit_after would remove the row."""
+    return {
+        "step": state["step"],
+        "count": np.maximum(state["count"], table._limits().admit_after),
+        "last_use": state["last_use"],
+    }
+
+
+def loaded_counters(
+    table: Table, keys: Tensor, saved: Tensor
+) -> dict[str, Any]:
+    """Returns the state for an assign that gives `keys` the saved order.
+
+    Args:
+        keys: [n], ascending. Those that `saved` lacks count as the newest.
+        saved: [m], a result of `newest_first`.
+    """
+    ages = torch.zeros_like(keys)
+    is_loaded = torch.isin(saved, keys)
+    places = torch.arange(len(saved), device="cpu")[is_loaded]
+    ages[torch.searchsorted(keys, saved[is_loaded])] = (
+        places * _GROUPS // max(len(saved), 1)
+    )
+    if expiry := table._limits().expire_after:
+        ages.clamp_(max=expiry // _GROUPS)
+    last_use = int(time.time()) - ages.numpy()
+    return kept_counters(table, keys) | {"last_use": last_use}
