@@ -126,13 +126,18 @@ def test_a_module_above_max_rows_gives_a_warning(cluster, name):
 
 
 @pytest.mark.parametrize("rule", [torch.optim.Adagrad, torch.optim.SGD])
-def test_a_conversion_drops_the_oldest_rows(cluster, name, rule):
+@pytest.mark.parametrize(("age", "count"), [(60, 9), (0, 1)])
+def test_a_conversion_drops_the_oldest_rows(cluster, name, rule, age, count):
+    """The other rows are older, or of the same second and only uploaded."""
     run = Run(cluster, name, INIT)
     with run.optimizer:
-        keys, values, state = run.table.read(np.arange(SIZE))
-        state["last_use"] -= 60
-        run.table.assign(keys, values, state)
         trained = run.train()
+        keys, values, state = run.table.read(np.arange(SIZE))
+        others = ~np.isin(keys, IDS)
+        state["last_use"][:] = state["last_use"].max()
+        state["last_use"][others] -= age
+        state["count"][others] = count
+        run.table.assign(keys, values, state)
     options = INIT | {"max_rows": LIMIT, "storage": "bf16"}
     run = Run(cluster, name, options, "adapt", rule)
     with run.optimizer:

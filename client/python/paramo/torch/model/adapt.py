@@ -27,7 +27,7 @@ from paramo.torch.names import (
     step_count_name,
     table_name,
 )
-from paramo.torch.table import selection
+from paramo.torch.table import row_ages, selection
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
 
@@ -200,7 +200,7 @@ def _copy_rows(old: Table, rows: Rows) -> str:
     new = rows.open()
     keeps_moments = old.rule == new.rule
     count = rows.count if rows.is_bounded else None
-    for keys, stored, state in old.scan(state=True):
+    for keys, stored, state in row_ages.scan_for_copy(old, new):
         inside = keys < count if count else slice(None)
         if not keeps_moments:
             state = {key: state[key] for key in ("count", "last_use")} | {

@@ -1,4 +1,4 @@
-"""Carries the order in which max_rows drops rows through a checkpoint.
+"""Keeps the order in which max_rows drops rows, across loads and copies.
 
 A loaded table can be above its limit on some shards. Without the order, these
 would drop rows by key, whether they were recently trained or not.
@@ -7,13 +7,14 @@ would drop rows by key, whether they were recently trained or not.
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from paramo.row_state import State
+from paramo.row_state import RowBatch, State
 from paramo.table import Table
 from paramo.torch.step.translate import key_array
 
@@ -25,6 +26,22 @@ def newest_first(table: Table, keys: Tensor) -> Tensor:
     state = table.read(key_array(keys)).state
     order = np.lexsort((state["count"], state["last_use"]))
     return keys[torch.from_numpy(order).flip(0)]
+
+
+def scan_for_copy(old: Table, new: Table) -> Iterator[RowBatch]:
+    """Yields the rows of `old` with their state, in the order to assign them.
+
+    Rows of the same second are dropped in that order. An uploaded row has one
+    update, so those go first.
+    """
+    if not new._limits().max_rows:
+        yield from old.scan(state=True)
+        return
+    for wants_single in (True, False):
+        for keys, values, state in old.scan(state=True):
+            rows = (state["count"] <= 1) == wants_single
+            chosen = {name: x[rows] for name, x in state.items()}
+            yield RowBatch(keys[rows], values[rows], chosen)
 
 
 def kept_counters(table: Table, keys: Tensor) -> dict[str, Any]:
