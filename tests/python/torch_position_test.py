@@ -6,7 +6,6 @@ import itertools
 import random
 import subprocess
 import sys
-import threading
 
 import numpy as np
 import pytest
@@ -613,6 +612,31 @@ def test_a_copy_between_two_saves_has_the_step_of_its_position(address, client):
         other.models.copy("unsaved", "unsaved-copy")
     with plain_model(client, "unsaved-copy")[1] as optimizer:
         assert (optimizer.steps, optimizer.position()["examples"]) == (3, 15)
+
+
+UNCLOSED_EPOCH = """
+import os, sys, paramo.torch, torch
+model = torch.nn.Embedding(40, 1)
+run = paramo.torch.distribute(
+    model, torch.optim.SGD(model.parameters(), 1), paramo.connect(sys.argv[1]),
+    sync=paramo.BSP(), workers=2, name="unclosed", existing="resume")
+first = run.steps
+for ids in run.batches(paramo.torch.Sampler(40, 4)):
+    model(torch.tensor(ids)).sum().backward()
+    run.step()
+print(first, run.steps, flush=True)
+run.job.barrier("end")
+os._exit(0)
+"""
+
+
+def test_the_end_of_an_epoch_adds_no_steps_to_a_resumed_run(address):
+    command = [sys.executable, "-c", UNCLOSED_EPOCH, address]
+    for expected in (b"0 5\n", b"5 10\n"):
+        workers = [
+            subprocess.Popen(command, stdout=subprocess.PIPE) for _ in range(2)
+        ]
+        assert [x.communicate()[0] for x in workers] == [expected] * 2
 
 
 def test_a_restart_with_other_workers_waits_for_the_old_lease(address):

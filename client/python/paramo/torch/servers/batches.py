@@ -129,6 +129,13 @@ class Batches:
             self._epoch = epoch + loop.source.break_ends_epoch
             raise
         self._epoch = epoch + 1
+        if self._empty_rounds:
+            self._save_step()
+
+    def _save_step(self) -> None:
+        """Keeps a resumed run from counting the empty rounds as steps."""
+        self._empty_rounds = 0
+        self._optimizer._save_training()
 
     def _sit_out(self, job: Job, epoch: int, is_unfinished: bool) -> Waited:
         last = self._last_round(job, in_job=True)
@@ -149,8 +156,7 @@ class Batches:
             saves.miss_step()
         self._empty_rounds += not has_stepped
         if self._empty_rounds >= _EMPTY_ROUNDS_PER_SAVE:
-            self._empty_rounds = 0
-            self._optimizer._save_training()
+            self._save_step()
         goes_on = any(
             _Flag.UNFINISHED in flags and (epoch - of) % _EPOCHS < _EPOCHS // 2
             for of, flags in notes
