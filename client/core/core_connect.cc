@@ -95,7 +95,7 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
   if (options.addresses.empty()) {
     return Status(Code::kInvalidArgument, "no address of a cluster is given",
                   "set PARAMO_ADDRESS to the coordinator's host:port "
-                  "(`paramo dev` prints it), or ConnectOptions::addresses");
+                  "(`paramo dev` prints it), or pass it when you connect");
   }
   auto addresses = ParseAddressList(options.addresses);
   if (!addresses.ok()) return FromAbsl(addresses.status(), "connect");

@@ -85,6 +85,12 @@ def test_a_barrier_waits_each_time(address, cluster, name):
             arrival.result()
 
 
+def test_a_barrier_that_times_out_names_the_missing_workers(cluster, name):
+    with (cluster.job(name, workers=2) as job,
+          pytest.raises(paramo.DeadlineExceeded, match="have not joined")):
+        job.barrier("saved", deadline=2)
+
+
 def test_a_replacement_skips_only_start_up_barriers(address, cluster, name):
     with (paramo.connect(address) as other, ThreadPoolExecutor() as pool,
           cluster.job(name, workers=2) as job):

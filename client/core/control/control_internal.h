@@ -111,6 +111,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       std::is_same_v<Reply, v1::BarrierReply> || repeat == Repeat::kNo;
   absl::Duration pause = kAskPauseFirst;
   LastCause errors;
+  absl::Status explanation;
   while (true) {
     absl::Status last;
     size_t not_coordinators = 0;
@@ -138,6 +139,13 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       const grpc::Status status =
           (stub.*method)(&context, request, reply.get());
       last = errors.Explain(channel.Report(ToAbsl(status, address)));
+      // The coordinator explains a timeout shortly before the deadline. The
+      // attempt that follows may have too little time for a response.
+      if (absl::IsDeadlineExceeded(last) &&
+          absl::Now() + kAskPauseMax >= deadline) {
+        explanation.Update(last);
+        last = explanation;
+      }
       if (status.ok()) {
         preferred_.store(index, std::memory_order_relaxed);
         return reply;

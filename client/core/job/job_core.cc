@@ -273,9 +273,8 @@ Status JobCore::Barrier(const std::string& name,
       return FromAbsl(status,
                       absl::StrCat("barrier ", name, " of job ", spec_.name));
     }
-    core_.Log(absl::StrCat("job ", spec_.name,
-                           " is waiting for all its workers to reach barrier ",
-                           name, ": ", status.message()));
+    core_.Log(absl::StrCat("job ", spec_.name, " is waiting for all its ",
+                           spec_.workers, " workers: ", status.message()));
     MutexLock lock(mu_);
     if (left_) return Status(Code::kCancelled, "this worker has left its job");
   }

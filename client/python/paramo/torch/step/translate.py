@@ -59,9 +59,11 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
                 return rules.AdamW(lr, beta1, beta2, group["eps"],
                                    group["weight_decay"])
             return rules.Adam(lr, beta1, beta2, group["eps"])
-    options = {key: value for key, value in group.items() if key != "params"}
+    refused = _UNSUPPORTED + ("momentum",) * (kind is optim.RMSprop)
+    causes = ", ".join(f"{x}={group[x]}" for x in refused if group.get(x))
     raise invalid(
-        f"the servers have no rule for {kind.__name__} with {options}",
+        f"the servers have no rule for {kind.__name__}"
+        + (f" with {causes}" if causes else ""),
         "use SGD, Adagrad, Adam, AdamW, momentum-free RMSprop or TorchRec's "
         "RowWiseAdagrad, without "
         f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
