@@ -67,6 +67,9 @@ class Run:
 def test_a_rollback_stores_the_saved_rows(cluster, name, limits, storage, step):
     run = Run(cluster, name, limits | INIT | {"storage": storage})
     with run.optimizer:
+        for keys, values, state in run.table.scan(state=True):
+            state["last_use"] -= 3600  # ages have a resolution of one second
+            run.table.assign(keys, values, state)
         trained = run.train()
         keys, moments = run.keys(), run.table.read(IDS).state["square_sum"]
         saved = run.save()

@@ -193,8 +193,11 @@ def load_moments(rows: Rows, state: dict[str, Any]) -> None:
     keeps_ages = table._limits().max_rows > 0
     for keys, values, old in table.scan(state=True):
         zeros = {x: np.zeros_like(old[x]) for x in ("step", *table.slots)}
-        if keeps_ages:
+        if keeps_ages:  # an assign makes a row the newest of its second
+            chosen = loaded_rows.has_moments(table, old) | (old["step"] > 0)
             zeros = row_ages.counters_of(table, old) | zeros
+            zeros = {name: x[chosen] for name, x in zeros.items()}
+            keys, values = keys[chosen], values[chosen]
         table.assign(keys, values, zeros)
     if "keys" in state:
         ids = state["keys"]

@@ -68,16 +68,21 @@ def choose_values(
 def choose_moments(
     rows: Rows, keys: Tensor, slots: dict[str, Any]
 ) -> tuple[Tensor, dict[str, Any]]:
-    """Leaves out the rows that are not stored and have only zero moments."""
+    """Leaves out rows with zero moments, unless a stored one needs the step."""
     table = rows.source()
     if table._limits() == RowLimits():
         return keys, slots
-    chosen = _read(table, keys)[0].numpy()
-    for name in table.slots:
-        chosen |= slots[name].any(1)
+    chosen = has_moments(table, slots)
+    if slots.get("step"):
+        chosen |= _read(table, keys)[0].numpy()
     return keys[chosen], {
         name: x[chosen] if np.ndim(x) else x for name, x in slots.items()
     }
+
+
+def has_moments(table: Table, state: dict[str, Any]) -> Any:
+    """Returns for each row, [n], whether any of its slots is not zero."""
+    return np.any([state[name].any(1) for name in table.slots], axis=0)
 
 
 def _read(table: Table, keys: Tensor) -> tuple[Tensor, Tensor]:
