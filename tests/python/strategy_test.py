@@ -121,12 +121,13 @@ class Job:
         )
         return dict(np.load(self.root / "weights.npz"))
 
-    def check(self, workers, tolerance=1e-5):
+    def check(self, workers, tolerance=1e-5, *, slots=True):
         weights = self.finish(workers)
         reference = self.finish(self.start("--reference", count=1))
         assert weights.keys() == reference.keys()
         for key, values in weights.items():
-            np.testing.assert_allclose(values, reference[key], 0, tolerance)
+            if slots or not key.endswith("_slots"):
+                np.testing.assert_allclose(values, reference[key], 0, tolerance)
 
 
 @pytest.fixture
@@ -176,6 +177,8 @@ def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
 
 
 # A hybrid worker may die between the all-reduce and its push of one batch.
+# Momentum is then not comparable: it holds the last few gradients, which jump
+# when a small change of the weights switches a ReLU.
 @pytest.mark.parametrize(
     ("strategy", "tolerance"), [("allreduce", 1e-5), ("hybrid", 0.01)]
 )
@@ -189,7 +192,7 @@ def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
         victim.send_signal(signal.SIGCONT)
     else:
         (victim,) = job.start(count=1)
-    job.check([victim, *survivors], tolerance)
+    job.check([victim, *survivors], tolerance, slots=strategy != "hybrid")
     assert job.state_from("a worker", victim) > 0
 
 
@@ -209,16 +212,33 @@ def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
 
 
 @pytest.mark.parametrize(
-    ("strategy", "fault", "tolerance"),
-    [("allreduce", signal.SIGKILL, 1e-5), ("hybrid", signal.SIGTERM, 0.02)],
+    ("strategy", "fault"),
+    [("allreduce", signal.SIGKILL), ("hybrid", signal.SIGTERM)],
 )
-def test_the_job_resumes_after_all_workers_end(job, strategy, fault, tolerance):
+def test_the_job_resumes_after_all_workers_end(job, strategy, fault):
     job.write(strategy)
     for worker in job.start_slowly():
         worker.send_signal(fault)
     assert all(worker.wait(TIMEOUT) != 0 for worker in job.workers)
-    job.check(job.start(), tolerance)
+    job.check(job.start())
     assert job.state_from("the cluster", job.workers[WORKERS]) > 0
+
+
+def test_sigterm_at_any_point_of_a_hybrid_step_loses_nothing(job):
+    """One worker is suspended, so it sees the signal at another point."""
+    job.write("hybrid", epochs=60, rule="rule: momentum, lr: 0.001")
+    for turn in range(9):
+        workers = job.start("--slow-factor=3")
+        wait_until(lambda w=workers: "after ep" in "".join(map(job.log, w)))
+        late = workers[turn % WORKERS]
+        freeze(late.pid)
+        for worker in workers:
+            worker.terminate()
+        late.send_signal(signal.SIGCONT)
+        assert [worker.wait(TIMEOUT) for worker in workers] == [1] * WORKERS
+        if job.state_from("the cluster", late) > 400:  # of 1,260
+            break
+    job.check(job.start())
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)

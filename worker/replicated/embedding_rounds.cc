@@ -48,6 +48,19 @@ absl::Status EmbeddingRounds::Pull(std::span<const PullPart> parts,
   return AwaitPull();
 }
 
+absl::Status EmbeddingRounds::AwaitRounds(uint64_t step, const Table& table) {
+  static constexpr uint64_t kKey[] = {0};
+  // Shared with the request, which may outlive this object.
+  auto row = std::make_shared<std::vector<float>>(table.dim());
+  const PullPart part(table, kKey, *row);
+  Promise<Status> promise;
+  Future<Status> closed = promise.future();
+  job_.Pull({&part, 1}, step).then([row, promise](const Status& s) mutable {
+    promise.Set(s);
+  });
+  return AwaitResponse(closed, check_);
+}
+
 // A key may end up in the list twice; the client sums duplicates.
 void EmbeddingRounds::Add(std::span<const PushPart> parts, float weight) {
   std::vector<Rows>& tables = contribution_.tables;

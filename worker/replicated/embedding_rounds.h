@@ -28,6 +28,8 @@ class EmbeddingRounds {
 
   // Waits until the round before `step` has closed.
   absl::Status Pull(std::span<const PullPart> parts, uint64_t step);
+  // The same, for a caller that needs no rows. Reads one row of `table`.
+  absl::Status AwaitRounds(uint64_t step, const Table& table);
 
   // Collect this worker's contribution to a step, batch by batch.
   void Clear() { contribution_ = {}; }

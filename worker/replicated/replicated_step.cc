@@ -143,6 +143,10 @@ absl::Status ReplicatedStep::Flush(uint64_t step) {
   return embeddings_->AwaitPush();
 }
 
+absl::Status ReplicatedStep::AwaitRanks(uint64_t step, const Table& table) {
+  return embeddings_ ? embeddings_->AwaitRounds(step, table) : absl::OkStatus();
+}
+
 absl::Status ReplicatedStep::LoadModel(uint64_t step) {
   StepTimes unused;
   return Load(BatchId(), std::nullopt, step, unused);

@@ -54,6 +54,9 @@ class ReplicatedStep {
 
   // Waits until the servers have this worker's steps below `step`.
   absl::Status Flush(uint64_t step);
+  // Under hybrid, waits until the servers have these steps of all ranks. Reads
+  // one row of `table`, which may be any table.
+  absl::Status AwaitRanks(uint64_t step, const Table& table);
 
   // Gives the model the parameters of `step`, for StepWork::Evaluate.
   absl::Status LoadModel(uint64_t step);

@@ -13,12 +13,22 @@ ReplicatedTrainer::ReplicatedTrainer(const TrainerOptions& options,
                                      const Checkpoint& checkpoint)
     : GroupTrainer(options),
       checkpoint_(checkpoint),
-      work_(options, [this] { return Check(); }) {}
+      work_(options, [this] { return CheckDuringStep(); }) {}
 
 absl::Status ReplicatedTrainer::Train() {
   absl::Status status = RunGenerations();
   if (absl::IsCancelled(CheckJob())) SaveBeforeStopping();
+  grace_.set_training(false);
   return status;
+}
+
+bool ReplicatedTrainer::interrupted() const {
+  return !grace_.Filter(CheckJob()).ok();
+}
+
+absl::Status ReplicatedTrainer::CheckDuringStep() const {
+  PARAMO_RETURN_IF_ERROR(grace_.Filter(CheckJob()));
+  return group_ == nullptr ? absl::OkStatus() : FromClient(group_->status());
 }
 
 // The group's step is this worker's plus one; 0 means that it has no state.
@@ -26,6 +36,8 @@ absl::Status ReplicatedTrainer::RunGenerations() {
   while (true) {
     absl::Status status = RunGeneration();
     if (!absl::IsAborted(status)) return status;
+    grace_.set_training(false);
+    if (absl::Status job = CheckJob(); absl::IsCancelled(job)) return job;
     if (step_)
       LogWarning("re-forming at step %d: %s", *step_,
                  group_->status().message());
@@ -39,6 +51,7 @@ absl::Status ReplicatedTrainer::RunGeneration() {
     if (finished) return absl::OkStatus();
   }
   PARAMO_RETURN_IF_ERROR(Synchronize());
+  grace_.set_training(true);
   while (const std::optional<uint64_t> epoch = work_.EpochOf(*step_)) {
     PARAMO_RETURN_IF_ERROR(Check());
     const absl::Duration began = time_.Now();
@@ -206,6 +219,9 @@ void ReplicatedTrainer::SaveBeforeStopping() {
   }
   if (!status.ok())
     LogWarning("cannot save step %d: %s", *step_, ToString(status));
+  // Leaving ends the generation, which would fail the all-reduce of a rank that
+  // is still receiving the last step.
+  work_.AwaitRanks(*step_, checkpoint_.table()).IgnoreError();
 }
 
 }  // namespace paramo

@@ -9,6 +9,7 @@
 #include "worker/replicated/checkpoint.h"
 #include "worker/replicated/group_trainer.h"
 #include "worker/replicated/replicated_step.h"
+#include "worker/replicated/stop_grace.h"
 
 namespace paramo {
 
@@ -19,6 +20,8 @@ class ReplicatedTrainer final : public GroupTrainer {
 
  private:
   absl::Status Train() override;
+  bool interrupted() const override;
+  absl::Status CheckDuringStep() const;
   absl::Status RunGenerations();
   absl::Status RunGeneration();
   absl::Status Synchronize();
@@ -31,6 +34,7 @@ class ReplicatedTrainer final : public GroupTrainer {
   void SaveBeforeStopping();
 
   const Checkpoint& checkpoint_;
+  StopGrace grace_{time_};
   ReplicatedStep work_;
   std::optional<uint64_t> step_;  // of the replica; none until it has state
 };
