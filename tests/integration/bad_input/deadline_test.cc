@@ -1,7 +1,7 @@
 // Peers that set no deadline, one that has passed, that vanish, or that never
 // read (W7).
-#include <atomic>
-#include <thread>
+#include <cstdint>
+#include <vector>
 
 #include "absl/time/clock.h"
 #include "common/base/limits.h"
@@ -218,28 +218,30 @@ TEST_F(DeadlineTest, W7_ClientThatNeverReadsIsBounded) {
     return server().Metric("paramo_sent_bytes_total") - before;
   };
   RawStream stream(server().address());
-  std::atomic<bool> written{false};
-  std::thread writer([&] {
-    v1::Request request;
-    *request.add_pull() =
-        SimpleSection(wide.id(), std::vector<uint64_t>(256, 9));
-    for (uint64_t id = 1; id <= 1000; ++id) {
-      request.set_id(id);
-      if (!stream.Write(request)) break;
+  v1::Request request;  // its response has 1 MiB
+  *request.add_pull() = SimpleSection(wide.id(), std::vector<uint64_t>(256, 9));
+  // Requests that were read before the limit was reached are still answered.
+  // A busy shard lets up to kStreamInFlightMax of them queue, so keep it at 4.
+  auto request_more = [&] {
+    const uint64_t answered = static_cast<uint64_t>(sent()) / kMiB;
+    while (request.id() < answered + 4) {
+      request.set_id(request.id() + 1);
+      EXPECT_TRUE(stream.Write(request));
     }
-    written = true;
-  });
+    return answered * kMiB;
+  };
   // It goes on until the answers that wait reach the limit...
   const double limit = kStreamUnsentBytesSoft;
-  EXPECT_TRUE(WaitUntil([&] { return sent() >= limit; })) << sent();
+  EXPECT_TRUE(WaitUntil([&] { return request_more() >= limit; })) << sent();
   // ... and then stops, while others are served as ever.
-  for (int i = 0; i < 200; ++i) ExpectServing();
+  for (int i = 0; i < 200; ++i) {
+    request_more();
+    ExpectServing();
+  }
   EXPECT_LT(sent(), limit + 16 * kMiB);
   ExpectPeakBelow(pid(), resident + 128 * kMiB);
   EXPECT_TRUE(WaitUntil([] { return Streams() == 1; }));
   stream.Vanish();
-  writer.join();
-  EXPECT_TRUE(written);
   EXPECT_TRUE(WaitUntil([] { return Streams() == 0; }));
   SetUp();  // what the 200 pushes were is not the question
   ExpectUnharmed();
