@@ -81,7 +81,7 @@ absl::Status GossipTrainer::Step(StepMeter& meter) {
     PARAMO_ASSIGN_OR_RETURN(loss, options_.model.Step(batch, step_));
   }
   examples_ += batch.size;
-  absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - read));
+  absl::SleepFor(slowdown_.DelayAfter(time_.Now() - read));
   const absl::Duration computed = time_.Now();
   if (++step_ % options_.work.job.gossip.interval == 0) {
     PARAMO_RETURN_IF_ERROR(

@@ -9,6 +9,7 @@
 #include "paramo/gossip.h"
 #include "worker/gossip/peer_batches.h"
 #include "worker/gossip/peer_model.h"
+#include "worker/step/slowdown.h"
 #include "worker/step/step_meter.h"
 
 namespace paramo {
@@ -42,6 +43,7 @@ class GossipTrainer {
 
   const Options options_;
   const SteadyClock time_;
+  Slowdown slowdown_{options_.slow_factor};
   PeerBatches batches_;
 
   uint64_t step_ = 0;

@@ -20,7 +20,7 @@ constexpr size_t kEvaluationExamples = 256;
 
 ParallelStep::ParallelStep(const TrainerOptions& options, ModelPart& part)
     : work_(*options.work),
-      slow_factor_(options.slow_factor),
+      slowdown_(options.slow_factor),
       part_(part),
       layers_(work_.job.layers, part.layout, part.state, *work_.compute,
               [this](std::span<float> values) {
@@ -212,7 +212,7 @@ absl::Status ParallelStep::Sum(Collective& group, std::span<float> values) {
 
 void ParallelStep::EndPhase(StepPhase phase) {
   if (phase == StepPhase::kCompute) {
-    absl::SleepFor((slow_factor_ - 1) * (time_.Now() - phase_began_));
+    absl::SleepFor(slowdown_.DelayAfter(time_.Now() - phase_began_));
   }
   const absl::Duration now = time_.Now();
   outcome_.times.Add(phase, std::exchange(phase_began_, now), now);

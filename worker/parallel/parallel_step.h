@@ -11,6 +11,7 @@
 #include "worker/parallel/part_layers.h"
 #include "worker/replicated/lanes.h"
 #include "worker/step/read_ahead.h"
+#include "worker/step/slowdown.h"
 #include "worker/step/trainer.h"
 
 namespace paramo {
@@ -60,7 +61,7 @@ class ParallelStep {
   void EndPhase(StepPhase phase);
 
   const Workload& work_;
-  const double slow_factor_;
+  Slowdown slowdown_;
   const SteadyClock time_;
   ModelPart& part_;
   PartLayers layers_;

@@ -122,7 +122,7 @@ absl::StatusOr<ReplicatedStep::Outcome> ReplicatedStep::Compute(
     const float share = static_cast<float>(batch_.size) / outcome.examples;
     if (embeddings_) embeddings_->Add(work_.PushParts(kSide), share);
     outcome.loss += share * loss;
-    absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - began));
+    absl::SleepFor(slowdown_.DelayAfter(time_.Now() - began));
     outcome.times.Add(StepPhase::kCompute, began, time_.Now());
   }
   // If the all-reduce fails only here, the step counts and needs these rows.

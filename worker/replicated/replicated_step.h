@@ -14,6 +14,7 @@
 #include "worker/replicated/lanes.h"
 #include "worker/replicated/local_replica.h"
 #include "worker/step/read_ahead.h"
+#include "worker/step/slowdown.h"
 #include "worker/step/trainer.h"
 
 namespace paramo {
@@ -70,6 +71,7 @@ class ReplicatedStep {
   const TrainerOptions& options_;
   StepWork& work_;
   const SteadyClock time_;
+  Slowdown slowdown_{options_.slow_factor};
   Lanes lanes_;
   ReadAhead reader_;
   LocalReplica replica_;

@@ -141,7 +141,7 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
   const double loss = work_.Gradients(batch_, clock_, side_);
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   if (options_.slow_factor > 1) {
-    absl::SleepFor((options_.slow_factor - 1) * (time_.Now() - computing));
+    absl::SleepFor(slowdown_.DelayAfter(time_.Now() - computing));
   }
   times_.Add(StepPhase::kCompute, computing, time_.Now());
   if (!std::isfinite(loss)) {

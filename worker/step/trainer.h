@@ -28,6 +28,7 @@
 #include "worker/step/membership.h"
 #include "worker/step/push_compression.h"
 #include "worker/step/read_ahead.h"
+#include "worker/step/slowdown.h"
 #include "worker/step/step_meter.h"
 #include "worker/step/step_work.h"
 #include "worker/step/workload.h"
@@ -94,6 +95,7 @@ class Trainer {
   StepWork& work_;
   Membership& job_;
   const SteadyClock time_;
+  Slowdown slowdown_{options_.slow_factor};
   const ClusterStats stats_at_start_;
 
   uint64_t clock_;       // of the step being worked on
