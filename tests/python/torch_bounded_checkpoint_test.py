@@ -89,6 +89,7 @@ def test_a_checkpoint_loads_into_other_initial_values(cluster, name):
     run = Run(cluster, name, {"max_rows": LIMIT} | INIT)
     with run.optimizer:
         trained = run.train()
+        keys = run.keys()  # may exceed LIMIT until the servers drop rows
         weights = run.save()[0]
     plain = build()
     plain.load_state_dict(weights)
@@ -101,7 +102,7 @@ def test_a_checkpoint_loads_into_other_initial_values(cluster, name):
             other.model.load_state_dict(plain.state_dict())
         assert torch.equal(other.rows(), before)
         other.model.load_state_dict(weights)
-        assert len(other.keys()) <= LIMIT
+        assert set(IDS.tolist()) <= other.keys() <= keys | {0}
         assert torch.equal(other.rows(), trained)
 
 
