@@ -3,9 +3,19 @@
 # time it starts, because only then are the GoogleTest names known.
 cmake_policy(VERSION 3.22)
 
-# Sets `matches` to the tests whose names start with one of the patterns.
+# Sets `matches` to the tests whose names start with one of the patterns. A
+# pattern that ends with a slash stands for the files in that folder of
+# tests/python.
 function(find_tests)
-  list(JOIN ARGN "|" patterns)
+  set(patterns "")
+  foreach(pattern IN LISTS ARGN)
+    if(pattern MATCHES "/$")
+      file(GLOB pattern ${CMAKE_CURRENT_LIST_DIR}/../python/${pattern}*_test.py)
+      list(TRANSFORM pattern REPLACE "^.*/(.*)_test.py$" "python.\\1$")
+    endif()
+    list(APPEND patterns ${pattern})
+  endforeach()
+  list(JOIN patterns "|" patterns)
   set(matches ${paramo_tests})
   list(FILTER matches INCLUDE REGEX "^(${patterns})")
   set(matches ${matches} PARENT_SCOPE)
@@ -19,7 +29,7 @@ endfunction()
 
 function(area label)
   set(prefix "(python|soak|fuzz|common|server|worker|integration)[._]")
-  find_tests("(${prefix})?${label}([._]|$)" ${ARGN})
+  find_tests("(${prefix})?${label}([._]|$)" ${label}/ ${ARGN})
   add_label(${label} ${matches})
   set(areas ${areas} ${label} PARENT_SCOPE)
   set(tests_of_${label} ${matches} PARENT_SCOPE)

@@ -1,4 +1,5 @@
-# The Python package against real servers: one CTest test per file.
+# The Python package against real servers: one CTest test per file, and one
+# folder per area. support/ has the helpers that several areas share.
 if(NOT TARGET paramo_python)
   return()
 endif()
@@ -28,7 +29,7 @@ function(paramo_python_test name)
     ENVIRONMENT "${python_environment}" WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
 endfunction()
 
-file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*_test.py)
+file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*/*_test.py)
 foreach(file ${files})
   get_filename_component(name ${file} NAME_WE)
   string(REPLACE _test "" name ${name})
@@ -47,38 +48,26 @@ set_tests_properties(python.storage_memory PROPERTIES COST 1000)
 paramo_python_test(doctest -p conftest --doctest-modules
   --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch ${PROJECT_BINARY_DIR}/python/paramo)
 
-# Runs only with `ctest -C soak`.
-add_test(NAME soak.snapshot_chaos CONFIGURATIONS soak
-  COMMAND ${pytest} ${CMAKE_CURRENT_SOURCE_DIR}/snapshot_chaos_test.py)
-set_tests_properties(soak.snapshot_chaos PROPERTIES LABELS soak TIMEOUT 7200
-  ENVIRONMENT "${python_environment};PARAMO_CHAOS_SEEDS=2-21")
-add_test(NAME soak.storage_memory CONFIGURATIONS soak
-  COMMAND ${pytest} -s -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/storage_memory_test.py)
-set_tests_properties(soak.storage_memory PROPERTIES LABELS soak TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
-add_test(NAME soak.install CONFIGURATIONS soak
-  COMMAND ${pytest} -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/install_test.py)
-set_tests_properties(soak.install PROPERTIES LABELS soak TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
-add_test(NAME soak.model_life CONFIGURATIONS soak
-  COMMAND ${pytest} -s -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/torch_life_test.py)
-set_tests_properties(soak.model_life PROPERTIES LABELS soak TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
-add_test(NAME soak.example_counts CONFIGURATIONS soak
-  COMMAND ${pytest} -s -o python_functions=soak_ ${CMAKE_CURRENT_SOURCE_DIR}/torch_faults_test.py)
-set_tests_properties(soak.example_counts PROPERTIES LABELS soak TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
-add_test(NAME soak.upgrade CONFIGURATIONS soak
-  COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
-set_tests_properties(soak.upgrade PROPERTIES LABELS "soak;upgrade" TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
-add_test(NAME soak.torch_oldest CONFIGURATIONS soak
-  COMMAND ${PROJECT_SOURCE_DIR}/deploy/oldest_torch)
-set_tests_properties(soak.torch_oldest PROPERTIES LABELS "soak;oldest" TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
-add_test(NAME soak.federated CONFIGURATIONS soak
-  COMMAND ${pytest} -s -o python_functions=soak_
-    ${CMAKE_CURRENT_SOURCE_DIR}/federated_fault_test.py
-    ${CMAKE_CURRENT_SOURCE_DIR}/federated_worker_test.py)
-set_tests_properties(soak.federated PROPERTIES LABELS soak TIMEOUT 7200
-  ENVIRONMENT "${python_environment}")
+# paramo_soak_test(NAME COMMAND ... [LABEL x] [ENVIRONMENT A=B]) runs only with
+# `ctest -C soak`.
+function(paramo_soak_test name)
+  cmake_parse_arguments(ARG "" "LABEL;ENVIRONMENT" "COMMAND" ${ARGN})
+  add_test(NAME soak.${name} CONFIGURATIONS soak COMMAND ${ARG_COMMAND}
+    WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
+  set(labels soak ${ARG_LABEL})
+  set(environment ${python_environment} ${ARG_ENVIRONMENT})
+  set_tests_properties(soak.${name} PROPERTIES LABELS "${labels}" TIMEOUT 7200
+    ENVIRONMENT "${environment}")
+endfunction()
+
+set(soak ${pytest} -s -o python_functions=soak_)
+paramo_soak_test(snapshot_chaos ENVIRONMENT PARAMO_CHAOS_SEEDS=2-21
+  COMMAND ${pytest} snapshots/snapshot_chaos_test.py)
+paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
+paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
+paramo_soak_test(model_life COMMAND ${soak} pytorch/torch_life_test.py)
+paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py)
+paramo_soak_test(federated COMMAND ${soak} federated/federated_fault_test.py
+  federated/federated_worker_test.py)
+paramo_soak_test(upgrade LABEL upgrade COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
+paramo_soak_test(torch_oldest LABEL oldest COMMAND ${PROJECT_SOURCE_DIR}/deploy/oldest_torch)

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import trustme
-from s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
+from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
 
 import paramo
 

@@ -1,0 +1,300 @@
+"""paramo-worker with strategies allreduce and hybrid, against its reference."""
+
+import json
+import re
+import signal
+import struct
+import subprocess
+
+import numpy as np
+import pytest
+from support.storage_cluster import TIMEOUT, freeze, wait_until
+
+import paramo
+from paramo.local import binary
+
+STRATEGIES = ["allreduce", "hybrid"]
+WORKERS = 3
+
+
+@pytest.fixture(scope="session")
+def data(tmp_path_factory):
+    """1,003 examples in each format, so that the last batch is short."""
+    root = tmp_path_factory.mktemp("data")
+    pixels = np.random.default_rng(1).integers(256, size=(1003, 16), dtype="u1")
+    labels = (pixels[:, 0] > pixels[:, 1]).astype("u1")
+    for part in ("train", "t10k"):
+        (root / f"{part}-images-idx3-ubyte").write_bytes(
+            struct.pack(">4I", 0x803, 1003, 4, 4) + pixels.tobytes()
+        )
+        (root / f"{part}-labels-idx1-ubyte").write_bytes(
+            struct.pack(">2I", 0x801, 1003) + labels.tobytes()
+        )
+    (root / "clicks.svm").write_text(
+        "".join(
+            f"{label} {1 + row[0] // 16}:1 {20 + row[1] // 16}:1\n"
+            for label, row in zip(labels, pixels, strict=True)
+        )
+    )
+    return root
+
+
+class Job:
+    def __init__(self, address, name, data, root):
+        self.address, self.name, self.data, self.root = (
+            address,
+            name,
+            data,
+            root,
+        )
+        self.workers = []
+
+    def write(
+        self,
+        strategy,
+        *,
+        epochs=6,
+        rule="rule: momentum, lr: 0.005",
+        layers=(16, 3),
+        extra="",
+        sparse=False,
+        checkpoint_steps=7,
+        workers=WORKERS,
+        batch=48,
+    ):
+        self.size = workers
+        source = f"format: idx, dir: {self.data}"
+        model = f"kind: mlp, layers: {list(layers)}"
+        if sparse or strategy == "hybrid":
+            source = f"format: libsvm, file: {self.data}/clicks.svm"
+            model = "kind: deepfm, dim: 4, hidden: [8]"
+        (self.root / "job.yaml").write_text(
+            f"version: 1\njob: {self.name}\nstrategy: {strategy}\n"
+            f"epochs: {epochs}\nworkers: {workers}\n"
+            f"checkpoint_steps: {checkpoint_steps}\n"
+            f"data: {{{source}, global_batch: {batch}}}\n"
+            f"model: {{{model}}}\n"
+            f"optimizer: {{{rule}}}\n{extra}\n"
+        )
+
+    def start(self, *flags, count=None, launcher=()):
+        count = count or self.size
+        for _ in range(count):
+            with open(self.root / f"{len(self.workers)}.log", "w") as log:
+                self.workers.append(
+                    subprocess.Popen(
+                        [
+                            *launcher,
+                            binary("paramo-worker"),
+                            "--job=job.yaml",
+                            *flags,
+                            f"--address={self.address}",
+                            "--save-weights=weights.npz",
+                        ],
+                        cwd=self.root,
+                        stdout=log,
+                        stderr=log,
+                    )
+                )
+        return self.workers[-count:]
+
+    def start_slowly(self):
+        """Returns the workers in mid-training, rank 0 first."""
+        workers = self.start("--slow-factor=500")
+        wait_until(lambda: any("after epoch 1" in self.log(w) for w in workers))
+        return sorted(workers, key=lambda w: "after epoch" not in self.log(w))
+
+    def log(self, worker):
+        return (self.root / f"{self.workers.index(worker)}.log").read_text()
+
+    def state_from(self, origin, worker):
+        """The step at which the worker got its state from `origin`."""
+        return int(
+            re.search(
+                rf"step (\d+), with state from {origin}", self.log(worker)
+            )[1]
+        )
+
+    def finish(self, workers):
+        assert [worker.wait(TIMEOUT) for worker in workers] == [0] * len(
+            workers
+        )
+        return dict(np.load(self.root / "weights.npz"))
+
+    def check(self, workers, tolerance=1e-5, *, slots=True):
+        weights = self.finish(workers)
+        reference = self.finish(self.start("--reference", count=1))
+        assert weights.keys() == reference.keys()
+        for key, values in weights.items():
+            if slots or not key.endswith("_slots"):
+                np.testing.assert_allclose(values, reference[key], 0, tolerance)
+
+
+@pytest.fixture
+def job(address, name, data, tmp_path):
+    job = Job(address, name, data, tmp_path)
+    yield job
+    for worker in job.workers:
+        worker.kill()
+        worker.wait()
+        print(job.log(worker))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"strategy": "allreduce", "layers": (16, 200, 200, 3)},  # two buckets
+        {
+            "strategy": "allreduce",
+            "rule": "rule: sgd, lr: 0.1",
+            "extra": "averaging: {local_steps: 2, rule: nesterov, lr: 0.5}",
+        },
+        {"strategy": "hybrid"},
+    ],
+)
+def test_weights_match_the_reference(job, options):
+    job.write(**options, epochs=2)
+    job.check(job.start())
+
+
+@pytest.mark.parametrize("rule", ["adam", "ftrl", "rowwise_adagrad"])
+def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
+    """Three jobs continue from each other's tables."""
+    results = []
+    for first in ("ps", "allreduce"):
+        for index, strategy in enumerate([first, "ps", first]):
+            job.name = f"{name}-{first}-{index}"
+            job.write(
+                strategy,
+                epochs=1,
+                rule=f"rule: {rule}, lr: 0.01, "
+                "clipping: {norm: 0.1}, schedule: {warmup: 5}",
+                extra=f"tables: {{prefix: {name}-{first}, block: 20}}",
+            )
+            weights = job.finish(job.start())
+        results.append(weights["w0"])
+    np.testing.assert_allclose(*results, atol=1e-5)
+
+
+# A hybrid worker may die between the all-reduce and its push of one batch.
+# Momentum is then not comparable: it holds the last few gradients, which jump
+# when a small change of the weights switches a ReLU.
+@pytest.mark.parametrize(
+    ("strategy", "tolerance"), [("allreduce", 1e-5), ("hybrid", 0.01)]
+)
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
+    job.write(strategy)
+    victim, *survivors = job.start_slowly()
+    victim.send_signal(fault)
+    if fault == signal.SIGSTOP:
+        wait_until(lambda: "state from a worker" in job.log(survivors[0]))
+        victim.send_signal(signal.SIGCONT)
+    else:
+        (victim,) = job.start(count=1)
+    job.check([victim, *survivors], tolerance, slots=strategy != "hybrid")
+    assert job.state_from("a worker", victim) > 0
+
+
+def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
+    """Rank 0 saves at every step, so it is usually stopped during a save."""
+    job.write("allreduce", layers=(16, 300, 300, 3), checkpoint_steps=1)
+    workers = job.start()
+    wait_until(lambda: any("after epoch 1" in job.log(w) for w in workers))
+    victim, *rest = sorted(workers, key=lambda w: "after " not in job.log(w))
+    freeze(victim.pid)
+    job.finish(rest)
+    checkpoint = cluster.table(f"{name}.checkpoint")
+    final = checkpoint.pull([0, 1])
+    victim.send_signal(signal.SIGCONT)
+    victim.wait(TIMEOUT)
+    np.testing.assert_array_equal(checkpoint.pull([0, 1]), final)
+
+
+@pytest.mark.parametrize(
+    ("strategy", "fault"),
+    [("allreduce", signal.SIGKILL), ("hybrid", signal.SIGTERM)],
+)
+def test_the_job_resumes_after_all_workers_end(job, strategy, fault):
+    job.write(strategy)
+    for worker in job.start_slowly():
+        worker.send_signal(fault)
+    assert all(worker.wait(TIMEOUT) != 0 for worker in job.workers)
+    job.check(job.start())
+    assert job.state_from("the cluster", job.workers[WORKERS]) > 0
+
+
+def test_sigterm_at_any_point_of_a_hybrid_step_loses_nothing(job):
+    """One worker is suspended, so it sees the signal at another point."""
+    job.write("hybrid", epochs=60, rule="rule: momentum, lr: 0.001")
+    for turn in range(9):
+        workers = job.start("--slow-factor=3")
+        wait_until(lambda w=workers: "after ep" in "".join(map(job.log, w)))
+        late = workers[turn % WORKERS]
+        freeze(late.pid)
+        for worker in workers:
+            worker.terminate()
+        late.send_signal(signal.SIGCONT)
+        assert [worker.wait(TIMEOUT) for worker in workers] == [1] * WORKERS
+        if job.state_from("the cluster", late) > 400:  # of 1,260
+            break
+    job.check(job.start())
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_job_stop_ends_all_workers(job, strategy):
+    job.write(strategy, epochs=100_000)
+    workers = job.start()
+    wait_until(lambda: any("after epoch" in job.log(w) for w in workers))
+    command = ["job", "stop", job.name, f"--address={job.address}"]
+    subprocess.run([binary("paramo"), *command], check=True)
+    assert [worker.wait(TIMEOUT) for worker in workers] == [0] * WORKERS
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
+    job.write(strategy, epochs=4, rule="rule: adam, lr: 0.01")
+    workers = job.start_slowly()
+    assert not cluster.snapshot("mid", job.root / "store").warnings
+    expected = job.finish(workers)
+    with paramo.connect(paramo.LocalCluster(shards=4)) as other:
+        other.restore("mid", job.root / "store")
+        job.address = other.address
+        np.testing.assert_equal(job.finish(job.start()), expected)
+    assert job.state_from("the cluster", job.workers[-1]) > 0
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"sparse": True}, "use hybrid or ps"),
+        ({"extra": "sync: async"}, "set sync to bsp"),
+        ({"extra": "tables: {push_codec: f16}"}, "requires strategy ps"),
+    ],
+)
+def test_invalid_combinations_are_refused(job, options, text):
+    job.write("allreduce", **options)
+    (worker,) = job.start(count=1)
+    assert worker.wait(TIMEOUT) != 0
+    assert re.search(rf"job.yaml:3:.*{text}", job.log(worker))
+
+
+@pytest.mark.parametrize(
+    ("demo", "strategy"), [("fashion", "allreduce"), ("ctr", "hybrid")]
+)
+def test_demo_passes_with_a_worker_killed(demo, strategy, small_fashion):
+    output = subprocess.check_output(
+        [
+            binary("paramo"),
+            "demo",
+            demo,
+            "--tls" if demo == "ctr" else f"--data={small_fashion}",
+            f"--strategy={strategy}",
+            "--workers=3",
+            "--epochs=1",
+            "--kill-worker",
+            "--json=-",
+        ]
+    )
+    result = json.loads(output.splitlines()[-1])
+    assert (result["pass"], result["worker_deaths"]) == (True, 1)

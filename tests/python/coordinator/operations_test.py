@@ -1,0 +1,268 @@
+"""The procedures of docs/operations.md, on real processes under load."""
+
+import contextlib
+import http.client
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+from support.storage_cluster import TIMEOUT, StorageCluster, frozen, wait_until
+
+import paramo
+from paramo.local import binary
+
+SHARDS = 8
+
+
+def probe(address, path):
+    """Returns the HTTP status, or None if nothing responds."""
+    connection = http.client.HTTPConnection(address, timeout=TIMEOUT)
+    with contextlib.closing(connection), contextlib.suppress(ConnectionError):
+        connection.request("GET", path)
+        return connection.getresponse().status
+    return None
+
+
+class Pods(StorageCluster):
+    """Servers that keep their names but not their addresses."""
+
+    def launch(self, zones, *flags, failure_timeout="20s"):
+        self.zones = {f"pod-{i}": zone for i, zone in enumerate(zones)}
+        self.flags = [f"--servers={len(zones)}", f"--shards={SHARDS}",
+                      f"--failure-timeout={failure_timeout}", *flags,
+                      "--heartbeat-interval=100ms", "--restart-grace=10m"]
+        self.start_coordinator()
+        for name in self.zones:
+            self.start_pod(name)
+        for name in ["coordinator", *self.zones]:
+            self.await_ready(name)
+
+    def start_coordinator(self):
+        self._start("coordinator", [binary("paramo-coordinator"), *self.flags])
+        self._wait("coordinator")
+
+    def start_pod(self, name):
+        (self.root / f"{name}.addresses").unlink(missing_ok=True)
+        self._start(name, [
+            binary("paramo-server"), f"--coordinator={self.address}",
+            f"--name={name}", f"--zone={self.zones[name]}",
+            "--handover-timeout=10m", "--flush-log-bytes=8MiB",
+            "--log-segment-bytes=16MiB"])
+        self._wait(name)
+
+    def stop_pod(self, name):
+        self.processes[name].terminate()
+        assert self.processes[name].wait(TIMEOUT) == 0
+        del self.processes[name]
+
+    def probe(self, name, path):
+        return probe(self._ready(name)["metrics"], path)
+
+    def await_ready(self, name):
+        wait_until(lambda: self.probe(name, "/readyz") == 200, 0.05)
+
+    def column(self, name):
+        return [server[name] for server in self.cli("server", "list")]
+
+    def await_replicas(self, counts):
+        wait_until(lambda: self.column("replicas") == counts, 0.2)
+
+
+@pytest.fixture
+def pods(tmp_path):
+    with Pods(tmp_path) as cluster:
+        yield cluster
+
+
+@contextlib.contextmanager
+def load(cluster, rows=256, threads=1, pause=0.005):
+    """Pushes and pulls. No request may fail, and each push must count once."""
+    keys, gradient = np.arange(rows), -np.ones((rows, 64), np.float32)
+    done = threading.Event()
+
+    def run():
+        pushes = 0
+        while not done.wait(pause):
+            table.push(keys, gradient)
+            pushes += 1
+            assert table.pull(keys[:32]).min() >= pushes
+        return pushes
+
+    with (paramo.connect(cluster.address, timeout=TIMEOUT) as client,
+          ThreadPoolExecutor(threads) as pool):
+        table = client.table("load", dim=64, rule=paramo.SGD(lr=1))
+        table.push(keys, gradient)
+        runs = [pool.submit(run) for _ in range(threads)]
+        try:
+            yield
+        finally:
+            done.set()
+        pushes = 1 + sum(one.result() for one in runs)
+        assert (table.pull(keys) == pushes).all()
+
+
+@pytest.mark.parametrize("replicas", [2, 3])
+def test_a_rolling_restart_under_full_load_fails_no_request(pods, replicas):
+    pods.launch("abc", f"--replicas={replicas}", "--balance-after=0s")
+    held = pods.column("replicas")
+    with load(pods, rows=4096, threads=4, pause=0):
+        for name in reversed(pods.zones):
+            pods.stop_pod(name)
+            assert "not handed over" not in pods.output(name)
+            pods.start_pod(name)
+            pods.await_ready(name)
+            assert pods.column("replicas") == held
+    assert "silent" not in pods.output("coordinator")
+
+
+def test_a_server_serves_until_its_primaries_are_handed_over(pods):
+    pods.launch("abc")
+    held = pods.column("replicas")
+    with paramo.connect(pods.address, timeout=TIMEOUT) as client:
+        table = client.table("t", dim=1, rule=paramo.SGD(lr=1))
+        table.pull(np.arange(100))
+        pods.kill("coordinator")
+        pods.processes["pod-0"].terminate()
+        wait_until(lambda: pods.probe("pod-0", "/readyz") == 503)
+        assert pods.probe("pod-0", "/livez") == 200
+        assert pods.probe("pod-1", "/readyz") == 200
+        table.pull(np.arange(100))
+        pods.start_coordinator()
+        assert pods.processes.pop("pod-0").wait(TIMEOUT) == 0
+        assert pods.column("shards")[0] == 0
+        table.push(np.arange(100), np.ones((100, 1), np.float32))
+
+    # The reservation outlives the coordinator, and a frozen primary keeps the
+    # returning server unready.
+    pods.kill("coordinator")
+    pods.start_coordinator()
+    with frozen(pods.processes["pod-1"].pid):
+        pods.start_pod("pod-0")
+        assert pods.probe("pod-0", "/readyz") == 503
+        assert pods.probe("pod-0", "/healthz") == 200
+    pods.await_ready("pod-0")
+    assert pods.column("replicas") == held
+
+
+@pytest.mark.parametrize("zones, end", [("abc", "stop_pod"), ("ab", "kill")])
+def test_a_server_serves_on_while_another_is_away(pods, zones, end):
+    pods.launch(zones, failure_timeout="20s" if end == "stop_pod" else "3s")
+    with load(pods):
+        getattr(pods, end)("pod-0")
+        wait_until(lambda: pods.column("status")[0] == "down", 0.1)
+        pods.processes["pod-1"].terminate()
+        wait_until(lambda: "need this server" in pods.output("pod-1"))
+        with paramo.connect(pods.address, timeout=TIMEOUT) as client:
+            table = client.table("t", dim=1, rule=paramo.SGD(lr=1))
+            table.push(np.arange(100), np.ones((100, 1), np.float32))
+        assert pods.processes["pod-1"].poll() is None
+        pods.start_pod("pod-0")
+        assert pods.processes.pop("pod-1").wait(TIMEOUT) == 0
+        assert "not handed over" not in pods.output("pod-1")
+
+    # SIGINT ends the wait.
+    pods.processes["pod-0"].terminate()
+    wait_until(lambda: "need this server" in pods.output("pod-0"))
+    pods.processes["pod-0"].send_signal(signal.SIGINT)
+    assert pods.processes.pop("pod-0").wait(TIMEOUT) == 0
+
+
+def test_two_servers_with_one_name_are_reported(pods):
+    pods.launch("a")
+    pods._start("twin", [binary("paramo-server"), "--name=pod-0",
+                         f"--coordinator={pods.address}"])
+    pods._wait("twin")
+    assert "are both up with --name pod-0" in pods.output("coordinator")
+    assert pods.probe("twin", "/readyz") == 503
+    assert "several have the --name: pod-0" in subprocess.check_output(
+        [binary("paramo"), "status", f"--address={pods.address}"], text=True)
+
+
+def test_scaling_out_and_in_keeps_replicas_in_separate_zones(pods):
+    pods.launch("aa", "--balance-after=10ms")
+    with load(pods):
+        pods.zones["pod-2"] = "b"
+        pods.start_pod("pod-2")
+        pods.await_replicas([4, 4, 8])
+        pods.cli("server", "drain", "pod-2")
+        pods.stop_pod("pod-2")
+        assert pods.column("replicas") == [8, 8, 0]
+        pods.start_pod("pod-2")
+        pods.await_ready("pod-2")
+        pods.cli("server", "undrain", "pod-2")
+        pods.await_replicas([4, 4, 8])
+    assert pods.column("zone") == ["a", "a", "b"]
+
+
+def test_empty_servers_replace_lost_disks_under_full_load(pods):
+    pods.launch("ab", failure_timeout="1500ms")
+    # After three losses, most servers that ever registered are gone.
+    with load(pods, rows=4096, threads=4, pause=0):
+        for name, end in [("pod-0", pods.kill), ("pod-1", pods.stop_pod),
+                          ("pod-0", pods.stop_pod)]:
+            end(name)
+            shutil.rmtree(pods.root / name)
+            pods.start_pod(name)
+            pods.await_ready(name)
+            assert pods.column("replicas")[-1] == SHARDS
+    assert pods.column("drained") == [True, True, True, False, False]
+    pods.await_replicas([0, 0, 0, 8, 8])
+
+
+def test_a_replaced_server_returns_when_its_disk_is_found(pods):
+    pods.launch("ab")
+    for aside, back in [("old", None), ("new", "old")]:
+        pods.stop_pod("pod-0")
+        (pods.root / "pod-0").rename(pods.root / aside)
+        if back:
+            (pods.root / back).rename(pods.root / "pod-0")
+        pods.start_pod("pod-0")
+        pods.await_ready("pod-0")
+    assert pods.column("drained") == [False, False, True]
+
+
+def test_shared_memory_survives_a_group_writable_volume(pods):
+    pods.launch("a")
+    pods.stop_pod("pod-0")
+    (pods.root / "pod-0/shm").mkdir(exist_ok=True)
+    for path in [pods.root / "pod-0", *(pods.root / "pod-0").rglob("*")]:
+        path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
+    pods.start_pod("pod-0")
+    with load(pods, rows=4096):
+        wait_until(lambda: pods.metric(
+            "pod-0", 'paramo_shm_bytes_total{direction="received"}') > 0)
+    assert "no shared memory" not in pods.output("pod-0")
+
+
+def test_probes_need_neither_a_certificate_nor_a_coordinator(pods):
+    subprocess.run([binary("paramo"), "certs", "init", pods.root / "tls"],
+                   check=True, stdout=subprocess.DEVNULL)
+    pods.flags = [f"--tls-dir={pods.root}/tls/node"]
+    pods.start_coordinator()
+    paths = ["/startupz", "/livez", "/readyz"]
+    assert [pods.probe("coordinator", path) for path in paths] == [200] * 3
+    pods.kill("coordinator")
+    with socket.create_server((pods.address.split(":")[0], 0)) as free:
+        page = "{}:{}".format(*free.getsockname())
+    pods.processes["server"] = subprocess.Popen([
+        binary("paramo-server"), f"--coordinator={pods.address}", *pods.flags,
+        f"--data-dir={pods.root}/server", f"--metrics-listen={page}"])
+    wait_until(lambda: probe(page, "/startupz") == 200)
+    assert [probe(page, path) for path in paths] == [200, 200, 503]
+    pods.start_coordinator()
+    wait_until(lambda: probe(page, "/readyz") == 200)
+
+
+@pytest.mark.parametrize("flag", [
+    "--failure-timeout=1ms", "--heartbeat-interval=101ms",
+    "--stall-timeout=299ms"])
+def test_unusable_timeouts_are_refused(flag):
+    done = subprocess.run([binary("paramo-coordinator"), flag], text=True,
+                          capture_output=True, check=False)
+    assert done.returncode == 2
+    assert flag.split("=")[0] in done.stderr

@@ -1,0 +1,197 @@
+"""paramo-worker continues, keeps and saves models (docs/data.md)."""
+
+import json
+import re
+import shutil
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn.metrics import log_loss
+from support.snapshots import table_names
+from support.worker_runs import (
+    JOB,
+    finish,
+    needs_parquet,
+    predict,
+    run,
+    started,
+    train,
+    write_job,
+    write_part,
+)
+
+import paramo
+
+pytestmark = needs_parquet
+
+LOAD = "--load-weights=m.npz"
+DEEP = {"kind": "deepfm", "hidden": [4]}
+PRICE = {"numeric": "price", "scaling": "standard"}
+
+
+@pytest.fixture(autouse=True)
+def days(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    random = np.random.default_rng(1)
+    for day, name in enumerate("abc"):
+        user = random.integers(300, size=1000) + 50 * day
+        price = random.normal(size=1000)
+        y = random.logistic(size=1000) < price
+        write_part(
+            name, {"y": y, "user": user, "price": price, "w": [1] * 1000}
+        )
+
+
+@pytest.mark.parametrize("rule", ["sgd", "rowwise_adagrad", "adam", "ftrl"])
+def test_a_file_continues_as_if_training_had_not_ended(rule, address, name):
+    data = PRICE | {"file": "a", "partition": "contiguous"}
+    keys = {"job": name, "model": DEEP, "optimizer": {"rule": rule, "lr": 0.05}}
+    write_job(data, epochs=3, **keys)
+    train()
+    expected = predict("b")
+    write_job(data, epochs=1, **keys)
+    train()
+    run(JOB, "--address", address, LOAD, "--save-weights=m.safetensors")
+    train("--load-weights=m.safetensors")
+    np.testing.assert_allclose(predict("b"), expected, atol=1e-5)
+
+
+def test_another_rule_starts_from_the_saved_weights():
+    write_job({"file": "a"})
+    train()
+    before = predict("a")
+    write_job({"file": "b"}, optimizer={"rule": "ftrl", "lr": 0.001})
+    assert "no state of the rule ftrl" in train(LOAD)
+    np.testing.assert_allclose(predict("a"), before, atol=1e-3)
+
+
+def test_a_file_replaces_only_a_model_that_is_saved(address, name):
+    flags = (JOB, "--address", address)
+    write_job({"file": "a"})
+    train()
+    write_job({"file": "c"}, job=name)
+    run(*flags)
+    assert "would replace model" in run(*flags, LOAD, status=1)[1]
+    run(*flags, "--save-weights=other.npz")
+    write_job({"file": "b"}, job=name)
+    for _ in range(2):
+        run(*flags, LOAD)
+    train(LOAD)
+    np.testing.assert_allclose(predict("c", *flags), predict("c"), atol=1e-6)
+
+
+@pytest.mark.parametrize("strategy", ["ps", "hybrid"])
+def test_the_model_is_copied_published_and_rolled_back(
+    strategy, cluster, name, tmp_path
+):
+    def write(file, model, **keys):
+        keys |= {"model": DEEP | {"l2": 3}, "strategy": strategy}
+        write_job(PRICE | {"file": file}, job=model, **keys)
+
+    def scores(model, file=None):
+        if file:
+            write(file, model)
+            run(JOB, address)
+        return predict("c", address, "--model", model).tolist()
+
+    address, models = f"--address={cluster.address}", cluster.models
+    first = scores(name, "a")
+    models.copy(name, f"{name}-copy")
+    models.publish(name, store=str(tmp_path / "store"))
+    second = scores(name, "b")
+    assert second != first
+    models.publish(name)
+    versions = models.versions(name)
+    versions.promote(1)
+    versions.promote(2)
+    versions.rollback("production")
+    models.branch(name, "production", f"{name}-branch")
+
+    write("c", name, epochs=100_000)
+    with started(JOB, address) as worker:
+        next(line for line in worker.stderr if "after epoch" in line)
+        with pytest.raises(paramo.ParamoError, match="worker"):
+            models.resume(name, "production")
+        worker.terminate()
+        finish(worker, status=1)
+    models.resume(name, "production")
+    for model in (f"{name}-copy", f"{name}-branch", name):
+        assert scores(model) == first
+        assert scores(model, "b") == second
+        models.delete(model)
+    assert not [t for t in table_names(cluster) if re.match(rf"{name}\b", t)]
+
+
+@pytest.mark.parametrize("strategy", ["ps", "hybrid"])
+@pytest.mark.parametrize("epochs", [3, 50])
+def test_every_worker_saves_the_best_epoch(strategy, epochs, cluster, name):
+    def loss(*model):
+        return log_loss(pd.read_parquet("b").y, predict("b", *model))
+
+    def losses(log):
+        return list(map(float, re.findall(r"held_out_log_loss (\S+)", log)))
+
+    data = PRICE | {"file": "a", "test_file": "b"}
+    keys = {"job": name, "workers": 2, "strategy": strategy, "epochs": epochs}
+    keys["model"] = DEEP
+    write_job(data, early_stopping={"patience": 3, "keep": "last"}, **keys)
+    seen = losses(train())
+    assert loss() == pytest.approx(seen[-1], abs=1e-3)
+    assert min(seen) < seen[-1] - 0.01
+    write_job(data, early_stopping={"patience": 3}, **keys)
+    train()
+    assert loss() == pytest.approx(min(seen), abs=1e-3)
+
+    flags = (JOB, "--address", cluster.address)
+    with started(*flags, "--save-weights=0.npz") as peer:
+        seen = losses(run(*flags, "--save-weights=1.npz")[1] + finish(peer)[1])
+    for model in (flags, ["--load-weights=0.npz"], ["--load-weights=1.npz"]):
+        assert loss(*model) == pytest.approx(min(seen), abs=1e-3)
+    assert not [t for t in table_names(cluster) if f"{name}.best" in t]
+
+
+def test_odd_days_give_warnings():
+    data = PRICE | {"weight": "w"}
+    write_job(data | {"file": "a"})
+    train()
+    shutil.copy("m.npz", "first.npz")
+    frame = pd.read_parquet("b")
+    for changed, more, warning in [
+        (frame, {}, None),
+        (frame.assign(price=frame.price * 100), {}, "`price` has moved far"),
+        (frame.assign(price=frame.price + 9), {}, "`price` has moved far"),
+        (frame.assign(w=0), {}, "all weights in column `w` are zero"),
+        (pd.read_parquet("a").assign(w=0), {}, "`w` are zero"),
+        (frame.assign(price=np.nan), {}, "values of column `price` are miss"),
+        (frame.assign(y=True), {}, "has no AUC"),
+        (frame[:2], {}, "has no AUC"),
+        (frame, {"test_file": ["c", "b"]}, "b is both training and test"),
+        (frame, {"test_file": ["c", "a"]}, "trained on the test file a"),
+    ]:
+        write_part("today", changed)
+        write_job(data | {"file": "today"} | more)
+        log = train("--load-weights=first.npz")
+        assert re.search(warning, log) if warning else "\nW" not in log
+    write_job({"file": "a"}, optimizer={"rule": "ftrl", "lr": 0.1, "l1": 9})
+    assert "held-out data uses are zero" in train()
+
+
+def test_a_file_that_does_not_fit_is_refused():
+    write_job({"file": "a"})
+    train()
+    arrays = dict(np.load("m.npz"))
+    schema = json.loads(arrays["schema"].tobytes()) | {"reading_version": 3}
+    later = np.frombuffer(json.dumps(schema).encode(), np.uint8)
+    for change, message in [
+        ({"history": arrays["history"][:-3]}, "history is damaged"),
+        ({"weight_slots": arrays["weight_slots"][1:]}, "optimizer state"),
+        ({"bias_keys": arrays["bias_keys"] + 1}, "does not match"),
+        ({"schema": later}, "later release"),
+    ]:
+        np.savez("bad.npz", **arrays | change)
+        assert message in train("--load-weights=bad.npz", status=1)
+    write_job({"file": "a", "numeric": "price"})
+    assert "to add columns, set" in train(LOAD, status=1)
+    assert "write no trace" in train("--trace-dir=traces", status=78)
+    np.testing.assert_equal(dict(np.load("m.npz")), arrays)

@@ -1,0 +1,123 @@
+"""A real Kubernetes control plane on the loopback of a private network."""
+
+import contextlib
+import ctypes
+import http.client
+import json
+import os
+import secrets
+import ssl
+import subprocess
+
+from support.private_network import wait_until
+from support.storage_cluster import TIMEOUT
+
+# The node lifecycle controller is left out, because nodes send no heartbeats.
+CONTROLLERS = ("statefulset,deployment,replicaset,job,disruption,"
+               "serviceaccount,persistentvolume-binder,pvc-protection,"
+               "garbagecollector")
+ETCD = "192.0.2.254:2379"
+
+
+@contextlib.contextmanager
+def inside(host):
+    """Moves this thread, and what it starts, into the host's network."""
+    setns = ctypes.CDLL(None).setns
+    with (open("/proc/thread-self/ns/net") as outer,
+          open(f"/proc/{host.pid}/ns/net") as inner):
+        assert setns(inner.fileno(), 0) == 0
+        try:
+            yield
+        finally:
+            assert setns(outer.fileno(), 0) == 0
+
+
+class ControlPlane:
+    """etcd, the API server, the controller manager and the scheduler.
+
+    Create and use it inside() the host that has the address of ETCD.
+    """
+
+    def __init__(self, network):
+        self._network = network
+        self._token = secrets.token_hex()
+        folder = network.folder
+        key, certificate = folder / "api.key", folder / "api.crt"
+        subprocess.run(
+            ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt",
+             "ec_paramgen_curve:P-256", "-subj", "/CN=api", "-addext",
+             "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out",
+             certificate], check=True, capture_output=True)
+        self._tls = ssl.create_default_context(cafile=certificate)
+        (folder / "tokens").write_text(f"{self._token},a,a,system:masters\n")
+        self._kubeconfig = folder / "kubeconfig"
+        self._kubeconfig.touch(mode=0o600)
+        self._kubeconfig.write_text(f"""
+            clusters:
+              - name: test
+                cluster:
+                  server: https://127.0.0.1:6443
+                  certificate-authority: {certificate}
+            users: [{{name: test, user: {{token: "{self._token}"}}}}]
+            contexts: [{{name: test, context: {{cluster: test, user: test}}}}]
+            current-context: test
+        """)
+        # Other tests keep the disk busy, and a slow fsync fails API requests.
+        self._start("etcd", f"--data-dir={folder}/etcd", "--unsafe-no-fsync",
+                    f"--listen-client-urls=http://{ETCD}",
+                    f"--advertise-client-urls=http://{ETCD}")
+        self._start(
+            "kube-apiserver", f"--etcd-servers=http://{ETCD}",
+            "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+            "--endpoint-reconciler-type=none",
+            "--service-cluster-ip-range=192.0.2.0/27",
+            f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}",
+            f"--service-account-key-file={certificate}",
+            f"--service-account-signing-key-file={key}",
+            "--service-account-issuer=https://api.test",
+            f"--token-auth-file={folder}/tokens",
+            "--disable-admission-plugins=TaintNodesByCondition",
+            "--feature-gates=PodTopologyLabelsAdmission=true")
+        wait_until(self._is_ready)
+        flags = [f"--kubeconfig={self._kubeconfig}", "--leader-elect=false",
+                 "--secure-port=0"]
+        self._start("kube-controller-manager", *flags,
+                    f"--controllers={CONTROLLERS}",
+                    "--pvclaimbinder-sync-period=1s")
+        self._start("kube-scheduler", *flags)
+
+    def request(self, method, path, body=None):
+        """Returns the status and the body. A relative path is in /api/v1."""
+        kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
+        with contextlib.closing(http.client.HTTPSConnection(
+                "127.0.0.1", 6443, context=self._tls, timeout=60)) as server:
+            server.request(
+                method, os.path.join("/api/v1", path),
+                body and json.dumps(body),
+                {"Authorization": f"Bearer {self._token}",
+                 "Content-Type": f"application/{kind}"})
+            response = server.getresponse()
+            return response.status, response.read()
+
+    def call(self, method, path, body=None):
+        status, text = self.request(method, path, body)
+        assert status < 300, text
+        return json.loads(text)
+
+    def get(self, path):
+        return self.call("GET", path)
+
+    def helm(self, *arguments, **options):
+        # HELM_* variables could point it at another cluster.
+        env = {"PATH": os.environ["PATH"], "HOME": self._network.folder,
+               "KUBECONFIG": self._kubeconfig}
+        return subprocess.run(["helm", *arguments], env=env, text=True,
+                              capture_output=True, timeout=TIMEOUT, **options)
+
+    def _start(self, *command):
+        with open(self._network.folder / f"{command[0]}.log", "w") as log:
+            self._network.start(command, stdout=log, stderr=log)
+
+    def _is_ready(self):
+        with contextlib.suppress(OSError):
+            return self.request("GET", "/readyz")[0] == 200

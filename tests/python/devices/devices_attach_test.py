@@ -1,0 +1,38 @@
+"""The copies of an attached model on a device."""
+
+import copy
+
+import pytest
+
+torch = pytest.importorskip("torch")
+
+from support.attached_shop import ITEMS, distribute  # noqa: E402
+from counting_device import DEVICE, counting, needs_counts  # noqa: E402
+from paramo.torch import attach  # noqa: E402
+from torch import nn  # noqa: E402
+
+
+class Fields(nn.Module):
+    def __init__(self, count):
+        super().__init__()
+        self.bags = nn.ModuleList(nn.EmbeddingBag(20, 2) for _ in range(count))
+        self.top = nn.Linear(2 * count, 1)
+
+    def forward(self, ids):
+        return self.top(torch.cat([bag(ids) for bag in self.bags], 1))
+
+
+@needs_counts
+@pytest.mark.parametrize("tables", [1, 6])
+def test_a_pass_copies_once_each_way(cluster, name, tables):
+    plain = Fields(tables)
+    distribute(copy.deepcopy(plain), cluster, name).close()
+    attached = attach(served := Fields(tables).to(DEVICE), name, cluster)
+    ids = ITEMS.to(DEVICE)
+    with counting() as counts:
+        output = served(ids)
+    assert (counts.downloads, counts.uploads) == (1, 1)
+    torch.testing.assert_close(output.cpu(), plain(ITEMS))
+    with counting() as counts:
+        attached.refresh()
+    assert (counts.downloads, counts.uploads) == (0, 1)

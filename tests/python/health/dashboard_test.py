@@ -1,0 +1,207 @@
+"""The dashboard of real clusters, in headless Chromium."""
+
+import base64
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+
+import paramo
+from dashboard_support import request, start_browser
+from support.storage_cluster import StartFailed, StorageCluster, wait_until
+
+# Selenium 4.8 and later deprecate different parts of each other's API.
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
+
+MARKUP = "<img src=x onerror=alert(1)><b>é"
+PASSWORD = "correct-horse-battery"
+
+
+class Page:
+    def __init__(self, browser):
+        self.browser = browser
+
+    def open(self, url):
+        self.browser.get("about:blank")
+        self.browser.get_log("browser")
+        self.browser.get(url)
+
+    def value(self, expression):
+        return self.browser.execute_script(f"return {expression}")
+
+    def count(self, selector):
+        return self.value(f"document.querySelectorAll('{selector}').length")
+
+    def plotted(self, name):
+        return self.value(
+            f"Chart.getChart('{name}')?.data.datasets[0].data.map(p => p.y)"
+        ) or []
+
+    def expect(self, name, text):
+        content = f"document.getElementById('{name}').innerText"
+        try:
+            wait_until(lambda: text in self.value(content), period=0.1)
+        except AssertionError:
+            pytest.fail(f"{text!r} is not in {self.value(content)!r}; "
+                        f"console: {self.browser.get_log('browser')}")
+
+
+@pytest.fixture(scope="module")
+def page():
+    with start_browser() as browser:
+        yield Page(browser)
+
+
+def test_training_is_plotted_and_the_straggler_is_named(page, local):
+    def train(slow):
+        with (paramo.connect(local.address) as cluster,
+              cluster.job("uneven", workers=2, lease=30) as job):
+            table = cluster.table("items", dim=4)
+            ranks[slow] = job.rank
+            while not finished:
+                with job.measure("input"):
+                    time.sleep(0.3 * slow)
+                table.push(np.arange(8), table.pull(np.arange(8)) + 1)
+                job.clock(8, loss=1 + slow)
+
+    ranks, finished = {}, False
+    page.open(local.dashboard_url + "#uneven")
+    page.expect("health", "Healthy")
+    with ThreadPoolExecutor() as pool:
+        workers = pool.map(train, [False, True])
+        try:
+            wait_until(lambda: True in ranks)
+            page.expect("bottleneck", f"input on worker {ranks[True]}")
+            page.expect("tables", "items\tkeys × 4\tsgd")
+            wait_until(lambda: 1.5 in page.plotted("loss")
+                       and any(page.plotted("throughput"))
+                       and any(page.plotted("traffic")), period=0.1)
+        finally:
+            finished = True
+        list(workers)
+    assert page.count("#workers .bar span") == 2 * 5
+    assert page.count("#servers .primary") == 8
+    assert page.count("#servers .backup") == 8
+    loaded = page.value(
+        "performance.getEntriesByType('resource').map(r => r.name)")
+    assert local.dashboard_url + "chart.js" in loaded
+    assert all(url.startswith(local.dashboard_url) for url in loaded)
+    assert page.browser.get_log("browser") == []
+
+
+def test_users_text_stays_text(page, local, cluster, table, tmp_path):
+    with pytest.raises(ValueError, match="img"), cluster.job("broken") as job:
+        job.clock(loss=float("nan"))
+        raise ValueError(MARKUP[:-1])
+    with cluster.job("newer") as job:
+        job.clock()
+    cluster.snapshot("first", tmp_path / MARKUP, tables=[table.name])
+    page.open(local.dashboard_url)
+    page.expect("snapshots", MARKUP)
+    page.browser.find_element("css selector", "option[value=broken]").click()
+    page.expect("workers", MARKUP[:-1])
+    page.expect("workers", "NaN")
+    assert page.count("main img") == 0
+    assert page.browser.get_log("browser") == []
+
+
+def test_models_are_listed_with_their_tables(page, local, cluster):
+    for name in ("shop", "shop.v2"):
+        paramo.Records(cluster, f"{name}.model").commit({"manifest": b"{}"})
+    for name in ("shop.rows.items", "shop.v2.0.0", "plain.model"):
+        cluster.table(name, dim=4)
+    page.open(local.dashboard_url)
+    page.expect("models", "shop\t2 tables shop.model, shop.rows.items")
+    page.expect("models", "shop.v2\t2 tables shop.v2.0.0, shop.v2.model")
+    assert page.count("#models tr") == 3
+    assert page.browser.get_log("browser") == []
+
+
+def test_failures_are_shown_for_a_tls_cluster(page):
+    with paramo.LocalCluster(servers=2, tls=True) as local:
+        page.open(local.dashboard_url)
+        page.expect("servers", "MiB")
+        page.expect("health", "Healthy")
+        os.kill(local.processes[1]["pid"], signal.SIGKILL)
+        page.expect("events", "Failover from server 1: ")
+        page.expect("health", "Degraded")
+        page.expect("problems", "8 of 8 shards have fewer than 2 replicas")
+        page.expect("problems", f"down: {local.processes[1]['address']}")
+        os.kill(local.processes[2]["pid"], signal.SIGKILL)
+        page.expect("problems", "0 of 8 serving, 8 offline")
+        page.expect("health", "Critical")
+        wait_until(lambda: page.count("#servers .primary") == 0)
+    page.expect("health", "Disconnected")
+
+
+@pytest.mark.parametrize(("metrics", "cell"), [
+    ({"storage_pressure": 0}, "ok 1 GiB free"),
+    ({"storage_pressure": 0.4}, "pacing pushes pressure 40%"),
+    ({"storage_pressure": 1}, "refusing pushes"),
+    ({"storage_pressure": 1, "disk_full": 1}, "disk full"),
+    ({}, "1 MiB\t–"),  # a server of release 0.2.0
+])
+def test_storage_state_is_shown_per_server(page, local, metrics, cell):
+    """Replaces the servers' figures, since no load holds a fixed pressure."""
+    metrics = {"disk_free_bytes": 2**30, "resident_memory_bytes": 2**20,
+               **metrics}
+    page.open(local.dashboard_url)
+    page.browser.execute_script("""
+        const [metrics] = arguments, original = fetch;
+        window.fetch = async (url, options) => url.pathname === '/api/servers'
+          ? Response.json({servers: [{server: 1, rows: 0, metrics}]})
+          : original(url, options);
+        """, {f"paramo_{name}": value for name, value in metrics.items()})
+    page.expect("servers", cell)
+    assert page.browser.get_log("browser") == []
+
+
+def test_password_protects_every_path(page, tmp_path, monkeypatch):
+    def status(password, path=""):
+        token = base64.b64encode(f"any:{password}".encode()).decode()
+        return request(url + path, Authorization=f"Basic {token}",
+                       Host="paramo.example")[0]
+
+    file = tmp_path / "password"
+    file.write_text(PASSWORD + "\r\n", encoding="utf-8-sig")
+    monkeypatch.setenv("PARAMO_DASHBOARD_PASSWORD_FILE", str(file))
+    with paramo.LocalCluster() as local:
+        url = local.dashboard_url
+        for path in ("", "main.js", "api/overview", "api/servers",
+                     "api/health"):
+            assert request(url + path)[0] == 401
+            assert status(PASSWORD, path) == 200
+        for wrong in ("", PASSWORD[:-1], PASSWORD + "x", PASSWORD.upper()):
+            assert status(wrong) == 401
+        page.open(url.replace("//", f"//any:{PASSWORD}@"))
+        page.expect("health", "Healthy")
+        file.write_text("another: pässword")
+        assert (status(PASSWORD), status("another: pässword")) == (401, 200)
+        file.write_text("")
+        assert status("") == 503
+
+
+@pytest.mark.parametrize(("password", "error"), [
+    (None, "add --dashboard-password-file"), ("short", "at least 12")])
+def test_other_addresses_need_a_password(tmp_path, monkeypatch, password,
+                                         error):
+    monkeypatch.setenv("PARAMO_DASHBOARD_LISTEN", "0.0.0.0:0")
+    monkeypatch.setenv("PARAMO_INSECURE_LISTEN", "true")
+    if password:
+        (tmp_path / "password").write_text(password)
+        monkeypatch.setenv("PARAMO_DASHBOARD_PASSWORD_FILE", "password")
+    with (StorageCluster(tmp_path) as cluster,
+          pytest.raises(StartFailed, match=error)):
+        cluster.start()
+
+
+def test_only_local_reads_are_served(local):
+    url = local.dashboard_url
+    assert request(url, "POST")[0] == 405
+    assert request(url + "missing")[0] == 404
+    assert request(url, Host="other.example")[0] == 403
+    assert request(url, Host="localhost:8080")[0] == 200
+    assert "Permission is hereby" in request(url + "chart-license.txt")[1]

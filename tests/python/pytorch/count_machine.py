@@ -1,0 +1,246 @@
+"""Random faults on worker processes, after which every count must be right."""
+
+import contextlib
+import dataclasses
+import os
+import random
+import signal
+import time
+
+from count_model import EXPIRED, PLACEMENTS, WAIT, Program, Worker
+from support.storage_cluster import wait_until
+
+import paramo
+import paramo.torch
+
+ACTIONS = [
+    *["kill", "kill_all", "tear", "tear", "tear_all", "preempt", "preempt_all"],
+    *["pause", "pause_all", "refill", "refill", "resize", "fail_over"],
+    *["snapshot", "roll_back", "branch"],
+]
+
+
+class Machine:
+    """The hybrid's dense layers lose the steps since their last save if all
+    workers that have those steps are killed. Then only its table is exact.
+    """
+
+    def __init__(self, nodes, store, seed, **fields):
+        self.nodes, self.store, self.random = nodes, store, random.Random(seed)
+        choice = self.random.choice
+        chosen = {
+            "placement": choice(PLACEMENTS),
+            "source": choice(["sampler", "sampler", "stream"]),
+            "staleness": choice([None, 0, 2]),
+            "accumulate": choice([None, 2]),
+            "workers": choice([2, 3]),
+            "examples": 2400,
+        } | fields
+        chosen.setdefault("epochs", 1 + (chosen["source"] == "sampler"))
+        if chosen["placement"] in ("bsp", "hybrid"):
+            chosen.setdefault("averages", self.random.random() < 0.2)
+        self.program = Program(f"c{seed}", **chosen)
+        self.admin = paramo.connect(nodes.address, timeout=WAIT, deadline=WAIT)
+        self.workers, self.log, self.snapshots = [], [], []
+        self.is_dense_exact, self.is_finished = True, False
+
+    def run(self, actions):
+        """`actions` is their number, or their names."""
+        first = self.program
+        if isinstance(actions, int):
+            actions = self.random.choices(ACTIONS, k=actions)
+        try:
+            self.refill()
+            for name in actions:
+                self.train()
+                if self.is_finished:
+                    break
+                self.log.append(name)
+                getattr(self, name)()
+            self.finish()
+        except BaseException:
+            print(first, *self.log)
+            raise
+        finally:
+            for worker in self.workers:
+                worker.send(signal.SIGKILL)
+            self.admin.close()
+
+    def look_after(self):
+        """Restarts the workers whose lease has expired, as a launcher does."""
+        for index, worker in enumerate(self.workers):
+            status = worker.process.exitcode
+            assert status in (None, 0, EXPIRED), status
+            self.is_finished |= status == 0
+            self.is_dense_exact &= not worker.shared.went_back
+            if status == EXPIRED:
+                self.workers[index] = Worker(self.nodes.address, self.program)
+
+    def train(self):
+        """Lets the workers start and take a few steps."""
+        steps = self.random.randint(2, 12)
+        first = {x: x.shared.steps for x in self.workers}
+        for worker in self.workers:
+            worker.allow(steps)
+
+        def has_trained():
+            self.look_after()
+            taken = sum(x.shared.steps - first.get(x, 0) for x in self.workers)
+            return self.is_finished or (
+                taken >= steps * len(self.workers)
+                and all(x.shared.is_open for x in self.workers)
+            )
+
+        wait_until(has_trained)
+
+    def finish(self):
+        def has_finished():
+            for worker in self.workers:
+                worker.allow(10**9)
+            self.look_after()
+            # A worker that comes too late waits for the peers of a new job.
+            return self.is_finished and not any(
+                x.shared.is_open and x.process.is_alive() for x in self.workers
+            )
+
+        wait_until(has_finished)
+        table, dense = self.program.counts(self.admin) - self.program.epochs
+        assert not table.any(), table.unique(return_counts=True)
+        if self.is_dense_exact or self.program.placement != "hybrid":
+            assert not dense.any(), dense.unique(return_counts=True)
+        assert (dense <= 0).all(), dense.unique(return_counts=True)
+
+    def stop(self, workers, number):
+        """A worker that has not begun to train has no handler yet."""
+        for worker in workers:
+            worker.send(number)
+        for worker in workers:
+            status = worker.join()
+            assert status in (0, EXPIRED, -number, 128 + number), status
+            self.is_finished |= status == 0
+            self.is_dense_exact &= not worker.shared.went_back
+        self.workers = [x for x in self.workers if x not in workers]
+        if number == signal.SIGKILL and not self.workers:
+            self.is_dense_exact = False
+
+    def await_expiry(self):
+        def has_expired():
+            with contextlib.suppress(paramo.FailedPrecondition):
+                paramo.torch.continue_run(self.program.name, self.admin)
+                return True
+
+        wait_until(has_expired, period=0.1)
+
+    def await_replicas(self):
+        wait_until(
+            lambda: all(
+                len(shard["in_sync"].split()) == len(self.nodes.servers)
+                for shard in self.nodes.cli("shard", "list")
+            ),
+            period=0.1,
+        )
+
+    def interrupt_push(self, kills_all):
+        """One server gets a whole push, and the other only its beginning."""
+        victim = self.random.choice(self.workers)
+        server = self.nodes.processes[self.random.choice(self.nodes.servers)]
+        try:
+            if self.program.placement != "replicate":
+                victim.shared.paused_server = server.pid
+                # A worker without batches pushes nothing.
+                victim.process.join(3)
+            self.stop(self.workers if kills_all else [victim], signal.SIGKILL)
+        finally:
+            os.kill(server.pid, signal.SIGCONT)
+
+    def refill_if_empty(self):
+        if not self.workers:
+            self.refill()
+
+    # Actions
+
+    def refill(self):
+        while len(self.workers) < self.program.workers and not self.is_finished:
+            self.workers.append(Worker(self.nodes.address, self.program))
+
+    def kill(self):
+        self.stop([self.random.choice(self.workers)], signal.SIGKILL)
+        self.refill_if_empty()
+
+    def kill_all(self):
+        self.stop(self.workers, signal.SIGKILL)
+        self.refill()
+
+    def tear(self):
+        self.interrupt_push(kills_all=False)
+        self.refill_if_empty()
+
+    def tear_all(self):
+        self.interrupt_push(kills_all=True)
+        self.refill()
+
+    def preempt(self):
+        self.stop([self.random.choice(self.workers)], signal.SIGTERM)
+        self.refill_if_empty()
+
+    def preempt_all(self):
+        self.stop(self.workers, signal.SIGTERM)
+        self.refill()
+
+    def resize(self):
+        self.stop(self.workers, signal.SIGTERM)
+        self.program = dataclasses.replace(
+            self.program,
+            workers=self.random.randint(1, 3),
+            batch=self.random.randint(2, 5),
+        )
+        self.refill()
+
+    def pause(self, workers=None):
+        """For less than a lease, or for longer."""
+        workers = workers or [self.random.choice(self.workers)]
+        for worker in workers:
+            worker.send(signal.SIGSTOP)
+        time.sleep(self.random.choice([0.5, 4.5]))
+        for worker in workers:
+            worker.send(signal.SIGCONT)
+
+    def pause_all(self):
+        self.pause(self.workers)
+
+    def fail_over(self):
+        self.await_replicas()
+        self.nodes.kill(self.random.choice(self.nodes.servers))
+        self.train()
+        self.nodes.start()
+        self.await_replicas()
+
+    def snapshot(self):
+        model = self.program.name
+        name = f"{model}-{len(self.snapshots)}"
+        taken = self.admin.snapshot(name, self.store, models=[model])
+        is_exact = self.is_dense_exact and not taken.warnings
+        self.snapshots.append((name, model, is_exact))
+
+    def roll_back(self):
+        if not self.snapshots:
+            self.snapshot()
+            self.train()
+        self.stop(self.workers, signal.SIGKILL)
+        self.await_expiry()
+        name, model, self.is_dense_exact = self.random.choice(self.snapshots)
+        self.admin.restore(name, self.store, models=[model], overwrite=True)
+        self.program = dataclasses.replace(self.program, name=model)
+        paramo.torch.continue_run(model, self.admin)
+        self.is_finished = False
+        self.refill()
+
+    def branch(self):
+        """The copy shards the keys of the interrupted step in another way."""
+        self.interrupt_push(kills_all=True)
+        self.await_expiry()
+        name = f"{self.program.name}-{len(self.log)}b"
+        self.admin.models.copy(self.program.name, name)
+        self.program = dataclasses.replace(self.program, name=name)
+        self.is_finished = False
+        self.refill()

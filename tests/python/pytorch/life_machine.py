@@ -1,0 +1,431 @@
+"""Random sequences of actions on models, checked against plain PyTorch."""
+
+import contextlib
+import copy
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import torch
+from life_model import (
+    FREEZABLE,
+    USERS,
+    Net,
+    Oracle,
+    assert_same,
+    batch_of,
+    build,
+    optimizer_of,
+)
+from life_versions import VersionActions
+from support.replicas import WAIT, die
+
+import paramo
+import paramo.torch
+
+PLACEMENTS = ("servers", "hybrid", "replicate")
+MODELS_MAX = 3
+
+
+class Worker:
+    """A training process: one thread with a connection of its own."""
+
+    def __init__(self, address, rank):
+        self.rank, self.thread = rank, ThreadPoolExecutor(1)
+        self.cluster = paramo.connect(address, timeout=WAIT, deadline=WAIT)
+        self.model = self.optimizer = None
+
+    def end(self):
+        self.cluster.close()
+        self.thread.shutdown(wait=False)
+
+
+class Machine:
+    """At most one model is open for training at a time."""
+
+    def __init__(self, address, store, seed, placement, prefetch, workers):
+        self.address, self.store = address, store
+        self.random, self.root = random.Random(seed), f"m{seed}"
+        self.placement, self.prefetch, self.size = placement, prefetch, workers
+        self.every = self.random.choice([1, 200])
+        self.admin = paramo.connect(address, timeout=WAIT, deadline=WAIT)
+        self.oracles, self.snapshots, self.served = {}, [], {}
+        self.name, self.workers, self.log, self.names = None, [], [], 0
+        self.versions = VersionActions(self)
+
+    def run(self, actions, first=()):
+        """Takes the actions named in `first`, and then random ones."""
+        try:
+            self.create()
+            for wanted in [*first, *[None] * actions]:
+                own = self.open_actions if self.name else self.idle_actions
+                choices = own() + self.versions.choices()
+                action = self.random.choice(
+                    [x for x in choices if wanted in (None, x.__name__)]
+                )
+                self.log.append(action.__name__)
+                action()
+                self.check()
+            if self.name:
+                self.close()
+            for name in self.oracles:
+                self.admin.models.delete(name)
+        except BaseException:
+            print(f"{self.root}: {self.placement}, prefetch {self.prefetch}, ")
+            print(f"{self.size} workers, saves every {self.every}:", *self.log)
+            raise
+        finally:
+            for worker in self.workers:
+                worker.end()
+            self.versions.close()
+            self.admin.close()
+
+    def open_actions(self):
+        return [
+            *[self.train] * 5,
+            *[self.evaluate, self.freeze, self.unfreeze, self.change_rate],
+            *[self.save, self.load, self.close, self.close, self.kill],
+            *[self.copy, self.snapshot, self.restore, self.attach],
+            *[self.refresh, self.delete_open],
+        ]
+
+    def idle_actions(self):
+        return [
+            *[self.resume] * 4,
+            *[self.reset, self.adapt, self.adapt, self.resume_other_model],
+            *[self.copy, self.snapshot, self.restore, self.roll_back],
+            *[self.rename, self.attach, self.refresh],
+        ]
+
+    # Checks
+
+    def check(self):
+        self.versions.check()
+        if self.name:
+            expected = self.oracle.model.values()
+            for found in self.on_workers(lambda worker: worker.model.values()):
+                assert_same(found, expected, "a worker")
+            assert {x.optimizer.steps for x in self.workers} == {
+                self.oracle.steps
+            }
+        for name in self.oracles.keys() - {self.name}:
+            self.check_served(name, self.serve(name))
+
+    def serve(self, name):
+        model = Net(self.seed())
+        return model, paramo.torch.attach(model, name, self.admin)
+
+    def check_served(self, name, served):
+        """`attach` has no hashed keys, so those rows come from the table."""
+        oracle, shown = self.oracles[name], self.admin.models.show(name)
+        found = served[0].values()
+        if oracle.placement != "replicate":
+            table = self.admin.table(shown["entries"]["users.weight"]["table"])
+            rows = table.pull(USERS.numpy().view("uint64"))
+            found["users.weight"] = torch.from_numpy(rows)
+        assert_same(found, oracle.model.values(), f"attached to {name}")
+        assert shown["step"] == oracle.steps
+
+    # Workers
+
+    @property
+    def oracle(self):
+        return self.oracles[self.name]
+
+    def seed(self):
+        return self.random.randrange(2**30)
+
+    def new_name(self):
+        self.names += 1
+        return f"{self.root}-{self.names}"
+
+    def any_model(self):
+        return self.random.choice(sorted(self.oracles))
+
+    def on_workers(self, work):
+        futures = [x.thread.submit(work, x) for x in self.workers]
+        errors = [future.exception(WAIT) for future in futures]
+        for error in filter(None, errors):
+            raise error
+        return [future.result() for future in futures]
+
+    def start(self, name, oracle, seed, change=None, **options):
+        self.log.append(f"({name} {oracle.placement} {options})")
+        self.workers = [Worker(self.address, rank) for rank in range(self.size)]
+        options |= {"name": name, "workers": self.size, "timeout": WAIT}
+        options |= {"checkpoint_steps": self.every}
+        if oracle.placement == "servers":
+            options |= {"sync": paramo.BSP()} if self.size > 1 else {}
+        else:
+            options |= {"lease": 60}
+        if oracle.placement == "hybrid":
+            options |= {"dense": "allreduce"}
+
+        def work(worker):
+            model = worker.model = build(worker.cluster, oracle, seed)
+            if change:
+                change(model)
+            model.freeze(oracle.frozen)
+            plain = optimizer_of(model, oracle.kind, 0.05)
+            call = paramo.torch.distribute
+            if oracle.placement == "replicate":
+                call = paramo.torch.replicate
+            worker.optimizer = call(model, plain, worker.cluster, **options)
+            oracle.set_up(model, worker.optimizer)
+
+        self.on_workers(work)
+        self.name, self.oracles[name] = name, oracle
+
+    def start_anew(self, name, users, **options):
+        seed, kind = self.seed(), self.random.choice(["sgd", "adagrad"])
+        model = Net(seed)
+        plain = optimizer_of(model, kind, 0.05)
+        oracle = Oracle(model, plain, self.placement, kind, users)
+        if self.placement != "replicate":
+            with paramo.connect(self.address) as cluster:
+                rows = paramo.torch.Embedding(
+                    None, 3, cluster=cluster, name=users, existing="reset"
+                )
+                model.users.weight.data.copy_(rows(USERS))
+        self.start(name, oracle, seed, **options)
+
+    def stop(self, leave):
+        self.on_workers(lambda worker: leave(worker.optimizer))
+        for worker in self.workers:
+            worker.end()
+        self.name, self.workers = None, []
+
+    def allow_restart(self, name):
+        paramo.torch.continue_run(name, self.admin)
+
+    @contextlib.contextmanager
+    def saved(self, name):
+        """Holds the workers of an open model between two steps."""
+        if name != self.name:
+            yield
+            return
+        entered, done = threading.Barrier(self.size + 1), threading.Event()
+
+        def hold(worker):
+            worker.optimizer.checkpoint()
+            with worker.cluster._around_snapshot():
+                entered.wait(WAIT)
+                assert done.wait(WAIT)
+
+        futures = [x.thread.submit(hold, x) for x in self.workers]
+        entered.wait(WAIT)
+        try:
+            yield
+        finally:
+            done.set()
+        for future in futures:
+            future.result(WAIT)
+
+    def add(self, name, oracle):
+        """Deletes another model if there are too many."""
+        self.oracles[name] = oracle
+        if len(self.oracles) > MODELS_MAX:
+            others = sorted(self.oracles.keys() - {name, self.name})
+            self.forget(gone := self.random.choice(others))
+            self.admin.models.delete(gone)
+
+    def forget(self, name):
+        self.served.pop(name, None)
+        return self.oracles.pop(name)
+
+    # Actions
+
+    def create(self):
+        name = self.new_name()
+        self.start_anew(name, f"{self.root}-users")
+
+    def train(self):
+        seeds = [self.seed() for _ in range(self.random.randint(1, 3))]
+
+        def work(worker):
+            model, optimizer = worker.model, worker.optimizer
+            batches = [batch_of(seed, worker.rank) for seed in seeds]
+            if self.prefetch and self.oracle.placement != "replicate":
+                batches = optimizer.prefetch(
+                    batches,
+                    keys=lambda x: {
+                        model.items: x[0],
+                        model.users: USERS[x[1]],
+                    },
+                )
+            for batch in batches:
+                optimizer.zero_grad()
+                model(batch).backward()
+                optimizer.step()
+
+        self.on_workers(work)
+        for seed in seeds:
+            self.oracle.step(seed, self.size)
+
+    def evaluate(self):
+        batch = batch_of(self.seed(), 0)
+
+        def loss(model):
+            with torch.no_grad():
+                result = model.eval()(batch)
+            model.train()
+            return result
+
+        for found in self.on_workers(lambda worker: loss(worker.model)):
+            assert_same(found, loss(self.oracle.model), "the loss")
+
+    def set_up(self):
+        oracle = self.oracle
+        oracle.set_up(oracle.model, oracle.optimizer)
+        self.on_workers(lambda x: oracle.set_up(x.model, x.optimizer))
+
+    def freeze(self):
+        self.oracle.frozen |= {self.random.choice(FREEZABLE)}
+        self.set_up()
+
+    def unfreeze(self):
+        self.oracle.frozen = frozenset(sorted(self.oracle.frozen)[1:])
+        self.set_up()
+
+    def change_rate(self):
+        self.oracle.rate = self.random.choice([0.01, 0.03, 0.1])
+        self.set_up()
+
+    def save(self):
+        def states(holder):
+            parts = holder.model, holder.optimizer
+            return copy.deepcopy([part.state_dict() for part in parts])
+
+        self.oracle.checkpoint = self.on_workers(states)[0], states(self.oracle)
+
+    def load(self):
+        def load(holder, states):
+            holder.model.load_state_dict(states[0])
+            holder.optimizer.load_state_dict(copy.deepcopy(states[1]))
+
+        if saved := self.oracle.checkpoint:
+            self.train()  # a run's position never moves back
+            self.on_workers(lambda worker: load(worker, saved[0]))
+            load(self.oracle, saved[1])
+            self.set_up()
+            self.on_workers(lambda worker: worker.optimizer.checkpoint())
+
+    def close(self):
+        self.stop(lambda optimizer: optimizer.close())
+
+    def kill(self):
+        """A kill loses unsaved state, so it saves unless each step has."""
+        if self.every > 1 or not self.oracle.steps:
+            self.on_workers(lambda worker: worker.optimizer.checkpoint())
+        if self.oracle.placement == "servers":
+            self.stop(lambda x: x.__exit__(OSError, OSError("killed"), None))
+        else:
+            self.stop(die)
+
+    def resume(self):
+        name = self.any_model()
+        if self.admin.models.show(name)["phase"] == "finished":
+            self.allow_restart(name)
+        self.start(name, self.oracles[name], self.seed(), existing="resume")
+
+    def resume_other_model(self):
+        """A wider layer is refused by name, and changes nothing."""
+
+        def widen(model):
+            model.unused = torch.nn.Linear(3, 2)
+
+        oracle = self.oracles[name := self.any_model()]
+        self.allow_restart(name)
+        try:
+            self.start(name, oracle, self.seed(), widen, existing="resume")
+        except paramo.ParamoError as error:
+            assert "unused.weight" in error.message, error
+            for worker in self.workers:
+                worker.end()
+            self.workers = []
+        else:
+            raise AssertionError("a wider layer was resumed")
+
+    def adapt(self):
+        """Changes the optimizer, and perhaps the place of the dense layers."""
+        oracle = self.oracles[name := self.any_model()]
+        self.allow_restart(name)
+        oracle.kind = "sgd" if oracle.kind == "adagrad" else "adagrad"
+        if oracle.placement != "replicate":
+            oracle.placement = self.random.choice(PLACEMENTS[:2])
+        oracle.checkpoint = None
+        oracle.forget_moments()
+        self.start(name, oracle, self.seed(), existing="adapt")
+
+    def reset(self):
+        users = self.oracles[name := self.any_model()].users
+        paramo.torch.reset_run(name, self.admin)
+        self.start_anew(name, users)
+
+    def copy(self):
+        source, target = self.any_model(), self.new_name()
+        moments = self.random.random() < 0.7
+        self.log.append(f"({source} to {target}, {moments=})")
+        with self.saved(source):
+            self.admin.models.copy(source, target, moments=moments)
+        oracle = copy.deepcopy(self.oracles[source])
+        if not moments:
+            oracle.forget_moments()
+        self.add(target, oracle)
+
+    def snapshot(self):
+        name, snapshot = self.any_model(), self.new_name()
+        with self.saved(name):
+            self.admin.snapshot(snapshot, self.store, models=[name])
+        self.snapshots.append(
+            (snapshot, name, copy.deepcopy(self.oracles[name]))
+        )
+
+    def restore(self):
+        if self.snapshots:
+            snapshot, name, oracle = self.random.choice(self.snapshots)
+            prefix = f"{self.new_name()}."
+            self.admin.restore(snapshot, self.store, prefix=prefix)
+            self.add(prefix + name, copy.deepcopy(oracle))
+
+    def roll_back(self):
+        if self.snapshots:
+            snapshot, name, oracle = self.random.choice(self.snapshots)
+            if name in self.oracles:
+                self.allow_restart(name)
+                self.admin.restore(
+                    snapshot, self.store, overwrite=True, jobs=False
+                )
+                self.oracles[name] = copy.deepcopy(oracle)
+
+    def rename(self):
+        """Another model may take the old name, whose readers then follow."""
+        old, new = self.any_model(), self.new_name()
+        self.admin.models.rename(old, new)
+        successor = self.any_model()
+        self.oracles[new] = self.oracles[old]
+        if successor == old:
+            self.forget(old)
+        else:
+            self.admin.models.rename(successor, old)
+            self.oracles[old] = self.forget(successor)
+
+    def delete_open(self):
+        """A model with live workers is not deleted."""
+        if self.size > 1 or self.oracle.placement != "servers":
+            try:
+                self.admin.models.delete(self.name)
+            except paramo.FailedPrecondition:
+                return
+            raise AssertionError("a model was deleted under its workers")
+
+    def attach(self):
+        with self.saved(name := self.any_model()):
+            self.served[name] = self.serve(name)
+        self.check_served(name, self.served[name])
+
+    def refresh(self):
+        for name, served in self.served.items():
+            with self.saved(name):
+                served[1].refresh()
+            self.check_served(name, served)

@@ -1,0 +1,148 @@
+"""Checkpoints and conversions of tables with admission or max_rows."""
+
+import io
+
+import numpy as np
+import pytest
+from support.storage_cluster import wait_until
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+
+from paramo.torch import DifferenceWarning, Embedding, distribute  # noqa: E402
+
+SIZE, LIMIT = 20_000, 2000
+IDS = torch.arange(1, 501)
+INIT = {"init": paramo.Uniform(0.1)}
+LIMITS = [{"max_rows": LIMIT}, {"admit_after": 3}]
+
+
+def build():
+    return torch.nn.Sequential(torch.nn.Embedding(SIZE, 4, padding_idx=0))
+
+
+def stored_keys(table):
+    return {key for batch in table.scan() for key in batch.keys}
+
+
+class Run:
+    def __init__(self, cluster, name, options, existing="reset", rule=None):
+        self.model = build()
+        plain = (rule or torch.optim.Adagrad)(self.model.parameters(), lr=0.1)
+        self.optimizer = distribute(
+            self.model,
+            plain,
+            cluster,
+            name=name,
+            existing=existing,
+            table_options=options,
+        )
+        self.table = self.model[0]._rows[""].table
+        wait_until(lambda: len(self.keys()) <= options.get("max_rows", SIZE))
+
+    def keys(self):
+        return stored_keys(self.table)
+
+    def train(self, ids=IDS):
+        for _ in range(4):
+            self.optimizer.zero_grad()
+            self.model(ids).square().sum().backward()
+            self.optimizer.step()
+        return self.rows()
+
+    def rows(self):
+        return self.model(IDS).detach().clone()
+
+    def save(self):
+        file = io.BytesIO()
+        torch.save([self.model.state_dict(), self.optimizer.state_dict()], file)
+        file.seek(0)
+        return torch.load(file, weights_only=True)
+
+
+@pytest.mark.parametrize("storage", ["f32", "bf16"])
+@pytest.mark.parametrize("limits", LIMITS, ids=str)
+@pytest.mark.parametrize("step", [1, -1], ids=["model first", "moments first"])
+def test_a_rollback_stores_the_saved_rows(cluster, name, limits, storage, step):
+    run = Run(cluster, name, limits | INIT | {"storage": storage})
+    with run.optimizer:
+        for keys, values, state in run.table.scan(state=True):
+            state["last_use"] -= 3600  # ages have a resolution of one second
+            run.table.assign(keys, values, state)
+        trained = run.train()
+        keys, moments = run.keys(), run.table.read(IDS).state["square_sum"]
+        saved = run.save()
+        run.train(IDS + 250)
+        targets = [run.model, run.optimizer]
+        for target, state in list(zip(targets, saved, strict=True))[::step]:
+            target.load_state_dict(state)
+        assert torch.equal(run.rows(), trained)
+        assert set(IDS.tolist()) <= run.keys() <= keys | {0}
+        assert not run.model(torch.tensor([0])).any()
+        np.testing.assert_array_equal(
+            run.table.read(IDS).state["square_sum"], moments
+        )
+
+
+def test_a_checkpoint_loads_into_other_initial_values(cluster, name):
+    run = Run(cluster, name, {"max_rows": LIMIT} | INIT)
+    with run.optimizer:
+        trained = run.train()
+        keys = run.keys()  # may exceed LIMIT until the servers drop rows
+        weights = run.save()[0]
+    plain = build()
+    plain.load_state_dict(weights)
+    assert torch.equal(plain(IDS), trained)
+
+    other = Run(cluster, f"{name}-2", {"max_rows": 2 * LIMIT} | INIT)
+    with other.optimizer:
+        before = other.train()
+        with pytest.raises(paramo.InvalidArgument, match="max_rows is 4000"):
+            other.model.load_state_dict(plain.state_dict())
+        assert torch.equal(other.rows(), before)
+        other.model.load_state_dict(weights)
+        assert set(IDS.tolist()) <= other.keys() <= keys | {0}
+        assert torch.equal(other.rows(), trained)
+
+
+@pytest.mark.parametrize("size", [SIZE, None], ids=["sized", "hashed"])
+def test_loaded_rows_are_dropped_in_the_saved_order(cluster, name, size):
+    table = Embedding(size, 4, name=name, cluster=cluster, max_rows=2 * LIMIT)
+    model = torch.nn.Sequential(table)
+    plain = torch.optim.Adagrad(model.parameters(), lr=0.1)
+    with distribute(model, plain, cluster, name=name) as optimizer:
+        for ids in (torch.arange(LIMIT), IDS):
+            optimizer.zero_grad()
+            model(ids).sum().backward()
+            optimizer.step()
+        weights, moments = model.state_dict(), optimizer.state_dict()
+        model.load_state_dict(weights)
+        optimizer.load_state_dict(moments)
+        rows = cluster.alter(name, max_rows=LIMIT * 3 // 4)
+        wait_until(lambda: len(stored_keys(rows)) <= LIMIT * 3 // 4)
+        assert set(IDS.tolist()) <= stored_keys(rows)
+
+
+def test_a_module_above_max_rows_gives_a_warning(cluster, name):
+    with pytest.warns(DifferenceWarning, match="only some of its module's"):
+        Run(cluster, name, {"max_rows": LIMIT}).optimizer.close()
+
+
+@pytest.mark.parametrize("rule", [torch.optim.Adagrad, torch.optim.SGD])
+@pytest.mark.parametrize(("age", "count"), [(60, 9), (0, 1)])
+def test_a_conversion_drops_the_oldest_rows(cluster, name, rule, age, count):
+    """The other rows are older, or of the same second and only uploaded."""
+    run = Run(cluster, name, INIT)
+    with run.optimizer:
+        trained = run.train()
+        keys, values, state = run.table.read(np.arange(SIZE))
+        others = ~np.isin(keys, IDS)
+        state["last_use"][:] = state["last_use"].max()
+        state["last_use"][others] -= age
+        state["count"][others] = count
+        run.table.assign(keys, values, state)
+    options = INIT | {"max_rows": LIMIT, "storage": "bf16"}
+    run = Run(cluster, name, options, "adapt", rule)
+    with run.optimizer:
+        torch.testing.assert_close(run.rows(), trained, rtol=0.01, atol=0)

@@ -1,0 +1,116 @@
+"""Each example is trained once, through kills, pauses and preemptions."""
+
+import itertools
+import os
+import random
+import signal
+import time
+
+import pytest
+from support.storage_cluster import StorageCluster
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+
+from count_machine import Machine  # noqa: E402
+import preempted_programs  # noqa: E402
+from count_model import PLACEMENTS, WAIT, Program, Worker  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with StorageCluster(tmp_path_factory.mktemp("nodes"), servers=2) as nodes:
+        nodes.start()
+        yield nodes
+
+
+@pytest.mark.parametrize(
+    ("placement", "source", "actions"),
+    [
+        ("bsp", "sampler", ["tear", "resize"]),
+        ("ssp", "stream", ["tear", "refill"]),
+        ("async", "sampler", ["snapshot", "branch"]),
+        ("hybrid", "sampler", ["tear", "preempt_all"]),
+        ("replicate", "stream", ["kill", "refill", "resize"]),
+    ],
+)
+def test_faults_leave_every_count_right(
+    nodes, tmp_path, placement, source, actions
+):
+    seed = PLACEMENTS.index(placement)
+    fields = {"placement": placement, "source": source, "workers": 2}
+    Machine(nodes, tmp_path, seed, examples=900, epochs=1, **fields).run(
+        actions
+    )
+
+
+def soak_faults_leave_every_count_right(nodes, tmp_path):
+    end = time.monotonic() + float(os.environ.get("PARAMO_SOAK_SECONDS", 1800))
+    first = int(os.environ.get("PARAMO_SEED", random.randrange(10**6)))
+    print(f"PARAMO_SEED={first}")
+    for seed in itertools.count(first):
+        machine = Machine(nodes, tmp_path / str(seed), seed)
+        machine.run(actions=8)
+        print(machine.program, *machine.log, flush=True)
+        with paramo.connect(nodes.address) as cluster:
+            for table in cluster.tables():
+                cluster.drop(table["name"])
+        if time.monotonic() > end:
+            break
+
+
+def test_a_push_that_reached_one_server_is_completed():
+    with (
+        paramo.LocalCluster(servers=2, replicas=1) as local,
+        paramo.connect(local, timeout=WAIT, deadline=WAIT) as cluster,
+    ):
+        program = Program("torn", "async", examples=300, batch=100)
+        server = local.processes[1]["pid"]
+        # On a busy machine, the worker may die before its push begins.
+        for seconds in (0.7, 3, 10, 30):
+            worker = Worker(local.address, program, server, seconds)
+            try:
+                assert worker.join() == -signal.SIGKILL
+            finally:
+                os.kill(server, signal.SIGCONT)
+            if applied := program.counts(cluster)[0].sum():
+                break
+        assert 0 < applied < 100
+        worker = Worker(local.address, program)
+        assert worker.join() == 0
+        assert (program.counts(cluster) == 1).all()
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_sigterm_saves_one_step_of_all_workers(nodes, placement):
+    """The workers have plain loaders, a scheduler and no `checkpoint_steps`."""
+    program = preempted_programs.own_loaders
+    assert (
+        preempted_programs.run(program, 2, nodes.address, placement)
+        == [143] * 2
+    )
+    assert (
+        preempted_programs.run(program, 2, nodes.address, placement) == [0] * 2
+    )
+
+
+@pytest.mark.parametrize("placement", ["servers", "replicate"])
+def test_sigterm_waits_for_the_scheduler_and_calls_the_handler(
+    nodes, placement
+):
+    program = preempted_programs.with_handler
+    assert preempted_programs.run(program, 1, nodes.address, placement) == [7]
+    assert preempted_programs.run(program, 1, nodes.address, placement) == [0]
+
+
+def test_sigterm_to_the_process_group_saves(nodes):
+    program = preempted_programs.with_loader_workers
+    assert preempted_programs.run(program, 1, nodes.address) == [143]
+    assert preempted_programs.run(program, 1, nodes.address) == [0]
+
+
+def test_sigterm_ends_a_process_that_takes_no_step(nodes):
+    program = preempted_programs.stuck
+    assert preempted_programs.run(program, 1, nodes.address) == [143]
+    assert preempted_programs.run(program, 1, nodes.address) == [0]

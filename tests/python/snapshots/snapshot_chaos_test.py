@@ -1,0 +1,186 @@
+"""Kills each role in each phase of a snapshot that is taken under load.
+
+PARAMO_CHAOS_SEEDS is a seed or FIRST-LAST. A seed fixes the order of the
+faults, their victims and their delays, but not the scheduling of processes.
+Without it, each kind of client is killed in only one phase, to save time.
+"""
+
+import contextlib
+import ctypes
+import itertools
+import os
+import random
+import select
+import subprocess
+import time
+
+import numpy as np
+import pytest
+from snapshot_load import DIM, PAIRED, Client, counts_after
+from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+
+import paramo
+from paramo.local import binary
+
+SEEDS = [int(s) for s in os.environ.get("PARAMO_CHAOS_SEEDS", "1").split("-")]
+ROLES = ["server", "coordinator", "requester", "writer", "worker"]
+# Each phase begins by creating an entry in one folder of the store.
+PHASES = {"cut": "pending", "write": "chunks", "commit": "manifests"}
+FAULTS = list(itertools.product(ROLES, PHASES))
+if "PARAMO_CHAOS_SEEDS" not in os.environ:
+    FAULTS = [*itertools.product(["server", "coordinator"], PHASES),
+              ("requester", "write"), ("writer", "cut"), ("worker", "cut")]
+IN_CREATE = 0x100
+
+
+@contextlib.contextmanager
+def awaiting_entry(folder):
+    """Blocks on exit until an entry has been created in `folder`."""
+    libc = ctypes.CDLL(None)
+    with open(libc.inotify_init1(os.O_CLOEXEC), "rb") as events:
+        assert libc.inotify_add_watch(
+            events.fileno(), bytes(folder), IN_CREATE) >= 0
+        yield
+        assert select.select([events], [], [], TIMEOUT)[0], folder
+
+
+class Chaos:
+    def __init__(self, stack, root, seed):
+        self.stack, self.root = stack, root
+        self.random = random.Random(seed)
+        self.store = root / "store"
+        self.bounds = {}  # snapshot -> client -> fewest and most pushes
+        self.clients = []
+        self.servers = stack.enter_context(
+            StorageCluster(root / "cluster", servers=3, shards=8))
+        self.servers.start()
+        self.cluster = stack.enter_context(paramo.connect(self.servers.address))
+        self.wait_until_healthy()
+        for name, budget in [("hot", 0), ("cold", 1 << 17), ("model", 0)]:
+            self.cluster.table(name, dim=DIM, rule=paramo.SGD(lr=1),
+                               memory_budget=budget)
+        # The first worker is never killed, so no round is empty.
+        self.first_worker = self.spawn("worker", "model")
+        self.worker = self.spawn("worker", "model")
+        self.writers = [self.spawn("writer", name) for name in ("hot", "cold")]
+        self.wait_until_healthy()
+
+    def spawn(self, role, table):
+        client = Client(role, self.servers.address, table, len(self.clients),
+                        self.root)
+        self.stack.callback(client.stop)
+        self.clients.append(client)
+        return client
+
+    def wait_until_healthy(self):
+        wait_until(lambda: all(
+            shard["state"] == "serving" and len(shard["in_sync"].split()) >= 2
+            for shard in self.servers.cli("shard", "list")), period=0.1)
+        before = {c: c.acknowledged for c in self.clients if not c.killed}
+        wait_until(lambda: all(c.acknowledged > n for c, n in before.items()))
+
+    def listed(self):
+        return {info.name for info in paramo.SnapshotStore(self.store).list()}
+
+    @contextlib.contextmanager
+    def recording(self, name):
+        fewest = {client: client.acknowledged for client in self.clients}
+        yield
+        self.bounds[name] = {client: (fewest.get(client, 0), client.begun)
+                             for client in self.clients}
+
+    def snapshot(self, name):
+        with self.recording(name):
+            return self.cluster.snapshot(name, self.store)
+
+    def snapshot_with_fault(self, role, phase):
+        name = f"{role}-{phase}"
+        # The cut lasts from its store entry until some milliseconds later.
+        delay = self.random.uniform(0, 0.02) if phase == "cut" else 0
+        with self.recording(name):
+            with awaiting_entry(self.store / PHASES[phase]):
+                self.requester = self.stack.enter_context(subprocess.Popen([
+                    binary("paramo"), "snapshot", "create", name,
+                    f"--to={self.store}", f"--address={self.servers.address}",
+                    "--timeout=60s"]))
+                self.stack.callback(self.requester.kill)
+            time.sleep(delay)
+            getattr(self, f"kill_{role}")()
+            assert self.requester.wait(2 * TIMEOUT) == 0 or role == "requester"
+            wait_until(lambda: name in self.listed())
+        self.servers.start()
+        self.wait_until_healthy()
+
+    def verify_listed(self):
+        """Whatever is listed just after a crash must be complete."""
+        for name in self.listed():
+            paramo.SnapshotStore(self.store).verify(name)
+
+    def kill_server(self):
+        self.servers.kill(self.random.choice(self.servers.servers))
+        self.verify_listed()
+        if self.random.random() < 0.5:
+            self.servers.start()
+
+    def kill_coordinator(self):
+        self.servers.kill("coordinator")
+        self.verify_listed()
+        self.servers.start()
+
+    def kill_requester(self):
+        self.requester.kill()
+
+    def kill_writer(self):
+        victim = self.writers.pop(self.random.randrange(2))
+        victim.kill()
+        self.writers.append(self.spawn("writer", victim.table))
+
+    def kill_worker(self):
+        self.worker.kill()
+        # Rounds continue once the worker's lease has expired.
+        wait_until(lambda: self.first_worker.acknowledged > self.worker.begun)
+        self.worker = self.spawn("worker", "model")
+
+    def check(self, target, name):
+        info = target.restore(name, self.store, overwrite=True)
+        fewest, most = self.bounds[name][self.first_worker]
+        assert fewest <= info.jobs["train"] <= most, name
+        np.testing.assert_array_equal(
+            target.table("model").pull(PAIRED), info.jobs["train"], name)
+        torn = 0
+        for client, (fewest, most) in self.bounds[name].items():
+            if client.table == "model":
+                continue
+            rows = target.table(client.table).pull(client.keys)
+            low, high = int(rows[PAIRED].min()), int(rows[PAIRED].max())
+            assert fewest <= low <= high <= most, name
+            assert (counts_after(low) <= rows.T).all(), name
+            assert (rows.T <= counts_after(high)).all(), name
+            if low != high:
+                # Only the last pushes of a killed client may be incomplete.
+                assert client.killed and low >= client.acknowledged, name
+                torn += 1
+        assert bool(torn) == bool(info.warnings), name
+
+
+@pytest.mark.parametrize("seed", range(SEEDS[0], SEEDS[-1] + 1))
+def test_every_listed_snapshot_restores_to_a_consistent_cut(tmp_path, seed):
+    print(f"seed {seed}, {len(FAULTS)} faults")
+    with contextlib.ExitStack() as stack:
+        chaos = Chaos(stack, tmp_path, seed)
+        chaos.snapshot("first")
+        for role, phase in chaos.random.sample(FAULTS, len(FAULTS)):
+            chaos.snapshot_with_fault(role, phase)
+            chaos.snapshot(f"after-{role}-{phase}")
+
+    assert chaos.listed() == set(chaos.bounds)
+    # A coordinator that dies just after a commit leaves the marker to expire.
+    manifests = b"".join(path.read_bytes()
+                         for path in chaos.store.glob("manifests/*.manifest"))
+    for marker in chaos.store.glob("pending/[!.]*"):
+        assert int(marker.name, 16).to_bytes(8, "little") in manifests
+    with StorageCluster(tmp_path / "target", servers=2, shards=4) as servers:
+        servers.start()
+        with paramo.connect(servers.address) as target:
+            for name in chaos.bounds:
+                chaos.check(target, name)

@@ -1,0 +1,146 @@
+"""Directories written by released binaries open with all of their data."""
+
+import ctypes
+import fcntl
+import re
+import struct
+import subprocess
+import zlib
+from pathlib import Path
+
+import pytest
+import storage_16bit_sample as sample_16bit
+import storage_lifecycle as lifecycle
+import storage_sample as sample
+from support.storage_cluster import StorageCluster
+
+import paramo
+
+ARCHIVES = Path(__file__).parents[2] / "compat"
+RELEASES = ["9063798", "a2f3b90", "d2cd986c"]
+# These archives also hold the tables and snapshots of storage_lifecycle.py.
+LIFECYCLE_RELEASES = RELEASES[1:]
+# These also hold the tables of storage_16bit_sample.py.
+RELEASES_16BIT = RELEASES[2:]
+THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
+OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
+
+
+def crc32c(data):
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = (crc >> 1) ^ (0x82F63B78 if crc & 1 else 0)
+    return struct.pack("<I", crc ^ 0xFFFFFFFF)
+
+
+def xxh3(data):
+    function = ctypes.CDLL("libxxhash.so.0").XXH3_64bits
+    function.restype = ctypes.c_uint64
+    return struct.pack("<Q", function(data, ctypes.c_size_t(len(data))))
+
+
+def replace_marked_crc(mark, old_crc, new_crc):
+    fields = mark.read_bytes()[:48] if mark.exists() else b""
+    if fields[12:16] == old_crc:
+        fields = fields[:12] + new_crc + fields[16:]
+        mark.write_bytes(fields + xxh3(fields))
+
+
+def set_boot_id(server, boot_id):
+    """Changes only the boot id and the checksums over it (docs/formats)."""
+    text = (server / "PARAMO").read_bytes().rpartition(b"crc32 ")[0]
+    text = re.sub(rb"boot \S+", b"boot " + boot_id, text)
+    (server / "PARAMO").write_bytes(text + b"crc32 %08x\n" % zlib.crc32(text))
+    with open(server / "log/buffer", "r+b") as buffer:
+        buffer.seek(16)
+        buffer.write(boot_id)
+    for segment in server.glob("log/*.log"):
+        data = bytearray(segment.read_bytes())
+        old_crc = data[8:12]
+        data[56:92] = boot_id
+        data[8:12] = crc32c(data[12:128])
+        replace_marked_crc(server / "marks/log", old_crc, bytes(data[8:12]))
+        at = 128
+        while data[at + 28:at + 32] == old_crc:
+            data[at + 28:at + 32] = data[8:12]
+            data[at + 4:at + 8] = crc32c(data[at + 8:at + 40])
+            at += 40 + struct.unpack_from("<I", data, at + 24)[0]
+        segment.write_bytes(data)
+
+
+def unpack(release, ending, root):
+    path = ARCHIVES / f"{release}-{ending}.tar.xz"
+    subprocess.run(["tar", "-xof", path, "-C", root], check=True)
+    return path
+
+
+def check_and_train(client, store, other_tables):
+    """Ends with a snapshot in the store that the release wrote."""
+    sample.check(client, [*lifecycle.NAMES, *other_tables])
+    lifecycle.check(client, lifecycle.PHASES)
+    lifecycle.check_expiry(client)
+    lifecycle.train(client, lifecycle.PHASES + 1)
+    lifecycle.check(client, lifecycle.PHASES + 1)
+    client.snapshot("upgraded", store)
+    lifecycle.check_row_counts(paramo.SnapshotStore(store).verify("upgraded"),
+                               lifecycle.PHASES + 1)
+
+
+def check_and_restore(client, store):
+    lifecycle.check(client, lifecycle.PHASES + 1)
+    lifecycle.check_expiry(client)
+    client.restore("upgraded", store, overwrite=True)
+    lifecycle.check(client, lifecycle.PHASES + 1)
+
+
+@pytest.mark.parametrize("rebooted", [False, True])
+@pytest.mark.parametrize("ending", sample.ENDINGS)
+@pytest.mark.parametrize("release", RELEASES)
+def test_values_and_optimizer_state_survive_an_upgrade(
+        tmp_path, release, ending, rebooted):
+    path = unpack(release, ending, tmp_path)
+    with open(path) as archive, StorageCluster(tmp_path, servers=2) as cluster:
+        # The archive fixes the ports, so concurrent test runs take turns.
+        fcntl.flock(archive, fcntl.LOCK_EX)
+        for name in cluster.servers:
+            set_boot_id(tmp_path / name, OTHER_BOOT if rebooted else THIS_BOOT)
+        cluster.start()
+        if ending == "killed" and rebooted:
+            # The servers cannot know that the power loss took nothing.
+            for shard in range(cluster.shards):
+                cluster.cli("shard", "unsafe-promote", str(shard), "--server=1",
+                            "--yes-lose-data")
+        with paramo.connect(cluster.address, timeout=60) as client:
+            if release in RELEASES_16BIT:
+                sample_16bit.check(client, tmp_path, "logged")
+                sample_16bit.check_one_more_step(client)
+                check_and_train(client, tmp_path / "snapshots",
+                                sample_16bit.NAMES)
+            elif release in LIFECYCLE_RELEASES:
+                check_and_train(client, tmp_path / "snapshots", [])
+            else:
+                sample.check(client)
+        for name in cluster.servers:
+            assert "damaged" not in cluster.output(name)
+        cluster.stop()
+        cluster.start()
+        with paramo.connect(cluster.address, timeout=60) as client:
+            sample.check_values(client, sample.STEPS + 1)
+            if release in LIFECYCLE_RELEASES:
+                check_and_restore(client, tmp_path / "snapshots")
+
+
+@pytest.mark.parametrize("release", LIFECYCLE_RELEASES)
+def test_snapshots_of_a_release_restore_exactly(cluster, tmp_path, release):
+    unpack(release, "stopped", tmp_path)
+    for phase in lifecycle.SNAPSHOT_PHASES:
+        restored = cluster.restore(f"phase-{phase}", tmp_path / "snapshots",
+                                   overwrite=True)
+        lifecycle.check_row_counts(restored, phase)
+        lifecycle.check(cluster, phase)
+        if release in RELEASES_16BIT:
+            sample_16bit.check(cluster, tmp_path, "stored")
+        lifecycle.train(cluster, phase + 1)
+        lifecycle.check(cluster, phase + 1)

@@ -1,0 +1,60 @@
+"""Helpers for tests that damage the files of a StorageCluster."""
+
+import contextlib
+import json
+import os
+import subprocess
+
+import numpy as np
+from support.storage_cluster import TIMEOUT, wait_until
+
+import paramo
+from paramo.local import binary
+
+KEYS = np.arange(2000)
+DIM = 64
+# A false alarm on a busy machine would drop the replica that a test relies on.
+PATIENT = ("PARAMO_FAILURE_TIMEOUT", "3s")
+
+
+def run(cluster, *args):
+    return subprocess.run(
+        [binary("paramo"), *args, f"--address={cluster.address}"],
+        capture_output=True,
+        text=True,
+    )
+
+
+def status(cluster):
+    return json.loads(run(cluster, "status", "--output=json").stdout or "{}")
+
+
+def wait_until_healthy(cluster):
+    wait_until(lambda: status(cluster).get("health") == "ok", period=0.1)
+
+
+@contextlib.contextmanager
+def counter(cluster, name="counts", **options):
+    """Opens a table whose values count the calls of `add_one`."""
+    with paramo.connect(
+        cluster.address, timeout=TIMEOUT, deadline=TIMEOUT
+    ) as client:
+        yield client.table(name, dim=DIM, rule=paramo.SGD(lr=1), **options)
+
+
+def add_one(table):
+    table.push(KEYS, -np.ones((len(KEYS), DIM), np.float32))
+
+
+def counts(table):
+    return set(np.unique(table.pull(KEYS)).tolist())
+
+
+def flip_bits(path, places=(1, 3, 5, 7)):
+    """Flips a bit at each of the given eighths of the file, in place."""
+    with open(path, "r+b") as file:
+        size = os.fstat(file.fileno()).st_size
+        for eighth in places:
+            at = size * eighth // 8
+            byte = os.pread(file.fileno(), 1, at)[0]
+            os.pwrite(file.fileno(), bytes([byte ^ 1]), at)

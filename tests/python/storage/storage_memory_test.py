@@ -1,0 +1,301 @@
+"""A server stays within its memory limit, whatever the size of its tables."""
+
+import os
+import shutil
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+
+import paramo
+from paramo.local import binary
+
+LIMIT = 256 << 20
+FLAGS = [f"--memory-limit={LIMIT}", "--threads=2"]
+DIM = 1024
+BATCH = 512
+
+
+def connect(cluster):
+    return paramo.connect(cluster.address, timeout=TIMEOUT, deadline=TIMEOUT)
+
+
+def batches(table_bytes):
+    """Yields keys and gradients. A momentum row is twice its gradient."""
+    for first in range(0, table_bytes // (8 * DIM), BATCH):
+        keys = np.arange(first, first + BATCH)
+        yield keys, (keys[:, None] + np.arange(DIM)).astype(np.float32)
+
+
+def fill(cluster, name, table_bytes):
+    with connect(cluster) as client:
+        table = client.table(name, dim=DIM,
+                             rule=paramo.Momentum(lr=1, momentum=0.5))
+        for keys, gradients in batches(table_bytes):
+            table.push(keys, gradients)
+
+
+def check(cluster, name, table_bytes, factor=-1):
+    with connect(cluster) as client:
+        table = client.table(name)
+        for keys, gradients in batches(table_bytes):
+            assert (table.pull(keys) == factor * gradients).all()
+
+
+def check_peak(cluster, *names, limit=LIMIT):
+    for name in names:
+        peak = cluster.proc(name, "status", "VmHWM") * 1024
+        print(f"{name}: peak resident size {peak / 2**20:.0f} MiB")
+        assert peak < limit
+
+
+def wait_for_replicas(cluster):
+    wait_until(lambda: all(len(shard["in_sync"].split()) == 2
+                           for shard in cluster.cli("shard", "list")),
+               period=0.2)
+
+
+@pytest.fixture
+def root(tmp_path):
+    yield tmp_path
+    shutil.rmtree(tmp_path)  # gigabytes, which pytest would keep
+
+
+def test_a_table_twice_the_limit_survives_kills(root):
+    with StorageCluster(root, servers=2, shards=8, flags=FLAGS) as cluster:
+        cluster.start()
+        fill(cluster, "early", LIMIT // 8)
+        fill(cluster, "large", 2 * LIMIT)
+        check_peak(cluster, *cluster.servers)
+        cluster.kill()
+        cluster.start()
+        check(cluster, "large", 2 * LIMIT)
+        # The velocity of evicted rows makes the second step 1.5 gradients.
+        fill(cluster, "early", LIMIT // 8)
+        check(cluster, "early", LIMIT // 8, factor=-2.5)
+        check_peak(cluster, *cluster.servers)
+
+
+def test_a_new_replica_copies_more_than_the_limit(root):
+    with StorageCluster(root, servers=2, shards=8, flags=FLAGS) as cluster:
+        cluster.start()
+        fill(cluster, "early", LIMIT // 64)
+        wait_for_replicas(cluster)
+        cluster.kill("server-2")
+        fill(cluster, "large", LIMIT)
+        cluster.start()
+        wait_for_replicas(cluster)
+        check_peak(cluster, *cluster.servers)
+        cluster.kill("server-1")
+        check(cluster, "large", LIMIT)
+
+
+@pytest.mark.parametrize("admit_after", [1, 2])
+def test_keys_that_do_not_fit_into_memory_train_and_restart(root, admit_after):
+    """Rows get 32 MiB, which is 17 bytes for each of these keys."""
+    count, batch = 2_000_000, 50_000
+    spread = np.uint64(0x9E3779B97F4A7C15)
+    ones = np.ones((batch, 1), np.float32)
+    sample = np.arange(0, count, count // batch, dtype=np.uint64) * spread
+    with StorageCluster(root, flags=FLAGS) as cluster:
+        cluster.start()
+        with connect(cluster) as client:
+            table = client.table("narrow", dim=1, rule=paramo.SGD(lr=1),
+                                 admit_after=admit_after)
+            for first in range(0, count, batch):
+                table.push(np.arange(first, first + batch, dtype=np.uint64)
+                           * spread, ones)
+        check_peak(cluster, "server-1")
+        cluster.kill()
+        cluster.start()
+        with connect(cluster) as client:
+            table = client.table("narrow")
+            table.push(sample, ones)
+            assert (table.pull(sample) == admit_after - 3).all()
+            assert (table.read(sample + spread).state["count"] == 1).all()
+            assert not table.read(sample + np.uint64(1)).state["count"].any()
+            assert client.snapshot("all", str(root / "snapshots"))
+        check_peak(cluster, "server-1")
+
+
+def test_new_keys_are_refused_when_tables_alone_fill_the_memory(root):
+    keys = np.arange(2000)
+    ones = np.ones((len(keys), 1), np.float32)
+    with StorageCluster(root, shards=256, flags=FLAGS) as cluster:
+        cluster.start()
+        with paramo.connect(cluster.address, timeout=60) as client:
+            tables = [client.table(f"t{i}", dim=1, rule=paramo.SGD(lr=1))
+                      for i in range(32)]
+            with pytest.raises(paramo.ResourceExhausted, match="memory-limit"):
+                for table in tables:
+                    table.push(keys, ones)
+            tables[0].push(keys, ones)
+            assert (tables[0].pull(keys) == -2).all()
+            for i in range(8):
+                client.drop(f"t{i}")
+            client.table("next", dim=1).push(keys, ones)
+        check_peak(cluster, "server-1")
+
+
+def test_the_default_limit_follows_the_address_space_limit(root):
+    with StorageCluster(root, flags=["--threads=2"],
+                        wrapper=["prlimit", f"--as={4 * LIMIT}"]) as cluster:
+        cluster.start()
+        limit = cluster.metric("server-1", "paramo_memory_limit_bytes")
+        assert limit == 2 * LIMIT
+        fill(cluster, "large", LIMIT)
+        cluster.kill()
+        cluster.start()
+        check(cluster, "large", LIMIT // 4)
+
+
+def test_defaults_follow_the_limit_and_the_cpus(root):
+    one_cpu = ["taskset", "-c", str(min(os.sched_getaffinity(0)))]
+    flags = ["--memory-limit=2GiB"]
+    with StorageCluster(root, flags=flags, wrapper=one_cpu) as cluster:
+        cluster.start()
+        # 80% of 2048, less 256
+        assert "1382 MiB for rows; 1 threads" in cluster.output("server-1")
+        fill(cluster, "small", LIMIT // 16)
+        check(cluster, "small", LIMIT // 16)
+        assert cluster.metric("server-1", "paramo_rows_evicted_total") == 0
+
+
+def test_status_shows_memory_and_hit_rates(root):
+    keys, ones = np.arange(4000), np.ones((4000, 248), np.float32)  # 1 KiB rows
+    with StorageCluster(root, flags=FLAGS) as cluster:
+        cluster.start()
+        with connect(cluster) as client:
+            client.table("unused", dim=1)
+            for name, budget in [("whole", 0), ("quarter", 1000 << 10)]:
+                client.table(name, dim=248, rule=paramo.SGD(lr=1),
+                             memory_budget=budget).push(keys, ones)
+        cluster.stop()
+        cluster.start()
+        with connect(cluster) as client:
+            client.table("whole").push(keys, ones)
+            client.table("quarter").pull(keys)
+        status = cluster.cli("status")
+        text = subprocess.check_output(
+            [binary("paramo"), "status", f"--address={cluster.address}"],
+            text=True)
+    print(text)
+    assert "hit_rate" in text and "evicts_at" in text
+    tables = {table["table"]: table for table in status["table_memory"]}
+    assert {name: table["hit_rate"] for name, table in tables.items()} == {
+        "unused": None, "whole": 1, "quarter": 0.25}
+    assert tables["whole"]["resident_rows"] == 4000
+    assert tables["whole"]["memory"] == pytest.approx(4000 << 10, rel=0.1)
+    assert tables["quarter"]["evicted_rows"] >= 3000
+    server, = status["memory"]
+    assert server["memory_limit"] == LIMIT
+    assert server["rows"] + server["overhead"] == pytest.approx(
+        sum(table["memory"] for table in tables.values()), rel=0.1)
+
+
+def check_small_tables(root, count, limit):
+    keys, ones = np.arange(500), np.ones((500, 16), np.float32)
+    names = [f"t{i}" for i in range(count)]
+    flags = [f"--memory-limit={limit}", "--threads=2"]
+    with (StorageCluster(root, shards=64, flags=flags) as cluster,
+          ThreadPoolExecutor(16) as pool):
+        for step in (1, 2):
+            cluster.start()
+            with connect(cluster) as client:
+                tables = [pool.submit(client.table, name, dim=16,
+                                      rule=paramo.SGD(lr=1)) for name in names]
+                for table in tables:
+                    table.result().push(keys, ones)
+                    assert (table.result().pull(keys) == -step).all()
+                assert client.snapshot(f"s{step}", str(root / "snapshots"))
+            assert cluster.metric("server-1", "paramo_rows_evicted_total") == 0
+            check_peak(cluster, "server-1", limit=limit)
+            cluster.kill()
+
+
+def test_small_tables_take_little_memory(root):
+    check_small_tables(root, 64, LIMIT)
+
+
+def soak_1000_small_tables_fit_into_1_gib(root):
+    check_small_tables(root, 1000, 1 << 30)
+
+
+@pytest.mark.parametrize("dim", [4, 16])
+def soak_narrow_rows_of_60_percent_of_the_limit_stay_in_memory(root, dim):
+    """A row in memory takes 14 bytes more, for its index."""
+    limit, batch = 2 << 30, 1 << 15
+    count = limit * 6 // 10 // (32 + 4 * dim + 14) // batch * batch
+    keys = np.arange(count, dtype=np.uint64) * np.uint64(0x9E3779B97F4A7C15)
+    ones = np.ones((batch, dim), np.float32)
+    flags = [f"--memory-limit={limit}", "--threads=2"]
+    with StorageCluster(root, shards=64, flags=flags) as cluster:
+        for step in (1, 2):
+            cluster.start()
+            with connect(cluster) as client:
+                table = client.table("t", dim=dim, rule=paramo.SGD(lr=1))
+                for part in keys.reshape(-1, batch):
+                    table.push(part, ones)
+                assert client.snapshot(f"s{step}", str(root / "snapshots"))
+                assert (table.pull(keys[::1000]) == -step).all()
+            memory, = cluster.cli("status")["table_memory"]
+            assert memory["resident_rows"] == count
+            check_peak(cluster, "server-1", limit=limit)
+            cluster.kill()
+
+
+def soak_a_table_of_60_percent_of_the_limit(root):
+    limit, dim, clients = 2 << 30, 248, 12  # 1 KiB rows
+    parts = np.arange(limit * 6 // 10 >> 23 << 13).reshape(-1, 8192)  # 8 MiB
+    ones = np.ones((parts.shape[1], dim), np.float32)
+    done = threading.Event()
+
+    def overload(seed):
+        """Keeps 64 MiB in flight until `done`. Returns its pushes by part."""
+        rng, pushes = np.random.default_rng(seed), np.zeros(len(parts))
+        with connect(cluster) as own:
+            rows = own.table("t")
+            while not done.is_set():
+                chosen = rng.choice(len(parts), 4, replace=False)
+                calls = [rows.push_async(parts[i], ones) for i in chosen]
+                calls += [rows.pull_async(parts[i]) for i in chosen]
+                for call in calls:
+                    call.result()
+                pushes[chosen] += 1
+        return pushes
+
+    def evicted_rows():
+        return cluster.cli("status")["table_memory"][0]["evicted_rows"]
+
+    flags = [f"--memory-limit={limit}", "--threads=2"]
+    with (StorageCluster(root, servers=2, shards=64, flags=flags) as cluster,
+          ThreadPoolExecutor(clients) as pool):
+        cluster.start()
+        with connect(cluster) as client:
+            table = client.table("t", dim=dim, rule=paramo.SGD(lr=1))
+            wait_for_replicas(cluster)
+            cluster.kill("server-2")
+            for keys in [*parts, *parts]:
+                table.push(keys, ones)
+            assert evicted_rows() == 0
+            check_peak(cluster, "server-1", limit=limit)
+            loads = pool.map(overload, range(clients))
+            try:
+                cluster.start()  # server-2 copies the table
+                assert client.snapshot("s", str(root / "snapshots"))
+                wait_for_replicas(cluster)
+            finally:
+                done.set()
+            pushes = 2 + sum(loads)
+        print(f"{pushes.sum():.0f} pushes, {evicted_rows()} rows evicted")
+        check_peak(cluster, *cluster.servers, limit=limit)
+        cluster.kill()
+        cluster.start()
+        with connect(cluster) as client:
+            values = client.table("t").pull(parts[:, ::64].ravel())
+        assert (values.reshape(len(parts), -1).T == -pushes).all()
+        assert evicted_rows() == 0
+        check_peak(cluster, *cluster.servers, limit=limit)

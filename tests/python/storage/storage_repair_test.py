@@ -1,0 +1,168 @@
+"""Row files are damaged under a running server."""
+
+import numpy as np
+import pytest
+from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+from storage_faults import (
+    DIM,
+    KEYS,
+    PATIENT,
+    add_one,
+    counter,
+    counts,
+    flip_bits,
+    status,
+    wait_until_healthy,
+)
+
+import paramo
+
+EVICTED = {"memory_budget": 1 << 14}
+SCRUB = ["--scrub-interval=200ms"]
+
+
+@pytest.fixture(autouse=True)
+def patient_coordinator(monkeypatch):
+    monkeypatch.setenv(*PATIENT)
+
+
+def start_with_stored_rows(cluster, **options):
+    """After the restart, the rows are in the store, and no flush is due."""
+    cluster.start()
+    with counter(cluster, **options) as table:
+        add_one(table)
+    cluster.stop()
+    cluster.start()
+    wait_until_healthy(cluster)
+
+
+def row_files(cluster, server="server-1"):
+    """The files of pages. The others, of entries, are much smaller."""
+    files = (cluster.root / server / "rows").glob("*.sst")
+    return [file for file in files if file.stat().st_size > 20_000]
+
+
+def damage_rows(cluster, server="server-1"):
+    files = row_files(cluster, server)
+    assert files
+    for file in files:
+        flip_bits(file)
+    return [file.name for file in files]
+
+
+def expect_repair(cluster, names):
+    wait_until(lambda: "rows have been replaced" in cluster.output("server-1"))
+    wait_until_healthy(cluster)
+    logged = [
+        cluster.output("server-1").count(f"{n} is damaged") for n in names
+    ]
+    assert max(logged) == 1
+
+
+def pull(client, table, tmp_path):
+    assert counts(table) == {1}
+
+
+def push(client, table, tmp_path):
+    add_one(table)
+    assert counts(table) == {2}
+
+
+def scan(client, table, tmp_path):
+    keys = np.concatenate([batch.keys for batch in table.scan()])
+    assert sorted(keys) == list(KEYS)
+
+
+def topk(client, table, tmp_path):
+    assert table.topk(np.ones((1, DIM), np.float32), 3).scores.min() == DIM
+
+
+def snapshot(client, table, tmp_path):
+    client.snapshot("s", str(tmp_path / "store"))
+
+
+def bsp_round(client, table, tmp_path):
+    with client.job("job", sync=paramo.BSP()) as job:
+        add_one(table)
+        job.clock()
+    assert counts(table) == {2}
+
+
+@pytest.mark.parametrize("use", [pull, push, scan, topk, snapshot, bsp_round])
+def test_clients_see_no_error_and_the_replica_is_repaired(tmp_path, use):
+    with StorageCluster(tmp_path, servers=2) as cluster:
+        start_with_stored_rows(cluster, **EVICTED)
+        names = damage_rows(cluster)
+        with paramo.connect(cluster.address, deadline=TIMEOUT) as client:
+            use(client, client.table("counts"), tmp_path)
+        expect_repair(cluster, names)
+
+
+@pytest.mark.parametrize("fault", [flip_bits, lambda file: file.unlink()])
+def test_the_scrub_repairs_unread_rows_before_they_are_needed(tmp_path, fault):
+    flags = [*SCRUB, "--direct-reads"]
+    with StorageCluster(tmp_path, servers=2, flags=flags) as cluster:
+        start_with_stored_rows(cluster, **EVICTED)
+        files = row_files(cluster)
+        for file in files:
+            fault(file)
+        wait_until(lambda: not any(file.exists() for file in files))
+        expect_repair(cluster, [file.name for file in files])
+        cluster.kill("server-2")
+        with counter(cluster, **EVICTED) as table:
+            assert counts(table) == {1}
+
+
+def test_a_table_in_memory_is_written_again_without_another_replica(tmp_path):
+    flags = [*SCRUB, "--flush-interval=100ms"]
+    with StorageCluster(tmp_path, flags=flags) as cluster:
+        start_with_stored_rows(cluster)
+        files = row_files(cluster)
+        names = damage_rows(cluster)
+        wait_until(lambda: not any(file.exists() for file in files))
+        expect_repair(cluster, names)
+        cluster.kill()
+        cluster.start()
+        assert "is incomplete" not in cluster.output("server-1")
+        with counter(cluster) as table:
+            assert counts(table) == {1}
+
+
+def test_without_an_intact_replica_the_other_rows_are_still_served(tmp_path):
+    with StorageCluster(tmp_path) as cluster:
+        start_with_stored_rows(cluster, **EVICTED)
+        names = damage_rows(cluster)
+        with counter(cluster, **EVICTED) as table:
+            with pytest.raises(paramo.DataLoss, match="|".join(names)):
+                table.pull(KEYS)
+            wait_until(lambda: status(cluster)["health"] == "BAD")
+        with counter(cluster, "other") as table:
+            add_one(table)
+            assert counts(table) == {1}
+        cluster.cli("table", "drop", "counts", "--yes")
+        wait_until(
+            lambda: cluster.metric("server-1", "paramo_damaged_shards") == 0
+        )
+
+
+def test_damaged_shard_states_restart_the_server_in_place(tmp_path):
+    with StorageCluster(tmp_path, servers=2, flags=SCRUB) as cluster:
+        start_with_stored_rows(cluster, **EVICTED)
+        folder = cluster.root / "server-1" / "rows"
+        for file in set(folder.glob("*.sst")) - set(row_files(cluster)):
+            with open(file, "r+b") as entries:
+                entries.write(b"damaged")
+        with counter(cluster, **EVICTED) as table:
+            pushes = 1
+
+            # No shard is unusable if the damaged ones were deleted before.
+            def push_until_rebuilt():
+                nonlocal pushes
+                add_one(table)
+                pushes += 1
+                return "unusable shards" in cluster.output("server-1")
+
+            wait_until(push_until_rebuilt, period=0)
+            wait_until_healthy(cluster)
+            cluster.kill("server-2")
+            assert counts(table) == {pushes}

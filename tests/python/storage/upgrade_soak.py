@@ -1,0 +1,212 @@
+"""Clusters that mix this build with the last release; run by deploy/upgrade.
+
+PARAMO_RELEASED_BUILD names the build directory of the release, with its
+coordinator, server and Python package.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from support.recovery_cluster import RecoveryCluster
+from support.storage_cluster import TIMEOUT
+
+import paramo
+from paramo.local import binary
+
+RELEASED = Path(os.environ["PARAMO_RELEASED_BUILD"])
+BIN = {"released": str(RELEASED / "bin"), "current": os.environ["PARAMO_BIN"]}
+SERVERS = ["server-1", "server-2", "server-3"]
+COORDINATOR_FLAGS = ["--failure-timeout=60s", "--heartbeat-interval=200ms",
+                     "--restart-grace=5m"]
+KEYS = np.arange(600)
+DIM = 5
+TABLES = {
+    "adam": {"rule": paramo.Adam(lr=0.1), "init": paramo.Normal(1)},
+    "evicted": {"rule": paramo.Adagrad(lr=0.1), "memory_budget": 4096},
+    "pending": {"rule": paramo.SGD(lr=0.1), "admit_after": 2},
+    "bf16": {"rule": paramo.Momentum(lr=0.1), "storage": "bf16"},
+}
+# Pushes until its input ends. It answers each line of input, after one more
+# push, with the number of pushes so far.
+WORKER = """
+import select, sys
+import numpy as np
+import paramo
+with paramo.connect(sys.argv[1], timeout=120) as client:
+    tables = [client.table("resident", dim=2, rule=paramo.SGD(lr=1)),
+              client.table("evicted", dim=2, rule=paramo.SGD(lr=1),
+                           memory_budget=1024)]
+    keys, count, line = np.arange(64), 0, None
+    while line != "":
+        asked = select.select([sys.stdin], [], [], 0)[0]
+        count += 1
+        for table in tables:
+            table.push(keys, np.ones((64, 2), np.float32))
+            assert (table.pull(keys) == -count).all()
+        if asked:
+            line = sys.stdin.readline()
+            print(count, flush=True)
+"""
+
+
+class MixedCluster(RecoveryCluster):
+    def start_as(self, version, name, *flags):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PARAMO_BIN", BIN[version])
+            if name == "coordinator":
+                self.start_coordinator(*COORDINATOR_FLAGS, *flags)
+            else:
+                self.start_servers(name)
+
+    def create_as(self, coordinator, servers, replicas):
+        self.start_as(coordinator, "coordinator", f"--servers={len(servers)}",
+                      f"--shards={self.shards}", f"--replicas={replicas}")
+        for name, version in zip(SERVERS, servers, strict=False):
+            self.start_as(version, name)
+        self.wait_for_replicas(replicas)
+
+    def upgrade(self, name):
+        self.processes[name].terminate()
+        assert self.processes[name].wait(TIMEOUT) == 0
+        del self.processes[name]
+        self.start_as("current", name)
+
+    def count_builds(self):
+        return len({server["build"] for server in self.cli("server", "list")})
+
+
+def train(client, seed):
+    rng = np.random.default_rng(seed)
+    for name, options in TABLES.items():
+        table = client.table(name, dim=DIM, **options)
+        for _ in range(4):
+            keys = rng.choice(KEYS, 200, replace=False)
+            table.push(keys, rng.standard_normal((200, DIM), np.float32))
+        table.delete(rng.choice(KEYS, 20, replace=False))
+        table.assign(KEYS[:9], rng.standard_normal((9, DIM), np.float32))
+
+
+def contents(client):
+    arrays = {}
+    for name in TABLES:
+        table = client.table(name)
+        _, values, state = table.read(KEYS)
+        assert values.any()
+        arrays[name] = values.tobytes()
+        for slot in *table.slots, "count":
+            arrays[name, slot] = state[slot].tobytes()
+        arrays[name, "topk"] = table.topk(np.ones(DIM, np.float32),
+                                          k=5)[0].tolist()
+    return arrays
+
+
+@pytest.mark.parametrize("coordinator", BIN)
+def test_mixed_replicas_are_identical(tmp_path, coordinator):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as(coordinator, ["released", "current"], replicas=2)
+        assert nodes.count_builds() == 2
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            # Draining a server moves its primaries to the other one.
+            for server in 1, 2:
+                train(client, seed=server)
+                before = contents(client)
+                nodes.cli("server", "drain", str(server))
+                assert contents(client) == before
+                train(client, seed=server + 2)
+                before = contents(client)
+                nodes.cli("server", "undrain", str(server))
+            nodes.cli("server", "drain", "1")
+            assert contents(client) == before
+            client.snapshot("mixed", tmp_path / "snapshots")
+            train(client, seed=5)
+            client.restore("mixed", tmp_path / "snapshots", overwrite=True)
+            assert contents(client) == before
+
+
+def test_a_released_server_does_not_ignore_a_filter(tmp_path):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as("current", ["released"], replicas=1)
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            table = client.table("t", dim=1)
+            table.assign([1, 2], [[1], [2]])
+            for options in {"allow": [1]}, {"exclude": [2]}:
+                with pytest.raises(paramo.FailedPrecondition, match="0.4.0"):
+                    table.topk([1], 1, **options)
+
+
+@pytest.mark.parametrize("old", ["coordinator", "server-1"])
+def test_a_model_is_copied_once_all_are_upgraded(tmp_path, old):
+    entries = {name: {"placement": "table", "table": name} for name in TABLES}
+    manifest = {"format": 1, "origin": "m", "entries": entries}
+    coordinator, server = ("released" if name == old else "current"
+                           for name in ("coordinator", "server-1"))
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as(coordinator, [server, "current"], replicas=2)
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            train(client, seed=1)
+            paramo.Records(client, "m.model").commit(
+                {"manifest": json.dumps(manifest).encode()})
+            before = client.tables()
+            with pytest.raises(paramo.FailedPrecondition, match="cannot copy"):
+                client.models.copy("m", "n")
+            assert client.tables() == before
+            nodes.upgrade(old)
+            client.models.copy("m", "n")
+            client.models.rename("n", "o")
+            for name in TABLES:
+                np.testing.assert_array_equal(
+                    client.table(f"o.{name}").pull(KEYS),
+                    client.table(name).pull(KEYS))
+
+
+@pytest.mark.parametrize("source, target", [("released", "current"),
+                                            ("current", "released")])
+def test_shards_move_between_versions(tmp_path, source, target):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as("current", [source], replicas=1)
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            train(client, seed=1)
+            before = contents(client)
+            nodes.start_as(target, "server-2")
+            assert nodes.count_builds() == 2
+            nodes.cli("server", "drain", "1")
+            nodes.kill("server-1")
+            assert contents(client) == before
+
+
+@pytest.mark.parametrize("order", [["coordinator", *SERVERS],
+                                   [*SERVERS, "coordinator"]],
+                         ids=["coordinator_first", "servers_first"])
+def test_a_rolling_upgrade_fails_and_loses_no_push(tmp_path, order):
+    with MixedCluster(tmp_path, servers=len(SERVERS)) as nodes:
+        nodes.create_as("released", ["released"] * len(SERVERS), replicas=2)
+        worker = subprocess.Popen(
+            [sys.executable, "-c", WORKER, nodes.address],
+            env={**os.environ, "PYTHONPATH": str(RELEASED / "python")},
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        try:
+            for name in order:
+                print(file=worker.stdin, flush=True)
+                assert worker.stdout.readline(), "the worker failed"
+                nodes.upgrade(name)
+                nodes.wait_for_replicas(2)
+            count = int(worker.communicate(timeout=TIMEOUT)[0])
+        finally:
+            worker.kill()
+            worker.wait()
+        assert nodes.count_builds() == 1
+        assert nodes.counts() == {"resident": {count}, "evicted": {count}}
+
+
+@pytest.mark.parametrize("flags", [["--evict"], ["--rule=adam"]],
+                         ids=["evict", "adam"])
+def test_a_mixed_cluster_survives_faults(flags):
+    subprocess.run(
+        [binary("paramo-chaos"), f"--old-server={RELEASED}/bin/paramo-server",
+         "--replicas=2", "--faults=16", "--seed=1", "--kinds=kill9,stop",
+         "--failure-timeout=3s", *flags], check=True)

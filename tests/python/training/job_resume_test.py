@@ -1,0 +1,127 @@
+"""Jobs whose worker processes are killed and started again."""
+
+import random
+import signal
+import subprocess
+import sys
+
+import numpy as np
+import pytest
+from support.jobs import summary, wait_until
+from support.storage_cluster import TIMEOUT
+
+from paramo.local import binary
+
+# The result depends on the order and grouping of the batches. The worker stops
+# itself before the step that is given for its rank.
+WORKER = """
+import signal, sys, paramo
+address, name, *stop_at = sys.argv[1:]
+with paramo.connect(address) as cluster:
+    table = cluster.table(name, dim=1, rule=paramo.SGD(lr=0.1))
+    with cluster.job(name, workers=2) as job:
+        for shard in job.shards(15):
+            if stop_at and job.step == int(stop_at[job.rank]):
+                print("paused", flush=True)
+                signal.pause()
+            table.push([0], table.pull([0]) - float(shard.number))
+            job.clock()
+        print(job.step)
+"""
+
+JOB_FILE = """
+version: 1
+job: {name}
+epochs: 4
+workers: 1
+data: {{format: libsvm, file: {data}, global_batch: 4}}
+model: {{kind: logistic}}
+optimizer: {{rule: adagrad, lr: 0.1}}
+"""
+
+
+@pytest.fixture
+def start():
+    """Starts processes that end with the test."""
+    processes = []
+
+    def run(*command):
+        processes.append(subprocess.Popen(
+            [str(word) for word in command], text=True,
+            stdout=subprocess.PIPE, stderr=subprocess.PIPE))
+        return processes[-1]
+
+    yield run
+    for process in processes:
+        with process:
+            process.kill()
+
+
+def output_of(process):
+    output, errors = process.communicate(timeout=TIMEOUT)
+    assert process.returncode == 0, errors
+    return output
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+@pytest.mark.parametrize("stop_at", [(3, 3), (4, 3)])
+def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
+                                        at_once):
+    """With (4, 3), rank 0 has an acknowledged step in the open round."""
+    command = [sys.executable, "-c", WORKER, address, name]
+    workers = [start(*command, *stop_at) for _ in range(2)]
+    for worker in workers:
+        assert worker.stdout.readline() == "paused\n"
+    for worker in workers:
+        worker.kill()
+    if not at_once:
+        wait_until(lambda: summary(address, name)["phase"] == "waiting")
+
+    workers = [start(*command) for _ in range(2)]
+    assert [output_of(worker) for worker in workers] == ["8\n", "8\n"]
+    expected = 0
+    for first in range(0, 15, 2):
+        expected -= 0.1 * (expected - np.mean(range(15)[first:first + 2]))
+    assert cluster.table(name).pull([0]).item() == pytest.approx(expected)
+    assert summary(address, name)["phase"] == "done"
+
+
+def test_a_worker_declared_dead_is_told_when_it_leaves(address, name, start):
+    worker = start(sys.executable, "-c", f"""
+import signal, paramo
+with paramo.connect("{address}").job("{name}", workers=2) as job:
+    job.clock()
+    signal.raise_signal(signal.SIGSTOP)
+""")
+    wait_until(lambda: summary(address, name).get("deaths"))
+    worker.send_signal(signal.SIGCONT)
+    assert "were discarded" in worker.communicate(timeout=TIMEOUT)[1]
+    assert worker.returncode == 1
+
+
+def test_sigterm_is_no_success_and_the_job_resumes(address, name, start,
+                                                   tmp_path):
+    rng = random.Random(1)
+    data = tmp_path / "data.svm"
+    data.write_text("".join(
+        f"{rng.randrange(2)} {rng.randint(1, 9)}:1 {rng.randint(10, 19)}:1\n"
+        for _ in range(1000)))
+    job_file = tmp_path / "job.yaml"
+    job_file.write_text(JOB_FILE.format(name=name, data=data))
+    command = [binary("paramo-worker"), "--job", job_file]
+
+    worker = start(*command, "--address", address, "--slow-factor", 1000)
+    assert any("after epoch 1" in line for line in worker.stderr)
+    worker.terminate()
+    assert "stopped by a signal" in worker.communicate(timeout=TIMEOUT)[1]
+    assert worker.returncode == 1
+    assert summary(address, name)["phase"] == "waiting"
+
+    resumed, reference = tmp_path / "resumed.npz", tmp_path / "reference.npz"
+    output_of(start(*command, "--address", address, "--save-weights", resumed))
+    output_of(start(*command, "--reference", "--save-weights", reference))
+    assert summary(address, name)["phase"] == "done"
+    with np.load(resumed) as got, np.load(reference) as expected:
+        assert expected.files
+        for key in expected.files:
+            np.testing.assert_allclose(got[key], expected[key], atol=1e-6)
