@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from support.recovery_cluster import RecoveryCluster
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT
 
 import paramo
 from paramo.local import binary
@@ -128,19 +128,18 @@ def test_mixed_replicas_are_identical(tmp_path, coordinator):
             assert contents(client) == before
 
 
-def test_a_released_server_does_not_ignore_a_filter(tmp_path):
+def test_a_released_server_applies_a_filter(tmp_path):
     with MixedCluster(tmp_path) as nodes:
         nodes.create_as("current", ["released"], replicas=1)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             table = client.table("t", dim=1)
             table.assign([1, 2], [[1], [2]])
             for options in {"allow": [1]}, {"exclude": [2]}:
-                with pytest.raises(paramo.FailedPrecondition, match="0.4.0"):
-                    table.topk([1], 1, **options)
+                assert table.topk([1], 1, **options).keys.tolist() == [1]
 
 
 @pytest.mark.parametrize("old", ["coordinator", "server-1"])
-def test_a_model_is_copied_once_all_are_upgraded(tmp_path, old):
+def test_a_model_is_copied_in_a_mixed_cluster(tmp_path, old):
     entries = {name: {"placement": "table", "table": name} for name in TABLES}
     manifest = {"format": 1, "origin": "m", "entries": entries}
     coordinator, server = ("released" if name == old else "current"
@@ -151,12 +150,8 @@ def test_a_model_is_copied_once_all_are_upgraded(tmp_path, old):
             train(client, seed=1)
             paramo.Records(client, "m.model").commit(
                 {"manifest": json.dumps(manifest).encode()})
-            before = client.tables()
-            with pytest.raises(paramo.FailedPrecondition, match="cannot copy"):
-                client.models.copy("m", "n")
-            assert client.tables() == before
-            nodes.upgrade(old)
             client.models.copy("m", "n")
+            nodes.upgrade(old)
             client.models.rename("n", "o")
             for name in TABLES:
                 np.testing.assert_array_equal(
