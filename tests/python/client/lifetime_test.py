@@ -13,6 +13,8 @@ import time
 
 import numpy as np
 import pytest
+from support.processes import frozen, spawn
+from support.waiting import wait_until
 
 import paramo
 
@@ -22,7 +24,7 @@ NEVER, HUNG = 300, 60
 
 
 def start(script, **environment):
-    return subprocess.Popen(
+    return spawn(
         [sys.executable, "-c", textwrap.dedent(script)], text=True,
         stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         env={**os.environ, **environment})
@@ -36,13 +38,6 @@ def run(script, within=HUNG, **environment):
             process.kill()
     assert process.returncode == 0, err
     return out
-
-
-def wait_until(condition, within=HUNG):
-    deadline = time.monotonic() + within
-    while not condition():
-        assert time.monotonic() < deadline, "it did not come true"
-        time.sleep(0.02)
 
 
 def state(stat):
@@ -64,21 +59,6 @@ def threads():
         with contextlib.suppress(OSError):  # it has just ended
             names.append(pathlib.Path(name).read_text("ascii").strip())
     return names
-
-
-@contextlib.contextmanager
-def stopped(pids):
-    """SIGSTOP, until every thread has stopped; SIGCONT at the end."""
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        wait_until(lambda: all(
-            state(stat) == "T" for pid in pids
-            for stat in glob.glob(f"/proc/{pid}/task/*/stat")))
-        yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
 
 @pytest.fixture
@@ -113,7 +93,7 @@ def test_ctrl_c_ends_every_kind_of_call_before_its_deadline(own):
     with paramo.connect(own, deadline=NEVER) as cluster:
         table = cluster.table("ctrl-c", dim=4)
         table.push(range(100), np.ones((100, 4), np.float32))
-        with stopped([one["pid"] for one in own.processes]):
+        with frozen(*[one["pid"] for one in own.processes]):
             rows = np.empty((100, 4), np.float32)
             for call in (lambda: table.pull(range(100), deadline=NEVER),
                          lambda: table.pull(range(100), out=rows),
@@ -131,7 +111,7 @@ def test_ctrl_c_just_before_an_answer_is_not_lost(own):
     with paramo.connect(own) as cluster:
         table = cluster.table("answer", dim=4)
         with contextlib.ExitStack() as servers:
-            servers.enter_context(stopped(server_pids(own)))
+            servers.enter_context(frozen(*server_pids(own)))
             future = table.pull_async([1])
 
             def interrupt():
@@ -148,10 +128,12 @@ def test_a_cluster_may_go_before_a_call_that_ctrl_c_ended():
     """The thread that makes the call is then the last to use the cluster."""
     run("""
         import os, signal, threading, paramo
-        from lifetime_test import stopped, threads, wait_until
+        from client.lifetime_test import threads
+        from support.processes import frozen
+        from support.waiting import wait_until
         with paramo.LocalCluster(servers=1, shards=8) as local:
             cluster = paramo.connect(local.address)
-            with stopped([one["pid"] for one in local.processes]):
+            with frozen(*[one["pid"] for one in local.processes]):
                 threading.Timer(0.5, os.kill,
                                 (os.getpid(), signal.SIGINT)).start()
                 try:
@@ -345,7 +327,7 @@ def test_a_stopped_cluster_is_an_error_within_the_deadline(own):
         table = cluster.table("stop", dim=4)
         keys = range(64)
         table.push(keys, np.ones((64, 4), np.float32))
-        with stopped(server_pids(own)):
+        with frozen(*server_pids(own)):
             for call, applied in (
                     (lambda: table.pull(keys, deadline=1.0), None),
                     (lambda: table.push(keys, np.ones((64, 4), np.float32),

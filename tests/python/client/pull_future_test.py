@@ -8,8 +8,9 @@ import weakref
 
 import numpy as np
 import pytest
-from lifetime_test import server_pids, stopped, wait_until
-from support.storage_cluster import TIMEOUT
+from lifetime_test import server_pids
+from support.processes import frozen
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo import gpu
@@ -71,7 +72,7 @@ def test_several_threads_get_the_result(table):
 
 def test_closing_cancels_awaited_and_unused_futures(local, cluster, table):
     with (concurrent.futures.ThreadPoolExecutor(1) as pool,
-          stopped(server_pids(local))):
+          frozen(*server_pids(local))):
         used, unused = table.pull_async([1]), table.pull_async([2])
         waiting = pool.submit(used.result)
         cluster.close()
@@ -84,7 +85,7 @@ def test_a_dropped_future_keeps_its_array_until_the_response(local, cluster,
                                                              table):
     out = np.zeros((1, 1), np.float32)
     references = sys.getrefcount(out)
-    with stopped(server_pids(local)):
+    with frozen(*server_pids(local)):
         future = weakref.ref(table.pull_async([1], out))
         assert future() is None and sys.getrefcount(out) > references
     cluster.flush()

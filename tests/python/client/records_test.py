@@ -10,7 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.records import Mailbox
@@ -209,7 +210,8 @@ def test_concurrent_transfers_are_exact_when_a_server_dies(tmp_path):
             seen = balances(paramo.Records(cluster, "bank"))
             assert len(seen) == len(ACCOUNTS) and sum(seen.values()) == 0
 
-    with StorageCluster(tmp_path, servers=2) as servers:
+    with StorageCluster(tmp_path, servers=2,
+                        failure_timeout=FAILOVER) as servers:
         servers.start()
         with (
             paramo.connect(servers.address, deadline=TIMEOUT) as cluster,

@@ -8,7 +8,7 @@ import tracemalloc
 import numpy as np
 import pytest
 from support.snapshots import cli
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT
 
 import paramo
 

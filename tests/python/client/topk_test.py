@@ -6,7 +6,8 @@ import numpy as np
 import paramo
 import pytest
 from numpy.testing import assert_allclose, assert_array_equal
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import wait_until
 
 
 def small_integers(seed, *shape):
@@ -131,7 +132,7 @@ def test_many_searches_at_once_wait_for_their_turn(table):
 
 
 def test_evicted_rows_are_ranked_through_a_failover(tmp_path):
-    with StorageCluster(tmp_path, servers=2, shards=2,
+    with StorageCluster(tmp_path, servers=2, shards=2, failure_timeout=FAILOVER,
                         flags=["--flush-interval=100ms"]) as servers:
         servers.start()
         with (paramo.connect(servers.address, deadline=120) as cluster,

@@ -3,12 +3,13 @@
 import os
 import random
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, freeze, wait_until
+from support.processes import freeze, spawn
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 
 class Members:
@@ -29,8 +30,7 @@ class Members:
 
     def start(self):
         path = self.directory / f"member-{len(self.outputs)}"
-        with open(path, "w") as output:
-            self.running.append(subprocess.Popen(self.command, stdout=output))
+        self.running.append(spawn(self.command, log=path, stderr=None))
         self.outputs[self.running[-1]] = path
 
     def last_lines(self):

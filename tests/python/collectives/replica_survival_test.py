@@ -8,6 +8,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.waiting import wait_until
 
 torch = pytest.importorskip("torch")
 
@@ -21,7 +22,6 @@ from support.replicas import (  # noqa: E402
     train,
     wrap,
 )
-from support.storage_cluster import wait_until  # noqa: E402
 from torch import nn  # noqa: E402
 
 import paramo  # noqa: E402

@@ -8,7 +8,8 @@ import subprocess
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, freeze, wait_until
+from support.processes import freeze, spawn
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary
@@ -80,22 +81,20 @@ class Job:
     def start(self, *flags, count=None, launcher=()):
         count = count or self.size
         for _ in range(count):
-            with open(self.root / f"{len(self.workers)}.log", "w") as log:
-                self.workers.append(
-                    subprocess.Popen(
-                        [
-                            *launcher,
-                            binary("paramo-worker"),
-                            "--job=job.yaml",
-                            *flags,
-                            f"--address={self.address}",
-                            "--save-weights=weights.npz",
-                        ],
-                        cwd=self.root,
-                        stdout=log,
-                        stderr=log,
-                    )
+            self.workers.append(
+                spawn(
+                    [
+                        *launcher,
+                        binary("paramo-worker"),
+                        "--job=job.yaml",
+                        *flags,
+                        f"--address={self.address}",
+                        "--save-weights=weights.npz",
+                    ],
+                    cwd=self.root,
+                    log=self.root / f"{len(self.workers)}.log",
                 )
+            )
         return self.workers[-count:]
 
     def start_slowly(self):

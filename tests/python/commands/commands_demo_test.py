@@ -4,10 +4,11 @@ import json
 import os
 import re
 import signal
-import subprocess
 import time
 
-from support.storage_cluster import TIMEOUT, wait_until
+from support.processes import spawn
+from support.waiting import TIMEOUT, wait_until
+
 
 from paramo.local import binary
 
@@ -21,10 +22,7 @@ def test_the_demo_outlasts_a_stalled_coordinator(small_fashion, tmp_path):
         binary("paramo"), "demo", "fashion", f"--data={small_fashion}",
         "--epochs=1", "--servers=1", f"--json={results}",
     ]
-    with (
-        log.open("w") as output,
-        subprocess.Popen(command, stdout=output, stderr=output) as demo,
-    ):
+    with spawn(command, log=log) as demo:
         try:
             wait_until(lambda: "examples/s" in log.read_text())
             pid = int(re.search(r"coordinator +(\d+)", log.read_text())[1])

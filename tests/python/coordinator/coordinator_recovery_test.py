@@ -6,7 +6,8 @@ import shutil
 
 import pytest
 from support.recovery_cluster import KEYS, ONES, RecoveryCluster, open_table
-from support.storage_cluster import StartFailed, wait_until
+from support.storage_cluster import StartFailed
+from support.waiting import wait_until
 
 import paramo
 

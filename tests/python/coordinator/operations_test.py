@@ -11,7 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, frozen, wait_until
+from support.processes import frozen, spawn
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary
@@ -249,7 +251,7 @@ def test_probes_need_neither_a_certificate_nor_a_coordinator(pods):
     pods.kill("coordinator")
     with socket.create_server((pods.address.split(":")[0], 0)) as free:
         page = "{}:{}".format(*free.getsockname())
-    pods.processes["server"] = subprocess.Popen([
+    pods.processes["server"] = spawn([
         binary("paramo-server"), f"--coordinator={pods.address}", *pods.flags,
         f"--data-dir={pods.root}/server", f"--metrics-listen={page}"])
     wait_until(lambda: probe(page, "/startupz") == 200)

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, wait_until
+from support.processes import spawn
+from support.waiting import TIMEOUT, wait_until
 
 from paramo.local import binary
 
@@ -212,7 +213,7 @@ def test_output_paths_are_checked_before_training(flag, path):
 
 def test_a_worker_with_other_data_is_refused(address, name):
     write(job=name, workers=2)
-    with subprocess.Popen(
+    with spawn(
         command("--address", address), stderr=subprocess.PIPE, text=True
     ) as first:
         try:

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 from support.dockerfile import BUILD, Image
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT
 
 import paramo
 from paramo.local import binary

@@ -11,7 +11,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.snapshots import table_names, wait_until
+from support.processes import spawn
+from support.snapshots import table_names
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary
@@ -19,7 +21,6 @@ from paramo.local import binary
 ROWS = 30_000
 TRAINING_ROWS = 28_501  # the others are held out
 RELEASED_TRAINING_ROWS = 28_480  # in jobs up to release 0.3.0
-TIMEOUT = 300
 # A shell's counters include those of the child that it has waited for.
 METER = ("sh", "-c", '"$@"; status=$?; cat /proc/$$/io; exit $status', "sh")
 
@@ -57,17 +58,15 @@ class Job:
 
     def start(self, count: int, *flags: str, launcher: tuple = METER) -> list:
         for _ in range(count):
-            with open(self.root / f"{len(self.workers)}.log", "w") as log:
-                command = [binary("paramo-worker"), "--job=job.yaml", *flags]
-                self.workers.append(
-                    subprocess.Popen(
-                        [*launcher, *command],
-                        cwd=self.root,
-                        stdout=log,
-                        stderr=log,
-                        start_new_session=True,
-                    )
+            command = [binary("paramo-worker"), "--job=job.yaml", *flags]
+            self.workers.append(
+                spawn(
+                    [*launcher, *command],
+                    cwd=self.root,
+                    log=self.root / f"{len(self.workers)}.log",
+                    start_new_session=True,
                 )
+            )
         return self.workers[-count:]
 
     def finish(self, workers: list, status: int = 0) -> list[str]:

@@ -1,6 +1,5 @@
 """From files to a model that scores other files (docs/data.md)."""
 
-import contextlib
 import csv
 import io
 import json
@@ -16,7 +15,8 @@ import safetensors.numpy
 import scipy.sparse
 from docs.docs_test import BUILD, SOURCE, Terminal
 from sklearn import linear_model, metrics, preprocessing
-from support.storage_cluster import TIMEOUT, wait_until
+from support.processes import PIPED, Processes, spawn
+from support.waiting import TIMEOUT, wait_until
 
 from paramo.local import binary
 
@@ -59,12 +59,7 @@ def write(data=None, model=None, **keys):
 
 
 def start(*flags):
-    return subprocess.Popen(
-        [binary("paramo-worker"), *flags],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
+    return spawn([binary("paramo-worker"), *flags], **PIPED)
 
 
 def finish(process, status=0):
@@ -367,13 +362,8 @@ def test_early_stopping_survives_the_evaluating_worker(address, name):
     write_overfitting_job(name)
     command = [binary("paramo-worker"), "--job=job.yaml", "--address", address]
     logs = [Path("0.log"), Path("1.log")]
-    with contextlib.ExitStack() as stack:
-        workers = []
-        for log in logs:
-            file = stack.enter_context(log.open("w"))
-            workers.append(subprocess.Popen(command, stderr=file))
-            stack.enter_context(workers[-1])
-            stack.callback(workers[-1].kill)
+    with Processes() as processes:
+        workers = [processes.start(command, log=log) for log in logs]
 
         def evaluated():
             return ["after epoch" in log.read_text() for log in logs]

@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.processes import spawn
 
 import paramo
 
@@ -66,8 +67,8 @@ def run(*command, **environment):
 
 @contextlib.contextmanager
 def dev_cluster(program):
-    with subprocess.Popen([program, "dev", "--output", "json"], env=CLEAN,
-                          stdout=subprocess.PIPE) as process:
+    with spawn([program, "dev", "--output", "json"], env=CLEAN,
+               stdout=subprocess.PIPE) as process:
         try:
             yield json.loads(process.stdout.readline())["address"]
         finally:

@@ -9,8 +9,8 @@ import secrets
 import ssl
 import subprocess
 
-from support.private_network import wait_until
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT, wait_until
+
 
 # The node lifecycle controller is left out, because nodes send no heartbeats.
 CONTROLLERS = ("statefulset,deployment,replicaset,job,disruption,"

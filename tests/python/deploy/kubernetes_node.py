@@ -16,8 +16,8 @@ import subprocess
 import zlib
 from pathlib import Path
 
-from support.private_network import wait_until
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT, wait_until
+
 
 
 @dataclasses.dataclass

@@ -18,9 +18,9 @@ import yaml
 from support.dockerfile import Image
 from kubernetes_control_plane import ETCD, ControlPlane, inside
 from kubernetes_node import Files, Nodes
-from support.private_network import Network, wait_until
+from support.private_network import Network
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 from manual_blocks import BLOCK, SOURCE, blocks, read
+from support.processes import spawn
 
 import paramo
 
@@ -102,7 +103,7 @@ class Terminal(contextlib.ExitStack):
         return output
 
     def _start(self, command):
-        process = subprocess.Popen(
+        process = spawn(
             command,
             cwd=self.directory,
             env=self.env,

@@ -9,7 +9,7 @@ import subprocess
 import sys
 
 import pytest
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT
 
 FOLDER = (pathlib.Path(os.environ["PARAMO_SOURCE"]) / "client" / "python"
           / "examples")

@@ -10,9 +10,11 @@ import numpy as np
 import pytest
 from federated_support import Sites, random_updates
 from numpy.testing import assert_array_equal
+from support.processes import frozen
 from support.recovery_cluster import RecoveryCluster
-from support.storage_cluster import StorageCluster, frozen, wait_until
+from support.storage_cluster import StorageCluster
 from support.tls import TlsCluster, call
+from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary

@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 from federated_support import Sites
 from numpy.testing import assert_array_equal
-from support.storage_cluster import wait_until
 from support.tls import call
+from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary

@@ -3,7 +3,7 @@
 import contextlib
 
 import numpy as np
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 

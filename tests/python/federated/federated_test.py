@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from federated_support import Sites, random_updates
 from numpy.testing import assert_allclose, assert_array_equal
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 from paramo.federated import dirichlet_partition, shard_partition

@@ -1,13 +1,12 @@
 """paramo-worker with strategy federated, and the demo."""
 
-import contextlib
 import json
 import struct
 import subprocess
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT
+from support.processes import Processes, finish
 
 import paramo
 from paramo.local import binary
@@ -31,21 +30,17 @@ def worker(tmp_path, address, name):
             (folder / "data.csv").write_text(
                 "x,y\n" + (rows or f"{site}-no,0\n{site}-yes,1\n") * 8)
             flags = (*flags, f"--site={site}")
-        process = stack.enter_context(subprocess.Popen(
+        return processes.start(
             [binary("paramo-worker"), "--job=job.yaml", f"--address={address}",
              *flags], cwd=folder, text=True, stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT))
-        stack.callback(process.kill)
-        return process
+            stderr=subprocess.STDOUT)
 
-    with contextlib.ExitStack() as stack:
+    with Processes() as processes:
         yield start
 
 
 def output(process, status=0):
-    text = process.communicate(timeout=TIMEOUT)[0]
-    assert process.returncode == status, text
-    return text
+    return finish(process, status)[0]
 
 
 @pytest.mark.parametrize("kind", ["logistic", "deepfm"])

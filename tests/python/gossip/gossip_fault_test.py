@@ -14,9 +14,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 from gossip_support import Peers
+from support.processes import freeze, started
+from support.waiting import wait_until
 from transport.network_test import network as network
-from support.private_network import wait_until
-from support.storage_cluster import freeze
 
 SEED = int(os.environ.get("PARAMO_SEED", 1))
 HELLO, SHARE = 0, 5
@@ -150,9 +150,7 @@ def test_survivors_agree_after_random_faults(stack, asynchronous):
     peers = []
 
     def start(*command, **options):
-        process = stack.enter_context(subprocess.Popen(command, **options))
-        stack.callback(process.kill)
-        return process
+        return stack.enter_context(started(command, **options))
 
     for fault in choices.sample(["kill", "leave", "pause"], 3):
         while len(peers) < 4:

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 from gossip_support import Peers, finish, mix, on_all
-from support.private_network import wait_until
+from support.waiting import wait_until
 from torch import nn
 
 import paramo

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from gossip_support import Peers, finish, mix, on_all
 from numpy.testing import assert_allclose
-from support.private_network import wait_until
+from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary

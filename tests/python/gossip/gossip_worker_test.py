@@ -8,10 +8,11 @@ import subprocess
 import numpy as np
 import pytest
 from collectives.strategy_test import data as data
+from support.processes import PIPED, started
+from support.waiting import TIMEOUT
 
 from paramo.local import binary
 
-TIMEOUT = 300
 
 
 class Job(contextlib.ExitStack):
@@ -42,7 +43,7 @@ class Job(contextlib.ExitStack):
 
     def start(self, *flags):
         worker = self.enter_context(
-            subprocess.Popen(
+            started(
                 [
                     binary("paramo-worker"),
                     "--job=job.yaml",
@@ -51,12 +52,9 @@ class Job(contextlib.ExitStack):
                     *flags,
                 ],
                 cwd=self.root,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                text=True,
+                **PIPED,
             )
         )
-        self.callback(worker.kill)
         return worker
 
     def form(self, *flags):

@@ -11,7 +11,8 @@ import pytest
 
 import paramo
 from dashboard_support import request, start_browser
-from support.storage_cluster import StartFailed, StorageCluster, wait_until
+from support.storage_cluster import StartFailed, StorageCluster
+from support.waiting import wait_until
 
 # Selenium 4.8 and later deprecate different parts of each other's API.
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")

@@ -9,8 +9,8 @@ import subprocess
 
 import pytest
 from dashboard_support import request
-from support.private_network import wait_until
-from support.storage_cluster import TIMEOUT
+from support.processes import started
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary
@@ -45,11 +45,9 @@ def start(exit_stack, addresses, tmp_path):
     def start(role, *flags):
         flags += (("--coordinator", addresses["coordinator"])
                   if role == "server" else ("--servers", "1", "--shards", "4"))
-        process = exit_stack.enter_context(subprocess.Popen(
+        return exit_stack.enter_context(started(
             [binary(f"paramo-{role}"), "--listen", addresses[role],
              "--data-dir", tmp_path / role, *flags]))
-        exit_stack.callback(process.kill)
-        return process
 
     return start
 

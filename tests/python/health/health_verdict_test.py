@@ -8,7 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 from dashboard_support import request
-from support.storage_cluster import TIMEOUT, frozen, wait_until
+from support.processes import frozen
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

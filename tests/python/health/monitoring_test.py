@@ -17,7 +17,8 @@ import pytest
 import paramo
 from dashboard_support import overview, request
 from paramo.local import binary
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import wait_until
 
 SOURCE = Path(os.environ["PARAMO_SOURCE"])
 RULES = (SOURCE / "deploy/helm/paramo/files/alerts.yaml").read_text()
@@ -90,7 +91,7 @@ def test_gauges_follow_snapshots_and_failures(tmp_path):
         wait_until(lambda: gauge("shards_under_replicated") == under_replicated
                    and gauge("shards_offline") == offline)
 
-    with StorageCluster(tmp_path, servers=2) as nodes:
+    with StorageCluster(tmp_path, servers=2, failure_timeout=FAILOVER) as nodes:
         nodes.start()
         expect_shards(0, 0)
         assert nodes.metric("server-1", "paramo_resident_memory_bytes") == (

@@ -8,7 +8,7 @@ import signal
 import time
 
 from count_model import EXPIRED, PLACEMENTS, WAIT, Program, Worker
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 import paramo.torch

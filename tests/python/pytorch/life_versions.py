@@ -6,7 +6,7 @@ import dataclasses
 import pytest
 from life_model import assert_same, build
 from support.replicas import WAIT
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 import paramo.torch

@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support.processes import spawn
 
 import paramo
 
@@ -33,7 +34,7 @@ def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items():
     with paramo.LocalCluster(servers=3) as local, contextlib.ExitStack() as end:
         env = {**os.environ, "PARAMO_ADDRESS": local.address}
         launcher = end.enter_context(
-            subprocess.Popen(
+            spawn(
                 [*TORCHRUN, EXAMPLE, "train"],
                 env=env,
                 stdout=subprocess.PIPE,
@@ -87,7 +88,7 @@ def test_growing_files_are_trained_once_by_two_three_and_one_worker(tmp_path):
     def start(rank, size):
         log = tmp_path / f"{rank}-of-{size}.log"
         env = {"RANK": str(rank), "WORLD_SIZE": str(size)}
-        process = subprocess.Popen(
+        process = spawn(
             [sys.executable, STREAM_EXAMPLE, tmp_path],
             env={**os.environ, **env, "PARAMO_ADDRESS": local.address},
             stdout=end.enter_context(log.open("w")),

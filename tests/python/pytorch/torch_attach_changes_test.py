@@ -4,13 +4,13 @@ import shutil
 
 import paramo
 import pytest
+from support.waiting import wait_until
 
 torch = pytest.importorskip("torch")
 
 from support.attached_shop import ITEMS, USERS, Towers, distribute, step  # noqa: E402
 from paramo.torch import attach  # noqa: E402
 from support.serving import serve  # noqa: E402
-from support.storage_cluster import wait_until  # noqa: E402
 from torch.testing import assert_close  # noqa: E402
 
 NEVER = 3600

@@ -13,13 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import paramo
 import pytest
+from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
 
 from support.attached_shop import ITEMS, USERS, Towers, distribute, train  # noqa: E402
 from paramo.torch import attach, feature_key  # noqa: E402
 from paramo.torch.serving import live  # noqa: E402
-from support.storage_cluster import TIMEOUT  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.testing import assert_close  # noqa: E402
 

@@ -5,12 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import paramo
 import pytest
+from support.waiting import TIMEOUT, wait_until
 
 torch = pytest.importorskip("torch")
 
 from support.attached_shop import ITEMS, USERS, Towers, distribute, step  # noqa: E402
 from paramo.torch import attach  # noqa: E402
-from support.storage_cluster import TIMEOUT, wait_until  # noqa: E402
 from torch.testing import assert_close  # noqa: E402
 
 

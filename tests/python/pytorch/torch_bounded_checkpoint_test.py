@@ -4,7 +4,7 @@ import io
 
 import numpy as np
 import pytest
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 

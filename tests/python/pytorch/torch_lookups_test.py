@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 from paramo import _core

@@ -5,7 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.storage_cluster import TIMEOUT, wait_until
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT
 
 import paramo
 

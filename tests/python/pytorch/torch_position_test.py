@@ -10,6 +10,7 @@ import threading
 
 import numpy as np
 import pytest
+from support.processes import spawn
 
 import paramo
 
@@ -635,7 +636,7 @@ def test_the_end_of_an_epoch_adds_no_steps_to_a_resumed_run(address):
     command = [sys.executable, "-c", UNCLOSED_EPOCH, address]
     for expected in (b"0 5\n", b"5 10\n"):
         workers = [
-            subprocess.Popen(command, stdout=subprocess.PIPE) for _ in range(2)
+            spawn(command, stdout=subprocess.PIPE) for _ in range(2)
         ]
         assert [x.communicate()[0] for x in workers] == [expected] * 2
 

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, wait_until
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import wait_until
 
 import paramo
 
@@ -106,7 +107,8 @@ def test_retries_and_log_replay_conserve_the_sum(tmp_path, method):
     seed = int(os.environ.get("PARAMO_SEED", random.randrange(2**32)))
     print("PARAMO_SEED", seed)
     grads = gradients(60, seed)
-    with StorageCluster(tmp_path, servers=3) as servers:
+    with StorageCluster(tmp_path, servers=3,
+                        failure_timeout=FAILOVER) as servers:
         servers.start()
         with paramo.connect(servers.address) as cluster:
             dense = tensor(cluster, "t", method)

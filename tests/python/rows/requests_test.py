@@ -4,7 +4,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, freeze, wait_until
+from support.processes import freeze
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
@@ -79,7 +81,8 @@ def test_a_request_above_a_buffer_is_refused_with_the_flag(tmp_path):
 
 
 def test_a_scan_leaves_a_primary_that_does_not_answer(tmp_path):
-    with StorageCluster(tmp_path, servers=2, shards=4) as cluster:
+    with StorageCluster(tmp_path, servers=2, shards=4,
+                        failure_timeout=FAILOVER) as cluster:
         cluster.start()
         wait_until(lambda: all(len(shard["in_sync"].split()) == 2
                                for shard in cluster.cli("shard", "list")), 0.2)

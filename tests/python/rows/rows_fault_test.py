@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import wait_until
 
 import paramo
 
@@ -81,6 +82,7 @@ def rng():
 @pytest.fixture
 def servers(tmp_path):
     with StorageCluster(tmp_path, servers=2, shards=SHARDS,
+                        failure_timeout=FAILOVER,
                         flags=["--flush-interval=100ms"]) as servers:
         servers.start()
         yield servers

@@ -4,9 +4,10 @@ import time
 
 import numpy as np
 import pytest
-from training.job_test import in_threads
+from support.jobs import run_workers
+from support.waiting import wait_until
 from numpy.testing import assert_array_equal
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
 
 import paramo
 
@@ -189,7 +190,7 @@ def test_rounds_use_per_table_scales_and_order_edits(address, name):
             table.assign([3], [[9]])
             return [*table.pull(range(4)).ravel(), *dense.pull()["w"]]
 
-    assert in_threads(address, 2, work) == [[0, -1, -8, 9, -90]] * 2
+    assert run_workers(address, 2, work) == [[0, -1, -8, 9, -90]] * 2
 
 
 def test_altered_expiry_deletes_only_idle_rows(cluster, name):

@@ -12,10 +12,10 @@ import grpc
 import numpy as np
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
-from support.storage_cluster import TIMEOUT, wait_until
 from support.tls import (
     CLIENT, SERVER, TlsCluster, channel, cli, pem_files, probe,
     read_certificate, sign)
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, wait_until
+from support.storage_cluster import FAILOVER
 from support.tls import TlsCluster, call, channel, cli, sign
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
@@ -42,7 +43,7 @@ def test_the_environment_configures_the_sdk_and_the_cli(
 
 def test_a_session_survives_a_failover_and_a_coordinator_restart(tmp_path):
     keys, ones = np.arange(64), np.ones((64, 1), np.float32)
-    with TlsCluster(tmp_path, servers=2) as secure:
+    with TlsCluster(tmp_path, servers=2, failure_timeout=FAILOVER) as secure:
         secure.start()
         with secure.connect("trainer:a:t") as trainer:
             table = trainer.table("t", dim=1, rule=paramo.SGD(lr=1))

@@ -2,15 +2,15 @@
 
 import os
 import random
-import subprocess
 
 import numpy as np
 import pytest
+from support.processes import frozen, spawn
 from support.serving import page, plain_channel, release, repeating, serve
 from support.snapshots import command, train
-from support.storage_cluster import TIMEOUT, frozen, wait_until
 from support.tls import call, cli, sign
 from support.versions import describe, make_model
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
@@ -167,7 +167,7 @@ def test_it_outlasts_its_store_and_a_new_shape(cluster, name, tmp_path):
 def test_sigterm(published, tmp_path, drains):
     ready = tmp_path / "ready"
     flags = ["--model=m", "--listen=127.0.0.1:0", *["--drain-time=1h"] * drains]
-    with subprocess.Popen(
+    with spawn(
         command("serve", "--store", published, "--ready-file", ready, *flags)
     ) as process:
         try:

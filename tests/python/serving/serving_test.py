@@ -9,9 +9,9 @@ import pytest
 from numpy.testing import assert_array_equal
 from support.serving import plain_channel, release, serve
 from support.snapshots import train
-from support.storage_cluster import wait_until
 from support.tls import call
 from support.versions import describe, make_model
+from support.waiting import wait_until
 
 import paramo
 

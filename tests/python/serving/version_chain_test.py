@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
 from support.serving import release, serve
-from support.snapshots import contents, rows, train, wait_until
+from support.snapshots import contents, rows, train
 from support.versions import ROW_BYTES, contents_of, make_model
+from support.waiting import wait_until
 
 import paramo
 

@@ -13,7 +13,6 @@ from support.snapshots import (
     run,
     table_names,
     train,
-    wait_until,
 )
 from support.storage_cluster import StorageCluster
 from support.versions import (
@@ -24,6 +23,7 @@ from support.versions import (
     describe,
     make_model,
 )
+from support.waiting import wait_until
 
 import paramo
 

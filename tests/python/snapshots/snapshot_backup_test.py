@@ -6,7 +6,15 @@ import numpy as np
 import paramo
 import pytest
 from support.snapshots import (
-    cli, cli_error, contents, files, run, table_names, train, wait_until)
+    cli,
+    cli_error,
+    contents,
+    files,
+    run,
+    table_names,
+    train,
+)
+from support.waiting import wait_until
 
 
 @pytest.fixture

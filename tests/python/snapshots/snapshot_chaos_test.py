@@ -17,7 +17,8 @@ import time
 import numpy as np
 import pytest
 from snapshot_load import DIM, PAIRED, Client, counts_after
-from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

@@ -2,14 +2,23 @@
 
 import json
 import os
-import subprocess
 from pathlib import Path
 
 import numpy as np
 import paramo
 import pytest
+from support.processes import small_disks
 from support.snapshots import (
-    cli, cli_error, contents, files, rows, run, table_names, train, wait_until)
+    cli,
+    cli_error,
+    contents,
+    files,
+    rows,
+    run,
+    table_names,
+    train,
+)
+from support.waiting import wait_until
 
 RULES = [paramo.SGD, paramo.Momentum, paramo.Adagrad, paramo.RowwiseAdagrad,
          paramo.RMSprop, paramo.Adam, paramo.FTRL]
@@ -29,13 +38,10 @@ def other():
 @pytest.fixture
 def small_disk(tmp_path):
     """A 1 MiB file system in a private mount namespace."""
-    script = 'mount -t tmpfs -o size=1m none "$0" && echo ready && exec cat'
-    with subprocess.Popen(["unshare", "--mount", "sh", "-c", script, tmp_path],
-                          stdin=subprocess.PIPE,
-                          stdout=subprocess.PIPE) as holder:
-        if holder.stdout.readline() != b"ready\n":
+    with small_disks([tmp_path], mib=1) as disks:
+        if disks is None:
             pytest.skip("mounting a file system needs root")
-        yield Path(f"/proc/{holder.pid}/root{tmp_path}")
+        yield disks[0]
 
 
 @pytest.mark.parametrize("rule", RULES)

@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 from support.jobs import add_one, counters, run_workers
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import wait_until
 
 import paramo
 
@@ -14,7 +15,8 @@ ROW_BYTES = 32 + 4
 @pytest.fixture
 def servers(tmp_path, monkeypatch):
     monkeypatch.setenv("PARAMO_REPLICAS", "1")
-    with StorageCluster(tmp_path / "cluster", servers=2) as servers:
+    with StorageCluster(tmp_path / "cluster", servers=2,
+                        failure_timeout=FAILOVER) as servers:
         servers.start()
         yield servers
 

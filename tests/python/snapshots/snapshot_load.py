@@ -2,10 +2,10 @@
 
 import collections
 import itertools
-import subprocess
 import sys
 
 import numpy as np
+from support.processes import spawn
 
 import paramo
 
@@ -42,7 +42,7 @@ class Client:
         path = directory / f"ledger-{number}"
         self.ledger = np.memmap(path, np.int64, "w+", shape=2)
         self.killed = False
-        self.process = subprocess.Popen([
+        self.process = spawn([
             sys.executable, __file__, role, address, table, str(number), path])
 
     @property

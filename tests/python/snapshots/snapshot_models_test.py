@@ -2,12 +2,12 @@
 
 import hashlib
 import json
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+from support.processes import spawn
 from support.snapshots import (
     cli,
     cli_error,
@@ -16,9 +16,9 @@ from support.snapshots import (
     run,
     table_names,
     train,
-    wait_until,
 )
 from support.storage_cluster import StorageCluster
+from support.waiting import wait_until
 
 import paramo
 
@@ -30,7 +30,6 @@ UNSTORED = np.arange(10**6, 10**6 + 50)
 def servers(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_REPLICAS", "1")
-        patch.setenv("PARAMO_FAILURE_TIMEOUT", "30s")
         with StorageCluster(tmp_path_factory.mktemp("m"), servers=2) as servers:
             servers.start()
             yield servers
@@ -260,7 +259,7 @@ def test_a_killed_client_leaves_no_model(servers, cluster):
     describe(cluster, "held")
     arguments = command("model", "copy", "held", "new")
     with cluster.group("held-job", 1, lease=60, _joins_snapshots=True) as group:
-        client = subprocess.Popen([*arguments, "--address", servers.address])
+        client = spawn([*arguments, "--address", servers.address])
         wait_until(group._core.snapshot_pending)
         client.kill()
         client.wait()

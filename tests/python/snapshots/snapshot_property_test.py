@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 
 import paramo
 import pytest
-from support.snapshots import contents, train, wait_until
+from support.snapshots import contents, train
+from support.waiting import wait_until
 
 SEEDS = [int(seed) for seed in
          os.environ.get("PARAMO_SNAPSHOT_SEEDS", "1").split("-")]

@@ -13,13 +13,14 @@ from concurrent.futures import ThreadPoolExecutor
 import paramo
 import pytest
 from aws_issuer import ROLE, Issuer
+from support.processes import spawn
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
 from support.serving import release, serve
-from support.snapshots import (
-    cli, command, contents, table_names, train, wait_until)
-from support.storage_cluster import TIMEOUT, StorageCluster
+from support.snapshots import cli, command, contents, table_names, train
+from support.storage_cluster import StorageCluster
 from support.versions import (
     check_concurrent_writers, check_killed_publishers, make_model)
+from support.waiting import TIMEOUT, wait_until
 
 if not shutil.which("minio"):
     pytest.skip("minio is not on PATH", allow_module_level=True)
@@ -206,10 +207,9 @@ def test_ctrl_c_cancels_a_snapshot(cluster, table, store, proxy, monkeypatch):
             release.wait(TIMEOUT)
 
     monkeypatch.setattr(proxy, "fault", fault)
-    with subprocess.Popen(command("snapshot", "create", "a", "--to", store.url,
-                                  "--table", table.name,
-                                  "--address", cluster.address),
-                          stderr=subprocess.PIPE, text=True) as process:
+    with spawn(command("snapshot", "create", "a", "--to", store.url, "--table",
+                       table.name, "--address", cluster.address),
+               stderr=subprocess.PIPE, text=True) as process:
         assert any(line.startswith("writing") for line in process.stderr)
         process.send_signal(signal.SIGINT)
         assert "cancelled" in process.stderr.read()

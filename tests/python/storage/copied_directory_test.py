@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 from support.recovery_cluster import RecoveryCluster
-from support.storage_cluster import TIMEOUT, StartFailed, wait_until
+from support.storage_cluster import StartFailed
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
 from numpy.typing import NDArray
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
+from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary

@@ -6,7 +6,7 @@ import os
 import subprocess
 
 import numpy as np
-from support.storage_cluster import TIMEOUT, wait_until
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

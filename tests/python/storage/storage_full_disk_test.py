@@ -9,7 +9,10 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, frozen, wait_until
+from support import processes
+from support.processes import frozen
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
@@ -63,16 +66,11 @@ def small_disks(root: Path, names: list[str], mib: int) -> Iterator[None]:
     disks = [root / f"{name}.disk" for name in names]
     for disk in disks:
         disk.mkdir()
-    script = (f'for disk; do mount -t tmpfs -o size={mib}m none "$disk" '
-              "|| exit; done; echo ready; exec cat")
-    with subprocess.Popen(["unshare", "--mount", "sh", "-c", script, "sh",
-                           *disks], stdin=subprocess.PIPE,
-                          stdout=subprocess.PIPE) as holder:
-        assert holder.stdout is not None
-        if holder.stdout.readline() != b"ready\n":
+    with processes.small_disks(disks, mib) as mounted:
+        if mounted is None:
             pytest.skip("mounting a file system needs root")
-        for name, disk in zip(names, disks, strict=True):
-            (root / name).symlink_to(f"/proc/{holder.pid}/root{disk}")
+        for name, disk in zip(names, mounted, strict=True):
+            (root / name).symlink_to(disk)
         yield
 
 

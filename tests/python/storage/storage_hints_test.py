@@ -5,7 +5,9 @@ import signal
 import numpy as np
 import pytest
 from support import worker_runs
-from support.storage_cluster import StorageCluster, freeze, wait_until
+from support.processes import freeze
+from support.storage_cluster import StorageCluster
+from support.waiting import wait_until
 
 import paramo
 from paramo import _core

@@ -9,7 +9,8 @@ import time
 
 import numpy as np
 from numpy.testing import assert_array_equal
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
+from support.waiting import wait_until
 
 import paramo
 

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 
 import pytest
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
 from storage_faults import (
     PATIENT,
     add_one,
@@ -14,6 +14,7 @@ from storage_faults import (
     status,
     wait_until_healthy,
 )
+from support.waiting import wait_until
 
 import paramo
 

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
 from storage_faults import (
     DIM,
     KEYS,
@@ -14,6 +14,7 @@ from storage_faults import (
     status,
     wait_until_healthy,
 )
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.storage_cluster import StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
+from support.waiting import wait_until
 
 import paramo
 

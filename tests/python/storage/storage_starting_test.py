@@ -10,7 +10,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT, StorageCluster, wait_until
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 

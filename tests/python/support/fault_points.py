@@ -3,8 +3,10 @@
 import functools
 import os
 import re
+import shutil
 import signal
 import struct
+import tempfile
 from pathlib import Path
 
 from support.waiting import wait_until
@@ -22,10 +24,22 @@ def point_names():
 class FaultPoints:
     """Controls the processes that start with `environment`."""
 
-    def __init__(self, directory):
-        self.directory = Path(directory)
+    def __init__(self, directory=None):
+        """Without a `directory`, it makes one that `close` deletes."""
+        self._is_temporary = directory is None
+        self.directory = Path(directory or tempfile.mkdtemp("-faults"))
         self.directory.mkdir(parents=True, exist_ok=True)
         self.environment = {"PARAMO_FAULT_DIR": str(self.directory)}
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.close()
+
+    def close(self):
+        if self._is_temporary:
+            shutil.rmtree(self.directory, ignore_errors=True)
 
     def hold(self, point, *, pid=None, allowed=0):
         """Holds `point` in one process or in all, after `allowed` arrivals.
@@ -76,6 +90,6 @@ class Hold:
 
     def release(self):
         if self._file >= 0:
-            self._path.unlink()
+            self._path.unlink(missing_ok=True)
             os.close(self._file)
             self._file = -1

@@ -2,11 +2,9 @@
 
 import json
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
-from support.storage_cluster import TIMEOUT
 
 import paramo
 from paramo.local import binary
@@ -39,10 +37,3 @@ def summary(address, name):
     """The job's row in `paramo job list`, or an empty one."""
     jobs = cli(address, "job", "list")
     return next((job for job in jobs if job["job"] == name), {})
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)

@@ -7,21 +7,14 @@ lives only as long as its processes, so nothing is left behind.
 import os
 import signal
 import subprocess
-import time
 
-from support.storage_cluster import TIMEOUT
+from support.processes import started
+from support.waiting import TIMEOUT, wait_until
+
 
 from paramo.local import binary
 
 DNS_ADDRESS = "192.0.2.53"
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.05)
-    return result
 
 
 class Host:
@@ -86,10 +79,8 @@ class Network:
 
     def start(self, command, **options):
         # Shared memory would bypass the addresses under test.
-        process = self._exit_stack.enter_context(subprocess.Popen(
+        return self._exit_stack.enter_context(started(
             command, env={**os.environ, "PARAMO_SHM": "off"}, **options))
-        self._exit_stack.callback(process.kill)
-        return process
 
     def add_host(self, *addresses):
         host = Host(self)

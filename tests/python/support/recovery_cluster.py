@@ -6,7 +6,9 @@ import socket
 import subprocess
 
 import numpy as np
-from support.storage_cluster import StorageCluster, wait_until
+from support.processes import spawn
+from support.storage_cluster import FAILOVER, StorageCluster
+from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary
@@ -17,7 +19,7 @@ ONES = np.ones((len(KEYS), 2), dtype=np.float32)
 
 class RecoveryCluster(StorageCluster):
     def __init__(self, root, *, servers=2, store="embedded"):
-        super().__init__(root, servers=servers)
+        super().__init__(root, servers=servers, failure_timeout=FAILOVER)
         self.etcd = _free_addresses() if store == "etcd" else None
         self.store = self.root / ("etcd" if self.etcd else "coordinator")
 
@@ -88,15 +90,13 @@ class RecoveryCluster(StorageCluster):
 
     def _start_etcd(self):
         client, peer = (f"http://{address}" for address in self.etcd)
-        with open(self.root / "etcd.out", "w") as output:
-            self.processes["etcd"] = subprocess.Popen(
-                ["etcd", f"--data-dir={self.store}",
-                 f"--listen-client-urls={client}",
-                 f"--advertise-client-urls={client}",
-                 f"--listen-peer-urls={peer}",
-                 f"--initial-advertise-peer-urls={peer}",
-                 f"--initial-cluster=default={peer}"],
-                stdout=output, stderr=output)
+        self.processes["etcd"] = spawn(
+            ["etcd", f"--data-dir={self.store}",
+             f"--listen-client-urls={client}",
+             f"--advertise-client-urls={client}",
+             f"--listen-peer-urls={peer}",
+             f"--initial-advertise-peer-urls={peer}",
+             f"--initial-cluster=default={peer}"], log=self.root / "etcd.out")
 
 
 def open_table(client, name, **options):

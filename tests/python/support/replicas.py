@@ -5,10 +5,10 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable, Collection, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import torch
+from support.jobs import run_workers
 from torch import Tensor, nn
 
 import paramo
@@ -159,13 +159,7 @@ def assert_matches(states: Iterable[Any], expected: Any = None) -> None:
 
 def in_threads(address: str, count: int, work: Callable[..., Any]) -> list[Any]:
     """Runs `work(cluster, member)` with one connection per member."""
-
-    def run(member: int) -> Any:
-        with paramo.connect(address, timeout=WAIT, deadline=WAIT) as cluster:
-            return work(cluster, member)
-
-    with ThreadPoolExecutor(count) as pool:
-        return list(pool.map(run, range(count)))
+    return run_workers(address, count, work, timeout=WAIT, deadline=WAIT)
 
 
 def await_size(optimizer: Any, size: int) -> None:

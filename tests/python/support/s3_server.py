@@ -8,10 +8,11 @@ import http.server
 import os
 import re
 import socket
-import subprocess
 import time
 
-from support.snapshots import wait_until
+from support.processes import spawn
+from support.waiting import wait_until
+
 
 ACCESS_KEY = "test-user"
 SECRET_KEY = "test/secret+with:symbols"
@@ -25,7 +26,7 @@ class Minio:
         self.process = None
 
     def start(self):
-        self.process = subprocess.Popen(
+        self.process = spawn(
             ["minio", "server", "--quiet", "--address", self.address,
              "--console-address", "127.0.0.1:0", self._folder / "data"],
             env={"PATH": os.environ["PATH"], "HOME": str(self._folder),

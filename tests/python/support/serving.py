@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
-from support.storage_cluster import TIMEOUT, wait_until
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 

@@ -3,10 +3,8 @@
 import json
 import os
 import subprocess
-import time
 
 import numpy as np
-from support.storage_cluster import TIMEOUT
 from paramo.local import binary
 
 
@@ -33,14 +31,6 @@ def cli_error(cluster, *arguments):
     result = run(cluster, *arguments)
     assert result.returncode in (1, 2, 78), result
     return result.stderr
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.05)
-    return result
 
 
 def train(table, keys, seed=0):

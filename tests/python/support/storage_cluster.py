@@ -1,52 +1,21 @@
 """A coordinator and servers whose directories outlive their processes."""
 
-import contextlib
 import json
 import os
 import signal
 import subprocess
-import time
 import urllib.request
 from pathlib import Path
 
 from paramo.local import binary
+from support.fault_points import FaultPoints
+from support.processes import spawn
+from support.waiting import TIMEOUT, wait_until
 
-# Seconds. Only a failing test waits this long; see tests/hang_limit.h.
-TIMEOUT = 300
-
-
-def wait_until(condition, period=0.01):
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(period)
-
-
-def freeze(pid):
-    """Sends SIGSTOP and returns when all threads of the process have stopped.
-
-    The kernel gives the signal to one thread. Until that thread gets a
-    processor, the others continue to handle requests.
-    """
-    def runs(thread):
-        try:
-            stat = (thread / "stat").read_text()
-        except (FileNotFoundError, ProcessLookupError):  # it has just ended
-            return False
-        return stat.rpartition(")")[2].split()[0] not in "TZ"
-
-    os.kill(pid, signal.SIGSTOP)
-    wait_until(lambda: not any(map(runs, Path(f"/proc/{pid}/task").iterdir())))
-
-
-@contextlib.contextmanager
-def frozen(pid):
-    """Keeps the process stopped during the block."""
-    freeze(pid)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
+# The coordinator's largest --failure-timeout, which a busy machine does not
+# reach. A test that needs a failover passes FAILOVER.
+PATIENT = "60s"
+FAILOVER = "1s"
 
 
 class StartFailed(Exception):
@@ -54,15 +23,21 @@ class StartFailed(Exception):
 
 
 class StorageCluster:
-    """Keeps its state in `root`. A process restarts on its earlier address."""
+    """Keeps its state in `root`. A process restarts on its earlier address.
 
-    def __init__(self, root, *, servers=1, shards=4, flags=(), wrapper=()):
+    `faults` controls the fault points of all its processes.
+    """
+
+    def __init__(self, root, *, servers=1, shards=4, flags=(), wrapper=(),
+                 failure_timeout=PATIENT):
         self.root = Path(root)
         self.root.mkdir(exist_ok=True)
         self.servers = [f"server-{i + 1}" for i in range(servers)]
         self.shards = shards
         self.flags = list(flags)
         self.wrapper = list(wrapper)
+        self.failure_timeout = failure_timeout
+        self.faults = FaultPoints()
         self.processes = {}
 
     def __enter__(self):
@@ -70,6 +45,7 @@ class StorageCluster:
 
     def __exit__(self, kind, error, traceback):
         self.kill()
+        self.faults.close()
         if error is not None:
             for path in sorted(self.root.glob("*.out")):
                 print(path.name, path.read_text(errors="replace")[-3000:])
@@ -144,11 +120,14 @@ class StorageCluster:
             listen = self._ready(name)["address"]
         ready = self.root / f"{name}.ready"
         ready.unlink(missing_ok=True)
-        with open(self.root / f"{name}.out", "w") as output:
-            self.processes[name] = subprocess.Popen(
-                [*command, f"--listen={listen}", f"--ready-file={ready}",
-                 "--metrics-listen=127.0.0.1:0", f"--data-dir={name}"],
-                cwd=self.root, stdout=output, stderr=output)
+        # A flag in `command` takes precedence over these variables.
+        environment = os.environ | self.faults.environment
+        if name.startswith("coordinator"):
+            environment = failure_detection(self.failure_timeout) | environment
+        self.processes[name] = spawn(
+            [*command, f"--listen={listen}", f"--ready-file={ready}",
+             "--metrics-listen=127.0.0.1:0", f"--data-dir={name}"],
+            cwd=self.root, env=environment, log=self.root / f"{name}.out")
 
     def _wait(self, name):
         process, ready = self.processes[name], self.root / f"{name}.ready"
@@ -156,6 +135,15 @@ class StorageCluster:
         if process.poll() is not None:
             raise StartFailed(self.output(name))
         ready.with_suffix(".addresses").write_text(ready.read_text())
+
+
+def failure_detection(timeout):
+    """Returns the variables that give a coordinator this failure timeout.
+
+    Heartbeats also carry the servers' progress, so they stay frequent.
+    """
+    return {"PARAMO_FAILURE_TIMEOUT": timeout,
+            "PARAMO_HEARTBEAT_INTERVAL": "100ms"}
 
 
 def _number_after(text, label):

@@ -12,7 +12,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from google.protobuf import descriptor_pb2, message_factory
-from support.storage_cluster import TIMEOUT, StorageCluster
+from support.storage_cluster import StorageCluster
+from support.waiting import TIMEOUT
 
 import paramo
 from paramo.local import binary

@@ -2,11 +2,11 @@
 
 import itertools
 import json
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
+from support.processes import spawn
 from support.snapshots import command, contents, train
-from support.storage_cluster import wait_until
+from support.waiting import wait_until
 
 import paramo
 
@@ -83,7 +83,7 @@ def check_killed_publishers(cluster, name, store, is_writing):
         train(table, [turn])
         states[str(turn)] = contents(table)
         arguments = "publish", name, "--address", cluster.address
-        with subprocess.Popen(
+        with spawn(
             command("model", *arguments, "--notes", turn)
         ) as process:
             wait_until(lambda: process.poll() is not None or is_writing(), 1e-3)

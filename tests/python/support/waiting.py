@@ -4,22 +4,19 @@ import time
 
 # Seconds. Only a failing test waits this long; see tests/hang_limit.h.
 TIMEOUT = 300
-_PERIOD_MIN, _PERIOD_MAX = 0.002, 0.1
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.002, 0.05
 
 
-def wait_until(condition, within=TIMEOUT):
+def wait_until(condition, period=None, *, within=TIMEOUT):
     """Returns the first true result of `condition()`.
 
-    The pause between two calls grows, and is never shorter than the last call,
-    so a condition that runs a program does not take a processor from the test.
+    Without a `period` in seconds, the pause between two calls starts short and
+    grows, so that a long wait takes little processor time from other tests.
     """
     deadline = time.monotonic() + within
-    period = _PERIOD_MIN
-    while True:
-        start = time.monotonic()
-        if result := condition():
-            return result
-        now = time.monotonic()
-        assert now < deadline, f"the condition was false for {within} s"
-        time.sleep(min(max(period, now - start), _PERIOD_MAX))
-        period *= 1.3
+    pause = _FIRST_PAUSE
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"still false after {within} s"
+        time.sleep(pause if period is None else period)
+        pause = min(1.3 * pause, _LONGEST_PAUSE)
+    return result

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +10,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from support.storage_cluster import TIMEOUT
+from support import processes
+from support.processes import finish
 
 from paramo.local import binary
 
@@ -42,25 +42,11 @@ def write_part(path: str, columns: Any, **options: Any) -> None:
     pq.write_table(pa.table(columns), path, **options)
 
 
-@contextlib.contextmanager
-def started(*flags: str) -> Iterator[subprocess.Popen[str]]:
-    with subprocess.Popen(
-        [binary("paramo-worker"), *flags],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-def finish(process: subprocess.Popen[str], status: int = 0) -> tuple[str, str]:
-    """Returns the output and the log."""
-    out, log = process.communicate(timeout=TIMEOUT)
-    assert process.returncode == status, log
-    return out, log
+def started(
+    *flags: str,
+) -> contextlib.AbstractContextManager[subprocess.Popen[str]]:
+    command = [binary("paramo-worker"), *flags]
+    return processes.started(command, **processes.PIPED)
 
 
 def run(*flags: str, status: int = 0) -> tuple[str, str]:

@@ -6,7 +6,7 @@ import subprocess
 import numpy as np
 import pytest
 from collectives import strategy_test
-from support.storage_cluster import TIMEOUT
+from support.waiting import TIMEOUT
 
 import paramo
 from paramo.local import binary

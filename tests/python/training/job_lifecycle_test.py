@@ -3,7 +3,8 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.jobs import add_one, cli, counters, run_workers, summary, wait_until
+from support.jobs import add_one, cli, counters, run_workers, summary
+from support.waiting import wait_until
 
 import paramo
 

@@ -2,13 +2,13 @@
 
 import random
 import signal
-import subprocess
 import sys
 
 import numpy as np
 import pytest
-from support.jobs import summary, wait_until
-from support.storage_cluster import TIMEOUT
+from support.jobs import summary
+from support.processes import PIPED, finish
+from support.waiting import TIMEOUT, wait_until
 
 from paramo.local import binary
 
@@ -41,26 +41,12 @@ optimizer: {{rule: adagrad, lr: 0.1}}
 
 
 @pytest.fixture
-def start():
-    """Starts processes that end with the test."""
-    processes = []
-
-    def run(*command):
-        processes.append(subprocess.Popen(
-            [str(word) for word in command], text=True,
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE))
-        return processes[-1]
-
-    yield run
-    for process in processes:
-        with process:
-            process.kill()
+def start(processes):
+    return lambda *command: processes.start(command, **PIPED)
 
 
 def output_of(process):
-    output, errors = process.communicate(timeout=TIMEOUT)
-    assert process.returncode == 0, errors
-    return output
+    return finish(process)[0]
 
 
 @pytest.mark.parametrize("at_once", [True, False])

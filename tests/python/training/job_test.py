@@ -4,32 +4,10 @@ import threading
 
 import numpy as np
 import pytest
-from support.storage_cluster import TIMEOUT
+from support.jobs import run_workers
+from support.waiting import TIMEOUT
 
 import paramo
-
-
-def in_threads(address, workers, work):
-    """Runs work(cluster, number) on a connection of its own each; the first
-    error is raised here."""
-    answers = [None] * workers
-    errors = []
-
-    def body(number):
-        try:
-            with paramo.connect(address) as cluster:
-                answers[number] = work(cluster, number)
-        except BaseException as error:
-            errors.append(error)
-
-    threads = [threading.Thread(target=body, args=(i,)) for i in range(workers)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(TIMEOUT)
-    if errors:
-        raise errors[0]
-    return answers
 
 
 @pytest.mark.parametrize("sync", [paramo.Async(), paramo.SSP(2), paramo.BSP()])
@@ -44,7 +22,7 @@ def test_every_example_once_per_epoch(address, name, sync):
                 seen += [(shard.epoch, i) for i in shard.indices.tolist()]
         return seen
 
-    seen = sum(in_threads(address, 2, work), [])
+    seen = sum(run_workers(address, 2, work), [])
     assert sorted(seen) == [(e, i) for e in range(2) for i in range(50)]
 
 
@@ -60,7 +38,7 @@ def test_bsp_takes_the_mean_over_examples(address, name):
             job.clock(examples=[1, 3][rank])
             return table.pull([1])
 
-    for rows in in_threads(address, 2, work):
+    for rows in run_workers(address, 2, work):
         np.testing.assert_array_equal(rows, [[-4, -4]])
 
 
@@ -101,7 +79,7 @@ def test_ssp_bounds_staleness(address, name):
             job.barrier("end")
             return [ack.staleness for ack in acks], error
 
-    staleness, error = in_threads(address, 2, work)[1]
+    staleness, error = run_workers(address, 2, work)[1]
     assert staleness == [0, 1, 2]
     assert isinstance(error, paramo.StaleRead), error
     assert "waits at clock 0 for workers" in error.message
@@ -121,7 +99,7 @@ def test_dense_and_rows_in_one_step(address, name):
             assert job.step == 3
         return True
 
-    assert in_threads(address, 2, work) == [True, True]
+    assert run_workers(address, 2, work) == [True, True]
 
 
 @pytest.mark.parametrize("sync", [paramo.SSP(0), paramo.BSP()])
@@ -143,7 +121,7 @@ def test_who_joins_first_waits_for_the_others(address, name, sync):
             return sorted(table.pull([0, 1])[:, 0])
 
     share = -1 if isinstance(sync, paramo.SSP) else -0.5
-    assert in_threads(address, 2, work) == [[share, share]] * 2
+    assert run_workers(address, 2, work) == [[share, share]] * 2
 
 
 def test_a_failed_worker_is_not_waited_for(address, name):
@@ -162,7 +140,7 @@ def test_a_failed_worker_is_not_waited_for(address, name):
         except ZeroDivisionError:
             return "failed"
 
-    assert in_threads(address, 2, work) == ["failed", -5.0]
+    assert run_workers(address, 2, work) == ["failed", -5.0]
 
 
 def test_progress_has_a_length(cluster, name):

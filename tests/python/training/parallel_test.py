@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from collectives import strategy_test
-from support.storage_cluster import TIMEOUT, wait_until
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary

@@ -7,8 +7,9 @@ import subprocess
 import sys
 
 import pytest
-from support.private_network import Network, wait_until
-from support.storage_cluster import freeze, frozen
+from support.private_network import Network
+from support.processes import freeze, frozen
+from support.waiting import wait_until
 
 from paramo.local import binary
 
