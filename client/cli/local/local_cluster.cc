@@ -141,8 +141,10 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
   if (const int64_t ms = absl::ToInt64Milliseconds(options.failure_timeout)) {
     coordinator_args.push_back(absl::StrCat("--failure-timeout=", ms, "ms"));
     // Loopback loses no heartbeats, so the fewest allowed are enough.
-    coordinator_args.push_back(
-        absl::StrCat("--heartbeat-interval=", ms / 3, "ms"));
+    if (std::getenv("PARAMO_HEARTBEAT_INTERVAL") == nullptr) {
+      coordinator_args.push_back(
+          absl::StrCat("--heartbeat-interval=", ms / 3, "ms"));
+    }
   }
   PARAMO_RETURN_IF_ERROR(cluster->StartMember(
       "coordinator", "paramo-coordinator", coordinator_args));

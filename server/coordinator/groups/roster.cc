@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/signature.h"
 
 namespace paramo {
@@ -29,6 +30,7 @@ Roster::Roster(v1::GroupSpec spec, uint64_t seed)
 std::optional<GroupEnding> Roster::Expire(absl::Duration now) {
   std::erase_if(members_, [&](const Member& member) {
     if (now - member.last_heard <= kSilentShare * lease()) return false;
+    if (IsFaultPointHeld("coordinator.lease.expiry")) return false;
     if (member.ranked()) {
       End(member.Name() + " did not renew its lease");
       last_rank_left_ = false;

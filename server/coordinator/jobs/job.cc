@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -143,6 +144,7 @@ void Job::Tick(absl::Duration now) {
   data_.Confirm(open_round_);
   for (const auto& [rank, worker] : workers_) {
     if (worker->left || now - worker->last_heard <= Lease()) continue;
+    if (IsFaultPointHeld("coordinator.lease.expiry")) continue;
     stored_->set_deaths(stored_->deaths() + 1);
     stored_->set_left_cleanly(false);
     LogWarning("job %s: rank %d (%s, pid %d) is dead: silent for %s",
