@@ -1,12 +1,16 @@
 // paramo._core: the C++ client for Python.
+#include <link.h>
 #include <pybind11/pybind11.h>
 
 #include <cstdint>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "absl/synchronization/mutex.h"
 #include "client/python/bind.h"
+#include "client/python/gil.h"
+#include "common/base/fault_point.h"
 #include "paramo/feature_key.h"
 #include "paramo/release.h"
 
@@ -23,6 +27,24 @@ pybind11::bytearray CategoryKeys(const std::string& column,
   }
   return {reinterpret_cast<const char*>(keys.data()),
           keys.size() * sizeof(uint64_t)};
+}
+
+// Returns how many shared libraries the process has loaded so far.
+uint64_t CountLibraryLoads() {
+  uint64_t loads = 0;
+  dl_iterate_phdr(
+      [](dl_phdr_info* info, size_t, void* out) {
+        *static_cast<uint64_t*>(out) = info->dlpi_adds;
+        return 1;  // every entry has the same count
+      },
+      &loads);
+  return loads;
+}
+
+void PassFaultPoint(std::string_view name) {
+  if (!paramo::FaultPointsAreOn()) return;
+  const paramo::python::GilReleased released;
+  paramo::FaultPoint(name);
 }
 
 }  // namespace
@@ -55,4 +77,7 @@ PYBIND11_MODULE(_core, module) {
     return paramo::FeatureKey(column, value, paramo::KeyVersion{version});
   });
   module.def("category_keys", &CategoryKeys);
+  module.def("fault_point", &PassFaultPoint);
+  module.def("enable_fault_points", &paramo::EnableFaultPoints);
+  module.def("count_library_loads", &CountLibraryLoads);
 }

@@ -5,6 +5,7 @@
 #include "client/core/calls/errors.h"
 #include "client/core/delivery/delivery.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 
 namespace paramo::client {
@@ -54,6 +55,20 @@ bool IsFinalFailure(absl::StatusCode code, absl::Duration waited) {
   return refused && waited >= kRefusalPatience;
 }
 
+// Whether one shard has acknowledged its part of a push, while another part
+// has never been sent.
+bool IsPartlyAcknowledged(const Call& call) {
+  bool acknowledged = false;
+  bool unsent = false;
+  for (const Progress& progress : call.progress) {
+    if (progress.seq == 0) continue;
+    acknowledged |=
+        progress.state == ParcelState::kSettled && progress.error.ok();
+    unsent |= progress.attempts == 0;
+  }
+  return acknowledged && unsent;
+}
+
 }  // namespace
 
 Claimed Delivery::Claim(uint64_t flight, absl::Duration now, Effects& effects) {
@@ -101,6 +116,9 @@ void Delivery::OnReply(Claimed claimed, absl::Span<const SectionResult> results,
     }
     HandleAnswer(claimed.call, claimed.parcels[i], results[i], backoff, now,
                  effects);
+  }
+  if (FaultPointsAreOn() && IsPartlyAcknowledged(*claimed.call)) {
+    FaultPoint("client.push.partly_acknowledged");
   }
   Dispatch(claimed.call, now, effects);
   DispatchWaiting(LoadOf(*claimed.call, claimed.address), now, effects);

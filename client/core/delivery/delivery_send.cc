@@ -6,6 +6,7 @@
 #include "client/core/delivery/delivery.h"
 #include "client/core/delivery/returned_pulls.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 
 namespace paramo::client {
@@ -152,6 +153,12 @@ bool Delivery::IsSendable(const std::shared_ptr<Call>& call, uint32_t index,
                                       (is_slow ? startup_note_ : "")),
                kNoServerDelay, /*wants_map=*/true, now);
     effects.refresh = true;
+    return false;
+  }
+  if (FaultPointsAreOn() && progress.seq != 0 && shard % 2 == 1 &&
+      IsFaultPointHeld("client.push.odd_shards")) {
+    RetryLater(*call, index, absl::UnavailableError("a test holds the push"),
+               kFaultPollPeriod, /*wants_map=*/false, now);
     return false;
   }
   if (progress.seq != 0 && call->session->MustFollow(shard, progress.seq)) {

@@ -2,12 +2,19 @@
 
 import contextlib
 import dataclasses
-import os
 import random
 import signal
 import time
 
-from count_model import EXPIRED, PLACEMENTS, WAIT, Program, Worker
+from count_model import (
+    EXPIRED,
+    PLACEMENTS,
+    PUBLISH_STEPS,
+    WAIT,
+    Program,
+    Worker,
+    tear_push,
+)
 from support.waiting import wait_until
 
 import paramo
@@ -42,10 +49,12 @@ class Machine:
         self.program = Program(f"c{seed}", **chosen)
         self.admin = paramo.connect(nodes.address, timeout=WAIT, deadline=WAIT)
         self.workers, self.log, self.snapshots = [], [], []
+        self.faults = nodes.faults
+        self.tears = 0  # confirmed ones
         self.is_dense_exact, self.is_finished = True, False
 
     def run(self, actions):
-        """`actions` is their number, or their names."""
+        """`actions` is their number, or a list of names and fault points."""
         first = self.program
         if isinstance(actions, int):
             actions = self.random.choices(ACTIONS, k=actions)
@@ -56,7 +65,10 @@ class Machine:
                 if self.is_finished:
                     break
                 self.log.append(name)
-                getattr(self, name)()
+                if "." in name:
+                    self.kill_at(name)
+                else:
+                    getattr(self, name)()
             self.finish()
         except BaseException:
             print(first, *self.log)
@@ -66,6 +78,9 @@ class Machine:
                 worker.send(signal.SIGKILL)
             self.admin.close()
 
+    def start_worker(self):
+        return Worker(self.nodes.address, self.program, self.faults)
+
     def look_after(self):
         """Restarts the workers whose lease has expired, as a launcher does."""
         for index, worker in enumerate(self.workers):
@@ -74,7 +89,7 @@ class Machine:
             self.is_finished |= status == 0
             self.is_dense_exact &= not worker.shared.went_back
             if status == EXPIRED:
-                self.workers[index] = Worker(self.nodes.address, self.program)
+                self.workers[index] = self.start_worker()
 
     def train(self):
         """Lets the workers start and take a few steps."""
@@ -140,18 +155,36 @@ class Machine:
             period=0.1,
         )
 
+    def first_at(self, hold):
+        """Returns the first worker that is held, or None if the run ends."""
+
+        def has_arrived():
+            self.look_after()
+            return hold.held or self.is_finished
+
+        for worker in self.workers:
+            worker.allow(PUBLISH_STEPS)
+        wait_until(has_arrived)
+        pids = hold.held[:1]
+        return next((x for x in self.workers if x.process.pid in pids), None)
+
     def interrupt_push(self, kills_all):
-        """One server gets a whole push, and the other only its beginning."""
+        """Some shards get a worker's push, and the others never do."""
         victim = self.random.choice(self.workers)
-        server = self.nodes.processes[self.random.choice(self.nodes.servers)]
-        try:
-            if self.program.placement != "replicate":
-                victim.shared.paused_server = server.pid
-                # A worker without batches pushes nothing.
-                victim.process.join(3)
-            self.stop(self.workers if kills_all else [victim], signal.SIGKILL)
-        finally:
-            os.kill(server.pid, signal.SIGCONT)
+        if self.program.placement != "replicate":
+            with self.faults.hold("run.step.pushing") as at_push:
+                if held := self.first_at(at_push):
+                    victim = held
+                    tear_push(self.faults, at_push, victim.process.pid)
+                    self.tears += 1
+        self.stop(self.workers if kills_all else [victim], signal.SIGKILL)
+
+    def kill_at(self, point):
+        with self.faults.hold(point) as hold:
+            victim = self.first_at(hold)
+            assert victim, f"the run has finished without reaching {point}"
+            self.stop([victim], signal.SIGKILL)
+        self.refill()
 
     def refill_if_empty(self):
         if not self.workers:
@@ -161,7 +194,7 @@ class Machine:
 
     def refill(self):
         while len(self.workers) < self.program.workers and not self.is_finished:
-            self.workers.append(Worker(self.nodes.address, self.program))
+            self.workers.append(self.start_worker())
 
     def kill(self):
         self.stop([self.random.choice(self.workers)], signal.SIGKILL)

@@ -6,9 +6,7 @@ import dataclasses
 import multiprocessing
 import os
 import re
-import signal
 import sys
-import threading
 import time
 import warnings
 
@@ -17,11 +15,13 @@ from torch import nn
 
 import paramo
 import paramo.torch
+from paramo import _core
 
 WAIT = 300  # seconds; only a hang takes that long
 SPREAD = 64  # puts the dense counters into several blocks, and so shards
-BALLAST = 100_000  # rows of 256 bytes, which no socket buffer holds
+BALLAST = 100_000  # rows of 256 bytes, so that a push takes many requests
 PARTITIONS = 3
+PUBLISH_STEPS = 8
 EXPIRED = 3  # the exit status of a worker whose job has given up on it
 _EXPIRY = re.compile(
     "declared dead|a member|was removed|left its job|incarnation"
@@ -67,6 +67,8 @@ class Program:
     epochs: int = 1
     workers: int = 1
     lease: float = 2.0
+    is_large: bool = False  # each step also pushes all of the ballast
+    store: str | None = None  # it saves and publishes there every few steps
 
     def open(self, cluster, **options):
         model = Counter(self.examples, self.placement != "replicate")
@@ -118,8 +120,12 @@ class Program:
                 model(batches[-1]).backward()
                 if self.averages:
                     optimizer.average_gradients()
+                if self.is_large:
+                    model.ballast(torch.arange(BALLAST)).sum().backward()
                 before_step(batches)
                 optimizer.step()
+                if self.store and optimizer.steps % PUBLISH_STEPS == 0:
+                    optimizer.publish(self.store)
 
     def counts(self, cluster, name=None):
         model = Counter(self.examples, self.placement != "replicate")
@@ -130,23 +136,22 @@ class Program:
 class Shared(ctypes.Structure):
     """Attributes:
     credit: the steps up to which the worker runs at full speed.
-    paused_server: its next step pauses this process, and it dies in the push.
     went_back: it has lost steps that only killed workers had.
     """
 
     _fields_ = [
         (name, ctypes.c_int64)
-        for name in ("steps", "credit", "paused_server", "is_open", "went_back")
+        for name in ("steps", "credit", "is_open", "went_back")
     ]
 
 
 class Worker:
-    def __init__(self, address, program, paused_server=0, push_seconds=0.7):
+    def __init__(self, address, program, faults=None):
+        """`faults` then controls the worker's fault points."""
         self.shared = context.RawValue(Shared)
-        self.shared.paused_server = paused_server
         self.process = context.Process(
             target=_work,
-            args=(address, program, self.shared, push_seconds),
+            args=(address, program, self.shared, faults and faults.directory),
             daemon=True,
         )
         self.process.start()
@@ -165,19 +170,19 @@ class Worker:
         return self.process.exitcode
 
 
-def _work(address, program, shared, push_seconds):
+def _work(address, program, shared, fault_directory):
     def before_step(_):
         # Without credit it only slows down, since peers may need its steps.
         if shared.steps >= shared.credit:
             time.sleep(0.1)
         shared.steps += 1
-        if shared.paused_server:
-            _die_in_push(model, shared.paused_server, push_seconds)
 
     def note(message, *_):
         shared.went_back |= "were ahead are gone" in str(message)
 
     os.environ["PARAMO_SHM"] = "off"  # as for a worker on another host
+    if fault_directory:
+        _core.enable_fault_points(str(fault_directory))
     torch.set_num_threads(1)
     warnings.showwarning = note
     with paramo.connect(address, timeout=WAIT, deadline=WAIT) as cluster:
@@ -196,7 +201,14 @@ def _work(address, program, shared, push_seconds):
             sys.exit(EXPIRED)
 
 
-def _die_in_push(model, server, seconds):
-    model.ballast(torch.arange(BALLAST)).sum().backward()
-    os.kill(server, signal.SIGSTOP)
-    threading.Timer(seconds, os.kill, (os.getpid(), signal.SIGKILL)).start()
+def tear_push(faults, at_push, pid):
+    """Kills a worker when only some shards have acknowledged its next push.
+
+    `at_push` holds it at run.step.pushing, and is released.
+    """
+    with (
+        faults.hold("client.push.odd_shards", pid=pid),
+        faults.hold("client.push.partly_acknowledged", pid=pid) as torn,
+    ):
+        at_push.release()
+        torn.kill()

@@ -1,5 +1,6 @@
 """Each example is trained once, through kills, pauses and preemptions."""
 
+import dataclasses
 import itertools
 import os
 import random
@@ -7,7 +8,7 @@ import signal
 import time
 
 import pytest
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 
 import paramo
 
@@ -15,7 +16,13 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from count_machine import Machine  # noqa: E402
 import preempted_programs  # noqa: E402
-from count_model import PLACEMENTS, WAIT, Program, Worker  # noqa: E402
+from count_model import (  # noqa: E402
+    PLACEMENTS,
+    WAIT,
+    Program,
+    Worker,
+    tear_push,
+)
 
 
 @pytest.fixture(scope="module")
@@ -40,45 +47,39 @@ def test_faults_leave_every_count_right(
 ):
     seed = PLACEMENTS.index(placement)
     fields = {"placement": placement, "source": source, "workers": 2}
-    Machine(nodes, tmp_path, seed, examples=900, epochs=1, **fields).run(
-        actions
-    )
+    machine = Machine(nodes, tmp_path, seed, examples=900, epochs=1, **fields)
+    machine.run(actions)
+    assert machine.log == actions
+    assert machine.tears == sum(x in ("tear", "branch") for x in actions)
 
 
-def soak_faults_leave_every_count_right(nodes, tmp_path):
+def soak_faults_leave_every_count_right(tmp_path):
     end = time.monotonic() + float(os.environ.get("PARAMO_SOAK_SECONDS", 1800))
     first = int(os.environ.get("PARAMO_SEED", random.randrange(10**6)))
     print(f"PARAMO_SEED={first}")
-    for seed in itertools.count(first):
-        machine = Machine(nodes, tmp_path / str(seed), seed)
-        machine.run(actions=8)
-        print(machine.program, *machine.log, flush=True)
-        with paramo.connect(nodes.address) as cluster:
-            for table in cluster.tables():
-                cluster.drop(table["name"])
-        if time.monotonic() > end:
-            break
-
-
-def test_a_push_that_reached_one_server_is_completed():
-    with (
-        paramo.LocalCluster(servers=2, replicas=1) as local,
-        paramo.connect(local, timeout=WAIT, deadline=WAIT) as cluster,
-    ):
-        program = Program("torn", "async", examples=300, batch=100)
-        server = local.processes[1]["pid"]
-        # On a busy machine, the worker may die before its push begins.
-        for seconds in (0.7, 3, 10, 30):
-            worker = Worker(local.address, program, server, seconds)
-            try:
-                assert worker.join() == -signal.SIGKILL
-            finally:
-                os.kill(server, signal.SIGCONT)
-            if applied := program.counts(cluster)[0].sum():
+    with StorageCluster(tmp_path, servers=2, failure_timeout=FAILOVER) as nodes:
+        nodes.start()
+        for seed in itertools.count(first):
+            machine = Machine(nodes, tmp_path / str(seed), seed)
+            machine.run(actions=8)
+            print(machine.program, *machine.log, flush=True)
+            with paramo.connect(nodes.address) as cluster:
+                for table in cluster.tables():
+                    cluster.drop(table["name"])
+            if time.monotonic() > end:
                 break
-        assert 0 < applied < 100
-        worker = Worker(local.address, program)
-        assert worker.join() == 0
+
+
+def test_a_large_push_that_reached_some_shards_is_completed(nodes):
+    program = Program("torn", "async", examples=300, batch=100)
+    large = dataclasses.replace(program, is_large=True)
+    with nodes.faults.hold("run.step.pushing") as at_push:
+        worker = Worker(nodes.address, large, nodes.faults)
+        tear_push(nodes.faults, at_push, at_push.wait())
+    assert worker.join() == -signal.SIGKILL
+    with paramo.connect(nodes.address, timeout=WAIT, deadline=WAIT) as cluster:
+        assert 0 < program.counts(cluster)[0].sum() < 100
+        assert Worker(nodes.address, program).join() == 0
         assert (program.counts(cluster) == 1).all()
 
 

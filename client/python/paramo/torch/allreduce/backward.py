@@ -12,6 +12,7 @@ import torch
 from torch import Tensor
 from torch.autograd import Variable
 
+from paramo._core import fault_point
 from paramo.errors import Aborted
 from paramo.torch.allreduce.agenda import Agenda, Header, Kind
 from paramo.torch.allreduce.member import Member, Request
@@ -68,7 +69,9 @@ class BackwardHooks:
         self._stay_on_this_thread()  # another run may have closed
 
     def reduce(self, agenda: Agenda | None = None) -> None:
+        fault_point("run.step.reducing")
         outcome = self._member.perform(self._request(), agenda)
+        fault_point("run.step.reduced")
         self.is_counted = outcome is not None and (
             outcome.agenda.share > 0 or self._member.tally.offered.is_replay
         )

@@ -11,6 +11,7 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
+from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.errors import (
     Cancelled,
@@ -272,6 +273,7 @@ class Run:
         self._step_clock = self.clock
 
     def end_step(self) -> None:
+        fault_point("run.step.updated")
         self.iteration.end_step()
         self._step_clock = self.clock
 
@@ -481,9 +483,11 @@ class Run:
         progress, records = self._replica.progress, {}
         if progress.data:  # for a successor with another placement
             records[RECORD] = progress.ledger().encode().encode()
+        fault_point("run.save.writing")
         self._store.save_replica(
             parts, records, clock=clock, step=progress.steps
         )
+        fault_point("run.save.written")
         self.residuals.drop_outdated()
 
     def _is_due(self) -> bool:

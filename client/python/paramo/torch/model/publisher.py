@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import warnings
 
+from paramo._core import fault_point
 from paramo.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from paramo.futures import Future
 from paramo.torch.model.store import ModelStore
@@ -26,6 +27,7 @@ class Publisher:
     def start(self, request: PublishRequest) -> Publishing:
         """Returns once the version's contents are fixed, or it has failed."""
         self.wait()
+        fault_point("run.publish.starting")
         future: Publishing = Future()
         cut = threading.Event()
         self._thread = threading.Thread(
@@ -36,6 +38,7 @@ class Publisher:
         )
         self._thread.start()
         cut.wait()
+        fault_point("run.publish.started")
         if future.done() and isinstance(error := future.exception(), _MISTAKES):
             raise error
         return future

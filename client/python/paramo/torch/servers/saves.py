@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from paramo._core import fault_point
 from paramo.torch import peers
 from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.model.bound import BoundModel
@@ -115,7 +116,9 @@ class Saves:
                 return
         self.statistics.check()
         self.catch_up()
+        fault_point("run.save.writing")
         model.save(self._run(), thorough=thorough)
+        fault_point("run.save.written")
         self._are_extras_due = True
         if thorough and self._extras.objects:
             self._save_extras(model)

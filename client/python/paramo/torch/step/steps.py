@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.connection import Ack
 from paramo.errors import (
@@ -98,6 +99,7 @@ class Steps:
                          job._core if job else None)
         pulls = [*(dense.parts() if dense else ()),
                  *(lookup.part() for lookup in flight.lookups)]
+        fault_point("run.step.pushing")
         with self._reads.lock:
             try:
                 self._flights.append(flight)
@@ -105,6 +107,7 @@ class Steps:
             finally:
                 if job:
                     job._begin_step(flight.clock + 1)
+            fault_point("run.step.pushed")
             if after_push:
                 try:
                     flight.call.ack()
@@ -112,8 +115,10 @@ class Steps:
                     flight.error = failed
                     if job:
                         job._survives(failed)
+                fault_point("run.step.acknowledged")
                 after_push()
             self.receive(self.count - staleness, None if staleness else flight)
+        fault_point("run.step.received")
         if job:
             job._record_step(loss, flight.examples)
         return self._ack
