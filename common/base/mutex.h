@@ -3,7 +3,11 @@
 // races in race-free programs. The clang build enforces the annotations.
 #pragma once
 
-#include <condition_variable>
+#include <pthread.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <ctime>
 #include <mutex>
 
 #include "absl/base/thread_annotations.h"
@@ -38,28 +42,43 @@ class ABSL_SCOPED_LOCKABLE MutexLock {
 
 // Waits re-check their condition in the caller's loop:
 //   while (!ready_) cv_.Wait(mu_);
+//
+// Timeouts run on CLOCK_MONOTONIC. std::condition_variable would use calendar
+// time when built for a glibc before 2.30, as the portable wheel is.
 class CondVar {
  public:
+  CondVar() {
+    pthread_condattr_t attributes;
+    pthread_condattr_init(&attributes);
+    pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC);
+    pthread_cond_init(&cv_, &attributes);
+    pthread_condattr_destroy(&attributes);
+  }
+  ~CondVar() { pthread_cond_destroy(&cv_); }
+  CondVar(const CondVar&) = delete;
+  CondVar& operator=(const CondVar&) = delete;
+
   void Wait(Mutex& mu) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu) {
-    std::unique_lock<std::mutex> lock(mu.mu_, std::adopt_lock);
-    cv_.wait(lock);
-    lock.release();
+    pthread_cond_wait(&cv_, mu.mu_.native_handle());
   }
 
   // Returns false when `timeout` passed without a notification.
   bool WaitFor(Mutex& mu, absl::Duration timeout)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu) {
-    std::unique_lock<std::mutex> lock(mu.mu_, std::adopt_lock);
-    auto status = cv_.wait_for(lock, absl::ToChronoNanoseconds(timeout));
-    lock.release();
-    return status == std::cv_status::no_timeout;
+    timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    const timespec until =
+        absl::ToTimespec(absl::DurationFromTimespec(now) +
+                         std::max(timeout, absl::ZeroDuration()));
+    return pthread_cond_timedwait(&cv_, mu.mu_.native_handle(), &until) !=
+           ETIMEDOUT;
   }
 
-  void NotifyOne() { cv_.notify_one(); }
-  void NotifyAll() { cv_.notify_all(); }
+  void NotifyOne() { pthread_cond_signal(&cv_); }
+  void NotifyAll() { pthread_cond_broadcast(&cv_); }
 
  private:
-  std::condition_variable cv_;
+  pthread_cond_t cv_;
 };
 
 }  // namespace paramo
