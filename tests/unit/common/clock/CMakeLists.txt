@@ -1,0 +1,1 @@
+paramo_test(common_clock SOURCES deadline_test.cc DEPS paramo::common_clock LABELS unit core)
