@@ -18,11 +18,14 @@ set(test_python ${Python_EXECUTABLE})
 if(test_python STREQUAL /usr/bin/python3)
   set(test_python ${PROJECT_SOURCE_DIR}/deploy/python)
 endif()
-set(pytest ${test_python} -m pytest -q -rs -p no:cacheprovider -c
+set(pytest_arguments -m pytest -q -rs -p no:cacheprovider -c
   ${CMAKE_CURRENT_SOURCE_DIR}/pytest.ini --rootdir ${CMAKE_CURRENT_SOURCE_DIR})
+set(pytest ${test_python} ${pytest_arguments})
+set(pytest_with_torch ${test_python} ${CMAKE_CURRENT_SOURCE_DIR}/support/preloaded.py
+  ${pytest_arguments})
 
 function(paramo_python_test name)
-  add_test(NAME python.${name} COMMAND ${pytest} ${ARGN})
+  add_test(NAME python.${name} COMMAND ${ARGN})
   set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT ${PARAMO_TEST_TIMEOUT}
     COST 30  # starts before the unit tests, which fill the end of a run evenly
     SKIP_RETURN_CODE 5  # pytest: every test of the file was skipped
@@ -33,9 +36,15 @@ file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*/*_test.py)
 foreach(file ${files})
   get_filename_component(name ${file} NAME_WE)
   string(REPLACE _test "" name ${name})
-  paramo_python_test(${name} ${file})
+  file(STRINGS ${file} imports_torch
+    REGEX "import (paramo.)?torch|(importorskip|require).\"(paramo.)?torch|from (paramo.)?torch")
+  set(command ${pytest} ${file})
+  if(imports_torch)
+    set(command ${pytest_with_torch} ${file})
+  endif()
+  paramo_python_test(${name} ${command})
   if(name MATCHES "^devices_")  # once more on a real GPU; see counting_device.py
-    add_test(NAME gpu.${name} COMMAND ${pytest} ${file})
+    add_test(NAME gpu.${name} COMMAND ${command})
     set_tests_properties(gpu.${name} PROPERTIES LABELS gpu TIMEOUT ${PARAMO_TEST_TIMEOUT}
       SKIP_RETURN_CODE 5 ENVIRONMENT "${python_environment};PARAMO_TEST_DEVICE=cuda")
   endif()
@@ -45,7 +54,7 @@ endforeach()
 set_tests_properties(python.storage_memory PROPERTIES COST 1000)
 
 # The examples in docstrings.
-paramo_python_test(doctest -p conftest --doctest-modules
+paramo_python_test(doctest ${pytest} -p conftest --doctest-modules
   --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch ${PROJECT_BINARY_DIR}/python/paramo)
 
 # paramo_soak_test(NAME COMMAND ... [LABEL x] [ENVIRONMENT A=B]) runs only with

@@ -5,7 +5,6 @@ PARAMO_CHAOS_SEEDS=FIRST-LAST runs other seeds.
 
 from __future__ import annotations
 
-import multiprocessing
 import os
 import random
 import signal
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.processes import fork_context
 
 torch = pytest.importorskip("torch")
 
@@ -129,8 +129,7 @@ def work(plan: Plan, member: int) -> None:
 
 def run_members(plan: Plan) -> None:
     """Starts a replacement whenever a member has died."""
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["torch._dynamo", "paramo.torch", "pytest"])
+    context = fork_context("paramo.torch")
     members = [
         context.Process(target=work, args=(plan, x)) for x in range(MEMBERS)
     ]

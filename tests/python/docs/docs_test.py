@@ -7,7 +7,6 @@ output of the block before it.
 import atexit
 import contextlib
 import importlib.util
-import multiprocessing
 import os
 import re
 import shlex
@@ -19,7 +18,7 @@ from pathlib import Path
 
 import pytest
 from manual_blocks import BLOCK, SOURCE, blocks, read
-from support.processes import spawn
+from support.processes import fork_context, spawn
 
 import paramo
 
@@ -29,10 +28,7 @@ TIMEOUT_S = 240
 MANUAL_BYTES_MAX = 300_000
 # Importing these takes longer than any example, so PyTorch blocks are forked
 # from one process that has done it.
-PYTHON = multiprocessing.get_context("forkserver")
-PYTHON.set_forkserver_preload(
-    ["pytest", "torch._dynamo", "pytorch_lightning", "transformers.trainer"]
-)
+PYTHON = fork_context("pytorch_lightning", "transformers.trainer")
 
 
 class Terminal(contextlib.ExitStack):
@@ -178,7 +174,8 @@ def test_getting_started_runs_in_a_fresh_shell(terminal):
 
 def test_the_readme_trains_the_model_of_the_benchmark(terminal):
     require("torch")
-    _, program = blocks(read("README.md"))
+    first, _, program = blocks(read("README.md"))
+    check_build_commands(first.code)
     comparison = f"""
 import runpy
 bench = runpy.run_path("{SOURCE}/tests/bench/python/recommender_bench.py")

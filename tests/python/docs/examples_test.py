@@ -6,9 +6,9 @@ import os
 import pathlib
 import re
 import subprocess
-import sys
 
 import pytest
+from support.processes import TORCH_PYTHON
 from support.waiting import TIMEOUT
 
 FOLDER = (pathlib.Path(os.environ["PARAMO_SOURCE"]) / "client" / "python"
@@ -29,7 +29,7 @@ needs_torch = pytest.mark.skipif(not has_torch(),
 
 def run(name, address, *arguments):
     done = subprocess.run(
-        [sys.executable, FOLDER / name, *arguments], capture_output=True,
+        [*TORCH_PYTHON, FOLDER / name, *arguments], capture_output=True,
         text=True, env={**os.environ, "PARAMO_ADDRESS": address},
         timeout=TIMEOUT)
     assert done.returncode == 0, done.stderr

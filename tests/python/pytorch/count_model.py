@@ -3,7 +3,6 @@
 import contextlib
 import ctypes
 import dataclasses
-import multiprocessing
 import os
 import re
 import sys
@@ -11,6 +10,7 @@ import time
 import warnings
 
 import torch
+from support.processes import fork_context
 from torch import nn
 
 import paramo
@@ -29,9 +29,7 @@ _EXPIRY = re.compile(
 POLICIES = {"bsp": paramo.BSP(), "ssp": paramo.SSP(2), "async": paramo.Async()}
 PLACEMENTS = (*POLICIES, "hybrid", "replicate")
 
-context = multiprocessing.get_context("forkserver")
-context.set_forkserver_preload(["count_model"])
-torch.optim.SGD([torch.zeros(1)])  # loads PyTorch's lazy imports once
+context = fork_context("paramo.torch")
 
 
 class Counter(nn.Module):

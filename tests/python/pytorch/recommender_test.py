@@ -6,12 +6,11 @@ import re
 import runpy
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
 import pytest
-from support.processes import spawn
+from support.processes import TORCH_PYTHON, spawn, torchrun
 
 import paramo
 
@@ -22,12 +21,10 @@ EXAMPLE = (
 )
 STREAM_EXAMPLE = EXAMPLE.with_name("click_stream.py")
 WAIT = 300  # seconds; only a hang takes that long
-TORCHRUN = [
-    sys.executable,
-    *("-m", "torch.distributed.run", "--nproc-per-node=2", "--max-restarts=1"),
-    *("--local-addr=127.0.0.1", "--rdzv-backend=c10d"),
-    "--rdzv-endpoint=127.0.0.1:0",
-]
+TORCHRUN = torchrun(
+    *("--nproc-per-node=2", "--max-restarts=1", "--local-addr=127.0.0.1"),
+    *("--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0"),
+)
 
 
 def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items():
@@ -57,7 +54,7 @@ def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items():
         assert all(200 < x[0] and x[-1] in (400, 500) for x in restarted), steps
 
         served = subprocess.check_output(
-            [sys.executable, EXAMPLE, "serve"], env=env, text=True, timeout=300
+            [*TORCH_PYTHON, EXAMPLE, "serve"], env=env, text=True, timeout=300
         )
     assert int(re.search(r"(\d+)% of the top 5", served).group(1)) >= 95
 
@@ -89,7 +86,7 @@ def test_growing_files_are_trained_once_by_two_three_and_one_worker(tmp_path):
         log = tmp_path / f"{rank}-of-{size}.log"
         env = {"RANK": str(rank), "WORLD_SIZE": str(size)}
         process = spawn(
-            [sys.executable, STREAM_EXAMPLE, tmp_path],
+            [*TORCH_PYTHON, STREAM_EXAMPLE, tmp_path],
             env={**os.environ, **env, "PARAMO_ADDRESS": local.address},
             stdout=end.enter_context(log.open("w")),
         )

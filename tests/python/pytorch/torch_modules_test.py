@@ -11,6 +11,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from support.processes import torchrun
 from support.waiting import TIMEOUT
 
 import paramo
@@ -392,10 +393,9 @@ def test_keyed_jagged_tensor_matches_torchrec(cluster):
 
 def test_embedding_inside_ddp_under_torchrun(address):
     subprocess.run(
-        [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2",
-         "--local-addr=127.0.0.1", "--rdzv-backend=c10d",
-         "--rdzv-endpoint=127.0.0.1:0",
-         Path(__file__).with_name("torch_ddp_worker.py")],
+        torchrun("--nproc-per-node=2", "--local-addr=127.0.0.1",
+                 "--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0",
+                 Path(__file__).with_name("torch_ddp_worker.py")),
         check=True, timeout=TIMEOUT, env={
             **os.environ, "PARAMO_ADDRESS": address,
             "GLOO_SOCKET_IFNAME": "lo"})

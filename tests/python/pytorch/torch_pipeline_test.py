@@ -3,10 +3,10 @@
 import os
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from support.processes import torchrun
 
 torch = pytest.importorskip("torch")
 from paramo.torch import DistributedOptimizer  # noqa: E402
@@ -21,8 +21,7 @@ def test_two_pipelines_end_where_one_process_does(cluster, name, monkeypatch):
         port = unused.getsockname()[1]
     monkeypatch.setenv("PARAMO_ADDRESS", cluster.address)
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
-    command = [sys.executable, "-m", "torch.distributed.run"]
-    command += ["--nproc-per-node=4", "--master-addr=127.0.0.1"]
+    command = torchrun("--nproc-per-node=4", "--master-addr=127.0.0.1")
     command += [f"--master-port={port}", EXAMPLES / "pipeline_torch.py"]
     subprocess.run([*command, f"--steps={STEPS}", f"--name={name}"], check=True)
 

@@ -10,7 +10,7 @@ import threading
 
 import numpy as np
 import pytest
-from support.processes import spawn
+from support.processes import TORCH_PYTHON, spawn
 
 import paramo
 
@@ -633,7 +633,7 @@ os._exit(0)
 
 
 def test_the_end_of_an_epoch_adds_no_steps_to_a_resumed_run(address):
-    command = [sys.executable, "-c", UNCLOSED_EPOCH, address]
+    command = [*TORCH_PYTHON, "-c", UNCLOSED_EPOCH, address]
     for expected in (b"0 5\n", b"5 10\n"):
         workers = [
             spawn(command, stdout=subprocess.PIPE) for _ in range(2)

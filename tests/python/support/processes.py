@@ -1,15 +1,26 @@
 """Starts, pauses and awaits the child processes of a test."""
 
+import atexit
 import contextlib
+import multiprocessing
 import os
+import shlex
 import signal
 import subprocess
+import sys
+import tempfile
 from pathlib import Path
 
+from support import preloaded
 from support.waiting import TIMEOUT, wait_until
 
 # Options of `started` for a process whose output `finish` returns.
 PIPED = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+
+# The command `python` for programs that import PyTorch; see preloaded.py.
+TORCH_PYTHON = [sys.executable, preloaded.__file__]
+_PYTHON_FILE = "PRELOADED_PYTHON_FILE"
+os.environ.setdefault(preloaded.OWNER, str(os.getpid()))
 
 
 def spawn(command, *, log=None, **options):
@@ -48,6 +59,45 @@ def finish(process, status=0):
     output, errors = process.communicate(timeout=TIMEOUT)
     assert process.returncode == status, errors or output
     return output, errors
+
+
+def write_torch_python(path):
+    """Writes TORCH_PYTHON as one executable file, and returns its path."""
+    owner = f"{preloaded.OWNER}={os.environ[preloaded.OWNER]}"
+    command = shlex.join(TORCH_PYTHON)
+    Path(path).write_text(f'#!/bin/sh\n{owner} exec {command} "$@"\n')
+    os.chmod(path, 0o755)
+    return str(path)
+
+
+def _torch_python_file():
+    """Returns a file that this process and its children share."""
+    if _PYTHON_FILE not in os.environ:
+        descriptor, path = tempfile.mkstemp("-python")
+        os.close(descriptor)
+        atexit.register(os.unlink, path)
+        os.environ[_PYTHON_FILE] = write_torch_python(path)
+    return os.environ[_PYTHON_FILE]
+
+
+def torchrun(*arguments):
+    """Returns the command of a launcher whose workers are preloaded too."""
+    return [
+        *("env", f"PYTHON_EXEC={_torch_python_file()}", *TORCH_PYTHON),
+        *("-m", "torch.distributed.run", *arguments),
+    ]
+
+
+def fork_context(*modules):
+    """Returns a multiprocessing context whose processes start quickly.
+
+    They are forks of a process that has imported PyTorch and `modules`. Unlike
+    TORCH_PYTHON, they can be sent any signal.
+    """
+    context = multiprocessing.get_context("forkserver")
+    context.set_executable(_torch_python_file())
+    context.set_forkserver_preload(list(modules))
+    return context
 
 
 def thread_states(pid):

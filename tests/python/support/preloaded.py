@@ -1,0 +1,195 @@
+"""Runs a Python program in a fork of a process that has imported PyTorch.
+
+    python preloaded.py [-u] [-B] (-m MODULE | -c CODE | SCRIPT) [ARGUMENT...]
+
+Importing PyTorch takes longer than most test programs. This command stands in
+for `python`: the fork gets its arguments, environment, directory and open
+files, and the command exits as the fork does. It forwards SIGTERM and SIGINT,
+and the fork is killed if the command is. Other signals, namespaces and limits
+do not reach the fork. Paramo itself is not preloaded.
+
+The first command starts the server. The server ends with the process that
+$PRELOADED_FOR names, which by default is the parent of the command.
+"""
+
+import contextlib
+import fcntl
+import gc
+import marshal
+import os
+import select
+import signal
+import socket
+import struct
+import sys
+
+OWNER = "PRELOADED_FOR"
+_FILES_MAX = 64
+_REQUEST_BYTES_MAX = 1 << 20
+
+
+def run_in_fork(arguments):
+    owner = os.environ.setdefault(OWNER, str(os.getppid()))
+    numbers = [x for x in map(int, os.listdir("/proc/self/fd")) if _is_open(x)]
+    server = _connect(owner)
+    request = marshal.dumps((arguments, dict(os.environ), os.getcwd(), numbers))
+    socket.send_fds(server, [request], numbers)
+    for number in numbers:  # a pipe must close when the fork closes it
+        if number != 2:
+            os.close(number)
+    for number in signal.SIGTERM, signal.SIGINT:
+        signal.signal(number, lambda number, _: server.send(bytes([number])))
+    status = int(server.recv(16) or 1)
+    if status < 0:
+        with contextlib.suppress(OSError):  # SIGKILL has no handler
+            signal.signal(-status, signal.SIG_DFL)
+        os.kill(os.getpid(), -status)
+    os._exit(status)
+
+
+def _is_open(number):
+    with contextlib.suppress(OSError):
+        return os.fstat(number) is not None
+    return False
+
+
+def _connect(owner):
+    address = f"\0paramo-preloaded-{os.getuid()}-{owner}"
+    while True:
+        server = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with contextlib.suppress(ConnectionRefusedError):
+            server.connect(address)
+            if not _is_same_user(server):
+                sys.exit(f"another user listens on {address!r}")
+            return server
+        with server, contextlib.suppress(OSError):  # another command was first
+            server.bind(address)
+            server.listen(128)
+            _start_server(server, owner)
+
+
+def _is_same_user(peer):
+    credentials = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+    return struct.unpack("3i", credentials)[1] == os.getuid()
+
+
+def _start_server(listener, owner):
+    import subprocess
+
+    environment = {"OMP_NUM_THREADS": "1", **os.environ, "PYTHONPATH": ""}
+    # The shell exits at once. CTest then does not count the server among the
+    # processes that it kills when this command times out.
+    subprocess.run(
+        ["sh", "-c", '"$@" 0<&1 >/dev/null &', "sh"]
+        + [sys.executable, __file__, "--serve", owner],
+        env=environment,
+        stdout=listener.fileno(),
+        stderr=subprocess.DEVNULL,
+        check=True,
+    )
+
+
+def serve(owner):
+    """Returns a request in each fork, and never returns in the server."""
+    listener, ended = socket.socket(fileno=0), os.pidfd_open(owner)
+    os.setpgid(0, 0)
+    _preload()
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    while ended not in select.select([listener, ended], [], [])[0]:
+        with listener.accept()[0] as client:
+            if _is_same_user(client) and os.fork() == 0:
+                listener.close()
+                os.close(ended)
+                return _supervise(client)
+    os._exit(0)
+
+
+def _preload():
+    gc.disable()
+    with contextlib.suppress(ImportError):
+        import pytest  # noqa: F401
+        import torch
+
+        torch.optim.SGD([torch.zeros(1)]).step()  # imports torch._dynamo
+    gc.freeze()
+    gc.enable()
+
+
+def _supervise(client):
+    """Returns in the fork. Its parent relays signals and the exit status."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    request, files, _, _ = socket.recv_fds(
+        client, _REQUEST_BYTES_MAX, _FILES_MAX
+    )
+    if (pid := os.fork()) == 0:
+        os.setpgid(0, 0)
+        return *marshal.loads(request), files
+    try:
+        for file in files:
+            os.close(file)
+        ended = os.pidfd_open(pid)
+        while ended not in select.select([client, ended], [], [])[0]:
+            if not (number := client.recv(1)):
+                os.killpg(pid, signal.SIGKILL)
+                break
+            os.kill(pid, number[0])
+        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        client.send(str(status).encode())
+    finally:
+        os._exit(0)
+
+
+def become(arguments, environment, directory, numbers, files):
+    """Makes this fork look like a new interpreter, and runs the program."""
+    above = max(numbers + files) + 1
+    moved = [fcntl.fcntl(file, fcntl.F_DUPFD, above) for file in files]
+    for file in files:
+        os.close(file)
+    for file, number in zip(moved, numbers, strict=True):
+        os.dup2(file, number)
+        os.close(file)
+    os.chdir(directory)
+    os.environ.clear()
+    os.environ.update(environment)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)  # the shell ignored both
+    if "torch" in sys.modules:
+        sys.modules["torch"].default_generator.seed()
+    if "numpy.random" in sys.modules:
+        sys.modules["numpy.random"].seed()
+    is_unbuffered = bool(environment.get("PYTHONUNBUFFERED"))
+    while arguments[0] in ("-u", "-B"):
+        is_unbuffered |= arguments.pop(0) == "-u"
+    sys.stdin = open(0, closefd=False)
+    sys.stdout = open(1, "w", 1 if is_unbuffered else -1, closefd=False)
+    sys.stderr = open(2, "w", 1, errors="backslashreplace", closefd=False)
+    sys.__stdin__, sys.__stdout__ = sys.stdin, sys.stdout
+    sys.__stderr__ = sys.stderr
+    sys.path[1:1] = filter(None, environment.get("PYTHONPATH", "").split(":"))
+    _run(*arguments)
+
+
+def _run(first, *rest):
+    import runpy
+
+    sys.modules["preloaded"] = sys.modules["__main__"]
+    main = sys.modules["__main__"] = type(sys)("__main__")
+    if first == "-m":
+        sys.path[0], sys.argv = os.getcwd(), list(rest)
+        runpy.run_module(rest[0], run_name="__main__", alter_sys=True)
+    elif first == "-c":
+        sys.path[0], sys.argv = "", [first, *rest[1:]]
+        exec(compile(rest[0], "<string>", "exec"), vars(main))
+    else:
+        main.__file__ = os.path.abspath(first)
+        sys.path[0], sys.argv = os.path.dirname(main.__file__), [first, *rest]
+        with open(first, "rb") as file:
+            code = compile(file.read(), main.__file__, "exec")
+        exec(code, vars(main))
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "--serve":
+        become(*serve(int(sys.argv[2])))
+    else:
+        run_in_fork(sys.argv[1:])
