@@ -4,8 +4,10 @@
 #   COLD: it runs seldom, so it is compiled with PARAMO_QUICK_OPTIONS.
 # paramo_binary(paramo-server SOURCES server_main.cc DEPS ...)
 # paramo_test(common_base SOURCES ... DEPS ... LABELS unit [ARGS ...])
-#   One GoogleTest executable; every TEST in it becomes a CTest test, or, with
-#   WHOLE, all together one: for tests that share something dear to start.
+#   One GoogleTest executable. Each suite becomes a CTest test, because starting
+#   a process takes longer than most cases. With EACH, every case becomes one:
+#   for long cases, and those that measure or change their process. With WHOLE,
+#   the program is one test: for suites that share something slow to start.
 #   Built by the target `tests`, not by `all`, and with PARAMO_TEST_OPTIONS; what
 #   is tested is built as ever.
 # A library or test also takes ALONE a.cc; see paramo_unity.cmake.
@@ -112,7 +114,7 @@ endfunction()
 set(PARAMO_TEST_TIMEOUT 900)
 
 function(paramo_test name)
-  cmake_parse_arguments(ARG "WHOLE" "TIMEOUT" "SOURCES;DEPS;LABELS;DEFINES;ALONE" ${ARGN})
+  cmake_parse_arguments(ARG "EACH;WHOLE" "TIMEOUT" "SOURCES;DEPS;LABELS;DEFINES;ALONE" ${ARGN})
   if(NOT ARG_TIMEOUT)
     set(ARG_TIMEOUT ${PARAMO_TEST_TIMEOUT})
   endif()
@@ -132,17 +134,21 @@ function(paramo_test name)
     set_tests_properties(${name}.All PROPERTIES LABELS "${ARG_LABELS}" TIMEOUT ${ARG_TIMEOUT})
     return()
   endif()
-  include(GoogleTest)
-  gtest_discover_tests(${name}_test
-    TEST_PREFIX ${name}. DISCOVERY_TIMEOUT 60 NO_PRETTY_VALUES
-    PROPERTIES TIMEOUT ${ARG_TIMEOUT})
-  # Above, a list of labels would be read as more properties.
+  set(list ${CMAKE_CURRENT_BINARY_DIR}/${name}_list.cmake)
+  add_custom_command(TARGET ${name}_test POST_BUILD BYPRODUCTS ${list} VERBATIM
+    COMMAND ${CMAKE_COMMAND} -DPROGRAM=$<TARGET_FILE:${name}_test> -DNAME=${name}
+      -DEACH=${ARG_EACH} -DOUTPUT=${list}
+      -P ${CMAKE_CURRENT_FUNCTION_LIST_DIR}/paramo_list_tests.cmake)
   set(labels ${CMAKE_CURRENT_BINARY_DIR}/${name}_labels.cmake)
   file(CONFIGURE OUTPUT ${labels} @ONLY CONTENT [=[
-foreach(test IN LISTS @name@_test_TESTS)
-  set_tests_properties(${test} PROPERTIES LABELS "@ARG_LABELS@")
-endforeach()
-list(APPEND paramo_tests ${@name@_test_TESTS})  # for tests/labels
+if(EXISTS "@list@")
+  set(listed "")
+  include("@list@")
+  set_tests_properties(${listed} PROPERTIES LABELS "@ARG_LABELS@" TIMEOUT @ARG_TIMEOUT@)
+  list(APPEND paramo_tests ${listed})  # for tests/labels
+else()
+  add_test(@name@_test_NOT_BUILT @name@_test_NOT_BUILT)
+endif()
 ]=])
   set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES ${labels})
 endfunction()
