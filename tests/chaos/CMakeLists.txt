@@ -10,7 +10,7 @@ target_link_libraries(paramo_tests_chaos
   PUBLIC paramo::client_cli paramo::client_core paramo::client_include
     paramo::common_base paramo::common_config paramo::common_routing
     paramo::common_transport paramo::server_log paramo::tests_etcd
-    absl::synchronization Threads::Threads
+    paramo::tests_kit absl::synchronization Threads::Threads
   PRIVATE paramo::common_wire paramo::proto nlohmann_json::nlohmann_json)
 paramo_compile_quickly(paramo_tests_chaos)
 
@@ -42,10 +42,11 @@ add_test(NAME chaos.Storage
   COMMAND paramo-chaos --evict --replicas 2 --faults 5 --seed 1
     --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
-# Their clients push without a pause, so each takes two of CTest's slots.
+# They use the default failure timeout and keep a core busy, so few other tests
+# may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
   chaos.Storage
-  PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100)
+  PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 4 COST 100)
 
 add_test(NAME soak.replication_chaos CONFIGURATIONS soak
   COMMAND ${short_run} --faults 34)

@@ -12,6 +12,7 @@
 #include "client/cli/local/local_cluster.h"
 #include "common/base/status.h"
 #include "tests/chaos/client_load.h"
+#include "tests/kit/program.h"
 
 namespace paramo::chaos {
 namespace {
@@ -96,7 +97,7 @@ absl::StatusOr<uint32_t> Clients::Kill(size_t index) {
   const uint32_t number = live_[index];
   Client& client = clients_[number];
   for (int tries = 0; tries < kKillTries; ++tries) {
-    client.process->Signal(SIGSTOP);
+    if (client.process->Running()) test::Freeze(client.process->pid());
     PARAMO_RETURN_IF_ERROR(client.ledger->Poll());
     if (InFlight(MonotonicNanos(),
                  [&](uint32_t of, uint64_t) { return of == number; }) > 0) {

@@ -11,12 +11,12 @@
 #include "client/cli/local/local_cluster.h"
 #include "common/base/status.h"
 #include "tests/chaos/socket_owner.h"
+#include "tests/kit/daemon.h"
 
 namespace paramo::chaos {
 namespace {
 
 constexpr absl::Duration kReadyWithin = absl::Seconds(60);
-constexpr absl::Duration kPollEvery = absl::Milliseconds(10);
 constexpr absl::Duration kStopGrace = absl::Seconds(15);
 constexpr int kCoordinatorHost = 100;  // and the numbers behind it
 constexpr int kCoordinatorsOnEtcd = 2;
@@ -243,17 +243,8 @@ void ChaosCluster::ReleaseAll(int server) {
 }
 
 absl::Status ChaosCluster::Await(Node& node) {
-  const absl::Time deadline = absl::Now() + kReadyWithin;
-  while (!std::filesystem::exists(node.ready_file)) {
-    if (!node.process->Running()) return cli::EndedError(*node.process);
-    if (absl::Now() > deadline) {
-      return absl::DeadlineExceededError(
-          absl::StrCat(node.name, " is not ready; the end of its log:\n",
-                       cli::LogTail(node.process->log_file())));
-    }
-    absl::SleepFor(kPollEvery);
-  }
-  return absl::OkStatus();
+  return test::AwaitAddress(*node.process, node.ready_file, kReadyWithin)
+      .status();
 }
 
 void ChaosCluster::PointAt(int number, const std::string& address) {

@@ -179,12 +179,5 @@ TEST_F(CommandTest, EveryHelpFitsAScreenAndHasAnExample) {
   }
 }
 
-TEST_F(CommandTest, TheExampleRuns) {
-  const Ran ran = RunBinary("paramo-example", {}, {Variable()});
-  EXPECT_EQ(ran.outcome, kOk);
-  EXPECT_THAT(ran.output, AllOf(HasSubstr("row 7: -2.5 -2.5 -2.5 -2.5\n"),
-                                HasSubstr("row 99: 0 0 0 0\n")));
-}
-
 }  // namespace
 }  // namespace paramo::test

@@ -185,7 +185,7 @@ TEST_F(DevTest, ServersWithAFolderMayStoreTheirRowsUnlessItIsToldAgain) {
   for (const bool told_again : {false, true}) {
     Start({"--servers", "1", "--dir", kept.path()});
     const pid_t server = up_["processes"][1]["pid"].get<int>();
-    ASSERT_EQ(kill(server, SIGSTOP), 0);  // the slowest of all
+    Freeze(server);  // the slowest of all
     dev_->Signal(SIGINT);
     const std::string log = logs_.path() + "/dev.log";
     EXPECT_TRUE(WaitUntil([&] {

@@ -59,17 +59,11 @@ class TrainingTest : public ::testing::Test {
   // What compare_weights.py says of the two.
   std::string ExpectNear(const std::string& a, const std::string& b,
                          const char* relative) {
-    cli::ProcessOptions compare;
-    compare.name = "compare";
-    compare.argv = {"/usr/bin/python3",
-                    PARAMO_SOURCE_DIR "/tests/e2e/compare_weights.py", a, b,
-                    relative};
-    compare.log_file = dir_.path() + "/compare.log";
-    auto python = cli::Process::Start(compare);
-    if (!python.ok()) return python.status().ToString();
-    EXPECT_TRUE((*python)->WaitFor(kHangLimit));
-    EXPECT_TRUE((*python)->succeeded()) << ReadWholeFile(compare.log_file);
-    return ReadWholeFile(compare.log_file);
+    const Ran ran = RunBinary(
+        "/usr/bin/python3",
+        {PARAMO_SOURCE_DIR "/tests/e2e/compare_weights.py", a, b, relative});
+    EXPECT_EQ(ran.outcome, "exit status 0") << ran.output;
+    return ran.output;
   }
 
   const TempDir dir_;

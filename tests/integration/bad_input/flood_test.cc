@@ -106,7 +106,8 @@ class Pusher {
 // Forty clients lose a server in the same instant and find the next one in the
 // same instant. Each push counts once, and nobody asks much more than needed.
 TEST(HerdTest, O1_AHerdAfterAFailoverIsServed) {
-  TestCluster cluster({.servers = 3, .replicas = 2});
+  TestCluster cluster(
+      {.servers = 3, .replicas = 2, .failure_timeout = kShortFailureTimeout});
   ASSERT_TRUE(cluster.coordinator().CreateTable(CountingTable("herd", 1)).ok());
   ASSERT_TRUE(WaitUntil([&] {
     auto state = cluster.coordinator().State();

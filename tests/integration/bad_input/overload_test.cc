@@ -102,10 +102,11 @@ class OverloadTest : public ::testing::Test {
   // that each of eight streams has in flight.
   static constexpr size_t kResidentMore = 5 * kHeld + 1024 * kMiB;
 
-  OverloadTest()
+  explicit OverloadTest(absl::Duration failure_timeout = kLongFailureTimeout)
       : cluster_({.servers = 2,
                   .replicas = 2,
                   .shards = kShards,
+                  .failure_timeout = failure_timeout,
                   .server_args = {"--held-bytes=64MiB", "--reply-bytes=64MiB",
                                   "--log-buffer-bytes=64MiB",
                                   "--receive-bytes=128MiB"}}) {
@@ -220,9 +221,14 @@ TEST_F(OverloadTest, G13_ExcessIsRefusedAndMemoryStaysBounded) {
   RecordProperty("refused", Sum(&Flood::refused));
 }
 
+class FrozenBackupTest : public OverloadTest {
+ protected:
+  FrozenBackupTest() : OverloadTest(kShortFailureTimeout) {}
+};
+
 // What it would have to have is not kept for it in memory without bound; it
 // gets it from the log when it is back.
-TEST_F(OverloadTest, G13_AStoppedBackupCostsItsPrimaryNoMemory) {
+TEST_F(FrozenBackupTest, G13_AStoppedBackupCostsItsPrimaryNoMemory) {
   const int leader = Leader(), backup = 1 - leader;
   StartFlood(leader);
   EXPECT_TRUE(WaitUntil([this] { return Sum(&Flood::applied) > 0; }));

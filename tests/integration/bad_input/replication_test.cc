@@ -55,7 +55,11 @@ class PeerStream {
 // Three servers; a shard with a primary, a backup, and a server without it.
 class ReplicatedShard {
  public:
-  ReplicatedShard() : cluster_({.servers = 3, .replicas = 2, .shards = 8}) {
+  explicit ReplicatedShard(absl::Duration failure_timeout = kLongFailureTimeout)
+      : cluster_({.servers = 3,
+                  .replicas = 2,
+                  .shards = 8,
+                  .failure_timeout = failure_timeout}) {
     table_ = *cluster_.coordinator().CreateTable(CountingTable("t", 1));
     id_ = ShardOf(table_.id(), kKey, 8);
     EXPECT_TRUE(WaitUntil([this] {
@@ -362,7 +366,7 @@ TEST_F(ReplicationTest, R2_AReplicaOfAnotherClusterIsNotHeard) {
 // replica stops and says so and takes nothing more; when its server is started
 // again it is made anew from those that are well.
 TEST(DivergenceTest, R3_DivergenceStopsTheReplicaAndIsNotMendedSilently) {
-  ReplicatedShard shard;
+  ReplicatedShard shard(kShortFailureTimeout);
   const int backup = shard.IndexOf(shard.backup());
   PeerMessage message = shard.Heartbeat();
   message.records = {shard.FirstRecord()};

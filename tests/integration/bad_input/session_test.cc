@@ -182,7 +182,7 @@ TEST_F(SessionTest, R1_ANewerIncarnationFencesTheOlder) {
 
 // Sessions are in the log: a server that was killed knows what it answered.
 TEST(SessionRestartTest, R1_AReplayAfterACrashGetsTheFirstAnswer) {
-  TestCluster cluster({.servers = 1});
+  TestCluster cluster({.servers = 1, .failure_timeout = kShortFailureTimeout});
   auto table = cluster.coordinator().CreateTable(CountingTable("t", 1));
   auto opened = cluster.coordinator().OpenSession();
   ASSERT_TRUE(table.ok() && opened.ok());

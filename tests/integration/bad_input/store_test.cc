@@ -66,7 +66,8 @@ void MakeForeignTable(const fs::path& path) {
 class StoreTest : public ::testing::Test {
  protected:
   static void SetUpTestSuite() {
-    cluster_ = std::make_unique<TestCluster>(ClusterOptions{.servers = 1});
+    cluster_ = std::make_unique<TestCluster>(
+        ClusterOptions{.servers = 1, .failure_timeout = kShortFailureTimeout});
     table_ = *cluster_->coordinator().CreateTable(CountingTable("t", 4));
     std::vector<uint64_t> keys(2000);
     for (size_t i = 0; i < keys.size(); ++i) keys[i] = i;

@@ -2,7 +2,6 @@
 // Figures are not looked at: sizes are tiny, and time is the machine's.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
-#include <unistd.h>
 
 #include <filesystem>
 #include <fstream>
@@ -10,9 +9,9 @@
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
-#include "client/cli/local/process.h"
 #include "nlohmann/json.hpp"
-#include "tests/hang_limit.h"
+#include "tests/kit/files.h"
+#include "tests/kit/program.h"
 
 namespace paramo::bench {
 namespace {
@@ -27,24 +26,10 @@ std::vector<std::string> Lines(const std::string& path) {
   return lines;
 }
 
-// Of this process: tests run side by side.
-std::string FileName() {
-  return absl::StrCat(::testing::TempDir(), "/bench-", getpid());
-}
-
-// Runs `paramo bench` with these arguments, whose log is to be `name`.log.
-void RunParamoBench(const std::string& name, std::vector<std::string> args) {
-  cli::ProcessOptions options;
-  options.name = "bench";
-  options.log_file = name + ".log";
-  options.argv = std::move(args);
-  options.argv.insert(options.argv.begin(),
-                      {PARAMO_BINARY_DIR "/paramo", "bench"});
-  auto process = cli::Process::Start(options);
-  ASSERT_TRUE(process.ok());
-  EXPECT_TRUE((*process)->WaitFor(kHangLimit));
-  EXPECT_TRUE((*process)->succeeded()) << (*process)->Outcome() << "\n"
-                                       << cli::LogTail(options.log_file);
+void RunParamoBench(std::vector<std::string> args) {
+  args.insert(args.begin(), "bench");
+  const test::Ran ran = test::RunBinary("paramo", args);
+  EXPECT_EQ(ran.outcome, "exit status 0") << ran.output;
 }
 
 bool IsNumber(const nlohmann::json& value) {
@@ -80,12 +65,13 @@ class SmokeTest : public ::testing::TestWithParam<const char*> {};
 TEST_P(SmokeTest, WritesWholeLines) {
   std::vector<std::string> args = absl::StrSplit(GetParam(), ' ');
   const std::string bench = args[0];
-  const std::string name = FileName();
+  const test::TempDir dir;
+  const std::string name = dir.path() + "/bench";
   const std::vector<std::string> tiny = {"--smoke",  "--json", name + ".jsonl",
                                          "--rounds", "1",      "--time",
                                          "10ms",     "--wait", "0s"};
   args.insert(args.end(), tiny.begin(), tiny.end());
-  RunParamoBench(name, std::move(args));
+  RunParamoBench(std::move(args));
 
   const std::vector<std::string> lines = Lines(name + ".jsonl");
   const std::vector<std::string> docs =
@@ -116,29 +102,19 @@ INSTANTIATE_TEST_SUITE_P(
     NameOf);
 
 TEST(LargeTest, RefusesATableThatTheDiskCannotHoldAndLeavesNothing) {
-  const std::string directory = FileName();
-  std::filesystem::create_directory(directory);
-  cli::ProcessOptions options;
-  options.name = "bench";
-  options.log_file = directory + ".log";
-  options.argv = {"/usr/bin/env", "TMPDIR=" + directory,
-                  PARAMO_BINARY_DIR "/paramo"};
-  options.argv.insert(options.argv.end(),
-                      {"bench", "large", "--rows=1e3,1e12", "--dim=1024"});
-  auto process = cli::Process::Start(options);
-  ASSERT_TRUE(process.ok());
-  ASSERT_TRUE((*process)->WaitFor(kHangLimit));
-  EXPECT_TRUE((*process)->failed());
-  const std::string output = cli::LogTail(options.log_file);
-  EXPECT_THAT(output, ::testing::HasSubstr("1e12 rows need"));
-  EXPECT_THAT(output, ::testing::Not(::testing::HasSubstr("1e3 rows")));
-  EXPECT_TRUE(std::filesystem::is_empty(directory));
-  std::filesystem::remove_all(directory);
+  const test::TempDir dir;
+  const test::Ran ran = test::RunBinary(
+      "paramo", {"bench", "large", "--rows=1e3,1e12", "--dim=1024"},
+      {"TMPDIR=" + dir.path()});
+  EXPECT_THAT(ran.outcome, ::testing::MatchesRegex("exit status [1-9]"));
+  EXPECT_THAT(ran.output, ::testing::HasSubstr("1e12 rows need"));
+  EXPECT_THAT(ran.output, ::testing::Not(::testing::HasSubstr("1e3 rows")));
+  EXPECT_TRUE(std::filesystem::is_empty(dir.path()));
 }
 
 // `all` would take minutes; but it has read its list when it says this.
 TEST(AllTest, KnowsTheFlagsOfItsBenches) {
-  RunParamoBench(FileName(), {"all", "--check-config"});
+  RunParamoBench({"all", "--check-config"});
 }
 
 }  // namespace

@@ -10,7 +10,9 @@
 #include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
 #include "absl/time/clock.h"
-#include "tests/integration/cluster/harness.h"
+#include "tests/kit/files.h"
+#include "tests/kit/program.h"
+#include "tests/kit/wait.h"
 
 namespace paramo::test {
 namespace {
@@ -66,7 +68,7 @@ TEST(ChaosInterruptTest, ARunWhoseClusterIsNotWholeEndsSoonAndLeavesNothing) {
   const std::vector<pid_t> servers = Find(work, "paramo-server");
   ASSERT_GT(servers.size(), 1u);
   // Nobody wakes it again, so from then on nobody sees the cluster whole.
-  ASSERT_EQ(kill(servers[0], SIGSTOP), 0);
+  Freeze(servers[0]);
   ASSERT_TRUE(WaitUntil([&] { return SomeLogSays(work, " is down"); }));
   const absl::Time asked = absl::Now();
   chaos->Signal(SIGTERM);

@@ -8,16 +8,16 @@
 #include <vector>
 
 #include "paramo/cluster.h"
-#include "tests/integration/client/local_cluster.h"
+#include "tests/integration/cluster/harness.h"
 
 namespace paramo {
 namespace {
 
 class ClientFailureTest : public testing::Test {
  protected:
-  ClientFailureTest() : servers_(2) {
+  ClientFailureTest() : servers_({.servers = 2}) {
     ConnectOptions options;
-    options.addresses = servers_.address();
+    options.addresses = servers_.coordinator().address();
     options.log = [this](const std::string& line) {
       std::lock_guard<std::mutex> lock(mu_);
       log_ += line + "\n";
@@ -46,7 +46,7 @@ class ClientFailureTest : public testing::Test {
     EXPECT_EQ(rows, std::vector<float>(keys_.size(), value));
   }
 
-  LocalCluster servers_;
+  test::TestCluster servers_;
   std::mutex mu_;
   std::string log_;
   std::unique_ptr<Cluster> cluster_;
@@ -57,8 +57,7 @@ class ClientFailureTest : public testing::Test {
 
 TEST_F(ClientFailureTest, PushesWaitForAServerThatRestartsAndCountOnce) {
   for (int i = 0; i < 20; ++i) ASSERT_TRUE(table_->Push(keys_, ones_).ok());
-  servers_.server(0).Signal(SIGTERM);
-  EXPECT_EQ(servers_.server(0).Wait(), 0);
+  EXPECT_EQ(servers_.StopServer(0, SIGTERM), "exit status 0");
   std::vector<Future<Result<PushAck>>> acks;
   for (int i = 0; i < 20; ++i) acks.push_back(table_->PushAsync(keys_, ones_));
   servers_.StartServer(0);
@@ -72,7 +71,7 @@ TEST_F(ClientFailureTest, PushesWaitForAServerThatRestartsAndCountOnce) {
 
 TEST_F(ClientFailureTest, ASilentServerEndsAtTheDeadlineAndWedgesNothing) {
   ASSERT_TRUE(table_->Push(keys_, ones_).ok());
-  servers_.server(1).Pause();
+  servers_.Signal(1, SIGSTOP);
   PushOptions options;
   options.deadline = std::chrono::milliseconds(400);
   auto push = table_->Push(keys_, ones_, options);
@@ -83,7 +82,7 @@ TEST_F(ClientFailureTest, ASilentServerEndsAtTheDeadlineAndWedgesNothing) {
   pull.deadline = std::chrono::milliseconds(200);
   std::vector<float> rows(keys_.size());
   EXPECT_EQ(table_->Pull(keys_, rows, pull).code(), Code::kDeadlineExceeded);
-  servers_.server(1).Signal(SIGCONT);
+  servers_.Signal(1, SIGCONT);
   // Later pushes go through; the given up one counts once or not at all.
   for (int i = 0; i < 50; ++i) {
     auto ack = table_->Push(keys_, ones_);
@@ -94,24 +93,24 @@ TEST_F(ClientFailureTest, ASilentServerEndsAtTheDeadlineAndWedgesNothing) {
 }
 
 TEST_F(ClientFailureTest, ALongWaitSaysWhatItWaitsFor) {
-  servers_.server(1).Pause();
+  servers_.Signal(1, SIGSTOP);
   PullOptions options;
   options.deadline = std::chrono::milliseconds(5500);
   std::vector<float> rows(keys_.size());
   const Status pulled = table_->Pull(keys_, rows, options);
-  servers_.server(1).Signal(SIGCONT);
+  servers_.Signal(1, SIGCONT);
   EXPECT_EQ(pulled.code(), Code::kDeadlineExceeded);
   EXPECT_NE(log().find("pull of table t has waited 5.0 s"), std::string::npos)
       << log();
 }
 
 TEST_F(ClientFailureTest, DestroyingTheClusterCancelsWhatWaits) {
-  servers_.server(1).Pause();
+  servers_.Signal(1, SIGSTOP);
   std::vector<float> rows(keys_.size());
   Future<Status> pull = table_->PullAsync(keys_, rows);
   table_.reset();
   cluster_.reset();
-  servers_.server(1).Signal(SIGCONT);
+  servers_.Signal(1, SIGCONT);
   EXPECT_EQ(pull.get().code(), Code::kCancelled);
 }
 

@@ -7,14 +7,16 @@
 
 #include "common/base/limits.h"
 #include "paramo/job.h"
-#include "tests/integration/client/local_cluster.h"
+#include "tests/integration/cluster/harness.h"
 
 namespace paramo {
 namespace {
 
 class ClientJobTest : public testing::Test {
  protected:
-  static void SetUpTestSuite() { servers_ = new LocalCluster(2); }
+  static void SetUpTestSuite() {
+    servers_ = new test::TestCluster({.servers = 2});
+  }
   static void TearDownTestSuite() {
     delete servers_;
     servers_ = nullptr;
@@ -23,7 +25,7 @@ class ClientJobTest : public testing::Test {
   void SetUp() override {
     for (auto& cluster : clusters_) {
       ConnectOptions options;
-      options.addresses = servers_->address();
+      options.addresses = servers_->coordinator().address();
       auto connected = Cluster::Connect(options);
       ASSERT_TRUE(connected.ok()) << connected.status().ToString();
       cluster = *std::move(connected);
@@ -62,11 +64,11 @@ class ClientJobTest : public testing::Test {
     return *std::move(job);
   }
 
-  static LocalCluster* servers_;
+  static test::TestCluster* servers_;
   std::unique_ptr<Cluster> clusters_[2];
 };
 
-LocalCluster* ClientJobTest::servers_ = nullptr;
+test::TestCluster* ClientJobTest::servers_ = nullptr;
 
 TEST_F(ClientJobTest, ABspRoundIsTheMeanOverItsExamples) {
   const JobSpec spec = Spec("bsp-mean", Sync::kBsp, 2);

@@ -10,14 +10,16 @@
 
 #include "common/base/random.h"
 #include "paramo/cluster.h"
-#include "tests/integration/client/local_cluster.h"
+#include "tests/integration/cluster/harness.h"
 
 namespace paramo {
 namespace {
 
 class ClientTest : public testing::Test {
  protected:
-  static void SetUpTestSuite() { servers_ = new LocalCluster(3); }
+  static void SetUpTestSuite() {
+    servers_ = new test::TestCluster({.servers = 3});
+  }
   static void TearDownTestSuite() {
     delete servers_;
     servers_ = nullptr;
@@ -25,7 +27,7 @@ class ClientTest : public testing::Test {
 
   void SetUp() override {
     ConnectOptions options;
-    options.addresses = servers_->address();
+    options.addresses = servers_->coordinator().address();
     auto cluster = Cluster::Connect(options);
     ASSERT_TRUE(cluster.ok()) << cluster.status().ToString();
     cluster_ = *std::move(cluster);
@@ -47,11 +49,11 @@ class ClientTest : public testing::Test {
     return *table;
   }
 
-  static LocalCluster* servers_;
+  static test::TestCluster* servers_;
   std::unique_ptr<Cluster> cluster_;
 };
 
-LocalCluster* ClientTest::servers_ = nullptr;
+test::TestCluster* ClientTest::servers_ = nullptr;
 
 TEST_F(ClientTest, ScanAndAssignCopyRowsWithTheirState) {
   TableSpec spec = Sgd("copy-from", 2);
@@ -281,7 +283,7 @@ TEST_F(ClientTest, CreatingAnEqualTableOpensItAndAnotherShowsTheDifference) {
   EXPECT_EQ(other.status().code(), Code::kAlreadyExists);
   EXPECT_NE(other.status().message().find("dim"), std::string::npos)
       << other.status().ToString();
-  EXPECT_EQ(other.status().endpoint(), servers_->address());
+  EXPECT_EQ(other.status().endpoint(), servers_->coordinator().address());
   EXPECT_EQ(other.status().attempts(), 1);
 }
 
@@ -411,9 +413,8 @@ TEST_F(ClientTest, PulledValuesCompensateDelay) {
 TEST_F(ClientTest, ConnectsFromAServersAddressForDataOnly) {
   // Any server hands out the shard map; only the coordinator makes tables.
   const Table table = Make("from-server", 1);
-  const std::string ready = ReadFile(servers_->dir() + "/server-0.ready");
   ConnectOptions options;
-  options.addresses = ready.substr(8, ready.find('\n') - 8);
+  options.addresses = servers_->server(0).address();
   auto cluster = Cluster::Connect(options);
   ASSERT_TRUE(cluster.ok()) << cluster.status().ToString();
   auto opened = (*cluster)->OpenTable("from-server");
@@ -442,11 +443,11 @@ TEST(Connect, GivesUpAtItsTimeoutWhenNobodyAnswers) {
 }
 
 TEST_F(ClientTest, TheExampleRuns) {
-  const std::string log = servers_->dir() + "/example.log";
-  Process example({PARAMO_BINARY_DIR "/paramo-example"},
-                  {{"PARAMO_ADDRESS", servers_->address()}}, log);
-  EXPECT_EQ(example.Wait(), 0) << ReadFile(log);
-  EXPECT_EQ(ReadFile(log),
+  const test::Ran ran =
+      test::RunBinary("paramo-example", {},
+                      {"PARAMO_ADDRESS=" + servers_->coordinator().address()});
+  EXPECT_EQ(ran.outcome, "exit status 0");
+  EXPECT_EQ(ran.output,
             "pushed to 2 sections, on 1 replica(s)\n"
             "row 7: -2.5 -2.5 -2.5 -2.5\n"
             "row 42: -0.5 -0.5 -0.5 -0.5\n"

@@ -10,7 +10,7 @@
 #include "client/records/commit_log.h"
 #include "client/records/format.h"
 #include "paramo/cluster.h"
-#include "tests/integration/client/local_cluster.h"
+#include "tests/integration/cluster/harness.h"
 
 namespace paramo {
 namespace {
@@ -22,12 +22,15 @@ constexpr size_t kLargeBytes = 8200 * records::kRowBytes;
 
 class RecordsTest : public testing::Test {
  protected:
-  static void SetUpTestSuite() { servers_ = std::make_unique<LocalCluster>(1); }
+  static void SetUpTestSuite() {
+    servers_ =
+        std::make_unique<test::TestCluster>(test::ClusterOptions{.servers = 1});
+  }
   static void TearDownTestSuite() { servers_.reset(); }
 
   static std::unique_ptr<Cluster> Connect() {
     ConnectOptions options;
-    options.addresses = servers_->address();
+    options.addresses = servers_->coordinator().address();
     options.timeout = options.deadline = std::chrono::minutes(5);
     return *Cluster::Connect(options);
   }
@@ -45,7 +48,7 @@ class RecordsTest : public testing::Test {
     return rows;
   }
 
-  static inline std::unique_ptr<LocalCluster> servers_;
+  static inline std::unique_ptr<test::TestCluster> servers_;
   static inline int tables_ = 0;
   const std::string name_ = "store" + std::to_string(++tables_);
   const std::unique_ptr<Cluster> cluster_ = Connect();

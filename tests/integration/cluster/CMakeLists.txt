@@ -1,10 +1,8 @@
 # Real processes for the tests that need a cluster.
 paramo_library(tests/integration/cluster COLD
   SOURCES harness.cc peer.cc
-  DEPS paramo::client_cli paramo::client_core paramo::common_base paramo::proto
+  DEPS paramo::tests_kit paramo::client_core paramo::common_base paramo::proto
   PRIVATE_DEPS paramo::proto_grpc gRPC::grpc++)
-target_compile_definitions(paramo_tests_integration_cluster PRIVATE
-  PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin")
 
 paramo_test(cluster
   SOURCES budget_test.cc client_model_test.cc codec_test.cc control_plane_test.cc damaged_store_test.cc

@@ -21,9 +21,11 @@ constexpr uint64_t kSeed = 41;
 
 class BudgetTest : public ::testing::Test {
  protected:
-  explicit BudgetTest(const ClusterOptions& options = {.servers = 2,
-                                                       .replicas = 2,
-                                                       .shards = 8})
+  explicit BudgetTest(const ClusterOptions& options =
+                          {.servers = 2,
+                           .replicas = 2,
+                           .shards = 8,
+                           .failure_timeout = kShortFailureTimeout})
       : cluster_(options), client_(cluster_.Connect()) {
     SCOPED_TRACE(kSeed);
     TableSpec spec;
@@ -147,6 +149,7 @@ class LoneBudgetTest : public BudgetTest {
       : BudgetTest({.servers = 1,
                     .replicas = 1,
                     .shards = 8,
+                    .failure_timeout = kShortFailureTimeout,
                     .server_args = {"--flush-interval", "2s"}}) {}
 };
 

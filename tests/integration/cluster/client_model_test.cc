@@ -11,6 +11,7 @@
 
 #include "absl/time/clock.h"
 #include "common/base/random.h"
+#include "paramo/v1/cluster.pb.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo::test {
@@ -51,7 +52,9 @@ void Add(Model& model, const std::vector<uint64_t>& keys,
 
 class ClientModelTest : public ::testing::Test {
  protected:
-  ClientModelTest() : client_(cluster_.Connect()) {
+  explicit ClientModelTest(absl::Duration failure_timeout = kLongFailureTimeout)
+      : cluster_({.failure_timeout = failure_timeout}),
+        client_(cluster_.Connect()) {
     TableSpec spec;
     spec.name = "model";
     spec.dim = kDim;
@@ -157,9 +160,23 @@ TEST_F(ClientModelTest, NoPushIsLostOrDoubledWhileServersRestart) {
   EXPECT_GT(client_->stats().retries, 0u);
 }
 
+class FrozenClientModelTest : public ClientModelTest {
+ protected:
+  FrozenClientModelTest() : ClientModelTest(kShortFailureTimeout) {}
+
+  bool IsTakenForDead(int server) {
+    const auto state = cluster_.coordinator().State();
+    return state.ok() &&
+           std::ranges::any_of(state->servers(), [&](const v1::Server& one) {
+             return one.address() == cluster_.server(server).address() &&
+                    one.status() != v1::SERVER_STATUS_UP;
+           });
+  }
+};
+
 // A frozen server: connections live, nobody answers. Answers given while it
 // was frozen are unknown; what it does afterwards it does once.
-TEST_F(ClientModelTest, NoPushIsDoubledByAServerThatFreezes) {
+TEST_F(FrozenClientModelTest, NoPushIsDoubledByAServerThatFreezes) {
   std::atomic<bool> done{false};
   Run(
       3, [&](int) { return done.load(); },
@@ -168,9 +185,7 @@ TEST_F(ClientModelTest, NoPushIsDoubledByAServerThatFreezes) {
           const double before =
               cluster_.server(round).Metric("paramo_push_rows_total");
           cluster_.Signal(round, SIGSTOP);
-          const uint64_t sent = client_->stats().requests;
-          WaitUntil([&] { return client_->stats().requests > sent + 3; },
-                    absl::Milliseconds(500));
+          EXPECT_TRUE(WaitUntil([&] { return IsTakenForDead(round); }));
           cluster_.Signal(round, SIGCONT);
           EXPECT_TRUE(WaitUntil([&] {
             return cluster_.server(round).Metric("paramo_push_rows_total") >

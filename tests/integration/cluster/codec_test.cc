@@ -27,7 +27,10 @@ constexpr float kGradient[kDim] = {127, -64, 0, 0.3f};
 
 class CodecClusterTest : public LoadedClusterTest {
  protected:
-  CodecClusterTest() : LoadedClusterTest({.servers = 3, .replicas = 2}) {
+  CodecClusterTest()
+      : LoadedClusterTest({.servers = 3,
+                           .replicas = 2,
+                           .failure_timeout = kShortFailureTimeout}) {
     for (uint64_t key = 0; key < kKeys; ++key) {
       keys_.push_back(key);
       grads_.insert(grads_.end(), kGradient, kGradient + kDim);

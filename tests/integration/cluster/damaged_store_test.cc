@@ -67,8 +67,10 @@ void Inflict(Damage damage, const fs::path& rows) {
 class DamagedStoreTest : public CountedClusterTest {
  protected:
   explicit DamagedStoreTest(int servers = 2)
-      : CountedClusterTest(
-            {.servers = servers, .replicas = 2, .shards = kShards}) {}
+      : CountedClusterTest({.servers = servers,
+                            .replicas = 2,
+                            .shards = kShards,
+                            .failure_timeout = kShortFailureTimeout}) {}
 
   fs::path rows() const { return cluster_.data_dir(0) + "/rows"; }
   fs::path aside(int number) const {

@@ -18,7 +18,10 @@ class FailoverTest : public CountedClusterTest {
  protected:
   explicit FailoverTest(uint32_t dim = 1,
                         Durability durability = Durability::kLogged)
-      : CountedClusterTest({.servers = 3, .replicas = 2}, dim, durability) {}
+      : CountedClusterTest({.servers = 3,
+                            .replicas = 2,
+                            .failure_timeout = kShortFailureTimeout},
+                           dim, durability) {}
 
   // Each server once, and starts it again.
   void KillUnderLoad();

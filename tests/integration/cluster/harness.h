@@ -1,6 +1,5 @@
-// Real processes for tests: a coordinator and servers on loopback ports that
-// the kernel chooses, their services by generated code, and what /proc knows
-// of them. Whatever a test leaves behind ends with the test's process.
+// A coordinator and servers as real processes on loopback ports that the kernel
+// chooses, and their services through generated code.
 #pragma once
 
 #include <sys/types.h>
@@ -14,9 +13,12 @@
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
-#include "client/cli/local/process.h"
 #include "paramo/cluster.h"
 #include "tests/hang_limit.h"
+#include "tests/kit/daemon.h"
+#include "tests/kit/files.h"
+#include "tests/kit/program.h"
+#include "tests/kit/wait.h"
 
 namespace paramo::v1 {
 class AlterTableRequest;
@@ -33,52 +35,6 @@ class TableSpec;
 }  // namespace paramo::v1
 
 namespace paramo::test {
-
-// Polls until it holds; false when it does not within `timeout`.
-bool WaitUntil(const std::function<bool()>& condition,
-               absl::Duration timeout = kHangLimit);
-
-// A directory under /tmp that goes with the object.
-class TempDir {
- public:
-  TempDir();
-  ~TempDir();
-  TempDir(const TempDir&) = delete;
-  const std::string& path() const { return path_; }
-  // Writes a file in it; returns its path.
-  std::string Write(const std::string& name, const std::string& bytes) const;
-
- private:
-  std::string path_;
-};
-
-// The whole file; empty when it cannot be read.
-std::string ReadWholeFile(const std::string& path);
-
-// ---- Processes --------------------------------------------------------------
-
-// Starts a binary of this build. Its stdout and stderr go to `log_file`.
-// `environment` holds NAME=VALUE.
-std::unique_ptr<cli::Process> StartBinary(
-    const std::string& name, const std::vector<std::string>& args,
-    const std::string& log_file,
-    const std::vector<std::string>& environment = {});
-
-// What became of a command.
-struct Ran {
-  std::string outcome;  // "exit status 0", "killed by signal 9 (Killed)"
-  std::string output;   // stdout and stderr
-};
-// Runs it to its end; killed after `within`.
-Ran RunBinary(const std::string& name, const std::vector<std::string>& args,
-              const std::vector<std::string>& environment = {},
-              absl::Duration within = kHangLimit);
-
-bool ProcessExists(pid_t pid);  // and is no zombie
-size_t ResidentBytes(pid_t pid);
-// The most it ever was since the last ForgetPeak.
-size_t PeakResidentBytes(pid_t pid);
-void ForgetPeak(pid_t pid);
 
 // ---- Services ---------------------------------------------------------------
 
@@ -135,10 +91,21 @@ std::vector<float> Floats(const std::string& values);
 
 // ---- Clusters ---------------------------------------------------------------
 
+// A coordinator learns of a killed or frozen server only through its failure
+// timeout, and until then it refuses that server's next registration. Tests of
+// such faults need the short timeout. No busy machine reaches the long one.
+inline constexpr absl::Duration kShortFailureTimeout = absl::Seconds(1);
+inline constexpr absl::Duration kLongFailureTimeout = absl::Minutes(1);
+
+// The coordinator's flags for a failure timeout. Heartbeats keep their default
+// period, because every change of the cluster state waits for one.
+std::vector<std::string> FailureFlags(absl::Duration timeout);
+
 struct ClusterOptions {
   int servers = 3;
   int replicas = 1;
   int shards = 64;
+  absl::Duration failure_timeout = kLongFailureTimeout;
   std::vector<std::string> server_args = {};
   std::vector<std::string> coordinator_args = {};
 };
@@ -148,7 +115,6 @@ struct ClusterOptions {
 class TestCluster {
  public:
   explicit TestCluster(ClusterOptions options = {});
-  ~TestCluster();
   TestCluster(const TestCluster&) = delete;
 
   const std::string& dir() const { return dir_.path(); }
@@ -158,8 +124,8 @@ class TestCluster {
 
   const Peer& coordinator() const { return *coordinator_.peer; }
   const Peer& server(int server) const { return *servers_[server].peer; }
-  pid_t pid(int server) const { return servers_[server].process->pid(); }
-  bool Running(int server) { return servers_[server].process->Running(); }
+  pid_t pid(int server) const { return servers_[server].daemon.pid(); }
+  bool Running(int server) { return servers_[server].daemon.Running(); }
 
   // Connects to `addresses`, or to the coordinator; ends the test if it cannot.
   std::unique_ptr<Cluster> Connect(std::string addresses = "");
@@ -183,18 +149,15 @@ class TestCluster {
 
  private:
   struct Node {
-    std::string name;
-    std::unique_ptr<cli::Process> process;
-    std::unique_ptr<Peer> peer;
+    Daemon daemon;
+    std::unique_ptr<Peer> peer = nullptr;
+
+    void AwaitReady();
   };
-  void Launch(Node& node, const std::string& binary,
-              std::vector<std::string> args);
-  void Await(Node& node);
   void LaunchServer(int server);
 
   const ClusterOptions options_;
   TempDir dir_;
-  cli::Pipe lifeline_;  // servers hold its read end, and stop when we are gone
   Node coordinator_;
   std::vector<Node> servers_;
 };

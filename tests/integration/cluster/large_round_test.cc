@@ -72,6 +72,7 @@ TEST(LargeRoundTest, ClosesThoughItsGradientsDoNotFitAndServersDie) {
   TestCluster cluster({.servers = 2,
                        .replicas = 2,
                        .shards = 8,
+                       .failure_timeout = kShortFailureTimeout,
                        .server_args = {"--held-bytes", "24MiB"}});
   std::vector<std::thread> threads;
   std::atomic<int> steps{0};

@@ -143,6 +143,7 @@ class BalanceTest : public CountedClusterTest {
       : CountedClusterTest({.servers = 3,
                             .replicas = 3,
                             .shards = 16,
+                            .failure_timeout = kShortFailureTimeout,
                             .coordinator_args = {"--balance-after", "300ms"}}) {
   }
 
@@ -178,6 +179,7 @@ class ReplicaBalanceTest : public CountedClusterTest {
       : CountedClusterTest({.servers = 3,
                             .replicas = 2,
                             .shards = 16,
+                            .failure_timeout = kShortFailureTimeout,
                             .coordinator_args = {"--balance-after", "300ms"}}) {
   }
 
@@ -225,6 +227,7 @@ class SmallLogTest : public CountedClusterTest {
             {.servers = 3,
              .replicas = 2,
              .shards = 16,
+             .failure_timeout = kShortFailureTimeout,
              .server_args = {"--log-segment-bytes", "1MiB", "--flush-log-bytes",
                              "1MiB", "--flush-interval", "200ms"},
              .coordinator_args = {"--balance-after", "300ms"}},

@@ -47,6 +47,7 @@ class RepairTest : public CountedClusterTest {
       : CountedClusterTest({.servers = servers,
                             .replicas = replicas,
                             .shards = 16,
+                            .failure_timeout = kShortFailureTimeout,
                             // Everything stays in the log.
                             .server_args = {"--flush-interval", "1h"}}) {}
 

@@ -52,7 +52,9 @@ std::map<uint32_t, uint64_t> Lsns(const TestCluster& cluster) {
 
 class RestartTest : public ::testing::Test {
  protected:
-  RestartTest() : cluster_({.servers = 2}), client_(cluster_.Connect()) {}
+  explicit RestartTest(absl::Duration failure_timeout = kLongFailureTimeout)
+      : cluster_({.servers = 2, .failure_timeout = failure_timeout}),
+        client_(cluster_.Connect()) {}
 
   Table Sparse(const std::string& name, const std::string& rule = "adagrad") {
     TableSpec spec;
@@ -233,6 +235,8 @@ TEST_F(RestartTest, ATableDroppedMeanwhileStaysDropped) {
 
 class KillTest : public RestartTest {
  protected:
+  KillTest() : RestartTest(kShortFailureTimeout) {}
+
   // One row per key, each a count: minus the number of pushes applied to it.
   Table Counted(Durability durability, const std::string& name = "counted") {
     TableSpec spec;

@@ -19,8 +19,10 @@ constexpr int kShards = 4;
 class UnsafePromoteTest : public CountedClusterTest {
  protected:
   explicit UnsafePromoteTest(int replicas = 2)
-      : CountedClusterTest(
-            {.servers = 2, .replicas = replicas, .shards = kShards}) {}
+      : CountedClusterTest({.servers = 2,
+                            .replicas = replicas,
+                            .shards = kShards,
+                            .failure_timeout = kShortFailureTimeout}) {}
 
   Ran Paramo(std::vector<std::string> args) {
     args.insert(args.end(), {"--address", cluster_.coordinator().address()});

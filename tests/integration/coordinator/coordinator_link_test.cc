@@ -5,13 +5,13 @@
 #include <grpcpp/grpcpp.h>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 
 #include "common/transport/client/state_watch.h"
 #include "common/transport/server/data_server.h"
 #include "common/transport/tune.h"
 #include "paramo/v1/control.pb.h"
 #include "tests/integration/coordinator/coordinator_testing.h"
+#include "tests/kit/wait.h"
 
 namespace paramo {
 namespace {
@@ -33,7 +33,7 @@ class Follower {
     options.coordinators = {coordinator};
     options.address = address();
     options.incarnation = incarnation;
-    link_ = std::make_unique<CoordinatorLink>(std::move(options));
+    link_ = std::make_unique<CoordinatorLink>(std::move(options), clock_);
     const auto registered = link_->Register(absl::Seconds(20));
     EXPECT_TRUE(registered.ok()) << registered.status();
     id_ = registered->server_id;
@@ -74,25 +74,17 @@ class Follower {
   }
 
  private:
+  const SteadyClock clock_{};
   StateWatch watch_;
   std::unique_ptr<DataServer> server_;
   std::unique_ptr<CoordinatorLink> link_;
   uint32_t id_ = 0;
 };
 
-template <typename Condition>
-bool Comes(Condition condition) {
-  for (int i = 0; i < 2000; ++i) {
-    if (condition()) return true;
-    absl::SleepFor(absl::Milliseconds(10));
-  }
-  return false;
-}
-
 class CoordinatorLinkTest : public CoordinatorTest {
  protected:
   CoordinatorLinkTest() {
-    EXPECT_TRUE(Comes([&] {
+    EXPECT_TRUE(WaitUntil([&] {
       return one_.KnowsAsUp(two_.id()) && two_.KnowsAsUp(one_.id()) &&
              one_.Version() == two_.Version();
     }));
@@ -108,8 +100,9 @@ TEST_F(CoordinatorLinkTest, AServerIsNoCoordinator) {
   options.coordinators = {one_.address()};
   options.address = two_.address();
   options.incarnation = 33;
+  const SteadyClock clock;
   const absl::Status refused =
-      CoordinatorLink(options).Register(absl::Seconds(20)).status();
+      CoordinatorLink(options, clock).Register(absl::Seconds(20)).status();
   EXPECT_EQ(refused.code(), absl::StatusCode::kFailedPrecondition);
   EXPECT_NE(refused.message().find(one_.address()), absl::string_view::npos)
       << refused;
@@ -118,7 +111,7 @@ TEST_F(CoordinatorLinkTest, AServerIsNoCoordinator) {
 TEST_F(CoordinatorLinkTest, WhatADeadCoordinatorToldOneReachesTheOthers) {
   coordinator_.reset();
   const uint64_t version = one_.HearAlone();
-  EXPECT_TRUE(Comes([&] { return two_.Version() == version; }));
+  EXPECT_TRUE(WaitUntil([&] { return two_.Version() == version; }));
 }
 
 TEST_F(CoordinatorLinkTest, ACoordinatorThatIsBackIsWatchedAgain) {
@@ -126,7 +119,7 @@ TEST_F(CoordinatorLinkTest, ACoordinatorThatIsBackIsWatchedAgain) {
   const auto state = std::make_shared<v1::ClusterState>(State());
   coordinator_.reset();
   one_.watch().Publish(state);
-  EXPECT_TRUE(Comes([&] { return two_.Version() == state->version(); }));
+  EXPECT_TRUE(WaitUntil([&] { return two_.Version() == state->version(); }));
   CoordinatorOptions options = Options(dir_);
   options.listen = address_;
   auto started = Coordinator::Start(options);
@@ -139,7 +132,7 @@ TEST_F(CoordinatorLinkTest, ACoordinatorThatIsBackIsWatchedAgain) {
                                    Table(absl::StrCat("t", i)), &reply);
     ASSERT_TRUE(made.ok()) << made.error_message();
   }
-  EXPECT_TRUE(Comes([&] {
+  EXPECT_TRUE(WaitUntil([&] {
     return one_.watch().state()->tables_size() == 3 &&
            two_.watch().state()->tables_size() == 3;
   }));

@@ -16,6 +16,7 @@ using testing::HasSubstr;
 using Stub = v1::Coordinator::Stub;
 
 TEST_F(CoordinatorTest, AServerRegistersBeatsAndIsSeenByWatchers) {
+  Start(/*failure_timeout=*/absl::Seconds(1));
   v1::WatchRequest watch;
   auto context = Deadline();
   auto reader = cluster_->Watch(context.get(), watch);

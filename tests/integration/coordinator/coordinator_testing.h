@@ -31,8 +31,12 @@ class CoordinatorTest : public testing::Test {
     std::filesystem::remove_all(dir_);
   }
 
-  static CoordinatorOptions Options(const std::string& dir) {
+  static constexpr absl::Duration kPatient = absl::Minutes(1);
+
+  static CoordinatorOptions Options(const std::string& dir,
+                                    absl::Duration failure_timeout = kPatient) {
     CoordinatorOptions options;
+    options.times.failure = failure_timeout;
     options.listen = "127.0.0.1:0";
     options.data_dir = dir + "/data";
     options.rule_check = [](absl::string_view,
@@ -42,9 +46,9 @@ class CoordinatorTest : public testing::Test {
     return options;
   }
   // Starts over the same data directory, on a new port.
-  void Start() {
+  void Start(absl::Duration failure_timeout = kPatient) {
     coordinator_.reset();
-    auto started = Coordinator::Start(Options(dir_));
+    auto started = Coordinator::Start(Options(dir_, failure_timeout));
     ASSERT_TRUE(started.ok()) << started.status();
     coordinator_ = std::move(*started);
     channel_ = MakeControlChannel(coordinator_->address());

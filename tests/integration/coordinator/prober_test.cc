@@ -10,6 +10,7 @@
 #include "tests/chaos/proxy.h"
 #include "tests/hang_limit.h"
 #include "tests/integration/coordinator/coordinator_testing.h"
+#include "tests/kit/wait.h"
 
 namespace paramo {
 namespace {
@@ -61,17 +62,12 @@ class ProberTest : public testing::Test {
   }
   // Time passes by being read.
   bool Comes(const std::function<bool(absl::Duration silence)>& wanted) {
-    const absl::Time deadline = absl::Now() + kHangLimit;
-    while (absl::Now() < deadline) {
+    return WaitUntil([&] {
       // Another one answers all the time.
       liveness_.Answered(2, kIncarnation, time_.Now(), time_.Now());
       const auto found = liveness_.FindUnanswering(time_.Now());
-      if (wanted(found.empty() ? absl::ZeroDuration() : found[0].silence)) {
-        return true;
-      }
-      absl::SleepFor(absl::Milliseconds(5));
-    }
-    return false;
+      return wanted(found.empty() ? absl::ZeroDuration() : found[0].silence);
+    });
   }
   bool Falls() {
     return Comes([](absl::Duration s) { return s > kProbeSuspicion; });

@@ -19,7 +19,10 @@ std::unique_ptr<Proxy> MakeProxy() {
 }
 
 TEST(ReachTest, AServerOutOfReachIsShown) {
-  TestCluster cluster({.servers = 2, .replicas = 2, .shards = 4});
+  TestCluster cluster({.servers = 2,
+                       .replicas = 2,
+                       .shards = 4,
+                       .failure_timeout = kShortFailureTimeout});
   const TempDir dir;
   const auto front = MakeProxy();
   const std::string address = MakeProxy()->address();  // nobody's any more

@@ -3,8 +3,6 @@ paramo_library(tests/integration/etcd COLD
   SOURCES etcd_cluster.cc etcd_proxy.cc
   DEPS paramo::tests_etcd paramo::tests_integration_cluster
   PRIVATE_DEPS paramo::common_transport paramo::proto_etcd GTest::gtest)
-target_compile_definitions(paramo_tests_integration_etcd PRIVATE
-  PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin")
 
 # One cluster for all of a program's tests: starting it takes seconds.
 paramo_test(etcd_kv

@@ -24,14 +24,16 @@ namespace paramo {
 namespace {
 
 using test::SharedEtcd;
-using test::WaitUntil;
 using testing::HasSubstr;
 
 // One coordinator in this process, and its service as a client sees it.
 class Node {
  public:
-  Node(const std::string& cluster, std::vector<std::string> endpoints) {
+  Node(const std::string& cluster, std::vector<std::string> endpoints,
+       absl::Duration lease = test::kLongLease) {
     CoordinatorOptions options;
+    options.leader_lease = lease;
+    options.times.failure = test::kLongFailureTimeout;
     options.listen = "127.0.0.1:0";
     options.etcd = std::move(endpoints);
     options.cluster_name = cluster;
@@ -89,11 +91,12 @@ class BadStoreTest : public testing::Test {
     EtcdKvOptions options;
     options.endpoints = SharedEtcd().endpoints();
     options.prefix = absl::StrCat("/paramo/", cluster_, "/");
-    hand_ = *OpenEtcdKv(options);
+    static const SteadyClock clock;
+    hand_ = *OpenEtcdKv(options, clock);
   }
-  void StartOne() { StartOne(SharedEtcd().endpoints()); }
-  void StartOne(std::vector<std::string> endpoints) {
-    one_ = std::make_unique<Node>(cluster_, std::move(endpoints));
+  void StartOne() { StartOne(SharedEtcd().endpoints(), test::kLongLease); }
+  void StartOne(std::vector<std::string> endpoints, absl::Duration lease) {
+    one_ = std::make_unique<Node>(cluster_, std::move(endpoints), lease);
     ASSERT_TRUE(WaitUntil([this] { return one_->Leads(); }));
     one_->RegisterServer();  // so that shards are placed
     ASSERT_TRUE(WaitUntil([this] {
@@ -282,7 +285,7 @@ TEST_F(BadStoreTest, E1_AnEntryChangedUnderTheLeaderEndsItsTerm) {
 }
 
 TEST_F(BadStoreTest, E1_AFullEtcdEndsTheTermAndRoomBeginsANewOne) {
-  StartOne();
+  StartOne(SharedEtcd().endpoints(), test::kShortLease);
   const v1::ClusterState before = *one_->State();
   SharedEtcd().SetNoSpace(true);
   const int64_t since = LeaderSince();
@@ -296,7 +299,7 @@ TEST_F(BadStoreTest, E1_AFullEtcdEndsTheTermAndRoomBeginsANewOne) {
 
 TEST_F(BadStoreTest, E1_ALeaderCutOffFromEtcdStepsDownByItself) {
   auto proxy = std::make_unique<test::EtcdProxy>(SharedEtcd().endpoint(0));
-  Node cut_off(cluster_, {proxy->address()});
+  Node cut_off(cluster_, {proxy->address()}, test::kShortLease);
   ASSERT_TRUE(WaitUntil([&] { return cut_off.Leads(); }));
   Node other(cluster_, SharedEtcd().endpoints());
   EXPECT_FALSE(other.Leads());
@@ -317,7 +320,7 @@ TEST_F(BadStoreTest, E1_ALeaderCutOffFromEtcdStepsDownByItself) {
 // One coordinator, whose only way to etcd is a proxy.
 class ProxiedTest : public BadStoreTest {
  protected:
-  ProxiedTest() { StartOne({proxy_.address()}); }
+  ProxiedTest() { StartOne({proxy_.address()}, test::kShortLease); }
 
   void BreakAll(const test::EtcdFault& how) {
     for (const char* method :
@@ -393,7 +396,8 @@ TEST_F(ProxiedTest, E1_CompactionUnderASilentWatchHidesNothing) {
   EtcdKvOptions options;  // of some other user of this etcd
   options.endpoints = SharedEtcd().endpoints();
   options.prefix = absl::StrCat("/", test::UniqueName(), "/");
-  auto elsewhere = *OpenEtcdKv(options);
+  static const SteadyClock clock;
+  auto elsewhere = *OpenEtcdKv(options, clock);
   for (int i = 0; i < 10; ++i) {
     KvTxn txn;
     txn.puts.push_back({"k", "changed", 0});

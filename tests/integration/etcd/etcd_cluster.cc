@@ -6,25 +6,19 @@
 #include <unistd.h>
 
 #include <atomic>
-#include <cstdio>
-#include <cstdlib>
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/transport/settings.h"
 #include "etcd/etcd.grpc.pb.h"
 #include "tests/hang_limit.h"
-#include "tests/integration/cluster/harness.h"
+#include "tests/kit/program.h"
+#include "tests/kit/wait.h"
 
 namespace paramo::test {
 namespace {
 
 constexpr absl::Duration kUpWithin = absl::Seconds(60);
-
-[[noreturn]] void Die(const std::string& why) {
-  std::fprintf(stderr, "%s\n", why.c_str());
-  std::abort();
-}
 
 std::unique_ptr<etcdserverpb::Maintenance::Stub> Maintenance(
     const std::string& endpoint) {
@@ -61,29 +55,13 @@ std::string UniqueName() {
 }
 
 EtcdCluster::EtcdCluster(int members, EtcdTls tls) {
-  auto pipe = cli::Pipe::Make();
-  if (!pipe.ok()) Die("no pipe");
-  janitor_input_ = *std::move(pipe);
-  char name[] = "/tmp/paramo-etcd-XXXXXX";
-  if (mkdtemp(name) == nullptr) Die("cannot make a directory in /tmp");
-  dir_ = name;
-  cli::ProcessOptions options;
-  options.name = "janitor";
-  options.argv = {absl::StrCat(PARAMO_BINARY_DIR, "/paramo"), "janitor", dir_,
-                  "15s"};
-  options.stdin_fd = janitor_input_.read.get();
-  auto janitor = cli::Process::Start(options);
-  if (!janitor.ok()) Die(std::string(janitor.status().message()));
-  janitor_ = *std::move(janitor);
-  auto started = EtcdMembers::Start(members, dir_, std::move(tls));
+  auto workplace = cli::Workplace::Make();
+  if (!workplace.ok()) Die(workplace.status().ToString());
+  workplace_ = *std::move(workplace);
+  auto started =
+      EtcdMembers::Start(members, workplace_->directory(), std::move(tls));
   if (!started.ok()) Die(std::string(started.status().message()));
   members_ = *std::move(started);
-}
-
-EtcdCluster::~EtcdCluster() {
-  members_.reset();
-  janitor_input_.write.Close();
-  janitor_->WaitFor(kHangLimit);
 }
 
 void EtcdCluster::Start(int member) {
@@ -92,6 +70,7 @@ void EtcdCluster::Start(int member) {
 }
 
 void EtcdCluster::Signal(int member, int signal) {
+  if (signal == SIGSTOP) return Freeze(members_->process(member).pid());
   members_->process(member).Signal(signal);
 }
 

@@ -7,7 +7,8 @@
 #include <string>
 #include <vector>
 
-#include "client/cli/local/process.h"
+#include "absl/time/time.h"
+#include "client/cli/local/janitor.h"
 #include "tests/etcd/etcd_members.h"
 
 namespace paramo::test {
@@ -17,7 +18,6 @@ namespace paramo::test {
 class EtcdCluster {
  public:
   explicit EtcdCluster(int members = 3, EtcdTls tls = {});
-  ~EtcdCluster();
   EtcdCluster(const EtcdCluster&) = delete;
 
   const std::string& endpoint(int member) const {
@@ -44,11 +44,14 @@ class EtcdCluster {
   void SetNoSpace(bool on) const;
 
  private:
-  std::string dir_;
-  cli::Pipe janitor_input_;
-  std::unique_ptr<cli::Process> janitor_;
+  std::unique_ptr<cli::Workplace> workplace_;
   std::unique_ptr<EtcdMembers> members_;
 };
+
+// Leases of the leading coordinator. The short one is for tests that wait until
+// it expires. No busy machine reaches the long one.
+inline constexpr absl::Duration kShortLease = absl::Seconds(2);
+inline constexpr absl::Duration kLongLease = absl::Minutes(1);
 
 // The one cluster that the tests of a program share: made when first asked
 // for, ended with the last test. Whoever breaks it mends it.

@@ -1,8 +1,8 @@
 // The store over a real etcd cluster, held to what every store must do.
 #include "absl/time/clock.h"
 #include "server/coordinator/kv/etcd_kv.h"
-#include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
+#include "tests/kit/wait.h"
 #include "tests/unit/server/coordinator/kv_store_conformance.h"
 
 namespace paramo {
@@ -16,7 +16,8 @@ class EtcdFixture final : public KvStoreFixture {
     options.prefix = "/paramo/" + test::UniqueName() + "/";
     options.call_timeout = absl::Seconds(20);  // the machine may be busy
     options.try_timeout = absl::Seconds(10);
-    auto store = OpenEtcdKv(options);
+    static const SteadyClock clock;
+    auto store = OpenEtcdKv(options, clock);
     EXPECT_TRUE(store.ok()) << store.status();
     store_ = std::move(*store);
   }
@@ -25,7 +26,7 @@ class EtcdFixture final : public KvStoreFixture {
   // Leases run on etcd's clock, which nobody can turn.
   void Pass(absl::Duration time) override { absl::SleepFor(time); }
   bool Await(const std::function<bool()>& condition) override {
-    return test::WaitUntil(condition);
+    return WaitUntil(condition);
   }
 
  private:

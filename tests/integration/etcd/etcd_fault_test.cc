@@ -21,7 +21,6 @@ namespace {
 using test::EtcdFault;
 using test::EtcdProxy;
 using test::SharedEtcd;
-using test::WaitUntil;
 using testing::HasSubstr;
 
 class EtcdFaultTest : public testing::Test {
@@ -33,7 +32,8 @@ class EtcdFaultTest : public testing::Test {
     options.prefix = prefix_;
     options.call_timeout = 3 * try_timeout;
     options.try_timeout = try_timeout;
-    auto store = OpenEtcdKv(options);
+    static const SteadyClock clock;
+    auto store = OpenEtcdKv(options, clock);
     EXPECT_TRUE(store.ok()) << store.status();
     return std::move(*store);
   }

@@ -6,7 +6,6 @@
 #include <signal.h>
 
 #include <atomic>
-#include <filesystem>
 #include <optional>
 #include <thread>
 
@@ -14,7 +13,6 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
-#include "client/cli/local/local_cluster.h"
 #include "paramo/job.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -28,46 +26,44 @@ namespace {
 // Coordinators and servers as processes, over the shared etcd.
 class Fleet {
  public:
-  Fleet(int coordinators, int servers) : servers_(servers) {
-    auto pipe = cli::Pipe::Make();
-    EXPECT_TRUE(pipe.ok());
-    lifeline_ = *std::move(pipe);
-    nodes_.resize(coordinators);
-    for (int i = 0; i < coordinators; ++i) StartCoordinator(i);
-    for (int i = 0; i < servers; ++i) {
-      Node& node = nodes_.emplace_back();
-      Launch(node, absl::StrCat("server-", i), "paramo-server",
-             {"--listen", "127.0.0.1:0", "--coordinator", addresses(),
-              "--data-dir", absl::StrCat(dir_.path(), "/server-", i)});
+  Fleet(int coordinators, int servers, absl::Duration lease)
+      : server_count_(servers), lease_(lease) {
+    for (int i = 0; i < coordinators; ++i) {
+      coordinators_.emplace_back("paramo-coordinator",
+                                 absl::StrCat(dir_.path(), "/coordinator-", i));
+      StartCoordinator(i);
     }
-    for (Node& node : nodes_) Await(node);
+    for (int i = 0; i < servers; ++i) {
+      const std::string path = absl::StrCat(dir_.path(), "/server-", i);
+      servers_.emplace_back("paramo-server", path)
+          .Start({"--listen", "127.0.0.1:0", "--coordinator", addresses(),
+                  "--data-dir", path});
+    }
+    for (Daemon& server : servers_) server.AwaitReady();
   }
 
+  // A server waits half of the failure timeout for a frozen coordinator.
   void StartCoordinator(int i) {
-    Node& node = nodes_[i];
-    const std::string listen =
-        node.address.empty() ? "127.0.0.1:0" : node.address;
-    Launch(node, absl::StrCat("coordinator-", i), "paramo-coordinator",
-           {"--listen", listen, "--store", SharedEtcd().url(), "--cluster-name",
-            name_, "--servers", absl::StrCat(servers_)});
-    Await(node);
+    std::vector<std::string> args = FailureFlags(kShortFailureTimeout);
+    args.insert(args.end(),
+                {"--listen", address(i).empty() ? "127.0.0.1:0" : address(i),
+                 "--store", SharedEtcd().url(), "--cluster-name", name_,
+                 "--servers", absl::StrCat(server_count_), "--leader-lease",
+                 absl::FormatDuration(lease_)});
+    coordinators_[i].Start(std::move(args));
+    coordinators_[i].AwaitReady();
   }
 
   std::string addresses() const {
     std::vector<std::string> all;
-    for (const Node& node : nodes_) {
-      if (absl::StartsWith(node.name, "coordinator")) {
-        all.push_back(node.address);
-      }
-    }
+    for (const Daemon& one : coordinators_) all.push_back(one.address());
     return absl::StrJoin(all, ",");
   }
-  const std::string& address(int node) const { return nodes_[node].address; }
+  const std::string& address(int i) const { return coordinators_[i].address(); }
   // The coordinator that leads; -1: none says so.
   int Leader() const {
-    for (size_t i = 0; i < nodes_.size(); ++i) {
-      if (!absl::StartsWith(nodes_[i].name, "coordinator")) continue;
-      if (Peer(nodes_[i].address).State().ok()) return static_cast<int>(i);
+    for (int i = 0; i < std::ssize(coordinators_); ++i) {
+      if (Peer(address(i)).State().ok()) return i;
     }
     return -1;
   }
@@ -77,16 +73,9 @@ class Fleet {
     EXPECT_TRUE(WaitUntil([&] { return (leader = Leader()) >= 0; }));
     return leader;
   }
-  void Signal(int node, int signal) { nodes_[node].process->Signal(signal); }
-  std::string Stop(int node, int signal) {
-    Signal(node, signal);
-    if (!nodes_[node].process->WaitFor(kHangLimit)) return "runs on";
-    return nodes_[node].process->Outcome();
-  }
-  std::string log(int node) const {
-    return ReadWholeFile(
-        absl::StrCat(dir_.path(), "/", nodes_[node].name, ".log"));
-  }
+  void Signal(int i, int signal) { coordinators_[i].Signal(signal); }
+  std::string Stop(int i, int signal) { return coordinators_[i].Stop(signal); }
+  std::string log(int i) const { return coordinators_[i].ReadLog(); }
   std::unique_ptr<Cluster> Connect() const {
     ConnectOptions options;
     options.addresses = addresses();
@@ -97,48 +86,12 @@ class Fleet {
   }
 
  private:
-  struct Node {
-    std::string name;
-    std::string address;
-    std::unique_ptr<cli::Process> process;
-  };
-  std::string ReadyFile(const Node& node) const {
-    return absl::StrCat(dir_.path(), "/", node.name, ".ready");
-  }
-  void Launch(Node& node, const std::string& name, const std::string& binary,
-              std::vector<std::string> args) {
-    node.name = name;
-    std::filesystem::remove(ReadyFile(node));
-    for (const std::string& arg :
-         {std::string("--ready-file"), ReadyFile(node),
-          std::string("--parent-fd"), absl::StrCat(cli::kInheritedFd)}) {
-      args.push_back(arg);
-    }
-    cli::ProcessOptions options;
-    options.name = name;
-    options.argv = {absl::StrCat(PARAMO_BINARY_DIR, "/", binary)};
-    options.argv.insert(options.argv.end(), args.begin(), args.end());
-    options.log_file = absl::StrCat(dir_.path(), "/", name, ".log");
-    options.inherited_fd = lifeline_.read.get();
-    auto process = cli::Process::Start(options);
-    ASSERT_TRUE(process.ok()) << process.status();
-    node.process = *std::move(process);
-  }
-  void Await(Node& node) {
-    EXPECT_TRUE(WaitUntil([&] {
-      node.address = cli::ReadReadyFile(ReadyFile(node))["address"];
-      return !node.address.empty() || !node.process->Running();
-    }));
-    ASSERT_FALSE(node.address.empty())
-        << node.process->Outcome() << "\n"
-        << ReadWholeFile(absl::StrCat(dir_.path(), "/", node.name, ".log"));
-  }
-
-  const int servers_;
+  const int server_count_;
+  const absl::Duration lease_;
   const std::string name_ = UniqueName();
   TempDir dir_;
-  cli::Pipe lifeline_;
-  std::vector<Node> nodes_;  // coordinators first
+  std::vector<Daemon> coordinators_;
+  std::vector<Daemon> servers_;
 };
 
 // Pushes ones to the same keys, and now and then pulls, until told to stop.
@@ -214,8 +167,9 @@ double SecondsUntilATableIsMade(Cluster& cluster, const std::string& name) {
 // Two coordinators, servers, a client, and its load where a test wants one.
 class FailoverTest : public ::testing::Test {
  protected:
-  explicit FailoverTest(int servers = 2)
-      : fleet_(/*coordinators=*/2, servers), cluster_(fleet_.Connect()) {}
+  explicit FailoverTest(int servers = 2, absl::Duration lease = kShortLease)
+      : fleet_(/*coordinators=*/2, servers, lease),
+        cluster_(fleet_.Connect()) {}
 
   void SetUp() override { ASSERT_NE(cluster_, nullptr); }
 
@@ -244,6 +198,11 @@ class FailoverTest : public ::testing::Test {
 class OneServerTest : public FailoverTest {
  protected:
   OneServerTest() : FailoverTest(/*servers=*/1) {}
+};
+
+class OneLeaderTest : public FailoverTest {
+ protected:
+  OneLeaderTest() : FailoverTest(/*servers=*/1, kLongLease) {}
 };
 
 TEST_F(FailoverTest, PushesGoOnWhileCoordinatorsAndEtcdDie) {
@@ -334,7 +293,7 @@ TEST_F(OneServerTest, AFrozenLeaderIsReplacedAndComesBackAsAFollower) {
 }
 
 // A join is not sent twice by itself, so it must find the leader at once.
-TEST_F(OneServerTest, AWorkerJoinsThroughWhicheverCoordinatorIsNamedFirst) {
+TEST_F(OneLeaderTest, AWorkerJoinsThroughWhicheverCoordinatorIsNamedFirst) {
   JobSpec job;
   job.name = "j";
   job.workers = 2;
@@ -374,7 +333,7 @@ TEST_F(FailoverTest, ADrainOutlivesTheLeader) {
   ExpectNothingLost();
 }
 
-TEST_F(OneServerTest, StatusAndDoctorShowWhoLeads) {
+TEST_F(OneLeaderTest, StatusAndDoctorShowWhoLeads) {
   const int leader = fleet_.AwaitLeader();
   ASSERT_GE(leader, 0);
   const Ran status =

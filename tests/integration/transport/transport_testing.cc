@@ -80,15 +80,6 @@ DataChannel::Options ChannelTo(int port) {
   return options;
 }
 
-bool WaitUntil(const std::function<bool()>& condition) {
-  const absl::Time end = absl::Now() + kHangLimit;
-  while (!condition()) {
-    if (absl::Now() > end) return false;
-    absl::SleepFor(absl::Milliseconds(5));
-  }
-  return true;
-}
-
 DataChannel::Done Outcome::Done() const {
   return [state = state_](absl::StatusOr<Rope> reply) {
     MutexLock lock(state->mu);

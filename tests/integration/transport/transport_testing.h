@@ -13,6 +13,7 @@
 #include "common/transport/client/data_client.h"
 #include "common/transport/server/data_server.h"
 #include "tests/hang_limit.h"
+#include "tests/kit/wait.h"
 
 namespace paramo {
 
@@ -31,9 +32,6 @@ std::unique_ptr<DataServer> StartServer(DataHandler handler, int port = 0);
 std::unique_ptr<DataServer> StartServer(DataServer::Options options);
 
 DataChannel::Options ChannelTo(int port);
-
-// Polls until it holds; false after kHangLimit.
-bool WaitUntil(const std::function<bool()>& condition);
 
 // Collects the outcome of one request, and how often it was reported.
 class Outcome {

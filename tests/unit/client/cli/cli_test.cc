@@ -1,7 +1,6 @@
 // The tool itself, run as a person runs it, as far as no cluster is needed.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cstdio>
@@ -11,6 +10,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
+#include "tests/kit/program.h"
 
 namespace paramo::cli {
 namespace {
@@ -28,16 +28,10 @@ struct Outcome {
 Outcome RunTool(const std::string& program, const std::string& args,
                 const std::string& environment = "") {
   const std::string command =
-      absl::StrCat("env -u PARAMO_ADDRESS ", environment, " ",
-                   PARAMO_BINARY_DIR, "/", program, " ", args, " 2>&1");
-  Outcome outcome;
-  std::FILE* pipe = ::popen(command.c_str(), "r");
-  char bytes[4096];
-  for (size_t count; (count = std::fread(bytes, 1, sizeof bytes, pipe)) > 0;) {
-    outcome.output.append(bytes, count);
-  }
-  const int status = ::pclose(pipe);
-  outcome.exit_status = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+      absl::StrCat(environment, " " PARAMO_BINARY_DIR "/", program, " ", args);
+  const test::Ran ran = test::RunBinary("/bin/sh", {"-c", command});
+  Outcome outcome = {.output = ran.output};
+  std::sscanf(ran.outcome.c_str(), "exit status %d", &outcome.exit_status);
   return outcome;
 }
 

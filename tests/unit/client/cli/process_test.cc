@@ -13,21 +13,12 @@
 #include "absl/time/clock.h"
 #include "client/cli/local/local_cluster.h"
 #include "tests/hang_limit.h"
+#include "tests/kit/wait.h"
 
 namespace paramo::cli {
 namespace {
 
 using ::testing::HasSubstr;
-
-template <typename Condition>
-bool WaitUntil(const Condition& condition) {
-  const absl::Time deadline = absl::Now() + kHangLimit;
-  while (!condition()) {
-    if (absl::Now() > deadline) return false;
-    absl::SleepFor(absl::Milliseconds(5));
-  }
-  return true;
-}
 
 class ProcessTest : public testing::Test {
  protected:

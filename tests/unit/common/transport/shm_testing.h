@@ -20,6 +20,7 @@
 #include "common/transport/shm/shm_lanes.h"
 #include "common/wire/envelope.h"
 #include "tests/hang_limit.h"
+#include "tests/kit/wait.h"
 
 namespace paramo {
 
@@ -98,12 +99,6 @@ class ShmTest : public ::testing::Test {
   double Lanes() { return Metric("paramo_shm_lanes"); }
   double Refused(const std::string& reason) {
     return Metric("paramo_shm_refused_total", "{reason=\"" + reason + "\"}");
-  }
-  static bool WaitUntil(const std::function<bool()>& condition) {
-    const absl::Time end = absl::Now() + kHangLimit;
-    while (!condition() && absl::Now() < end)
-      absl::SleepFor(absl::Milliseconds(1));
-    return condition();
   }
 
   std::string root_;

@@ -12,6 +12,7 @@
 #include "absl/strings/match.h"
 #include "server/log/disk.h"
 #include "server/log/segment.h"
+#include "tests/kit/wait.h"
 #include "tests/unit/server/log/log_test_util.h"
 
 namespace paramo {
@@ -20,15 +21,6 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr size_t kUnlimited = size_t{1} << 40;
-
-bool WaitUntil(absl::FunctionRef<bool()> condition) {
-  const absl::Time deadline = absl::Now() + kPatience;
-  while (!condition()) {
-    if (absl::Now() > deadline) return false;
-    absl::SleepFor(absl::Milliseconds(1));
-  }
-  return true;
-}
 
 // Records `first` to `last` of shard 0 are there, and nothing is damaged.
 void ExpectRecords(const LogRecovery& recovery, Lsn first, Lsn last) {

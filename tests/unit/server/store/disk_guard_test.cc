@@ -11,11 +11,11 @@
 #include <string>
 #include <vector>
 
-#include "absl/functional/function_ref.h"
 #include "absl/time/clock.h"
 #include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "tests/hang_limit.h"
+#include "tests/kit/wait.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {
@@ -25,15 +25,6 @@ namespace fs = std::filesystem;
 using testing::HasSubstr;
 
 constexpr uint64_t kMiB = uint64_t{1} << 20;
-
-bool WaitUntil(absl::FunctionRef<bool()> condition) {
-  const absl::Time deadline = absl::Now() + kHangLimit;
-  while (!condition()) {
-    if (absl::Now() > deadline) return false;
-    absl::SleepFor(absl::Milliseconds(1));
-  }
-  return true;
-}
 
 TEST(DiskMarks, ScaleWithTheFileSystemUpToALimit) {
   const DiskMarks small = DiskMarks::For(200 * kMiB);

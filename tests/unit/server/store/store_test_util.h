@@ -21,6 +21,7 @@
 #include "server/store/row_store.h"
 #include "server/store/shard_flush.h"
 #include "tests/hang_limit.h"
+#include "tests/kit/wait.h"
 
 namespace paramo {
 
@@ -46,16 +47,6 @@ class TempDir {
 };
 
 inline constexpr absl::Duration kPatience = kHangLimit;
-
-template <typename Condition>
-bool WaitUntil(const Condition& condition) {
-  const absl::Time deadline = absl::Now() + kPatience;
-  while (!condition()) {
-    if (absl::Now() > deadline) return false;
-    absl::SleepFor(absl::Milliseconds(1));  // leaves the processor to others
-  }
-  return true;
-}
 
 // A record of `bytes` bytes: header with key and lsn, then bytes that are a
 // function of both.
