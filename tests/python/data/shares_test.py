@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import tarfile
+import tempfile
 from pathlib import Path
 
 import numpy as np
@@ -213,18 +214,42 @@ def test_a_job_of_release_0_2_0_resumes_with_each_example_once(job, empty):
     assert count_updates(empty) == [1] * RELEASED_TRAINING_ROWS
 
 
-def test_a_job_of_release_0_3_0_resumes_with_its_survey(job, empty):
+def write_unfinished_job(directory):
+    """Writes the contents of a -job archive, for compat/record_data.py."""
+    with (
+        tempfile.TemporaryDirectory() as root,
+        paramo.LocalCluster(shards=1) as local,
+        paramo.connect(local) as cluster,
+    ):
+        job = Job(Path(root))
+        job.write_counting()
+        flags = f"--address={cluster.address}", "--slow-factor=1000"
+        workers = job.start(3, *flags, launcher=())
+        try:
+            wait_until(lambda: len(count_updates(cluster)) >= 500)
+            cluster.snapshot("mid", directory / "store")
+        finally:
+            for worker in workers:
+                worker.kill()
+                worker.wait()
+
+
+@pytest.mark.parametrize(
+    "release, rows",
+    [("d2cd986c", RELEASED_TRAINING_ROWS), ("97d8b3fd", TRAINING_ROWS)],
+)
+def test_a_released_job_resumes_with_its_survey(job, empty, release, rows):
     """The archive is a snapshot of this job after a few rounds."""
     job.write_counting()
     compat = Path(__file__).parents[2] / "compat"
-    with tarfile.open(compat / "d2cd986c-job.tar.xz") as archive:
+    with tarfile.open(compat / f"{release}-job.tar.xz") as archive:
         archive.extractall(job.root)
     empty.restore("mid", job.root / "store")
-    assert 0 < len(count_updates(empty)) < RELEASED_TRAINING_ROWS
+    assert 0 < len(count_updates(empty)) < rows
     logs = job.finish(job.start(3, f"--address={empty.address}"))
     assert max(job.fractions_read(logs)) < 0.5
     assert not any("has no schema" in log for log in logs)
-    assert count_updates(empty) == [1] * RELEASED_TRAINING_ROWS
+    assert count_updates(empty) == [1] * rows
     assert "once.survey" not in table_names(empty)
 
 

@@ -1,13 +1,9 @@
 """Writes and checks the models in tests/compat/RELEASE-torch.tar.xz.
 
-With a release's package on PYTHONPATH:
-
-    python released_models.py RELEASE DIRECTORY
-    tar -cJf RELEASE-torch.tar.xz -C DIRECTORY .
+compat/record_data.py calls `write` with the package of a release.
 """
 
 import contextlib
-import sys
 import warnings
 
 import torch
@@ -18,16 +14,22 @@ import paramo.torch
 
 IDS = torch.tensor([1, 2, 2, 4])
 STEPS = 3
+SYNC = {"bsp": paramo.BSP(), "async": paramo.Async()}
 
 
 def kinds(release):
     if release == "a2f3b90":
         return ["servers"]
-    return ["servers", "pair", "hybrid", "replicate"]
+    if release == "d2cd986c":
+        return ["servers", "pair", "hybrid", "replicate"]
+    return ["servers", "pair", "hybrid", "replicate", *SYNC]
 
 
 def build(kind, seed):
-    """Returns a model and its optimizers. Only the workers save buffers."""
+    """Returns a model and its optimizers.
+
+    Before release 0.4.0, a model on the servers did not save its buffers.
+    """
     norm = nn.Tanh() if kind in ("servers", "pair") else nn.BatchNorm1d(3)
     model = nn.Sequential(nn.Embedding(5, 3), norm, nn.Linear(3, 2))
     for index, parameter in enumerate(model.parameters()):
@@ -54,6 +56,8 @@ def run(cluster, kind, seed, prefix=""):
     call, options = paramo.torch.distribute, {"existing": "resume"}
     if kind == "hybrid":
         options["dense"] = "allreduce"
+    elif kind in SYNC:
+        options["sync"] = SYNC[kind]
     elif kind == "replicate":
         call, options = paramo.torch.replicate, {"checkpoint_steps": 100}
     with contextlib.ExitStack() as stack:
@@ -91,7 +95,3 @@ def write(release, directory):
         for kind in kinds(release):
             run(cluster, kind, 0)
         cluster.snapshot("models", directory)
-
-
-if __name__ == "__main__":
-    write(*sys.argv[1:])

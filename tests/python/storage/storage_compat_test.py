@@ -11,17 +11,20 @@ from pathlib import Path
 import pytest
 import storage_16bit_sample as sample_16bit
 import storage_lifecycle as lifecycle
+import storage_records_sample as sample_records
 import storage_sample as sample
 from support.storage_cluster import StorageCluster
 
 import paramo
 
 ARCHIVES = Path(__file__).parents[2] / "compat"
-RELEASES = ["9063798", "a2f3b90", "d2cd986c"]
+RELEASES = ["9063798", "a2f3b90", "d2cd986c", "97d8b3fd"]
 # These archives also hold the tables and snapshots of storage_lifecycle.py.
 LIFECYCLE_RELEASES = RELEASES[1:]
 # These also hold the tables of storage_16bit_sample.py.
 RELEASES_16BIT = RELEASES[2:]
+# These also hold the tables of storage_records_sample.py.
+RECORDS_RELEASES = RELEASES[3:]
 THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
 OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
 
@@ -113,13 +116,16 @@ def test_values_and_optimizer_state_survive_an_upgrade(
                 cluster.cli("shard", "unsafe-promote", str(shard), "--server=1",
                             "--yes-lose-data")
         with paramo.connect(cluster.address, timeout=60) as client:
+            other_tables = set()
+            if release in RECORDS_RELEASES:
+                sample_records.check(client)
+                other_tables |= sample_records.NAMES
             if release in RELEASES_16BIT:
                 sample_16bit.check(client, tmp_path, "logged")
                 sample_16bit.check_one_more_step(client)
-                check_and_train(client, tmp_path / "snapshots",
-                                sample_16bit.NAMES)
-            elif release in LIFECYCLE_RELEASES:
-                check_and_train(client, tmp_path / "snapshots", [])
+                other_tables |= sample_16bit.NAMES
+            if release in LIFECYCLE_RELEASES:
+                check_and_train(client, tmp_path / "snapshots", other_tables)
             else:
                 sample.check(client)
         for name in cluster.servers:

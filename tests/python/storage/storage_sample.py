@@ -1,14 +1,12 @@
 """Sample data directories, and the values that they must hold.
 
-As a script, writes the archives of tests/compat with the binaries and the
-Python package of a release:
-
-    PARAMO_BIN=RELEASE/bin PYTHONPATH=RELEASE/python \\
-        python3 tests/python/storage/storage_sample.py tests/compat/COMMIT
+As a script, it writes the archives PREFIX-stopped and PREFIX-killed for
+compat/record_data.py.
 
 Committed archives depend on the tables and gradients defined here. Archives
-since release 0.2.0 also hold the tables of storage_lifecycle.py, and since
-0.3.0 those of storage_16bit_sample.py.
+since release 0.2.0 also hold the tables of storage_lifecycle.py, since 0.3.0
+those of storage_16bit_sample.py, and since 0.4.0 those of
+storage_records_sample.py.
 """
 
 import sys
@@ -19,6 +17,7 @@ from pathlib import Path
 import numpy as np
 import storage_16bit_sample as sample_16bit
 import storage_lifecycle as lifecycle
+import storage_records_sample as sample_records
 from support.storage_cluster import StorageCluster
 
 import paramo
@@ -120,9 +119,11 @@ def _write_all(cluster, ending):
     def write_logged(client):
         lifecycle.write_logged(client)
         sample_16bit.write_logged(client, cluster.root)
+        sample_records.write_logged(client)
 
     sample_16bit.write_stored(cluster)
     lifecycle.write_stored(cluster)
+    sample_records.write_stored(cluster)
     write(cluster, ending, write_logged)
 
 

@@ -1,0 +1,42 @@
+"""Writes the archives of tests/compat for a release.
+
+    PARAMO_BIN=RELEASE/bin PYTHONPATH=RELEASE/python:tests/python \\
+        deploy/python tests/python/compat/record_data.py COMMIT
+
+RELEASE is a build of that commit. See docs/internals/compatibility.md.
+"""
+
+import subprocess
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+import released_positions
+import released_versions
+from data import shares_test
+from pytorch import released_models
+
+TESTS = Path(__file__).parents[2]
+
+
+def main(commit):
+    prefix = TESTS / "compat" / commit
+    writers = {
+        "torch": lambda directory: released_models.write(commit, directory),
+        "positions": released_positions.write,
+        "versions": released_versions.write,
+        "job": shares_test.write_unfinished_job,
+    }
+    for name, write in writers.items():
+        with tempfile.TemporaryDirectory() as directory:
+            write(Path(directory))
+            with tarfile.open(f"{prefix}-{name}.tar.xz", "x:xz") as archive:
+                for path in sorted(Path(directory).iterdir()):
+                    archive.add(path, path.name)
+    sample = TESTS / "python/storage/storage_sample.py"
+    subprocess.run([sys.executable, sample, prefix], check=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
