@@ -7,8 +7,8 @@
 
 #include <algorithm>
 
-#include "absl/time/clock.h"
 #include "common/base/check.h"
+#include "common/clock/deadline.h"
 
 namespace paramo::cli {
 
@@ -28,16 +28,17 @@ Interrupt::Interrupt() {
 Interrupt::~Interrupt() { ::close(fd_); }
 
 bool Interrupt::Wait(absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const SteadyClock clock;
+  const Deadline deadline(clock, timeout);
   while (!happened_) {
     pollfd fd = {fd_, POLLIN, 0};
     // Rounded up, or the last millisecond would be a busy wait.
     const int64_t left_ms =
         std::clamp<int64_t>(absl::ToInt64Milliseconds(absl::Ceil(
-                                deadline - absl::Now(), absl::Milliseconds(1))),
+                                deadline.left(), absl::Milliseconds(1))),
                             0, 60'000);
     if (::poll(&fd, 1, static_cast<int>(left_ms)) > 0) happened_ = true;
-    if (absl::Now() >= deadline) break;
+    if (deadline.passed()) break;
   }
   return happened_;
 }

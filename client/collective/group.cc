@@ -10,6 +10,7 @@
 #include "client/collective/ring.h"
 #include "client/core/core.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "common/transport/server/advertise.h"
 #include "common/transport/server/insecure.h"
 
@@ -55,9 +56,10 @@ struct Member {
   Member(GroupOptions group_options, const client::Control& control,
          const std::string& address)
       : options(std::move(group_options)),
-        rendezvous(control, options, address) {}
+        rendezvous(control, options, address, clock) {}
 
   const GroupOptions options;
+  const SteadyClock clock{};  // not the cluster's, which a group may outlive
   Rendezvous rendezvous;
   std::atomic<uint64_t> bytes_sent = 0;  // a statistic; orders nothing
 };

@@ -5,6 +5,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "common/clock/deadline.h"
 #include "common/hash/hash128.h"
 
 namespace paramo::collective {
@@ -58,9 +59,11 @@ client::Answer<v1::PollGroupReply> Poll(client::Control& control,
 }  // namespace
 
 Rendezvous::Rendezvous(const client::Control& cluster,
-                       const GroupOptions& options, const std::string& address)
+                       const GroupOptions& options, const std::string& address,
+                       const Clock& clock)
     : options_(options),
-      control_(cluster.addresses(), cluster.tls()),
+      clock_(clock),
+      control_(cluster.addresses(), cluster.tls(), clock),
       request_(FirstRequest(options, address)),
       thread_([this] { Run(); }) {}
 
@@ -135,15 +138,14 @@ bool Rendezvous::snapshot_pending() const {
 }
 
 void Rendezvous::AwaitSnapshot(uint64_t step) {
-  const absl::Duration deadline = clock_.Now() + kPauseMax;
+  const Deadline deadline(clock_, kPauseMax);
   MutexLock lock(mu_);
   awaited_snapshot_ = snapshot_;
   request_.set_step(step);
   request_.set_paused_for(snapshot_);
   changed_.NotifyAll();
   while (snapshot_ != 0 && snapshot_ == awaited_snapshot_ &&
-         clock_.Now() < deadline) {
-    changed_.WaitFor(mu_, deadline - clock_.Now());
+         deadline.Wait(changed_, mu_)) {
   }
   request_.clear_paused_for();
   changed_.NotifyAll();

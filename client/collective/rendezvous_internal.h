@@ -28,9 +28,10 @@ struct Assignment {
 // Threads: one for the Await methods, any for the others.
 class Rendezvous {
  public:
-  // Starts to join. Borrows `options`; peers will connect to `address`.
+  // Starts to join. Borrows `options` and `clock`; peers will connect to
+  // `address`.
   Rendezvous(const client::Control& cluster, const GroupOptions& options,
-             const std::string& address);
+             const std::string& address, const Clock& clock);
   ~Rendezvous();
 
   // Waits for the generation after the one that it returned last.
@@ -54,7 +55,7 @@ class Rendezvous {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const GroupOptions& options_;
-  const SteadyClock clock_;
+  const Clock& clock_;
   client::Control control_;
 
   mutable Mutex mu_;

@@ -4,10 +4,10 @@
 
 #include <utility>
 
-#include "absl/time/clock.h"
 #include "common/base/random.h"
 #include "common/routing/routing.h"
 #include "common/transport/client/client_loop.h"
+#include "common/transport/grpc_time.h"
 #include "common/wire/hint_limits.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/hints.grpc.pb.h"
@@ -61,8 +61,13 @@ struct Announcer::Rpc {
   Operation<Rpc> done{&Rpc::OnDone};
 };
 
-Announcer::Announcer(Control& control, View& view, ClientLoop& loop)
-    : control_(control), view_(view), loop_(loop), sender_(MakeRandomId()) {}
+Announcer::Announcer(Control& control, View& view, ClientLoop& loop,
+                     const Clock& clock)
+    : control_(control),
+      view_(view),
+      loop_(loop),
+      clock_(clock),
+      sender_(MakeRandomId()) {}
 
 Announcer::~Announcer() {
   const MutexLock lock(mu_);
@@ -152,8 +157,7 @@ void Announcer::Send(const std::string& address,
   }
   ControlChannel& channel = control_.ChannelTo(address);
   channel.Report(last).IgnoreError();  // may block, so not on the loop
-  call->context.set_deadline(
-      absl::ToChronoTime(absl::Now() + kAnnounceTimeout));
+  call->context.set_deadline(GrpcDeadline(kAnnounceTimeout));
   call->reader = v1::Hints::Stub(channel.Get())
                      .AsyncAnnounce(&call->context, request, loop_.queue());
   call->reader->Finish(&call->reply, &call->status, call->done.Start(call));

@@ -32,7 +32,7 @@ namespace client {
 // failed, get one announcement a second. Threads: any.
 class Announcer {
  public:
-  Announcer(Control& control, View& view, ClientLoop& loop);
+  Announcer(Control& control, View& view, ClientLoop& loop, const Clock& clock);
   // Cancels the calls in progress and waits for them.
   ~Announcer();
 
@@ -60,8 +60,8 @@ class Announcer {
   Control& control_;
   View& view_;
   ClientLoop& loop_;
+  const Clock& clock_;
   const uint64_t sender_;
-  const SteadyClock clock_;
 
   Mutex mu_;
   CondVar finished_;

@@ -122,7 +122,8 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
 
   std::unique_ptr<Core> core(new Core(std::move(options)));
   Core* self = core.get();
-  core->control_ = std::make_unique<Control>(std::move(seeds), *credentials);
+  core->control_ =
+      std::make_unique<Control>(std::move(seeds), *credentials, core->clock_);
   View::Options view;
   view.log = core->options_.log;
   view.on_map = [self](std::shared_ptr<const ShardMap> map) {
@@ -131,10 +132,10 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
       self->delivery_.OnMap(std::move(map), now, effects);
     });
   };
-  core->view_ = std::make_unique<View>(*core->control_, *core->executor_, self,
-                                       std::move(view));
-  core->announcer_ = std::make_unique<Announcer>(*core->control_, *core->view_,
-                                                 core->executor_->loop());
+  core->view_ = std::make_unique<View>(*core->control_, *core->executor_,
+                                       core->clock_, self, std::move(view));
+  core->announcer_ = std::make_unique<Announcer>(
+      *core->control_, *core->view_, core->executor_->loop(), core->clock_);
   core->view_->Start();
   core->timer_ = std::thread([self] { self->RunTimer(); });
   const absl::Status ready = core->WaitForShards();

@@ -15,6 +15,7 @@
 #include "common/federated/limits.h"
 #include "common/tls/credentials.h"
 #include "common/transport/address.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/tune.h"
 
 namespace paramo::federated {
@@ -102,7 +103,7 @@ absl::Status Connection::CallOnce(const char* method, const Message& request,
   ControlChannel& channel = channels_[index];
   grpc::CompletionQueue queue;
   grpc::ClientContext context;
-  context.set_deadline(absl::ToChronoTime(absl::Now() + timeout));
+  context.set_deadline(GrpcDeadline(timeout));
   const std::string path = absl::StrCat("/paramo.v1.Federations/", method);
   const auto call = grpc::TemplatedGenericStub<Message, Message>(channel.Get())
                         .PrepareUnaryCall(&context, path, request, &queue);
@@ -112,8 +113,7 @@ absl::Status Connection::CallOnce(const char* method, const Message& request,
   void* tag = nullptr;
   bool ok = false;
   bool stopped = false;
-  while (queue.AsyncNext(&tag, &ok,
-                         absl::ToChronoTime(absl::Now() + InterruptPeriod())) ==
+  while (queue.AsyncNext(&tag, &ok, GrpcDeadline(InterruptPeriod())) ==
          grpc::CompletionQueue::TIMEOUT) {
     stopped = stopped || interrupted();
     // A hung coordinator is abandoned once a heartbeat has found the leader.

@@ -13,6 +13,7 @@
 #include "client/gossip/rounds.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "common/hash/hash128.h"
 #include "common/tls/credentials.h"
 #include "common/transport/server/advertise.h"
@@ -55,8 +56,8 @@ class GossipPeer final : public Gossip {
         network_({address, DescribeSettings(options_, elements), options_.seeds,
                   elements, absl::FromChrono(options_.failure_timeout),
                   FloatsFor(options_.constants), options_.signature},
-                 std::move(endpoint), std::move(wake)),
-        rounds_(options_, network_) {}
+                 std::move(endpoint), std::move(wake), clock_),
+        rounds_(options_, network_, clock_) {}
 
   Status Join(std::span<float> model) override {
     PARAMO_RETURN_IF_ERROR(Check(stage_ == kNew, model));
@@ -101,6 +102,7 @@ class GossipPeer final : public Gossip {
 
   const GossipOptions options_;
   const size_t elements_;
+  const SteadyClock clock_{};
   Network network_;
   Rounds rounds_;
   Stage stage_ = kNew;

@@ -37,9 +37,11 @@ std::vector<std::string> PrintableLines(const std::string& signature) {
 
 }  // namespace
 
-Network::Network(Options options, link::Endpoint endpoint, Descriptor wake)
+Network::Network(Options options, link::Endpoint endpoint, Descriptor wake,
+                 const Clock& clock)
     : options_(std::move(options)),
       wake_(std::move(wake)),
+      clock_(clock),
       endpoint_(std::move(endpoint)),
       book_(options_.seeds) {}
 

@@ -50,8 +50,9 @@ class Network {
     std::string signature;  // of GossipOptions
   };
 
-  // `wake` is a non-blocking eventfd.
-  Network(Options options, link::Endpoint endpoint, Descriptor wake);
+  // `wake` is a non-blocking eventfd. `clock` outlives this object.
+  Network(Options options, link::Endpoint endpoint, Descriptor wake,
+          const Clock& clock);
 
   // A second call does nothing.
   void Start(Listener& listener);
@@ -93,7 +94,7 @@ class Network {
 
   const Options options_;
   const Descriptor wake_;
-  const SteadyClock clock_;
+  const Clock& clock_;
   std::thread thread_;
   std::atomic<bool> stopping_ = false;
   std::atomic<uint64_t> bytes_sent_ = 0;

@@ -23,8 +23,8 @@ class Roster final : public Network::Listener {
  public:
   using Addresses = std::vector<std::string>;
 
-  Roster(const GossipOptions& options, Network& network)
-      : options_(options), network_(network) {}
+  Roster(const GossipOptions& options, Network& network, const Clock& clock)
+      : options_(options), network_(network), clock_(clock) {}
   ~Roster() override { network_.Stop(); }
 
   // Replaces this peer's state and model, and sends the model to `targets`.
@@ -102,7 +102,7 @@ class Roster final : public Network::Listener {
 
   const GossipOptions& options_;
   Network& network_;
-  const SteadyClock clock_;
+  const Clock& clock_;
 
   mutable Mutex mu_;
   CondVar changed_;

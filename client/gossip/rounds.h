@@ -19,8 +19,10 @@ namespace paramo::gossip {
 // Borrows its arguments. Threads: as Gossip.
 class Rounds {
  public:
-  Rounds(const GossipOptions& options, Network& network)
-      : options_(options), network_(network), roster_(options, network) {}
+  Rounds(const GossipOptions& options, Network& network, const Clock& clock)
+      : options_(options),
+        network_(network),
+        roster_(options, network, clock) {}
 
   absl::Status Join(std::span<float> model);
   absl::Status Mix(std::span<float> model);

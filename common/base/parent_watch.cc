@@ -6,9 +6,10 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <chrono>
 #include <utility>
 
-#include "absl/time/clock.h"
+#include "absl/time/time.h"
 #include "common/base/check.h"
 #include "common/base/log.h"
 
@@ -34,11 +35,12 @@ ParentWatch::~ParentWatch() {
 // Waits for the end of `fd` (none when < 0), `timeout`, or our destructor.
 // Returns false for the destructor.
 bool ParentWatch::WaitForEnd(int fd, absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const auto start = std::chrono::steady_clock::now();
   while (true) {
     // POLLIN too: nobody writes to this pipe, so readable means its end.
     pollfd fds[] = {{done_fd_, POLLIN, 0}, {fd, POLLIN, 0}};
-    const int64_t left_ms = absl::ToInt64Milliseconds(deadline - absl::Now());
+    const int64_t left_ms = absl::ToInt64Milliseconds(
+        timeout - absl::FromChrono(std::chrono::steady_clock::now() - start));
     const int ready =
         ::poll(fds, 2,
                timeout == absl::InfiniteDuration()

@@ -14,9 +14,9 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/descriptor.h"
 #include "common/base/limits.h"
+#include "common/clock/deadline.h"
 
 namespace paramo {
 namespace {
@@ -52,7 +52,7 @@ class BoundedStream final : public httplib::Stream {
   }
 
   ssize_t write(const char* data, size_t size) override {
-    if (!std::exchange(writing_, true)) began_ = absl::Now();
+    if (!std::exchange(writing_, true)) deadline_ = Deadline(clock_, timeout_);
     return Wait(POLLOUT) ? send(fd_, data, size, MSG_NOSIGNAL) : -1;
   }
 
@@ -65,13 +65,14 @@ class BoundedStream final : public httplib::Stream {
 
  private:
   bool Wait(short events) const {
-    return WaitReady({fd_, events, 0}, stop_, began_ + timeout_ - absl::Now());
+    return WaitReady({fd_, events, 0}, stop_, deadline_.left());
   }
 
   const int fd_;
   const int stop_;
   const absl::Duration timeout_;
-  absl::Time began_ = absl::Now();
+  const SteadyClock clock_{};
+  Deadline deadline_{clock_, timeout_};
   bool writing_ = false;
   char head_[kHttpHeadBytesMax];
   size_t received_ = 0;

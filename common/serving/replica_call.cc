@@ -14,6 +14,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/grpc_tls.h"
 #include "common/transport/settings.h"
 
@@ -25,12 +26,6 @@ using google::protobuf::MessageLite;
 constexpr absl::Duration kBackoffMin = absl::Milliseconds(2);
 constexpr absl::Duration kBackoffMax = absl::Milliseconds(50);
 constexpr absl::Duration kCancelPollPeriod = absl::Milliseconds(100);
-
-gpr_timespec After(absl::Duration wait) {
-  return gpr_time_add(
-      gpr_now(GPR_CLOCK_MONOTONIC),
-      gpr_time_from_nanos(absl::ToInt64Nanoseconds(wait), GPR_TIMESPAN));
-}
 
 // A server that stops or dies in a call causes any of the first four.
 bool IsTransient(const absl::Status& status) {
@@ -114,7 +109,8 @@ class Failover {
     attempt.owner = this;
     attempt.replica = replica;
     attempt.channel = call_.replicas->ChannelTo(replica);
-    attempt.context.set_deadline(After(group_.deadline - group_.clock.Now()));
+    attempt.context.set_deadline(
+        GrpcDeadline(group_.deadline - group_.clock.Now()));
     attempt.reader = grpc::TemplatedGenericStub<MessageLite, grpc::ByteBuffer>(
                          attempt.channel)
                          .PrepareUnaryCall(&attempt.context, group_.path,
@@ -198,7 +194,7 @@ absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
     absl::Duration wake = now + kCancelPollPeriod;
     for (Failover& one : failovers) wake = std::min(wake, one.Advance(now));
     if (std::ranges::all_of(failovers, &Failover::settled)) break;
-    if (group.queue.AsyncNext(&tag, &ok, After(wake - now)) ==
+    if (group.queue.AsyncNext(&tag, &ok, GrpcDeadline(wake - now)) ==
         grpc::CompletionQueue::GOT_EVENT) {
       auto* attempt = static_cast<Failover::Attempt*>(tag);
       attempt->owner->Complete(*attempt);

@@ -12,6 +12,7 @@
 #include "absl/strings/match.h"
 #include "absl/synchronization/mutex.h"
 #include "common/base/log.h"
+#include "common/clock/clock.h"
 
 namespace paramo {
 namespace {
@@ -42,7 +43,7 @@ void AllowDescriptors() {
 // one, so at most one per second is a warning.
 void LogGrpc(gpr_log_func_args* args) {
   static std::atomic<time_t> warned_at;  // gRPC's hook takes no context
-  const time_t now = std::time(nullptr);
+  const time_t now = absl::ToInt64Seconds(SteadyClock().Now());
   const bool warn = absl::StartsWith(args->message, "Handshake failed") &&
                     warned_at.exchange(now, std::memory_order_relaxed) != now;
   LogLine(warn ? LogLevel::kWarning : LogLevel::kDebug,

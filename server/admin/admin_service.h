@@ -54,8 +54,10 @@ class AdminService {
   MetricsRegistry& metrics_;
   const ForEachShard for_each_;
   health::Troubles* const troubles_;  // may be null
-  const absl::Time started_;
+  const absl::Duration started_;
   tls::DenialLog denials_{metrics_};
+  Counter& listings_ = metrics_.AddCounter(
+      "paramo_key_listings_total", "Requests to list the keys of a table.");
   LiveCalls running_;
 };
 

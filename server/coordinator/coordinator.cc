@@ -86,7 +86,7 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenStore(
     etcd.prefix = absl::StrCat("/paramo/", options.cluster_name, "/");
     PARAMO_ASSIGN_OR_RETURN(etcd.security,
                             ReadEtcdSecurity(options.etcd_security));
-    return OpenEtcdKv(etcd);
+    return OpenEtcdKv(etcd, clock);
   }
   PARAMO_RETURN_IF_ERROR(MakeDataDir(options.data_dir));
   EmbeddedKvOptions embedded;
@@ -182,7 +182,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   stats_service = MakeStatsService(metrics, troubles);
   federation_host = std::make_unique<FederationHost>(
       leadership, watch, *kv, tls::DirectoryOf(options.tls));
-  federation_service = federated::MakeService(*federation_host, metrics);
+  federation_service = federated::MakeService(*federation_host, clock, metrics);
 
   DataServer::Options server_options;
   server_options.listen = {options.listen};

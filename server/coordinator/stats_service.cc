@@ -2,8 +2,8 @@
 #include <grpcpp/grpcpp.h>
 #include <unistd.h>
 
-#include "absl/time/clock.h"
 #include "common/base/build.h"
+#include "common/clock/clock.h"
 #include "common/routing/capabilities.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "server/coordinator/service.h"
@@ -14,7 +14,7 @@ namespace {
 class StatsService final : public v1::Admin::CallbackService {
  public:
   StatsService(const MetricsRegistry& metrics, health::Troubles& troubles)
-      : metrics_(metrics), troubles_(troubles), started_(absl::Now()) {}
+      : metrics_(metrics), troubles_(troubles), started_(SteadyClock().Now()) {}
 
   grpc::ServerUnaryReactor* Stats(grpc::CallbackServerContext* context,
                                   const v1::StatsRequest*,
@@ -24,7 +24,7 @@ class StatsService final : public v1::Admin::CallbackService {
       reply->add_capabilities(name);
     }
     reply->set_pid(getpid());
-    reply->set_uptime_s(absl::ToDoubleSeconds(absl::Now() - started_));
+    reply->set_uptime_s(absl::ToDoubleSeconds(SteadyClock().Now() - started_));
     for (const MetricSample& sample : metrics_.Collect()) {
       v1::Metric* metric = reply->add_metrics();
       metric->set_name(sample.name);
@@ -40,7 +40,7 @@ class StatsService final : public v1::Admin::CallbackService {
  private:
   const MetricsRegistry& metrics_;
   health::Troubles& troubles_;
-  const absl::Time started_;
+  const absl::Duration started_;
 };
 
 }  // namespace

@@ -25,8 +25,10 @@ absl::Status CheckHasTable(const Host& host, const std::string& name) {
   return id != 0 ? absl::OkStatus() : NoSuchFederation(name);
 }
 
-Runner::Runner(Host& host, MetricsRegistry& metrics, std::string name)
+Runner::Runner(Host& host, const Clock& clock, MetricsRegistry& metrics,
+               std::string name)
     : host_(host),
+      clock_(clock),
       metrics_(metrics),
       name_(std::move(name)),
       thread_([this] { Run(); }) {}

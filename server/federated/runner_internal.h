@@ -31,7 +31,8 @@ absl::Status CheckHasTable(const Host& host, const std::string& name);
 // Threads: any.
 class Runner {
  public:
-  Runner(Host& host, MetricsRegistry& metrics, std::string name);
+  Runner(Host& host, const Clock& clock, MetricsRegistry& metrics,
+         std::string name);
   ~Runner();  // finishes all calls and joins the thread
 
   // Errors: UNAVAILABLE  the queue is full or the thread has ended; the call
@@ -49,9 +50,9 @@ class Runner {
   absl::Status Load();
 
   Host& host_;
+  const Clock& clock_;
   MetricsRegistry& metrics_;
   const std::string name_;
-  const SteadyClock clock_{};
 
   // Used by the thread only.
   std::unique_ptr<Aggregator> aggregator_;

@@ -93,8 +93,8 @@ absl::StatusOr<v1::SiteId> Identify(const Context& context,
 
 class Service final : public v1::Federations::CallbackService {
  public:
-  Service(Host& host, MetricsRegistry& metrics)
-      : host_(host), metrics_(metrics) {}
+  Service(Host& host, const Clock& clock, MetricsRegistry& metrics)
+      : host_(host), clock_(clock), metrics_(metrics) {}
 
   Reactor* CreateFederation(Context* context,
                             const v1::CreateFederationRequest* request,
@@ -200,11 +200,12 @@ class Service final : public v1::Federations::CallbackService {
       return absl::ResourceExhaustedError(absl::StrCat(
           kLoadedMax, " federations were in use during the last minute"));
     }
-    return runners_.try_emplace(name, host_, metrics_, name)
+    return runners_.try_emplace(name, host_, clock_, metrics_, name)
         .first->second.Post(std::move(call));
   }
 
   Host& host_;
+  const Clock& clock_;
   MetricsRegistry& metrics_;
   tls::DenialLog denials_{metrics_};
   Mutex mu_;
@@ -213,9 +214,9 @@ class Service final : public v1::Federations::CallbackService {
 
 }  // namespace
 
-std::unique_ptr<grpc::Service> MakeService(Host& host,
+std::unique_ptr<grpc::Service> MakeService(Host& host, const Clock& clock,
                                            MetricsRegistry& metrics) {
-  return std::make_unique<Service>(host, metrics);
+  return std::make_unique<Service>(host, clock, metrics);
 }
 
 }  // namespace paramo::federated

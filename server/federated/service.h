@@ -3,6 +3,7 @@
 
 #include <memory>
 
+#include "common/clock/clock.h"
 #include "common/metrics/metrics.h"
 #include "server/federated/host.h"
 
@@ -12,8 +13,8 @@ class Service;
 
 namespace paramo::federated {
 
-// Both arguments outlive the service, which outlives its gRPC server.
-std::unique_ptr<grpc::Service> MakeService(Host& host,
+// The arguments outlive the service, which outlives its gRPC server.
+std::unique_ptr<grpc::Service> MakeService(Host& host, const Clock& clock,
                                            MetricsRegistry& metrics);
 
 }  // namespace paramo::federated

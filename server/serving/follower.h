@@ -29,7 +29,8 @@ struct FollowerOptions {
 class Follower {
  public:
   Follower(const versions::Registry& registry, VersionPool& pool, Peers& peers,
-           FollowerOptions options, MetricsRegistry& metrics);
+           FollowerOptions options, const Clock& clock,
+           MetricsRegistry& metrics);
   ~Follower() { Stop(); }
 
   // `on_switch` runs on the follower's thread.
@@ -56,7 +57,7 @@ class Follower {
   VersionPool& pool_;
   Peers& peers_;
   const FollowerOptions options_;
-  const SteadyClock clock_;
+  const Clock& clock_;
   Gauge& version_gauge_;
   Gauge& wanted_gauge_;
   Gauge& healthy_gauge_;

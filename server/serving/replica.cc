@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/blob/interruptible_store.h"
+#include "common/clock/clock.h"
 #include "common/metrics/metrics_http.h"
 #include "common/serving/limits.h"
 #include "common/transport/address.h"
@@ -33,14 +34,14 @@ struct Replica::Parts {
                 .memory_bytes_max = options.row_bytes_max,
                 .data_dir = options.data_dir},
                metrics),
-        pool(loader, options.grace, metrics),
+        pool(loader, options.grace, clock, metrics),
         follower(
             registry, pool, peers,
             {.model = options.model,
              .reference = options.version == 0 ? options.alias
                                                : absl::StrCat(options.version),
              .poll_interval = options.poll_interval},
-            metrics),
+            clock, metrics),
         service(MakeService({.model = options.model,
                              .alias = options.version == 0 ? options.alias : "",
                              .request_bytes_max = options.request_bytes_max,
@@ -48,6 +49,7 @@ struct Replica::Parts {
                              .pool = pool,
                              .peers = peers,
                              .follower = follower,
+                             .clock = clock,
                              .metrics = metrics})) {}
 
   absl::Status StartServer(const ReplicaOptions& options) {
@@ -103,6 +105,7 @@ struct Replica::Parts {
   Phase phase ABSL_GUARDED_BY(mu) = Phase::kStarting;
 
   // Each part may use those above it.
+  const SteadyClock clock{};
   MetricsRegistry metrics;
   const StoreInterrupter interrupter;
   const versions::Registry registry;

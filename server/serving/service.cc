@@ -3,10 +3,10 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/serving/limits.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/server/access_control.h"
 #include "paramo/v1/serving.grpc.pb.h"
 #include "server/serving/requests.h"
@@ -25,18 +25,16 @@ grpc::Status ToGrpc(const absl::Status& status) {
 
 // Leaves time for an error that names the cause to reach the caller.
 absl::Duration WaitLimit(const grpc::ServerContext& context) {
-  if (context.deadline() == std::chrono::system_clock::time_point::max()) {
-    return kDefaultWait;
-  }
-  return 0.95 * (absl::FromChrono(context.deadline()) - absl::Now());
+  const absl::Duration left = TimeUntil(context.raw_deadline());
+  return left == absl::InfiniteDuration() ? kDefaultWait : 0.95 * left;
 }
 
 // Asking gRPC whether a call is cancelled polls its connections, so this does
 // it at intervals. Threads: any.
 class CancelCheck {
  public:
-  explicit CancelCheck(const grpc::ServerContext& context)
-      : context_(context), checked_at_(clock_.Now()) {}
+  CancelCheck(const grpc::ServerContext& context, const Clock& clock)
+      : context_(context), clock_(clock), checked_at_(clock.Now()) {}
 
   bool operator()() {
     const MutexLock lock(mu_);
@@ -49,7 +47,7 @@ class CancelCheck {
 
  private:
   const grpc::ServerContext& context_;
-  const SteadyClock clock_;
+  const Clock& clock_;
   Mutex mu_;
   absl::Duration checked_at_ ABSL_GUARDED_BY(mu_);
   bool cancelled_ ABSL_GUARDED_BY(mu_) = false;
@@ -179,7 +177,7 @@ class ServingService final : public v1::Serving::Service {
     const absl::Duration start = clock_.Now();
     const v1::ServingTarget& target = request.target();
     const bool is_forwarded = target.shard_count() != 0;
-    CancelCheck cancelled(context);
+    CancelCheck cancelled(context, clock_);
     RequestScope scope = {.peers = options_.peers,
                           .budget = is_forwarded ? forwarded_ : direct_,
                           .caller = CallerOf(context),
@@ -251,7 +249,7 @@ class ServingService final : public v1::Serving::Service {
 
   const ServiceOptions options_;
   const std::string model_table_ = options_.model + ".model";
-  const SteadyClock clock_;
+  const Clock& clock_ = options_.clock;
   // Separate, so that requests that wait for each other's shards can finish.
   Budget direct_{options_.request_bytes_max / 2};
   Budget forwarded_{options_.request_bytes_max / 2};

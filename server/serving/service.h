@@ -23,6 +23,7 @@ struct ServiceOptions {
   VersionPool& pool;
   Peers& peers;
   const Follower& follower;
+  const Clock& clock;
   MetricsRegistry& metrics;
 };
 

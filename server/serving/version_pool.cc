@@ -22,9 +22,10 @@ constexpr absl::Duration kAbandonTime = absl::Seconds(30);
 }  // namespace
 
 VersionPool::VersionPool(VersionLoader& loader, absl::Duration grace,
-                         MetricsRegistry& metrics)
+                         const Clock& clock, MetricsRegistry& metrics)
     : loader_(loader),
       grace_(grace),
+      clock_(clock),
       load_time_(metrics.AddHistogram("paramo_serve_load_seconds",
                                       "Time to load a version.", 1e-6)),
       load_failures_(metrics.AddCounter("paramo_serve_load_failures_total",

@@ -29,7 +29,7 @@ inline constexpr size_t kPendingVersionsMax = 16;
 // Threads: any.
 class VersionPool {
  public:
-  VersionPool(VersionLoader& loader, absl::Duration grace,
+  VersionPool(VersionLoader& loader, absl::Duration grace, const Clock& clock,
               MetricsRegistry& metrics);
   ~VersionPool();
 
@@ -66,7 +66,7 @@ class VersionPool {
 
   VersionLoader& loader_;
   const absl::Duration grace_;
-  const SteadyClock clock_;
+  const Clock& clock_;
   Histogram& load_time_;
   Counter& load_failures_;
 

@@ -4,8 +4,8 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 
 namespace paramo {
 namespace {
@@ -33,9 +33,9 @@ absl::Status ReadUnchangedRows(const CapturedTable& table, RunCaptureStep run,
   while (!scan.done()) {
     records.clear();
     PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
-    const absl::Time posted = absl::Now();
+    const absl::Duration posted = SteadyClock().Now();
     PARAMO_RETURN_IF_ERROR(run([&](TableCapture& capture) {
-      batch_bytes = NextBatchBytes(batch_bytes, absl::Now() - posted);
+      batch_bytes = NextBatchBytes(batch_bytes, SteadyClock().Now() - posted);
       capture.CopyRows(scan, records);
     }));
     scan.set_batch_bytes(batch_bytes);

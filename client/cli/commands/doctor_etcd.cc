@@ -5,11 +5,11 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
-#include "absl/time/clock.h"
 #include "client/cli/commands/doctor.h"
 #include "client/cli/output.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/resolver.h"
 #include "common/transport/settings.h"
 #include "etcd/etcd.grpc.pb.h"
@@ -71,7 +71,7 @@ Finding AskMember(const std::string& endpoint, const EtcdSecurity& security,
       return NoAnswer(what, security, status);
     return Finding{what, Verdict::kBad, "no answer", kNameNotResolved};
   };
-  const auto deadline = absl::ToChronoTime(absl::Now() + timeout);
+  const gpr_timespec deadline = GrpcDeadline(timeout);
   grpc::ClientContext context;
   context.set_deadline(deadline);
   if (!security.user.empty()) {

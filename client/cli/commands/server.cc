@@ -3,13 +3,13 @@
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/drain.h"
 #include "client/cli/describe.h"
 #include "client/cli/interrupt.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/config/value.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -83,7 +83,8 @@ std::string DoneText(uint32_t server, const Drain& drain) {
 absl::Status AwaitDrain(client::Control& control, const ClusterFlags& flags,
                         uint32_t server, absl::Duration within) {
   Interrupt interrupt;
-  const absl::Time deadline = absl::Now() + within;
+  const SteadyClock clock;
+  const Deadline deadline(clock, within);
   std::string told;
   bool marked = false;
   while (true) {
@@ -103,7 +104,7 @@ absl::Status AwaitDrain(client::Control& control, const ClusterFlags& flags,
       return absl::CancelledError(
           absl::StrCat("interrupted. ", HowToGoOn(server)));
     }
-    if (absl::Now() < deadline) continue;
+    if (!deadline.passed()) continue;
     return absl::DeadlineExceededError(absl::StrCat(
         "after ", absl::FormatDuration(within), " server ", server,
         " still leads ", drain.leads, " shards and holds ", drain.holds,

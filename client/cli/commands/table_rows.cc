@@ -6,9 +6,9 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
-#include "absl/time/clock.h"
 #include "client/core/control/tried.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "paramo/cluster.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
@@ -38,7 +38,8 @@ absl::StatusOr<std::vector<std::string>> Primaries(client::Control& control,
 client::Answer<v1::ListKeysReply> ListSome(
     client::Control& control, uint32_t table, uint32_t shard, uint64_t from,
     absl::Duration timeout, std::vector<std::string>& primaries) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const SteadyClock clock;
+  const Deadline deadline(clock, timeout);
   client::LastCause errors;
   while (true) {
     client::Answer<v1::ListKeysReply> reply = absl::UnavailableError(
@@ -46,16 +47,15 @@ client::Answer<v1::ListKeysReply> ListSome(
                      shard, "` says why"));
     if (shard < primaries.size() && !primaries[shard].empty()) {
       reply = control.ListKeys(primaries[shard], table, shard, from,
-                               /*limit=*/0, deadline - absl::Now());
+                               /*limit=*/0, deadline.left());
     }
     const bool may_pass = absl::IsNotFound(reply.status()) ||
                           absl::IsUnavailable(reply.status()) ||
                           absl::IsResourceExhausted(reply.status());
     if (reply.ok()) return reply;
     absl::Status error = errors.Explain(reply.status());
-    if (!may_pass || absl::Now() + kAskAgainAfter >= deadline) return error;
-    absl::SleepFor(kAskAgainAfter);
-    auto current = Primaries(control, deadline - absl::Now());
+    if (!may_pass || !deadline.SleepBeforeRetry(kAskAgainAfter)) return error;
+    auto current = Primaries(control, deadline.left());
     if (!current.ok()) return errors.Explain(current.status());
     primaries = *std::move(current);
   }

@@ -5,7 +5,6 @@
 #include <fstream>
 
 #include "absl/strings/numbers.h"
-#include "absl/time/clock.h"
 #include "client/cli/commands.h"
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/demo/demo_options.h"
@@ -14,6 +13,7 @@
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "common/federated/settings.h"
 #include "common/tls/authority.h"
 #include "paramo/federated.h"
@@ -124,7 +124,8 @@ class FederatedDemo {
   }
 
   const FederatedDemoOptions& options_;
-  const absl::Time start_ = absl::Now();
+  const SteadyClock clock_{};
+  const absl::Duration start_ = clock_.Now();
   Interrupt interrupt_;
   std::unique_ptr<Workplace> workplace_;
   std::unique_ptr<LocalCluster> cluster_;
@@ -285,7 +286,7 @@ std::string FederatedDemo::Json(const absl::Status& status) const {
       {"aborted", report_.aborted},
       {"dropouts", std::map(report_.rejected)["withdrawn"]},
       {"server_killed", killed_},
-      {"seconds", absl::ToDoubleSeconds(absl::Now() - start_)},
+      {"seconds", absl::ToDoubleSeconds(clock_.Now() - start_)},
       {"metric_name", "test_accuracy"},
       {"metric", accuracy_},
       {"pass", passed()}};

@@ -6,9 +6,9 @@
 #include <fstream>
 
 #include "absl/strings/str_format.h"
-#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "common/tls/authority.h"
 #include "nlohmann/json.hpp"
 
@@ -134,7 +134,7 @@ class GossipRun {
     ProgressView view;
     view.job = job_.name;
     view.epochs = job_.epochs;
-    view.seconds = absl::ToDoubleSeconds(absl::Now() - start_);
+    view.seconds = absl::ToDoubleSeconds(clock_.Now() - start_);
     view.examples_per_second = Total("examples") / view.seconds;
     view.push_bytes_per_second = Total("bytes_sent") / view.seconds;
     for (const DemoPeer& peer : peers_) {
@@ -159,7 +159,8 @@ class GossipRun {
   Workplace& workplace_;
   Interrupt& interrupt_;
   ProgressPrinter& printer_;
-  const absl::Time start_ = absl::Now();
+  const SteadyClock clock_{};
+  const absl::Duration start_ = clock_.Now();
   std::vector<DemoPeer> peers_;
 };
 

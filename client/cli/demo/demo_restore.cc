@@ -7,9 +7,9 @@
 #include <map>
 
 #include "absl/strings/str_format.h"
-#include "absl/time/clock.h"
 #include "client/cli/commands/table_rows.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "paramo/snapshot.h"
 
 namespace paramo::cli {
@@ -77,10 +77,11 @@ absl::StatusOr<Weights> RestoreAndFinish(const RestoreDemo& demo,
       const auto cluster,
       LocalCluster::Start(options, demo.workplace, demo.interrupt));
   PARAMO_ASSIGN_OR_RETURN(const auto client, ClientOf(*cluster));
-  const absl::Time start = absl::Now();
+  const SteadyClock clock;
+  const absl::Duration start = clock.Now();
   const auto restored = RestoreSnapshot(*client, kSnapshot, store);
   PARAMO_RETURN_IF_ERROR(FromClient(restored.status()));
-  result.restore_seconds = absl::ToDoubleSeconds(absl::Now() - start);
+  result.restore_seconds = absl::ToDoubleSeconds(clock.Now() - start);
   if (!restored->jobs.contains(demo.job.name)) {
     return absl::FailedPreconditionError(
         "the job finished before the snapshot; increase --epochs");

@@ -8,8 +8,8 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_split.h"
-#include "absl/time/clock.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/config/file.h"
 #include "nlohmann/json.hpp"
 #include "paramo/v1/cluster.pb.h"
@@ -183,14 +183,15 @@ absl::Status DemoRun::CheckSomeWorkerFinished() {
 }
 
 absl::StatusOr<std::unique_ptr<v1::JobReport>> DemoRun::FetchReport() {
-  const absl::Time deadline = absl::Now() + kGiveUpAfter;
+  const SteadyClock clock;
+  const Deadline deadline(clock, kGiveUpAfter);
   while (true) {
     auto report = control_->DescribeJob(job_.name, kAskWithin);
     if (report.ok()) return report;
     PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     const bool silent = absl::IsUnavailable(report.status()) ||
                         absl::IsDeadlineExceeded(report.status());
-    if (!silent || absl::Now() >= deadline) {
+    if (!silent || deadline.passed()) {
       return Annotate(report.status(), "asking for the job");
     }
     if (interrupt_.Wait(kAskEvery)) return Interrupted();
@@ -201,10 +202,11 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
   PARAMO_ASSIGN_OR_RETURN(
       auto witness,
       Witness::Start(cluster_.address(), cluster_.TlsDir("trainer")));
-  const absl::Time start = absl::Now();
+  const SteadyClock clock;
+  const absl::Duration start = clock.Now();
   PARAMO_RETURN_IF_ERROR(StartWorkers(job_file));
   double last_json = -kJsonLinesEvery;
-  absl::Time last_staleness = absl::InfinitePast();
+  absl::Duration last_staleness = -absl::InfiniteDuration();
   Staleness staleness;
   while (WatchWorkers()) {
     PARAMO_RETURN_IF_ERROR(ReplaceKilledWorkers());
@@ -214,9 +216,9 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
     // The first worker creates the job; until then there is none.
     if (absl::IsNotFound(report.status())) continue;
     PARAMO_RETURN_IF_ERROR(report.status());
-    ProgressView view = meter_.Observe(**report, absl::Now() - start);
-    if (absl::Now() - last_staleness >= kStalenessEvery) {
-      last_staleness = absl::Now();
+    ProgressView view = meter_.Observe(**report, clock.Now() - start);
+    if (clock.Now() - last_staleness >= kStalenessEvery) {
+      last_staleness = clock.Now();
       staleness = AskStaleness(*control_, job_.name, kAskWithin);
     }
     view.staleness = staleness;
@@ -239,13 +241,14 @@ absl::Status DemoRun::Train(const std::string& job_file, DemoResult& result) {
   }
   PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
   PARAMO_RETURN_IF_ERROR(CheckSomeWorkerFinished());
-  const absl::Duration took = absl::Now() - start;
+  const absl::Duration took = clock.Now() - start;
   PARAMO_ASSIGN_OR_RETURN(result.witness, witness->Finish());
   return Finish(took, result);
 }
 
 absl::Status DemoRun::TrainUntil(const std::string& job_file, double share) {
-  const absl::Time start = absl::Now();
+  const SteadyClock clock;
+  const absl::Duration start = clock.Now();
   PARAMO_RETURN_IF_ERROR(StartWorkers(job_file));
   while (WatchWorkers()) {
     PARAMO_RETURN_IF_ERROR(ReplaceKilledWorkers());
@@ -254,7 +257,7 @@ absl::Status DemoRun::TrainUntil(const std::string& job_file, double share) {
     auto report = FetchReport();
     if (absl::IsNotFound(report.status())) continue;
     PARAMO_RETURN_IF_ERROR(report.status());
-    const ProgressView view = meter_.Observe(**report, absl::Now() - start);
+    const ProgressView view = meter_.Observe(**report, clock.Now() - start);
     if (view.epoch == 0) continue;
     if (view.epoch >= share * view.epochs) {
       printer_.Finish(view);
@@ -271,9 +274,10 @@ void DemoRun::KillWorkers() {
 
 absl::Status DemoRun::KillServer(DemoResult& result) {
   result.killed = cluster_.KillServer();
-  const absl::Time killed = absl::Now();
+  const SteadyClock clock;
+  const absl::Duration killed = clock.Now();
   printer_.Note(absl::StrCat("killed ", result.killed, " with signal 9"));
-  while (absl::Now() - killed < kGiveUpAfter) {
+  while (clock.Now() - killed < kGiveUpAfter) {
     if (interrupt_.Wait(kRecoverPoll)) return Interrupted();
     PARAMO_RETURN_IF_ERROR(cluster_.CheckAlive());
     auto state = control_->State(kAskWithin);
@@ -287,7 +291,7 @@ absl::Status DemoRun::KillServer(DemoResult& result) {
       led = led && !shard.fencing() && shard.primary() != dead;
     }
     if (!led) continue;
-    result.recovery_ms = absl::ToDoubleMilliseconds(absl::Now() - killed);
+    result.recovery_ms = absl::ToDoubleMilliseconds(clock.Now() - killed);
     printer_.Note(absl::StrFormat(
         "other servers lead its shards after %.0f ms; the training goes on "
         "where it was",
@@ -303,9 +307,10 @@ absl::Status DemoRun::Finish(absl::Duration took, DemoResult& result) {
   PARAMO_ASSIGN_OR_RETURN(auto report, FetchReport());
   // If a worker could not tell the coordinator that it left, the job ends only
   // when that worker's lease expires.
-  const absl::Time deadline = absl::Now() + kGiveUpAfter;
+  const SteadyClock clock;
+  const Deadline deadline(clock, kGiveUpAfter);
   while (report->state().phase() == v1::JOB_PHASE_RUNNING &&
-         absl::Now() < deadline) {
+         !deadline.passed()) {
     if (interrupt_.Wait(kAskEvery)) return Interrupted();
     PARAMO_ASSIGN_OR_RETURN(report, FetchReport());
   }

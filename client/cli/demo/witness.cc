@@ -4,9 +4,9 @@
 #include <numeric>
 #include <utility>
 
-#include "absl/time/clock.h"
 #include "client/cli/commands/table_rows.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 
 namespace paramo::cli {
 namespace {
@@ -63,11 +63,10 @@ void Witness::Run() {
 }
 
 bool Witness::Pause() {
-  const absl::Time until = absl::Now() + kBetweenPushes;
+  const SteadyClock clock;
+  const Deadline until(clock, kBetweenPushes);
   MutexLock lock(mu_);
-  while (!stopping_ && absl::Now() < until) {
-    changed_.WaitFor(mu_, until - absl::Now());
-  }
+  while (!stopping_ && until.Wait(changed_, mu_)) continue;
   return !stopping_;
 }
 

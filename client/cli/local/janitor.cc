@@ -16,6 +16,7 @@
 #include "absl/strings/str_split.h"
 #include "absl/time/clock.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 
 // The portable wheel is compiled with the headers of Linux 4.18.
 #ifndef SYS_pidfd_open
@@ -49,14 +50,15 @@ class Children {
   }
 
   bool AllGoneWithin(absl::Duration timeout) {
-    const absl::Time deadline = absl::Now() + timeout;
+    const SteadyClock clock;
+    const Deadline deadline(clock, timeout);
     while (true) {
       for (auto child = pidfds_.begin(); child != pidfds_.end();) {
         pollfd fd = {child->second.get(), POLLIN, 0};
         child = ::poll(&fd, 1, 0) > 0 ? pidfds_.erase(child) : std::next(child);
       }
       if (pidfds_.empty()) return true;
-      if (absl::Now() >= deadline) return false;
+      if (deadline.passed()) return false;
       absl::SleepFor(kPollEvery);
     }
   }

@@ -12,12 +12,12 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
-#include "absl/time/clock.h"
 #include "client/core/control/control.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/config/file.h"
 #include "common/tls/authority.h"
 #include "common/tls/credentials.h"
@@ -197,11 +197,12 @@ void LocalCluster::StopServers() {
     servers.push_back(members_[i].process.get());
     servers.back()->Signal(SIGINT);  // SIGTERM would wait for a dead peer
   }
-  const absl::Time start = absl::Now();
+  const SteadyClock clock;
+  const absl::Duration start = clock.Now();
   bool said = false;
   for (Process* server : servers) {
     while (!server->WaitFor(kPollEvery)) {
-      const absl::Duration taken = absl::Now() - start;
+      const absl::Duration taken = clock.Now() - start;
       if (taken >= stop_grace_) break;
       if (said && interrupt_.Wait(absl::ZeroDuration())) break;
       if (said || taken < kStopQuietly) continue;
@@ -292,7 +293,8 @@ std::string LocalCluster::KillServer() {
 
 // On a busy machine, another server may just have been dropped by mistake.
 void LocalCluster::WaitUntilSpare(const std::string& victim) {
-  const absl::Time deadline = absl::Now() + kReadyWithin;
+  const SteadyClock clock;
+  const Deadline deadline(clock, kReadyWithin);
   client::Control control({address()}, tls_);
   do {
     const auto state = control.State(kAskWithin);
@@ -311,11 +313,12 @@ void LocalCluster::WaitUntilSpare(const std::string& victim) {
       });
     }
     if (spare || (*state)->replicas() < 2) return;
-  } while (absl::Now() < deadline && !interrupt_.Wait(kPollEvery));
+  } while (!deadline.passed() && !interrupt_.Wait(kPollEvery));
 }
 
 absl::Status LocalCluster::WaitUntilReady() {
-  const absl::Time deadline = absl::Now() + kReadyWithin;
+  const SteadyClock clock;
+  const Deadline deadline(clock, kReadyWithin);
   for (Member& member : members_) {
     while (member.address.empty()) {
       PARAMO_RETURN_IF_ERROR(CheckAlive());
@@ -324,7 +327,7 @@ absl::Status LocalCluster::WaitUntilReady() {
       member.metrics = ready["metrics"];
       if (ready.contains("dashboard")) dashboard_ = ready["dashboard"];
       if (!member.address.empty()) break;
-      if (absl::Now() >= deadline) {
+      if (deadline.passed()) {
         return absl::DeadlineExceededError(absl::StrCat(
             member.process->name(), " is not ready after ",
             absl::FormatDuration(kReadyWithin), "; the end of its log:\n",
@@ -338,7 +341,8 @@ absl::Status LocalCluster::WaitUntilReady() {
 
 // Ready servers are registered; the coordinator places shards on all of them.
 absl::Status LocalCluster::WaitUntilPlaced(uint32_t servers) {
-  const absl::Time deadline = absl::Now() + kReadyWithin;
+  const SteadyClock clock;
+  const Deadline deadline(clock, kReadyWithin);
   client::Control control({address()}, tls_);
   while (true) {
     PARAMO_RETURN_IF_ERROR(CheckAlive());
@@ -354,7 +358,7 @@ absl::Status LocalCluster::WaitUntilPlaced(uint32_t servers) {
       }
     }
     if (up >= servers && placed) return absl::OkStatus();
-    if (absl::Now() >= deadline) {
+    if (deadline.passed()) {
       return absl::DeadlineExceededError(absl::StrCat(
           "only ", up, " of ", servers, " servers are up after ",
           absl::FormatDuration(kReadyWithin),

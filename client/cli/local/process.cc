@@ -20,6 +20,7 @@
 #include "common/base/check.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 
 namespace paramo::cli {
 namespace {
@@ -177,9 +178,10 @@ bool Process::Running() {
 }
 
 bool Process::WaitFor(absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const SteadyClock clock;
+  const Deadline deadline(clock, timeout);
   while (Running()) {
-    if (absl::Now() >= deadline) return false;
+    if (deadline.passed()) return false;
     absl::SleepFor(kPollEvery);
   }
   return true;
@@ -220,10 +222,11 @@ void Process::Stop(absl::Duration grace) {
 }
 
 void StopAll(const std::vector<Process*>& processes, absl::Duration grace) {
-  const absl::Time deadline = absl::Now() + grace;
+  const SteadyClock clock;
+  const Deadline deadline(clock, grace);
   for (Process* process : processes) process->Signal(SIGTERM);
   for (Process* process : processes) {
-    process->WaitFor(deadline - absl::Now());
+    process->WaitFor(deadline.left());
     process->Stop(absl::ZeroDuration());
   }
 }

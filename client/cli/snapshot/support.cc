@@ -7,11 +7,11 @@
 
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
-#include "absl/time/clock.h"
 #include "client/cli/commands/table_rows.h"
 #include "client/cli/interrupt.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
+#include "common/clock/clock.h"
 #include "paramo/model.h"
 
 namespace paramo::cli {
@@ -70,10 +70,11 @@ int WithCluster(const ClusterFlags& flags,
 int WithProgress(const std::function<int(const ProgressCallback&)>& command) {
   Interrupt interrupt;
   std::atomic<bool> cancelled = false;  // a flag; it orders no other data
-  absl::Time printed = absl::Now();
+  const SteadyClock clock;
+  absl::Duration printed = clock.Now();
   const ProgressCallback callback = [&](const SnapshotProgress& progress) {
-    if (absl::Now() - printed >= kProgressInterval) {
-      printed = absl::Now();
+    if (clock.Now() - printed >= kProgressInterval) {
+      printed = clock.Now();
       PrintProgress(progress);
     }
     return !cancelled;

@@ -3,10 +3,11 @@
 #include <algorithm>
 #include <utility>
 
-#include "absl/time/clock.h"
 #include "client/core/control/control_internal.h"
+#include "common/clock/deadline.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
+#include "common/transport/grpc_time.h"
 
 namespace paramo::client {
 namespace {
@@ -38,6 +39,10 @@ class GrpcStateStream final : public StateStream {
 
 }  // namespace
 
+Control::Control(std::vector<std::string> addresses, tls::CredentialsPtr tls,
+                 const Clock& clock)
+    : addresses_(std::move(addresses)), tls_(std::move(tls)), clock_(clock) {}
+
 Control::Control(std::vector<std::string> addresses, tls::CredentialsPtr tls)
     : addresses_(std::move(addresses)), tls_(std::move(tls)) {}
 
@@ -66,7 +71,7 @@ std::unique_ptr<StateStream> Control::Watch(ClientExecutor& executor,
 }
 
 Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const Deadline deadline(clock_, timeout);
   ClientExecutor executor(/*threads=*/1);
   v1::WatchRequest request;
   request.set_once(true);
@@ -77,13 +82,13 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
     for (const std::string& address : addresses_) {
       ControlChannel& channel = ChannelTo(address);
       if (addresses_.size() > 1 &&
-          !IsConnected(*channel.Get(),
-                       std::min(deadline, absl::Now() + kConnectTime))) {
+          !IsConnected(*channel.Get(), deadline.Within(kConnectTime))) {
         last = errors.Explain(ConnectError(channel, address));
         continue;
       }
       grpc::ClientContext context;
-      SetDeadline(context, AttemptDeadline(addresses_.size(), deadline));
+      context.set_deadline(
+          GrpcDeadline(AttemptTime(addresses_.size(), deadline)));
       StateReader reader(executor, channel.Get(), context, request);
       auto state = std::make_unique<v1::ClusterState>();
       if (reader.Read(*state)) {
@@ -97,8 +102,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
     if (!absl::IsUnavailable(last) && !absl::IsDeadlineExceeded(last)) {
       return last;
     }
-    if (absl::Now() + pause >= deadline) return last;
-    absl::SleepFor(pause);
+    if (!deadline.SleepBeforeRetry(pause)) return last;
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }

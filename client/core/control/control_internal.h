@@ -7,9 +7,10 @@
 #include <type_traits>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/core/control/control.h"
 #include "client/core/control/tried.h"
+#include "common/clock/deadline.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/not_leading.h"
 #include "common/transport/resolver.h"
 #include "paramo/v1/admin.grpc.pb.h"
@@ -42,13 +43,13 @@ inline absl::Status ToAbsl(const grpc::Status& status,
 }
 
 // Tries to connect; false at once when that fails.
-inline bool IsConnected(grpc::Channel& channel, absl::Time deadline) {
+inline bool IsConnected(grpc::Channel& channel, const Deadline& deadline) {
   while (true) {
     const grpc_connectivity_state state =
         channel.GetState(/*try_to_connect=*/true);
     if (state == GRPC_CHANNEL_READY) return true;
     if (state == GRPC_CHANNEL_TRANSIENT_FAILURE ||
-        !channel.WaitForStateChange(state, absl::ToChronoTime(deadline))) {
+        !channel.WaitForStateChange(state, GrpcDeadline(deadline.left()))) {
       return false;
     }
   }
@@ -56,13 +57,9 @@ inline bool IsConnected(grpc::Channel& channel, absl::Time deadline) {
 
 // A paused coordinator holds its connection and says nothing: while others
 // might lead, it is waited for only so long.
-inline absl::Time AttemptDeadline(size_t addresses, absl::Time deadline) {
-  if (addresses == 1) return deadline;
-  return std::min(deadline, absl::Now() + kAttemptTime);
-}
-
-inline void SetDeadline(grpc::ClientContext& context, absl::Time deadline) {
-  context.set_deadline(absl::ToChronoTime(deadline));
+inline absl::Duration AttemptTime(size_t addresses, const Deadline& deadline) {
+  if (addresses == 1) return deadline.left();
+  return std::min(deadline.left(), kAttemptTime);
 }
 
 // Why `channel` did not connect, as UNAVAILABLE. gRPC gives the cause only as
@@ -76,7 +73,7 @@ inline absl::Status ConnectError(ControlChannel& channel,
   } else if (current->GetState(/*try_to_connect=*/false) ==
              GRPC_CHANNEL_TRANSIENT_FAILURE) {
     grpc::ClientContext context;
-    SetDeadline(context, absl::Now() + kAskPauseFirst);
+    context.set_deadline(GrpcDeadline(kAskPauseFirst));
     v1::ListTablesReply unused;
     const grpc::Status status =
         v1::Coordinator::NewStub(current)->ListTables(&context, {}, &unused);
@@ -92,18 +89,18 @@ Stub StubOf(Signature Stub::*);
 template <typename Reply, typename Request, typename Method>
 Answer<Reply> Control::Ask(Method method, const Request& request,
                            absl::Duration timeout, Repeat repeat) {
-  const absl::Time start = absl::Now();
+  const absl::Duration start = clock_.Now();
   Tried tried;
-  Answer<Reply> reply =
-      AskInTurn<Reply>(method, request, start + timeout, repeat, tried);
+  Answer<Reply> reply = AskInTurn<Reply>(
+      method, request, Deadline(clock_, timeout), repeat, tried);
   if (reply.ok()) return reply;
-  tried.elapsed = absl::Now() - start;
+  tried.elapsed = clock_.Now() - start;
   return WithTried(reply.status(), tried);
 }
 
 template <typename Reply, typename Request, typename Method>
 Answer<Reply> Control::AskInTurn(Method method, const Request& request,
-                                 absl::Time deadline, Repeat repeat,
+                                 const Deadline& deadline, Repeat repeat,
                                  Tried& tried) {
   using Stub = decltype(StubOf(method));
   // One that waits for others, or that may not be sent twice, has all the time.
@@ -125,15 +122,13 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       // One that cannot be reached must not use up everybody's time, and has
       // certainly done nothing.
       if (addresses_.size() > 1 &&
-          !IsConnected(*channel.Get(),
-                       std::min(deadline, absl::Now() + kConnectTime))) {
+          !IsConnected(*channel.Get(), deadline.Within(kConnectTime))) {
         last = errors.Explain(ConnectError(channel, address));
         continue;
       }
       grpc::ClientContext context;
-      SetDeadline(context, waits
-                               ? deadline
-                               : AttemptDeadline(addresses_.size(), deadline));
+      context.set_deadline(GrpcDeadline(
+          waits ? deadline.left() : AttemptTime(addresses_.size(), deadline)));
       auto reply = std::make_unique<Reply>();
       Stub stub(channel.Get());
       const grpc::Status status =
@@ -141,8 +136,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       last = errors.Explain(channel.Report(ToAbsl(status, address)));
       // The coordinator explains a timeout shortly before the deadline. The
       // attempt that follows may have too little time for a response.
-      if (absl::IsDeadlineExceeded(last) &&
-          absl::Now() + kAskPauseMax >= deadline) {
+      if (absl::IsDeadlineExceeded(last) && deadline.left() <= kAskPauseMax) {
         explanation.Update(last);
         last = explanation;
       }
@@ -159,7 +153,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       if (nothing_happened) continue;
       const bool silent =
           status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED &&
-          absl::Now() < deadline;
+          !deadline.passed();
       if (status.error_code() != grpc::StatusCode::UNAVAILABLE && !silent) {
         return last;
       }
@@ -176,8 +170,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                            ? "; groups need version 0.2.0 or later"
                            : ""));
     }
-    if (absl::Now() + pause >= deadline) return last;
-    absl::SleepFor(pause);
+    if (!deadline.SleepBeforeRetry(pause)) return last;
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }
@@ -187,7 +180,7 @@ Answer<Reply> Control::AskAdmin(const std::string& address, Method method,
                                 const Request& request,
                                 absl::Duration timeout) {
   grpc::ClientContext context;
-  SetDeadline(context, absl::Now() + timeout);
+  context.set_deadline(GrpcDeadline(timeout));
   auto reply = std::make_unique<Reply>();
   ControlChannel& channel = ChannelTo(address);
   decltype(StubOf(method)) stub(channel.Get());
@@ -203,7 +196,7 @@ Answer<Reply> Control::AskWhile(const std::string& address, Method method,
   constexpr absl::Duration kCheckPeriod = absl::Milliseconds(100);
   grpc::CompletionQueue queue;
   grpc::ClientContext context;
-  SetDeadline(context, absl::Now() + timeout);
+  context.set_deadline(GrpcDeadline(timeout));
   auto reply = std::make_unique<Reply>();
   ControlChannel& channel = ChannelTo(address);
   decltype(StubOf(method)) stub(channel.Get());
@@ -212,8 +205,7 @@ Answer<Reply> Control::AskWhile(const std::string& address, Method method,
   call->Finish(reply.get(), &status, /*tag=*/&status);
   void* tag = nullptr;
   bool ok = false;
-  while (queue.AsyncNext(&tag, &ok,
-                         absl::ToChronoTime(absl::Now() + kCheckPeriod)) ==
+  while (queue.AsyncNext(&tag, &ok, GrpcDeadline(kCheckPeriod)) ==
          grpc::CompletionQueue::TIMEOUT) {
     if (keep_waiting && !keep_waiting()) context.TryCancel();
   }

@@ -6,10 +6,10 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/core/control/convert.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/transport/resolver.h"
 #include "paramo/rows.h"
 #include "paramo/v1/cluster.pb.h"
@@ -23,10 +23,11 @@ constexpr absl::Duration kPauseMax = absl::Milliseconds(500);
 
 }  // namespace
 
-View::View(Control& control, ClientExecutor& executor, Core* core,
-           Options options)
+View::View(Control& control, ClientExecutor& executor, const Clock& clock,
+           Core* core, Options options)
     : control_(control),
       executor_(executor),
+      clock_(clock),
       core_(core),
       options_(std::move(options)) {}
 
@@ -66,10 +67,8 @@ void View::Run(Watcher& me) {
     MutexLock lock(mu_);
     const bool news = map_ != nullptr && map_->version() > before;
     pause = news ? kPauseFirst : std::min(pause * 2, kPauseMax);
-    const absl::Time until = absl::Now() + pause;
-    while (!stopping_ && absl::Now() < until) {
-      changed_.WaitFor(mu_, until - absl::Now());
-    }
+    const Deadline until(clock_, pause);
+    while (!stopping_ && until.Wait(changed_, mu_)) continue;
   }
 }
 
@@ -108,7 +107,7 @@ void View::WatchOne(Watcher& me) {
                             map_ == nullptr ? 0 : map_->cluster_id(),
                             map_ == nullptr ? 0 : map_->version());
     me.stream = stream;
-    me.since = absl::Now();
+    me.since = clock_.Now();
   }
   while (std::unique_ptr<v1::ClusterState> state = stream->Next()) {
     Accept(std::move(state));
@@ -128,7 +127,7 @@ void View::Accept(std::unique_ptr<v1::ClusterState> state) {
   std::string complaint;
   {
     MutexLock lock(mu_);
-    last_news_ = absl::Now();
+    last_news_ = clock_.Now();
     if (!map.ok()) {
       last_failure_ = map.status();
       complaint = ToString(map.status());
@@ -160,15 +159,11 @@ void View::Accept(std::unique_ptr<v1::ClusterState> state) {
 }
 
 absl::Status View::WaitComplete(absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const Deadline deadline(clock_, timeout);
   MutexLock lock(mu_);
   while (map_ == nullptr || !map_->complete()) {
     if (absl::IsPermissionDenied(last_failure_)) return last_failure_;
-    const absl::Duration left = deadline - absl::Now();
-    if (left > absl::ZeroDuration()) {
-      changed_.WaitFor(mu_, left);
-      continue;
-    }
+    if (deadline.Wait(changed_, mu_)) continue;
     if (map_ != nullptr) {
       return absl::UnavailableError(
           "the cluster has shards without a server: it is starting, or "
@@ -201,14 +196,14 @@ void View::ReadState(const std::function<void(const v1::ClusterState&)>& read) {
 
 void View::Refresh() {
   MutexLock lock(mu_);
-  if (absl::Now() < last_news_ + kRefreshEvery) return;
+  if (clock_.Now() < last_news_ + kRefreshEvery) return;
   Watcher* oldest = nullptr;
   for (Watcher& watcher : watchers_) {
     if (watcher.stream == nullptr) continue;
     if (oldest == nullptr || watcher.since < oldest->since) oldest = &watcher;
   }
   if (oldest == nullptr) return;
-  last_news_ = absl::Now();
+  last_news_ = clock_.Now();
   oldest->stream->Cancel();
 }
 

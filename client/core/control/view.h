@@ -15,6 +15,7 @@
 #include "client/core/control/control.h"
 #include "client/core/table_handle.h"
 #include "common/base/mutex.h"
+#include "common/clock/clock.h"
 #include "common/routing/shard_map.h"
 
 namespace paramo::client {
@@ -36,7 +37,8 @@ class View {
   };
 
   // `core` is noted in the handles.
-  View(Control& control, ClientExecutor& executor, Core* core, Options options);
+  View(Control& control, ClientExecutor& executor, const Clock& clock,
+       Core* core, Options options);
   ~View();
 
   void Start();
@@ -68,7 +70,7 @@ class View {
     std::thread thread;
     std::string address;                  // now, or last; empty: none yet
     std::shared_ptr<StateStream> stream;  // shared by its thread and Refresh
-    absl::Time since;
+    absl::Duration since;
   };
 
   void Run(Watcher& me);
@@ -81,6 +83,7 @@ class View {
 
   Control& control_;
   ClientExecutor& executor_;
+  const Clock& clock_;
   Core* const core_;
   const Options options_;
 
@@ -91,7 +94,8 @@ class View {
   std::unique_ptr<v1::ClusterState> state_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<const ShardMap> map_ ABSL_GUARDED_BY(mu_);
   absl::Status last_failure_ ABSL_GUARDED_BY(mu_);
-  absl::Time last_news_ ABSL_GUARDED_BY(mu_);  // or last Refresh
+  // Or the time of the last Refresh.
+  absl::Duration last_news_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
   std::map<uint32_t, std::shared_ptr<const TableHandle>> tables_  // by id
       ABSL_GUARDED_BY(mu_);
 };

@@ -9,6 +9,7 @@
 #include "absl/time/clock.h"
 #include "client/core/calls/errors.h"
 #include "client/core/control/convert.h"
+#include "common/clock/deadline.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo::client {
@@ -349,10 +350,8 @@ void JobCore::RunHeartbeats() {
   while (true) {
     Beat();
     MutexLock lock(mu_);
-    const absl::Time until = absl::Now() + every;
-    while (!stopping_ && absl::Now() < until) {
-      wake_.WaitFor(mu_, until - absl::Now());
-    }
+    const Deadline next_beat(core_.clock(), every);
+    while (!stopping_ && next_beat.Wait(wake_, mu_)) continue;
     if (stopping_) return;
   }
 }

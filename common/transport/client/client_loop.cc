@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 
 namespace paramo {
@@ -131,12 +132,7 @@ bool ClientLoop::HandleNext(absl::Duration until) {
   RunSoon();
   const absl::Duration wake = NextWake(until);
   const gpr_timespec deadline =
-      wake == absl::InfiniteDuration()
-          ? gpr_inf_future(GPR_CLOCK_MONOTONIC)
-          : gpr_time_add(
-                gpr_now(GPR_CLOCK_MONOTONIC),
-                gpr_time_from_nanos(absl::ToInt64Nanoseconds(wake - Now()),
-                                    GPR_TIMESPAN));
+      GrpcDeadline(wake == absl::InfiniteDuration() ? wake : wake - Now());
   void* tag;
   bool ok;
   switch (queue_->AsyncNext(&tag, &ok, deadline)) {

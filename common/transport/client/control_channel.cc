@@ -5,8 +5,9 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
+#include "common/clock/clock.h"
 #include "common/tls/credentials.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/grpc_tls.h"
 #include "common/transport/resolver.h"
 #include "common/transport/settings.h"
@@ -73,7 +74,7 @@ absl::Status ControlChannel::Report(absl::Status result) {
 }
 
 void ControlChannel::Redial() {
-  const absl::Time now = absl::Now();
+  const absl::Duration now = SteadyClock().Now();
   std::shared_ptr<grpc::Channel> candidate;
   {
     MutexLock lock(mu_);
@@ -86,7 +87,7 @@ void ControlChannel::Redial() {
     candidate = candidate_;
   }
   if (candidate == nullptr) return;
-  candidate->WaitForConnected(absl::ToChronoTime(now + kPollTime));
+  candidate->WaitForConnected(GrpcDeadline(kPollTime));
 }
 
 }  // namespace paramo

@@ -45,7 +45,7 @@ class ControlChannel {
   std::shared_ptr<const tls::Material> material_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<grpc::Channel> channel_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<grpc::Channel> candidate_ ABSL_GUARDED_BY(mu_);  // or null
-  absl::Time redial_at_ ABSL_GUARDED_BY(mu_) = absl::InfinitePast();
+  absl::Duration redial_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };
 
 }  // namespace paramo

@@ -14,8 +14,8 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/log.h"
+#include "common/clock/clock.h"
 
 namespace paramo {
 namespace {
@@ -101,7 +101,7 @@ void Acceptor::Run() {
     poll(ready.data(), backing_off ? 1 : ready.size(),
          idle ? -1 : static_cast<int>(absl::ToInt64Milliseconds(wait)));
     if (ready[0].revents != 0) return;
-    connections_.Sweep(absl::Now(), kIdleSweepPeriod);
+    connections_.Sweep(SteadyClock().Now(), kIdleSweepPeriod);
     backing_off = false;
     for (const Descriptor& socket : sockets_)
       if (!AcceptSome(socket.get())) backing_off = true;
@@ -129,8 +129,8 @@ bool Acceptor::AcceptSome(int listener) {
 
 void Acceptor::Admit(int listener, Descriptor fd,
                      const sockaddr_storage& from) {
-  const Connections::Verdict verdict =
-      connections_.Add(PeerOf(from), ConnectionOf(fd.get()), absl::Now());
+  const Connections::Verdict verdict = connections_.Add(
+      PeerOf(from), ConnectionOf(fd.get()), SteadyClock().Now());
   if (verdict != Connections::Verdict::kAdmitted) return Refuse(verdict, from);
   accepted_.Add();
   hand_over_(listener, fd.Release());
@@ -140,7 +140,7 @@ void Acceptor::Admit(int listener, Descriptor fd,
 void Acceptor::Refuse(Connections::Verdict why, const sockaddr_storage& from) {
   const bool peer_full = why == Connections::Verdict::kPeerFull;
   (peer_full ? peer_full_ : full_).Add();
-  const absl::Time now = absl::Now();
+  const absl::Duration now = SteadyClock().Now();
   if (now - last_complaint_ < kComplaintPeriod) return;
   last_complaint_ = now;
   LogWarning("refused a connection of %s: %s", Text(from),

@@ -52,7 +52,7 @@ class Acceptor {
 
   // The thread's own.
   Connections connections_;
-  absl::Time last_complaint_ = absl::InfinitePast();
+  absl::Duration last_complaint_ = -absl::InfiniteDuration();
 
   Gauge& open_;
   Counter& accepted_;

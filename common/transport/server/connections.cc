@@ -45,7 +45,7 @@ Connections::Connections(Limits limits,
 
 Connections::Verdict Connections::Add(const std::string& peer,
                                       const Connection& connection,
-                                      absl::Time now) {
+                                      absl::Duration now) {
   Verdict verdict = Check(peer);
   if (verdict != Verdict::kAdmitted) {
     Sweep(now, kSweepPeriod);
@@ -65,7 +65,7 @@ Connections::Verdict Connections::Check(const std::string& peer) const {
              : Verdict::kAdmitted;
 }
 
-void Connections::Sweep(absl::Time now, absl::Duration period) {
+void Connections::Sweep(absl::Duration now, absl::Duration period) {
   if (now - last_sweep_ < period) return;
   last_sweep_ = now;
   total_ = 0;

@@ -52,10 +52,10 @@ class Connections {
 
   // Admits and remembers it, or says which limit it would break.
   Verdict Add(const std::string& peer, const Connection& connection,
-              absl::Time now);
+              absl::Duration now);
 
   // Forgets those that are closed, unless it did so less than `period` ago.
-  void Sweep(absl::Time now, absl::Duration period = absl::ZeroDuration());
+  void Sweep(absl::Duration now, absl::Duration period = absl::ZeroDuration());
 
   // Open when last looked at; those closed since are still counted.
   size_t total() const { return total_; }
@@ -68,7 +68,7 @@ class Connections {
   const std::function<bool(const Connection&)> is_open_;
   absl::flat_hash_map<std::string, std::vector<Connection>> peers_;
   size_t total_ = 0;
-  absl::Time last_sweep_ = absl::InfinitePast();
+  absl::Duration last_sweep_ = -absl::InfiniteDuration();
 };
 
 }  // namespace paramo

@@ -10,10 +10,10 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/status.h"
 #include "common/transport/address.h"
 #include "common/transport/completion.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/server/acceptor.h"
 #include "common/transport/server/health.h"
 #include "common/transport/server/listen.h"
@@ -200,18 +200,17 @@ absl::Status DataServer::Impl::Accept() {
 
 void DataServer::Impl::Run(ServerLoop& loop, size_t index) {
   pthread_setname_np(pthread_self(), absl::StrCat("data-", index).c_str());
-  absl::Time next_sweep = absl::Now() + kSweepPeriod;
+  gpr_timespec next_sweep = GrpcDeadline(kSweepPeriod);
   for (;;) {
     void* tag;
     bool ok;
-    const auto event =
-        loop.queue->AsyncNext(&tag, &ok, absl::ToChronoTime(next_sweep));
+    const auto event = loop.queue->AsyncNext(&tag, &ok, next_sweep);
     if (event == grpc::CompletionQueue::SHUTDOWN) return;
     if (event == grpc::CompletionQueue::GOT_EVENT)
       static_cast<Completion*>(tag)->Complete(ok);
-    if (absl::Now() < next_sweep) continue;
+    if (TimeUntil(next_sweep) > absl::ZeroDuration()) continue;
     SweepStreams(loop);
-    next_sweep = absl::Now() + kSweepPeriod;
+    next_sweep = GrpcDeadline(kSweepPeriod);
   }
 }
 
@@ -225,7 +224,7 @@ void DataServer::Shutdown(absl::Duration grace) {
   impl_->health.Stop();
   // Cancels what is open after `grace`; then every outstanding operation comes
   // back, and only when the last call is gone may the queues go.
-  impl_->server->Shutdown(absl::ToChronoTime(absl::Now() + grace));
+  impl_->server->Shutdown(GrpcDeadline(grace));
   impl_->live.WaitForNone();
   for (const auto& loop : impl_->loops) {
     loop->queue->Shutdown();

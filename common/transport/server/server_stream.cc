@@ -13,10 +13,10 @@
 #include <string>
 #include <utility>
 
-#include "absl/time/clock.h"
 #include "common/base/check.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "common/transport/byte_buffer.h"
 #include "common/transport/completion.h"
 #include "common/transport/server/server_internal.h"
@@ -57,7 +57,7 @@ class ServerStream final : public ReplySink,
   std::string peer() const override { return peer_; }
   const tls::Identity& identity() const override { return identity_; }
 
-  void EndIfStalled(absl::Time now);
+  void EndIfStalled(absl::Duration now);
   void EndIfUntrusted();
 
  private:
@@ -132,7 +132,7 @@ class ServerStream final : public ReplySink,
   std::deque<Message> replies_ ABSL_GUARDED_BY(mu_);
   size_t unsent_bytes_ ABSL_GUARDED_BY(mu_) = 0;  // queue and current write
   size_t writing_bytes_ ABSL_GUARDED_BY(mu_) = 0;
-  absl::Time write_started_ ABSL_GUARDED_BY(mu_);
+  absl::Duration write_started_ ABSL_GUARDED_BY(mu_);
 };
 
 void AcceptStream(ServerLoop& loop, DataMethod method) {
@@ -140,7 +140,7 @@ void AcceptStream(ServerLoop& loop, DataMethod method) {
 }
 
 void SweepStreams(ServerLoop& loop) {
-  const absl::Time now = absl::Now();
+  const absl::Duration now = SteadyClock().Now();
   for (const auto& entry : loop.streams) {
     const auto stream = entry.second.lock();
     if (stream == nullptr) continue;
@@ -266,7 +266,7 @@ void ServerStream::OnOver(bool) {
   Advance(Caller::kCompletion);
 }
 
-void ServerStream::EndIfStalled(absl::Time now) {
+void ServerStream::EndIfStalled(absl::Duration now) {
   MutexLock lock(mu_);
   if (parts_ == nullptr || !writing_ || over_) return;
   if (now - write_started_ < loop_.options.write_timeout) return;
@@ -313,7 +313,7 @@ ServerStream::Steps ServerStream::Decide(Caller caller) {
     steps.message = std::move(replies_.front());
     replies_.pop_front();
     writing_bytes_ = MessageBytes(steps.message);
-    write_started_ = absl::Now();
+    write_started_ = SteadyClock().Now();
   }
   if (MayRead()) steps.read = reading_ = true;
 

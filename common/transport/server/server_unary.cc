@@ -7,6 +7,7 @@
 #include "common/base/check.h"
 #include "common/transport/byte_buffer.h"
 #include "common/transport/completion.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/server/server_internal.h"
 
 namespace paramo {
@@ -92,15 +93,6 @@ void ServerUnary::Accept() {
   PARAMO_CHECK(false);  // streams are server_stream.cc's
 }
 
-absl::Duration TimeLeft(const grpc::ServerContext& context) {
-  const gpr_timespec deadline = context.raw_deadline();
-  if (gpr_time_cmp(deadline, gpr_inf_future(deadline.clock_type)) == 0)
-    return absl::InfiniteDuration();
-  const gpr_timespec left =
-      gpr_time_sub(deadline, gpr_now(deadline.clock_type));
-  return absl::Seconds(left.tv_sec) + absl::Nanoseconds(left.tv_nsec);
-}
-
 void ServerUnary::OnAccepted(bool ok) {
   if (!ok) {  // the server is shutting down, and no call came
     over_op_.Abandon();
@@ -113,7 +105,7 @@ void ServerUnary::OnAccepted(bool ok) {
   identity_ = CallerOf(parts_->context);
   loop_.options.handler(std::make_unique<IncomingCall>(
       shared_from_this(), ToRope(parts_->incoming, loop_.read_block_bytes()),
-      method_, /*first=*/false, TimeLeft(parts_->context)));
+      method_, /*first=*/false, TimeUntil(parts_->context.raw_deadline())));
 }
 
 void ServerUnary::Finish(const grpc::ByteBuffer& reply,

@@ -7,6 +7,7 @@
 
 #include "absl/time/clock.h"
 #include "common/clock/clock.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "paramo/v1/monitor.pb.h"
@@ -82,6 +83,7 @@ std::shared_ptr<const ServerPoller::Sample> ServerPoller::Fetch(
 
 ServerPoller::Sample ServerPoller::Poll(const v1::ClusterState& state) {
   const absl::Time now = absl::Now();
+  const gpr_timespec deadline = GrpcDeadline(kFiguresTimeout);
   auto previous = std::exchange(channels_, {});
   grpc::CompletionQueue queue;
   std::deque<StatsCall> calls;
@@ -93,7 +95,7 @@ ServerPoller::Sample ServerPoller::Poll(const v1::ClusterState& state) {
     StatsCall& call = calls.emplace_back();
     call.server = server.id();
     call.address = server.address();
-    call.context.set_deadline(absl::ToChronoTime(now + kFiguresTimeout));
+    call.context.set_deadline(deadline);
     call.reader =
         v1::Admin::Stub(channel).AsyncStats(&call.context, {}, &queue);
     call.reader->Finish(&call.reply, &call.status, &call);

@@ -4,10 +4,10 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
-#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/resolver.h"
 #include "common/transport/settings.h"
 #include "server/coordinator/kv/etcd_client_internal.h"
@@ -115,7 +115,8 @@ std::string EtcdPrefixEnd(std::string prefix) {
   return prefix;
 }
 
-EtcdClient::EtcdClient(const EtcdKvOptions& options) : options_(options) {
+EtcdClient::EtcdClient(const EtcdKvOptions& options, const Clock& clock)
+    : options_(options), clock_(clock) {
   for (const std::string& address : options.endpoints) {
     EtcdEndpoint& endpoint = endpoints_.emplace_back();
     endpoint.address = address;
@@ -168,14 +169,14 @@ absl::Status EtcdClient::CheckHeader(
 // Waits for the connection itself, so that a call to a dead endpoint is known
 // not to have been sent.
 absl::Status EtcdClient::ConnectTo(EtcdEndpoint& endpoint,
-                                   absl::Time deadline) {
+                                   const Deadline& deadline) {
   while (true) {
     grpc_connectivity_state state =
         endpoint.channel->GetState(/*try_to_connect=*/true);
     if (state == GRPC_CHANNEL_READY) break;
     if (state == GRPC_CHANNEL_TRANSIENT_FAILURE ||
         !endpoint.channel->WaitForStateChange(state,
-                                              absl::ToChronoTime(deadline))) {
+                                              GrpcDeadline(deadline.left()))) {
       return CannotConnect(endpoint);
     }
   }
@@ -190,7 +191,7 @@ absl::Status EtcdClient::CannotConnect(EtcdEndpoint& endpoint) const {
         absl::StrCat("etcd ", endpoint.address, ": ", kNameNotResolved));
   }
   grpc::ClientContext context;
-  context.set_deadline(absl::ToChronoTime(absl::Now() + kPause));
+  context.set_deadline(GrpcDeadline(kPause));
   etcdserverpb::StatusResponse unused;
   const grpc::Status status =
       endpoint.maintenance->Status(&context, {}, &unused);
@@ -208,7 +209,7 @@ absl::Status EtcdClient::Authenticate(EtcdEndpoint& endpoint) {
   if (security.user.empty() || !Token().empty()) return absl::OkStatus();
   grpc::ClientContext context;
   // etcd takes its time over a password, so that nobody tries them all.
-  context.set_deadline(absl::ToChronoTime(absl::Now() + options_.call_timeout));
+  context.set_deadline(GrpcDeadline(options_.call_timeout));
   etcdserverpb::AuthenticateRequest request;
   request.set_name(security.user);
   request.set_password(security.password);
@@ -232,8 +233,7 @@ absl::Status EtcdClient::Check(EtcdEndpoint& endpoint) {
   const auto read = [&] {
     grpc::ClientContext context;
     Prepare(context);
-    context.set_deadline(
-        absl::ToChronoTime(absl::Now() + options_.try_timeout));
+    context.set_deadline(GrpcDeadline(options_.try_timeout));
     return endpoint.kv->Range(&context, request, &response);
   };
   grpc::Status status = read();
@@ -248,14 +248,14 @@ absl::Status EtcdClient::Check(EtcdEndpoint& endpoint) {
   return absl::OkStatus();
 }
 
-absl::StatusOr<EtcdEndpoint*> EtcdClient::Connect(absl::Time deadline) {
+absl::StatusOr<EtcdEndpoint*> EtcdClient::Connect(const Deadline& deadline) {
   absl::Status last = absl::UnavailableError("no etcd endpoint");
   for (size_t i = 0; i < endpoints_.size(); ++i) {
     EtcdEndpoint& endpoint =
         endpoints_[current_.load(std::memory_order_relaxed) %
                    endpoints_.size()];
-    absl::Status status = ConnectTo(
-        endpoint, std::min(deadline, absl::Now() + options_.connect_timeout));
+    absl::Status status =
+        ConnectTo(endpoint, deadline.Within(options_.connect_timeout));
     if (status.ok()) return &endpoint;
     // That one is of another cluster is worth more than that one is down.
     if (!absl::IsFailedPrecondition(last)) last = status;
@@ -265,7 +265,7 @@ absl::StatusOr<EtcdEndpoint*> EtcdClient::Connect(absl::Time deadline) {
 }
 
 absl::Status EtcdClient::Call(Repeat repeat, const Attempt& attempt) {
-  const absl::Time deadline = absl::Now() + options_.call_timeout;
+  const Deadline deadline(clock_, options_.call_timeout);
   size_t failures = 0;
   bool token_renewed = false;
   while (true) {
@@ -275,8 +275,8 @@ absl::Status EtcdClient::Call(Repeat repeat, const Attempt& attempt) {
     if (endpoint.ok()) {
       grpc::ClientContext context;
       Prepare(context);
-      context.set_deadline(absl::ToChronoTime(
-          std::min(deadline, absl::Now() + options_.try_timeout)));
+      context.set_deadline(
+          GrpcDeadline(std::min(deadline.left(), options_.try_timeout)));
       const grpc::Status status = attempt(**endpoint, context);
       if (status.ok()) return absl::OkStatus();
       last = FromEtcd(status, **endpoint);
@@ -292,10 +292,9 @@ absl::Status EtcdClient::Call(Repeat repeat, const Attempt& attempt) {
     }
     // A round over all of them is followed by a pause.
     if (none || ++failures % endpoints_.size() == 0) {
-      if (absl::Now() + kPause >= deadline) return last;
-      absl::SleepFor(kPause);
+      if (!deadline.SleepBeforeRetry(kPause)) return last;
     }
-    if (absl::Now() >= deadline) return last;
+    if (deadline.passed()) return last;
   }
 }
 

@@ -14,6 +14,7 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
+#include "common/clock/deadline.h"
 #include "etcd/etcd.grpc.pb.h"
 #include "server/coordinator/kv/etcd_kv.h"
 
@@ -36,7 +37,7 @@ struct EtcdEndpoint {
 // answered last. Threads: any.
 class EtcdClient {
  public:
-  explicit EtcdClient(const EtcdKvOptions& options);
+  EtcdClient(const EtcdKvOptions& options, const Clock& clock);
 
   // One call to one endpoint, in `context`, whose deadline is set.
   using Attempt =
@@ -48,7 +49,7 @@ class EtcdClient {
   absl::Status Call(Repeat repeat, const Attempt& attempt);
 
   // The endpoint to use next, connected and checked.
-  absl::StatusOr<EtcdEndpoint*> Connect(absl::Time deadline);
+  absl::StatusOr<EtcdEndpoint*> Connect(const Deadline& deadline);
   // It did not do well: others first.
   void Avoid(const EtcdEndpoint& endpoint);
 
@@ -62,15 +63,17 @@ class EtcdClient {
   void ForgetToken();
 
   const EtcdKvOptions& options() const { return options_; }
+  const Clock& clock() const { return clock_; }
 
  private:
-  absl::Status ConnectTo(EtcdEndpoint& endpoint, absl::Time deadline);
+  absl::Status ConnectTo(EtcdEndpoint& endpoint, const Deadline& deadline);
   absl::Status CannotConnect(EtcdEndpoint& endpoint) const;
   absl::Status Check(EtcdEndpoint& endpoint);
   absl::Status Authenticate(EtcdEndpoint& endpoint);
   std::string Token();
 
   const EtcdKvOptions options_;
+  const Clock& clock_;
   std::deque<EtcdEndpoint> endpoints_;  // fixed at construction
   std::atomic<size_t> current_{0};      // relaxed: a hint
   std::atomic<uint64_t> cluster_id_{0};

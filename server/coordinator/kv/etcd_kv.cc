@@ -209,14 +209,14 @@ absl::StatusOr<std::unique_ptr<KvWatch>> EtcdKv::Watch(absl::string_view prefix,
 }
 
 absl::StatusOr<std::unique_ptr<KvStore>> OpenEtcdKv(
-    const EtcdKvOptions& options) {
+    const EtcdKvOptions& options, const Clock& clock) {
   if (options.endpoints.empty()) {
     return absl::InvalidArgumentError("no etcd endpoint is named");
   }
   if (options.prefix.empty() || options.prefix.back() != '/') {
     return absl::InvalidArgumentError("the prefix in etcd ends with a slash");
   }
-  return std::unique_ptr<KvStore>(std::make_unique<EtcdKv>(options));
+  return std::unique_ptr<KvStore>(std::make_unique<EtcdKv>(options, clock));
 }
 
 }  // namespace paramo

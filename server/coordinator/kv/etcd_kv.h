@@ -9,6 +9,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
+#include "common/clock/clock.h"
 #include "common/etcd/security.h"
 #include "server/coordinator/kv/kv_store.h"
 
@@ -30,7 +31,8 @@ struct EtcdKvOptions {
   absl::Duration watch_quiet = absl::Seconds(1);
 };
 
-// Asks nobody yet: an etcd that is down is an error of the calls.
+// Asks nobody yet: an etcd that is down is an error of the calls. Timeouts run
+// on `clock`, which outlives the store.
 //
 // Errors of all calls, beside those of KvStore:
 //   UNAVAILABLE          no endpoint answers, or etcd has no leader; of a
@@ -41,6 +43,6 @@ struct EtcdKvOptions {
 //                        does not accept the user, the password, or none
 //   DATA_LOSS            etcd went back in time: restored from a copy
 absl::StatusOr<std::unique_ptr<KvStore>> OpenEtcdKv(
-    const EtcdKvOptions& options);
+    const EtcdKvOptions& options, const Clock& clock);
 
 }  // namespace paramo

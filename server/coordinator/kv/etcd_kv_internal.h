@@ -11,8 +11,8 @@ namespace paramo {
 
 class EtcdKv final : public KvStore {
  public:
-  explicit EtcdKv(const EtcdKvOptions& options)
-      : prefix_(options.prefix), client_(options) {}
+  EtcdKv(const EtcdKvOptions& options, const Clock& clock)
+      : prefix_(options.prefix), client_(options, clock) {}
 
   absl::StatusOr<KvRange> Range(absl::string_view prefix) override;
   absl::StatusOr<KvTxnResult> Txn(const KvTxn& txn) override;

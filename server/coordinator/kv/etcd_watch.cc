@@ -18,6 +18,8 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
+#include "common/transport/grpc_time.h"
 #include "server/coordinator/kv/etcd_kv_internal.h"
 
 namespace paramo {
@@ -53,11 +55,11 @@ class Stream {
   // A response, if one comes before `deadline`; null when none did.
   // Errors: why the stream ended
   absl::StatusOr<std::unique_ptr<WatchResponse>> Read(
-      const WatchRequest& create, absl::Time deadline) {
+      const WatchRequest& create, const Deadline& deadline) {
     while (true) {
       void* tag = nullptr;
       bool ok = false;
-      if (queue_.AsyncNext(&tag, &ok, absl::ToChronoTime(deadline)) !=
+      if (queue_.AsyncNext(&tag, &ok, GrpcDeadline(deadline.left())) !=
           grpc::CompletionQueue::GOT_EVENT) {
         return std::unique_ptr<WatchResponse>();
       }
@@ -118,15 +120,16 @@ class EtcdWatch final : public KvWatch {
         next_(from_revision) {}
 
   absl::StatusOr<std::vector<KvEvent>> Next(absl::Duration timeout) override {
-    const absl::Time deadline = absl::Now() + timeout;
+    const Deadline deadline(client_.clock(), timeout);
     absl::Status trouble;
     do {
       if (stream_ == nullptr) trouble = Open(deadline);
       if (stream_ != nullptr) {
-        auto response = stream_->Read(create_, WakeTime(deadline));
+        auto response =
+            stream_->Read(create_, deadline.Within(quiet_at_.left()));
         trouble = response.status();
         if (response.ok() && *response != nullptr) {
-          heard_ = absl::Now();
+          quiet_at_ = QuietPeriod();
           asked_ = false;
           trouble = Take(**response);
           if (absl::IsOutOfRange(trouble)) return trouble;
@@ -137,21 +140,22 @@ class EtcdWatch final : public KvWatch {
       }
       if (!trouble.ok()) {
         if (stream_ != nullptr) Close();
-        absl::SleepFor(std::min(kReopenPause, deadline - absl::Now()));
+        absl::SleepFor(std::min(kReopenPause, deadline.left()));
       }
-    } while (absl::Now() < deadline);
+    } while (!deadline.passed());
     if (absl::IsFailedPrecondition(trouble)) return trouble;
     if (stream_ == nullptr) return absl::UnavailableError(trouble.message());
     return std::vector<KvEvent>();
   }
 
  private:
-  absl::Status Open(absl::Time deadline) {
+  absl::Status Open(const Deadline& deadline) {
     // A call with no time left still gets one look at what is there.
-    PARAMO_ASSIGN_OR_RETURN(
-        EtcdEndpoint * endpoint,
-        client_.Connect(std::max(
-            deadline, absl::Now() + client_.options().connect_timeout)));
+    const Deadline connect_by(
+        client_.clock(),
+        std::max(deadline.left(), client_.options().connect_timeout));
+    PARAMO_ASSIGN_OR_RETURN(EtcdEndpoint * endpoint,
+                            client_.Connect(connect_by));
     create_.Clear();
     etcdserverpb::WatchCreateRequest& create =
         *create_.mutable_create_request();
@@ -161,7 +165,7 @@ class EtcdWatch final : public KvWatch {
     create.set_fragment(true);
     parts_.clear();
     stream_ = std::make_unique<Stream>(client_, *endpoint);
-    heard_ = absl::Now();
+    quiet_at_ = QuietPeriod();
     asked_ = false;
     return absl::OkStatus();
   }
@@ -173,16 +177,14 @@ class EtcdWatch final : public KvWatch {
     stream_.reset();
   }
 
-  absl::Time WakeTime(absl::Time deadline) const {
-    return std::min(deadline, heard_ + client_.options().watch_quiet);
+  Deadline QuietPeriod() const {
+    return Deadline(client_.clock(), client_.options().watch_quiet);
   }
 
   // Nothing came: ask once, then give the stream up.
   absl::Status HandleQuiet() {
-    if (absl::Now() < heard_ + client_.options().watch_quiet) {
-      return absl::OkStatus();
-    }
-    heard_ = absl::Now();  // the next period begins
+    if (!quiet_at_.passed()) return absl::OkStatus();
+    quiet_at_ = QuietPeriod();  // the next period begins
     if (std::exchange(asked_, true)) {
       return absl::UnavailableError(absl::StrCat(
           "etcd ", stream_->endpoint().address, ": the watch is silent"));
@@ -224,7 +226,8 @@ class EtcdWatch final : public KvWatch {
   int64_t next_;  // revision to continue from
   WatchRequest create_;
   std::unique_ptr<Stream> stream_;
-  absl::Time heard_;            // or asked, or opened
+  // Restarts when the stream opens, responds or is asked for progress.
+  Deadline quiet_at_ = QuietPeriod();
   bool asked_ = false;          // for progress, since it was last heard
   std::vector<KvEvent> parts_;  // of a revision that came in fragments
   std::vector<KvEvent> whole_;

@@ -6,6 +6,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 
 namespace paramo {
 namespace {
@@ -58,11 +59,9 @@ bool LeaderLoop::stopping() {
 }
 
 bool LeaderLoop::Wait(absl::Duration time) {
-  const absl::Duration until = clock_.Now() + time;
+  const Deadline until(clock_, time);
   MutexLock lock(mu_);
-  while (!stopping_ && clock_.Now() < until) {
-    changed_.WaitFor(mu_, until - clock_.Now());
-  }
+  while (!stopping_ && until.Wait(changed_, mu_)) continue;
   return !stopping_;
 }
 

@@ -5,10 +5,10 @@
 #include <type_traits>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/routing/capabilities.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
@@ -61,7 +61,7 @@ absl::StatusOr<std::vector<Reply>> Agents::CallAll(Method method,
     }
     Call& call = calls[open];
     call.server = absl::StrCat("server ", id, " (", agent.address, ")");
-    call.context.set_deadline(absl::ToChronoTime(absl::Now() + kCallTimeout));
+    call.context.set_deadline(GrpcDeadline(kCallTimeout));
     call.reader = (Stub(agent.channel).*method)(&call.context, own, &queue);
     call.reader->Finish(&replies[open++], &call.status, &call);
   }

@@ -342,6 +342,7 @@ absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(Lane& lane) {
 absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
     Lane& lane, Task& task, absl::Duration rewrite_after) {
   const absl::Time started = absl::Now();
+  const absl::Duration steady_start = clock_.Now();
   std::string description;
   {
     MutexLock lock(mu_);
@@ -367,7 +368,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
                                   .damage = lane.scrubber.damage(),
                                   .rewrite_after = rewrite_after,
                                   .cut = cut});
-  Record(task, started, taken.status());
+  Record(task, started, clock_.Now() - steady_start, taken.status());
   if (taken.ok() && !taken->rewrite.empty()) {
     LogInfo("snapshot %s %s", task.request.name(), taken->rewrite);
   }
@@ -375,7 +376,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
 }
 
 void SnapshotDriver::Record(const Task& task, absl::Time started,
-                            const absl::Status& status) {
+                            absl::Duration took, const absl::Status& status) {
   (status.ok() ? committed_ : failed_).Add();
   if (status.ok()) {
     LogInfo("committed snapshot %s to %s", task.request.name(),
@@ -387,7 +388,7 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
   entry.set_name(task.request.name());
   entry.set_url(task.request.url());
   entry.set_started(absl::ToDoubleSeconds(started - absl::UnixEpoch()));
-  entry.set_seconds(absl::ToDoubleSeconds(absl::Now() - started));
+  entry.set_seconds(absl::ToDoubleSeconds(took));
   entry.set_error(Printable(status.message(), kErrorBytesMax));
   {
     MutexLock lock(mu_);

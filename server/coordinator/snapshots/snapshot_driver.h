@@ -61,7 +61,8 @@ class SnapshotDriver {
   absl::StatusOr<std::unique_ptr<BlobStore>> Open(Lane& lane);
   absl::StatusOr<TakenSnapshot> Take(Lane& lane, Task& task,
                                      absl::Duration rewrite_after);
-  void Record(const Task& task, absl::Time started, const absl::Status& status);
+  void Record(const Task& task, absl::Time started, absl::Duration took,
+              const absl::Status& status);
   absl::Status Report(Lane& lane, Task& task,
                       const v1::SnapshotProgress& progress,
                       absl::Duration wait);

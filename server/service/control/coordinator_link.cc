@@ -7,15 +7,16 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/build.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/lineage.h"
 #include "common/transport/client/control_channel.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/control.grpc.pb.h"
 
@@ -25,10 +26,6 @@ namespace {
 absl::Status FromGrpc(const grpc::Status& status) {
   return absl::Status(static_cast<absl::StatusCode>(status.error_code()),
                       status.error_message());
-}
-
-void SetDeadline(grpc::ClientContext& context, absl::Duration timeout) {
-  context.set_deadline(absl::ToChronoTime(absl::Now() + timeout));
 }
 
 // A heartbeat without an answer for so long is given up, and the next
@@ -121,8 +118,9 @@ struct CoordinatorLink::Rpc {
   }
 };
 
-CoordinatorLink::CoordinatorLink(Options options)
+CoordinatorLink::CoordinatorLink(Options options, const Clock& clock)
     : options_(std::move(options)),
+      clock_(clock),
       rpc_(std::make_unique<Rpc>()),
       last_state_(options_.last_state) {
   for (const std::string& address : options_.coordinators) {
@@ -146,7 +144,7 @@ void CoordinatorLink::NextCoordinator(size_t coordinator) {
 
 absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     absl::Duration timeout) {
-  absl::Time deadline = absl::Now() + timeout;
+  Deadline deadline(clock_, timeout);
   bool awaits_recovery = false;
   for (;;) {
     v1::RegisterServerRequest request;
@@ -173,7 +171,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     }
     v1::RegisterServerReply reply;
     grpc::ClientContext context;
-    SetDeadline(context, absl::Seconds(2));
+    context.set_deadline(GrpcDeadline(absl::Seconds(2)));
     const size_t coordinator = ThisCoordinator();
     ControlChannel& channel = rpc_->channels[coordinator];
     absl::Status status = channel.Report(
@@ -197,13 +195,13 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
       if (!std::exchange(awaits_recovery, true)) {
         LogError("waiting to register: %s", status.message());
       }
-      deadline = absl::Now() + timeout;
+      deadline = Deadline(clock_, timeout);
     }
     if (!IsPassing(status)) return Annotate(status, "registering");
-    if (absl::Now() >= deadline && absl::IsAlreadyExists(status)) {
+    if (deadline.passed() && absl::IsAlreadyExists(status)) {
       return Annotate(status, "registering");
     }
-    if (absl::Now() >= deadline) {
+    if (deadline.passed()) {
       return absl::UnavailableError(absl::StrCat(
           "registering with the coordinator: ", ToString(status),
           " (is paramo-coordinator running, and is --coordinator right?)"));
@@ -229,7 +227,7 @@ void CoordinatorLink::AnnounceStop() {
 
 absl::Duration CoordinatorLink::LostFor() {
   MutexLock lock(mu_);
-  return std::max(absl::Now() - lost_at_, absl::ZeroDuration());
+  return std::max(clock_.Now() - lost_at_, absl::ZeroDuration());
 }
 
 void CoordinatorLink::Start(OnState on_state, FillBeat fill_beat) {
@@ -292,7 +290,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
   }
   v1::HeartbeatReply reply;
   grpc::ClientContext context;
-  SetDeadline(context, timeout);
+  context.set_deadline(GrpcDeadline(timeout));
   ControlChannel& channel = rpc_->channels[coordinator];
   PARAMO_RETURN_IF_ERROR(
       channel.Report(FromGrpc(v1::Coordinator::NewStub(channel.Get())
@@ -326,8 +324,8 @@ void CoordinatorLink::Beat() {
     const absl::Status& status = newest.status();
     {
       MutexLock lock(mu_);
-      lost_at_ = status.ok() ? absl::InfiniteFuture()
-                             : std::min(lost_at_, absl::Now());
+      lost_at_ = status.ok() ? absl::InfiniteDuration()
+                             : std::min(lost_at_, clock_.Now());
     }
     const bool refused = refused_.exchange(false, std::memory_order_relaxed);
     if (status.ok() && !refused) {
@@ -394,7 +392,7 @@ absl::Status CoordinatorLink::WatchCoordinator(size_t coordinator) {
 // Every server hands on the state it has, to whoever asks.
 absl::Status CoordinatorLink::WatchPeer(const std::string& address) {
   grpc::ClientContext context;
-  SetDeadline(context, kPeerWatchTime);
+  context.set_deadline(GrpcDeadline(kPeerWatchTime));
   return rpc_->Follow(*this, MakeControlChannel(address, options_.tls),
                       kNoCoordinator, context);
 }

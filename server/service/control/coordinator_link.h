@@ -16,6 +16,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
+#include "common/clock/clock.h"
 #include "common/tls/credentials_ptr.h"
 #include "server/service/storage/damage.h"
 
@@ -62,7 +63,8 @@ class CoordinatorLink {
   // Called on the watching thread, one at a time.
   using OnState = std::function<void(std::shared_ptr<const v1::ClusterState>)>;
 
-  explicit CoordinatorLink(Options options);
+  // `clock` outlives the link.
+  CoordinatorLink(Options options, const Clock& clock);
   ~CoordinatorLink();
   CoordinatorLink(const CoordinatorLink&) = delete;
   CoordinatorLink& operator=(const CoordinatorLink&) = delete;
@@ -111,6 +113,7 @@ class CoordinatorLink {
   void NextCoordinator(size_t coordinator);
 
   const Options options_;
+  const Clock& clock_;
   Registration registration_;
   OnState on_state_;
   FillBeat fill_beat_;
@@ -132,7 +135,7 @@ class CoordinatorLink {
   Mutex mu_;
   CondVar wake_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-  absl::Time lost_at_ ABSL_GUARDED_BY(mu_) = absl::InfiniteFuture();
+  absl::Duration lost_at_ ABSL_GUARDED_BY(mu_) = absl::InfiniteDuration();
   bool beat_now_ ABSL_GUARDED_BY(mu_) = false;
   // Only successors of this state are accepted. Shared with the shards' view.
   std::shared_ptr<const v1::ClusterState> last_state_ ABSL_GUARDED_BY(mu_);

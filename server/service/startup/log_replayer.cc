@@ -5,9 +5,9 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "server/service/run_on.h"
 
 namespace paramo {
@@ -58,7 +58,7 @@ void LogReplayer::Open(const LogRecovery& recovery) {
 
 void LogReplayer::Start(size_t shard_count, int threads) {
   shard_count_ = shard_count;
-  started_ = absl::Now();
+  started_ = SteadyClock().Now();
   {
     MutexLock lock(mu_);
     unfinished_ = lanes_.size();
@@ -180,7 +180,7 @@ void LogReplayer::Finish(Lane& lane) {
   if (unfinished_ > 0) return;
   work_.NotifyAll();
   LogInfo("replayed %d bytes of log in %s", total_bytes_,
-          absl::FormatDuration(absl::Now() - started_));
+          absl::FormatDuration(SteadyClock().Now() - started_));
 }
 
 // On the shard's strand.

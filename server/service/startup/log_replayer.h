@@ -77,7 +77,7 @@ class LogReplayer {
   std::map<ShardId, Lane> lanes_;
   size_t shard_count_ = 0;
   uint64_t total_bytes_ = 0;
-  absl::Time started_;
+  absl::Duration started_;
   std::unique_ptr<LogRecoveryReader> reader_;  // the reader thread's
   std::vector<std::thread> threads_;
 

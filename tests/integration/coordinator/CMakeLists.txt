@@ -6,3 +6,7 @@ paramo_test(integration_coordinator
        paramo_tests_chaos paramo::tests_integration_cluster
   LABELS integration)
 add_dependencies(integration_coordinator_test paramo paramo-coordinator paramo-server)
+paramo_test(integration_coordinator_clock
+  SOURCES injected_clock_test.cc
+  DEPS paramo::client_collective paramo::server_coordinator paramo::server_service paramo::proto
+  LABELS integration)

@@ -221,7 +221,8 @@ TEST_F(SecurityTest, AnExpiredTokenIsRenewedAtAnotherEndpoint) {
   options.prefix = absl::StrCat("/paramo/", name_, "/");
   options.security.user = "paramo";
   options.security.password = kPassword;
-  const std::unique_ptr<KvStore> kv = OpenEtcdKv(options).value();
+  static const SteadyClock clock;
+  const std::unique_ptr<KvStore> kv = OpenEtcdKv(options, clock).value();
   const auto reads = [&] { return kv->Range("").ok(); };
   ASSERT_TRUE(WaitUntil(reads));
   first.reset();

@@ -36,7 +36,7 @@ class ConnectionsTest : public ::testing::Test {
   std::set<uint64_t> open_;
   uint64_t newest_ = 0;
   int questions_ = 0;
-  absl::Time now_ = absl::UnixEpoch();
+  absl::Duration now_;
   Connections connections_{Connections::Limits{},
                            [this](const Connection& connection) {
                              ++questions_;

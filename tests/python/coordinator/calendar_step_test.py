@@ -1,0 +1,136 @@
+"""Leases and heartbeats survive when a machine's date is set."""
+
+import os
+import struct
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from support.processes import Processes
+from support.storage_cluster import StorageCluster
+from support.waiting import wait_until
+
+HOUR = 3600
+LEASE = 3  # seconds; its expiry is the subject
+BEATS = 'paramo_coordinator_calls_total{method="Heartbeat",code="OK"}'
+# Joins the job. For each line of input, it pushes a row, reports a step and
+# prints its calendar time.
+WORKER = f"""
+import sys, time
+import numpy as np
+import paramo
+
+with paramo.connect(sys.argv[1]) as cluster:
+    table = cluster.table("rows", dim=1, rule=paramo.SGD(lr=1))
+    job = cluster.job("job", sync=paramo.Async(), workers=3, lease={LEASE})
+    with job:
+        print(job.rank, flush=True)
+        for _ in sys.stdin:
+            table.push(np.array([1]), np.ones((1, 1), np.float32))
+            job.clock(examples=1, loss=1.0)
+            print(time.time(), flush=True)
+"""
+
+
+class Calendar:
+    """The calendar clock of the processes that have its `environment`."""
+
+    def __init__(self, path, library):
+        self._path = path
+        path.write_bytes(bytes(8))
+        self.environment = {
+            "LD_PRELOAD": str(library),
+            "CALENDAR_OFFSET_FILE": str(path),
+        }
+
+    def set(self, offset):
+        with open(self._path, "r+b") as file:  # it is mapped, so not truncated
+            file.write(struct.pack("q", offset))
+
+    def is_used_by(self, process):
+        return str(self._path) in Path(f"/proc/{process.pid}/maps").read_text()
+
+
+@pytest.fixture
+def calendars(tmp_path):
+    library = tmp_path / "calendar.so"
+    source = Path(__file__).with_name("calendar_preload.cc")
+    subprocess.run(
+        ["c++", "-shared", "-fPIC", "-o", library, source], check=True
+    )
+    return [Calendar(tmp_path / x, library) for x in ("cluster", "worker")]
+
+
+def start_worker(processes, cluster, environment):
+    return processes.start(
+        [sys.executable, "-c", WORKER, cluster.address],
+        env=os.environ | environment,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+
+
+def report_of(cluster, worker):
+    reports = cluster.cli("job", "describe", "job")["workers"]
+    return next(one for one in reports if one["pid"] == worker.pid)
+
+
+def await_expiry(cluster, worker):
+    """Kills the worker, and returns when the coordinator has noticed."""
+    worker.kill()
+    wait_until(lambda: report_of(cluster, worker)["state"] != "live", 0.2)
+
+
+def await_heartbeat(cluster, worker):
+    """Has the worker take a step, which only a heartbeat can report.
+
+    Returns the worker's calendar time.
+    """
+    before = report_of(cluster, worker)
+    assert before["state"] == "live"
+    print(file=worker.stdin, flush=True)
+
+    def has_reported():
+        report = report_of(cluster, worker)
+        assert report["state"] == "live"
+        return report["examples"] > before["examples"]
+
+    wait_until(has_reported, 0.1)
+    return float(worker.stdout.readline())
+
+
+def await_server_heartbeat(cluster):
+    before = cluster.metric("coordinator", BEATS)
+    wait_until(lambda: cluster.metric("coordinator", BEATS) > before)
+
+
+def test_leases_and_heartbeats_survive_steps_of_the_date(tmp_path, calendars):
+    cluster_calendar, worker_calendar = calendars
+    cluster = StorageCluster(tmp_path / "data")
+    with cluster, Processes() as processes:
+        with pytest.MonkeyPatch.context() as patch:
+            for name, value in cluster_calendar.environment.items():
+                patch.setenv(name, value)
+            cluster.start()
+        assert all(map(cluster_calendar.is_used_by, cluster.processes.values()))
+        worker = start_worker(processes, cluster, worker_calendar.environment)
+        victims = [start_worker(processes, cluster, {}) for _ in range(2)]
+        for process in (worker, *victims):
+            assert process.stdout.readline()
+        await_heartbeat(cluster, worker)
+
+        # Each clock is set back once and forward once. A victim's expiry shows
+        # that a lease has passed since, and that leases still expire.
+        for offset, victim in zip((-HOUR, HOUR), victims, strict=True):
+            worker_calendar.set(offset)
+            cluster_calendar.set(-offset)
+            await_expiry(cluster, victim)
+            date = await_heartbeat(cluster, worker)
+            assert round((date - time.time()) / HOUR) == offset // HOUR
+            await_server_heartbeat(cluster)
+
+        assert "is down" not in cluster.output("coordinator")
+        assert "heartbeat:" not in cluster.output("server-1")  # a failed one

@@ -1,0 +1,73 @@
+"""Checks that the product reads calendar time only where it needs a date.
+
+Leases, heartbeats, deadlines and elapsed times use common/clock, or
+time.monotonic() in Python, because a machine's date can be set at any time.
+"""
+
+import re
+import sys
+from pathlib import Path
+
+SOURCE_TREES = ("client", "common", "server", "worker")
+# Each file that may read calendar time, and the date that it needs.
+DATES = {
+    "client/cli/cluster_health.cc": "expiry of certificates",
+    "client/cli/commands/doctor.cc": "checks the date itself",
+    "client/model/publish_version.cc": "retention by the date in a name",
+    "client/model/versions.cc": "history of an alias, and retention",
+    "client/python/paramo/torch/table/row_ages.py": "ages of rows",
+    "client/python/paramo/trace.py": "aligns the traces of several hosts",
+    "client/snapshot/copy.cc": "stored time of a copy",
+    "client/snapshot/inspect.cc": "retention of unfinished snapshots",
+    "client/snapshot/restore.cc": "ages of restored rows",
+    "common/base/log.cc": "time of a log line",
+    "common/blob/s3_client.cc": "signatures, and expiry of credentials",
+    "common/tls/authority.cc": "expiry of certificates",
+    "server/coordinator/coordinator.cc": "session ids that outlast the store",
+    "server/coordinator/core_requests.cc": "snapshot schedules",
+    "server/coordinator/dashboard/health_json.cc": "expiry of certificates",
+    "server/coordinator/dashboard/server_poller.cc": "time axis of charts",
+    "server/coordinator/monitor/monitor.cc": "times of events and samples",
+    "server/coordinator/snapshots/snapshot_driver.cc": "schedules and history",
+    "server/coordinator/snapshots/take_snapshot.cc": "times in a manifest",
+    "server/coordinator/snapshots/upkeep.cc": "retention of snapshots",
+    "server/service/shard_host.cc": "ages of rows",
+    "server/shard/shard_tables.cc": "ages of rows",
+    "worker/step/trace.cc": "aligns the traces of several hosts",
+}
+READS = {
+    "c++": re.compile(
+        r"absl::(Now|GetCurrentTimeNanos)\b|(system|high_resolution)_clock"
+        r"|CLOCK_REALTIME|gettimeofday|\btime\((nullptr|NULL|0|&\w+)\)"
+    ),
+    "python": re.compile(
+        r"\btime\.time(_ns)?\b|from time import .*\btime(_ns)?\b"
+        r"|\b(datetime|date)\.(now|utcnow|today)\b"
+    ),
+}
+# Abseil's timed waits and gRPC's std::chrono deadlines use calendar time. No
+# file needs them: see Deadline, GrpcDeadline and TimeUntil.
+WAITS = re.compile(r"With(Timeout|Deadline)\(|ToChronoTime|[.>]deadline\(\)")
+LANGUAGES = {".cc": "c++", ".cu": "c++", ".h": "c++", ".py": "python"}
+
+
+def main(root):
+    readers, waiters = set(), set()
+    for tree in SOURCE_TREES:
+        for path in (root / tree).rglob("*"):
+            if path.suffix not in LANGUAGES:
+                continue
+            text, name = path.read_text(), str(path.relative_to(root))
+            if READS[LANGUAGES[path.suffix]].search(text):
+                readers.add(name)
+            if path.suffix != ".py" and WAITS.search(text):
+                waiters.add(name)
+    unlisted = sorted(readers - DATES.keys())
+    assert not unlisted, f"use steady time, or list the date: {unlisted}"
+    assert not waiters, f"these wait in calendar time: {sorted(waiters)}"
+    unused = sorted(DATES.keys() - readers)
+    assert not unused, f"these no longer read calendar time: {unused}"
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
