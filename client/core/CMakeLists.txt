@@ -1,7 +1,7 @@
 paramo_library(client/core
   SOURCES
     cluster.cc core.cc core_connect.cc feature_key.cc primary_call.cc rows.cc status.cc
-    table.cc topk.cc announcer.cc
+    table.cc topk.cc announcer.cc key_lister.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
     calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/split.cc
     calls/wire_request.cc
@@ -9,7 +9,7 @@ paramo_library(client/core
     delivery/returned_pulls.cc
     delivery/session.cc
     control/control.cc control/control_calls.cc control/convert.cc
-    control/startup_notes.cc control/tried.cc control/view.cc
+    control/startup_notes.cc control/table_batch.cc control/tried.cc control/view.cc
     job/batch_feed.cc job/job.cc job/job_core.cc job/peer_wait.cc job/sync.cc
     job/takeover.cc
     compression/compression.cc compression/error_feedback.cc

@@ -9,6 +9,7 @@
 #include "client/core/calls/errors.h"
 #include "client/core/control/convert.h"
 #include "client/core/core.h"
+#include "common/routing/table_error.h"
 #include "paramo/job.h"
 #include "paramo/v1/control.pb.h"
 
@@ -30,6 +31,20 @@ Status InvalidSpec(const std::string& table, std::string message) {
   details.table = table;
   details.hint = HintFor(Code::kInvalidArgument, 0);
   return Status(Code::kInvalidArgument, std::move(details));
+}
+
+Status CompleteTensorSpec(TableSpec& spec) {
+  const uint64_t elements = Elements(spec.shape);
+  if (elements == 0) {
+    return InvalidSpec(spec.name,
+                       "shape must have at least one extent, none of them 0, "
+                       "and at most 2^40 elements");
+  }
+  if (spec.dim == 0) {
+    spec.dim =
+        static_cast<uint32_t>(std::min<uint64_t>(elements, kTensorDimDefault));
+  }
+  return {};
 }
 
 // Decides by what memory is laid out by, not by what the coordinator last said.
@@ -84,16 +99,7 @@ Result<Table> Cluster::OpenTable(const std::string& name) {
 }
 
 Result<Tensor> Cluster::CreateTensor(TableSpec spec) {
-  const uint64_t elements = Elements(spec.shape);
-  if (elements == 0) {
-    return InvalidSpec(spec.name,
-                       "shape must have at least one extent, none of them 0, "
-                       "and at most 2^40 elements");
-  }
-  if (spec.dim == 0) {
-    spec.dim =
-        static_cast<uint32_t>(std::min<uint64_t>(elements, kTensorDimDefault));
-  }
+  if (Status bad = CompleteTensorSpec(spec); !bad.ok()) return bad;
   auto table = CreateTable(spec);
   if (!table.ok()) return table.status();
   return AsTensor(*core_, *table);
@@ -103,6 +109,53 @@ Result<Tensor> Cluster::OpenTensor(const std::string& name) {
   auto table = OpenTable(name);
   if (!table.ok()) return table.status();
   return AsTensor(*core_, *table);
+}
+
+Result<std::vector<CreatedTable>> Cluster::CreateTables(
+    std::span<const TableSpec> specs) {
+  std::vector<CreatedTable> tables;
+  if (specs.empty()) return tables;
+  std::vector<v1::TableSpec> request(specs.size());
+  for (size_t i = 0; i < specs.size(); ++i) {
+    if (absl::Status bad = ToProto(specs[i], request[i]); !bad.ok()) {
+      return FromAbsl(bad, "create table", specs[i].name);
+    }
+  }
+  auto reply = core_->control().CreateTables(request, core_->Deadline({}));
+  if (!reply.ok()) {
+    const auto named = std::ranges::find_if(specs, [&](const TableSpec& spec) {
+      return IsAboutTable(reply.status(), spec.name);
+    });
+    return FromAbsl(reply.status(), "create table",
+                    named == specs.end() ? specs.front().name : named->name);
+  }
+  for (size_t i = 0; i < specs.size(); ++i) {
+    const v1::CreateTableReply& one =
+        i == 0 ? **reply : (*reply)->further_tables(static_cast<int>(i - 1));
+    auto info = FromProto(one.table());
+    if (!info.ok()) {
+      return FromAbsl(info.status(), "create table", specs[i].name);
+    }
+    tables.push_back({Core::MakeTable(core_->view().AddTable(*std::move(info))),
+                      one.created()});
+  }
+  return tables;
+}
+
+Result<std::vector<Tensor>> Cluster::CreateTensors(
+    std::vector<TableSpec> specs) {
+  for (TableSpec& spec : specs) {
+    if (Status bad = CompleteTensorSpec(spec); !bad.ok()) return bad;
+  }
+  const auto tables = CreateTables(specs);
+  if (!tables.ok()) return tables.status();
+  std::vector<Tensor> tensors;
+  for (const CreatedTable& one : *tables) {
+    auto tensor = AsTensor(*core_, one.table);
+    if (!tensor.ok()) return tensor.status();
+    tensors.push_back(*std::move(tensor));
+  }
+  return tensors;
 }
 
 Result<TableInfo> Cluster::AlterTable(const std::string& name,
@@ -120,6 +173,11 @@ Result<TableInfo> Cluster::AlterTable(const std::string& name,
 Status Cluster::DropTable(const std::string& name) {
   return FromAbsl(core_->control().DropTable(name, core_->Deadline({})),
                   "drop table", name);
+}
+
+Status Cluster::DropTables(const std::vector<std::string>& names) {
+  return FromAbsl(core_->control().DropTables(names, core_->Deadline({})),
+                  "drop tables");
 }
 
 Result<std::vector<TableInfo>> Cluster::ListTables() {

@@ -7,10 +7,9 @@
 #include <utility>
 
 #include "client/core/core.h"
-#include "client/core/primary_call.h"
+#include "client/core/key_lister.h"
 #include "common/routing/routing.h"
 #include "paramo/tensor.h"
-#include "paramo/v1/admin.pb.h"
 
 namespace paramo {
 namespace {
@@ -139,7 +138,12 @@ Result<RowBatch> Tensor::Read(const PullOptions& options) const {
 
 RowScanner::RowScanner(std::shared_ptr<const client::TableHandle> handle,
                        const ScanOptions& options)
-    : handle_(std::move(handle)), options_(options) {
+    : handle_(std::move(handle)),
+      options_(options),
+      lister_(std::make_shared<client::KeyLister>(
+          *handle_->core, client::Core::MakeTable(handle_),
+          client::PrimaryCall{.action = "scan table",
+                              .deadline = options.deadline})) {
   if (options_.batch_rows > 0) return;
   const TableSpec& spec = handle_->info.spec;
   const size_t floats = spec.dim + (options.with_slots ? SlotFloats(spec) : 0);
@@ -150,10 +154,9 @@ RowScanner::RowScanner(std::shared_ptr<const client::TableHandle> handle,
 
 Result<bool> RowScanner::Next(RowBatch& batch) {
   const Table table = client::Core::MakeTable(handle_);
-  const uint32_t shards = handle_->core->view().map()->shard_count();
-  while (next_ < listed_.size() || shard_ < shards) {
+  while (next_ < listed_.size() || !lister_->done()) {
     // One read serves many small shards.
-    if (listed_.size() - next_ < options_.batch_rows && shard_ < shards) {
+    if (listed_.size() - next_ < options_.batch_rows && !lister_->done()) {
       if (const Status listed = ListMoreKeys(); !listed.ok()) return listed;
       continue;
     }
@@ -171,31 +174,13 @@ Result<bool> RowScanner::Next(RowBatch& batch) {
 }
 
 Status RowScanner::ListMoreKeys() {
-  client::Core& core = *handle_->core;
-  const Table table = client::Core::MakeTable(handle_);
-  client::Answer<v1::ListKeysReply> reply;
-  Status listed = client::AskPrimary(
-      core, table,
-      {.shard = shard_, .action = "scan table", .deadline = options_.deadline},
-      [&](const std::string& address, absl::Duration timeout,
-          const client::Control::KeepWaiting& keep_waiting) {
-        reply = core.control().ListKeys(address, table.info().id, shard_, from_,
-                                        /*limit=*/0, timeout, keep_waiting);
-        return reply.status();
-      });
-  if (!listed.ok()) return listed;
-  const std::string& bytes = (*reply)->keys();
+  if (lister_.use_count() > 1) {
+    lister_ = std::make_shared<client::KeyLister>(*lister_);
+  }
   listed_.erase(listed_.begin(),
                 listed_.begin() + static_cast<std::ptrdiff_t>(next_));
   next_ = 0;
-  const size_t kept = listed_.size();
-  const size_t count = bytes.size() / sizeof(Key);
-  listed_.resize(kept + count);
-  bytes.copy(reinterpret_cast<char*>(listed_.data() + kept),
-             count * sizeof(Key));
-  from_ = (*reply)->more() ? (*reply)->next() : 0;
-  shard_ += (*reply)->more() ? 0 : 1;
-  return {};
+  return lister_->Next(listed_);
 }
 
 }  // namespace sdk

@@ -37,9 +37,10 @@ class VersionLoader {
         replaces_(!branch) {}
 
   ~VersionLoader() {
-    for (const auto& [name, staging] : staged_) {
-      if (!DropTables(cluster_, {staging}).ok()) break;
-    }
+    std::vector<std::string> tables;
+    tables.reserve(staged_.size());
+    for (const auto& [name, staging] : staged_) tables.push_back(staging);
+    DropTables(cluster_, tables).IgnoreError();
   }
 
   absl::Status Run(const VersionInfo& version,

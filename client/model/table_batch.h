@@ -1,6 +1,4 @@
-// Creates or drops many tables. Each call to the coordinator waits for the
-// servers' next heartbeats, so these functions make several calls at once. They
-// stop at the first error.
+// Creates or drops a model's tables, in one change of the cluster's state.
 #pragma once
 
 #include <cstdint>
@@ -17,11 +15,11 @@ class TableSpec;
 
 namespace model {
 
-// Returns the tables' ids. Errors: those of Cluster::CreateTable
+// Returns the tables' ids. Errors: those of Cluster::CreateTables
 absl::StatusOr<std::vector<uint32_t>> CreateTables(
     Cluster& cluster, const std::vector<v1::TableSpec>& specs);
 
-// Ignores tables that are gone already. Errors: those of Cluster::DropTable
+// Ignores tables that are gone already. Errors: those of Cluster::DropTables
 absl::Status DropTables(Cluster& cluster,
                         const std::vector<std::string>& tables);
 

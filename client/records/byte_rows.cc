@@ -7,10 +7,9 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/core.h"
-#include "client/core/primary_call.h"
+#include "client/core/key_lister.h"
 #include "common/base/status.h"
 #include "common/codec/byte_floats.h"
-#include "paramo/v1/admin.pb.h"
 
 namespace paramo::records {
 namespace {
@@ -135,27 +134,12 @@ Status ByteRows::Delete(std::span<const Extent> extents) const {
 }
 
 Status ByteRows::ListKeys(absl::FunctionRef<void(uint64_t key)> visit) const {
-  client::Core& core = cluster_.core();
-  uint64_t from = 0;
-  for (uint32_t shard = 0; shard < cluster_.shard_count();) {
-    client::Answer<v1::ListKeysReply> reply;
-    PARAMO_RETURN_IF_ERROR(client::AskPrimary(
-        core, table_,
-        {.shard = shard, .action = "list keys", .cancelled = cancelled_},
-        [&](const std::string& address, absl::Duration timeout,
-            const client::Control::KeepWaiting& keep_waiting) {
-          reply = core.control().ListKeys(address, info().id, shard, from,
-                                          /*limit=*/0, timeout, keep_waiting);
-          return reply.status();
-        }));
-    const std::string& keys = (*reply)->keys();
-    for (size_t i = 0; i < keys.size() / sizeof(uint64_t); ++i) {
-      uint64_t key = 0;
-      std::memcpy(&key, &keys[i * sizeof(key)], sizeof(key));
-      visit(key);
-    }
-    from = (*reply)->more() ? (*reply)->next() : 0;
-    shard += (*reply)->more() ? 0 : 1;
+  client::KeyLister lister(cluster_.core(), table_,
+                           {.action = "list keys", .cancelled = cancelled_});
+  while (!lister.done()) {
+    std::vector<uint64_t> keys;
+    PARAMO_RETURN_IF_ERROR(lister.Next(keys));
+    for (const uint64_t key : keys) visit(key);
   }
   return {};
 }

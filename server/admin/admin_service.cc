@@ -10,10 +10,10 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/build.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/clock/clock.h"
 #include "common/routing/capabilities.h"
 #include "paramo/v1/admin.pb.h"
 #include "server/admin/list_keys.h"
@@ -27,7 +27,7 @@ AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each,
     : metrics_(metrics),
       for_each_(std::move(for_each)),
       troubles_(troubles),
-      started_(absl::Now()) {}
+      started_(SteadyClock().Now()) {}
 
 absl::Status AdminService::Stats(const v1::StatsRequest& request,
                                  v1::StatsReply& reply,
@@ -37,7 +37,7 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     reply.add_capabilities(name);
   }
   reply.set_pid(getpid());
-  reply.set_uptime_s(absl::ToDoubleSeconds(absl::Now() - started_));
+  reply.set_uptime_s(absl::ToDoubleSeconds(SteadyClock().Now() - started_));
   for (const MetricSample& sample : metrics_.Collect()) {
     v1::Metric& metric = *reply.add_metrics();
     metric.set_name(sample.name);
@@ -101,6 +101,7 @@ absl::Status AdminService::Checksum(const v1::ChecksumRequest& request,
 absl::Status AdminService::ListKeys(const v1::ListKeysRequest& request,
                                     v1::ListKeysReply& reply,
                                     const tls::Identity& caller) {
+  listings_.Add();
   return denials_.Record(caller, "ListKeys",
                          ListShardKeys(for_each_, request, caller, reply));
 }

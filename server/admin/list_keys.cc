@@ -19,6 +19,32 @@ namespace {
 // over the rows in memory and up to 4 MiB of read-ahead.
 constexpr absl::Duration kReadTimeMax = absl::Milliseconds(500);
 
+// Adds whole shards for as long as they fit and need no disk.
+absl::Status AddFurtherShards(const ForEachShard& for_each,
+                              const v1::ListKeysRequest& request,
+                              const tls::Identity& caller,
+                              v1::ListKeysReply& reply) {
+  const size_t limit = std::min(request.further_limit(), kListedKeysMax);
+  size_t total = reply.keys().size() / sizeof(Key);
+  for (const ShardId id : request.further_shards()) {
+    if (total > limit || reply.further_keys_size() == int{kShardsMax}) break;
+    std::optional<KeyListing> listing;
+    for_each(id, [&](Shard& shard) {
+      const TableShard* table = shard.table(request.table());
+      if (shard.serving() && table != nullptr && !table->has_cold() &&
+          total + table->rows() <= limit &&
+          caller.CheckName(table->config().name).ok()) {
+        listing.emplace(*table, /*from=*/0, limit + 1);
+      }
+    });
+    if (!listing) break;
+    PARAMO_ASSIGN_OR_RETURN(const std::vector<Key> keys, listing->Finish());
+    reply.add_further_keys(keys.data(), keys.size() * sizeof(Key));
+    total += keys.size();
+  }
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 absl::Status ListShardKeys(const ForEachShard& for_each,
@@ -35,7 +61,7 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
   for_each(request.shard(), [&](Shard& shard) {
     has_shards = true;
     // Of a replica that does not serve, the newest rows may be missing.
-    if (!shard.Report().serving) return;
+    if (!shard.serving()) return;
     const TableShard* table = shard.table(request.table());
     found = table == nullptr ? NoTableError(request.table())
                              : caller.CheckName(table->config().name);
@@ -63,7 +89,8 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
   if (next) reply.set_next(*next);
   keys.resize(std::min<size_t>(keys.size(), limit));
   reply.set_keys(keys.data(), keys.size() * sizeof(Key));
-  return absl::OkStatus();
+  if (reply.more()) return absl::OkStatus();
+  return AddFurtherShards(for_each, request, caller, reply);
 }
 
 absl::Status NoTableError(uint32_t id) {

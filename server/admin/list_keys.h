@@ -1,4 +1,4 @@
-// Admin.ListKeys: the keys that one shard has of a table.
+// Admin.ListKeys: the keys that some shards have of a table.
 #pragma once
 
 #include <cstdint>
@@ -9,8 +9,8 @@
 
 namespace paramo {
 
-// Holds the shard's strand for one pass over the rows in memory, then blocks on
-// the disk.
+// Holds each shard's strand for one pass over its rows in memory, then blocks
+// on the disk.
 // Errors: NOT_FOUND          no such table, or the shard is not served here
 //         PERMISSION_DENIED  `caller` may not read the table
 //         and those of KeyListing::Finish

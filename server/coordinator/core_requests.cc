@@ -6,6 +6,7 @@
 #include "common/base/status.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/features.h"
+#include "common/routing/table_error.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -79,29 +80,68 @@ void Core::RecoverCluster(const v1::RecoverClusterRequest& request,
 
 // ---- Tables -----------------------------------------------------------------
 
+namespace {
+
+// Fails if a server lacks an option of `spec`. `servers` is filled when it is
+// first needed.
+absl::Status CheckServersSupport(const Membership& membership,
+                                 const Catalogue& catalogue,
+                                 const v1::TableSpec& spec,
+                                 std::optional<v1::ClusterState>& servers) {
+  const auto state = [&]() -> const v1::ClusterState& {
+    if (!servers) membership.FillState(&servers.emplace());
+    return *servers;
+  };
+  if (HasRowLifecycle(spec)) {
+    PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(state()));
+  }
+  if (v1::Table existing;
+      NeedsNewServers(spec) &&
+      absl::IsNotFound(catalogue.Describe(spec.name(), &existing))) {
+    return CheckServersSupportStorage(state(), spec);
+  }
+  return absl::OkStatus();
+}
+
+// Creates all tables of the request, or none.
+absl::Status CreateAllTables(const Membership& membership, Catalogue& catalogue,
+                             const v1::CreateTableRequest& request,
+                             v1::CreateTableReply& reply) {
+  std::optional<v1::ClusterState> servers;
+  const auto check = [&](const v1::TableSpec& spec) {
+    const absl::Status status =
+        CheckServersSupport(membership, catalogue, spec, servers);
+    return request.further_specs().empty() ? status
+                                           : AboutTable(status, spec.name());
+  };
+  const auto create = [&](const v1::TableSpec& spec,
+                          v1::CreateTableReply& one) {
+    const absl::StatusOr<bool> created =
+        catalogue.Create(spec, one.mutable_table());
+    one.set_created(created.ok() && *created);
+    return created.status();
+  };
+  PARAMO_RETURN_IF_ERROR(check(request.spec()));
+  for (const v1::TableSpec& spec : request.further_specs()) {
+    PARAMO_RETURN_IF_ERROR(check(spec));
+  }
+  if (!request.further_specs().empty()) {
+    PARAMO_RETURN_IF_ERROR(catalogue.CheckBatch(request));
+  }
+  PARAMO_RETURN_IF_ERROR(create(request.spec(), reply));
+  for (const v1::TableSpec& spec : request.further_specs()) {
+    PARAMO_RETURN_IF_ERROR(create(spec, *reply.add_further_tables()));
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace
+
 void Core::CreateTable(const v1::CreateTableRequest& request,
                        v1::CreateTableReply* reply, absl::Duration, Done done) {
-  if (HasRowLifecycle(request.spec())) {
-    v1::ClusterState state;
-    membership_->FillState(&state);
-    const absl::Status support = CheckRowLifecycleSupport(state);
-    if (!support.ok()) return Reply(std::move(done), support);
-  }
-  if (v1::Table existing; NeedsNewServers(request.spec()) &&
-                          absl::IsNotFound(catalogue_->Describe(
-                              request.spec().name(), &existing))) {
-    v1::ClusterState state;
-    membership_->FillState(&state);
-    const absl::Status support =
-        CheckServersSupportStorage(state, request.spec());
-    if (!support.ok()) return Reply(std::move(done), support);
-  }
-  absl::StatusOr<bool> created =
-      catalogue_->Create(request.spec(), reply->mutable_table());
   Answer answer;
   answer.done = std::move(done);
-  answer.status = created.status();
-  reply->set_created(created.ok() && *created);
+  answer.status = CreateAllTables(*membership_, *catalogue_, request, *reply);
   answer.set_version = [reply](uint64_t version) {
     reply->set_state_version(version);
   };
@@ -135,7 +175,18 @@ void Core::DropTable(const v1::DropTableRequest& request,
                      v1::DropTableReply* reply, absl::Duration, Done done) {
   Answer answer;
   answer.done = std::move(done);
-  answer.status = catalogue_->Drop(request.name(), request.id());
+  answer.status =
+      static_cast<size_t>(request.further_tables_size()) < kTablesMax
+          ? catalogue_->Drop(request.name(), request.id())
+          : absl::InvalidArgumentError(absl::StrCat(
+                "the request names more than ", kTablesMax, " tables"));
+  for (const auto& table : request.further_tables()) {
+    // It fails only where no table has this name and id.
+    if (answer.status.ok() && table.id() != 0) {
+      catalogue_->Drop(table.name(), table.id()).IgnoreError();
+    }
+  }
+  reply->set_dropped_further(!request.further_tables().empty());
   answer.set_version = [reply](uint64_t version) {
     reply->set_state_version(version);
   };

@@ -1,11 +1,34 @@
 #include "server/coordinator/request_policy.h"
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/routing/table_error.h"
+#include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 
 namespace paramo {
+
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::CreateTableRequest& request) {
+  const std::string& first = request.spec().name();
+  if (request.further_specs().empty()) return caller.CheckName(first);
+  PARAMO_RETURN_IF_ERROR(AboutTable(caller.CheckName(first), first));
+  for (const v1::TableSpec& spec : request.further_specs()) {
+    PARAMO_RETURN_IF_ERROR(
+        AboutTable(caller.CheckName(spec.name()), spec.name()));
+  }
+  return absl::OkStatus();
+}
+
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::DropTableRequest& request) {
+  for (const auto& table : request.further_tables()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(table.name()));
+  }
+  return caller.CheckName(request.name());
+}
 
 absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::CreateSnapshotRequest& request) {
@@ -64,6 +87,30 @@ void BindNextSession(const tls::Identity& caller, IdCounter& sessions) {
 SessionId BoundSessionFloor(absl::Time now) {
   return static_cast<SessionId>(absl::ToUnixMillis(now) / 4)
          << tls::kSessionOwnerBits;
+}
+
+std::vector<std::string> DescribeForAudit(
+    const v1::CreateTableRequest& request) {
+  v1::CreateTableRequest one = request;
+  one.clear_further_specs();
+  std::vector<std::string> lines = {one.ShortDebugString()};
+  for (const v1::TableSpec& spec : request.further_specs()) {
+    if (lines.size() == kTablesMax) break;  // such a request is refused
+    *one.mutable_spec() = spec;
+    lines.push_back(one.ShortDebugString());
+  }
+  return lines;
+}
+
+std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request) {
+  v1::DropTableRequest one = request;
+  one.clear_further_tables();
+  std::vector<std::string> lines = {one.ShortDebugString()};
+  for (const auto& table : request.further_tables()) {
+    if (lines.size() == kTablesMax) break;  // such a request is refused
+    lines.push_back(table.ShortDebugString());
+  }
+  return lines;
 }
 
 void AuditLog::Record(const Call& call, const absl::Status& result) {

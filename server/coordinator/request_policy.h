@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <deque>
 #include <string>
+#include <vector>
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
@@ -18,6 +19,8 @@ namespace paramo {
 namespace v1 {
 class ClusterState;
 class CreateSnapshotRequest;
+class CreateTableRequest;
+class DropTableRequest;
 class PublishRestoreRequest;
 class RegisterServerRequest;
 }  // namespace v1
@@ -46,6 +49,12 @@ inline absl::Status CheckRequestScope(const tls::Identity&,
   return absl::OkStatus();
 }
 
+// Every table of a batch must be the caller's.
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::CreateTableRequest& request);
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::DropTableRequest& request);
+
 // Only an admin without a prefix may save all tables without naming them.
 absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::CreateSnapshotRequest& request);
@@ -73,13 +82,17 @@ SessionId BoundSessionFloor(absl::Time now);
 
 // The request on one line, with users' text escaped.
 template <typename Request>
-std::string DescribeForAudit(Request request) {
+std::vector<std::string> DescribeForAudit(Request request) {
   if constexpr (requires { request.url(); }) {
     // An invalid URL may contain a password.
     if (!NormalizeStoreUrl(request.url()).ok()) request.set_url("(invalid)");
   }
-  return request.ShortDebugString();
+  return {request.ShortDebugString()};
 }
+// A batch has one line per table, because the log cuts long lines.
+std::vector<std::string> DescribeForAudit(
+    const v1::CreateTableRequest& request);
+std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request);
 
 // Logs administrative calls. Threads: any.
 class AuditLog {

@@ -14,6 +14,7 @@
 #include "common/routing/lineage.h"
 #include "common/tls/denial_log.h"
 #include "common/tls/permissions.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/not_leading.h"
 #include "common/transport/server/access_control.h"
 #include "paramo/v1/control.grpc.pb.h"
@@ -37,12 +38,10 @@ grpc::Status ToGrpc(const absl::Status& status) {
 // What is left of the caller's deadline, within our own bounds.
 absl::Duration TimeLeft(const grpc::CallbackServerContext& context) {
   absl::Duration most = absl::Milliseconds(kDeadlineMaxMs);
-  auto deadline = context.deadline();
-  if (deadline == std::chrono::system_clock::time_point::max()) {
+  absl::Duration left = TimeUntil(context.raw_deadline());
+  if (left == absl::InfiniteDuration()) {
     return absl::Milliseconds(kDeadlineDefaultMs);
   }
-  absl::Duration left =
-      absl::FromChrono(deadline - std::chrono::system_clock::now());
   left -= std::min(kAnswerTime, left / 4);
   return std::min(std::max(left, absl::ZeroDuration()), most);
 }
@@ -51,7 +50,7 @@ absl::Duration TimeLeft(const grpc::CallbackServerContext& context) {
 // has passed, but only a moment later.
 absl::Status CheckAwaited(const grpc::CallbackServerContext& context) {
   if (context.IsCancelled()) return absl::CancelledError("cancelled");
-  if (context.deadline() <= std::chrono::system_clock::now()) {
+  if (TimeUntil(context.raw_deadline()) <= absl::ZeroDuration()) {
     return absl::DeadlineExceededError("the deadline had passed already");
   }
   return absl::OkStatus();
@@ -83,9 +82,9 @@ class LoopService {
     const tls::Identity caller = CallerOf(*context);
     const Core::Done done = [=, this](const absl::Status& status) {
       if (!absl::IsPermissionDenied(status) && tls::IsAudited(method)) {
-        audit_.Record(
-            {caller, context->peer(), method, DescribeForAudit(*request)},
-            status);
+        for (const std::string& line : DescribeForAudit(*request)) {
+          audit_.Record({caller, context->peer(), method, line}, status);
+        }
       }
       Finish(method, reactor, denials_.Record(caller, method, status));
     };

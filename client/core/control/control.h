@@ -14,11 +14,13 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
+#include "common/clock/clock.h"
 #include "common/transport/client/control_channel.h"
 
 namespace paramo {
 
 class ClientExecutor;
+class Deadline;
 
 namespace v1 {
 class AlterTableRequest;
@@ -37,6 +39,7 @@ class LeaseDataRequest;
 class LeaveJobRequest;
 class ListJobsReply;
 class ListKeysReply;
+class ListKeysRequest;
 class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
@@ -87,6 +90,10 @@ class StateStream {
 // Threads: any.
 class Control {
  public:
+  // Timeouts run on `clock`, which outlives this object.
+  Control(std::vector<std::string> addresses, tls::CredentialsPtr tls,
+          const Clock& clock);
+  // For commands, which have no clock to share: timeouts run on a SteadyClock.
   explicit Control(std::vector<std::string> addresses,
                    tls::CredentialsPtr tls = nullptr);
   ~Control();
@@ -110,11 +117,22 @@ class Control {
 
   Answer<v1::CreateTableReply> CreateTable(const v1::TableSpec& spec,
                                            absl::Duration timeout);
+  // Creates all tables in one state change, or none. The response has the
+  // first table, and the others in `further_tables`. A coordinator before 0.5.0
+  // gets one request per table, so an error may leave some of them there.
+  // `specs` is not empty. An error about one of several tables begins with
+  // "table NAME".
+  Answer<v1::CreateTableReply> CreateTables(
+      const std::vector<v1::TableSpec>& specs, absl::Duration timeout);
   Answer<v1::Table> DescribeTable(const std::string& name,
                                   absl::Duration timeout);
   Answer<v1::Table> AlterTable(const v1::AlterTableRequest& request,
                                absl::Duration timeout);
   absl::Status DropTable(const std::string& name, absl::Duration timeout);
+  // Drops those of the tables that ListTables shows, in one state change. A
+  // coordinator before 0.5.0 gets one request per table.
+  absl::Status DropTables(const std::vector<std::string>& names,
+                          absl::Duration timeout);
   Answer<v1::ListTablesReply> ListTables(absl::Duration timeout);
 
   Answer<v1::OpenSessionReply> OpenSession(absl::Duration timeout);
@@ -187,6 +205,10 @@ class Control {
                                      uint32_t shard, uint64_t from,
                                      uint32_t limit, absl::Duration timeout,
                                      const KeepWaiting& keep_waiting = nullptr);
+  Answer<v1::ListKeysReply> ListKeys(const std::string& address,
+                                     const v1::ListKeysRequest& request,
+                                     absl::Duration timeout,
+                                     const KeepWaiting& keep_waiting);
   Answer<v1::TopKReply> TopK(const std::string& address,
                              const v1::TopKRequest& request,
                              absl::Duration timeout,
@@ -201,6 +223,9 @@ class Control {
  private:
   enum class Repeat { kYes, kNo };
 
+  // Fails if an older coordinator would ignore an option of `spec`.
+  absl::Status CheckOptions(const v1::TableSpec& spec, absl::Duration timeout);
+
   // Calls `method` of the Coordinator's stub; an error knows what was tried.
   // Defined in control_internal.h.
   template <typename Reply, typename Request, typename Method>
@@ -208,7 +233,8 @@ class Control {
                     absl::Duration timeout, Repeat repeat = Repeat::kYes);
   template <typename Reply, typename Request, typename Method>
   Answer<Reply> AskInTurn(Method method, const Request& request,
-                          absl::Time deadline, Repeat repeat, Tried& tried);
+                          const Deadline& deadline, Repeat repeat,
+                          Tried& tried);
   // Calls `method` of a stub at `address`.
   template <typename Reply, typename Request, typename Method>
   Answer<Reply> AskAdmin(const std::string& address, Method method,
@@ -221,6 +247,8 @@ class Control {
 
   const std::vector<std::string> addresses_;
   const tls::CredentialsPtr tls_;
+  const SteadyClock default_clock_{};
+  const Clock& clock_ = default_clock_;
   // Index of the coordinator found last. Relaxed: a hint.
   std::atomic<size_t> preferred_{0};
   Mutex mu_;

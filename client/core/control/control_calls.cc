@@ -2,6 +2,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/core/control/control_internal.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
@@ -29,8 +30,8 @@ absl::Status CheckRowLimits(Control& control, const std::string& leader,
 
 }  // namespace
 
-Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
-                                                  absl::Duration timeout) {
+absl::Status Control::CheckOptions(const v1::TableSpec& spec,
+                                   absl::Duration timeout) {
   if (HasRowLifecycle(spec)) {  // a 0.1.0 coordinator does not check this
     PARAMO_ASSIGN_OR_RETURN(const auto state, State(timeout));
     PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(*state));
@@ -54,6 +55,12 @@ Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
     PARAMO_RETURN_IF_ERROR(
         CheckRowLimits(*this, addresses_[preferred_], timeout));
   }
+  return absl::OkStatus();
+}
+
+Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
+                                                  absl::Duration timeout) {
+  PARAMO_RETURN_IF_ERROR(CheckOptions(spec, timeout));
   v1::CreateTableRequest request;
   *request.mutable_spec() = spec;
   PARAMO_ASSIGN_OR_RETURN(
@@ -89,13 +96,13 @@ Answer<v1::Table> Control::AlterTable(const v1::AlterTableRequest& request,
 
 absl::Status Control::DropTable(const std::string& name,
                                 absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const Deadline deadline(clock_, timeout);
   Answer<v1::Table> table = DescribeTable(name, timeout);
   if (!table.ok()) return table.status();
   v1::DropTableRequest request;
   request.set_name(name);
   request.set_id((*table)->id());  // or the second of two would find nothing
-  timeout = deadline - absl::Now();
+  timeout = deadline.left();
   return Ask<v1::DropTableReply>(&Coordinator::DropTable, request, timeout)
       .status();
 }
@@ -301,6 +308,13 @@ Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
   request.set_from(from);
   request.set_limit(limit);
   request.set_accept_partial(true);
+  return ListKeys(address, request, timeout, keep_waiting);
+}
+
+Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
+                                            const v1::ListKeysRequest& request,
+                                            absl::Duration timeout,
+                                            const KeepWaiting& keep_waiting) {
   PARAMO_ASSIGN_OR_RETURN(
       auto reply,
       AskWhile<v1::ListKeysReply>(address, &v1::Admin::Stub::AsyncListKeys,
@@ -313,7 +327,7 @@ Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
               keys.size() - sizeof(last));
     reply->set_next(last + 1);
   }
-  if (reply->next() > from) return reply;
+  if (reply->next() > request.from()) return reply;
   return absl::DataLossError(
       absl::StrCat(address, " sent a list of keys that does not advance"));
 }

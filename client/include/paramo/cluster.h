@@ -80,6 +80,13 @@ struct AnnouncedKeys {
   std::span<const uint64_t> keys;  // [n] u64, any order
 };
 
+// One table's part of the result of Cluster::CreateTables.
+struct CreatedTable {
+  Table table;
+  // This call made the table. It may be false after a retry that made it.
+  bool created = false;
+};
+
 // Owns the connections and threads. Destroy it after every future is ready
 // and every Job made from it is gone; handles it gave out are then invalid.
 // The destructor fails what is still in flight with CANCELLED.
@@ -117,6 +124,16 @@ class Cluster {
   // Errors: NOT_FOUND; INVALID_ARGUMENT when the table is not a tensor
   Result<Tensor> OpenTensor(const std::string& name);
 
+  // As CreateTable and CreateTensor for each spec, in one request and one
+  // change of the cluster's state. The results are in the order of `specs`.
+  //
+  // Effects: if a spec is refused, the error names its table and no table is
+  //          created. A coordinator before 0.5.0 creates them one by one.
+  // Errors:  also INVALID_ARGUMENT when a name occurs twice
+  Result<std::vector<CreatedTable>> CreateTables(
+      std::span<const TableSpec> specs);
+  Result<std::vector<Tensor>> CreateTensors(std::vector<TableSpec> specs);
+
   // Changes the rule, its parameters and what acts on gradients. Open handles
   // follow.
   // Errors: NOT_FOUND; INVALID_ARGUMENT a value out of range, or nothing to
@@ -125,6 +142,9 @@ class Cluster {
                                const TableChanges& changes);
   // Removes the table and its rows. Not undone by anything.
   Status DropTable(const std::string& name);
+  // The same in one change of the cluster's state. It ignores names that
+  // ListTables does not show.
+  Status DropTables(const std::vector<std::string>& names);
   Result<std::vector<TableInfo>> ListTables();
 
   // ---- Several tables at once -----------------------------------------------

@@ -15,6 +15,7 @@
 namespace paramo {
 
 namespace client {
+class KeyLister;
 struct TableHandle;
 }  // namespace client
 
@@ -81,8 +82,8 @@ class RowScanner {
 
   std::shared_ptr<const client::TableHandle> handle_;  // shared with the Table
   ScanOptions options_;
-  uint32_t shard_ = 0;  // where the next listing starts
-  uint64_t from_ = 0;
+  // Shared with copies of this scanner until one of them lists more keys.
+  std::shared_ptr<client::KeyLister> lister_;
   std::vector<uint64_t> listed_;
   size_t next_ = 0;  // index of the first unread key in listed_
 };

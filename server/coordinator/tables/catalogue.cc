@@ -11,6 +11,7 @@
 #include "common/base/status.h"
 #include "common/routing/features.h"
 #include "common/routing/lineage.h"
+#include "common/routing/table_error.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/validate.h"
@@ -125,9 +126,8 @@ absl::Status Catalogue::LoadTable(absl::string_view value) {
   return absl::OkStatus();
 }
 
-absl::StatusOr<bool> Catalogue::Create(const v1::TableSpec& spec,
-                                       v1::Table* table) {
-  v1::TableSpec wanted = spec;
+absl::StatusOr<const v1::Table*> Catalogue::Resolve(v1::TableSpec& wanted,
+                                                    size_t added) const {
   PARAMO_RETURN_IF_ERROR(NormaliseTableSpec(check_, &wanted));
   auto it = tables_.find(wanted.name());
   if (it != tables_.end()) {
@@ -144,12 +144,43 @@ absl::StatusOr<bool> Catalogue::Create(const v1::TableSpec& spec,
               : "",
           "; open it as it is, choose another name, or drop it first"));
     }
-    *table = *it->second;
-    return false;
+    return it->second.get();
   }
-  if (tables_.size() >= kTablesMax) {
+  if (tables_.size() + added >= kTablesMax) {
     return absl::ResourceExhaustedError(absl::StrCat(
         "the cluster has its ", kTablesMax, " tables; drop one first"));
+  }
+  return static_cast<const v1::Table*>(nullptr);
+}
+
+absl::Status Catalogue::CheckBatch(
+    const v1::CreateTableRequest& request) const {
+  std::set<std::string> names;
+  size_t added = 0;
+  const auto check = [&](v1::TableSpec spec) -> absl::Status {
+    if (!names.insert(spec.name()).second) {
+      return absl::InvalidArgumentError("the request names it twice");
+    }
+    PARAMO_ASSIGN_OR_RETURN(const v1::Table* existing, Resolve(spec, added));
+    added += existing == nullptr ? 1 : 0;
+    return absl::OkStatus();
+  };
+  PARAMO_RETURN_IF_ERROR(
+      AboutTable(check(request.spec()), request.spec().name()));
+  for (const v1::TableSpec& spec : request.further_specs()) {
+    PARAMO_RETURN_IF_ERROR(AboutTable(check(spec), spec.name()));
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<bool> Catalogue::Create(const v1::TableSpec& spec,
+                                       v1::Table* table) {
+  v1::TableSpec wanted = spec;
+  PARAMO_ASSIGN_OR_RETURN(const v1::Table* existing,
+                          Resolve(wanted, /*added=*/0));
+  if (existing != nullptr) {
+    *table = *existing;
+    return false;
   }
   table->set_id(static_cast<TableId>(ids_.Take()));
   table->set_version(1);

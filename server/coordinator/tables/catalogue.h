@@ -19,6 +19,7 @@ namespace paramo {
 namespace v1 {
 class AlterTableRequest;
 class ClusterState;
+class CreateTableRequest;
 class IdRanges;
 class ListTablesReply;
 class Table;
@@ -52,6 +53,11 @@ class Catalogue {
   //         RESOURCE_EXHAUSTED  kTablesMax
   absl::StatusOr<bool> Create(const v1::TableSpec& spec, v1::Table* table);
 
+  // Whether Create would succeed for all specs of `request`. The error names
+  // the first table for which it would not.
+  // Errors: those of Create; INVALID_ARGUMENT  a name occurs twice
+  absl::Status CheckBatch(const v1::CreateTableRequest& request) const;
+
   // Errors: NOT_FOUND
   absl::Status Describe(absl::string_view name, v1::Table* table) const;
 
@@ -77,6 +83,10 @@ class Catalogue {
 
  private:
   absl::StatusOr<v1::Table*> Find(absl::string_view name) const;
+  // Normalises `wanted`, and returns the table that it opens, or null. `added`
+  // tables are created before it. Errors: those of Create
+  absl::StatusOr<const v1::Table*> Resolve(v1::TableSpec& wanted,
+                                           size_t added) const;
   void Store(const v1::Table& table);
 
   const uint64_t seed_base_;
