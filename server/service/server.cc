@@ -359,7 +359,7 @@ absl::Status Server::Parts::Join() {
   }
   joining.cancelled = options.cancelled;
   joining.damage = [this] { return storage.damage(); };
-  link = std::make_unique<CoordinatorLink>(std::move(joining));
+  link = std::make_unique<CoordinatorLink>(std::move(joining), clock);
   PARAMO_ASSIGN_OR_RETURN(CoordinatorLink::Registration me,
                           link->Register(options.register_timeout));
   PARAMO_RETURN_IF_ERROR(storage.Adopt(me.cluster_id, me.server_id));
@@ -426,7 +426,7 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
 // On the link's watching thread. The order matters: a shard serves a state
 // before the service routes by it, and both before it is reported applied.
 void Server::Parts::OnState(std::shared_ptr<const v1::ClusterState> state) {
-  auto view = MakeClusterView(state);
+  auto view = MakeClusterView(state, data_service->view().get());
   absl::Status applied = view.status();
   if (view.ok()) {
     links.SetAddresses(AddressesOf(*state));

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
@@ -13,6 +14,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
+#include "server/service/shard_turns.h"
 #include "server/service/startup/in_parallel.h"
 
 namespace paramo {
@@ -386,34 +388,32 @@ bool ShardHost::DropVanishedTables() {
       if (awaits || shard.table(id) != nullptr) needed.emplace(id, shard.id());
     }
   });
-  for (const TableId id : unused) {
-    // The other shards do not wait: a learner may need their disk space.
-    absl::Status dropped = rows_.DropWhere([&](TableId table, ShardId shard) {
-      return table == id && !needed.contains({id, shard});
-    });
-    const auto waiting = needed.lower_bound({id, 0});
-    if (dropped.ok() && !learning &&
-        (waiting == needed.end() || waiting->first != id)) {
-      LogInfo("table %d was dropped; removing its rows", id);
-      dropped = ForgetTable(id);
-    }
-    if (dropped.ok()) continue;
+  std::set<TableId> gone(unused.begin(), unused.end());
+  // The other shards do not wait: a learner may need their disk space.
+  absl::Status dropped = rows_.DropWhere([&](TableId table, ShardId shard) {
+    return gone.contains(table) && !needed.contains({table, shard});
+  });
+  for (const auto& [table, shard] : needed) gone.erase(table);
+  if (dropped.ok() && !learning && !gone.empty()) dropped = ForgetTables(gone);
+  if (!dropped.ok()) {
     LogError("%s; it is tried again", ToString(dropped));
     drop_again_at_ = clock_.Now() + kDropAgainAfter;
-    break;
   }
   return true;
 }
 
-absl::Status ShardHost::ForgetTable(TableId table) {
+absl::Status ShardHost::ForgetTables(const std::set<TableId>& ids) {
+  for (const TableId id : ids) {
+    LogInfo("table %d was dropped; removing its rows", id);
+  }
   MutexLock lock(last_state_mu_);
   PARAMO_ASSIGN_OR_RETURN(v1::ClusterState state, LastClusterState(meta_));
   auto& tables = *state.mutable_tables();
   tables.erase(std::remove_if(
                    tables.begin(), tables.end(),
-                   [table](const v1::Table& one) { return one.id() == table; }),
+                   [&](const v1::Table& one) { return ids.contains(one.id()); }),
                tables.end());
-  std::erase(vanished_, table);
+  std::erase_if(vanished_, [&](TableId id) { return ids.contains(id); });
   return meta_.Put(kLastStateKey, state.SerializeAsString());
 }
 
@@ -442,6 +442,7 @@ void ShardHost::StopServing() {
 
 void ShardHost::Tick() {
   absl::Duration active_at = clock_.Now();
+  ShardTurns turns;
   for (;;) {
     {
       MutexLock lock(mu_);
@@ -458,6 +459,7 @@ void ShardHost::Tick() {
     const uint64_t version = VersionInForce();
     if (version != told_version_ && on_in_force_) on_in_force_();
     told_version_ = version;
+    if (FaultPointsAreOn() && turns.Advance(shards())) active_at = clock_.Now();
     const Together together;  // one message per peer for all heartbeats
     for (Shard* shard : shards()) {
       // Its requests may be waiting for other shards.
@@ -478,7 +480,9 @@ bool ShardHost::NeedsCopy(const Shard& shard) const {
   return std::ranges::any_of(rows_.DamagedTables(), [&](TableShardId id) {
     const TableShard* table =
         id.first == shard.id() ? shard.table(id.second) : nullptr;
-    return table != nullptr && table->budgeted();
+    return table != nullptr && table->budgeted() &&
+           (shard.replica().role() == Role::kNone ||
+            !IsFaultPointHeld("server.repair.step"));
   });
 }
 

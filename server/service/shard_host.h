@@ -123,7 +123,7 @@ class ShardHost {
   std::vector<const v1::ShardState*> StoredStates() const;
   absl::Status NoteVanishedTables(std::shared_ptr<const ClusterView> view)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(last_state_mu_);
-  absl::Status ForgetTable(TableId table);
+  absl::Status ForgetTables(const std::set<TableId>& ids);
   void NotePeers(const v1::ClusterState& state);
   void StopBackgroundWork();
   void Tick();

@@ -11,6 +11,8 @@
 #include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
 #include "common/snapshot/manifest.h"
+#include "google/protobuf/io/coded_stream.h"
+#include "google/protobuf/io/zero_copy_stream_impl_lite.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
@@ -130,6 +132,46 @@ absl::StatusOr<JobView> MakeJob(const v1::JobState& state) {
   return job;
 }
 
+// Equal tables get equal bytes, because the rule's parameters are sorted.
+std::string EncodeTable(const v1::Table& table) {
+  std::string bytes(table.ByteSizeLong(), '\0');
+  google::protobuf::io::ArrayOutputStream array(bytes.data(),
+                                                static_cast<int>(bytes.size()));
+  google::protobuf::io::CodedOutputStream stream(&array);
+  stream.SetSerializationDeterministic(true);
+  table.SerializeWithCachedSizes(&stream);
+  stream.Trim();
+  return bytes;
+}
+
+// Fills the view's tables, and what has changed since `previous`, if given.
+absl::Status AddTables(const v1::ClusterState& state,
+                       const ClusterView* previous, ClusterView& view) {
+  const ClusterView none;
+  const ClusterView& before = previous != nullptr ? *previous : none;
+  view.previous_version = before.version;
+  for (const v1::Table& table : state.tables()) {
+    view.newest_table = std::max(view.newest_table, table.id());
+    const auto known = before.tables.find(table.id());
+    if (known != before.tables.end() &&
+        known->second->encoded == EncodeTable(table)) {
+      view.tables[table.id()] = known->second;
+      continue;
+    }
+    auto config = MakeTableConfig(table);
+    if (!config.ok()) {
+      return Annotate(config.status(),
+                      absl::StrCat("table ", table.spec().name()));
+    }
+    view.tables[table.id()] = *std::move(config);
+    view.changed_tables.push_back(table.id());
+  }
+  for (const auto& [id, config] : before.tables) {
+    if (!view.tables.contains(id)) view.changed_tables.push_back(id);
+  }
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
@@ -174,7 +216,7 @@ absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
   }
   PARAMO_RETURN_IF_ERROR(ReadGradientOptions(spec, *config));
   config->durability = DurabilityOf(spec.durability());
-  config->encoded = table.SerializeAsString();
+  config->encoded = EncodeTable(table);
   return std::shared_ptr<const TableConfig>(std::move(config));
 }
 
@@ -224,7 +266,8 @@ void ToProto(const MemberView& member, v1::Member& proto) {
 }
 
 absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
-    std::shared_ptr<const v1::ClusterState> state) {
+    std::shared_ptr<const v1::ClusterState> state,
+    const ClusterView* previous) {
   auto view = std::make_shared<ClusterView>();
   view->version = state->version();
   view->cluster_id = state->cluster_id();
@@ -244,15 +287,7 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
                             !HoldersAmong(without_lifecycle, shard).empty(),
                             HoldersAmong(without_bundles, shard)});
   }
-  for (const v1::Table& table : state->tables()) {
-    auto config = MakeTableConfig(table);
-    if (!config.ok()) {
-      return Annotate(config.status(),
-                      absl::StrCat("table ", table.spec().name()));
-    }
-    view->tables[table.id()] = *std::move(config);
-    view->newest_table = std::max(view->newest_table, table.id());
-  }
+  PARAMO_RETURN_IF_ERROR(AddTables(*state, previous, *view));
   for (const v1::JobState& job : state->jobs()) {
     absl::StatusOr<JobView> made = MakeJob(job);
     if (!made.ok()) {

@@ -75,6 +75,10 @@ struct ClusterView {
   std::vector<ShardView> shards;
   std::map<TableId, std::shared_ptr<const TableConfig>> tables;
   TableId newest_table = 0;  // the highest id ever given
+  // The tables that are new, different or gone since the view with version
+  // `previous_version`, which is 0 if there is no such view.
+  std::vector<TableId> changed_tables;
+  uint64_t previous_version = 0;
   std::vector<JobView> jobs;
   // The state as the coordinator sent it, for handing it on.
   std::shared_ptr<const v1::ClusterState> state;
@@ -95,10 +99,12 @@ void ToProto(const MemberView& member, v1::Member& proto);
 absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
     const v1::Table& table);
 
+// The view shares the configs of unchanged tables with `previous`, if given.
 // Errors: INVALID_ARGUMENT  a table this build cannot serve (unknown rule,
 //                           parameter out of range), or a state that is not
 //                           one; the message names the table
 absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
-    std::shared_ptr<const v1::ClusterState> state);
+    std::shared_ptr<const v1::ClusterState> state,
+    const ClusterView* previous = nullptr);
 
 }  // namespace paramo

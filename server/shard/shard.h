@@ -50,6 +50,7 @@
 #include "server/shard/shard_port.h"
 #include "server/shard/shard_replay.h"
 #include "server/shard/shard_tables.h"
+#include "server/shard/table_follower.h"
 #include "server/shard/waiting.h"
 #include "server/store/write_behind.h"
 #include "server/table/table_shard.h"
@@ -364,7 +365,6 @@ class Shard final : public ReplicaListener, public FlushSource {
   void ProposeChanges();
   void StepDown();
   void ProposeEndOfSessions(const ShardConfig& config);
-  void ProposeTables(const ClusterView& view);
   void ProposeMembers(const JobView& view);
   void RetireJobs();
   void AppendDeletion(RowExpirer::Batch& batch);
@@ -453,6 +453,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   // Tables and members that a view brought are there when record proposed_ is
   // applied; requests that come meanwhile wait for it.
   Lsn proposed_ = 0;
+  TableFollower follower_{tables_};
   LsnWaiters behind_;
   std::shared_ptr<const CutLimits> hold_;  // null outside a snapshot's cut
   ColdRowLoader cold_;

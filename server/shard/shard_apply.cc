@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/push_record.h"
@@ -130,6 +131,7 @@ absl::Status Shard::Decode(const Record& record, SectionTask& push) const {
 }
 
 absl::Status Shard::ApplyPush(const Record& record, SectionTask* task) {
+  if (task != nullptr) FaultPoint("server.push.committed");
   SectionTask replayed(nullptr);  // stands in where nobody waits
   if (task == nullptr) PARAMO_RETURN_IF_ERROR(Decode(record, replayed));
   SectionTask& push = task == nullptr ? replayed : *task;
@@ -162,7 +164,10 @@ absl::Status Shard::ApplyPush(const Record& record, SectionTask* task) {
                          header.end_of_clock() &&
                          (push.parts.empty() || !push.parts.back().rejected());
   if (ends_step) membership->job->EndStep(membership->worker, header, outcome);
-  if (task != nullptr) Finish(task);
+  if (task != nullptr) {
+    FaultPoint("server.push.applied");
+    Finish(task);
+  }
   if (numbered) Settle(header);
   if (ends_step) {
     CloseCompleteRounds(*membership->job);
@@ -264,8 +269,10 @@ absl::Status Shard::ApplyCatalogue(const Record& record) {
   v1::CatalogueRecord proto;
   PARAMO_RETURN_IF_ERROR(Parse(record, proto));
   if (proto.dropped() != 0) {
+    if (const TableShard* table = tables_.Find(proto.dropped())) {
+      evictor_.Forget(tables_, *table);
+    }
     tables_.Drop(proto.dropped(), record.lsn());
-    evictor_.Track(tables_);
     limiter_.Track(proto.dropped());
   } else {
     PARAMO_ASSIGN_OR_RETURN(auto config, MakeTableConfig(proto.table()));
@@ -320,6 +327,7 @@ absl::Status Shard::ApplyRoundClose(const Record& record) {
     return absl::DataLossError(absl::StrCat("round ", proto.round(), " of job ",
                                             proto.job(), " is not open here"));
   }
+  if (serving()) FaultPoint("server.round.committed");
   PARAMO_ASSIGN_OR_RETURN(unfinished_, job->CloseRound(record.lsn()));
   // Rows that were loaded for the record overdraw the budget, and its ticket
   // covers them only while it is applied.
@@ -329,6 +337,7 @@ absl::Status Shard::ApplyRoundClose(const Record& record) {
   } else {
     FinishRound();
   }
+  if (serving()) FaultPoint("server.round.closed");
   const bool pulls_waited = AnswerParked(*job);
   if (deferral_ == Deferral::kNever ||
       (deferral_ == Deferral::kIfPullsWait && !pulls_waited)) {

@@ -7,9 +7,9 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/routing/lineage.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/push_record.h"
 #include "server/shard/rounds/round_durability.h"
@@ -28,7 +28,7 @@ void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
       next.history != replica_->history()) {
     return OnVoid();
   }
-  for (const auto& [id, table] : view_->tables) tables_.Share(*table);
+  follower_.Share(*view_);
   replica_->Configure(next, options_.clock->Now());
   if (serving_ == Serving::kNothing && !IsNamedPrimary()) StepDown();
   ProposeChanges();
@@ -52,7 +52,9 @@ bool Shard::IsNamedPrimary() const {
 void Shard::ProposeChanges() {
   if (serving_ == Serving::kNothing || view_ == nullptr) return;
   ProposeEndOfSessions(view_->shards[options_.id].config);
-  ProposeTables(*view_);
+  for (std::string& record : follower_.PlanRecords(*view_)) {
+    Propose(RecordKind::kCatalogue, std::move(record));
+  }
   for (const JobView& job : view_->jobs) ProposeMembers(job);
   RetireJobs();
 }
@@ -63,6 +65,7 @@ void Shard::OnServing(Serving serving) {
   if (serving == Serving::kNothing) return StepDown();
   if (before != Serving::kNothing) return;
   for (const auto& [id, table] : tables_) limiter_.Track(id);
+  follower_.Reset();
   ProposeChanges();
   for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
   const auto is_early = [](Lsn lsn, const SectionTask&) {
@@ -126,30 +129,6 @@ void Shard::ProposeEndOfSessions(const ShardConfig& config) {
   v1::SessionRecord record;
   record.set_ended(config.ended_sessions);
   Propose(RecordKind::kSession, record.SerializeAsString());
-}
-
-void Shard::ProposeTables(const ClusterView& view) {
-  for (const auto& [id, config] : view.tables) {
-    const TableShard* table = this->table(id);
-    if (table != nullptr && table->config().version == config->version) {
-      continue;
-    }
-    v1::CatalogueRecord record;
-    PARAMO_CHECK(record.mutable_table()->ParseFromString(config->encoded));
-    Propose(RecordKind::kCatalogue, record.SerializeAsString());
-  }
-  std::vector<TableId> dropped;
-  for (const auto& [id, table] : tables_) {
-    if (view.tables.contains(id)) continue;
-    if (view.state == nullptr || IsTableDropped(*view.state, id)) {
-      dropped.push_back(id);
-    }
-  }
-  for (TableId id : dropped) {
-    v1::CatalogueRecord record;
-    record.set_dropped(id);
-    Propose(RecordKind::kCatalogue, record.SerializeAsString());
-  }
 }
 
 void Shard::ProposeMembers(const JobView& view) {
@@ -234,6 +213,7 @@ void Shard::CloseCompleteRounds(ShardJob& job) {
 }
 
 void Shard::AppendClose(const ShardJob& job) {
+  FaultPoint("server.round.complete");
   v1::RoundCloseRecord proto;
   proto.set_job(job.id());
   proto.set_round(job.policy().open_round());

@@ -35,10 +35,12 @@ std::string Shard::SaveState() const {
   proto.set_record_epoch(applied_header_.epoch);
   sessions_.Save(proto);
   jobs_.Save(proto);
+  std::string state = proto.SerializeAsString();
   for (const auto& [id, table] : tables_) {
-    PARAMO_CHECK(proto.add_tables()->ParseFromString(table->config().encoded));
+    AppendTableField(v1::ShardState::kTablesFieldNumber, table->config(),
+                     state);
   }
-  return proto.SerializeAsString();
+  return state;
 }
 
 // To be put behind SaveState: two messages, one behind the other, are one.
@@ -160,6 +162,7 @@ absl::Status Shard::ReplaceState(
       {absl::AbortedError("the shard begins anew here; refresh the shard map"),
        wire::Reason::kWrongEpoch});
   tables_.Reset(std::move(tables));
+  follower_.Reset();
   tables_.NoteStoredDeletion(state.newest_deletion());
   evictor_.Track(tables_);
   flush_.Reset(state.lsn());

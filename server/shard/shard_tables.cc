@@ -7,8 +7,6 @@
 
 #include "common/base/log.h"
 #include "common/base/random.h"
-#include "google/protobuf/util/message_differencer.h"
-#include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
 
@@ -23,41 +21,42 @@ void ShardTables::Put(const TableConfig& config, Lsn lsn) {
     tables_[config.id] = std::make_unique<TableShard>(config, shard_);
     by_id_[config.id] = tables_[config.id].get();
     if (summed_) Find(config.id)->RollingChecksum(0);
-    if (tables_.size() > 1 && config.durability <= control_level_) return;
+    ++levels_[config.durability];
   } else if (config.version > table->config().version) {
     newest_alter_ = lsn;
+    RemoveLevel(table->config().durability);
     const absl::Status altered = table->SetConfig(config);
+    ++levels_[table->config().durability];
     if (!altered.ok()) {
       LogError("table %s: alter refused: %s", config.name,
                std::string(altered.message()));
     }
   }
-  UpdateControlLevel();
 }
 
 // Only records may change a config, so an equal version is not enough.
 void ShardTables::Share(const TableConfig& config) {
   TableShard* table = Find(config.id);
   if (table == nullptr || table->config().rule.use_count() > 1) return;
-  v1::Table own, shared;
-  if (own.ParseFromString(table->config().encoded) &&
-      shared.ParseFromString(config.encoded) &&
-      google::protobuf::util::MessageDifferencer::Equals(own, shared)) {
+  if (table->config().encoded == config.encoded) {
     table->SetConfig(config).IgnoreError();  // equal configs are accepted
   }
 }
 
 void ShardTables::Drop(TableId id, Lsn lsn) {
   newest_drop_ = lsn;
-  if (const TableShard* table = Find(id)) dirty_rows_ -= table->dirty_rows();
+  if (const TableShard* table = Find(id)) {
+    dirty_rows_ -= table->dirty_rows();
+    RemoveLevel(table->config().durability);
+  }
   tables_.erase(id);
   by_id_.erase(id);
-  UpdateControlLevel();
 }
 
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
   tables_.clear();
   by_id_.clear();
+  levels_.clear();
   summed_ = false;
   dirty_rows_ = 0;
   newest_stored_ = newest_drop_ = newest_alter_ = 0;
@@ -65,9 +64,9 @@ void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
     NoteStoredRow(table->newest_lsn());
     const TableId id = table->config().id;
     by_id_[id] = table.get();
+    ++levels_[table->config().durability];
     tables_[id] = std::move(table);
   }
-  UpdateControlLevel();
 }
 
 ShardTables::Update::Update(ShardTables& tables)
@@ -127,11 +126,8 @@ std::optional<uint64_t> ShardTables::Checksum() {
   return sum;
 }
 
-void ShardTables::UpdateControlLevel() {
-  control_level_ = tables_.empty() ? Durability::kSynced : Durability::kMemory;
-  for (const auto& [id, table] : tables_) {
-    control_level_ = std::max(control_level_, table->config().durability);
-  }
+void ShardTables::RemoveLevel(Durability level) {
+  if (--levels_[level] == 0) levels_.erase(level);
 }
 
 }  // namespace paramo

@@ -3,6 +3,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <optional>
 #include <vector>
@@ -86,7 +87,9 @@ class ShardTables {
   }
 
   // Durability of records other than pushes: the strongest of any table.
-  Durability control_level() const { return control_level_; }
+  Durability control_level() const {
+    return levels_.empty() ? Durability::kSynced : levels_.rbegin()->first;
+  }
   // Of the records of all tables, cold ones included.
   uint64_t live_bytes() const;
 
@@ -96,14 +99,14 @@ class ShardTables {
   bool summed() const { return summed_; }
 
  private:
-  void UpdateControlLevel();
+  void RemoveLevel(Durability level);
 
   const ShardId shard_;
   ShardCounters& counters_;
   absl::btree_map<TableId, std::unique_ptr<TableShard>> tables_;
   // The same tables, for the several lookups that each part of a bundle needs.
   absl::flat_hash_map<TableId, TableShard*> by_id_;
-  Durability control_level_ = Durability::kSynced;
+  std::map<Durability, size_t> levels_;  // how many tables have each; never 0
   Lsn newest_stored_ = 0;
   Lsn newest_deletion_ = 0;
   Lsn newest_drop_ = 0;

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 
 namespace paramo {
 namespace {
@@ -67,6 +68,12 @@ void RowEvictor::Track(const ShardTables& tables, TableShard& table) {
   settled_ = false;
   Add(table);
   ChargeTables(tables.size());
+}
+
+void RowEvictor::Forget(const ShardTables& tables, const TableShard& table) {
+  std::erase(budgeted_, &table);
+  settled_ = false;
+  ChargeTables(tables.size() - 1);
 }
 
 void RowEvictor::Add(TableShard& table) {
@@ -178,6 +185,11 @@ void RowEvictor::SetStoring(bool storing) {
 void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
   const RowPool& pool = table.pool(part);
   if (pool.slots() == 0) return;
+  if (FaultPointsAreOn() && BytesOverBudget(table, part) > 0 &&
+      IsFaultPointHeld("server.evict.step")) {
+    settled_ = false;
+    return;
+  }
   const uint64_t budget = table.budget(part);
   if (part == Part::kStubs && table.config().admit_after <= 1 &&
       table.pending_keys() == 0) {

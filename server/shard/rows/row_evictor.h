@@ -31,6 +31,8 @@ class RowEvictor {
   void Track(const ShardTables& tables);
   // The same after only `table` was created or altered.
   void Track(const ShardTables& tables, TableShard& table);
+  // Instead of Track, just before `table` is dropped.
+  void Forget(const ShardTables& tables, const TableShard& table);
   // Calls Track if the server's memory has been divided again.
   void Refresh(const ShardTables& tables) {
     if (memory_ != nullptr && memory_->generation() != generation_) {
