@@ -150,9 +150,29 @@ Table CreateTable(const Handle& handle, const py::dict& spec) {
   }));
 }
 
-Tensor CreateTensor(const Handle& handle, const py::dict& spec) {
-  return ValueOrRaise(Ask(handle, [spec = SpecOf(spec)](Cluster& cluster) {
-    return cluster.CreateTensor(spec);
+std::vector<TableSpec> SpecsOf(const std::vector<py::dict>& in) {
+  std::vector<TableSpec> specs;
+  specs.reserve(in.size());
+  for (const py::dict& one : in) specs.push_back(SpecOf(one));
+  return specs;
+}
+
+// Returns each table, and whether this call made it.
+py::list CreateTables(const Handle& handle, const std::vector<py::dict>& in) {
+  py::list out;
+  for (const CreatedTable& one :
+       ValueOrRaise(Ask(handle, [specs = SpecsOf(in)](Cluster& cluster) {
+         return cluster.CreateTables(specs);
+       }))) {
+    out.append(py::make_tuple(Table(one.table), one.created));
+  }
+  return out;
+}
+
+std::vector<Tensor> CreateTensors(const Handle& handle,
+                                  const std::vector<py::dict>& in) {
+  return ValueOrRaise(Ask(handle, [specs = SpecsOf(in)](Cluster& cluster) {
+    return cluster.CreateTensors(specs);
   }));
 }
 
@@ -196,6 +216,11 @@ py::object RowLimits(const Handle& handle, const Table& table) {
 void DropTable(const Handle& handle, const std::string& name) {
   RaiseUnlessOk(Ask(
       handle, [name](Cluster& cluster) { return cluster.DropTable(name); }));
+}
+
+void DropTables(const Handle& handle, const std::vector<std::string>& names) {
+  RaiseUnlessOk(Ask(
+      handle, [names](Cluster& cluster) { return cluster.DropTables(names); }));
 }
 
 py::list ListTables(const Handle& handle) {
@@ -294,12 +319,14 @@ void BindCluster(py::module_& module) {
           "info", [](const Tensor& tensor) { return DictOf(tensor.info()); });
   py::class_<ClusterHandle, Handle>(module, "Cluster")
       .def("create_table", &CreateTable)
-      .def("create_tensor", &CreateTensor)
+      .def("create_tables", &CreateTables)
+      .def("create_tensors", &CreateTensors)
       .def("open_table", &OpenTable)
       .def("open_tensor", &OpenTensor)
       .def("alter_table", &AlterTable)
       .def("row_limits", &RowLimits)
       .def("drop_table", &DropTable)
+      .def("drop_tables", &DropTables)
       .def("list_tables", &ListTables)
       .def("scan", &Scan)
       .def("topk", &TopK)

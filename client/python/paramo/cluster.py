@@ -9,7 +9,7 @@ import math
 import os
 import warnings
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from html import escape
 from types import TracebackType
 from typing import Any, Mapping, TypeVar
@@ -183,6 +183,34 @@ class Cluster(GroupMethods, SnapshotMethods):
                     f"table {name!r} is to be created without a width",
                     action=f"create table {name}", hint="dim=16, say")
             return Table(self, self._core.open_table(name))
+        return Table(self, self._core.create_table(self._table_spec(
+            name, dim, rule=rule, init=init, seed=seed, clip_value=clip_value,
+            clip_norm=clip_norm, non_finite=non_finite, clip=clip,
+            durability=durability, codec=codec, memory_budget=memory_budget,
+            admit_after=admit_after, expire_after=expire_after,
+            schedule=schedule, storage=storage, max_rows=max_rows)))
+
+    def _tables(self, tables: Iterable[tuple[str, int, dict[str, Any]]]
+                ) -> list[tuple[Table, bool]]:
+        """Does what `table` does for each name, dim and options, in one
+        request. Returns the tables, and whether this call created each."""
+        defaults, specs = Cluster.table.__kwdefaults__ or {}, []
+        for name, dim, options in tables:
+            try:
+                specs.append(self._table_spec(name, dim, **defaults | options))
+            except InvalidArgument as error:
+                error.table = name
+                raise
+        return [(Table(self, core), created)
+                for core, created in self._core.create_tables(specs)]
+
+    def _table_spec(self, name: str, dim: int, *, rule: Rule | None,
+                    init: Initializer | None, seed: int, clip_value: float,
+                    clip_norm: float, non_finite: str, clip: float,
+                    durability: str, codec: str, memory_budget: int,
+                    admit_after: int, expire_after: float,
+                    schedule: Schedule | None, storage: str,
+                    max_rows: int) -> dict[str, Any]:
         spec = self._spec(name, rule, init)
         spec.update(
             dim=_count(dim, "dim"), seed=seed, clip_value=clip_value,
@@ -202,7 +230,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                         warmup=_count(schedule.warmup, "warmup", 0, 2**64),
                         period=_count(schedule.period, "period", 0, 2**64),
                         decay=float(schedule.decay), floor=float(schedule.floor))
-        return Table(self, self._core.create_table(spec))
+        return spec
 
     def alter(self, name: str, *, admit_after: int | None = None,
               expire_after: float | None = None,
@@ -234,7 +262,8 @@ class Cluster(GroupMethods, SnapshotMethods):
         """Creates tensors `name`.key with these first values, or opens them.
 
         Whoever comes first decides the values; those of later comers are left
-        alone, so every worker may call this.
+        alone, so every worker may call this. If one tensor is refused, none is
+        created.
 
         Args:
             values: float arrays by name, [a-z0-9._-]*.
@@ -246,26 +275,43 @@ class Cluster(GroupMethods, SnapshotMethods):
         Raises:
             SchemaMismatch: a tensor is there with another shape or rule.
         """
-        tensors, compressors, firsts = {}, {}, []
-        for key, value in values.items():
-            first = np.ascontiguousarray(
-                array_of(value, key, Context("create", f"{name}.{key}")),
-                np.float32)
-            if compress not in (None, "none"):
-                compressors[key] = _core.PushCompressor(str(compress),
-                                                        first.size)
-            spec = self._spec(f"{name}.{key}", rule, None)
-            spec.update(
-                shape=list(first.shape) or [1], seed=1, codec=codec,
-                durability=_choice(durability, "durability", _DURABILITY))
-            tensors[key] = self._core.create_tensor(spec)
-            firsts.append((tensors[key], None, first))
-        if not tensors:
+        if not values:
             raise InvalidArgument(f"dense {name!r} has no tensors",
                                   action=f"create dense {name}",
                                   hint='values={"w0": w0, ...}')
-        self._core.push(firsts, initial=True)
-        return Dense(self, name, tensors, compressors)
+        return self._dense_groups([(name, values, rule)], durability, codec,
+                                  compress)[0]
+
+    def _dense_groups(
+            self, groups: list[tuple[str, Mapping[str, Any], Rule | None]],
+            durability: str = "logged", codec: str = "f32",
+            compress: str | None = None) -> list[Dense]:
+        """Does what `dense` does for each name, values and rule, with one
+        request to the coordinator and one push."""
+        specs, firsts = [], []
+        compressors: list[dict[str, Any]] = []
+        for name, values, rule in groups:
+            compressors.append({})
+            for key, value in values.items():
+                first = np.ascontiguousarray(
+                    array_of(value, key, Context("create", f"{name}.{key}")),
+                    np.float32)
+                if compress not in (None, "none"):
+                    compressors[-1][key] = _core.PushCompressor(str(compress),
+                                                                first.size)
+                spec = self._spec(f"{name}.{key}", rule, None)
+                spec.update(
+                    shape=list(first.shape) or [1], seed=1, codec=codec,
+                    durability=_choice(durability, "durability", _DURABILITY))
+                specs.append(spec)
+                firsts.append(first)
+        tensors = self._core.create_tensors(specs)
+        self._core.push([(tensor, None, first)
+                         for tensor, first in zip(tensors, firsts)],
+                        initial=True)
+        in_order = iter(tensors)
+        return [Dense(self, name, {key: next(in_order) for key in values}, own)
+                for (name, values, _), own in zip(groups, compressors)]
 
     def pull(self, keys: Mapping[Table, Any], *, deadline: float | None = None,
              codec: str = "") -> dict[Table, Rows]:

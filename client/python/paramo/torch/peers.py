@@ -40,6 +40,12 @@ def may_have_started(cluster: Cluster) -> bool:
     return os.getenv("WORLD_SIZE", "1") != "1"
 
 
+def await_setup(cluster: Cluster) -> bool:
+    """Whether the peers, if there are any, write nothing during `once`."""
+    return bool(registry(cluster).before_assign or uses_ddp(cluster)
+                or not may_have_started(cluster))
+
+
 def uses_ddp(cluster: Cluster) -> bool:
     return (cluster._job is None and distributed.is_available()
             and distributed.is_initialized()

@@ -14,13 +14,13 @@ from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError, SchemaMismatch
-from paramo.torch.messages import ADAPT
+from paramo.torch.messages import ADAPT, warn
 from paramo.torch.model import numbered, values
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, shape_of
 from paramo.torch.model.publisher import Publisher
 from paramo.torch.model.store import VALUE, ModelStore
-from paramo.torch.names import drop_table, step_count_name, table_name
+from paramo.torch.names import step_count_name, table_name
 from paramo.torch.registry import registry
 from paramo.torch.table.rows import Rows
 
@@ -62,7 +62,7 @@ class BoundModel:
         """Returns that of an open optimizer of the module, or a new one."""
         parameters = Parts(module).all_parameters()
         for optimizer in registry(cluster).open_optimizers():
-            model: BoundModel | None = optimizer._model
+            model: BoundModel | None = optimizer._bound_model
             if model and model.dense == dense == "servers":
                 if Parts(model.module).all_parameters() == parameters:
                     return model
@@ -203,6 +203,7 @@ class BoundModel:
         unused = {k: x for k, x in self.entries.items() if x.unused}
         used = {x.table for x in self.entries.values() if not x.unused}
         used |= {rows.name for rows in self.parts.tables.values()}
+        dropped = []
         for entry in unused.values():
             if (table := entry.table) is None or table in used:
                 continue
@@ -210,8 +211,8 @@ class BoundModel:
             if entry.placement == "servers" or (
                 is_inside and table != entry.declared
             ):
-                drop_table(self.cluster, step_count_name(table))
-                drop_table(self.cluster, table)
+                dropped += [step_count_name(table), table]
+        self.cluster._core.drop_tables(dropped)
         if unused:
             self.store.write(
                 dict.fromkeys(VALUE + name for name in unused),
@@ -250,9 +251,18 @@ class BoundModel:
             if not entry.declared and entry.table.endswith(rows.declared):
                 return entry.table
         # The table of a closed module may also be that of another model.
-        own = self.parts.tables
-        if rows.is_closed or numbered.is_taken(rows, self.name, own):
-            return self.table_for(name.removesuffix("weight").rstrip("."))
+        separate = self.table_for(name.removesuffix("weight").rstrip("."))
+        if rows.is_closed:
+            return separate
+        if owner := numbered.find_owner(rows, self.name, self.parts.tables):
+            if owner != self.name and rows.name != separate:
+                warn(
+                    f"model {owner!r} has the table {rows.declared!r}, so "
+                    f"{name} of model {self.name!r} gets its own. Give the "
+                    f'module name="{rows.declared}" to share that table, as in '
+                    "release 0.3.0, or another name= to confirm this"
+                )
+            return separate
         return rows.name if rows.is_bounded else rows.declared
 
     def _merged(

@@ -15,10 +15,15 @@ from paramo.torch.legacy import stored_run
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import ModelStore
-from paramo.torch.names import drop_table
 from paramo.torch.servers.dense_pull import DensePull, DensePulls
-from paramo.torch.servers.naming import Naming, is_trained, positional_tensors
-from paramo.torch.servers.parameter import RemoteParameter, find_modified
+from paramo.torch.servers.naming import Naming, positional_tensors
+from paramo.torch.servers.parameter import (
+    RemoteParameter,
+    find_modified,
+    open_parameters,
+    read_moments,
+)
+from paramo.torch.servers.tensor_states import any_trained
 from paramo.torch.step import transfer, translate
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.translate import Group
@@ -79,7 +84,17 @@ class DenseSet:
 
     def was_trained(self) -> bool:
         """Whether a stored tensor has changed since its creation."""
-        return any(is_trained(self._cluster, x) for x in self.stored_names())
+        tensors = map(self._cluster._core.open_tensor, self.stored_names())
+        return any_trained(self._cluster, tensors)
+
+    def was_updated(self) -> bool:
+        """Whether an open tensor has changed since its creation."""
+        tensors = [remote.tensor for remote in self.remotes.values()]
+        return any_trained(self._cluster, tensors)
+
+    def moments(self) -> dict[Tensor, dict[str, Tensor]]:
+        """Returns the cluster's optimizer state of the open parameters."""
+        return read_moments(self._cluster, list(self.remotes.values()))
 
     def drop(self, everything: bool) -> None:
         """Leaves the tensors of the model's other optimizers, by default."""
@@ -88,12 +103,12 @@ class DenseSet:
             self._cluster.dense(self._name, probe, **self._options)
             self._cluster.drop(f"{self._name}.probe")
         self._cluster._before_write()
-        for name in self.stored_names():
-            drop_table(self._cluster, name)
+        self._cluster._core.drop_tables(list(self.stored_names()))
         if self.model is None:
             store = ModelStore(self._cluster, self._name)
-            for name in (*stored_run.tables(self._name), store.table):
-                drop_table(self._cluster, name)
+            self._cluster._core.drop_tables(
+                [*stored_run.tables(self._name), store.table]
+            )
             return
         held = set(map(self.naming.key, self.parameters()))
         own = [
@@ -141,12 +156,15 @@ class DenseSet:
             and p.numel()
             and (p.requires_grad or p.grad is not None or name in frozen)
         ]
-        if new and self.model:
+        if not new:
+            return []
+        if self.model:
             self.model.store.write()  # raises if the name has moved
         rates = {
             table["name"]: table["rule_params"].get("lr")
-            for table in (self._cluster.tables() if new else ())
+            for table in self._cluster.tables()
         }
+        taken, named = {x.name for x in self.remotes.values()}, []
         for name, parameter, group in new:
             if isinstance(
                 translate.member(self._optimizer, group), torch.optim.SparseAdam
@@ -155,7 +173,7 @@ class DenseSet:
                     "SparseAdam holds a local parameter",
                     "use Adam, or paramo.torch.distribute",
                 )
-            if any(name == other.name for other in self.remotes.values()):
+            if name in taken:
                 raise invalid(
                     "a parameter took the position of another one",
                     "add parameters with add_param_group",
@@ -174,13 +192,15 @@ class DenseSet:
                     f"{parameter.dtype}",
                     "keep parameters in float32 and use torch.autocast",
                 )
-            self.remotes[parameter] = RemoteParameter(
-                self._cluster, name, parameter, rule, self._options
-            )
-            self.gradients.add(parameter)
+            taken.add(name)
+            named.append((name, parameter, rule))
+        opened = open_parameters(self._cluster, named, self._options)
+        for remote in opened:
+            self.remotes[remote.parameter] = remote
+            self.gradients.add(remote.parameter)
             if self.model:
-                self.model.trained.add(parameter)
-        return [self.remotes[parameter] for _, parameter, _ in new]
+                self.model.trained.add(remote.parameter)
+        return opened
 
     def record_names(self) -> None:
         self.naming.record({p: x.name for p, x in self.remotes.items()})

@@ -15,8 +15,8 @@ from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel, describe
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.store import ModelStore
+from paramo.torch.servers.tensor_states import any_trained
 from paramo.torch.step.translate import Group
-from paramo.torch.model.values import open_tensor
 from paramo.torch.table.rows import by_handle
 
 
@@ -27,7 +27,7 @@ def positional_tensors(cluster: Cluster, prefix: str) -> set[str]:
 
 def is_trained(cluster: Cluster, tensor: str) -> bool:
     """Whether a tensor has changed since its creation."""
-    return bool(open_tensor(cluster, tensor).read()[1][""]["count"].max() > 1)
+    return any_trained(cluster, [cluster._core.open_tensor(tensor)])
 
 
 class Naming:

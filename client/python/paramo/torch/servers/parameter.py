@@ -1,13 +1,16 @@
 """Keeps one dense parameter equal to its tensor in the cluster."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from paramo import _core
 from paramo.cluster import Cluster
+from paramo.dense import Dense
 from paramo.rules import Rule
+from paramo.torch.servers.tensor_states import read_states
 from paramo.torch.step import transfer, translate
 from paramo.torch.step.translate import array
 
@@ -19,19 +22,22 @@ class RemoteParameter:
         rule: the one that the servers have.
     """
 
-    def __init__(self, cluster: Cluster, name: str, parameter: Tensor,
-                 rule: Rule, options: dict[str, Any]) -> None:
-        self.parameter, self.name, self.rule = parameter, name, rule
-        prefix, self._key = name.rsplit(".", 1)
-        self.base = parameter.detach().to(
-            "cpu", copy=True, memory_format=torch.contiguous_format)
+    def __init__(self, dense: Dense, parameter: Tensor, base: Tensor,
+                 rule: Rule) -> None:
+        (self._key,) = dense.shapes
+        self.name = f"{dense.name}.{self._key}"
+        self.parameter, self.base, self.rule = parameter, base, rule
         self._shape = parameter.shape or torch.Size([1])  # in the cluster
-        self._dense = cluster.dense(prefix, self._arrays(self.base), rule=rule,
-                                    **options)
+        self._dense = dense
+
+    @property
+    def tensor(self) -> _core.Tensor:
+        tensor: _core.Tensor = self._dense._tensors[self._key]
+        return tensor
 
     @property
     def info(self) -> Any:
-        return self._dense._tensors[self._key].info
+        return self.tensor.info
 
     def pull_part(self, buffer: Tensor) -> Any:
         return self._dense._pull_parts(self._arrays(buffer))[0][0]
@@ -47,9 +53,6 @@ class RemoteParameter:
     def differs_from_base(self, buffer: Tensor) -> bool:
         return not buffer.equal(self.base.cpu())
 
-    def was_updated(self) -> bool:
-        return bool(self._dense.read()[1][self._key]["count"].max() > 1)
-
     def assign(self, moments: dict[str, Any] | None = None,
                host: Tensor | None = None) -> None:
         """Uploads the local value and, if given, PyTorch's optimizer state.
@@ -63,11 +66,6 @@ class RemoteParameter:
         self._dense.assign(self._arrays(values), state)
         self.base = self.local().clone()
 
-    def moments(self) -> dict[str, Tensor]:
-        return translate.to_torch(self.rule.name,
-                                  self._dense.read()[1][self._key],
-                                  self.parameter.shape)
-
     def residual(self) -> Tensor:
         """Returns what compressed pushes have left out."""
         return torch.from_numpy(self._dense.residuals()[self._key])
@@ -80,7 +78,35 @@ class RemoteParameter:
         return self._dense._push_parts(self._arrays(grad), lr_scale)[0]
 
     def _arrays(self, host: Tensor) -> dict[str, Any]:
-        return {self._key: array(host if host.dim() else host[None])}
+        return _named_array(self._key, host)
+
+
+def open_parameters(cluster: Cluster, named: Sequence[tuple[str, Tensor, Rule]],
+                    options: dict[str, Any]) -> list[RemoteParameter]:
+    """Creates or opens the tensors of these names; creates all or none."""
+    bases, groups = [], []
+    for name, parameter, rule in named:
+        bases.append(parameter.detach().to(
+            "cpu", copy=True, memory_format=torch.contiguous_format))
+        prefix, key = name.rsplit(".", 1)
+        groups.append((prefix, _named_array(key, bases[-1]), rule))
+    opened = cluster._dense_groups(list(groups), **options)
+    return [RemoteParameter(dense, parameter, base, rule)
+            for dense, base, (_, parameter, rule)
+            in zip(opened, bases, named, strict=True)]
+
+
+def read_moments(cluster: Cluster, remotes: Sequence[RemoteParameter]
+                 ) -> dict[Tensor, dict[str, Tensor]]:
+    """Returns the cluster's optimizer state in PyTorch's format."""
+    states = read_states(cluster, [x.tensor for x in remotes])
+    return {x.parameter: translate.to_torch(x.rule.name, state,
+                                            x.parameter.shape)
+            for x, state in zip(remotes, states, strict=True)}
+
+
+def _named_array(key: str, host: Tensor) -> dict[str, Any]:
+    return {key: array(host if host.dim() else host[None])}
 
 
 def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:

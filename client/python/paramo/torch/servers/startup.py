@@ -81,7 +81,7 @@ class Startup:
             peers.once(cluster, self._create)
             dense.load_names()
         dense.open()
-        resumed = any(x.was_updated() for x in dense.remotes.values())
+        resumed = dense.was_updated()
         if resumed and tables.existing is None:
             warn_resumed(self._name)
         self._resumed = resumed

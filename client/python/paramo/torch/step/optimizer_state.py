@@ -72,6 +72,7 @@ def save(
     # torch.distributed.checkpoint drops those keys.
     plain = callers.in_distributed_checkpoint()
     saved: dict[str, Any] = {"state": {}, "param_groups": []}
+    moments = dense.moments() if dense else {}
     first = 0
     for group in optimizer.param_groups:
         listed = group["params"] if plain else tables.given(group)
@@ -82,8 +83,8 @@ def save(
                     if plain
                     else checkpoint.save_moments(rows)
                 )
-            elif dense and (remote := dense.remotes.get(parameter)):
-                state = remote.moments()
+            elif parameter in moments:
+                state = moments[parameter]
             else:
                 state = optimizer.state.get(parameter, {})
             if state or plain:

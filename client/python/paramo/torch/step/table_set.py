@@ -15,6 +15,7 @@ from paramo.torch.messages import invalid
 from paramo.torch.step import table_push, translate
 from paramo.torch.step.translate import Group
 from paramo.torch.table import checkpoint
+from paramo.torch.table.new_tables import NewTables
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.tensor.gradient import RowGradient
 
@@ -62,6 +63,7 @@ class TableSet:
         """Creates the tables that do not exist yet. All workers call it."""
         if self.adopted:  # a failed load into the optimizer leaves them out
             self.list_adopted()
+        new = NewTables(self._cluster, self.rules, self.existing)
         for rows, group in self.groups().items():
             if rows.cluster is not self._cluster:
                 raise invalid(
@@ -71,7 +73,7 @@ class TableSet:
             earlier = getattr(rows.owner(), "_tables", self)
             if earlier is not self:
                 earlier.release(rows)
-            self._drive(rows, group)
+            self._drive(rows, group, new)
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
         for rows in all_rows():
             if (
@@ -137,6 +139,8 @@ class TableSet:
             self.release(rows, closes=rows.owner() is self._owner())
         return unsent
 
-    def _drive(self, rows: Rows, group: Group) -> None:
+    def _drive(
+        self, rows: Rows, group: Group, new: NewTables | None = None
+    ) -> None:
         rows.drive(self._owner, self.existing)
-        rows.bind(self._optimizer, group)
+        rows.bind(self._optimizer, group, new.take if new else None)

@@ -335,13 +335,21 @@ class Rows:
             self.cluster.table(name, self.dim, **self.options)
             self.cluster.drop(name)
 
-    def create(self, moments: dict[str, Any] | None = None) -> Table:
-        """Opens the table and, unless it resumes, uploads the staged rows."""
-        if self.existing == "reset" and find_table(self.cluster, self.name):
+    def create(self, moments: dict[str, Any] | None = None,
+               new: Table | None = None) -> Table:
+        """Opens the table and, unless it resumes, uploads the staged rows.
+
+        Args:
+            new: the table, if this process has just created it.
+        """
+        if new is not None:
+            self.table, self.state, self.was_resumed = new, State.BOUND, False
+        elif self.existing == "reset" and find_table(self.cluster, self.name):
             self.check_options()
             self.cluster.drop(self.name)
-        table = self.open()
-        resumes = self._resumes(table)
+        table = new or self.open()
+        is_empty = new is not None and peers.await_setup(self.cluster)
+        resumes = not is_empty and self._resumes(table)
         if self.has_sparse_adam and not resumes:
             self.step_count.load(moments or {})
         if resumes and self.staged is not None and self.is_bounded:
@@ -368,8 +376,13 @@ class Rows:
             part = table._push_part(key_array(keys), array(values))
             self.cluster._core.push([part], initial=True)
 
-    def bind(self, optimizer: torch.optim.Optimizer, group: Group) -> None:
-        """Creates the table for an optimizer. All workers call this."""
+    def bind(self, optimizer: torch.optim.Optimizer, group: Group,
+             take_new: Callable[[Rows], Table | None] | None = None) -> None:
+        """Creates the table for an optimizer. All workers call this.
+
+        Args:
+            take_new: see `NewTables.take`.
+        """
         self.check_writable()
         self.state = State.STAGED if self.table is None else State.BOUND
         if not self._first_lr:
@@ -394,8 +407,10 @@ class Rows:
                 self.existing = "resume"
             self.create(moments)
         else:
-            peers.once(self.cluster, lambda: self.create(moments))
-        self.open()
+            peers.once(self.cluster, lambda: self.create(
+                moments, take_new(self) if take_new else None))
+        if self.table is None:  # another worker has created it
+            self.open()
         self.staged = None
 
     def pull(self, keys: Tensor) -> Tensor:
