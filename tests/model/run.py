@@ -19,7 +19,7 @@ MUTANTS = ("3_1_JOIN", "3_1_LEAVE", "3_2", "3_3_EPOCH", "3_3_TAIL",
            "3_4", "2_1")
 # No history within the bounds is longer; one that is would be an error.
 DEPTH = 1000
-COMPILE = ("cc", "-O2", "-DSAFETY", "-DNOREDUCE", "-DMEMLIM=4096")
+COMPILE = ("cc", "-DSAFETY", "-DNOREDUCE", "-DMEMLIM=4096")
 
 
 def build(model, work, switch):
@@ -27,7 +27,10 @@ def build(model, work, switch):
     os.makedirs(work, exist_ok=True)
     define = ["-D" + switch] if switch else []
     subprocess.run(["spin", "-a", *define, model], cwd=work, check=True)
-    subprocess.run([*COMPILE, "-o", "pan", "pan.c"], cwd=work, check=True)
+    # A mutant fails so early that optimizing takes longer than it saves.
+    level = "-O0" if switch else "-O2"
+    subprocess.run([*COMPILE, level, "-o", "pan", "pan.c"], cwd=work,
+                   check=True)
     return os.path.join(work, "pan")
 
 
