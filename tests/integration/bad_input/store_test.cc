@@ -263,9 +263,12 @@ TEST_F(StoreTest, S3_AForeignFileUnderASegmentsNameEndsTheStart) {
   ExpectRefused("00000001-0000000000000000.log", "");
 }
 
-// A table file that no manifest names is not read; and the directory that all
-// others were copies of is whole.
-TEST_F(StoreTest, S3_AStrayTableFileIsNotRead) {
+// A suite with its own cluster, because a coordinator refuses the original
+// directory once a copy has run.
+class StoreOriginalTest : public StoreTest {};
+
+// A table file that no manifest names is not read.
+TEST_F(StoreOriginalTest, S3_AStrayTableFileIsNotRead) {
   MakeForeignTable(cluster_->data_dir(0) + "/rows/999999.sst");
   cluster_->StartServer(0);
   cluster_->WaitUntilUp();
