@@ -30,9 +30,9 @@ ServerOptions WithDerivedSizes(ServerOptions options) {
     if (bytes != 0) return;
     bytes = std::clamp(options.memory_limit / divisor / kMiB * kMiB, min, max);
   };
-  derive(options.held_bytes_max, 12, kOneMessageBytes, kHeldBytesDefault);
+  derive(options.held_bytes_max, 8, kOneMessageBytes, kHeldBytesDefault);
   derive(options.reply_bytes_max, 8, kOneMessageBytes, kReplyBytesDefault);
-  derive(options.receive_bytes_max, 6, 2 * kOneMessageBytes,
+  derive(options.receive_bytes_max, 4, 2 * kOneMessageBytes,
          kReceiveBytesDefault);
   derive(options.log_buffer_bytes, 16, kMessageBytesMax,
          kLogBufferBytesDefault);

@@ -93,5 +93,13 @@ TEST_F(MemoryGovernorTest, AdmitsSlowlyWhileWaitingPullsFillTheMemory) {
   for (int i = 0; i < 100; ++i) EXPECT_TRUE(governor_.Admit(kPercent));
 }
 
+TEST(MemoryPlanTest, BuffersAreAsLargeAsInRelease030) {
+  ServerOptions options;
+  options.memory_limit = uint64_t{2} << 30;
+  options = WithDerivedSizes(options);
+  EXPECT_EQ(options.held_bytes_max, uint64_t{256} << 20);
+  EXPECT_EQ(options.receive_bytes_max, uint64_t{512} << 20);
+}
+
 }  // namespace
 }  // namespace paramo
