@@ -8,6 +8,6 @@ endforeach()
 
 paramo_binary(paramo-worker
   SOURCES worker_main.cc worker.cc output_paths.cc predict_run.cc reference_run.cc
-          federated_run.cc gossip_run.cc parallel_run.cc
+          federated_run.cc gossip_run.cc parallel_run.cc setting_warnings.cc
   DEPS paramo::common_tls ${worker_libraries} paramo::client_core paramo::common_config
        paramo::common_tensor_file paramo::common_clock paramo::common_base absl::cleanup)

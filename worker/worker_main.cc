@@ -13,6 +13,7 @@
 #include "common/tls/flags.h"
 #include "worker/data/files/s3_location.h"
 #include "worker/job/job_columns.h"
+#include "worker/setting_warnings.h"
 #include "worker/step/stored/staged_weights.h"
 #include "worker/worker.h"
 
@@ -127,13 +128,6 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
         "--load-weights needs --predict or a gossip worker, or a logistic or "
         "deepfm model that is not federated");
   }
-  // The variable may be set for other programs.
-  if (!options.trace_dir.empty() &&
-      std::getenv("PARAMO_TRACE_DIR") == nullptr &&
-      (predicts || options.reference)) {
-    return absl::InvalidArgumentError(
-        "--trace-dir: --reference and --predict write no trace");
-  }
   if (options.reference) return absl::OkStatus();
   if (!options.seeds.empty()) {
     return absl::InvalidArgumentError(
@@ -241,6 +235,7 @@ int Main(int argc, char** argv) {
   absl::Status status = CheckCpu();
   status.Update(CheckFederatedFlags(options));
   status.Update(CheckOutputPaths(options, job_file));
+  if (status.ok()) WarnAboutSettings(options);
   StagedWeights staged(cache_dir);
   if (status.ok()) status = staged.StageInput(options.load_file);
   // A gossip worker also saves while it trains.

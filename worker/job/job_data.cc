@@ -223,9 +223,10 @@ absl::Status SetFieldCount(JobFile& job) {
 void ReadEarlyStopping(YamlMap& map, JobFile& job) {
   map.Map("early_stopping", [&](YamlMap& part) {
     part.Int("patience", job.patience, {1, kEpochsMax}).Required();
-    std::string keep = "best";
+    std::string keep;
     part.Choice("keep", keep, {"best", "last"});
-    job.keep_best = keep == "best";
+    job.keep_best = keep != "last";
+    job.keep_is_default = keep.empty();
   });
 }
 

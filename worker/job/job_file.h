@@ -69,9 +69,10 @@ struct JobFile {
   std::string test_file;
   ExampleFormat example_format;
   FeatureModelOptions feature_model;
-  double l2 = 0;           // model.l2
-  size_t patience = 0;     // early_stopping.patience, in epochs; 0 is off
-  bool keep_best = false;  // early_stopping.keep
+  double l2 = 0;                 // model.l2
+  size_t patience = 0;           // early_stopping.patience, in epochs; 0 is off
+  bool keep_best = false;        // early_stopping.keep
+  bool keep_is_default = false;  // early_stopping has no `keep`
   std::string cache_dir = "/var/tmp";  // from --cache-dir
 
   std::string rule;

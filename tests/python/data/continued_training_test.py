@@ -193,5 +193,4 @@ def test_a_file_that_does_not_fit_is_refused():
         assert message in train("--load-weights=bad.npz", status=1)
     write_job({"file": "a", "numeric": "price"})
     assert "to add columns, set" in train(LOAD, status=1)
-    assert "write no trace" in train("--trace-dir=traces", status=78)
     np.testing.assert_equal(dict(np.load("m.npz")), arrays)

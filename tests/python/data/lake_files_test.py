@@ -22,6 +22,7 @@ from support.worker_runs import (
     needs_parquet,
     predict,
     run,
+    started,
     train,
     write_job,
     write_part,
@@ -131,7 +132,7 @@ def write_hudi(_):
 @pytest.mark.parametrize(
     "write", [write_deltalake, write_pyiceberg, write_hudi]
 )
-def test_a_table_is_refused_and_its_recipe_works(write, upload, monkeypatch):
+def test_a_table_gives_a_warning_and_its_recipe_works(write, upload, monkeypatch):
     write(monkeypatch)
     library = write.__name__.removeprefix("write_")
     inner = next(Path("clicks").rglob("*.parquet")).parent
@@ -139,8 +140,9 @@ def test_a_table_is_refused_and_its_recipe_works(write, upload, monkeypatch):
     patterns = ["clicks", "cl*/**/*.parquet", str(inner), f"{inner}/*"]
     root = upload("clicks")
     for pattern in [*patterns, "link", ".", *(root + x for x in patterns)]:
-        _, log = run("--predict", pattern, LOAD, status=1)
-        assert f"package {library}" in log
+        # Some of these also select files that are not data.
+        with started("--predict", pattern, LOAD) as worker:
+            assert f"package {library}" in worker.communicate()[1]
 
     page = (SOURCE / "docs/data.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)

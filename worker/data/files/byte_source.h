@@ -26,10 +26,14 @@ struct DataFile {
 // bytewise. Several patterns, one per line, keep their order. @FILE stands for
 // the lines of that file.
 // Errors: NOT_FOUND if a pattern has no files; INVALID_ARGUMENT if two name the
-//         same file, or a folder or glob selects files of a lake table; those
-//         of the file system and BlobStore.
+//         same file; those of the file system and BlobStore.
 absl::StatusOr<std::vector<DataFile>> FindDataFiles(
     const std::string& patterns);
+
+// Returns a warning for each lake table that a folder or glob of `patterns`
+// reaches into, and for each glob that selected other files in release 0.3.0.
+// Errors are left to FindDataFiles.
+std::vector<std::string> ReviewDataFiles(const std::string& patterns);
 
 // One open file. Threads: any, unless it is a pipe.
 class ByteSource {

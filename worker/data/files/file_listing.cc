@@ -1,4 +1,4 @@
-// FindDataFiles of byte_source.h.
+// FindDataFiles and ReviewDataFiles of byte_source.h.
 #include <glob.h>
 
 #include <algorithm>
@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "absl/strings/ascii.h"
+#include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
@@ -27,6 +28,14 @@ namespace fs = std::filesystem;
 
 using FilesByPath = std::map<std::string, DataFile>;
 using Names = std::vector<std::string>;
+using Rules = PathPattern::Rules;
+using Warnings = std::set<std::string>;
+
+// How the files of one pattern are found.
+struct Search {
+  Rules rules = Rules::kCurrent;
+  Warnings* lake_tables = nullptr;  // null: do not look for them
+};
 
 constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
 
@@ -74,7 +83,8 @@ absl::Status WalkLocalFolder(const PathPattern& pattern,
 }
 
 // A link to a folder may lead into a table. Links to files select those files.
-absl::Status RefuseLocalTables(const FilesByPath& files) {
+void NoteLocalTables(const FilesByPath& files, const Search& search) {
+  if (search.lake_tables == nullptr) return;
   std::error_code error;
   LakeTableCheck tables("/", [&](const std::string& folder) {
     return ListLocalFolder(absl::StrCat("/", folder), error);
@@ -84,10 +94,9 @@ absl::Status RefuseLocalTables(const FilesByPath& files) {
     folders.insert(fs::absolute(path, error).parent_path());
   }
   for (const fs::path& folder : folders) {
-    PARAMO_RETURN_IF_ERROR(tables.Check(
-        fs::canonical(folder, error).relative_path().string() + "/"));
+    tables.Check(fs::canonical(folder, error).relative_path().string() + "/",
+                 *search.lake_tables);
   }
-  return absl::OkStatus();
 }
 
 // Resolves ~, ~USER and file:.
@@ -105,7 +114,8 @@ std::string LocalPathOf(std::string path) {
 }
 
 // The name of an existing file is never treated as a pattern.
-absl::Status FindLocalFiles(std::string path, FilesByPath& files) {
+absl::Status FindLocalFiles(std::string path, const Search& search,
+                            FilesByPath& files) {
   const auto walk = [&](const PathPattern& pattern) {
     return WalkLocalFolder(pattern, pattern.Start(), pattern.root(), files);
   };
@@ -113,7 +123,8 @@ absl::Status FindLocalFiles(std::string path, FilesByPath& files) {
   if (!fs::exists(path, error)) path = LocalPathOf(path);
   if (fs::is_directory(path, error)) {
     PARAMO_RETURN_IF_ERROR(walk(PathPattern::Folder(path)));
-    return RefuseLocalTables(files);
+    NoteLocalTables(files, search);
+    return absl::OkStatus();
   }
   if (fs::exists(path, error)) return AddLocalFile(path, files);
   if (const size_t end = path.find("://"); end != std::string::npos) {
@@ -123,10 +134,12 @@ absl::Status FindLocalFiles(std::string path, FilesByPath& files) {
   }
   PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(path));
   for (const std::string& glob : globs) {
-    if (!glob.empty()) PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob)));
+    if (glob.empty()) continue;
+    PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob, search.rules)));
   }
+  NoteLocalTables(files, search);
   // Without a match, opening the path says what is wrong.
-  return files.empty() ? AddLocalFile(path, files) : RefuseLocalTables(files);
+  return files.empty() ? AddLocalFile(path, files) : absl::OkStatus();
 }
 
 // `objects` is sorted.
@@ -141,37 +154,36 @@ Names NamesBelow(const std::vector<BlobInfo>& objects,
 }
 
 // Lists one page. A policy may forbid listing above the data.
-absl::StatusOr<Names> ProbeS3Folder(S3Client& client,
-                                    const std::string& folder) {
+Names ProbeS3Folder(S3Client& client, const std::string& folder) {
   const auto page = client.Send(
       {.method = "GET", .query = {{"list-type", "2"}, {"prefix", folder}}});
-  if (absl::IsPermissionDenied(page.status())) return Names();
-  PARAMO_RETURN_IF_ERROR(page.status());
   std::vector<BlobInfo> objects;
-  PARAMO_RETURN_IF_ERROR(ParseS3Listing(page->body, "", objects).status());
+  if (!page.ok() || !ParseS3Listing(page->body, "", objects).ok()) return {};
   return NamesBelow(objects, folder);
 }
 
 absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
-                          FilesByPath& files) {
+                          const Search& search, FilesByPath& files) {
   const std::string prefix = pattern.Prefix();
   PARAMO_ASSIGN_OR_RETURN(const auto objects,
                           ListS3Objects(*at.client, "", prefix));
-  LakeTableCheck tables(
-      at.origin, [&](const std::string& folder) -> absl::StatusOr<Names> {
-        if (folder.starts_with(prefix)) return NamesBelow(objects, folder);
-        return ProbeS3Folder(*at.client, folder);
-      });
+  LakeTableCheck tables(at.origin, [&](const std::string& folder) {
+    if (folder.starts_with(prefix)) return NamesBelow(objects, folder);
+    return ProbeS3Folder(*at.client, folder);
+  });
   for (const BlobInfo& object : objects) {
     if (!pattern.Selects(object.key)) continue;
-    PARAMO_RETURN_IF_ERROR(tables.Check(object.key));
+    if (search.lake_tables != nullptr) {
+      tables.Check(object.key, *search.lake_tables);
+    }
     const std::string url = at.origin + object.key;
     files[url] = {url, object.bytes, at.client};
   }
   return absl::OkStatus();
 }
 
-absl::Status FindS3Files(const S3Location& at, FilesByPath& files) {
+absl::Status FindS3Files(const S3Location& at, const Search& search,
+                         FilesByPath& files) {
   const std::string url = at.origin + at.key;
   // One object can be read without the permission to list its bucket.
   if (!url.ends_with('/')) {
@@ -187,31 +199,61 @@ absl::Status FindS3Files(const S3Location& at, FilesByPath& files) {
   if (at.key.find_first_of("*?[{") != std::string::npos) {
     PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(at.key));
     for (const std::string& glob : globs) {
-      PARAMO_RETURN_IF_ERROR(AddS3Matches(at, PathPattern::Parse(glob), files));
+      PARAMO_RETURN_IF_ERROR(AddS3Matches(
+          at, PathPattern::Parse(glob, search.rules), search, files));
     }
   }
   if (files.empty()) {
     PARAMO_RETURN_IF_ERROR(
-        AddS3Matches(at, PathPattern::Folder(at.key), files));
+        AddS3Matches(at, PathPattern::Folder(at.key), search, files));
   }
   if (!files.empty()) return absl::OkStatus();
   return absl::NotFoundError(url + ": no such object, and no data files match");
 }
 
+// Returns a file with content that is in `files` and not in `others`, or "".
+std::string FirstOnlyIn(const FilesByPath& files, const FilesByPath& others) {
+  for (const auto& [path, file] : files) {
+    if (file.bytes > 0 && !others.contains(path)) return path;
+  }
+  return "";
+}
+
+void NoteDifferences(const std::string& glob, const FilesByPath& current,
+                     const FilesByPath& earlier, Warnings& warnings) {
+  if (const auto path = FirstOnlyIn(current, earlier);
+      !path.empty() && absl::StrContains(glob, "**")) {
+    warnings.insert(absl::StrCat(
+        glob, " selects ", path,
+        ", which release 0.3.0 did not read; `**` means any number of "
+        "folders, so write `*` for exactly one"));
+  }
+  if (const auto path = FirstOnlyIn(earlier, current); !path.empty()) {
+    warnings.insert(absl::StrCat(
+        glob, " skips ", path,
+        ", which release 0.3.0 read; wildcards skip names that start with "
+        "`_`, so add a pattern that spells out the `_` to read them"));
+  }
+}
+
 // Collects the files of several patterns.
 class Listing {
  public:
+  // Only a listing that has `warnings` spends requests on finding them.
+  explicit Listing(Warnings* warnings = nullptr) : warnings_(warnings) {}
+
+  absl::Status AddLines(const std::string& patterns) {
+    const Names lines = absl::StrSplit(patterns, '\n');
+    for (const std::string& line : lines) {
+      std::error_code error;
+      const bool list = line.starts_with('@') && !fs::exists(line, error);
+      PARAMO_RETURN_IF_ERROR(list ? AddList(line.substr(1)) : AddPattern(line));
+    }
+    return absl::OkStatus();
+  }
+
   absl::Status AddPattern(const std::string& pattern) {
-    FilesByPath matches;
-    if (IsS3Url(pattern)) {
-      PARAMO_ASSIGN_OR_RETURN(const S3Location at, buckets_.Locate(pattern));
-      PARAMO_RETURN_IF_ERROR(FindS3Files(at, matches));
-    } else {
-      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, matches));
-    }
-    if (matches.empty()) {
-      return absl::NotFoundError(pattern + ": the folder has no data files");
-    }
+    PARAMO_ASSIGN_OR_RETURN(FilesByPath matches, Select(pattern));
     for (auto& [path, file] : matches) {
       std::error_code error;
       const std::string name =
@@ -253,6 +295,35 @@ class Listing {
         path + ": expected a regular file that lists at least one data file");
   }
 
+  // A glob that selects nothing keeps the meaning that it had in 0.3.0.
+  absl::StatusOr<FilesByPath> Select(const std::string& pattern) {
+    auto current = Find(pattern, {Rules::kCurrent, warnings_});
+    if (pattern.find_first_of("*?[") == std::string::npos) return current;
+    if (absl::IsNotFound(current.status())) {
+      auto earlier = Find(pattern, {Rules::kRelease030, warnings_});
+      if (earlier.ok()) return earlier;
+    } else if (current.ok() && warnings_ != nullptr) {
+      const auto earlier = Find(pattern, {Rules::kRelease030});
+      if (earlier.ok())
+        NoteDifferences(pattern, *current, *earlier, *warnings_);
+    }
+    return current;
+  }
+
+  absl::StatusOr<FilesByPath> Find(const std::string& pattern,
+                                   const Search& search) {
+    FilesByPath matches;
+    if (IsS3Url(pattern)) {
+      PARAMO_ASSIGN_OR_RETURN(const S3Location at, buckets_.Locate(pattern));
+      PARAMO_RETURN_IF_ERROR(FindS3Files(at, search, matches));
+    } else {
+      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, search, matches));
+    }
+    if (!matches.empty()) return matches;
+    return absl::NotFoundError(pattern + ": the folder has no data files");
+  }
+
+  Warnings* const warnings_;
   S3Buckets buckets_;
   std::set<std::string> seen_;
   std::vector<DataFile> files_;
@@ -263,14 +334,14 @@ class Listing {
 absl::StatusOr<std::vector<DataFile>> FindDataFiles(
     const std::string& patterns) {
   Listing listing;
-  const Names lines = absl::StrSplit(patterns, '\n');
-  for (const std::string& line : lines) {
-    std::error_code error;
-    const bool list = line.starts_with('@') && !fs::exists(line, error);
-    PARAMO_RETURN_IF_ERROR(list ? listing.AddList(line.substr(1))
-                                : listing.AddPattern(line));
-  }
+  PARAMO_RETURN_IF_ERROR(listing.AddLines(patterns));
   return listing.Take();
+}
+
+std::vector<std::string> ReviewDataFiles(const std::string& patterns) {
+  Warnings warnings;
+  Listing(&warnings).AddLines(patterns).IgnoreError();
+  return {warnings.begin(), warnings.end()};
 }
 
 }  // namespace paramo

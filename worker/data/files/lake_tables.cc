@@ -4,7 +4,6 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "common/base/status.h"
 
 namespace paramo {
 namespace {
@@ -31,29 +30,29 @@ constexpr struct {
 
 }  // namespace
 
-absl::Status LakeTableCheck::Check(const std::string& path) {
+void LakeTableCheck::Check(const std::string& path,
+                           std::set<std::string>& warnings) {
   size_t size = 0;
   do {
     const auto [folder, added] = checked_.insert(path.substr(0, size));
-    if (added) PARAMO_RETURN_IF_ERROR(CheckFolder(*folder));
+    if (added) CheckFolder(*folder, warnings);
     size = path.find('/', size) + 1;
   } while (size > 0);
-  return absl::OkStatus();
 }
 
-absl::Status LakeTableCheck::CheckFolder(const std::string& folder) const {
+void LakeTableCheck::CheckFolder(const std::string& folder,
+                                 std::set<std::string>& warnings) const {
   for (const auto& format : kLakeFormats) {
-    PARAMO_ASSIGN_OR_RETURN(const auto names, list_(folder + format.log));
+    const auto names = list_(folder + format.log);
     if (std::ranges::none_of(names, format.in_log)) continue;
-    return absl::InvalidArgumentError(absl::StrCat(
+    warnings.insert(absl::StrCat(
         origin_, folder, " is ", format.name,
-        " table, whose folder also holds deleted and replaced rows; list its "
-        "live files with the Python package ",
+        " table. The worker ignores its log, so it also reads any deleted and "
+        "replaced rows; list the live files with the Python package ",
         format.library,
         " and give that list as \"@live.txt\" (docs/data.md, \"Lake "
         "tables\")"));
   }
-  return absl::OkStatus();
 }
 
 }  // namespace paramo

@@ -1,5 +1,5 @@
 // Recognizes Delta Lake, Iceberg and Hudi tables. Their folders also hold
-// deleted and replaced rows, so they must not be read as plain folders.
+// deleted and replaced rows, which a reader of plain folders cannot skip.
 #pragma once
 
 #include <functional>
@@ -8,28 +8,27 @@
 #include <utility>
 #include <vector>
 
-#include "absl/status/statusor.h"
-
 namespace paramo {
 
 // Examines each folder once. Threads: one.
 class LakeTableCheck {
  public:
   // Returns names in a folder, which ends in a slash and need not exist. The
-  // first thousand suffice.
-  using List = std::function<absl::StatusOr<std::vector<std::string>>(
-      const std::string& folder)>;
+  // first thousand suffice. A folder that cannot be listed has none.
+  using List =
+      std::function<std::vector<std::string>(const std::string& folder)>;
 
   // Messages put `origin` before a path.
   LakeTableCheck(std::string origin, List list)
       : origin_(std::move(origin)), list_(std::move(list)) {}
 
   // `path` starts at the root of the file system or bucket, without a slash.
-  // Errors: INVALID_ARGUMENT if a folder above it is a table; those of `list`.
-  absl::Status Check(const std::string& path);
+  // Adds a warning for each new folder above it that is a table.
+  void Check(const std::string& path, std::set<std::string>& warnings);
 
  private:
-  absl::Status CheckFolder(const std::string& folder) const;
+  void CheckFolder(const std::string& folder,
+                   std::set<std::string>& warnings) const;
 
   const std::string origin_;
   const List list_;

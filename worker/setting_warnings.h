@@ -1,0 +1,13 @@
+// Warns about settings that the worker accepts but that may not do what their
+// author expects, mostly because their meaning differs between releases.
+#pragma once
+
+#include "worker/worker.h"
+
+namespace paramo {
+
+// Logs one warning per finding, which starts with the name of the setting.
+// Cost: lists the data files.
+void WarnAboutSettings(const WorkerOptions& options);
+
+}  // namespace paramo
