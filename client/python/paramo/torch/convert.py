@@ -39,7 +39,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                cluster: Cluster | None = None, *, name: str | None = None,
                tables: Tables | None = None,
                table_options: Mapping[str, Any] | None = None,
-               defer: bool = True, dense: str = "servers",
+               defer: bool | Literal["always"] = True, dense: str = "servers",
                **options: Any) -> DistributedOptimizer | HybridOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
@@ -76,14 +76,17 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             the embeddings that its key names, as in `tables`.
         defer: a table pulls when an output is first used, so that all tables
             called until then share one request. With False, each call pulls.
+            So does each call of a `paramo.torch.Embedding` or `EmbeddingBag`
+            once a C++ extension is loaded that takes tensors without being a
+            registered operator, unless this is "always".
         dense: with "allreduce", the workers keep the dense layers and run
             their optimizer, and the result is a `HybridOptimizer`.
         cluster, name, options: as for the result's class, as are errors.
     """
     if dense not in ("servers", "allreduce"):
         raise invalid(f"dense is {dense!r}", 'use "servers" or "allreduce"')
-    if not isinstance(defer, bool):
-        raise invalid(f"defer is {defer!r}", "use True or False")
+    if not isinstance(defer, bool) and defer != "always":
+        raise invalid(f"defer is {defer!r}", 'use True, False or "always"')
     if accelerated.is_prepared(optimizer):
         wrap: Any = functools.partial(
             distribute, model, cluster=cluster, name=name, tables=tables,
@@ -101,6 +104,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                                () if resets else _stored_dense(bound))
     weights = {x.weight for x, reason in reasons.items() if reason is None}
     extras = per_table.by_module(model, table_options or {}, weights)
+    per_table.review_shared(table_options or {}, weights)
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
@@ -130,7 +134,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         stored = next((x for x in earlier if x != stored
                        and find_table(cluster, table_name(x))), stored)
         starts_empty = per_table.choose_init(module, plain[path], extra)
-        rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
+        rows = to_table(module, bool(defer), cluster=cluster, name=stored,
+                        **extra)
         if starts_empty:
             rows.discard_staged(kept=module.padding_idx)
         if own is not None:

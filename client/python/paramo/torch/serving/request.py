@@ -18,6 +18,7 @@ from paramo.torch.serving.binding import Weights
 from paramo.torch.serving.source import Found, refusal
 from paramo.torch.step import transfer
 from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import raw_access
 from paramo.torch.tensor.deferred import Deferred
 
 # Bounds the memory of outputs that a long `pin` never uses.
@@ -116,10 +117,10 @@ class Request:
             on_host = {name: x.cpu() for name, x in inputs.items()}
             output = self._read([lookup], [on_host])[0].to(device, lookup.dtype)
         else:
-            # Code that reads the memory without telling PyTorch finds NaN.
             buffer = torch.full(
                 lookup.output_shape(), np.nan, dtype=lookup.dtype, device=device
             )
+            raw_access.forbid(buffer)
             output = Deferred.over(
                 buffer, functools.partial(self._wait, lookup)
             )
@@ -142,6 +143,8 @@ class Request:
             self._waiting = []
             try:
                 pooled = self._read(lookups, _download(lookups))
+                for buffer in buffers:
+                    raw_access.allow(buffer)
                 outputs = transfer.upload_like(pooled, buffers)
                 with torch.inference_mode():  # allows either kind of buffer
                     for buffer, output in zip(buffers, outputs, strict=True):

@@ -17,6 +17,7 @@ from paramo.torch.step import inputs, pooling, transfer
 from paramo.torch.step.lookup import Lookup, Lookups, Wanted
 from paramo.torch.step.output import Graph, Output
 from paramo.torch.step.pooling import Pooling
+from paramo.torch.tensor import raw_access
 from paramo.torch.tensor.deferred import Deferred, Joinable
 
 # Bounds the memory of outputs that a program never uses.
@@ -74,6 +75,8 @@ def _fill(candidates: Iterable[_Unfilled]) -> None:
         for x in candidates
         if x.buffer is not None and isinstance(x.output.result, Pooling)
     }
+    for _, buffer in outputs.values():
+        raw_access.allow(buffer)
     pooling.fill(list(outputs.values()))
     for unfilled in outputs:
         unfilled.buffer = None
@@ -110,6 +113,7 @@ class Reads:
             if len(self._waiting) >= _WAITING_MAX:
                 self.pull()
             buffer = self._blank(output)
+            raw_access.forbid(buffer)
             self._waiting.append(unfilled := _Unfilled(self, output, buffer))
         return Deferred.over(buffer, unfilled)
 

@@ -13,8 +13,8 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.table import Table
-from paramo.torch.legacy import plain_step
-from paramo.torch.messages import check_existing, invalid
+from paramo.torch.legacy import extensions, plain_step
+from paramo.torch.messages import check_existing, invalid, warn
 from paramo.torch.names import digest
 from paramo.torch.registry import lazy_cluster, registry
 from paramo.torch.step import averaging
@@ -30,6 +30,7 @@ class _SingleTable(TableModule):
     num_embeddings: Any  # unlike in torch.nn, it may be None
     max_norm: float | None
     _defers = False  # the pull, until an output is used
+    _yields_to_extensions = False  # stops deferring once one is loaded
 
     def __init__(self, num_embeddings: int | None, embedding_dim: int,
                  padding_idx: int | None = None, max_norm: float | None = None,
@@ -158,6 +159,12 @@ class _SingleTable(TableModule):
         if not (self.training and torch.is_grad_enabled()) and (
                 check := getattr(rows.owner(), "_before_prediction", None)):
             check(rows)
+        if self._yields_to_extensions and (path := extensions.find()):
+            self._defers = self._yields_to_extensions = False
+            warn(f"the C++ extension {path} may read a table's output directly"
+                 ", so each call of a paramo.torch table pulls its own rows. "
+                 "Pass defer=False to distribute to confirm this, or "
+                 'defer="always" for one pull if the extension gets no output')
         shared = reads(self.cluster)
         output = Output(bags, handle.dtype, _accumulate)
         values = shared.defer(output) if self._defers else shared.read(output)
@@ -310,12 +317,15 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     return rows
 
 
-def set_deferring(model: nn.Module, weights: set[Tensor], defer: bool) -> None:
+def set_deferring(model: nn.Module, weights: set[Tensor],
+                  defer: bool | str) -> None:
     """Applies `defer` to the tables that the program has built itself."""
     for module in model.modules():
         if isinstance(module, _SingleTable) and (
                 module.weight in weights or module._rows[""].has_own_rule):
-            module._defers = defer
+            module._defers = bool(defer)
+            is_converted = module._rows[""].is_bounded
+            module._yields_to_extensions = defer is True and not is_converted
 
 
 @functools.cache

@@ -43,14 +43,37 @@ def by_module(
     return chosen
 
 
+def review_shared(
+    options: Mapping[str, Any], weights: Collection[Tensor]
+) -> None:
+    """Warns if "init" may not be meant to confirm that rows are discarded.
+
+    Release 0.3.0 uploaded a module's rows despite `admit_after`. It had only
+    shared options, and used "init" only for meta tables and expired rows.
+    """
+    if (
+        _admits(options)
+        and options.get("init") is not None
+        and not any(isinstance(x, Mapping) for x in options.values())
+        and (options.get("expire_after") or any(x.is_meta for x in weights))
+        and any(x.requires_grad and not x.is_meta for x in weights)
+    ):
+        warn(
+            'with admit_after, rows start from "init" instead of the values of '
+            'the module. Write table_options={"*": {...}} to confirm this; '
+            "load pretrained rows after distribute"
+        )
+
+
 def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
     """Gives rows that are dropped or not yet admitted the module's scale.
 
     A table without limits needs it too, because it can get limits later.
     Returns whether the table must start without the module's rows, which would
-    all count as admitted.
+    all count as admitted. A frozen module keeps them, because no gradient would
+    ever admit them.
     """
-    admits = options.get("admit_after", 1) not in (0, 1)
+    admits = _admits(options) and module.weight.requires_grad
     if module.weight.is_meta:
         return False
     if options.get("init") is None:
@@ -66,6 +89,10 @@ def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:
                 "pretrained rows after distribute"
             )
     return admits
+
+
+def _admits(options: Mapping[str, Any]) -> bool:
+    return options.get("admit_after", 1) not in (0, 1)
 
 
 def _measure_scale(weight: Tensor) -> float:

@@ -85,6 +85,18 @@ class Deferred(Tensor):
     def data_ptr(self) -> int:
         return self._plain().data_ptr()
 
+    def const_data_ptr(self) -> int:
+        plain: Any = self._plain()
+        return int(plain.const_data_ptr())
+
+    def apply_(self, *args: Any, **kwargs: Any) -> Tensor:
+        self._plain().apply_(*args, **kwargs)
+        return self
+
+    def map_(self, tensor: Tensor, callable: Any) -> Tensor:
+        self._plain().map_(_aten.alias.default(tensor), callable)
+        return self
+
     def untyped_storage(self) -> Any:
         return self._plain().untyped_storage()
 
