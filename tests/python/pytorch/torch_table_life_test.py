@@ -1,6 +1,7 @@
 """Which table an embedding resumes, and with which limits."""
 
 import pytest
+from support.local_cluster import PatientCluster
 
 import paramo
 
@@ -13,7 +14,7 @@ KEY = torch.tensor([7])
 
 @pytest.fixture
 def address():
-    with paramo.LocalCluster(shards=2) as local:
+    with PatientCluster(shards=2) as local:
         yield local.address
 
 
@@ -57,7 +58,8 @@ def table_of(cluster, model):
 def test_models_do_not_share_an_unnamed_table(train, address):
     assert train("a", "reset") == [-1]
     assert train("a", "resume") == [-2]
-    assert train("b", "reset") == [-1]
+    with pytest.warns(Warning, match="gets its own"):
+        assert train("b", "reset") == [-1]
     assert train("a", "resume") == [-3]
     with paramo.connect(address) as cluster:
         assert cluster.table("embedding").pull([7]) == -3

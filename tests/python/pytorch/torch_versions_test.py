@@ -4,6 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.local_cluster import PatientCluster
 
 import paramo
 
@@ -60,7 +61,7 @@ def counts_of(cluster, name, version):
 
 @pytest.fixture(scope="module")
 def address():
-    with paramo.LocalCluster(shards=2) as local:
+    with PatientCluster(shards=2) as local:
         yield local.address
 
 
@@ -210,7 +211,8 @@ def test_a_peer_that_runs_ahead_does_not_save_into_the_version(
 
     def work(cluster, _):
         with join(model := Counter(), cluster, name, "servers", 2) as optimizer:
-            rank, publisher = optimizer.job.rank, optimizer._model.publisher
+            rank = optimizer.job.rank
+            publisher = optimizer._bound_model.publisher
             publisher.wait = lambda: saved.set() or tried.wait(WAIT)
             for ids in optimizer.prefetch(EXAMPLES[:8].split(1), staleness=2):
                 if optimizer.steps == 3 and rank == 1:

@@ -159,7 +159,7 @@ class Batches:
         pass
 
     def between_steps(self, is_idle: bool) -> None:
-        self._optimizer._stop.between_steps(is_idle)
+        self._optimizer._sigterm_stop.between_steps(is_idle)
 
     def _make_keeper(self, rank: int | None) -> Keeper:
         return GroupKeeper(self._member, self._size, rank, self.catch_up)
@@ -286,7 +286,8 @@ class HybridBatches(Batches):
                 parameter.grad = None
 
     def _make_keeper(self, rank: int | None) -> Keeper:
-        return StoredKeeper(self._optimizer, self._optimizer._model, self, rank)
+        model = self._optimizer._bound_model
+        return StoredKeeper(self._optimizer, model, self, rank)
 
     def _offer(self) -> Offer:
         marks = self.feed.handed()

@@ -135,7 +135,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         finally:
             self._checks.is_pushing = False
         self._run.save_early()
-        self._stop.after_step()
+        self._sigterm_stop.after_step()
         return result
 
     def prefetch(
@@ -190,9 +190,9 @@ class HybridOptimizer(ReplicatedOptimizer):
     def _make_run(
         self, existing: str | None, checkpoint_steps: int | None
     ) -> HybridRun:
-        self._tables.converted = set(self._model.parts.tables.values())
+        self._tables.converted = set(self._bound_model.parts.tables.values())
         return HybridRun(
-            self._model,
+            self._bound_model,
             self._replica,
             existing,
             checkpoint_steps,

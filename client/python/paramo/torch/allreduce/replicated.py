@@ -15,6 +15,7 @@ import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
+from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.snapshot import Location
@@ -42,12 +43,15 @@ from paramo.versions import Metrics, PublishRequest
 
 
 class ReplicatedOptimizer(Optimizer):
-    """Trains a model on a changing set of workers; `replicate` makes one.
+    """Trains a model on a changing set of workers; `replicate` is an alias.
 
     As under DistributedDataParallel, `backward()` leaves the workers' mean
     gradient in each `grad`. If a worker fails, the others average again
     without it. A worker that joins gets the whole training state. The
     constructor returns once this worker has that state.
+
+    An optimizer that Accelerate has prepared is returned itself. It then drives
+    a `ReplicatedOptimizer`, and has all its attributes.
 
     Args:
         optimizer: any optimizer of the model's parameters. Use the returned
@@ -134,7 +138,7 @@ class ReplicatedOptimizer(Optimizer):
         self._joined_at = 0  # the run's steps then
         self._is_stepping = False
         self._checks = LoopChecks()
-        self._model = BoundModel(self._cluster, name, model, "allreduce")
+        self._bound_model = BoundModel(self._cluster, name, model, "allreduce")
         self._run = self._make_run(existing, checkpoint_steps)
         devices = sorted({p.device.type for p in replica.parameters})
         with contextlib.ExitStack() as cleanup:
@@ -163,7 +167,7 @@ class ReplicatedOptimizer(Optimizer):
             self._member = Member(
                 group, self._run, replica, buckets, not self._local
             )
-            with self._model.naming_errors():
+            with self._bound_model.naming_errors():
                 self._start(cleanup)
             self._joined_at = self.steps
             if self._local:  # its first update may come after it has left
@@ -180,14 +184,26 @@ class ReplicatedOptimizer(Optimizer):
                 int(rank) if str(rank).isdecimal() else None,
                 existing == "adapt",
             )
-            self._stop = Stop(self)
-            cleanup.callback(self._stop.close)
+            self._sigterm_stop = Stop(self)
+            cleanup.callback(self._sigterm_stop.close)
             hook = optimizer.register_step_pre_hook(self._refuse_own_step)
             cleanup.callback(hook.remove)
             for index, other in enumerate(listed):
                 if isinstance(other, Optimizer) and not self._local:
                     self._watch(other, index, cleanup)
             self._cleanup: contextlib.ExitStack | None = cleanup.pop_all()
+
+    def __new__(cls, *args: Any, **options: Any) -> Any:
+        # A subclass has its own arguments, and always gets its own instance.
+        if cls is ReplicatedOptimizer:
+            named = dict(
+                zip(("model", "optimizer", "cluster"), args, strict=False)
+            )
+            if accelerated.is_prepared((named | options).get("optimizer")):
+                return _beneath_prepared(*args, **options)
+        return super().__new__(cls)
+
+    functools.update_wrapper(__new__, __init__, ())  # for `inspect.signature`
 
     def __getattr__(self, name: str) -> Any:
         """`param_groups`, `state` and the hooks are the wrapped optimizer's."""
@@ -307,7 +323,7 @@ class ReplicatedOptimizer(Optimizer):
             self._member.tally.note_step()
         else:
             self._run.save_early()
-        self._stop.after_step()
+        self._sigterm_stop.after_step()
         return result
 
     def zero_grad(self, set_to_none: bool = True) -> None:
@@ -344,7 +360,7 @@ class ReplicatedOptimizer(Optimizer):
 
     def checkpoint(self) -> None:
         """Saves the state in the cluster. Any workers call it between steps."""
-        self._save()
+        self._save_together()
 
     def publish(
         self,
@@ -357,7 +373,7 @@ class ReplicatedOptimizer(Optimizer):
         """As `DistributedOptimizer.publish`. It includes a `checkpoint`."""
         request = PublishRequest(store, metrics, notes, keep)
         self._cluster._before_write()
-        return self._save(request) or left_to_peer()
+        return self._save_together(request) or left_to_peer()
 
     def close(self) -> None:
         """Waits until all workers have finished, and ends the run.
@@ -395,7 +411,7 @@ class ReplicatedOptimizer(Optimizer):
         finally:
             self.leave()
         if error[0] is None:
-            self._model.publisher.wait()
+            self._bound_model.publisher.wait()
 
     def __repr__(self) -> str:
         return (
@@ -410,12 +426,13 @@ class ReplicatedOptimizer(Optimizer):
     def _make_run(
         self, existing: str | None, checkpoint_steps: int | None
     ) -> Run:
-        if any(id(p) in by_handle for p in self._model.module.parameters()):
+        parameters = self._bound_model.module.parameters()
+        if any(id(p) in by_handle for p in parameters):
             raise invalid(
                 "the model has tables",
                 'call paramo.torch.distribute(..., dense="allreduce")',
             )
-        return Run(self._model, self._replica, existing, checkpoint_steps)
+        return Run(self._bound_model, self._replica, existing, checkpoint_steps)
 
     def _start(self, cleanup: contextlib.ExitStack) -> None:
         self._member.start()
@@ -427,7 +444,9 @@ class ReplicatedOptimizer(Optimizer):
     def _is_open(self) -> bool:
         return self._cleanup is not None
 
-    def _save(self, request: PublishRequest | None = None) -> Publishing | None:
+    def _save_together(
+        self, request: PublishRequest | None = None
+    ) -> Publishing | None:
         """The lowest rank that calls saves and publishes, while all wait."""
         future = None
         self._batches.feed.record()
@@ -437,7 +456,7 @@ class ReplicatedOptimizer(Optimizer):
                 self._run.save()
                 if request:
                     with self._run.paused():
-                        future = self._model.publisher.start(request)
+                        future = self._bound_model.publisher.start(request)
             self._perform(Request(Kind.MEET))
         return future
 
@@ -518,6 +537,7 @@ class ReplicatedOptimizer(Optimizer):
         return True
 
     def _update(self, closure: Callable[[], Any] | None = None) -> Any:
+        fault_point("run.step.updating")
         self._replica.follow_moves()
         self._is_stepping = True
         self._run.iteration.begin_update()
@@ -554,21 +574,18 @@ class ReplicatedOptimizer(Optimizer):
             )
 
 
-def replicate(
+replicate = ReplicatedOptimizer
+"""Another name of `ReplicatedOptimizer`."""
+
+
+def _beneath_prepared(
     model: nn.Module,
     optimizer: Optimizer,
     cluster: Cluster | None = None,
     **options: Any,
 ) -> ReplicatedOptimizer:
-    """Returns the `ReplicatedOptimizer` to use in place of `optimizer`.
-
-    An optimizer that Accelerate has prepared is returned itself. It then drives
-    a `ReplicatedOptimizer`, and has all its attributes.
-    """
     wrap = functools.partial(ReplicatedOptimizer, model, cluster=cluster)
-    if accelerated.is_prepared(optimizer):
-        return accelerated.insert(optimizer, wrap, options)
-    return wrap(optimizer, **options)
+    return accelerated.insert(optimizer, wrap, options)
 
 
 def _own_progress(

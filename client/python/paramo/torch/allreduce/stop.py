@@ -35,7 +35,7 @@ class Stop:
         else:
             self._hooks = [
                 module.register_forward_pre_hook(self._stop)
-                for module in optimizer._model.module.modules()
+                for module in optimizer._bound_model.module.modules()
             ]
 
     def close(self) -> None:

@@ -74,7 +74,8 @@ def _remove(
 def _targets(
     optimizer: Any, part: int
 ) -> Iterator[tuple[str, dict[str, Any], Rows | Tensor]]:
-    tables = optimizer._model.parts.tables if optimizer._model else {}
+    model = optimizer._bound_model
+    tables = model.parts.tables if model else {}
     names = {rows: name for name, rows in tables.items()}
     for rows in optimizer._tables.groups():
         if rows.table is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copyreg
 import pickle
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
@@ -11,6 +12,9 @@ from paramo.torch.messages import invalid
 from paramo.torch.model.values import decode, encode
 
 Step = TypeVar("Step", bound=Callable[..., Any])
+
+# The optimizer that each attached scheduler had, by the scheduler's id.
+_wrapped: dict[int, Any] = {}
 
 
 def listed(state: Any) -> list[Any]:
@@ -56,8 +60,22 @@ def attached(wrapper: Any, extras: list[Any]) -> Iterator[None]:
     ]
     for scheduler in schedulers:
         scheduler.optimizer = wrapper
+        reports_to_schedulers(type(wrapper).step)  # a subclass's too
+        copyreg.dispatch_table.setdefault(type(scheduler), _reduce_scheduler)
+        _wrapped[id(scheduler)] = wrapper.optimizer
     try:
         yield
     finally:
         for scheduler in schedulers:
             scheduler.optimizer = wrapper.optimizer
+            _wrapped.pop(id(scheduler), None)
+
+
+def _reduce_scheduler(scheduler: Any) -> Any:
+    """Pickles and copies an attached scheduler with the wrapped optimizer,
+    because the wrapper cannot be pickled."""
+    if (optimizer := _wrapped.get(id(scheduler))) is not None:
+        state = vars(scheduler) | {"optimizer": optimizer}
+        scheduler = object.__new__(type(scheduler))
+        vars(scheduler).update(state)
+    return scheduler.__reduce_ex__(2)

@@ -23,18 +23,20 @@ def continues(rows: Rows, entry: Entry) -> bool:
     )
 
 
-def is_taken(rows: Rows, model: str, parameters: Collection[str]) -> bool:
-    """Whether the table of the default name belongs to another embedding.
+def find_owner(
+    rows: Rows, model: str, parameters: Collection[str]
+) -> str | None:
+    """Returns the model in which another embedding has the default table.
 
     Args:
         model, parameters: the names of the module's model and of its tables.
     """
     is_open = rows.table is not None and rows.name == rows.declared
     if is_open or not rows.is_numbered:
-        return False
+        return None
     tables = {table["name"] for table in rows.cluster.tables()}
     if rows.declared not in tables:
-        return False
+        return None
     for name in (x[:-6] for x in tables if x.endswith(".model")):
         with contextlib.suppress(PermissionDenied):
             found = ModelStore(rows.cluster, name).manifest()
@@ -43,5 +45,5 @@ def is_taken(rows: Rows, model: str, parameters: Collection[str]) -> bool:
                 and (found.name != model or key in parameters)
                 for key, entry in found.entries.items()
             ):
-                return True
-    return False
+                return found.name
+    return None

@@ -7,7 +7,7 @@ import functools
 import inspect
 import threading
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 import torch
 from torch import Tensor, nn
@@ -126,7 +126,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._registry = registry(self._cluster)
         self.name = name or self._registry.unused_name("dense")
         self._job: Job | None = None
-        bound = self._model = None if model is None else BoundModel.of(
+        bound = self._bound_model = None if model is None else BoundModel.of(
             self._cluster, self.name, model, "servers")
         self._dense = DenseSet(self._cluster, self.name, optimizer, bound,
                                options)
@@ -195,6 +195,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self.state._report()
         else:
             vars(self)["state"] = value
+
+    @overload
+    def step(self, closure: Any = None, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any: ...
+
+    @overload  # the signature of release 0.1.0
+    def step(self, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any: ...
 
     @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -436,7 +444,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """Lists which parameters are tables and which are dense, and why."""
         lines = [f"DistributedOptimizer {self.name!r} of "
                  f"{type(self.optimizer).__name__}"]
-        tables = self._model.parts.tables if self._model else {}
+        tables = self._bound_model.parts.tables if self._bound_model else {}
         paths = {rows: name.removesuffix("weight").rstrip(".")
                  for name, rows in tables.items()}
         for rows in self._tables.groups():
@@ -476,15 +484,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def _leave(self, error: tuple[Any, ...]) -> None:
         self._cleanup.close()
         unsent = self._pipeline.close(self.name)
-        if self._model and self._is_started:
-            self._model.users -= 1
+        if self._bound_model and self._is_started:
+            self._bound_model.users -= 1
         self._dense.close()
         if self._job is not None:
             self._registry.job_users[self._job] -= 1
             if not self._registry.job_users[self._job]:
                 self._job.__exit__(*error)
-        if self._model and error[0] is None:
-            self._model.publisher.wait()
+        if self._bound_model and error[0] is None:
+            self._bound_model.publisher.wait()
         if unsent and error[0] is None:
             warn("embedding gradients were discarded; while an optimizer is "
                  "open, only its step() applies them")
@@ -501,11 +509,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         peers.join(job)
 
     def _start(self) -> None:
-        if self._model:
-            self._batches = Batches(self, self._model,
+        if self._bound_model:
+            self._batches = Batches(self, self._bound_model,
                                     self._existing == "adapt")
         resumed = self._startup.open(self._job)
-        if model := self._model:
+        if model := self._bound_model:
             self._tables.converted = set(model.parts.tables.values())
         if self._job is not None:
             self._job.barrier("begin")
@@ -537,13 +545,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
         """Gives all workers the same initial values of untrained tensors."""
         if not peers.is_rejoining(self._cluster):
             self.broadcast(tensors)
-        elif not (self._model or all(isinstance(x, Virtual) for x in tensors)):
+        elif not (self._bound_model
+                  or all(isinstance(x, Virtual) for x in tensors)):
             warn("without model=, a worker that rejoins a job keeps its own "
                  "frozen parameters; pass model= or use a fixed seed")
 
     def _save_training(self, is_last: bool = False) -> None:
         """A process that only predicts writes nothing."""
-        if (self._steps.count and self._model and not self._cluster.closed
+        if (self._steps.count and self._bound_model and not self._cluster.closed
                 and self._matches_cluster()):
             self._saves.save()
             self._record_position()

@@ -8,6 +8,7 @@ import secrets
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition
 from paramo.records import Records
@@ -45,11 +46,12 @@ class StepPublisher:
         cluster = self._cluster
         cluster._before_write()
         optimizers = registry(cluster).open_optimizers()
-        optimizers = [x for x in optimizers if x._model is self._model]
+        optimizers = [x for x in optimizers if x._bound_model is self._model]
         for optimizer in optimizers:
             self._settle(optimizer)
         if peers.rank(cluster) is not None and not self._claim(step):
             return left_to_peer()
+        fault_point("run.publish.claimed")
         if job := peers.shared_job(cluster):
             _await_round(cluster, self._model.store.table)
             self._model.store.write(run={"published": job.step})

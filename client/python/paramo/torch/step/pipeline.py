@@ -122,7 +122,7 @@ class Pipeline:
         try:
             ack = self.steps.send(parts, pull, loss, after_push)
         except ParamoError as error:
-            if model := getattr(self._owner(), "_model", None):
+            if model := getattr(self._owner(), "_bound_model", None):
                 model.name_parameter(error)
             raise
         for rows in self.tables.adopted:  # the program may never zero them

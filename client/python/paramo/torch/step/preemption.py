@@ -20,6 +20,11 @@ EXIT_STATUS = 128 + signal.SIGTERM
 
 REQUESTED, DUE = 1, 2
 
+_NOTICE = (
+    b"paramo: SIGTERM takes effect after this step is saved. To handle it at "
+    b"once, call signal.signal(signal.SIGTERM, ...) after the first step.\n"
+)
+
 
 class Run(Protocol):
     def _save_for_exit(self) -> None:
@@ -51,6 +56,9 @@ class _Handler:
             self._timer.daemon = True
             self._timer.start()
             _ignore_loader_deaths()
+            # The signal may have interrupted a write to sys.stderr.
+            with contextlib.suppress(OSError):
+                os.write(2, _NOTICE)
 
     def open_runs(self) -> list[Run]:
         return [run for ref in self.runs if (run := ref()) is not None]
