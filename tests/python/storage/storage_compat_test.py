@@ -13,7 +13,7 @@ import storage_16bit_sample as sample_16bit
 import storage_lifecycle as lifecycle
 import storage_records_sample as sample_records
 import storage_sample as sample
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import FAILOVER, PATIENT, StorageCluster
 
 import paramo
 
@@ -104,7 +104,10 @@ def check_and_restore(client, store):
 def test_values_and_optimizer_state_survive_an_upgrade(
         tmp_path, release, ending, rebooted):
     path = unpack(release, ending, tmp_path)
-    with open(path) as archive, StorageCluster(tmp_path, servers=2) as cluster:
+    # A server that may have lost pushes registers once its last run is down.
+    timeout = FAILOVER if ending == "killed" and rebooted else PATIENT
+    cluster = StorageCluster(tmp_path, servers=2, failure_timeout=timeout)
+    with open(path) as archive, cluster:
         # The archive fixes the ports, so concurrent test runs take turns.
         fcntl.flock(archive, fcntl.LOCK_EX)
         for name in cluster.servers:
