@@ -13,6 +13,7 @@
 #include "client/model/version_store.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/snapshot/repository.h"
@@ -93,6 +94,7 @@ class PublishAttempt {
 
   absl::StatusOr<VersionInfo> Register() {
     PARAMO_RETURN_IF_ERROR(repository_.SetPinned(version_.snapshot, true));
+    FaultPoint("client.publish.pinned");
     std::vector<versions::Version> expired;
     const auto add = [&](versions::VersionList& list) -> absl::Status {
       if (absl::Now() - started_ > versions::kPublishTimeMax) {
@@ -104,6 +106,7 @@ class PublishAttempt {
       return absl::OkStatus();
     };
     PARAMO_ASSIGN_OR_RETURN(const auto list, registry_.Update(add));
+    FaultPoint("client.publish.registered");
     const absl::Status deleted =
         DeleteUnusedSnapshots(registry_, expired, absl::Now());
     if (!deleted.ok()) {
@@ -245,12 +248,15 @@ absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
     // An unreadable or full registry is refused before any row is written.
     PARAMO_ASSIGN_OR_RETURN(versions::VersionList trial, registry.Fetch());
     PARAMO_RETURN_IF_ERROR(trial.Add({}).status());
+    FaultPoint("client.publish.planned");
     PublishAttempt attempt(cluster, registry, options);
     captured = attempt.Capture(model);
     if (absl::IsAborted(captured)) continue;
     PARAMO_RETURN_IF_ERROR(captured);
+    FaultPoint("client.publish.captured");
     PARAMO_RETURN_IF_ERROR(
         WriteVersionStore(cluster, name, model.records, url));
+    FaultPoint("client.publish.recorded");
     return attempt.Register();
   }
   return absl::UnavailableError(

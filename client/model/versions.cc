@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/model/version_operations.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/versions/retention.h"
 #include "paramo/v1/manifest.pb.h"
@@ -74,9 +75,13 @@ Result<AliasChange> MoveAlias(
       move.unix_ms = absl::ToUnixMillis(absl::Now());
       PARAMO_RETURN_IF_ERROR(change(list, move));
       if (std::exchange(checked, move.to) == move.to) return absl::OkStatus();
-      return CheckVersionFiles(registry, list.versions.at(move.to));
+      PARAMO_RETURN_IF_ERROR(
+          CheckVersionFiles(registry, list.versions.at(move.to)));
+      FaultPoint("client.alias.checked");
+      return absl::OkStatus();
     };
     PARAMO_RETURN_IF_ERROR(registry.Update(apply).status());
+    FaultPoint("client.alias.committed");
     return ChangeOf(move);
   };
   return WithRegistry<AliasChange>(source, command, run);

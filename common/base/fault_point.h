@@ -9,6 +9,8 @@
 #include <atomic>
 #include <string_view>
 
+#include "absl/time/time.h"
+
 namespace paramo {
 namespace fault_internal {
 
@@ -19,6 +21,10 @@ void Wait(std::string_view name);
 bool IsHeld(std::string_view name);
 
 }  // namespace fault_internal
+
+// How often background work that is waiting looks at its points, if they are
+// on.
+inline constexpr absl::Duration kFaultPollPeriod = absl::Milliseconds(20);
 
 inline bool FaultPointsAreOn() {
   return fault_internal::enabled.load(std::memory_order_acquire);

@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "absl/time/time.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "server/log/log.h"
@@ -20,6 +21,7 @@ void Log::RunCutter() {
     const std::optional<size_t> spare = WantedSpare();
     absl::Status removed = mark_.SetOldest(name->number + 1);
     if (removed.ok()) {
+      FaultPoint("server.log_cut.marked");
       removed =
           spare ? disk_.Rename(options_.path, name->Format(), SpareName(*spare))
                 : disk_.Remove(options_.path, name->Format());
@@ -97,10 +99,19 @@ std::optional<SegmentName> Log::NextToCut() {
   while (true) {
     std::optional<SegmentName> name;
     if (cut_wanted_) name = Unneeded();
-    if (name.has_value()) return name;
-    cut_wanted_ = false;
+    // A test that finishes the log also waits for the writer.
+    const bool writing = IsFaultPointHeld("server.log_cut.turn") &&
+                         (batch_ != nullptr || writing_bytes_ > 0);
+    const bool paused = (name.has_value() || writing) &&
+                        IsFaultPointHeld("server.log_cut.step");
+    if (name.has_value() && !paused) return name;
+    cut_wanted_ = name.has_value();
     if (cutter_ends_) return std::nullopt;
-    cutter_work_.Wait(mu_);
+    if (FaultPointsAreOn()) {
+      cutter_work_.WaitFor(mu_, kFaultPollPeriod);
+    } else {
+      cutter_work_.Wait(mu_);
+    }
   }
 }
 

@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "server/replication/replica.h"
 
 namespace paramo {
@@ -33,6 +34,7 @@ void Replica::AppendRecord(RecordKind kind, Rope payload, Durability level,
   SealRecord(record.header, payload.pieces(), payload.crc32c());
   record.payload = std::move(payload);
   AppendToLog(std::move(record), level);
+  if (kind == RecordKind::kPush) FaultPoint("server.push.logged");
   for (auto& [id, peer] : peers_) Pump(peer, now);
   AdvanceCommit();
 }

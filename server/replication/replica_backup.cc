@@ -4,6 +4,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "server/replication/replica.h"
 
 namespace paramo {
@@ -179,6 +180,9 @@ bool Replica::TakeRecord(const SentRecord& sent, Epoch term) {
     return false;
   }
   AppendToLog(sent.record, sent.level);
+  if (sent.record.kind() == RecordKind::kPush) {
+    FaultPoint("server.push.replicated");
+  }
   matched_ = lsn;
   listener_.Prefetch(sent.record);
   return true;

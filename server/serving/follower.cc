@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -25,12 +26,13 @@ absl::Status Loading(uint64_t number) {
 }  // namespace
 
 Follower::Follower(const versions::Registry& registry, VersionPool& pool,
-                   Peers& peers, FollowerOptions options,
+                   Peers& peers, FollowerOptions options, const Clock& clock,
                    MetricsRegistry& metrics)
     : registry_(registry),
       pool_(pool),
       peers_(peers),
       options_(std::move(options)),
+      clock_(clock),
       version_gauge_(metrics.AddGauge("paramo_serve_version",
                                       "The current version, or 0.")),
       wanted_gauge_(metrics.AddGauge("paramo_serve_wanted_version",
@@ -167,7 +169,9 @@ absl::StatusOr<VersionPtr> Follower::Prepare(uint64_t number) {
 }
 
 void Follower::Switch(uint64_t number) {
+  FaultPoint("serve.switch.before");
   pool_.SwitchToPrepared();
+  FaultPoint("serve.switch.after");
   LogInfo("serving version %d", number);
   const auto failure = failures_.find(wanted_.number);
   Report(failure != failures_.end() ? failure->second

@@ -15,6 +15,7 @@
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 #include "server/shard/shard.h"
 #include "server/store/row_store.h"
@@ -34,7 +35,9 @@ bool RepairIsDue(const RowStore* store, const ShardTables& tables) {
   const std::set<TableShardId> damaged = store->DamagedTables();
   return std::any_of(tables.begin(), tables.end(), [&](const auto& entry) {
     const TableShard& table = *entry.second;
-    return !table.budgeted() && damaged.contains({table.shard(), entry.first});
+    return !table.budgeted() &&
+           damaged.contains({table.shard(), entry.first}) &&
+           !IsFaultPointHeld("server.repair.step");
   });
 }
 

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "server/shard/decode.h"
 #include "server/shard/push_checker.h"
 #include "server/shard/rows/pulled_rows.h"
@@ -18,6 +19,7 @@ void Shard::Pull(SectionTask* task) {
   Refusal refusal = Fence(*task);
   if (!refusal.refused()) refusal = CheckPull(*task);
   if (refusal.refused()) return Refuse(task, refusal);
+  FaultPoint("server.pull.received");
   for (TablePart& part : task->parts) {
     refusal = CheckPulledPart(*task, part);
     if (refusal.refused()) return RefusePart(task, part, refusal);
@@ -133,6 +135,7 @@ void Shard::Gather(SectionTask* task) {
   task->reply.header.codec = task->header().codec;
   options_.counters->pull_rows.Add(rows);
   task->reply.header.lsn = applied_;
+  FaultPoint("server.pull.gathered");
   Finish(task);
 }
 

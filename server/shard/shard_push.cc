@@ -7,6 +7,7 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 #include "paramo/v1/log_record.pb.h"
 #include "server/shard/decode.h"
@@ -51,6 +52,7 @@ void Shard::Push(SectionTask* task) {
   tables_.PrefetchTable(task->header().table);
   Refusal refusal = Fence(*task);
   if (refusal.refused()) return Refuse(task, refusal);
+  FaultPoint("server.push.received");
   absl::Status crc = wire::CheckCrc(task->data->rope, task->section);
   if (!crc.ok()) return Refuse(task, {crc, wire::Reason::kChecksum});
 

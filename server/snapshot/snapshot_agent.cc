@@ -6,6 +6,7 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/service/blocking_method.h"
@@ -77,6 +78,7 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
       reply.add_untracked_tables(table);
     }
   }
+  FaultPoint("server.snapshot.held");
   hold_expiry_ = options_.clock->Now() + kHoldLease;
   changed_.NotifyAll();
   return absl::OkStatus();
@@ -99,6 +101,7 @@ absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
         work.shards[shard.id()] = {&shard, shard.replica().config().term};
         status.Update(cut.Cut(request, work.spool, work.tables, reply));
       }));
+  FaultPoint("server.snapshot.captured");
   EndHold();
   if (work.copies.empty()) {
     for (const auto& [other, writing] : writers_) {

@@ -7,6 +7,7 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/snapshot/manifest.h"
@@ -119,6 +120,7 @@ void SnapshotWriter::Run() {
     });
   }
   options_.spool = nullptr;
+  FaultPoint("server.snapshot.written");
   MutexLock lock(mu_);
   finished_ = true;
   changed_.NotifyAll();
@@ -144,6 +146,7 @@ absl::Status SnapshotWriter::WriteTables(BlobStore& store) {
         return append(rows, records);
       }));
     }
+    FaultPoint("server.snapshot.writing");
     Layer layer;
     PARAMO_ASSIGN_OR_RETURN(layer.rows, rows.Finish());
     PARAMO_ASSIGN_OR_RETURN(layer.deletions, deletions.Finish());

@@ -4,6 +4,7 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "server/store/row_store.h"
 #include "server/store/runs/merge_cursor.h"
@@ -111,9 +112,9 @@ absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   if (disk_full()) return false;
   PARAMO_ASSIGN_OR_RETURN(std::vector<MergeTask> tasks,
                           ClaimMergesThatFit(directory_, limits));
-  const bool due = !tasks.empty();
-  PARAMO_RETURN_IF_ERROR(
-      RunClaimed(tasks, [&] { return Merge(tasks, limits); }));
+  const bool due = !tasks.empty() && !IsFaultPointHeld("server.merge.step");
+  PARAMO_RETURN_IF_ERROR(RunClaimed(
+      tasks, [&] { return due ? Merge(tasks, limits) : absl::OkStatus(); }));
   return due;
 }
 
@@ -126,8 +127,11 @@ absl::StatusOr<bool> RowStore::Reclaim(const MergeLimits& limits) {
     const auto prune = [&]() -> absl::Status {
       PARAMO_ASSIGN_OR_RETURN(const bool worthwhile,
                               IsWorthPruning(*pages_, tasks, limits));
-      rewritten |= worthwhile;
-      return worthwhile ? Merge(tasks, limits) : absl::OkStatus();
+      if (!worthwhile || IsFaultPointHeld("server.merge.step")) {
+        return absl::OkStatus();
+      }
+      rewritten = true;
+      return Merge(tasks, limits);
     };
     PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, prune));
   }
@@ -174,6 +178,7 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
     if (merged.back()) bytes += merged.back()->extent.bytes;
   }
   PARAMO_RETURN_IF_ERROR(file->Finish());
+  FaultPoint("server.merge.written");
 
   MutexLock lock(commit_mu_);
   PARAMO_RETURN_IF_ERROR(check_room());

@@ -6,6 +6,7 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/mem/prefetch.h"
 #include "server/store/row_store.h"
@@ -134,6 +135,7 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
     written.bytes += table.run->extent.bytes;
   }
   PARAMO_RETURN_IF_ERROR(file->Finish());
+  FaultPoint("server.flush.written");
 
   {
     MutexLock lock(commit_mu_);
@@ -155,6 +157,7 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
       if (table.use) directory_.SetUse(id, *table.use);
     }
   }
+  FaultPoint("server.flush.committed");
   ingests_.fetch_add(1, std::memory_order_relaxed);
   rows_ingested_.fetch_add(written.records, std::memory_order_relaxed);
   bytes_ingested_.fetch_add(written.bytes, std::memory_order_relaxed);

@@ -8,10 +8,11 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 
 namespace paramo {
 namespace {
@@ -102,14 +103,15 @@ void WriteBehind::Wake() {
 }
 
 absl::Status WriteBehind::FlushAll(absl::Duration timeout) {
-  const absl::Time deadline = absl::Now() + timeout;
+  const SteadyClock clock;  // the caller waits in real time, whatever clock_ is
+  const Deadline deadline(clock, timeout);
   MutexLock lock(mu_);
   ++flush_all_waiters_;
   wake_.NotifyAll();
   size_t dirty_rows = DirtyRows();
   while ((dirty_rows > 0 || round_running_) && !stopping_ &&
-         absl::Now() < deadline) {
-    settled_.WaitFor(mu_, std::min(deadline - absl::Now(), kLookInterval));
+         !deadline.passed()) {
+    settled_.WaitFor(mu_, std::min(deadline.left(), kLookInterval));
     dirty_rows = DirtyRows();
   }
   --flush_all_waiters_;
@@ -151,6 +153,14 @@ void WriteBehind::Run() {
       if (stopping_) return;
       const absl::Duration now = clock_.Now();
       due = WhatIsDue(now);
+      if (IsFaultPointHeld("server.flush.turn") && due == Due::kNothing &&
+          DirtyRows() > 0) {
+        due = Due::kAll;
+      }
+      if (due != Due::kNothing && flush_all_waiters_ == 0 &&
+          IsFaultPointHeld("server.flush.step")) {
+        due = Due::kNothing;
+      }
       if (due == Due::kNothing) {
         if (DirtyRows() == 0) {
           stored_until_ = now;
@@ -289,6 +299,7 @@ void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
   if (takes_last_room && (swept < sources.size() || !AllFits(rows, bytes))) {
     status = absl::ResourceExhaustedError("the disk is full");
   }
+  FaultPoint("server.flush.collected");
   if (status.ok() && options_.before_ingest) status = options_.before_ingest();
   if (status.ok()) status = store_.Ingest(batch, pace);
   for (size_t i = 0; i < batch.size(); ++i) {

@@ -8,6 +8,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "worker/step/client_status.h"
@@ -145,6 +146,7 @@ std::vector<float> Checkpoint::Encode(Record record) const {
 
 absl::Status Checkpoint::Write(Membership& job, LocalReplica& replica,
                                Record record) const {
+  FaultPoint("worker.save.before");
   const auto send = [&job](const PushPart& part) {
     const Result<PushAck> ack =
         job.Push({&part, 1}, {.ends_step = false}).get();
@@ -162,9 +164,13 @@ absl::Status Checkpoint::Write(Membership& job, LocalReplica& replica,
 }
 
 absl::Status Checkpoint::Commit(Membership& job, Record record) const {
+  FaultPoint("worker.save.written");
   const std::vector<float> row = Encode(record);
   const PushPart part = PushPart(table_, kRecordKey, row).AsAssign();
-  return FromClient(job.Push({&part, 1}, {.ends_step = false}).get().status());
+  PARAMO_RETURN_IF_ERROR(
+      FromClient(job.Push({&part, 1}, {.ends_step = false}).get().status()));
+  FaultPoint("worker.save.committed");
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

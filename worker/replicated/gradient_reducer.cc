@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <cmath>
 
+#include "common/base/fault_point.h"
+
 namespace paramo {
 namespace {
 
@@ -68,9 +70,11 @@ Status GradientReducer::ReduceBuckets(Collective& collective, uint64_t step) {
       MutexLock lock(mu_);
       while (released_ > bucket.first) changed_.Wait(mu_);
     }
+    FaultPoint("worker.allreduce.before");
     Status status = bucket.reducer->Sum(collective, bucket.sum, step);
     if (!status.ok()) return status;
   }
+  FaultPoint("worker.allreduce.after");
   return {};
 }
 

@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
@@ -130,6 +131,7 @@ absl::Status Trainer::Step(const BatchFeed::Item& item) {
     times_.Add(StepPhase::kInput, peeking, time_.Now());
   }
   PARAMO_RETURN_IF_ERROR(AwaitPull());
+  FaultPoint("worker.pull.after");
   if (stops_early()) return absl::OkStatus();
   const BatchPlan plan = file_.Plan(options_.work->train->examples());
   const uint64_t epoch = plan.EpochOf(id.data_shard);
@@ -175,6 +177,7 @@ absl::Status Trainer::SkipTo(uint64_t clock) {
 
 void Trainer::StartPull(uint64_t clock) {
   PARAMO_CHECK(!pull_.valid());
+  FaultPoint("worker.pull.before");
   pull_clock_ = clock;
   const absl::Duration sending = time_.Now();
   if (options_.early_stopping == nullptr) {
@@ -225,6 +228,7 @@ void Trainer::CountPull(absl::Duration stood) {
 void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
                         uint64_t data_position) {
   PARAMO_CHECK(!push_.valid());
+  FaultPoint("worker.push.before");
   StepOptions step;
   step.clock = clock_;
   step.codec = file_.push_codec;
@@ -235,6 +239,7 @@ void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
               ? job_.Push(parts, step)
               : job_.Push(options_.compression->Compress(parts, clock_), step);
   times_.Add(StepPhase::kPush, sending, time_.Now());
+  FaultPoint("worker.push.sent");
   push_has_batch_ = false;
   progress_.clock = clock_;
   ++clock_;
@@ -250,6 +255,7 @@ absl::Status Trainer::SettlePush() {
   times_.Add(StepPhase::kPush, waiting, time_.Now());
   const Result<PushAck> ack = push_.get();
   if (!ack.ok()) return FromClient(ack.status());
+  FaultPoint("worker.round.ended");
   if (push_has_batch_) job_.feed().FinishBatch();
   if (ack->dropped > 0 && ack->clock > clock_) {
     LogWarning("step %d came after its round had closed; going on at %d",

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/base/fault_point.h"
 #include "server/coordinator/placement/placement.h"
 
 namespace paramo {
@@ -24,6 +25,10 @@ bool NamesServer(const std::vector<ServerLife>& lives, uint32_t server) {
 
 void Remove(std::vector<ServerLife>& lives, const ServerLife& life) {
   lives.erase(std::remove(lives.begin(), lives.end(), life), lives.end());
+}
+
+bool IsChanging(const ReplicaSet& set) {
+  return set.fencing || !set.learners.empty();
 }
 
 }  // namespace
@@ -184,6 +189,9 @@ void ReplicaSets::Tick(absl::Duration now) {
     EnsureReplicas(shard, now);
   }
   Balance(now);
+  if (FaultPointsAreOn() && std::ranges::none_of(sets_, IsChanging)) {
+    IsFaultPointHeld("coordinator.repair.turn");
+  }
 }
 
 std::set<ShardId> ReplicaSets::TakeChanged() {
@@ -454,7 +462,12 @@ void ReplicaSets::EnsureReplicas(ShardId shard, absl::Duration now) {
   }
   const size_t awaited =
       std::min(CountAwaited(shard, UsefulServers(shard, set)), may_lack);
-  while (!unsettled &&
+  // A server that is held down counts, because it soon gets the replica.
+  const bool paused = FaultPointsAreOn() &&
+                      members + set.learners.size() < options_.replicas &&
+                      ChooseLearner(set, shard, absl::InfiniteDuration()) &&
+                      IsFaultPointHeld("coordinator.repair.step");
+  while (!unsettled && !paused &&
          members + awaited + set.learners.size() < options_.replicas) {
     const std::optional<ServerLife> next = ChooseLearner(set, shard, now);
     if (!next) break;

@@ -9,6 +9,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "server/coordinator/placement/balance.h"
 #include "server/coordinator/placement/replica_sets.h"
@@ -76,6 +77,7 @@ void ReplicaSets::Repair(ShardId shard, const ServerLife& damaged) {
   if (!Names(set.learners, damaged)) return;
   const std::optional<ServerLife> intact = ChooseIntact(shard, set);
   if (!intact) return;  // a damaged replica still serves its other rows
+  if (IsFaultPointHeld("coordinator.repair.step")) return;  // it reports again
   set.primary = intact->server;
   set.term = set.epoch + 1;
   Change(shard, std::move(set));

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -214,7 +215,9 @@ absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
 }
 
 absl::Status ClusterCut::Cut() {
+  FaultPoint("coordinator.snapshot.held");
   PARAMO_ASSIGN_OR_RETURN(const auto cuts, agents_->Cut(*request_));
+  FaultPoint("coordinator.snapshot.cut");
   progress_.set_pause_seconds(absl::ToDoubleSeconds(Now() - held_at_));
   subject_.OnCut(cuts);
   return absl::OkStatus();

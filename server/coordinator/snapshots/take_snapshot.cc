@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/build.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
@@ -40,6 +41,7 @@ class Attempt final : private CutSubject {
 
   absl::StatusOr<TakenSnapshot> Run() {
     PARAMO_RETURN_IF_ERROR(Begin());
+    FaultPoint("coordinator.snapshot.begun");
     const auto results = cut_.Run();
     const absl::Status status =
         results.ok() ? Commit(*results) : results.status();
@@ -166,7 +168,10 @@ class Attempt final : private CutSubject {
     manifest_.set_seconds(absl::ToDoubleSeconds(Now() - started_));
     taken_.warnings.assign(manifest_.warnings().begin(),
                            manifest_.warnings().end());
-    return repository_.Commit(manifest_);
+    FaultPoint("coordinator.snapshot.written");
+    PARAMO_RETURN_IF_ERROR(repository_.Commit(manifest_));
+    FaultPoint("coordinator.snapshot.committed");
+    return absl::OkStatus();
   }
 
   // Runs after the cut, because a training loop that publishes waits for that.

@@ -3,6 +3,7 @@
 #include <utility>
 #include <vector>
 
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
@@ -218,6 +219,7 @@ absl::Status CheckpointTaker::Write(Shard& shard, Incoming& incoming,
 }
 
 absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {
+  FaultPoint("server.checkpoint.staged");
   PARAMO_RETURN_IF_ERROR(options_.before_install());
   // Promises are saved on this thread, so the role cannot change from here on.
   absl::Status status;
@@ -225,6 +227,7 @@ absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {
   PARAMO_RETURN_IF_ERROR(status);
   PARAMO_RETURN_IF_ERROR(options_.rows->ReplaceShard(
       shard.id(), incoming.staged, incoming.state.SerializeAsString()));
+  FaultPoint("server.checkpoint.stored");
   std::vector<std::unique_ptr<TableShard>> tables;
   for (auto& [id, table] : incoming.tables) {
     options_.rows->SetUse(id, shard.id(), table->use());

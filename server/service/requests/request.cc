@@ -5,6 +5,7 @@
 #include <numeric>
 #include <utility>
 
+#include "common/base/fault_point.h"
 #include "common/base/together.h"
 #include "common/mem/prefetch.h"
 #include "server/service/requests/helpers.h"
@@ -203,6 +204,7 @@ uint32_t ServedRequest::ParkedMicros() const {
 }
 
 void ServedRequest::Send() {
+  if (!push.empty()) FaultPoint("server.push.responding");
   if (health != nullptr) health->End(*this, health_entry_);
   for (size_t i = 0; i < push.size(); ++i) Answer(push[i], push_replies[i]);
   for (size_t i = 0; i < pull.size(); ++i) {

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/algorithm/container.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "server/table/table_scan.h"
@@ -40,7 +41,11 @@ RowExpirer::Batch RowExpirer::Next(const ShardTables& tables, uint32_t now,
                                    InUse in_use) {
   // The last batch stayed pinned so that its record needed no second fetch.
   if (reading_ == nullptr) candidates_.Release();
-  if (due_.empty() && now != checked_) FindDueTables(tables, now);
+  if (due_.empty() && (now != checked_ || FaultPointsAreOn())) {
+    FindDueTables(tables, now);
+  }
+  if (due_.empty() && cold_due_.empty()) return {};
+  if (IsFaultPointHeld("server.trim.step")) return {};
   Batch batch = NextCold(tables, now, in_use);
   return batch.keys.empty() ? NextResident(tables, now, in_use) : batch;
 }
@@ -66,7 +71,8 @@ void RowExpirer::Reset() {
 
 void RowExpirer::FindDueTables(const ShardTables& tables, uint32_t now) {
   const auto is_due = [&](uint32_t period) {
-    return now / period != checked_ / period;
+    return now / period != checked_ / period ||
+           IsFaultPointHeld("server.trim.scan");
   };
   for (const auto& [id, table] : tables) {
     if (table->config().expire_after_seconds == 0) continue;

@@ -5,6 +5,7 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -69,7 +70,7 @@ bool RowLimiter::Continue(uint32_t now) {
   for (auto& [id, trim] : trims_) {
     if (trim.Continue(now)) running_.push_back(id);
   }
-  return !running_.empty();
+  return !running_.empty() && !IsFaultPointHeld("server.trim.step");
 }
 
 std::vector<RowExpirer::Batch> RowLimiter::Next(uint32_t now,

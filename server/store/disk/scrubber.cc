@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "server/store/pages/page_store_internal.h"
@@ -119,9 +120,11 @@ RowScrubber::~RowScrubber() {
 
 void RowScrubber::Run() {
   pthread_setname_np(pthread_self(), "row-scrub");
-  do {
+  while (Rest(absl::ZeroDuration())) {
     CheckEntries();
-  } while (CheckRuns());
+    if (!CheckRuns()) return;
+    hurried_ = false;
+  }
 }
 
 // A compaction may delete a file while it is being read.
@@ -191,8 +194,15 @@ bool RowScrubber::Rest(absl::Duration time) {
   const SteadyClock clock;
   const absl::Duration end = clock.Now() + time;
   MutexLock lock(mu_);
-  while (!stopping_ && clock.Now() < end) wake_.WaitFor(mu_, end - clock.Now());
-  return !stopping_;
+  while (!stopping_) {
+    hurried_ = hurried_ || IsFaultPointHeld("server.scrub.turn");
+    const absl::Duration left = end - clock.Now();
+    const bool due = hurried_ || left <= absl::ZeroDuration();
+    if (due && !IsFaultPointHeld("server.scrub.step")) return true;
+    hurried_ = false;
+    wake_.WaitFor(mu_, FaultPointsAreOn() ? kFaultPollPeriod : left);
+  }
+  return false;
 }
 
 }  // namespace paramo

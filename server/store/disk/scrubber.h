@@ -41,6 +41,7 @@ class RowScrubber {
 
   const RowStore& store_;
   const Options options_;
+  bool hurried_ = false;  // a test waits for this pass; only thread_ uses it
 
   Mutex mu_;
   CondVar wake_;

@@ -6,6 +6,7 @@
 #include <chrono>
 #include <utility>
 
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -52,14 +53,18 @@ void Merger::Run(bool reclaims) {
     const uint64_t before = std::exchange(ingests, store_.ingests());
     quiet_polls =
         before == ingests ? std::min(quiet_polls + 1, kPollsUntilIdle) : 0;
+    // A test that finishes the merges does not wait for the quiet polls.
+    const bool hurried = merging_ == 0 && IsFaultPointHeld("server.merge.turn");
+    const bool idle = hurried || quiet_polls == kPollsUntilIdle;
     const RowStore::MergeLimits limits = {
-        .waste_bytes =
-            quiet_polls == kPollsUntilIdle ? kIdleWasteBytes : kBusyWasteBytes,
+        .waste_bytes = idle ? kIdleWasteBytes : kBusyWasteBytes,
         .may_write = may_write_,
         .cancelled = &stopping_};
+    ++merging_;
     const absl::StatusOr<bool> merged = reclaims && store_.disk_full()
                                             ? Reclaim(limits)
                                             : store_.MergeSome(limits);
+    --merging_;
     if (absl::IsCancelled(merged.status())) return;
     // The store's damage handler logs a run that cannot be read.
     if (!merged.ok() && !failing && !store_.has_damaged_runs()) {

@@ -35,6 +35,7 @@ class Merger {
   const std::function<void(const absl::Status&)> on_failure_;
   // Written under mu_. Relaxed: a running merge only polls it.
   std::atomic<bool> stopping_{false};
+  std::atomic<int> merging_{0};  // threads; sequentially consistent
   Mutex mu_;
   CondVar wake_;
   std::vector<std::thread> threads_;

@@ -13,8 +13,7 @@ from paramo.local import binary
 
 KEYS = np.arange(2000)
 DIM = 64
-# A false alarm on a busy machine would drop the replica that a test relies on.
-PATIENT = ("PARAMO_FAILURE_TIMEOUT", "3s")
+EVICTED = {"memory_budget": 1 << 14}  # options of a counter
 
 
 def run(cluster, *args):
@@ -48,6 +47,41 @@ def add_one(table):
 
 def counts(table):
     return set(np.unique(table.pull(KEYS)).tolist())
+
+
+def lead_all_shards(cluster, server):
+    """Makes `server` the primary, so that new connections read its replicas."""
+    identity = (cluster.root / server / "PARAMO").read_text()
+    number = identity.split("\nserver ")[1].split()[0]
+    for shard in range(cluster.shards):
+        cluster.cli("shard", "transfer", str(shard), f"--to={number}")
+
+
+def counts_on(cluster, server):
+    """Returns the counts in the replicas of `server`."""
+    lead_all_shards(cluster, server)
+    with paramo.connect(cluster.address, deadline=TIMEOUT) as client:
+        return counts(client.table("counts"))
+
+
+def in_sync_counts(cluster):
+    shards = cluster.cli("shard", "list")
+    return {len(str(shard["in_sync"]).split()) for shard in shards}
+
+
+def row_files(cluster, server="server-1"):
+    """The files of pages. The others, of entries, are much smaller."""
+    files = (cluster.root / server / "rows").glob("*.sst")
+    return [file for file in files if file.stat().st_size > 20_000]
+
+
+def damage_rows(cluster, server="server-1"):
+    """Damages every file of pages, and returns these files."""
+    files = row_files(cluster, server)
+    assert files
+    for file in files:
+        flip_bits(file)
+    return files
 
 
 def flip_bits(path, places=(1, 3, 5, 7)):

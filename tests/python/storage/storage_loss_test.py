@@ -1,15 +1,16 @@
 """A starting server notices missing, emptied and older parts of its files."""
 
+import functools
 import shutil
 import subprocess
 
 import pytest
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from storage_faults import (
-    PATIENT,
     add_one,
     counter,
     counts,
+    lead_all_shards,
     run,
     status,
     wait_until_healthy,
@@ -73,6 +74,14 @@ FAULTS = {
 }
 
 
+def cluster_in(root, servers):
+    # A false alarm would drop the replica that a test relies on.
+    timeout = "3s" if servers > 1 else FAILOVER
+    return StorageCluster(
+        root, servers=servers, flags=FLAGS, failure_timeout=timeout
+    )
+
+
 def all_are_down(cluster):
     return all(one["status"] == "down" for one in cluster.cli("server", "list"))
 
@@ -94,25 +103,24 @@ def run_three_days(cluster, server):
     wait_until(lambda: all_are_down(cluster), period=0.2)
 
 
-@pytest.fixture(scope="module", params=[1, 2], ids=["alone", "replicated"])
+@functools.cache  # pytest repeats a fixture whenever its parameter changes
+def crash(servers, base):
+    root = base / f"crashed-{servers}"
+    with cluster_in(root, servers) as cluster:
+        run_three_days(cluster, "server-1")
+    return root
+
+
+@pytest.fixture(params=[1, 2], ids=["alone", "replicated"])
 def crashed(request, tmp_path_factory):
-    root = tmp_path_factory.mktemp("crashed")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(*PATIENT)
-        with StorageCluster(
-            root, servers=request.param, flags=FLAGS
-        ) as cluster:
-            run_three_days(cluster, "server-1")
-    return root, request.param
+    return crash(request.param, tmp_path_factory.getbasetemp()), request.param
 
 
 @pytest.fixture
-def cluster(crashed, tmp_path, monkeypatch):
+def cluster(crashed, tmp_path):
     root, servers = crashed
-    if servers > 1:
-        monkeypatch.setenv(*PATIENT)
     subprocess.run(["cp", "-aT", "--sparse=always", root, tmp_path], check=True)
-    with StorageCluster(tmp_path, servers=servers, flags=FLAGS) as cluster:
+    with cluster_in(tmp_path, servers) as cluster:
         yield cluster
 
 
@@ -126,11 +134,6 @@ def start_only(cluster, server):
     servers, cluster.servers = cluster.servers, [server]
     cluster.start()
     cluster.servers = servers
-
-
-def id_of_first(cluster):
-    identity = (cluster.root / "server-1" / "PARAMO").read_text()
-    return identity.split("\nserver ")[1].split()[0]
 
 
 def expect_offline(cluster, named):
@@ -156,10 +159,7 @@ def test_it_waits_for_the_intact_replica_and_heals(cluster, fault):
     cluster.start()
     wait_until_healthy(cluster)
     # The repaired copy is complete, and a restart finds nothing wrong with it.
-    for shard in range(cluster.shards):
-        cluster.cli(
-            "shard", "transfer", str(shard), f"--to={id_of_first(cluster)}"
-        )
+    lead_all_shards(cluster, "server-1")
     with counter(cluster, durability="synced") as table:
         assert counts(table) == {3}
     cluster.kill("server-1")

@@ -2,29 +2,25 @@
 
 import numpy as np
 import pytest
-from support.storage_cluster import StorageCluster
 from storage_faults import (
     DIM,
+    EVICTED,
     KEYS,
-    PATIENT,
     add_one,
     counter,
     counts,
+    counts_on,
+    damage_rows,
     flip_bits,
+    row_files,
     status,
     wait_until_healthy,
 )
+from support.background import Background
+from support.storage_cluster import StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
-
-EVICTED = {"memory_budget": 1 << 14}
-SCRUB = ["--scrub-interval=200ms"]
-
-
-@pytest.fixture(autouse=True)
-def patient_coordinator(monkeypatch):
-    monkeypatch.setenv(*PATIENT)
 
 
 def start_with_stored_rows(cluster, **options):
@@ -35,29 +31,16 @@ def start_with_stored_rows(cluster, **options):
     cluster.stop()
     cluster.start()
     wait_until_healthy(cluster)
+    Background(cluster).finish("merges")  # they replace files
 
 
-def row_files(cluster, server="server-1"):
-    """The files of pages. The others, of entries, are much smaller."""
-    files = (cluster.root / server / "rows").glob("*.sst")
-    return [file for file in files if file.stat().st_size > 20_000]
-
-
-def damage_rows(cluster, server="server-1"):
-    files = row_files(cluster, server)
-    assert files
-    for file in files:
-        flip_bits(file)
-    return [file.name for file in files]
-
-
-def expect_repair(cluster, names):
+def expect_repair(cluster, files):
+    Background(cluster).finish("repair")
+    assert cluster.metric("server-1", "paramo_damaged_shards") == 0
     wait_until(lambda: "rows have been replaced" in cluster.output("server-1"))
     wait_until_healthy(cluster)
-    logged = [
-        cluster.output("server-1").count(f"{n} is damaged") for n in names
-    ]
-    assert max(logged) == 1
+    output = cluster.output("server-1")
+    assert max(output.count(f"{x.name} is damaged") for x in files) == 1
 
 
 def pull(client, table, tmp_path):
@@ -93,35 +76,33 @@ def bsp_round(client, table, tmp_path):
 def test_clients_see_no_error_and_the_replica_is_repaired(tmp_path, use):
     with StorageCluster(tmp_path, servers=2) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
-        names = damage_rows(cluster)
+        files = damage_rows(cluster)
         with paramo.connect(cluster.address, deadline=TIMEOUT) as client:
             use(client, client.table("counts"), tmp_path)
-        expect_repair(cluster, names)
+        expect_repair(cluster, files)
 
 
 @pytest.mark.parametrize("fault", [flip_bits, lambda file: file.unlink()])
 def test_the_scrub_repairs_unread_rows_before_they_are_needed(tmp_path, fault):
-    flags = [*SCRUB, "--direct-reads"]
+    flags = ["--direct-reads"]
     with StorageCluster(tmp_path, servers=2, flags=flags) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
         files = row_files(cluster)
         for file in files:
             fault(file)
+        Background(cluster).finish("scrub")
+        expect_repair(cluster, files)
         wait_until(lambda: not any(file.exists() for file in files))
-        expect_repair(cluster, [file.name for file in files])
-        cluster.kill("server-2")
-        with counter(cluster, **EVICTED) as table:
-            assert counts(table) == {1}
+        assert counts_on(cluster, "server-1") == {1}
 
 
 def test_a_table_in_memory_is_written_again_without_another_replica(tmp_path):
-    flags = [*SCRUB, "--flush-interval=100ms"]
-    with StorageCluster(tmp_path, flags=flags) as cluster:
+    with StorageCluster(tmp_path) as cluster:
         start_with_stored_rows(cluster)
-        files = row_files(cluster)
-        names = damage_rows(cluster)
+        files = damage_rows(cluster)
+        Background(cluster).finish("scrub")
+        expect_repair(cluster, files)
         wait_until(lambda: not any(file.exists() for file in files))
-        expect_repair(cluster, names)
         cluster.kill()
         cluster.start()
         assert "is incomplete" not in cluster.output("server-1")
@@ -132,7 +113,7 @@ def test_a_table_in_memory_is_written_again_without_another_replica(tmp_path):
 def test_without_an_intact_replica_the_other_rows_are_still_served(tmp_path):
     with StorageCluster(tmp_path) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
-        names = damage_rows(cluster)
+        names = [file.name for file in damage_rows(cluster)]
         with counter(cluster, **EVICTED) as table:
             with pytest.raises(paramo.DataLoss, match="|".join(names)):
                 table.pull(KEYS)
@@ -147,23 +128,27 @@ def test_without_an_intact_replica_the_other_rows_are_still_served(tmp_path):
 
 
 def test_damaged_shard_states_restart_the_server_in_place(tmp_path):
-    with StorageCluster(tmp_path, servers=2, flags=SCRUB) as cluster:
+    flags = ["--scrub-interval=200ms"]
+    # The server returns as another incarnation, so the cluster fails over.
+    with StorageCluster(
+        tmp_path, servers=2, flags=flags, failure_timeout="3s"
+    ) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
+        background, pushes = Background(cluster), 1
         folder = cluster.root / "server-1" / "rows"
-        for file in set(folder.glob("*.sst")) - set(row_files(cluster)):
-            with open(file, "r+b") as entries:
-                entries.write(b"damaged")
-        with counter(cluster, **EVICTED) as table:
-            pushes = 1
 
-            # No shard is unusable if the damaged ones were deleted before.
-            def push_until_rebuilt():
-                nonlocal pushes
-                add_one(table)
-                pushes += 1
-                return "unusable shards" in cluster.output("server-1")
+        def push_until_restarted():
+            nonlocal pushes
+            add_one(table)
+            pushes += 1
+            return "is incomplete" in cluster.output("server-1")
 
-            wait_until(push_until_rebuilt, period=0)
-            wait_until_healthy(cluster)
-            cluster.kill("server-2")
-            assert counts(table) == {pushes}
+        # A repair could delete the damaged replicas before the restart.
+        with background.paused("repair"), counter(cluster, **EVICTED) as table:
+            for file in set(folder.glob("*.sst")) - set(row_files(cluster)):
+                with open(file, "r+b") as entries:
+                    entries.write(b"damaged")
+            wait_until(push_until_restarted, period=0)
+        wait_until_healthy(cluster)
+        assert "unusable shards" in cluster.output("server-1")
+        assert counts_on(cluster, "server-1") == {pushes}

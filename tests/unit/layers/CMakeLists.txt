@@ -9,3 +9,9 @@ set_tests_properties(layers.Limits PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_
 add_test(NAME layers.FolderSizes
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/folders_test.py ${PROJECT_SOURCE_DIR})
 set_tests_properties(layers.FolderSizes PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
+add_test(NAME layers.FaultPoints
+  COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/fault_points_test.py ${PROJECT_SOURCE_DIR})
+set_tests_properties(layers.FaultPoints PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
+add_test(NAME layers.CalendarTime
+  COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/calendar_test.py ${PROJECT_SOURCE_DIR})
+set_tests_properties(layers.CalendarTime PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})

@@ -1,4 +1,4 @@
 paramo_test(common_base
-  SOURCES base_test.cc daemon_test.cc limits_test.cc parent_watch_test.cc resources_test.cc ring_test.cc
+  SOURCES base_test.cc daemon_test.cc fault_point_test.cc limits_test.cc parent_watch_test.cc resources_test.cc ring_test.cc
   DEPS paramo::common_base
   LABELS unit)
