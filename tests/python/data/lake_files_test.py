@@ -16,7 +16,7 @@ import pyiceberg.catalog
 import pytest
 import zstandard
 from data_files_test import bucket  # noqa: F401
-from docs.docs_test import SOURCE
+from docs.manual_blocks import SOURCE
 from support.worker_runs import (
     JOB,
     needs_parquet,
