@@ -23,7 +23,7 @@ class TableFollowerTest : public testing::Test {
   TableFollowerTest() {
     state_.set_shard_count(1);
     state_.add_shards();
-    state_.mutable_dropped_tables();
+    state_.add_runs();  // without one, every absent table counts as dropped
     for (int i = 0; i < 100; ++i) AddTable();
     Publish();
     EXPECT_EQ(Follow().size(), 100U);
