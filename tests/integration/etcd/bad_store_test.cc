@@ -278,7 +278,7 @@ TEST_F(BadStoreTest, E1_AnEntryChangedUnderTheLeaderEndsItsTerm) {
   Put("sessions/next", "5000");
   // The next block of numbers is guarded by the revision that was seen.
   ASSERT_TRUE(WaitUntil([&] {
-    (void)one_->Leads();
+    for (int i = 0; i < 100; ++i) (void)one_->Leads();  // uses up numbers
     return LeaderSince() != since && LeaderSince() != 0 && one_->Leads();
   }));
   EXPECT_GE(one_->session(), 5000u);
