@@ -4,7 +4,8 @@ import io
 
 import numpy as np
 import pytest
-from support.waiting import wait_until
+from support.background import Background
+from support.storage_cluster import StorageCluster
 
 import paramo
 
@@ -18,6 +19,20 @@ INIT = {"init": paramo.Uniform(0.1)}
 LIMITS = [{"max_rows": LIMIT}, {"admit_after": 3}]
 
 
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    root = tmp_path_factory.mktemp("bounded")
+    with StorageCluster(root, servers=2, shards=8) as servers:
+        servers.start()
+        yield servers
+
+
+@pytest.fixture(scope="module")
+def cluster(servers):
+    with paramo.connect(servers.address) as cluster:
+        yield cluster
+
+
 def build():
     return torch.nn.Sequential(torch.nn.Embedding(SIZE, 4, padding_idx=0))
 
@@ -27,7 +42,10 @@ def stored_keys(table):
 
 
 class Run:
-    def __init__(self, cluster, name, options, existing="reset", rule=None):
+    def __init__(
+        self, servers, cluster, name, options, existing="reset", rule=None
+    ):
+        self.background = Background(servers)
         self.model = build()
         plain = (rule or torch.optim.Adagrad)(self.model.parameters(), lr=0.1)
         self.optimizer = distribute(
@@ -39,7 +57,8 @@ class Run:
             table_options=options,
         )
         self.table = self.model[0]._rows[""].table
-        wait_until(lambda: len(self.keys()) <= options.get("max_rows", SIZE))
+        self.background.finish("trimming")
+        assert len(self.keys()) <= options.get("max_rows", SIZE)
 
     def keys(self):
         return stored_keys(self.table)
@@ -64,8 +83,10 @@ class Run:
 @pytest.mark.parametrize("storage", ["f32", "bf16"])
 @pytest.mark.parametrize("limits", LIMITS, ids=str)
 @pytest.mark.parametrize("step", [1, -1], ids=["model first", "moments first"])
-def test_a_rollback_stores_the_saved_rows(cluster, name, limits, storage, step):
-    run = Run(cluster, name, limits | INIT | {"storage": storage})
+def test_a_rollback_stores_the_saved_rows(
+    servers, cluster, name, limits, storage, step
+):
+    run = Run(servers, cluster, name, limits | INIT | {"storage": storage})
     with run.optimizer:
         for keys, values, state in run.table.scan(state=True):
             state["last_use"] -= 3600  # ages have a resolution of one second
@@ -85,29 +106,33 @@ def test_a_rollback_stores_the_saved_rows(cluster, name, limits, storage, step):
         )
 
 
-def test_a_checkpoint_loads_into_other_initial_values(cluster, name):
-    run = Run(cluster, name, {"max_rows": LIMIT} | INIT)
+def test_a_checkpoint_loads_into_other_initial_values(servers, cluster, name):
+    run = Run(servers, cluster, name, {"max_rows": LIMIT} | INIT)
     with run.optimizer:
         trained = run.train()
-        keys = run.keys()  # may exceed LIMIT until the servers drop rows
+        run.background.finish("trimming")
+        keys = run.keys()
         weights = run.save()[0]
     plain = build()
     plain.load_state_dict(weights)
     assert torch.equal(plain(IDS), trained)
 
-    other = Run(cluster, f"{name}-2", {"max_rows": 2 * LIMIT} | INIT)
+    other = Run(servers, cluster, f"{name}-2", {"max_rows": 2 * LIMIT} | INIT)
     with other.optimizer:
         before = other.train()
         with pytest.raises(paramo.InvalidArgument, match="max_rows is 4000"):
             other.model.load_state_dict(plain.state_dict())
         assert torch.equal(other.rows(), before)
         other.model.load_state_dict(weights)
+        assert len(other.keys()) <= LIMIT
         assert set(IDS.tolist()) <= other.keys() <= keys | {0}
         assert torch.equal(other.rows(), trained)
 
 
 @pytest.mark.parametrize("size", [SIZE, None], ids=["sized", "hashed"])
-def test_loaded_rows_are_dropped_in_the_saved_order(cluster, name, size):
+def test_loaded_rows_are_dropped_in_the_saved_order(
+    servers, cluster, name, size
+):
     table = Embedding(size, 4, name=name, cluster=cluster, max_rows=2 * LIMIT)
     model = torch.nn.Sequential(table)
     plain = torch.optim.Adagrad(model.parameters(), lr=0.1)
@@ -120,20 +145,23 @@ def test_loaded_rows_are_dropped_in_the_saved_order(cluster, name, size):
         model.load_state_dict(weights)
         optimizer.load_state_dict(moments)
         rows = cluster.alter(name, max_rows=LIMIT * 3 // 4)
-        wait_until(lambda: len(stored_keys(rows)) <= LIMIT * 3 // 4)
+        Background(servers).finish("trimming")
+        assert len(stored_keys(rows)) <= LIMIT * 3 // 4
         assert set(IDS.tolist()) <= stored_keys(rows)
 
 
-def test_a_module_above_max_rows_gives_a_warning(cluster, name):
+def test_a_module_above_max_rows_gives_a_warning(servers, cluster, name):
     with pytest.warns(DifferenceWarning, match="only some of its module's"):
-        Run(cluster, name, {"max_rows": LIMIT}).optimizer.close()
+        Run(servers, cluster, name, {"max_rows": LIMIT}).optimizer.close()
 
 
 @pytest.mark.parametrize("rule", [torch.optim.Adagrad, torch.optim.SGD])
 @pytest.mark.parametrize(("age", "count"), [(60, 9), (0, 1)])
-def test_a_conversion_drops_the_oldest_rows(cluster, name, rule, age, count):
+def test_a_conversion_drops_the_oldest_rows(
+    servers, cluster, name, rule, age, count
+):
     """The other rows are older, or of the same second and only uploaded."""
-    run = Run(cluster, name, INIT)
+    run = Run(servers, cluster, name, INIT)
     with run.optimizer:
         trained = run.train()
         keys, values, state = run.table.read(np.arange(SIZE))
@@ -143,6 +171,6 @@ def test_a_conversion_drops_the_oldest_rows(cluster, name, rule, age, count):
         state["count"][others] = count
         run.table.assign(keys, values, state)
     options = INIT | {"max_rows": LIMIT, "storage": "bf16"}
-    run = Run(cluster, name, options, "adapt", rule)
+    run = Run(servers, cluster, name, options, "adapt", rule)
     with run.optimizer:
         torch.testing.assert_close(run.rows(), trained, rtol=0.01, atol=0)

@@ -1,23 +1,20 @@
 """Kills each role in each phase of a snapshot that is taken under load.
 
 PARAMO_CHAOS_SEEDS is a seed or FIRST-LAST. A seed fixes the order of the
-faults, their victims and their delays, but not the scheduling of processes.
+faults, their victims and their points, but not the scheduling of processes.
 Without it, each kind of client is killed in only one phase, to save time.
 """
 
 import contextlib
-import ctypes
 import itertools
 import os
 import random
-import select
-import subprocess
-import time
 
 import numpy as np
 import pytest
 from snapshot_load import DIM, PAIRED, Client, counts_after
-from support.storage_cluster import StorageCluster
+from support.processes import started
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -25,24 +22,19 @@ from paramo.local import binary
 
 SEEDS = [int(s) for s in os.environ.get("PARAMO_CHAOS_SEEDS", "1").split("-")]
 ROLES = ["server", "coordinator", "requester", "writer", "worker"]
-# Each phase begins by creating an entry in one folder of the store.
-PHASES = {"cut": "pending", "write": "chunks", "commit": "manifests"}
+# The points of each phase. A client is killed while one of them is held.
+PHASES = {
+    "cut": ["server.snapshot.held", "coordinator.snapshot.held",
+            "server.snapshot.captured"],
+    "write": ["coordinator.snapshot.cut", "server.snapshot.writing",
+              "server.snapshot.written"],
+    "commit": ["coordinator.snapshot.written",
+               "coordinator.snapshot.committed"],
+}
 FAULTS = list(itertools.product(ROLES, PHASES))
 if "PARAMO_CHAOS_SEEDS" not in os.environ:
     FAULTS = [*itertools.product(["server", "coordinator"], PHASES),
               ("requester", "write"), ("writer", "cut"), ("worker", "cut")]
-IN_CREATE = 0x100
-
-
-@contextlib.contextmanager
-def awaiting_entry(folder):
-    """Blocks on exit until an entry has been created in `folder`."""
-    libc = ctypes.CDLL(None)
-    with open(libc.inotify_init1(os.O_CLOEXEC), "rb") as events:
-        assert libc.inotify_add_watch(
-            events.fileno(), bytes(folder), IN_CREATE) >= 0
-        yield
-        assert select.select([events], [], [], TIMEOUT)[0], folder
 
 
 class Chaos:
@@ -53,7 +45,8 @@ class Chaos:
         self.bounds = {}  # snapshot -> client -> fewest and most pushes
         self.clients = []
         self.servers = stack.enter_context(
-            StorageCluster(root / "cluster", servers=3, shards=8))
+            StorageCluster(root / "cluster", servers=3, shards=8,
+                           failure_timeout=FAILOVER))
         self.servers.start()
         self.cluster = stack.enter_context(paramo.connect(self.servers.address))
         self.wait_until_healthy()
@@ -96,17 +89,18 @@ class Chaos:
 
     def snapshot_with_fault(self, role, phase):
         name = f"{role}-{phase}"
-        # The cut lasts from its store entry until some milliseconds later.
-        delay = self.random.uniform(0, 0.02) if phase == "cut" else 0
+        point = self.random.choice(PHASES[phase])
+        print(f"killing a {role} at {point}")
         with self.recording(name):
-            with awaiting_entry(self.store / PHASES[phase]):
-                self.requester = self.stack.enter_context(subprocess.Popen([
+            with self.servers.faults.hold(point) as hold:
+                self.requester = self.stack.enter_context(started([
                     binary("paramo"), "snapshot", "create", name,
                     f"--to={self.store}", f"--address={self.servers.address}",
-                    "--timeout=60s"]))
-                self.stack.callback(self.requester.kill)
-            time.sleep(delay)
-            getattr(self, f"kill_{role}")()
+                    f"--timeout={TIMEOUT}s"]))
+                self.held = hold.wait()
+                recover = getattr(self, f"kill_{role}")()
+            if recover:
+                recover()
             assert self.requester.wait(2 * TIMEOUT) == 0 or role == "requester"
             wait_until(lambda: name in self.listed())
         self.servers.start()
@@ -117,16 +111,19 @@ class Chaos:
         for name in self.listed():
             paramo.SnapshotStore(self.store).verify(name)
 
+    # Each kill returns what is to be done after the point is released.
+
     def kill_server(self):
-        self.servers.kill(self.random.choice(self.servers.servers))
+        held = [name for name in self.servers.servers
+                if self.servers.processes[name].pid == self.held]
+        self.servers.kill(self.random.choice(held or self.servers.servers))
         self.verify_listed()
-        if self.random.random() < 0.5:
-            self.servers.start()
+        return self.random.choice([self.servers.start, None])
 
     def kill_coordinator(self):
         self.servers.kill("coordinator")
         self.verify_listed()
-        self.servers.start()
+        return self.servers.start
 
     def kill_requester(self):
         self.requester.kill()
@@ -134,10 +131,13 @@ class Chaos:
     def kill_writer(self):
         victim = self.writers.pop(self.random.randrange(2))
         victim.kill()
-        self.writers.append(self.spawn("writer", victim.table))
+        return lambda: self.writers.append(self.spawn("writer", victim.table))
 
     def kill_worker(self):
         self.worker.kill()
+        return self.replace_worker
+
+    def replace_worker(self):
         # Rounds continue once the worker's lease has expired.
         wait_until(lambda: self.first_worker.acknowledged > self.worker.begun)
         self.worker = self.spawn("worker", "model")

@@ -87,14 +87,15 @@ def test_a_restored_backup_never_overrules_another_replica(
         nodes.push("t")
         nodes.stop()
         shutil.copytree(directory, tmp_path / "backup")
-        nodes.start_coordinator("--failure-timeout=30s")
+        # The backup must wait until this coordinator gives up a killed server.
+        nodes.start_coordinator(f"--failure-timeout={3 if killed else 30}s")
         nodes.start_servers()
         nodes.wait_for_replicas(servers)
         nodes.push("t")
         nodes.kill("server-1") if killed else nodes.stop()
         shutil.rmtree(directory)
         shutil.copytree(tmp_path / "backup", directory)
-        nodes.start_coordinator("--failure-timeout=5s")
+        nodes.start_coordinator()
         with pytest.raises(StartFailed, match="RESTORED"):
             nodes.start_servers("server-1")
         del nodes.processes["server-1"]

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
 from numpy.typing import NDArray
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import wait_until
 
 import paramo
@@ -167,7 +167,7 @@ def test_replicas_and_replay_round_identically(tmp_path: Path) -> None:
         return all(server["replicas"] == nodes.shards
                    for server in nodes.cli("server", "list"))
 
-    with StorageCluster(tmp_path, servers=2,
+    with StorageCluster(tmp_path, servers=2, failure_timeout=FAILOVER,
                         flags=["--flush-interval=100ms"]) as nodes:
         nodes.start()
         with paramo.connect(nodes.address, deadline=120) as cluster:

@@ -10,8 +10,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 from support import processes
+from support.background import Background
 from support.processes import frozen
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -79,7 +80,8 @@ def nodes(request: pytest.FixtureRequest,
           tmp_path: Path) -> Iterator[StorageCluster]:
     """A cluster in which each server has a tmpfs of its own."""
     cluster = StorageCluster(tmp_path, servers=request.param,
-                             flags=["--flush-interval=200ms"])
+                             flags=["--flush-interval=200ms"],
+                             failure_timeout=FAILOVER)
     with small_disks(tmp_path, cluster.servers, DISK_MIB), cluster:
         cluster.start()
         wait_for_replicas(cluster)
@@ -90,9 +92,11 @@ def nodes(request: pytest.FixtureRequest,
 def under_quota(root: Path, full: str,
                 *defines: str) -> Iterator[StorageCluster]:
     """A cluster in which the process `full` has a quota of 256 MiB."""
-    library = root / "quota.so"
-    subprocess.run(["c++", "-shared", "-fPIC", *defines, "-o", library,
-                    Path(__file__).with_name("quota_preload.cc")], check=True)
+    library = root.parent / f"quota{''.join(defines)}.so"  # of this session
+    if not library.exists():
+        source = Path(__file__).with_name("quota_preload.cc")
+        subprocess.run(["c++", "-shared", "-fPIC", *defines, "-o", library,
+                        source], check=True)
     cluster = StorageCluster(root, flags=["--flush-interval=200ms"])
     with small_disks(root, [full], 256), cluster:
         with pytest.MonkeyPatch.context() as patch:
@@ -219,7 +223,9 @@ def test_deletes_make_room_for_rows_that_do_not_fit(tmp_path: Path,
         # The reserve adds 8 MiB, of which 4 are for control records. The
         # 12 MiB of rows in the log do not fit.
         filler = tmp_path / "server-1" / "filler"
-        with frozen(nodes.processes["server-1"].pid):  # it prepares segments
+        Background(nodes).finish("log")  # its new segments take space
+        # The server would use the space that it releases during the write.
+        with frozen(nodes.processes["server-1"].pid):
             filler.write_bytes(bytes(shutil.disk_usage(filler.parent).free
                                      - (1 << 20)))
         wait_until(lambda: "could not be stored" in nodes.output("server-1"))

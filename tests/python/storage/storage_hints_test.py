@@ -5,6 +5,7 @@ import signal
 import numpy as np
 import pytest
 from support import worker_runs
+from support.background import Background
 from support.processes import freeze
 from support.storage_cluster import StorageCluster
 from support.waiting import wait_until
@@ -51,18 +52,11 @@ def evicted_table(servers, client, name):
     before = counts(servers, "rows_evicted")
     table = client.table(name, dim=4, rule=paramo.SGD(lr=1), memory_budget=2)
     table.push(np.arange(8000), np.ones((8000, 4), np.float32))
-    wait_until(lambda: all(counts(servers, "rows_evicted") >= before + 8000))
+    Background(servers).finish("eviction")
+    assert all(counts(servers, "rows_evicted") >= before + 8000)
     limit(servers, name, 800 * ROW_BYTES)
-    await_backups(servers, client)
+    Background(servers).wait_for_backups()
     return table
-
-
-def await_backups(servers, client):
-    """Waits until all replicas have applied the earlier records."""
-    before = counts(servers, "rows_created")
-    marks = client.table(f"marks-{len(client.tables())}", dim=1)
-    marks.push(np.arange(64), np.ones((64, 1), np.float32))
-    wait_until(lambda: all(counts(servers, "rows_created") >= before + 64))
 
 
 def test_an_announced_row_is_read_once_on_each_replica(servers, client, name):
@@ -70,14 +64,19 @@ def test_an_announced_row_is_read_once_on_each_replica(servers, client, name):
     before = counts(servers, "rows_fetched")
     client.announce({table: [*keys, *keys, 2**60]})
     wait_until(lambda: all(counts(servers, "rows_fetched") == before + 150))
-    for others in np.arange(1000, 8000).reshape(-1, 200):
-        table.push(others, np.ones((200, 4), np.float32))
-    await_backups(servers, client)
-    before = counts(servers, "rows_fetched")
+    # With eviction, a backup could lose a row before it applies the push.
+    background = Background(servers)
+    with background.paused("eviction"):
+        for others in np.arange(1000, 8000).reshape(-1, 200):
+            table.push(others, np.ones((200, 4), np.float32))
+        background.wait_for_backups()
+    background.finish("eviction")
+    for server in servers.servers:
+        assert servers.metric(server, "paramo_resident_rows") < 1000
     assert (table.pull(keys) == -1).all()
     table.push(keys, np.ones((150, 4), np.float32))
-    await_backups(servers, client)
-    assert all(counts(servers, "rows_fetched") == before)
+    background.wait_for_backups()
+    assert all(counts(servers, "rows_fetched") == before + 150 + 7000)
     assert (table.pull(keys) == -2).all()
     assert sum(len(batch.keys) for batch in table.scan()) == 8000
 
@@ -157,7 +156,8 @@ def test_the_worker_announces_its_keys(servers, client, tmp_path, monkeypatch):
     run("all-1", "all"), run("some-1", "some")
     evicted = counts(servers, "rows_evicted")
     limit(servers, "some.weight", 1000 * ROW_BYTES)
-    wait_until(lambda: all(counts(servers, "rows_evicted") > evicted))
+    Background(servers).finish("eviction")
+    assert all(counts(servers, "rows_evicted") > evicted)
     before = counts(servers, "announced_keys")
     np.testing.assert_array_equal(run("some-2", "some"), run("all-2", "all"))
     assert all(counts(servers, "announced_keys") > before)

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from support.storage_cluster import StorageCluster
+from support.background import Background
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -26,9 +27,9 @@ def connect(cluster):
 
 def batches(table_bytes):
     """Yields keys and gradients. A momentum row is twice its gradient."""
+    sums = (np.arange(BATCH)[:, None] + np.arange(DIM)).astype(np.float32)
     for first in range(0, table_bytes // (8 * DIM), BATCH):
-        keys = np.arange(first, first + BATCH)
-        yield keys, (keys[:, None] + np.arange(DIM)).astype(np.float32)
+        yield np.arange(first, first + BATCH), sums + np.float32(first)
 
 
 def fill(cluster, name, table_bytes):
@@ -81,7 +82,8 @@ def test_a_table_twice_the_limit_survives_kills(root):
 
 
 def test_a_new_replica_copies_more_than_the_limit(root):
-    with StorageCluster(root, servers=2, shards=8, flags=FLAGS) as cluster:
+    with StorageCluster(root, servers=2, shards=8, flags=FLAGS,
+                        failure_timeout=FAILOVER) as cluster:
         cluster.start()
         fill(cluster, "early", LIMIT // 64)
         wait_for_replicas(cluster)
@@ -179,6 +181,7 @@ def test_status_shows_memory_and_hit_rates(root):
         with connect(cluster) as client:
             client.table("whole").push(keys, ones)
             client.table("quarter").pull(keys)
+        Background(cluster).finish("eviction")
         status = cluster.cli("status")
         text = subprocess.check_output(
             [binary("paramo"), "status", f"--address={cluster.address}"],
@@ -272,7 +275,8 @@ def soak_a_table_of_60_percent_of_the_limit(root):
         return cluster.cli("status")["table_memory"][0]["evicted_rows"]
 
     flags = [f"--memory-limit={limit}", "--threads=2"]
-    with (StorageCluster(root, servers=2, shards=64, flags=flags) as cluster,
+    with (StorageCluster(root, servers=2, shards=64, flags=flags,
+                         failure_timeout=FAILOVER) as cluster,
           ThreadPoolExecutor(clients) as pool):
         cluster.start()
         with connect(cluster) as client:
