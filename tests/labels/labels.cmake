@@ -10,6 +10,7 @@ area(client client_core fuzz.wire_reply fuzz.records cluster.*ClientModel
 area(collectives client_compression server_groups fuzz.ring)
 area(commands client_cli e2e.Command e2e.Dev bad_input.Arguments
   bad_input.Config fuzz.table_flags)
+area(compat)
 area(coordinator common_etcd common_routing coordinators etcd_kv
   server_operations cluster.ControlPlane chaos.Etcd fuzz.cluster_state
   fuzz.state_delta)
@@ -46,7 +47,7 @@ area(training e2e.Debgraph e2e.Demo e2e.Training server_agreement server_sync
 area(transport common_wire "cluster.*SharedMemory"
   "fuzz.(bundle|shm_envelope|wire)")
 
-# About five minutes on two idle cores: the unit tests, and a few tests with real
+# About three minutes on two idle cores: the unit tests, and a few tests with real
 # processes in every area.
 quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
   bench_figures layers protocol
@@ -55,4 +56,5 @@ quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
   integration_coordinator.CoordinatorTest sim.seeds transport.Stream
   fuzz.gossip python.collective_state$ python.doctest$ python.federated_owner$
   python.gossip$ python.health$ python.image$ python.snapshot_format$
-  python.storage_compat$ python.table$ python.tls_access$ python.torch$)
+  python.storage_compat$ python.surface$
+  python.table$ python.tls_access$ python.torch$)

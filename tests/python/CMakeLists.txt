@@ -12,6 +12,7 @@ endif()
 
 set(python_environment
   PYTHONPATH=${PROJECT_BINARY_DIR}/python:${CMAKE_CURRENT_SOURCE_DIR} PYTHONDONTWRITEBYTECODE=1
+  PYTEST_DISABLE_PLUGIN_AUTOLOAD=1
   PARAMO_BIN=${PROJECT_BINARY_DIR}/bin PARAMO_SOURCE=${PROJECT_SOURCE_DIR})
 # deploy/python is the distribution's Python plus the tools of deploy/test.
 set(test_python ${Python_EXECUTABLE})

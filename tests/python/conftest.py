@@ -4,17 +4,31 @@ import gc
 import gzip
 import itertools
 import os
+import shutil
 import struct
+import tempfile
+from multiprocessing.util import Finalize
 
 # Set before NumPy or PyTorch is loaded. Their threads spin while they wait for
 # each other, which wastes most of the time when tests share the processors.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 import pytest
+from support.fault_points import FaultPoints
+from support.local_cluster import PatientCluster
+from support.processes import Processes
 
 import paramo
 
 _numbers = itertools.count()
+_ONE_SERVER = {"collectives", "compat", "data", "devices", "docs", "federated",
+               "gossip", "pytorch", "serving", "training"}
+_ON_DISK = {"coordinator", "deploy", "storage"}
+_MEMORY_FOLDER, _MEMORY_BYTES_MIN = "/dev/shm", 8 << 30
+
+
+def _areas(items):
+    return {item.path.parent.name for item in items}
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -27,10 +41,63 @@ def pytest_collection():
     gc.enable()
 
 
+def pytest_collection_finish(session):
+    """Keeps temporary files in memory, unless files are the tests' subject.
+
+    Journaling and syncing them takes a seventh of the processor time.
+    """
+    if "TMPDIR" in os.environ or _areas(session.items) & _ON_DISK:
+        return
+    if not os.access(_MEMORY_FOLDER, os.W_OK):
+        return
+    memory = os.statvfs(_MEMORY_FOLDER)
+    if (memory.f_bavail * memory.f_frsize >= _MEMORY_BYTES_MIN
+            and not memory.f_flag & os.ST_NOEXEC):
+        folder = tempfile.mkdtemp("-paramo-test", dir=_MEMORY_FOLDER)
+        os.environ["TMPDIR"] = tempfile.tempdir = folder
+        # This runs after the exit handlers of pytest and multiprocessing, which
+        # expect their folders, and not in a fork.
+        Finalize(None, shutil.rmtree, (folder, True), exitpriority=-1000)
+
+
+@pytest.fixture
+def processes():
+    """Starts processes that end with the test."""
+    with Processes() as processes:
+        yield processes
+
+
 @pytest.fixture(scope="session")
-def local():
-    with paramo.LocalCluster(servers=2) as local:
+def local_faults():
+    """The fault points of `local`."""
+    with FaultPoints() as faults:
+        yield faults
+
+
+@pytest.fixture(scope="session")
+def local(request, local_faults):
+    """Has two servers for the areas of the cluster itself, and for files that
+    are marked two_servers. For others, replication would only cost time."""
+    items = request.session.items
+    if _areas(items) <= _ONE_SERVER and not any(
+            item.get_closest_marker("two_servers") for item in items):
+        shape = {"servers": 1, "shards": 4}
+    else:
+        shape = {"servers": 2}
+    with PatientCluster(**shape, faults=local_faults) as local:
         yield local
+
+
+@pytest.fixture(autouse=True)
+def long_leases(request, local_faults):
+    """No lease expires in `local`, unless the test is marked leases_expire."""
+    if request.node.get_closest_marker("leases_expire"):
+        yield
+        return
+    with local_faults.hold("coordinator.lease.expiry") as expiry:
+        yield
+        if expiry.held:  # shown if the test fails
+            print("A lease was overdue. Does the test need leases_expire?")
 
 
 @pytest.fixture(scope="session")

@@ -7,6 +7,7 @@ import copy
 import threading
 
 import pytest
+from support.local_cluster import PatientCluster
 
 torch = pytest.importorskip("torch")
 
@@ -624,7 +625,7 @@ def test_a_snapshot_resumes_and_serves_the_hybrid(
         return first, model.state_dict()
 
     started = threading.Event()
-    with paramo.LocalCluster() as local, paramo.connect(local) as cluster:
+    with PatientCluster() as local, paramo.connect(local) as cluster:
         results = in_threads(local.address, 2 + (taker == "outsider"), work)
         assert not any(results[2:])
         attach(served := Net(3), "m", cluster)

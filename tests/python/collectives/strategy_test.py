@@ -8,6 +8,7 @@ import subprocess
 
 import numpy as np
 import pytest
+from support.local_cluster import PatientCluster
 from support.processes import freeze, spawn
 from support.waiting import TIMEOUT, wait_until
 
@@ -256,7 +257,7 @@ def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
     workers = job.start_slowly()
     assert not cluster.snapshot("mid", job.root / "store").warnings
     expected = job.finish(workers)
-    with paramo.connect(paramo.LocalCluster(shards=4)) as other:
+    with paramo.connect(PatientCluster(shards=4)) as other:
         other.restore("mid", job.root / "store")
         job.address = other.address
         np.testing.assert_equal(job.finish(job.start()), expected)
@@ -291,6 +292,7 @@ def test_demo_passes_with_a_worker_killed(demo, strategy, small_fashion):
             f"--strategy={strategy}",
             "--workers=3",
             "--epochs=1",
+            "--shards=4",
             "--kill-worker",
             "--json=-",
         ]

@@ -155,6 +155,9 @@ def test_a_server_serves_until_its_primaries_are_handed_over(pods):
 def test_a_server_serves_on_while_another_is_away(pods, zones, end):
     pods.launch(zones, failure_timeout="20s" if end == "stop_pod" else "3s")
     with load(pods):
+        # A server that was slow to start may still be catching up.
+        wait_until(lambda: all(len(shard["in_sync"].split()) == 2
+                               for shard in pods.cli("shard", "list")), 0.1)
         getattr(pods, end)("pod-0")
         wait_until(lambda: pods.column("status")[0] == "down", 0.1)
         pods.processes["pod-1"].terminate()

@@ -16,7 +16,7 @@ import pyiceberg.catalog
 import pytest
 import zstandard
 from data_files_test import bucket  # noqa: F401
-from docs.manual_blocks import SOURCE
+from support.manual_blocks import SOURCE
 from support.worker_runs import (
     JOB,
     needs_parquet,

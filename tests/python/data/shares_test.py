@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from support.local_cluster import PatientCluster
 from support.processes import spawn
 from support.snapshots import table_names
 from support.waiting import TIMEOUT, wait_until
@@ -98,7 +99,7 @@ def job(tmp_path):
 @pytest.fixture
 def empty():
     """A cluster of one shard, where a killed worker's push is whole or lost."""
-    with paramo.LocalCluster(shards=1) as local, paramo.connect(local) as other:
+    with PatientCluster(shards=1) as local, paramo.connect(local) as other:
         yield other
 
 
@@ -218,7 +219,7 @@ def write_unfinished_job(directory):
     """Writes the contents of a -job archive, for compat/record_data.py."""
     with (
         tempfile.TemporaryDirectory() as root,
-        paramo.LocalCluster(shards=1) as local,
+        PatientCluster(shards=1) as local,
         paramo.connect(local) as cluster,
     ):
         job = Job(Path(root))

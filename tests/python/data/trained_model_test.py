@@ -13,9 +13,10 @@ import pandas as pd
 import pytest
 import safetensors.numpy
 import scipy.sparse
-from docs.docs_test import BUILD, SOURCE, Terminal
 from sklearn import linear_model, metrics, preprocessing
+from support.manual_blocks import SOURCE
 from support.processes import PIPED, Processes, spawn
+from support.terminal import BUILD, Terminal
 from support.waiting import TIMEOUT, wait_until
 
 from paramo.local import binary

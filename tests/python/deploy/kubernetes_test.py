@@ -171,7 +171,7 @@ class Release:
 
     def run_until(self, condition):
         def step():
-            time.sleep(0.15)  # Limits the load of polling.
+            time.sleep(0.3)  # Limits the load of polling.
             self.nodes.sync(self.namespace)
             return condition()
         return wait_until(step)

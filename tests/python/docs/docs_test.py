@@ -4,142 +4,17 @@ The `sh` and `python` blocks of a page run in order. A `text` block is the exact
 output of the block before it.
 """
 
-import atexit
-import contextlib
 import importlib.util
 import os
 import re
-import shlex
-import signal
-import subprocess
-import sys
-import tempfile
-from pathlib import Path
 
 import pytest
-from manual_blocks import BLOCK, SOURCE, blocks, read
-from support.processes import fork_context, spawn
+from support.local_cluster import PatientCluster
+from support.manual_blocks import BLOCK, SOURCE, blocks, read
+from support.terminal import BUILD, Terminal, check_build_commands
 
-import paramo
-
-BUILD = Path(os.environ["PARAMO_BIN"]).parent
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
-TIMEOUT_S = 240
 MANUAL_BYTES_MAX = 300_000
-# Importing these takes longer than any example, so PyTorch blocks are forked
-# from one process that has done it.
-PYTHON = fork_context("pytorch_lightning", "transformers.trainer")
-
-
-class Terminal(contextlib.ExitStack):
-    """A reader's shell in a built checkout. Exported variables persist."""
-
-    def __init__(self, directory):
-        super().__init__()
-        self.directory = directory
-        self.env = {"PATH": os.defpath, "PYTHONDONTWRITEBYTECODE": "1"}
-        (directory / "build").mkdir()
-        (directory / "build/release").symlink_to(BUILD)
-
-    def follow(self, text):
-        output = None
-        for language, _, code in blocks(text):
-            if language == "text":
-                assert output == code
-            elif language == "python" and "torch" in code:
-                output = self.start_python(code)()
-            elif language == "python":
-                output = self._run([sys.executable, "-c", code])
-            elif language != "sh":
-                pytest.fail(f"cannot run a block of language {language!r}")
-            elif code.startswith("deploy/"):
-                check_build_commands(code)
-            elif code.startswith("paramo dev"):
-                self._start_cluster(code)
-            else:
-                output = self._shell(code)
-
-    def start_python(self, code, **env):
-        """Returns a function that waits for the program's output."""
-        output = self.enter_context(tempfile.NamedTemporaryFile("r"))
-        process = PYTHON.Process(
-            target=run_python,
-            args=(code, self.directory, self.env | env, output.name),
-        )
-        process.start()
-        self.callback(process.kill)
-
-        def wait():
-            process.join(TIMEOUT_S)
-            assert process.exitcode == 0, f"{code}\n{output.read()}"
-            return output.read()
-
-        return wait
-
-    def _start_cluster(self, command):
-        """Leaves the command running and pastes the export line it prints."""
-        for line in self._start(shlex.split(command)).stdout:
-            if line.strip().startswith("export PARAMO_ADDRESS="):
-                self._shell(line)
-                return
-        pytest.fail(f"{command} printed no address")
-
-    def _shell(self, code):
-        saved = self.directory / ".env"
-        script = f"{code}\nenv -0 > {shlex.quote(str(saved))}"
-        output = self._run(["bash", "-euo", "pipefail", "-c", script])
-        entries = saved.read_text().split("\0")[:-1]
-        self.env = dict(entry.split("=", 1) for entry in entries)
-        return output
-
-    def _run(self, command):
-        process = self._start(command)
-        output, _ = process.communicate(timeout=TIMEOUT_S)
-        assert process.returncode == 0, f"{command[-1]}\n{output}"
-        return output
-
-    def _start(self, command):
-        process = spawn(
-            command,
-            cwd=self.directory,
-            env=self.env,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            text=True,
-            start_new_session=True,
-        )
-        self.callback(stop, process)
-        return process
-
-
-def run_python(code, directory, env, output):
-    os.chdir(directory)
-    os.environ.clear()
-    os.environ.update(env)
-    os.dup2(os.open(output, os.O_WRONLY), 1)
-    variables = {"__name__": "__main__"}
-    try:
-        exec(code, variables)
-    finally:
-        atexit._run_exitfuncs()  # multiprocessing would skip them
-
-
-def stop(process):
-    """Stops an unfinished block, including its background commands."""
-    if process.returncode is None:
-        os.killpg(process.pid, signal.SIGTERM)
-        process.communicate(timeout=TIMEOUT_S)
-
-
-def check_build_commands(code):
-    """These commands build the tree under test, so they are not run here."""
-    for line in code.splitlines():
-        script, *arguments = shlex.split(line, comments=True)
-        if script == "ninja":
-            assert arguments == ["-C", "build/release"], line
-            continue
-        assert script in ("deploy/demo", "deploy/test"), line
-        assert os.access(SOURCE / script, os.X_OK), line
 
 
 def anchors(page):
@@ -222,7 +97,7 @@ def test_guides_train_with_two_workers(terminal, address, page, package):
 def test_examples_run_against_a_cluster(terminal, page):
     if "import torch" in read(f"docs/{page}.md"):
         require("torch")
-    with paramo.LocalCluster() as cluster:
+    with PatientCluster() as cluster:
         terminal.env = {
             **os.environ,
             "PATH": f"{BUILD / 'bin'}:{os.defpath}",
@@ -233,7 +108,7 @@ def test_examples_run_against_a_cluster(terminal, page):
 
 def test_serving_examples_run_after_the_cluster_stops(terminal):
     require("torch")
-    with paramo.LocalCluster() as cluster:
+    with PatientCluster() as cluster:
         terminal.env = {**os.environ, "PARAMO_ADDRESS": cluster.address}
         terminal.follow(BLOCK.search(read("docs/versions.md"))[0])
     terminal.follow(read("docs/serving.md"))

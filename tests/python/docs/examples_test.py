@@ -8,7 +8,7 @@ import re
 import subprocess
 
 import pytest
-from support.processes import TORCH_PYTHON
+from support.processes import TORCH_PYTHON, fork_context
 from support.waiting import TIMEOUT
 
 FOLDER = (pathlib.Path(os.environ["PARAMO_SOURCE"]) / "client" / "python"
@@ -79,6 +79,7 @@ def test_two_processes_end_where_one_with_twice_the_batch_does(
     monkeypatch.setenv("PARAMO_ADDRESS", address)
     monkeypatch.syspath_prepend(str(FOLDER))
     fashion = __import__("fashion_torch")
+    fork_context()  # its spawned workers are then preloaded too
     ends = [fashion.main(fashion.parser.parse_args(
         ["--steps", "20", "--workers", workers, "--name", name]))
             for workers in ("2", "1")]

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 
 import pytest
-from manual_blocks import SOURCE, read
+from support.manual_blocks import SOURCE, read
 
 import paramo
 

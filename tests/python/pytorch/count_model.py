@@ -66,7 +66,7 @@ class Program:
     workers: int = 1
     lease: float = 2.0
     is_large: bool = False  # each step also pushes all of the ballast
-    store: str | None = None  # it saves and publishes there every few steps
+    versions: str | None = None  # a store to which it publishes regularly
 
     def open(self, cluster, **options):
         model = Counter(self.examples, self.placement != "replicate")
@@ -122,8 +122,8 @@ class Program:
                     model.ballast(torch.arange(BALLAST)).sum().backward()
                 before_step(batches)
                 optimizer.step()
-                if self.store and optimizer.steps % PUBLISH_STEPS == 0:
-                    optimizer.publish(self.store)
+                if self.versions and optimizer.steps % PUBLISH_STEPS == 0:
+                    optimizer.publish(self.versions)
 
     def counts(self, cluster, name=None):
         model = Counter(self.examples, self.placement != "replicate")

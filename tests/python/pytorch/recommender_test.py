@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support.local_cluster import PatientCluster
 from support.processes import TORCH_PYTHON, spawn, torchrun
 
 import paramo
@@ -116,7 +117,7 @@ def test_growing_files_are_trained_once_by_two_three_and_one_worker(tmp_path):
         return reader.views(torch.arange(files.lines))[:, 0]
 
     with (
-        paramo.LocalCluster(shards=4) as local,
+        PatientCluster(shards=4) as local,
         paramo.connect(local.address, timeout=WAIT, deadline=WAIT) as cluster,
         contextlib.ExitStack() as end,
     ):

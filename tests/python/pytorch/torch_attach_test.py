@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
@@ -166,7 +167,7 @@ def test_a_refresh_takes_dense_layers_from_one_step(
 
 def test_a_hanging_lookup_and_a_dropped_model_affect_no_other_call():
     with (
-        paramo.LocalCluster() as local,
+        PatientCluster() as local,
         paramo.connect(local, deadline=600) as client,
         ThreadPoolExecutor() as pool,
     ):

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT, wait_until
 
 torch = pytest.importorskip("torch")
@@ -21,7 +22,7 @@ def published(request, tmp_path_factory):
     options = {"dense": request.param}
     if request.param == "allreduce":
         options["workers"] = 1
-    with paramo.connect(paramo.LocalCluster()) as cluster:
+    with paramo.connect(PatientCluster()) as cluster:
         model = Towers("shop", cluster)
         with distribute(model, cluster, "shop", **options) as optimizer:
             for _ in range(3):

@@ -40,7 +40,7 @@ def test_each_example_is_trained_once(tmp_path, placement):
             examples=3600,
             epochs=1,
             lease=1.0,
-            store=store,
+            versions=store,
         )
         machine.run(points)
         assert machine.log == points

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support.local_cluster import PatientCluster
 from support.waiting import wait_until
 
 import paramo
@@ -52,7 +53,7 @@ def first_seed():
 
 @pytest.fixture(scope="module")
 def local():
-    with paramo.LocalCluster(shards=2) as local:
+    with PatientCluster(shards=2) as local:
         yield local
 
 
@@ -599,7 +600,7 @@ def unpack(release, directory):
 @pytest.mark.parametrize("release", ["a2f3b90", "d2cd986c"])
 def test_models_of_earlier_releases_are_adopted(tmp_path, release, prefix):
     unpack(release, tmp_path)
-    with paramo.connect(paramo.LocalCluster(shards=2)) as cluster:
+    with paramo.connect(PatientCluster(shards=2)) as cluster:
         cluster.restore("models", tmp_path, jobs=False)
         if prefix:
             cluster.restore("models", tmp_path, prefix=prefix)
@@ -615,7 +616,7 @@ def test_models_of_earlier_releases_are_adopted(tmp_path, release, prefix):
 
 @pytest.mark.parametrize("released", [False, True])
 def test_a_damaged_save_is_never_loaded(tmp_path, released):
-    with paramo.connect(paramo.LocalCluster(shards=1)) as cluster:
+    with paramo.connect(PatientCluster(shards=1)) as cluster:
         if released:
             unpack("d2cd986c", tmp_path)
             cluster.restore("models", tmp_path, jobs=False)

@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -524,7 +525,7 @@ def test_a_warm_up_by_hand_scales_the_rule(client, name):
 
 def test_a_reader_serves_the_model_and_follows_its_training():
     with (
-        paramo.LocalCluster(tls=True) as local,
+        PatientCluster(tls=True) as local,
         paramo.connect(local) as trainer,
         paramo.connect(local, tls_dir=f"{local.tls_dir}/../reader") as reader,
     ):

@@ -10,6 +10,7 @@ import threading
 
 import numpy as np
 import pytest
+from support.local_cluster import PatientCluster
 from support.processes import TORCH_PYTHON, spawn
 
 import paramo
@@ -38,7 +39,7 @@ class Stopped(Exception):
 
 @pytest.fixture(scope="module")
 def address():
-    with paramo.LocalCluster(shards=4) as local:
+    with PatientCluster(shards=4) as local:
         yield local.address
 
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -77,7 +78,7 @@ def plain_weights(model, data):
 
 @pytest.fixture(scope="module")
 def address():
-    with paramo.LocalCluster(shards=64) as local:
+    with PatientCluster(shards=64) as local:
         yield local.address
 
 
@@ -140,7 +141,7 @@ def test_a_pull_stays_with_a_push_that_fills_its_request(name):
     model, data = Recommender(2), batches(2, 2)
     model.top = nn.Sequential(nn.Linear(4, 1024), nn.Linear(1024, 1400))
     with (
-        paramo.LocalCluster(shards=2) as local,
+        PatientCluster(shards=2) as local,
         paramo.connect(local) as client,
         distributed(model, client, name) as optimizer,
     ):

@@ -8,6 +8,8 @@ import paramo  # noqa: E402
 from paramo.torch import (DistributedOptimizer, EmbeddingBags,  # noqa: E402
                           prefetch)
 
+pytestmark = pytest.mark.two_servers
+
 BAGS = {"a": (torch.tensor([3, 1, 3, 7]), torch.tensor([0, 2, 3])),
         # As many bags as values, and yet two are empty.
         "b": (torch.tensor([5, 5, 5]), torch.tensor([0, 3, 3]))}

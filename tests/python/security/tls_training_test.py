@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from support.local_cluster import PatientCluster
 from support.storage_cluster import FAILOVER
 from support.tls import TlsCluster, call, channel, cli, sign
 from support.waiting import TIMEOUT, wait_until
@@ -19,7 +20,7 @@ import paramo
 
 @pytest.fixture(scope="module")
 def secure():
-    with paramo.LocalCluster(servers=2, tls=True) as local:
+    with PatientCluster(servers=2, tls=True) as local:
         yield local
 
 

@@ -5,6 +5,7 @@ import random
 
 import numpy as np
 import pytest
+from support.local_cluster import PatientCluster
 from support.processes import frozen, spawn
 from support.serving import page, plain_channel, release, repeating, serve
 from support.snapshots import command, train
@@ -21,7 +22,7 @@ KEYS = np.arange(64)
 def published(tmp_path_factory):
     """A store whose cluster is gone. In version v, all of KEYS hold v."""
     store = tmp_path_factory.mktemp("store")
-    with paramo.connect(paramo.LocalCluster()) as cluster:
+    with paramo.connect(PatientCluster()) as cluster:
         table = make_model(cluster, "m", 150)
         for number in range(1, 7):
             table.assign(KEYS, np.full((len(KEYS), 32), number, np.float32))

@@ -5,6 +5,7 @@ import shutil
 import numpy as np
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.snapshots import (
     cli,
     cli_error,
@@ -40,7 +41,7 @@ def damage_largest_chunk(folder):
 def test_a_copy_of_a_cluster_is_never_the_parent(tmp_path, store):
     def start(name):
         return paramo.connect(
-            paramo.LocalCluster(1, shards=2, directory=tmp_path / name))
+            PatientCluster(1, shards=2, directory=tmp_path / name))
 
     with start("prod") as prod:
         train(prod.table("t", dim=2), range(1000))
@@ -119,7 +120,7 @@ def test_a_rollback_accounts_for_a_newer_job(store):
     def trained():
         return cluster.table("t").pull(np.arange(1000)).sum()
 
-    with paramo.connect(paramo.LocalCluster(shards=2)) as cluster:
+    with paramo.connect(PatientCluster(shards=2)) as cluster:
         cluster.table("t", dim=1, rule=paramo.SGD(lr=1))
         cluster.snapshot("before", store)
         cluster.table("later", dim=1)

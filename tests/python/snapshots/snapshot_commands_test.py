@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.processes import small_disks
 from support.snapshots import (
     cli,
@@ -31,7 +32,7 @@ def store(tmp_path):
 
 @pytest.fixture(scope="module")
 def other():
-    with paramo.connect(paramo.LocalCluster(servers=3, shards=4)) as cluster:
+    with paramo.connect(PatientCluster(servers=3, shards=4)) as cluster:
         yield cluster
 
 
@@ -249,7 +250,7 @@ def test_full_store_harms_nothing(cluster, table, small_disk):
 
 
 def test_demo_finishes_with_the_weights_of_an_undisturbed_run(small_fashion):
-    demo = run(None, "demo", "fashion", "--snapshot-and-restore",
+    demo = run(None, "demo", "fashion", "--snapshot-and-restore", "--shards=4",
                "--data", small_fashion, "--epochs", 1, "--json", "-")
     assert demo.returncode == 0, demo.stderr
     result = json.loads(demo.stdout.splitlines()[-1])

@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.snapshots import contents, rows, table_names, train
 
 GOLDEN = Path(os.environ["PARAMO_SOURCE"]) / "tests/golden/snapshot_format_1"
@@ -75,7 +76,7 @@ def test_committed_snapshot_keeps_opening():
     store = paramo.SnapshotStore(GOLDEN)
     assert [(s.name, s.parent) for s in store.list()] == [
         ("base", ""), ("next", "base")]
-    with paramo.connect(paramo.LocalCluster(shards=2)) as cluster:
+    with paramo.connect(PatientCluster(shards=2)) as cluster:
         assert cluster.restore("next", store).jobs == {"train": 2}
         sparse = cluster.table("sparse")
         assert rows(sparse) == {1: [-2.5, -5]} | {

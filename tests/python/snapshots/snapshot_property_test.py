@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.snapshots import contents, train
 from support.waiting import wait_until
 
@@ -35,7 +36,7 @@ class Member:
 
     def start(self):
         self.cluster = paramo.connect(
-            paramo.LocalCluster(1, shards=2, directory=self.directory))
+            PatientCluster(1, shards=2, directory=self.directory))
 
     def state(self, prefix=""):
         return {name: contents(self.cluster.table(prefix + name))

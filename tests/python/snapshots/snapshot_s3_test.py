@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import paramo
 import pytest
 from aws_issuer import ROLE, Issuer
+from support.local_cluster import PatientCluster
 from support.processes import spawn
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
 from support.serving import release, serve
@@ -64,7 +65,7 @@ def proxy(minio, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(proxy):
-    with paramo.connect(paramo.LocalCluster(servers=2, replicas=1)) as cluster:
+    with paramo.connect(PatientCluster(servers=2, replicas=1)) as cluster:
         yield cluster
 
 
@@ -353,7 +354,7 @@ def issuer(request, minio, tmp_path, monkeypatch):
 
 
 def test_cluster_needs_no_keys_with_an_issuer(issuer, store):
-    with paramo.connect(paramo.LocalCluster(servers=1)) as cluster:
+    with paramo.connect(PatientCluster(servers=1)) as cluster:
         table = cluster.table("t", dim=2)
         train(table, range(100))
         cluster.snapshot("a", store)

@@ -143,7 +143,7 @@ def failure_detection(timeout):
     Heartbeats also carry the servers' progress, so they stay frequent.
     """
     return {"PARAMO_FAILURE_TIMEOUT": timeout,
-            "PARAMO_HEARTBEAT_INTERVAL": "100ms"}
+            "PARAMO_HEARTBEAT_INTERVAL": "150ms"}
 
 
 def _number_after(text, label):

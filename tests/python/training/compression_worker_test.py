@@ -6,6 +6,7 @@ import subprocess
 import numpy as np
 import pytest
 from collectives import strategy_test
+from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT
 
 import paramo
@@ -45,7 +46,7 @@ def test_a_restored_snapshot_ends_with_the_same_bits(
     workers = job.start_slowly()
     assert not cluster.snapshot("mid", job.root / "store").warnings
     expected = job.finish(workers)
-    with paramo.connect(paramo.LocalCluster(shards=4)) as other:
+    with paramo.connect(PatientCluster(shards=4)) as other:
         other.restore("mid", job.root / "store")
         job.address = other.address
         np.testing.assert_equal(job.finish(job.start()), expected)
@@ -106,7 +107,9 @@ def run_demo(*flags):
 
 
 def test_the_demo_keeps_its_accuracy_with_30_times_fewer_bytes():
-    result = run_demo("fashion", "--compress=topk:0.01", "--epochs=1")
+    result = run_demo(
+        "fashion", "--compress=topk:0.01", "--epochs=1", "--shards=4"
+    )
     assert result["pass"]
     assert result["compression_ratio"] >= 30
     assert result["metric"] >= result["uncompressed_metric"] - 0.01

@@ -9,6 +9,8 @@ from support.waiting import TIMEOUT
 
 import paramo
 
+pytestmark = pytest.mark.two_servers
+
 
 @pytest.mark.parametrize("sync", [paramo.Async(), paramo.SSP(2), paramo.BSP()])
 def test_every_example_once_per_epoch(address, name, sync):

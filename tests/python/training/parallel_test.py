@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from collectives import strategy_test
+from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -50,7 +51,7 @@ def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
         worker.terminate()
     assert [worker.wait(TIMEOUT) for worker in workers] == [1] * 3
     expected = job.finish(job.start())
-    with paramo.connect(paramo.LocalCluster(shards=4)) as other:
+    with paramo.connect(PatientCluster(shards=4)) as other:
         other.restore("mid", job.root / "store")
         job.address = other.address
         np.testing.assert_equal(job.finish(job.start()), expected)
@@ -243,7 +244,7 @@ def test_a_model_too_large_for_one_worker_trains_in_four(job, strategy):
         "epochs": 1,
         "batch": 4,
     }
-    with paramo.LocalCluster(shards=4) as local:
+    with PatientCluster(shards=4) as local:
         job.address = local.address
         # 25 million parameters and their gradients take 191 MiB.
         cap = measure_overhead(job, strategy) + (140 << 20)
@@ -321,7 +322,7 @@ def refusal(job, strategy, **options):
 )
 def test_demo_passes(strategy, deaths, small_fashion):
     command = ["demo", "fashion", f"--strategy={strategy}", "--epochs=1"]
-    command += [f"--data={small_fashion}", "--json=-"]
+    command += [f"--data={small_fashion}", "--shards=4", "--json=-"]
     command += ["--kill-worker"] * deaths
     output = subprocess.check_output([binary("paramo"), *command])
     result = json.loads(output.splitlines()[-1])

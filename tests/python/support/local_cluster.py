@@ -1,0 +1,26 @@
+"""A `paramo.LocalCluster` for tests in which no server fails."""
+
+import os
+from unittest import mock
+
+import paramo
+
+
+class PatientCluster(paramo.LocalCluster):
+    """A busy machine does not make it suspect one of its servers.
+
+    Its heartbeats are also rare, because they are most of an idle cluster's
+    processor time. `faults` then controls its fault points.
+    """
+
+    def __init__(self, *arguments, faults=None, **options):
+        super().__init__(*arguments, **options)
+        self._variables = {
+            "PARAMO_FAILURE_TIMEOUT": "60s",
+            "PARAMO_HEARTBEAT_INTERVAL": "500ms",
+            **(faults.environment if faults else {}),
+        }
+
+    def start(self):
+        with mock.patch.dict(os.environ, self._variables):
+            return super().start()
