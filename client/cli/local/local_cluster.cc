@@ -141,10 +141,11 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
   if (const int64_t ms = absl::ToInt64Milliseconds(options.failure_timeout)) {
     coordinator_args.push_back(absl::StrCat("--failure-timeout=", ms, "ms"));
     // Loopback loses no heartbeats, so the fewest allowed are enough.
-    if (std::getenv("PARAMO_HEARTBEAT_INTERVAL") == nullptr) {
-      coordinator_args.push_back(
-          absl::StrCat("--heartbeat-interval=", ms / 3, "ms"));
-    }
+    const char* chosen = std::getenv("PARAMO_HEARTBEAT_INTERVAL");
+    coordinator_args.push_back(
+        chosen != nullptr
+            ? absl::StrCat("--heartbeat-interval=", chosen)
+            : absl::StrCat("--heartbeat-interval=", ms / 3, "ms"));
   }
   PARAMO_RETURN_IF_ERROR(cluster->StartMember(
       "coordinator", "paramo-coordinator", coordinator_args));

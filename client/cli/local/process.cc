@@ -41,6 +41,7 @@ std::vector<std::string> EnvironmentWithoutParamo() {
   for (char** entry = environ; *entry != nullptr; ++entry) {
     if (!absl::StartsWith(*entry, "PARAMO_") ||
         absl::StartsWith(*entry, "PARAMO_DASHBOARD_PASSWORD_FILE=") ||
+        absl::StartsWith(*entry, "PARAMO_FAULT_DIR=") ||
         absl::StartsWith(*entry, "PARAMO_MEMORY_LIMIT=") ||
         absl::StartsWith(*entry, "PARAMO_TRACE_DIR=")) {
       kept.emplace_back(*entry);
