@@ -27,10 +27,14 @@ _allow = getattr(torch._C, "_clear_storage_data_ptr_access_error_msg", None)
 
 
 def forbid(buffer: Tensor) -> None:
-    """Makes every access to the memory of `buffer` raise a RuntimeError."""
+    """Makes every access to the memory of `buffer` raise a RuntimeError.
+
+    Other devices are left alone, because their allocators and backends may ask
+    for the address without reading the values.
+    """
     if torch._C._autograd._profiler_enabled():  # it records addresses
         allow(buffer)
-    elif _forbid is not None:
+    elif _forbid is not None and buffer.is_cpu:
         _forbid(buffer.untyped_storage()._cdata, _MESSAGE)
 
 
