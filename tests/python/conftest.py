@@ -7,6 +7,7 @@ import os
 import shutil
 import struct
 import tempfile
+import threading
 from multiprocessing.util import Finalize
 
 # Set before NumPy or PyTorch is loaded. Their threads spin while they wait for
@@ -90,14 +91,19 @@ def local(request, local_faults):
 
 @pytest.fixture(autouse=True)
 def long_leases(request, local_faults):
-    """No lease expires in `local`, unless the test is marked leases_expire."""
+    """Makes the leases in `local` last for the first minute of a test.
+
+    A test whose subject is their expiry has the mark leases_expire.
+    """
     if request.node.get_closest_marker("leases_expire"):
         yield
         return
     with local_faults.hold("coordinator.lease.expiry") as expiry:
+        timer = threading.Timer(60, expiry.release)
+        timer.start()
         yield
-        if expiry.held:  # shown if the test fails
-            print("A lease was overdue. Does the test need leases_expire?")
+        timer.cancel()
+        timer.join()
 
 
 @pytest.fixture(scope="session")

@@ -149,6 +149,7 @@ def run_members(plan: Plan) -> None:
                 process.kill()
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
 @pytest.mark.parametrize("hybrid", [False, True])
 def test_matches_one_process(address, name, tmp_path, hybrid, seed):

@@ -87,6 +87,7 @@ def has_expired(cluster, name):
     return "1 of 9 members" in error.value.message
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize("hybrid", [False, True])
 def test_all_leases_expire_and_no_step_is_lost(cluster, relay, name, hybrid):
     both = threading.Barrier(2, timeout=WAIT)
@@ -119,6 +120,7 @@ def test_all_leases_expire_and_no_step_is_lost(cluster, relay, name, hybrid):
     assert_matches(states, reference(hybrid, [(0, 1)] * 6))
 
 
+@pytest.mark.leases_expire
 def test_a_silent_worker_cannot_save_over_its_successor(address, relay, name):
     options = {"name": name, "checkpoint_steps": 1, "lease": 0.5}
     with (
@@ -143,6 +145,7 @@ def test_a_silent_worker_cannot_save_over_its_successor(address, relay, name):
     assert_matches([successor.state_dict()], expected)
 
 
+@pytest.mark.leases_expire
 def test_a_run_restarts_with_fewer_workers(address, name):
     def work(cluster, member, end):
         model = Net(seed=member)
@@ -216,6 +219,7 @@ def lose_next_trailer(optimizer):
     group.all_gather = all_gather
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize("freezes", [True, False])
 @pytest.mark.parametrize("order", ["dg", "gd", "dddg"])
 def test_a_worker_of_two_runs_is_replaced(address, name, order, freezes):

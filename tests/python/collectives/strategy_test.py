@@ -179,6 +179,7 @@ def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
 # A hybrid worker may die between the all-reduce and its push of one batch.
 # Momentum is then not comparable: it holds the last few gradients, which jump
 # when a small change of the weights switches a ReLU.
+@pytest.mark.leases_expire
 @pytest.mark.parametrize(
     ("strategy", "tolerance"), [("allreduce", 1e-5), ("hybrid", 0.01)]
 )
@@ -196,6 +197,7 @@ def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
     assert job.state_from("a worker", victim) > 0
 
 
+@pytest.mark.leases_expire
 def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
     """Rank 0 saves at every step, so it is usually stopped during a save."""
     job.write("allreduce", layers=(16, 300, 300, 3), checkpoint_steps=1)
@@ -211,6 +213,7 @@ def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
     np.testing.assert_array_equal(checkpoint.pull([0, 1]), final)
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize(
     ("strategy", "fault"),
     [("allreduce", signal.SIGKILL), ("hybrid", signal.SIGTERM)],
@@ -224,6 +227,7 @@ def test_the_job_resumes_after_all_workers_end(job, strategy, fault):
     assert job.state_from("the cluster", job.workers[WORKERS]) > 0
 
 
+@pytest.mark.leases_expire
 def test_sigterm_at_any_point_of_a_hybrid_step_loses_nothing(job):
     """One worker is suspended, so it sees the signal at another point."""
     job.write("hybrid", epochs=60, rule="rule: momentum, lr: 0.001")

@@ -66,6 +66,7 @@ def last_auc(log):
     return float(re.findall(r"held_out_auc (\S+)", log)[-1])
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize("place", ["file", "cluster"])
 def test_twelve_days_match_one_run_on_everything(place, address, name):
     keys = {"job": name, "epochs": 4, "model": {"kind": "logistic", "l2": 3}}

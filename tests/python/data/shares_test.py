@@ -140,6 +140,7 @@ def test_four_workers_each_read_a_quarter(job, cluster, name, keys):
             np.testing.assert_array_equal(trained[key], expected[key])
 
 
+@pytest.mark.leases_expire
 def test_each_example_once_through_a_kill_and_a_restore(job, empty):
     seed = int(os.environ.get("PARAMO_SEED", "44"))
     print(f"PARAMO_SEED={seed}")

@@ -337,6 +337,7 @@ def write_overfitting_job(name, **keys):
     )
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize(
     "keys", [{}, {"strategy": "hybrid"}, {"sync": "ssp:1"}], ids=str
 )
@@ -359,6 +360,7 @@ def test_early_stopping_ends_the_job_for_all_workers(keys, address, name):
     )
 
 
+@pytest.mark.leases_expire
 def test_early_stopping_survives_the_evaluating_worker(address, name):
     write_overfitting_job(name)
     command = [binary("paramo-worker"), "--job=job.yaml", "--address", address]

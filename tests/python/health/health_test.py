@@ -143,6 +143,8 @@ def test_doctor_fails_without_a_coordinator(start, addresses):
     start("server")
     both = ",".join(addresses.values())
     wait_until(lambda: doctor(both) == (0, "4 of 4 serving"))
+    with paramo.connect(addresses["coordinator"], timeout=TIMEOUT) as cluster:
+        cluster.table("t", dim=1)  # returns once the server has that state too
     coordinator.kill()
     wait_until(lambda: doctor(both) == (1, "4 of 4 serving"))
 

@@ -6,7 +6,6 @@ import os
 import pickle
 import signal
 import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,6 +13,7 @@ import numpy as np
 import paramo
 import pytest
 from support.local_cluster import PatientCluster
+from support.processes import TORCH_PYTHON
 from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
@@ -237,7 +237,7 @@ def test_workers_fork_from_a_process_that_attached_lazily(
 ):
     _, expected = train(client, name)
     output = subprocess.check_output(
-        [sys.executable, "-c", PRELOADED, name],
+        [*TORCH_PYTHON, "-c", PRELOADED, name],
         env=os.environ | {"PARAMO_ADDRESS": address},
     )
     sums = [float(x) for x in output.split()]

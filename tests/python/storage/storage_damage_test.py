@@ -12,7 +12,7 @@ import subprocess
 
 import pytest
 import storage_sample as sample
-from support.storage_cluster import StartFailed, StorageCluster
+from support.storage_cluster import FAILOVER, StartFailed, StorageCluster
 
 import paramo
 
@@ -23,7 +23,8 @@ FLIPS = int(os.environ.get("STORAGE_FLIPS", "1"))
 @pytest.fixture(scope="module", params=sample.ENDINGS)
 def original(request, tmp_path_factory):
     root = tmp_path_factory.mktemp(request.param)
-    with StorageCluster(root, flags=sample.FLAGS) as cluster:
+    with StorageCluster(root, flags=sample.FLAGS,
+                        failure_timeout=FAILOVER) as cluster:
         sample.write(cluster, request.param)
     return root
 
@@ -80,7 +81,8 @@ def test_a_torn_looking_metadata_log_is_detected(original, tmp_path):
 
 
 def test_rolled_back_rows_are_served_by_the_other_replica(tmp_path):
-    with StorageCluster(tmp_path, servers=2, flags=sample.FLAGS) as cluster:
+    with StorageCluster(tmp_path, servers=2, flags=sample.FLAGS,
+                        failure_timeout=FAILOVER) as cluster:
         cluster.start()
         with paramo.connect(cluster.address, timeout=60) as client:
             table = client.table("t", dim=4, rule=paramo.SGD(lr=1))

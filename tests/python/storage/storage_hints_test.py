@@ -116,6 +116,7 @@ def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
             if evicts:
                 table = model.sets[0][0]._rows[""].source()
                 limit(servers, table.name, 100 * ROW_BYTES)
+                Background(servers).finish("eviction")  # on both replicas
                 wait_until(
                     lambda: (
                         client.announce({table: np.arange(8)})
@@ -130,7 +131,12 @@ def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
                 before_step=lambda step: leads.append(loader.read - step),
             )
             assert max(leads) == (ahead if evicts else 1)
-            assert all((counts(servers, "announced_keys") > before) == evicts)
+            if evicts:  # no step waits for its announcement
+                wait_until(
+                    lambda: all(counts(servers, "announced_keys") > before)
+                )
+            else:
+                assert all(counts(servers, "announced_keys") == before)
             return losses, weights_of(model)
 
     expected = run(f"{name}-all", evicts=False)

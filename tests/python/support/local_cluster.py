@@ -17,7 +17,7 @@ class PatientCluster(paramo.LocalCluster):
         super().__init__(*arguments, **options)
         self._variables = {
             "PARAMO_FAILURE_TIMEOUT": "60s",
-            "PARAMO_HEARTBEAT_INTERVAL": "500ms",
+            "PARAMO_HEARTBEAT_INTERVAL": "300ms",
             **(faults.environment if faults else {}),
         }
 

@@ -63,6 +63,7 @@ def test_stopped_workers_pass_their_residuals_on(job, strategy, method):
     assert any("loaded the residuals" in job.log(w) for w in successors)
 
 
+@pytest.mark.leases_expire
 @with_residuals
 def test_a_killed_worker_is_replaced(job, strategy, method):
     job.write(strategy, extra=f"compress: {method}")

@@ -49,6 +49,7 @@ def output_of(process):
     return finish(process)[0]
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize("at_once", [True, False])
 @pytest.mark.parametrize("stop_at", [(3, 3), (4, 3)])
 def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
@@ -72,6 +73,7 @@ def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
     assert summary(address, name)["phase"] == "done"
 
 
+@pytest.mark.leases_expire
 def test_a_worker_declared_dead_is_told_when_it_leaves(address, name, start):
     worker = start(sys.executable, "-c", f"""
 import signal, paramo

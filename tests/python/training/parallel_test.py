@@ -137,6 +137,7 @@ def test_other_strategies_continue_from_the_tables(job, name, strategy, rule):
     np.testing.assert_allclose(*results, atol=1e-5)
 
 
+@pytest.mark.leases_expire
 @pytest.mark.parametrize(
     ("strategy", "fault"),
     [
