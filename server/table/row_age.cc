@@ -1,8 +1,10 @@
 #include "server/table/row_age.h"
 
 #include <algorithm>
+#include <cmath>
 
 #include "absl/algorithm/container.h"
+#include "common/base/random.h"
 #include "common/base/status.h"
 #include "server/store/row_store.h"
 #include "server/store/runs/record.h"
@@ -10,19 +12,44 @@
 #include "server/table/admission.h"
 
 namespace paramo {
+namespace {
+
+// Mixing twice makes it independent of the hash that selects a key's shard.
+uint64_t SampleHash(const RowAge& age) { return Mix64(~Mix64(age.key)); }
+
+}  // namespace
 
 void AgeSample::Add(const RowAge& age) {
-  if (++seen_ <= kSizeMax) return ages_.push_back(age);
-  const uint64_t place = random_.Below(seen_);
-  if (place < kSizeMax) ages_[place] = age;
+  if (SampleHash(age) > hash_max_) return;
+  ages_.push_back(age);
+  if (ages_.size() < 2 * kSizeMax) return;
+  RemoveDuplicates();
+  if (ages_.size() <= kSizeMax) return;
+  ages_.resize(kSizeMax);
+  hash_max_ = SampleHash(ages_.back());
 }
 
 RowAge AgeSample::Cutoff(uint64_t count) {
-  count = std::min(count, seen_ > kSizeMax ? seen_ / 3 : seen_);
-  const auto nth = ages_.begin() +
-                   static_cast<ptrdiff_t>((count - 1) * ages_.size() / seen_);
+  RemoveDuplicates();
+  uint64_t rank = std::min<uint64_t>(count, ages_.size()) - 1;
+  if (hash_max_ != UINT64_MAX) {
+    const double share = std::ldexp(static_cast<double>(hash_max_), -64);
+    rank = std::min<uint64_t>(
+        static_cast<uint64_t>(share * static_cast<double>(count - 1)),
+        ages_.size() / 3);
+  }
+  const auto nth = ages_.begin() + static_cast<ptrdiff_t>(rank);
   absl::c_nth_element(ages_, nth);
   return *nth;
+}
+
+// Also sorts the ages by their hashes.
+void AgeSample::RemoveDuplicates() {
+  absl::c_sort(ages_, [](const RowAge& a, const RowAge& b) {
+    return a.key == b.key ? a > b : SampleHash(a) < SampleHash(b);
+  });
+  const auto repeated = std::ranges::unique(ages_, {}, &RowAge::key);
+  ages_.erase(repeated.begin(), repeated.end());
 }
 
 absl::StatusOr<StoredAges> ReadAges(const RowStore& store, const RunSet& runs,

@@ -8,7 +8,6 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "common/base/random.h"
 #include "server/rule/row_header.h"
 
 namespace paramo {
@@ -29,7 +28,9 @@ struct RowAge {
   friend auto operator<=>(const RowAge&, const RowAge&) = default;
 };
 
-// A uniform sample of ages, of at most 48 KiB (Vitter 1985, Algorithm R).
+// A uniform sample of records, of at most 96 KiB: those whose keys have the
+// smallest hashes (Bar-Yossef et al. 2002). A key may be added several times,
+// and counts once, with its newest age.
 class AgeSample {
  public:
   // The share of ages below a cutoff has a standard error of at most 1.1%.
@@ -38,16 +39,17 @@ class AgeSample {
   void Add(const RowAge& age);
   bool empty() const { return ages_.empty(); }
 
-  // Returns the newest of the `count` oldest ages that were added. If more than
-  // kSizeMax were, it is an estimate and covers at most a third of them, so
-  // that its error is small compared with the rest.
+  // Returns the newest of the `count` oldest ages that were added. If they did
+  // not all fit, it is an estimate and covers at most a third of them, so that
+  // its error is small compared with the rest.
   // Needs count > 0 and !empty().
   RowAge Cutoff(uint64_t count);
 
  private:
-  std::vector<RowAge> ages_;
-  uint64_t seen_ = 0;
-  BitGen random_{1};
+  void RemoveDuplicates();
+
+  std::vector<RowAge> ages_;  // fewer than 2 * kSizeMax
+  uint64_t hash_max_ = UINT64_MAX;
 };
 
 struct AgeQuery {

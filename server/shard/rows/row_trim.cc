@@ -81,7 +81,11 @@ std::vector<Key> RowTrim::TakeStored(const StoredAges& found,
     if (row != kNoRow) Visit(row, spared, dropped);
   }
   for (const RowAge& age : found.newer) {
-    if (!table_->FindRecord(age.key) && !spared.contains(age.key)) {
+    // A read may have loaded the row after the pass over memory. A sample
+    // without such rows would give a cutoff that is too new.
+    if (const uint32_t row = pool.Find(age.key); row != kNoRow) {
+      Visit(row, spared, dropped);
+    } else if (!table_->FindRecord(age.key) && !spared.contains(age.key)) {
       sample_.Add(age);
     }
   }

@@ -342,6 +342,24 @@ TEST(RowLimitTest, KeepsExactlyTheMostRecentlyTrainedRows) {
   }
 }
 
+TEST(RowLimitTest, RowsThatAreReadDuringAPassAreStillTheOldest) {
+  const std::vector<Key> keys = KeysOf(2, 200);
+  const TempDir dir;
+  const auto store = *RowStore::Open(dir.path(), {});
+  EditHarness h(0, /*budget_rows=*/5, store.get());
+  for (const Key key : keys) h.Train({key});
+  h.FlushSome(1000);
+  ASSERT_GT(h.table().cold(TableShard::Part::kRows), 150U);
+  h.SetRowsPerShard(96);
+  h.Tick(1);  // the pass over memory
+  h.SetTable([](v1::TableSpec& spec) { spec.set_memory_budget(1 << 30); });
+  h.Apply();
+  for (size_t i = 0; i < 100; ++i) h.Row(keys[i]);
+  h.Tick(20);
+  ASSERT_EQ(h.table().rows(), 90U);  // 15/16 of the limit
+  for (size_t i = 110; i < 200; ++i) EXPECT_LT(h.Row(keys[i])[0], 0) << i;
+}
+
 TEST(RowLimitTest, NewKeysWaitAnEighthAboveTheLimit) {
   constexpr uint64_t kLimit = 16000;
   constexpr int kBatch = 500;
