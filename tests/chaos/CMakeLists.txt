@@ -46,7 +46,8 @@ add_test(NAME chaos.Storage
 # may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
   chaos.Storage
-  PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 3 COST 100)
+  PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100
+    RESOURCE_LOCK chaos)
 
 add_test(NAME soak.replication_chaos CONFIGURATIONS soak
   COMMAND ${short_run} --faults 34)

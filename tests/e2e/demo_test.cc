@@ -135,13 +135,13 @@ void ExpectFinishedInSpiteOfADeath(Demo& demo) {
 }
 
 TEST(Demo, AsyncSurvivesAWorkerKilledInMidRun) {
-  Demo demo({"--epochs", "1", "--sync", "async", "--replicas", "1"});
+  Demo demo({"--epochs=1", "--sync=async", "--replicas=1", "--shards=4"});
   demo.KillWorker("worker-2", 0.3);
   ExpectFinishedInSpiteOfADeath(demo);
 }
 
 TEST(Demo, BspSurvivesAWorkerKilledInMidRun) {
-  Demo demo({"--epochs", "1", "--replicas", "1"});
+  Demo demo({"--epochs=1", "--replicas=1", "--shards=4"});
   demo.KillWorker("worker-1", 0.2);
   ExpectFinishedInSpiteOfADeath(demo);
 }
@@ -157,7 +157,7 @@ TEST(Demo, AFailureIsInTheJsonToo) {
 
 // A quarter of the rounds of BspTrainsLikeOneProcess, of four steps each.
 TEST(Demo, AveragedModelsTrainLikeOneProcess) {
-  Demo demo({"--epochs", "2", "--local-steps", "4", "--replicas", "1"});
+  Demo demo({"--epochs=2", "--local-steps=4", "--replicas=1", "--shards=4"});
   EXPECT_EQ(demo.Finish(), "exit status 0") << demo.output();
   const auto result = demo.last();
   ExpectFlatResult(result);

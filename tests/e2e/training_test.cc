@@ -67,7 +67,7 @@ class TrainingTest : public ::testing::Test {
   }
 
   const TempDir dir_;
-  TestCluster cluster_;
+  TestCluster cluster_{{.servers = 2, .shards = 8}};
 };
 
 constexpr char kMlp[] = "model: {kind: mlp, layers: [784, 64, 10]}\n";

@@ -41,6 +41,14 @@ function(quick)
   set(quick_tests ${matches} PARENT_SCOPE)
 endfunction()
 
+# CTest starts the tests with the highest cost first.
+function(cost value)
+  find_tests(${ARGN})
+  if(matches)
+    set_tests_properties(${matches} PROPERTIES COST ${value})
+  endif()
+endfunction()
+
 # Sets `problems` to a message for each gap in the labels.
 function(find_problems)
   set(problems "")

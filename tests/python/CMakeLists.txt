@@ -51,8 +51,8 @@ foreach(file ${files})
   endif()
 endforeach()
 
-# The longest test runs first, so that it does not finish alone.
-set_tests_properties(python.storage_memory PROPERTIES COST 1000)
+# Its control plane and its clients use processor time for as long as it runs.
+set_tests_properties(python.kubernetes PROPERTIES PROCESSORS 2)
 
 # The examples in docstrings.
 paramo_python_test(doctest ${pytest} -p conftest --doctest-modules

@@ -42,8 +42,10 @@ std::vector<float> Floats(const std::string& values) {
 // ---- TestCluster ------------------------------------------------------------
 
 std::vector<std::string> FailureFlags(absl::Duration timeout) {
+  // Heartbeats are most of the processor time of an idle cluster.
+  const bool is_long = timeout >= kLongFailureTimeout;
   return {"--failure-timeout", absl::FormatDuration(timeout),
-          "--heartbeat-interval", "50ms"};
+          "--heartbeat-interval", is_long ? "200ms" : "50ms"};
 }
 
 TestCluster::TestCluster(ClusterOptions options)

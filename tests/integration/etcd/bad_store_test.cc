@@ -63,6 +63,13 @@ class Node {
     grpc::ClientContext context;
     return OpenSession(context).ok();
   }
+  // Uses up session numbers, so that the coordinator soon has to write.
+  bool KeepsLeading() {
+    for (int i = 0; i < 100; ++i) {
+      if (!Leads()) return false;
+    }
+    return true;
+  }
   uint64_t session() const { return session_; }  // the last one opened
 
   absl::StatusOr<v1::ClusterState> State() const {
@@ -237,7 +244,7 @@ TEST_P(DamageTest, E1_NobodyLeadsUntilItIsMended) {
     Delete(key);
   }
   Delete("leader");
-  ASSERT_TRUE(WaitUntil([this] { return !one_->Leads(); }));
+  ASSERT_TRUE(WaitUntil([this] { return !one_->KeepsLeading(); }));
   ASSERT_TRUE(WaitUntil([this] { return !one_->State().ok(); }));
   // It tries again and again, and leaves everything as it is.
   auto entries = Entries();
@@ -278,7 +285,7 @@ TEST_F(BadStoreTest, E1_AnEntryChangedUnderTheLeaderEndsItsTerm) {
   Put("sessions/next", "5000");
   // The next block of numbers is guarded by the revision that was seen.
   ASSERT_TRUE(WaitUntil([&] {
-    for (int i = 0; i < 100; ++i) (void)one_->Leads();  // uses up numbers
+    (void)one_->KeepsLeading();
     return LeaderSince() != since && LeaderSince() != 0 && one_->Leads();
   }));
   EXPECT_GE(one_->session(), 5000u);
@@ -290,7 +297,7 @@ TEST_F(BadStoreTest, E1_AFullEtcdEndsTheTermAndRoomBeginsANewOne) {
   SharedEtcd().SetNoSpace(true);
   const int64_t since = LeaderSince();
   // Reads go on; the first write fails, and with it the term.
-  ASSERT_TRUE(WaitUntil([this] { return !one_->Leads(); }));
+  ASSERT_TRUE(WaitUntil([this] { return !one_->KeepsLeading(); }));
   EXPECT_TRUE(WaitUntil([&] { return LeaderSince() != since; }));
   SharedEtcd().SetNoSpace(false);
   ASSERT_TRUE(WaitUntil([this] { return one_->Leads(); }));
@@ -337,7 +344,7 @@ class ProxiedTest : public BadStoreTest {
                              const std::function<void()>& mend) {
     const v1::ClusterState before = *one_->State();
     spoil();
-    ASSERT_TRUE(WaitUntil([this] { return !one_->Leads(); }));
+    ASSERT_TRUE(WaitUntil([this] { return !one_->KeepsLeading(); }));
     ASSERT_TRUE(WaitUntil([this] { return !one_->State().ok(); }));
     EXPECT_EQ(one_->State().status().code(), absl::StatusCode::kUnavailable);
     auto entries = Entries();

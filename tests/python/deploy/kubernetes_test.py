@@ -78,6 +78,14 @@ with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
             print("started", flush=True)
 """
 
+# Runs a program whose steps leave processor time to the pods that are starting.
+PACED = """
+import runpy, sys, time
+from torch.optim.optimizer import register_optimizer_step_post_hook
+register_optimizer_step_post_hook(lambda *_: time.sleep(0.05))
+runpy.run_path(sys.argv.pop(1), run_name="__main__")
+"""
+
 # Evaluates the served version of deploy/helm/example/train.py.
 SCORER = """
 import os, runpy, paramo.torch
@@ -265,7 +273,7 @@ def test_training_continues_through_a_rolling_restart(release):
         shards=4, snapshots={"claim": "backups"},
         server={"antiAffinity": "required"},
         worker={"job": JOB | {"epochs": 1000000},
-                "flags": {"slow-factor": 50}, **DATA})
+                "flags": {"slow-factor": 500}, **DATA})
     assert sorted(s["zone"] for s in release.servers().values()) == list("aab")
     release.run_until(lambda: all(
         budget["status"]["disruptionsAllowed"] == 1
@@ -427,7 +435,9 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
         return release.items("batch", "jobs")[0]["status"]
 
     command = example["worker"]["command"]
-    example["worker"]["command"] = [*command, "--epochs=1000000"]
+    python, *program = command
+    example["worker"]["command"] = [python, "-c", PACED, *program,
+                                    "--epochs=1000000"]
     release.apply(shards=2, replicationFactor=1, server={"replicas": 1},
                   **example)
     victim, survivor = release.run_until(both_train)

@@ -21,7 +21,7 @@ WAIT = 300  # seconds; only a hang takes that long
 SPREAD = 64  # puts the dense counters into several blocks, and so shards
 BALLAST = 100_000  # rows of 256 bytes, so that a push takes many requests
 PARTITIONS = 3
-PUBLISH_STEPS = 8
+PUBLISH_STEPS = 12
 EXPIRED = 3  # the exit status of a worker whose job has given up on it
 _EXPIRY = re.compile(
     "declared dead|a member|was removed|left its job|incarnation"
