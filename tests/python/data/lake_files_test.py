@@ -132,7 +132,7 @@ def write_hudi(_):
 @pytest.mark.parametrize(
     "write", [write_deltalake, write_pyiceberg, write_hudi]
 )
-def test_a_table_gives_a_warning_and_its_recipe_works(write, upload, monkeypatch):
+def test_a_table_warns_and_its_recipe_works(write, upload, monkeypatch):
     write(monkeypatch)
     library = write.__name__.removeprefix("write_")
     inner = next(Path("clicks").rglob("*.parquet")).parent

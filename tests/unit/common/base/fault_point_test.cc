@@ -82,6 +82,17 @@ TEST_F(FaultPointTest, PassesAPointThatNoTestHolds) {
   EXPECT_EQ(other.arrivals(), 0);
 }
 
+// After 50 ms without a change, the process keeps a listing of the directory.
+TEST_F(FaultPointTest, NoticesAHoldAfterAQuietTime) {
+  const auto end =
+      std::chrono::steady_clock::now() + std::chrono::milliseconds(120);
+  do {
+    ASSERT_FALSE(IsFaultPointHeld(kPoint));
+  } while (std::chrono::steady_clock::now() < end);
+  const FaultHold hold(path_, kPoint);
+  EXPECT_TRUE(IsFaultPointHeld(kPoint));
+}
+
 TEST_F(FaultPointTest, BlocksUntilTheHoldIsReleased) {
   std::optional<FaultHold> hold(std::in_place, path_, kPoint);
   std::future<void> arrival = ArriveOnAThread();

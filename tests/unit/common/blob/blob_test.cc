@@ -1,4 +1,4 @@
-// These tests send no requests. tests/python/snapshots/snapshot_s3_test.py uses MinIO.
+// These tests send no requests. snapshot_s3_test.py uses MinIO.
 #include <fstream>
 
 #include "common/blob/directory_store.h"

@@ -1,4 +1,4 @@
-// tests/python/serving/version_chain_test.py checks the contents of merged layers.
+// version_chain_test.py checks the contents of merged layers.
 #include "common/snapshot/layer_merge.h"
 
 #include <cmath>
