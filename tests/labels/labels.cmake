@@ -60,9 +60,9 @@ quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
   python.table$ python.tls_access$ python.torch$)
 
 # These mostly wait, so they run beside the chaos tests, which have a cost of 100.
-cost(90 coordinators etcd_kv transport.Stall bad_input.DeadlineTest
-  python.network$ python.coordinator_recovery$ python.copied_directory$)
-cost(60 python.kubernetes$)
+cost(90 coordinators etcd_kv transport.Stall python.network$
+  python.coordinator_recovery$ python.copied_directory$)
 # These are long, and would otherwise finish alone.
-cost(40 e2e.Demo e2e.Training model cluster python.parallel$
-  python.compression_worker$ python.storage_)
+cost(60 python.kubernetes$)
+cost(40 e2e.Demo e2e.Training model cluster bad_input.DeadlineTest
+  python.parallel$ python.compression_worker$ python.storage_)

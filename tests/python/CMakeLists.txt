@@ -51,9 +51,6 @@ foreach(file ${files})
   endif()
 endforeach()
 
-# Its control plane and its clients use processor time for as long as it runs.
-set_tests_properties(python.kubernetes PROPERTIES PROCESSORS 2)
-
 # The examples in docstrings.
 paramo_python_test(doctest ${pytest} -p conftest --doctest-modules
   --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch ${PROJECT_BINARY_DIR}/python/paramo)

@@ -186,11 +186,14 @@ TEST_F(DeadlineTest, W7_BytesOfAnOpenRoundAreBounded) {
   do {
     push.set_id(++sent);
     section.set_seq(sent);
-    do {  // a slow disk makes the server ask for a retry
+    while (true) {
       ASSERT_TRUE(stream.Write(push));
       ASSERT_TRUE(stream.Read(&reply));
-    } while (reply.code() == 0 &&
-             reply.push(0).reason() == v1::REASON_OVERLOADED);
+      if (reply.code() != 0) break;
+      if (reply.push(0).reason() != v1::REASON_OVERLOADED) break;
+      // The disk is slow. A client backs off too, and each attempt has 60 MiB.
+      absl::SleepFor(absl::Milliseconds(500));
+    }
     ASSERT_LE(sent, kShardRoundBytesMax / bytes + 1);
   } while (reply.code() == 0 && reply.push(0).code() == 0);
   EXPECT_EQ(sent, kShardRoundBytesMax / bytes + 1);

@@ -23,8 +23,7 @@ FLIPS = int(os.environ.get("STORAGE_FLIPS", "1"))
 @pytest.fixture(scope="module", params=sample.ENDINGS)
 def original(request, tmp_path_factory):
     root = tmp_path_factory.mktemp(request.param)
-    with StorageCluster(root, flags=sample.FLAGS,
-                        failure_timeout=FAILOVER) as cluster:
+    with StorageCluster(root, flags=sample.FLAGS) as cluster:
         sample.write(cluster, request.param)
     return root
 
@@ -36,7 +35,9 @@ def start_with_flip(original, root, file, bit):
     with open(root / file.relative_to(original), "r+b") as damaged:
         byte = os.pread(damaged.fileno(), 1, bit // 8)[0] ^ (1 << bit % 8)
         os.pwrite(damaged.fileno(), bytes([byte]), bit // 8)
-    with StorageCluster(root, flags=sample.FLAGS) as cluster:
+    # A damaged server registers anew once its old incarnation counts as down.
+    with StorageCluster(root, flags=sample.FLAGS,
+                        failure_timeout=FAILOVER) as cluster:
         try:
             cluster.start()
         except StartFailed as failed:
