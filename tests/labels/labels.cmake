@@ -47,7 +47,7 @@ area(training e2e.Debgraph e2e.Demo e2e.Training server_agreement server_sync
 area(transport common_wire "cluster.*SharedMemory"
   "fuzz.(bundle|shm_envelope|wire)")
 
-# About three minutes on two idle cores: the unit tests, and a few tests with real
+# A few minutes on two idle cores: the unit tests, and a few tests with real
 # processes in every area.
 quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
   bench_figures layers protocol
