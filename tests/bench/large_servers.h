@@ -2,6 +2,8 @@
 // their default settings, and single servers can be killed and started again.
 #pragma once
 
+#include <unistd.h>
+
 #include <functional>
 #include <memory>
 #include <string>
@@ -56,7 +58,9 @@ class Servers {
     std::string name;
     std::string binary;
     std::vector<std::string> flags;
-    std::string address = "127.0.0.1:0";
+    // On an address that nothing else uses, the port stays free while the
+    // process is killed.
+    std::string address = "127.78." + std::to_string(::getpid() % 256) + ".1:0";
     std::unique_ptr<cli::Process> process;  // null while killed
   };
 

@@ -80,8 +80,9 @@ void ExpectOnePeerLocksNobodyOut(const Peer& node) {
     peers.push_back(std::make_unique<RawSocket>(port, "127.0.0.2"));
     peers.back()->Send(kHttp2Preface + Http2Frame(kSettingsFrame, 0, 0, ""));
   }
+  // The first one waits behind all of those. The counter shows why each ends.
   for (int i = 0; i < 10; ++i)
-    EXPECT_TRUE(RawSocket(port, "127.0.0.2").ClosedWithin(absl::Seconds(5)));
+    EXPECT_TRUE(RawSocket(port, "127.0.0.2").ClosedWithin(kHangLimit));
   EXPECT_EQ(refused(), 10);
   for (const auto& peer : peers)
     ASSERT_FALSE(peer->ClosedWithin(absl::Milliseconds(1)));
