@@ -9,6 +9,7 @@ import os
 import re
 import shlex
 import subprocess
+import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -123,7 +124,8 @@ def torch_flags(file: str) -> list[str]:
     spec = importlib.util.find_spec("torch")
     if not (file.startswith("tests/python/") and spec and spec.origin):
         return []
-    return [f"-isystem{Path(spec.origin).with_name('include')}", "-fexceptions"]
+    return [f"-isystem{Path(spec.origin).with_name('include')}", "-fexceptions",
+            f"-isystem{sysconfig.get_path('include')}"]
 
 
 def read_units(build: Path) -> dict[Unit, list[str]]:

@@ -48,8 +48,10 @@ void AgeSample::RemoveDuplicates() {
   absl::c_sort(ages_, [](const RowAge& a, const RowAge& b) {
     return a.key == b.key ? a > b : SampleHash(a) < SampleHash(b);
   });
-  const auto repeated = std::ranges::unique(ages_, {}, &RowAge::key);
-  ages_.erase(repeated.begin(), repeated.end());
+  const auto same_key = [](const RowAge& a, const RowAge& b) {
+    return a.key == b.key;
+  };
+  ages_.erase(std::unique(ages_.begin(), ages_.end(), same_key), ages_.end());
 }
 
 absl::StatusOr<StoredAges> ReadAges(const RowStore& store, const RunSet& runs,
