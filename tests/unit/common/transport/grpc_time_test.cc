@@ -1,5 +1,7 @@
 #include "common/transport/grpc_time.h"
 
+#include <grpc/support/time.h>
+
 #include "common/clock/deadline.h"
 #include "gtest/gtest.h"
 
