@@ -78,14 +78,6 @@ with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
             print("started", flush=True)
 """
 
-# Runs a program whose steps leave processor time to the pods that are starting.
-PACED = """
-import runpy, sys, time
-from torch.optim.optimizer import register_optimizer_step_post_hook
-register_optimizer_step_post_hook(lambda *_: time.sleep(0.05))
-runpy.run_path(sys.argv.pop(1), run_name="__main__")
-"""
-
 # Evaluates the served version of deploy/helm/example/train.py.
 SCORER = """
 import os, runpy, paramo.torch
@@ -435,9 +427,7 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
         return release.items("batch", "jobs")[0]["status"]
 
     command = example["worker"]["command"]
-    python, *program = command
-    example["worker"]["command"] = [python, "-c", PACED, *program,
-                                    "--epochs=1000000"]
+    example["worker"]["command"] = [*command, "--epochs=1000000"]
     release.apply(shards=2, replicationFactor=1, server={"replicas": 1},
                   **example)
     victim, survivor = release.run_until(both_train)
