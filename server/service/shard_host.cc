@@ -382,7 +382,8 @@ bool ShardHost::DropVanishedTables() {
     if (!is_named || replica.role() == Role::kStopped) return;
     // Its tables come with the copy that it waits for, or later in its log.
     const bool learns = replica.role() == Role::kLearner;
-    const bool awaits = (learns && shard.MayInstall()) || shard.replaying();
+    const bool awaits =
+        (learns && shard.checkpoints().MayInstall()) || shard.replaying();
     learning = learning || learns;
     for (const TableId id : unused) {
       if (awaits || shard.table(id) != nullptr) needed.emplace(id, shard.id());

@@ -32,4 +32,24 @@ void NamePart(SectionTask& task, const TablePart& part,
        static_cast<uint32_t>(refusal.reason), std::string(message)});
 }
 
+bool ConsumesNumber(const Refusal& refusal) {
+  const absl::Status& status = refusal.status;
+  return !absl::IsAborted(status) && !absl::IsResourceExhausted(status) &&
+         !absl::IsUnavailable(status) &&
+         (!absl::IsDataLoss(status) || refusal.reason == wire::Reason::kStore);
+}
+
+bool RejectsAlone(SectionTask& task, TablePart& part, const Refusal& refusal,
+                  ShardCounters& counters) {
+  if (!task.header().is_bundle() ||
+      !(ConsumesNumber(refusal) || refusal.reason == wire::Reason::kRows)) {
+    return false;
+  }
+  part.entry.code = static_cast<uint8_t>(refusal.status.code());
+  part.entry.reason = static_cast<uint8_t>(refusal.reason);
+  counters.CountRefusal(refusal.reason);
+  NamePart(task, part, refusal);
+  return true;
+}
+
 }  // namespace paramo

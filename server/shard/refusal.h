@@ -29,4 +29,12 @@ void WriteRefusal(const absl::Status& status, wire::Reason reason,
 // Adds the refusal of `part`, one of task.parts, to task.reply.parts.
 void NamePart(SectionTask& task, const TablePart& part, const Refusal& refusal);
 
+// False for the refusals after which the client reuses the sequence number.
+bool ConsumesNumber(const Refusal& refusal);
+
+// Rejects only `part` if it is in a bundle and the refusal is final, so that
+// the other tables are applied. Returns whether it did.
+bool RejectsAlone(SectionTask& task, TablePart& part, const Refusal& refusal,
+                  ShardCounters& counters);
+
 }  // namespace paramo

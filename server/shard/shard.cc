@@ -7,35 +7,56 @@
 #include "common/base/limits.h"
 #include "server/shard/push_record.h"
 #include "server/shard/refusal.h"
-#include "server/shard/rounds/closed_round.h"
 
 namespace paramo {
 
 Shard::Shard(const Options& options)
     : options_(options),
       parking_(*options.parked, *options.clock, *options.counters),
-      tables_(options.id, *options.counters),
-      sessions_(
-          {.shard = options.id,
-           .refuse = std::bind_front(&Shard::Refuse, this),
-           .is_member =
-               [this](SessionId session) {
-                 const JobMember* member = jobs_.MemberOf(session);
-                 return member != nullptr && !member->left;
-               },
-           .ended_by_promotion = [this] { return config().ended_sessions; }},
-          *options.counters),
-      jobs_(options.id, {*options.clock, *options.counters, *options.rounds,
-                         *options.round_memory, tables_, parking_}),
+      state_({.shard = options.id,
+              .clock = *options.clock,
+              .counters = *options.counters,
+              .rounds = *options.rounds,
+              .round_memory = *options.round_memory,
+              .parking = parking_,
+              .refuse = std::bind_front(&Shard::Refuse, this),
+              .ended_by_promotion = [this] { return config().ended_sessions; },
+              .before_drop =
+                  std::bind_front(&RowResidency::BeforeDrop, &residency_)}),
       replica_(MakeReplica()),
       behind_(options.counters->waiting_for_commit),
-      cold_(tables_, parking_, *options.clock, *options.counters,
-            options.row_memory, std::bind_front(&Shard::StartFetch, this)),
-      evictor_(options.shard_count, options.store, options.row_memory,
-               *options.counters),
-      expirer_(cold_, std::bind_front(&ShardPort::ReadStore, options.port)),
-      limiter_(tables_, options.shard_count, cold_,
-               std::bind_front(&ShardPort::ReadStore, options.port)) {}
+      checkpoints_(
+          {.shard = options.id,
+           .clock = *options.clock,
+           .port = *options.port,
+           .state = state_,
+           .flush = flush_,
+           .replica = [this]() -> Replica& { return *replica_; },
+           .replace_state = std::bind_front(&Shard::ReplaceState, this),
+           .on_change = [this] { UpdateDirty(); }}),
+      residency_(
+          state_,
+          {.shard_count = options.shard_count,
+           .clock = *options.clock,
+           .counters = *options.counters,
+           .store = options.store,
+           .memory = options.row_memory,
+           .port = *options.port,
+           .strand = strand_,
+           .parking = parking_,
+           .checkpoints = checkpoints_,
+           .refuse = std::bind_front(&Shard::Refuse, this),
+           .is_stopped = [this] { return replica_->role() == Role::kStopped; },
+           .resume_records =
+               [this] {
+                 replica_->Resume();
+                 RunBehind();
+               },
+           .resume_request =
+               [this](SectionTask* task) {
+                 task->is_pull ? Gather(task) : Push(task);
+               },
+           .on_change = [this] { UpdateDirty(); }}) {}
 
 Shard::~Shard() = default;
 
@@ -46,7 +67,7 @@ void Shard::RunTask(StrandTask* strand_task) {
   if (shard->serving_ == Serving::kNothing && shard->IsNamedPrimary() &&
       !shard->replaying()) {
     shard->behind_.Add(LsnWaiters::kUntilServing, task);
-  } else if (shard->applied_ < shard->proposed_) {
+  } else if (shard->applied() < shard->proposed_) {
     shard->behind_.Add(shard->proposed_, task);
   } else {
     shard->Handle(task);
@@ -70,21 +91,21 @@ ShardReport Shard::Report() const {
   report.role = RoleName(replica_->role());
   report.epoch = config().epoch;
   report.history = replica_->history();
-  report.lsn = applied_;
+  report.lsn = applied();
   report.last = replaying() ? replay_->end : replica_->last_position();
-  report.sessions = sessions_.size();
-  for (const auto& [id, table] : tables_) {
+  report.sessions = state_.sessions().size();
+  for (const auto& [id, table] : tables()) {
     report.rows += table->rows();
     report.resident_rows += table->resident_rows();
     report.dirty_rows += table->dirty_rows();
     report.bytes += table->bytes();
   }
-  for (const auto& [id, job] : jobs_) report.parked += job->parked();
+  for (const auto& [id, job] : jobs()) report.parked += job->parked();
   return report;
 }
 
 void Shard::RunBehind() {
-  while (SectionTask* task = behind_.TakeReady(applied_)) Handle(task);
+  while (SectionTask* task = behind_.TakeReady(applied())) Handle(task);
 }
 
 // The record may be applied before the replica returns from Append, and that
@@ -152,10 +173,10 @@ void Shard::Finish(SectionTask* task) {
   reply.epoch = config().epoch;
   reply.history = config().history;
   reply.replicas = replica_->replicas();
-  if (const JobMember* member = jobs_.MemberOf(task->header().session)) {
+  if (const JobMember* member = jobs().MemberOf(task->header().session)) {
     reply.clock = member->job->policy().VisibleClock();
   }
-  TableShard* table = tables_.Find(task->header().table);
+  TableShard* table = tables().Find(task->header().table);
   if (table != nullptr) {
     reply.table_version = table->config().version;
   }

@@ -1,13 +1,11 @@
 // One shard on this server: the class in the middle of the data path. It owns
 // the strand and the order of the steps; its members own the state.
 //   shard_push.cc       fence, exactly-once, validate, append
-//   shard_apply.cc      what a committed record does: the same on every replica
+//   shard_apply.cc      a committed record: rows, apply, resume requests
 //   shard_pull.cc       fence, sync gate, gather
 //   shard_lifecycle.cc  configuration; catalogue and members become records
-//   shard_state.cc      non-row state, saved and restored
+//   shard_state.cc      restore, replay, checksum, replace
 //   shard_flush.cc      dirty rows and non-row state to the store
-//   shard_cold.cc       requests and records that need evicted rows
-//   shard_checkpoint.cc replacing or deleting this replica's data
 //
 //   push:  Submit -> [strand] fence -> session -> validate -> rows -> append
 //                                     committed -> rows -> apply -> answer
@@ -31,35 +29,24 @@
 #include "common/clock/clock.h"
 #include "common/strand/strand.h"
 #include "server/replication/replica.h"
-#include "server/shard/bootstrap.h"
+#include "server/shard/checkpoint_transfer.h"
 #include "server/shard/cluster_view.h"
 #include "server/shard/counters.h"
 #include "server/shard/cut_limits.h"
+#include "server/shard/replicated_state.h"
 #include "server/shard/rounds/round_board.h"
-#include "server/shard/rounds/round_hints.h"
 #include "server/shard/rounds/round_memory.h"
-#include "server/shard/rows/announced_rows.h"
-#include "server/shard/rows/cold_row_loader.h"
 #include "server/shard/rows/flush_progress.h"
-#include "server/shard/rows/row_evictor.h"
-#include "server/shard/rows/row_expirer.h"
-#include "server/shard/rows/row_limiter.h"
+#include "server/shard/rows/row_residency.h"
 #include "server/shard/section_task.h"
-#include "server/shard/sessions/job_table.h"
-#include "server/shard/sessions/session_table.h"
 #include "server/shard/shard_port.h"
 #include "server/shard/shard_replay.h"
-#include "server/shard/shard_tables.h"
 #include "server/shard/table_follower.h"
 #include "server/shard/waiting.h"
 #include "server/store/write_behind.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
-
-namespace v1 {
-class ShardState;
-}  // namespace v1
 
 // What one shard tells about itself.
 struct ShardReport {
@@ -88,9 +75,8 @@ struct ShardReport {
 //   3. Nothing here waits: what must wait is parked, and answered by the event
 //      that frees it or by its deadline.
 //   4. Every task that was submitted is done exactly once.
-//   5. The round of the last applied record may be unfinished (closed_round.h).
-//      A pull applies the rows that it reads, and anything else that uses rows
-//      calls FinishRound first. No row is evicted until then.
+//   5. The round of the last applied record may be unfinished: see
+//      ReplicatedState. No row is evicted until it is finished.
 //
 // Threads: Submit to round_hints, Collect, Flushed and DirtyRows from any;
 // everything else runs on the strand.
@@ -129,7 +115,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   template <typename F>
   void Post(F function) {
     strand_.PostFunction([this, function = std::move(function)]() mutable {
-      FinishRound();
+      state_.FinishRound();
       function();
     });
   }
@@ -145,8 +131,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   }
 
   // True once for each unfinished round (invariant 5). Any Post finishes it.
-  bool ClaimUnfinishedRound() { return hints_.ClaimUnfinished(); }
-  const RoundHints& round_hints() const { return hints_; }
+  bool ClaimUnfinishedRound() { return state_.hints().ClaimUnfinished(); }
+  const RoundHints& round_hints() { return state_.hints(); }
 
   // ---- Lifecycle (strand) ---------------------------------------------------
 
@@ -222,49 +208,15 @@ class Shard final : public ReplicaListener, public FlushSource {
   uint64_t UnstoredLogBytes() const override {
     return unstored_bytes_.load(std::memory_order_relaxed);
   }
-  bool WantsFlush() const override {
-    return wants_flush_.load(std::memory_order_relaxed);
-  }
-  double MemoryPressure() const override {
-    return memory_pressure_.load(std::memory_order_relaxed);
-  }
+  bool WantsFlush() const override { return residency_.wants_flush(); }
+  double MemoryPressure() const override { return residency_.pressure(); }
 
-  // ---- Checkpoints for learners (strand; shard_checkpoint.cc) ---------------
+  // ---- Checkpoints for learners (strand) ------------------------------------
 
-  // On a primary, each Queue is followed by one Begin and one End. The rows
-  // are read with a TableScan.
-  struct Checkpoint {
-    Lsn lsn = 0;
-    std::string state;                                 // as of lsn
-    std::vector<std::pair<TableId, uint32_t>> tables;  // with admit_after
-  };
-  void QueueCheckpoint();
-  Checkpoint BeginCheckpoint();
-  void EndCheckpoint();
-  Lsn newest_deletion() const { return tables_.newest_deletion(); }
-
-  // Whether `peer` should get a checkpoint instead of records that are spread
-  // over `log_bytes` of the server's log.
-  bool CopyIsCheaper(const ReplicaId& peer, uint64_t log_bytes) const;
-
-  // Errors: DATA_LOSS  `state` is of another shard or format
-  absl::Status CheckState(const v1::ShardState& state) const;
-  // Whether this replica is a learner in the term of a checkpoint of `epoch`.
-  bool TakesCheckpointOf(HistoryId history, Epoch epoch) const;
+  CheckpointTransfer& checkpoints() { return checkpoints_; }
   // The disk has no room for a checkpoint with `state`. Deletes this learner's
   // outdated copy if it holds a table that was dropped to make room.
   void MakeRoomFor(const v1::ShardState& state);
-  // False while the disk is full and no checkpoint is arriving.
-  bool MayInstall() const;
-
-  // From BeginInstall until Install or AbortInstall nothing is flushed.
-  absl::Status BeginInstall(HistoryId history, Epoch epoch);
-  // Precedes the store's last write, which replaces the replica's own rows and
-  // state. If Install then fails, the replica stops.
-  absl::Status ConfirmInstall(const v1::ShardState& state);
-  void AbortInstall();
-  absl::Status Install(const v1::ShardState& state,
-                       std::vector<std::unique_ptr<TableShard>> tables);
 
   // ---- Snapshots (strand; used by server/snapshot) --------------------------
 
@@ -275,16 +227,16 @@ class Shard final : public ReplicaListener, public FlushSource {
   uint64_t served_version() const {
     return serving_ != Serving::kNothing && IsInForce() ? view_->version : 0;
   }
-  const SessionTable& sessions() const { return sessions_; }
-  const JobTable& jobs() const { return jobs_; }
-  TableShard* mutable_table(TableId id) { return tables_.Find(id); }
+  const ReplicatedState& state() const { return state_; }
+  const JobTable& jobs() const { return state_.jobs(); }
+  TableShard* mutable_table(TableId id) { return state_.tables().Find(id); }
 
   ShardReport Report() const;  // strand
   // Strand. Whether this server answers the shard's pulls.
   bool serving() const { return serving_ != Serving::kNothing; }
   // Strand; null when not there.
-  const TableShard* table(TableId id) const { return tables_.Find(id); }
-  const ShardTables& tables() const { return tables_; }
+  const TableShard* table(TableId id) const { return state_.tables().Find(id); }
+  const ShardTables& tables() const { return state_.tables(); }
 
   // ReplicaListener.
   void Apply(const Record& record) override;
@@ -292,22 +244,21 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool IsBacklogged() const override;
   bool HasRoomFor(const Record& record) const override;
   bool MayCatchUp() const override;
-  Lsn NewestDrop() const override { return tables_.newest_drop(); }
+  Lsn NewestDrop() const override { return state_.tables().newest_drop(); }
   bool IsReadableBy(const ReplicaId& peer, const Record& record) const override;
-  bool HoldsDroppedTable() const;
   // A record keeps its whole request charged to the budget for requests.
   bool IsShortOfMemory() const override {
     return options_.round_memory->IsNearlyFull();
   }
-  void Prefetch(const Record& record) override;
+  void Prefetch(const Record& record) override { residency_.Prefetch(record); }
   void OnServing(Serving serving) override;
   void OnTruncated(Lsn lsn) override;
   std::optional<uint64_t> Checksum() override;
   bool HasChecksum() override;
   void OnStopped(const absl::Status& status) override;
-  void OnVoid() override;
+  void OnVoid() override { checkpoints_.RequestWipe(); }
   void OnReplayed() override;
-  Lsn NewestChange() override { return tables_.newest_stored(); }
+  Lsn NewestChange() override { return state_.tables().newest_stored(); }
 
  private:
   // A push between append and apply, on the server that appended it.
@@ -325,28 +276,16 @@ class Shard final : public ReplicaListener, public FlushSource {
   void Push(SectionTask* task);
   void HandleFresh(SectionTask* task, SessionGate* gate);
   void AnswerDuplicate(SectionTask* task, const Session& session);
-  Refusal CheckMember(SessionId session) const;
   void TakeHeld(SessionId session);
   Refusal Validate(SectionTask& task);
   Refusal ListBundle(SectionTask& task) const;
-  bool RejectsAlone(SectionTask& task, TablePart& part, const Refusal& refusal);
   Durability DurabilityOf(const SectionTask& task) const;
   Refusal CheckLogRoom(const SectionTask& task) const;
 
   // shard_apply.cc
-  absl::Status ApplyRecord(const Record& record, SectionTask* task);
-  absl::Status ApplyPush(const Record& record, SectionTask* task);
-  absl::Status ApplyRefusal(const Record& record, SectionTask* task);
-  absl::Status ApplyCatalogue(const Record& record);
-  absl::Status ApplyMembership(const Record& record);
-  absl::Status ApplyRoundClose(const Record& record);
-  void FinishRound();
-  absl::Status ApplySession(const Record& record);
-  absl::Status Decode(const Record& record, SectionTask& push) const;
-  absl::StatusOr<Session*> SessionOf(const wire::SectionHeader& header);
-  wire::Outcome ApplyGradient(SectionTask& task, const JobMember* membership,
-                              Lsn lsn);
+  absl::Status ApplyAndResume(const Record& record, SectionTask* task);
   void Settle(const wire::SectionHeader& header);
+  void ResumeJob(ShardJob& job, RecordKind kind);
 
   // shard_pull.cc
   void Pull(SectionTask* task);
@@ -378,10 +317,11 @@ class Shard final : public ReplicaListener, public FlushSource {
   void FailWaiting(const Refusal& refusal);
 
   // shard_state.cc
-  std::string SaveState() const;
   std::string SaveTail() const;
   absl::Status ReplaceState(const v1::ShardState* state,
                             std::vector<std::unique_ptr<TableShard>> tables);
+  bool HoldsDroppedTable() const;
+  std::unique_ptr<Replica> MakeReplica();
 
   // shard_flush.cc
   void Give(ShardFlush flush, const std::function<void(ShardFlush)>& done);
@@ -391,29 +331,11 @@ class Shard final : public ReplicaListener, public FlushSource {
   void LeaveLog();
   void UpdateDirty();  // after anything that may have changed dirty_
 
-  // shard_cold.cc
-  using HeldRows = ColdRowLoader::HeldRows;
-  Refusal HoldPushedRows(SectionTask& task);
-  bool HoldPulledRows(SectionTask* task, bool waited);
-  void WaitForRows(SectionTask* task);
-  void PrefetchRows(const SectionTask& task);
-  bool ReadyForPush(const Record& record);
-  bool ReadyForRound(const Record& record);
-  bool AreReady(absl::Span<const TableKeys> parts);
-  void StartFetch(uint64_t fetch, const ColdTables& rows);
-  void OnFetched(uint64_t fetch, FetchedRows fetched);
-  void ResumeLoaded(absl::FunctionRef<bool(const SectionTask&)> may_resume);
-  bool MustWaitForStore() const;
-  void KeepBudgets();
-
-  // shard_checkpoint.cc
-  void WipeWhenQuiet();
-  std::unique_ptr<Replica> MakeReplica();
-
   // Makes a record; `task`, if any, is answered when it is applied.
   void Append(RecordKind kind, Rope payload, Durability level,
               SectionTask* task = nullptr);
   const ShardConfig& config() const { return replica_->config(); }
+  Lsn applied() const { return state_.applied(); }
   Lsn appended() const { return replica_->last(); }
   SectionTask* TakeWaiting(Lsn lsn);
 
@@ -432,20 +354,11 @@ class Shard final : public ReplicaListener, public FlushSource {
   Strand strand_;
   PullParking parking_;
 
-  // Touched on the strand only. First what every replica has, as of applied_.
-  Lsn applied_ = 0;
-  RecordHeader applied_header_;  // of record applied_
-  ShardTables tables_;
-  SessionTable sessions_;
-  JobTable jobs_;
-  std::unique_ptr<ClosedRound> unfinished_;  // or null
-
-  // Then this server's own.
+  // Touched on the strand only.
+  ReplicatedState state_;
   Serving serving_ = Serving::kNothing;
   bool stopping_ = false;  // the server is
   Deferral deferral_ = Deferral::kNever;
-  RoundHints hints_;
-  Bootstrap bootstrap_;
   std::optional<ShardReplay> replay_;
   std::shared_ptr<const ClusterView> view_;
   std::unique_ptr<Replica> replica_;
@@ -453,25 +366,18 @@ class Shard final : public ReplicaListener, public FlushSource {
   // Tables and members that a view brought are there when record proposed_ is
   // applied; requests that come meanwhile wait for it.
   Lsn proposed_ = 0;
-  TableFollower follower_{tables_};
+  TableFollower follower_{state_.tables()};
   LsnWaiters behind_;
   std::shared_ptr<const CutLimits> hold_;  // null outside a snapshot's cut
-  ColdRowLoader cold_;
-  AnnouncedRows announced_{tables_, cold_, *options_.counters};
-  RowEvictor evictor_;
-  RowExpirer expirer_;
-  RowLimiter limiter_;
   Lsn expiring_ = 0;  // the last record that ExpireRows appended
-  FlushProgress flush_{tables_};
-  bool summing_ = false;       // a task that continues the checksum is posted
-  bool evicting_ = false;      // a task that continues eviction is posted
-  bool awaits_store_ = false;  // the next record waits for memory
+  FlushProgress flush_{state_.tables()};
+  CheckpointTransfer checkpoints_;
+  RowResidency residency_;
+  bool summing_ = false;  // a task that continues the checksum is posted
 
   // Written on the strand, read by write-behind; relaxed, a hint.
   std::atomic<size_t> dirty_{0};
   std::atomic<uint64_t> unstored_bytes_{0};
-  std::atomic<bool> wants_flush_{false};
-  std::atomic<double> memory_pressure_{0};
   // Release when written: who reads it finds the rounds noted before it.
   std::atomic<uint64_t> in_force_{0};
 };

@@ -47,15 +47,15 @@ void Shard::Collect(size_t rows_max, std::function<void(ShardFlush)> done) {
   Post([this, rows_max, done = std::move(done)] {
     ShardFlush flush;
     flush.shard = options_.id;
-    if (!flush_.sweeping() && bootstrap_.may_flush() &&
+    if (!flush_.sweeping() && checkpoints_.may_flush() &&
         flush_.rows_in_flight() == 0 &&
-        (applied_ > flush_.stored_lsn() || tables_.dirty_rows() > 0 ||
-         TailIsDue() || RepairIsDue(options_.store, tables_))) {
+        (applied() > flush_.stored_lsn() || tables().dirty_rows() > 0 ||
+         TailIsDue() || RepairIsDue(options_.store, tables()))) {
       if (StoresTail()) {
-        flush_.BeginSweep(applied_, SaveState() + SaveTail(),
+        flush_.BeginSweep(applied(), state_.Save(config().epoch) + SaveTail(),
                           replica_->last_position());
       } else {
-        flush_.BeginSweep(applied_, SaveState(), {});
+        flush_.BeginSweep(applied(), state_.Save(config().epoch), {});
       }
     }
     if (flush_.sweeping()) flush_.CollectSweep(rows_max, flush);
@@ -72,17 +72,17 @@ void Shard::CollectLeaving(size_t rows_max,
     ShardFlush flush;
     flush.shard = options_.id;
     if (!options_.port->CheckDisk().ok()) {
-      for (const auto& [id, table] : tables_) {
-        if (!bootstrap_.may_flush()) break;
+      for (const auto& [id, table] : tables()) {
+        if (!checkpoints_.may_flush()) break;
         flush_.CollectLeaving(*table, TableShard::Part::kStubs,
                               rows_max - flush.rows.size(), flush);
       }
       return Give(std::move(flush), done);
     }
-    for (TableShard* table : evictor_.budgeted()) {
+    for (TableShard* table : residency_.evictor().budgeted()) {
       for (const auto part : TableShard::kParts) {
-        const size_t wanted = evictor_.RowsToStore(*table, part);
-        if (wanted == 0 || !bootstrap_.may_flush()) continue;
+        const size_t wanted = residency_.evictor().RowsToStore(*table, part);
+        if (wanted == 0 || !checkpoints_.may_flush()) continue;
         flush_.CollectLeaving(*table, part,
                               std::min(wanted, rows_max - flush.rows.size()),
                               flush);
@@ -102,11 +102,11 @@ void Shard::Give(ShardFlush flush,
 void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
   FlushProgress::Outcome outcome(flush, status.ok());
   Post([this, outcome = std::move(outcome)] {
-    if (bootstrap_.wiping()) {
+    if (checkpoints_.wiping()) {
       flush_.Discarded(outcome);
-      return WipeWhenQuiet();
+      return checkpoints_.WipeWhenQuiet();
     }
-    evictor_.NoteGrowth();
+    residency_.FlushEnded();
     if (flush_.Finished(outcome)) ReleaseLog();
     UpdateDirty();
   });
@@ -117,8 +117,8 @@ void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
 // the log that is kept for it would stop the pushes.
 void Shard::ReleaseLog() {
   std::optional<uint64_t> bytes;
-  if (!flush_.copies_only_wait() && !options_.port->IsShortOfLog()) {
-    bytes = tables_.live_bytes() + jobs_.round_bytes();
+  if (!checkpoints_.only_queued() && !options_.port->IsShortOfLog()) {
+    bytes = tables().live_bytes() + jobs().round_bytes();
   }
   options_.port->Release(flush_.ReleasableLsn(replica_->oldest_needed(), bytes,
                                               replica_->IsCopying()));
@@ -133,13 +133,13 @@ void Shard::ReleaseLog() {
 // And at a stop, when the log has some of them without their rows: what only
 // memory has would be missing at the next start, on all replicas perhaps.
 bool Shard::StoresTail() const {
-  if (replica_->last() == applied_ || replica_->applied() != applied_ ||
+  if (replica_->last() == applied() || replica_->applied() != applied() ||
       replica_->unapplied_bytes() > kStoredTailBytesMax) {
     return false;
   }
   if (replica_->IsLeftAlone() || replica_->lacks_log()) return true;
   if (!stopping_) return false;
-  Lsn lsn = applied_ + 1;
+  Lsn lsn = applied() + 1;
   while (lsn < replica_->last() &&
          replica_->unapplied(lsn).header.unlogged == 0) {
     ++lsn;
@@ -148,24 +148,25 @@ bool Shard::StoresTail() const {
 }
 
 bool Shard::TailIsDue() const {
-  return StoresTail() && bootstrap_.may_flush() &&
+  return StoresTail() && checkpoints_.may_flush() &&
          replica_->last_position() != flush_.stored_tail();
 }
 
 // Not at a stop, when the log may take nothing more; nor where it is to have
 // everything.
 void Shard::LeaveLog() {
-  if (flush_.stored_tail().lsn > applied_ && applied_ == flush_.stored_lsn() &&
+  if (flush_.stored_tail().lsn > applied() &&
+      applied() == flush_.stored_lsn() &&
       flush_.stored_tail() == replica_->last_position() &&
-      !bootstrap_.wiping() && !stopping_ && !options_.log_everything) {
+      !checkpoints_.wiping() && !stopping_ && !options_.log_everything) {
     replica_->LeaveLog();
   }
 }
 
 // After anything that may have changed what others read without the strand.
 void Shard::UpdateDirty() {
-  KeepBudgets();
-  hints_.Update(jobs_);
+  residency_.KeepBudgets();
+  state_.hints().Update(jobs());
   // Release when a peer has caught up or a copy has ended, because another
   // sweep may never come: a full log refuses pushes.
   if (flush_.PeerCaughtUp(replica_->oldest_needed()) ||
@@ -175,14 +176,14 @@ void Shard::UpdateDirty() {
   }
   LeaveLog();
   if (IsInForce()) in_force_.store(view_->version, std::memory_order_release);
-  const bool due = applied_ > flush_.stored_lsn() || TailIsDue() ||
-                   RepairIsDue(options_.store, tables_);
+  const bool due = applied() > flush_.stored_lsn() || TailIsDue() ||
+                   RepairIsDue(options_.store, tables());
   const size_t state = due ? 1 : 0;
   // A stop need not wait for what is not given out while a copy comes in: the
   // copy takes its place, or the log has it.
-  dirty_.store(bootstrap_.installing()
+  dirty_.store(checkpoints_.installing()
                    ? 0
-                   : tables_.dirty_rows() + flush_.rows_in_flight() + state,
+                   : tables().dirty_rows() + flush_.rows_in_flight() + state,
                std::memory_order_relaxed);
   unstored_bytes_.store(flush_.unstored_log_bytes(), std::memory_order_relaxed);
 }

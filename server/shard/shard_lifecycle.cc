@@ -21,11 +21,11 @@ void Shard::ApplyView(std::shared_ptr<const ClusterView> view) {
   view_ = std::move(view);
   if (replaying()) return UpdateDirty();  // FinishReplay looks again
   // What is being deleted is nobody's base any more, not even if it is named.
-  if (bootstrap_.wiping()) return;  // Wiped looks again
+  if (checkpoints_.wiping()) return;  // Wiped looks again
   const ShardConfig& next = view_->shards[options_.id].config;
   // Promoted unsafely all the same, it begins empty.
-  if (bootstrap_.rows_lost() && applied_ == 0 && next.base == options_.self &&
-      next.history != replica_->history()) {
+  if (checkpoints_.rows_lost() && applied() == 0 &&
+      next.base == options_.self && next.history != replica_->history()) {
     return OnVoid();
   }
   follower_.Share(*view_);
@@ -64,10 +64,10 @@ void Shard::OnServing(Serving serving) {
   const Serving before = std::exchange(serving_, serving);
   if (serving == Serving::kNothing) return StepDown();
   if (before != Serving::kNothing) return;
-  for (const auto& [id, table] : tables_) limiter_.Track(id);
+  residency_.StartDeleting();
   follower_.Reset();
   ProposeChanges();
-  for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
+  for (auto& [id, job] : jobs()) CloseCompleteRounds(*job);
   const auto is_early = [](Lsn lsn, const SectionTask&) {
     return lsn == LsnWaiters::kUntilServing;
   };
@@ -88,12 +88,11 @@ void Shard::StepDown() {
                                    "applied is unknown: send it again"),
             wire::Reason::kWrongEpoch});
   }
-  sessions_.DropGates();
+  state_.sessions().DropGates();
   proposed_ = 0;
   expiring_ = 0;
-  expirer_.Reset();
-  limiter_.Reset();
-  for (auto& [id, job] : jobs_) job->StepDown();
+  residency_.StopDeleting();
+  for (auto& [id, job] : jobs()) job->StepDown();
 }
 
 // Only appended records are void, and nothing here knows of those.
@@ -118,21 +117,21 @@ void Shard::Propose(RecordKind kind, std::string payload) {
   // The first `synced` table must survive a power loss from its creation on.
   const Durability level = kind == RecordKind::kCatalogue
                                ? Durability::kSynced
-                               : tables_.control_level();
+                               : tables().control_level();
   Append(kind, Rope::FromString(std::move(payload)), level);
   proposed_ = appended();
 }
 
 // The bound is of a session that nobody has: below it, all are of before.
 void Shard::ProposeEndOfSessions(const ShardConfig& config) {
-  if (config.ended_sessions <= sessions_.expired()) return;
+  if (config.ended_sessions <= state_.sessions().expired()) return;
   v1::SessionRecord record;
   record.set_ended(config.ended_sessions);
   Propose(RecordKind::kSession, record.SerializeAsString());
 }
 
 void Shard::ProposeMembers(const JobView& view) {
-  if (!jobs_.DiffersFrom(view)) return;
+  if (!jobs().DiffersFrom(view)) return;
   v1::MembershipRecord record;
   record.set_job(view.id);
   record.set_job_name(view.name);
@@ -149,14 +148,14 @@ void Shard::ProposeMembers(const JobView& view) {
 void Shard::RetireJobs() {
   if (serving_ == Serving::kNothing || stopping_ || view_ == nullptr) return;
   std::set<uint32_t> ended;
-  for (const auto& [id, job] : jobs_) ended.insert(id);
+  for (const auto& [id, job] : jobs()) ended.insert(id);
   for (const JobView& job : view_->jobs) {
-    const ShardJob* known = jobs_.Find(job.id);
+    const ShardJob* known = jobs().Find(job.id);
     if (known == nullptr || !job.ended() || known->DiffersFrom(job))
       ended.erase(job.id);
   }
   for (const uint32_t id : ended) {
-    const ShardJob* job = jobs_.Find(id);
+    const ShardJob* job = jobs().Find(id);
     if (job == nullptr || job->draining()) continue;
     if (!job->deserted()) {
       ProposeMembers(job->WithoutMembers());
@@ -174,8 +173,8 @@ void Shard::RetireJobs() {
 bool Shard::IsInForce() const {
   if (view_ == nullptr) return false;
   if (!IsNamedPrimary()) return true;
-  return serving_ != Serving::kNothing && applied_ >= proposed_ &&
-         !jobs_.draining();
+  return serving_ != Serving::kNothing && applied() >= proposed_ &&
+         !jobs().draining();
 }
 
 void Shard::SetHold(std::shared_ptr<const CutLimits> limits) {
@@ -185,8 +184,8 @@ void Shard::SetHold(std::shared_ptr<const CutLimits> limits) {
            (hold_ == nullptr || hold_->Admits(task.header()));
   };
   for (SectionTask* task : behind_.TakeIf(is_admitted)) RunTask(task);
-  FinishRound();  // the caller may read rows
-  for (auto& [id, job] : jobs_) CloseCompleteRounds(*job);
+  state_.FinishRound();  // the caller may read rows
+  for (auto& [id, job] : jobs()) CloseCompleteRounds(*job);
   RunBehind();
   UpdateDirty();
 }
@@ -217,11 +216,11 @@ void Shard::AppendClose(const ShardJob& job) {
   v1::RoundCloseRecord proto;
   proto.set_job(job.id());
   proto.set_round(job.policy().open_round());
-  Durability level = DurabilityOfClose(job, tables_);
+  Durability level = DurabilityOfClose(job, tables());
   // The job's pushes that are logged but not yet applied may join the round.
   for (size_t i = 0; i < waiting_.size(); ++i) {
     const SectionTask& push = *waiting_[i].task;
-    const JobMember* member = jobs_.MemberOf(push.header().session);
+    const JobMember* member = jobs().MemberOf(push.header().session);
     if (member != nullptr && member->job == &job) {
       level = std::max(level, DurabilityOf(push));
     }
@@ -237,7 +236,7 @@ void Shard::Expire(absl::Duration now) {
   const auto time_out = [this](SectionTask* task, absl::string_view why) {
     Refuse(task, {absl::DeadlineExceededError(why), wire::Reason::kDeadline});
   };
-  for (auto& [id, job] : jobs_) {
+  for (auto& [id, job] : jobs()) {
     if (MayCloseRound(*job) && job->BeginCloseIfOverdue(now)) {
       AppendClose(*job);
     }
@@ -249,40 +248,26 @@ void Shard::Expire(absl::Duration now) {
            [&](Lsn, const SectionTask& task) { return is_late(task); })) {
     time_out(task, "what the request waits for has not been committed");
   }
-  for (SectionTask* task : cold_.TakeWaiting(is_late)) {
-    time_out(task,
-             ColdRowLoader::AwaitsTicket(*task)
-                 ? "other requests use the memory for loading evicted rows; "
-                   "send fewer at once, or raise --memory-limit"
-                 : "rows of the request are still being read from the store");
-  }
-  sessions_.ExpireHeld(now);
-  announced_.Expire(now);
+  residency_.Expire(now);
+  state_.sessions().ExpireHeld(now);
+}
+
+void Shard::Announce(const Announcement& announcement) {
+  const Role role = replica_->role();
+  if (role != Role::kPrimary && role != Role::kBackup) return;
+  if (!stopping_ && !replaying()) residency_.Announce(announcement);
 }
 
 // A proposed record may lift the limit that a deletion would be based on.
 void Shard::ExpireRows(uint32_t now) {
   if (serving_ != Serving::kAll || stopping_ ||
-      applied_ < std::max(expiring_, proposed_) ||
+      applied() < std::max(expiring_, proposed_) ||
       view_->shards[options_.id].has_old_replica) {
     return;
   }
-  const auto in_use = [this](TableId table) { return KeysInUse(table); };
-  if (limiter_.Continue(now)) {
-    FinishRound();
-    for (RowExpirer::Batch& batch : limiter_.Next(now, in_use)) {
-      AppendDeletion(batch);
-    }
-  }
-  const auto expires = [](const auto& entry) {
-    return entry.second->config().expire_after_seconds > 0;
-  };
-  if (unfinished_ != nullptr &&
-      std::none_of(tables_.begin(), tables_.end(), expires))
-    return;
-  FinishRound();
-  RowExpirer::Batch batch = expirer_.Next(tables_, now, in_use);
-  AppendDeletion(batch);
+  residency_.ChooseDeletions(
+      now, [this](TableId table) { return KeysInUse(table); },
+      [this](RowExpirer::Batch& batch) { AppendDeletion(batch); });
 }
 
 void Shard::AppendDeletion(RowExpirer::Batch& batch) {
@@ -309,7 +294,7 @@ RowExpirer::KeySet Shard::KeysInUse(TableId table) const {
       if (!part.rejected()) add(part.table(), part.keys);
     }
   }
-  for (const auto& [id, job] : jobs_) {
+  for (const auto& [id, job] : jobs()) {
     for (const auto& [clock, round] : job->rounds().rounds()) {
       for (const auto& [worker, step] : round.steps) {
         for (const Contribution& one : step.contributions) {
@@ -323,10 +308,10 @@ RowExpirer::KeySet Shard::KeysInUse(TableId table) const {
 
 void Shard::FailWaiting(const Refusal& refusal) {
   const auto all = [](const auto&...) { return true; };
-  for (auto& [id, job] : jobs_) RefuseAll(job->Unpark(all), refusal);
-  sessions_.RefuseAllWaiting(refusal);
+  for (auto& [id, job] : jobs()) RefuseAll(job->Unpark(all), refusal);
+  state_.sessions().RefuseAllWaiting(refusal);
   RefuseAll(behind_.TakeIf(all), refusal);
-  RefuseAll(cold_.TakeWaiting(all), refusal);
+  residency_.RefuseWaiting(refusal);
 }
 
 void Shard::StopServing() {

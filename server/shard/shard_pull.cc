@@ -14,8 +14,10 @@
 namespace paramo {
 
 void Shard::Pull(SectionTask* task) {
-  if (!task->follows_push && !task->header().is_refresh()) FinishRound();
-  for (const TablePart& part : task->parts) tables_.PrefetchTable(part.table());
+  if (!task->follows_push && !task->header().is_refresh()) state_.FinishRound();
+  for (const TablePart& part : task->parts) {
+    tables().PrefetchTable(part.table());
+  }
   Refusal refusal = Fence(*task);
   if (!refusal.refused()) refusal = CheckPull(*task);
   if (refusal.refused()) return Refuse(task, refusal);
@@ -30,17 +32,17 @@ void Shard::Pull(SectionTask* task) {
   }
   const Lsn needed = NeededLsn(*task);
   task->follows_push = false;  // that push is what it waits for, if it has to
-  if (needed > applied_) return behind_.Add(needed, task);
-  refusal = CheckMember(task->header().session);
+  if (needed > applied()) return behind_.Add(needed, task);
+  refusal = state_.CheckMember(task->header().session);
   if (refusal.refused()) return Refuse(task, refusal);
-  const JobMember* membership = jobs_.MemberOf(task->header().session);
+  const JobMember* membership = jobs().MemberOf(task->header().session);
   if (membership == nullptr) return Gather(task);
   ShardJob& job = *membership->job;
   if (job.policy().PullReady(task->header().clock)) return Gather(task);
   refusal = job.Park(task);
   if (refusal.refused()) return Refuse(task, refusal);
   // The pull that a refresh follows has loaded its rows.
-  if (!task->header().is_refresh()) PrefetchRows(*task);
+  if (!task->header().is_refresh()) residency_.Prefetch(*task);
 }
 
 // What the answer must contain: all that the session has seen, and the pushes
@@ -56,10 +58,10 @@ Lsn Shard::NeededLsn(const SectionTask& task) const {
 SectionTask* Shard::PushBefore(const SectionTask& pull) {
   SectionTask* held = behind_.Find(LsnWaiters::kUntilCut, pull.data.get());
   if (held != nullptr) return held;
-  for (SectionTask* task : cold_.waiting()) {
+  for (SectionTask* task : residency_.loader().waiting()) {
     if (!task->is_pull && task->data == pull.data) return task;
   }
-  SessionGate* gate = sessions_.FindGate(pull.header().session);
+  SessionGate* gate = state_.sessions().FindGate(pull.header().session);
   if (gate == nullptr) return nullptr;
   for (const auto& [seq, task] : gate->held()) {
     if (task->data == pull.data) return task;
@@ -110,7 +112,7 @@ void Shard::Gather(SectionTask* task) {
       is_refresh ? RefreshedSince(task->header()) : std::nullopt;
   TableKeysList evictable;
   for (TablePart& part : task->parts) {
-    TableShard* table = tables_.Find(part.table());
+    TableShard* table = tables().Find(part.table());
     if (table == nullptr) {  // dropped while the pull was parked
       return RefusePart(task, part,
                         {absl::NotFoundError("the table was dropped"),
@@ -120,21 +122,25 @@ void Shard::Gather(SectionTask* task) {
     if (!waited && !is_refresh) table->CountKeys(part.keys.size());
     left.push_back({&part, table});
     if (table->has_cold() &&
-        !ReadsOnlyFromRound(left.back(), since, unfinished_.get())) {
+        !ReadsOnlyFromRound(left.back(), since, state_.unfinished_round())) {
       evictable.push_back({table, part.keys});
     }
   }
-  if ((waited || !NoneIsCold(evictable)) && !HoldPulledRows(task, waited)) {
-    return;
+  if (waited || !NoneIsCold(evictable)) {
+    const TablePart* lost = nullptr;
+    const Refusal refusal = residency_.HoldPulledRows(*task, waited, lost);
+    if (lost != nullptr) return RefusePart(task, *lost, refusal);
+    if (refusal.refused()) return Refuse(task, refusal);
+    if (task->fetch != 0) return residency_.Wait(task);
   }
   if (is_refresh) {
-    rows = CopyChangedRows(*task, left, since, unfinished_.get());
+    rows = CopyChangedRows(*task, left, since, state_.unfinished_round());
   } else {
-    CopyPulledRows(*task, left, unfinished_.get());
+    CopyPulledRows(*task, left, state_.unfinished_round());
   }
   task->reply.header.codec = task->header().codec;
   options_.counters->pull_rows.Add(rows);
-  task->reply.header.lsn = applied_;
+  task->reply.header.lsn = applied();
   FaultPoint("server.pull.gathered");
   Finish(task);
 }
@@ -147,7 +153,7 @@ std::optional<Lsn> Shard::RefreshedSince(
   const Epoch epoch = header.seq;
   const Lsn lsn = header.data_position;
   if (epoch == 0 || epoch < config().term || epoch > config().epoch ||
-      lsn > applied_ || lsn < tables_.newest_alter()) {
+      lsn > applied() || lsn < tables().newest_alter()) {
     return std::nullopt;
   }
   return lsn;
@@ -165,7 +171,7 @@ bool Shard::AnswerParked(ShardJob& job) {
 
 void Shard::RefuseDeparted(ShardJob& job) {
   const auto has_left = [&](const SectionTask& task) {
-    const JobMember* member = jobs_.MemberOf(task.header().session);
+    const JobMember* member = jobs().MemberOf(task.header().session);
     return member == nullptr || member->left;
   };
   for (SectionTask* task : job.Unpark(has_left)) {

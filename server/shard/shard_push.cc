@@ -1,6 +1,6 @@
 // A push on its shard, up to its record. The order of the checks is part of
 // the specification (docs/internals/data_path.md): fence, checksum, session,
-// sequence, shape, values; then append. What the record does: shard_apply.cc.
+// sequence, shape, values; then append. What the record does: ReplicatedState.
 #include <algorithm>
 #include <utility>
 
@@ -19,14 +19,6 @@
 
 namespace paramo {
 namespace {
-
-// Not those after which the client sends the same number again.
-bool ConsumesNumber(const Refusal& refusal) {
-  const absl::Status& status = refusal.status;
-  return !absl::IsAborted(status) && !absl::IsResourceExhausted(status) &&
-         !absl::IsUnavailable(status) &&
-         (!absl::IsDataLoss(status) || refusal.reason == wire::Reason::kStore);
-}
 
 bool IsNumbered(const wire::SectionHeader& header) {
   return header.session != kNoSession && header.seq != 0;
@@ -49,7 +41,7 @@ std::string EncodeRefusal(const wire::SectionHeader& header,
 }  // namespace
 
 void Shard::Push(SectionTask* task) {
-  tables_.PrefetchTable(task->header().table);
+  tables().PrefetchTable(task->header().table);
   Refusal refusal = Fence(*task);
   if (refusal.refused()) return Refuse(task, refusal);
   FaultPoint("server.push.received");
@@ -58,11 +50,11 @@ void Shard::Push(SectionTask* task) {
 
   const wire::SectionHeader& header = task->header();
   if (!IsNumbered(header)) return HandleFresh(task, nullptr);
-  refusal = CheckMember(header.session);
-  if (!refusal.refused()) refusal = sessions_.Check(header);
+  refusal = state_.CheckMember(header.session);
+  if (!refusal.refused()) refusal = state_.sessions().Check(header);
   if (refusal.refused()) return Refuse(task, refusal);
-  SessionGate& gate = sessions_.GateOf(header);
-  const Session* session = sessions_.Find(header);
+  SessionGate& gate = state_.sessions().GateOf(header);
+  const Session* session = state_.sessions().Find(header);
 
   switch (gate.Check(header.seq, session)) {
     case SeqVerdict::kFresh: {
@@ -79,7 +71,7 @@ void Shard::Push(SectionTask* task) {
     case SeqVerdict::kDuplicate:
       return AnswerDuplicate(task, *session);
     case SeqVerdict::kHold:
-      return sessions_.Hold(task, gate, options_.clock->Now());
+      return state_.sessions().Hold(task, gate, options_.clock->Now());
     case SeqVerdict::kGap:
       task->reply.header.expected_seq = gate.appended() + 1;
       return Refuse(
@@ -96,21 +88,11 @@ void Shard::Push(SectionTask* task) {
   }
 }
 
-Refusal Shard::CheckMember(SessionId session) const {
-  const JobMember* member = jobs_.MemberOf(session);
-  if (member != nullptr ? member->left : sessions_.IsRetired(session)) {
-    return {absl::FailedPreconditionError(
-                "the worker left its job or was declared dead; join again"),
-            wire::Reason::kNotAMember};
-  }
-  return {};
-}
-
 // The pushes that waited for the number before them. Handling one may end the
 // session, and its gate with it.
 void Shard::TakeHeld(SessionId session) {
-  while (SessionGate* gate = sessions_.FindGate(session)) {
-    SectionTask* next = sessions_.TakeHeld(*gate);
+  while (SessionGate* gate = state_.sessions().FindGate(session)) {
+    SectionTask* next = state_.sessions().TakeHeld(*gate);
     if (next == nullptr) return;
     HandleFresh(next, gate);
   }
@@ -119,9 +101,9 @@ void Shard::TakeHeld(SessionId session) {
 // Clock, shape, dimensions, values. Fills task.parts.
 Refusal Shard::Validate(SectionTask& task) {
   const wire::SectionHeader& header = task.header();
-  const JobMember* member = jobs_.MemberOf(header.session);
+  const JobMember* member = jobs().MemberOf(header.session);
   if (member != nullptr) {
-    const Refusal round = jobs_.CheckRound(task, *member->job);
+    const Refusal round = jobs().CheckRound(task, *member->job);
     if (round.refused()) return round;
   }
   if (task.keys.empty() && task.section.keys.size == 0) {
@@ -140,14 +122,16 @@ Refusal Shard::Validate(SectionTask& task) {
     ListParts(task);
   }
   const bool disk_full = !options_.port->CheckDisk().ok();
-  const PushChecker checker{options_.id, options_.shard_count,
-                            *view_,      tables_,
-                            jobs_,       evictor_,
-                            limiter_,    disk_full};
+  const PushChecker checker{
+      options_.id,          options_.shard_count, *view_,   tables(), jobs(),
+      residency_.evictor(), residency_.limiter(), disk_full};
   for (TablePart& part : task.parts) {
     if (part.rejected()) continue;  // before the push waited for rows
     const Refusal refusal = checker.Check(task, part);
-    if (refusal.refused() && !RejectsAlone(task, part, refusal)) return refusal;
+    if (refusal.refused() &&
+        !RejectsAlone(task, part, refusal, *options_.counters)) {
+      return refusal;
+    }
   }
   return CheckLogRoom(task);
 }
@@ -167,7 +151,7 @@ Refusal Shard::ListBundle(SectionTask& task) const {
   DecodeError error = ListParts(task);
   if (error.status.ok()) error = CheckPushedBundle(task);
   if (!error.status.ok()) return {error.status, error.reason};
-  for (const TablePart& part : task.parts) tables_.PrefetchTable(part.table());
+  for (const TablePart& part : task.parts) tables().PrefetchTable(part.table());
   return {};
 }
 
@@ -176,20 +160,6 @@ bool Shard::IsReadableBy(const ReplicaId& peer, const Record& record) const {
          !absl::c_linear_search(view_->shards[options_.id].without_bundles,
                                 peer.server) ||
          !wire::IsBundle(record.payload);
-}
-
-// A final refusal of one table does not affect the others in its bundle.
-bool Shard::RejectsAlone(SectionTask& task, TablePart& part,
-                         const Refusal& refusal) {
-  if (!task.header().is_bundle() ||
-      !(ConsumesNumber(refusal) || refusal.reason == wire::Reason::kRows)) {
-    return false;
-  }
-  part.entry.code = static_cast<uint8_t>(refusal.status.code());
-  part.entry.reason = static_cast<uint8_t>(refusal.reason);
-  options_.counters->CountRefusal(refusal.reason);
-  NamePart(task, part, refusal);
-  return true;
 }
 
 // The strongest durability of its tables.
@@ -205,12 +175,12 @@ Durability Shard::DurabilityOf(const SectionTask& task) const {
   for (const TablePart& part : task.parts) add(part.table());
   if (strongest.has_value()) return *strongest;
   const wire::SectionHeader& header = task.header();
-  const JobMember* member = jobs_.MemberOf(header.session);
-  const Session* session = sessions_.Find(header);
+  const JobMember* member = jobs().MemberOf(header.session);
+  const Session* session = state_.sessions().Find(header);
   const SeqNo applied = session == nullptr ? 0 : session->last();
   if (member == nullptr || header.seq != applied + 1)
-    return tables_.control_level();
-  return DurabilityOfEnd(*member->job, member->worker, header.clock, tables_);
+    return tables().control_level();
+  return DurabilityOfEnd(*member->job, member->worker, header.clock, tables());
 }
 
 Refusal Shard::CheckLogRoom(const SectionTask& task) const {
@@ -232,9 +202,9 @@ Refusal Shard::CheckLogRoom(const SectionTask& task) const {
 // `gate` is null for a push without a number. A refusal that is final consumes
 // its number, as a record of its own, so that it wedges nothing.
 void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
-  FinishRound();
+  state_.FinishRound();
   if (hold_ != nullptr && !hold_->Admits(task->header()) &&
-      jobs_.Admit(task->header()) == Admission::kApply) {
+      jobs().Admit(task->header()) == Admission::kApply) {
     // The pushes that the cut waits for must still be admitted.
     if (options_.round_memory->IsNearlyFull()) {
       return Refuse(task, {absl::ResourceExhaustedError(
@@ -248,8 +218,8 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   }
   Refusal refusal = Validate(*task);
   if (!refusal.refused()) {
-    refusal = HoldPushedRows(*task);
-    if (task->fetch != 0) return WaitForRows(task);
+    refusal = residency_.HoldPushedRows(*task);
+    if (task->fetch != 0) return residency_.Wait(task);
   }
   if (refusal.refused() && (gate == nullptr || !ConsumesNumber(refusal))) {
     return Refuse(task, refusal);
@@ -263,7 +233,7 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
     NoteRefusal(task->reply, refusal);
     return Append(RecordKind::kRefusal,
                   Rope::FromString(EncodeRefusal(header, task->reply.header)),
-                  tables_.control_level(), task);
+                  tables().control_level(), task);
   }
   header.shard = options_.id;
   if (!header.has(wire::kExamples)) header.examples = 1;

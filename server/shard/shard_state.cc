@@ -1,17 +1,16 @@
-// The non-row state of a shard: what it knows of tables, sessions and jobs as
-// of one lsn, saved and taken back. docs/formats/shard_state.md.
+// How a shard's state is restored, replayed, compared and replaced.
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/status.h"
+#include "common/routing/lineage.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
 namespace {
-
-constexpr uint32_t kStateFormat = 2;
 
 absl::Status CheckContinues(const Record& record, Lsn lsn, uint32_t crc) {
   if (record.lsn() == lsn + 1 && record.header.previous_crc == crc) {
@@ -24,29 +23,10 @@ absl::Status CheckContinues(const Record& record, Lsn lsn, uint32_t crc) {
 
 }  // namespace
 
-std::string Shard::SaveState() const {
-  v1::ShardState proto;
-  proto.set_format(kStateFormat);
-  proto.set_shard(options_.id);
-  proto.set_epoch(config().epoch);
-  proto.set_history(applied_header_.history);
-  proto.set_lsn(applied_);
-  proto.set_crc(applied_header_.crc32c);
-  proto.set_record_epoch(applied_header_.epoch);
-  sessions_.Save(proto);
-  jobs_.Save(proto);
-  std::string state = proto.SerializeAsString();
-  for (const auto& [id, table] : tables_) {
-    AppendTableField(v1::ShardState::kTablesFieldNumber, table->config(),
-                     state);
-  }
-  return state;
-}
-
-// To be put behind SaveState: two messages, one behind the other, are one.
+// To be put behind the state: two messages, one behind the other, are one.
 std::string Shard::SaveTail() const {
   v1::ShardState proto;
-  for (Lsn lsn = applied_ + 1; lsn <= replica_->last(); ++lsn) {
+  for (Lsn lsn = applied() + 1; lsn <= replica_->last(); ++lsn) {
     const Record& record = replica_->unapplied(lsn);
     std::string& bytes = *proto.add_tail();
     bytes.assign(reinterpret_cast<const char*>(&record.header),
@@ -61,11 +41,8 @@ std::string Shard::SaveTail() const {
 // which begins with the first call: a replica that is alone has nothing to
 // compare.
 std::optional<uint64_t> Shard::Checksum() {
-  FinishRound();
-  if (applied_ < tables_.newest_stored()) return std::nullopt;
-  if (const std::optional<uint64_t> rows = tables_.Checksum()) {
-    return *rows + sessions_.Checksum() + jobs_.Checksum();
-  }
+  const std::optional<uint64_t> sum = state_.Checksum();
+  if (sum || state_.rows_are_ahead()) return sum;
   if (!std::exchange(summing_, true)) {
     Post([this] {
       summing_ = false;
@@ -76,24 +53,24 @@ std::optional<uint64_t> Shard::Checksum() {
 }
 
 bool Shard::HasChecksum() {
-  if (applied_ < tables_.newest_stored()) return false;
-  return tables_.summed() || tables_.Checksum().has_value() ||
+  if (state_.rows_are_ahead()) return false;
+  return tables().summed() || state_.tables().Checksum().has_value() ||
          Checksum().has_value();
 }
 
 absl::Status Shard::Restore(Stored stored) {
-  PARAMO_CHECK(applied_ == 0);
+  PARAMO_CHECK(applied() == 0);
   PARAMO_RETURN_IF_ERROR(ReplaceState(stored.state, std::move(stored.tables)));
   RestoredReplica replica;
   replica.promise = stored.promise;
   if (stored.state != nullptr) {
     replica.history = stored.state->history();
-    replica.applied = {applied_, applied_header_.crc32c, applied_header_.epoch};
+    replica.applied = state_.position();
   }
-  Lsn lsn = applied_;
-  uint32_t crc = applied_header_.crc32c;
+  Lsn lsn = applied();
+  uint32_t crc = state_.position().crc;
   for (Record& record : stored.log) {
-    if (record.lsn() <= applied_) continue;
+    if (record.lsn() <= applied()) continue;
     if (absl::Status gap = CheckContinues(record, lsn, crc); !gap.ok()) {
       if (stored.log_damaged) break;
       return gap;
@@ -107,7 +84,7 @@ absl::Status Shard::Restore(Stored stored) {
   replica.incomplete = stored.incomplete;
   replay_ = std::move(stored.replay);
   replica.replays = replaying();
-  if (stored.rows_lost) bootstrap_.LoseRows();
+  if (stored.rows_lost) checkpoints_.LoseRows();
   if (replica.history != 0 || replica.promise.epoch != 0 || replaying()) {
     replica_->Restore(std::move(replica));
   }
@@ -136,43 +113,55 @@ void Shard::FinishReplay(std::vector<Record> tail) {
   if (view_ != nullptr) ApplyView(std::shared_ptr(view_));
 }
 
-absl::Status Shard::CheckState(const v1::ShardState& state) const {
-  if (state.format() == kStateFormat && state.shard() == options_.id) {
-    return absl::OkStatus();
-  }
-  return absl::DataLossError(
-      absl::StrCat("state of shard ", options_.id, " has format ",
-                   state.format(), " (this build reads ", kStateFormat,
-                   ") and says it is of shard ", state.shard()));
-}
-
 // Replaces all replicated state. A null `saved` is the state of a new shard.
 absl::Status Shard::ReplaceState(
     const v1::ShardState* saved,
     std::vector<std::unique_ptr<TableShard>> tables) {
   const v1::ShardState& state =
       saved != nullptr ? *saved : v1::ShardState::default_instance();
-  if (saved != nullptr) PARAMO_RETURN_IF_ERROR(CheckState(state));
-  FinishRound();
-  cold_.Reset();
-  expirer_.Reset();
-  limiter_.Reset();
-  RefuseAll(
-      cold_.TakeWaiting([](const SectionTask&) { return true; }),
-      {absl::AbortedError("the shard begins anew here; refresh the shard map"),
-       wire::Reason::kWrongEpoch});
-  tables_.Reset(std::move(tables));
+  if (saved != nullptr) PARAMO_RETURN_IF_ERROR(state_.Check(state));
   follower_.Reset();
-  tables_.NoteStoredDeletion(state.newest_deletion());
-  evictor_.Track(tables_);
   flush_.Reset(state.lsn());
-  applied_ = state.lsn();
-  applied_header_.lsn = state.lsn();
-  applied_header_.crc32c = state.crc();
-  applied_header_.epoch = state.record_epoch();
-  applied_header_.history = state.history();
-  sessions_.Restore(state);
-  return jobs_.Restore(state);
+  return residency_.ReplaceState(state, std::move(tables));
+}
+
+bool Shard::HoldsDroppedTable() const {
+  if (view_ == nullptr || view_->state == nullptr) return false;
+  return std::any_of(tables().begin(), tables().end(), [&](const auto& entry) {
+    return IsTableDropped(*view_->state, entry.first);
+  });
+}
+
+// A shard must not move to a full disk, where it would take no pushes. But the
+// record of a drop frees space.
+bool Shard::MayCatchUp() const {
+  return options_.port->CheckDisk().ok() || HoldsDroppedTable();
+}
+
+// A learner that lacks the checkpoint's records counts for no commit.
+void Shard::MakeRoomFor(const v1::ShardState& state) {
+  if (checkpoints_.Accepts(state.history(), state.epoch()) &&
+      state.lsn() > replica_->last() && HoldsDroppedTable()) {
+    OnVoid();
+  }
+}
+
+void Shard::Wiped() {
+  PARAMO_CHECK(ReplaceState(nullptr, {}).ok());
+  checkpoints_.FinishWipe();
+  RestoredReplica promised;
+  promised.promise = replica_->promise();
+  replica_ = MakeReplica();
+  replica_->Restore(std::move(promised));
+  ApplyView(std::shared_ptr(view_));
+}
+
+std::unique_ptr<Replica> Shard::MakeReplica() {
+  return std::make_unique<Replica>(
+      Replica::Options{.shard = options_.id,
+                       .self = options_.self,
+                       .signs = options_.peer_signs},
+      *this, *options_.port);
 }
 
 }  // namespace paramo

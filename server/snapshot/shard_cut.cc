@@ -49,7 +49,7 @@ uint64_t ShardCut::SettledVersion() const {
 }
 
 void ShardCut::Report(const v1::CapturePlan& plan, v1::HoldReply& reply) const {
-  for (const auto& [id, session] : shard_.sessions()) {
+  for (const auto& [id, session] : shard_.state().sessions()) {
     const JobMember* member = shard_.jobs().MemberOf(id);
     if (member != nullptr && member->job->has_rounds()) continue;
     v1::HoldReply::Session& out = (*reply.mutable_sessions())[id];

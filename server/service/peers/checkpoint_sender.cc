@@ -44,7 +44,7 @@ class Copy {
     part_.set_id(MakeRandomId());
   }
 
-  absl::Status Run(Shard::Checkpoint& checkpoint) {
+  absl::Status Run(CheckpointTransfer::Checkpoint& checkpoint) {
     part_.set_state(std::move(checkpoint.state));
     PARAMO_RETURN_IF_ERROR(SendPart());
     // The learner may refuse, and listing the keys is not free.
@@ -53,8 +53,8 @@ class Copy {
       PARAMO_RETURN_IF_ERROR(SendTable(table, admit_after));
     }
     part_.set_last(true);
-    PARAMO_RETURN_IF_ERROR(
-        Step([&] { part_.set_newest_deletion(shard_.newest_deletion()); }));
+    PARAMO_RETURN_IF_ERROR(Step(
+        [&] { part_.set_newest_deletion(shard_.tables().newest_deletion()); }));
     PARAMO_RETURN_IF_ERROR(SendPart());
     return AwaitResponse();
   }
@@ -151,7 +151,7 @@ void NoteOutcome(health::Troubles& troubles, ShardId shard, uint32_t server,
 void CheckpointSender::Send(Shard& shard, const ReplicaId& learner) {
   MutexLock lock(mu_);
   if (stopping_.load(std::memory_order_relaxed)) return;
-  shard.QueueCheckpoint();
+  shard.checkpoints().Queue();
   std::unique_ptr<WorkerPool>& pool = pools_[learner.server];
   if (pool == nullptr) {
     pool = std::make_unique<WorkerPool>("checkpoint-send", kCopiesPerServer);
@@ -174,11 +174,11 @@ void CheckpointSender::Run(Shard& shard, const ReplicaId& learner) {
     MutexLock lock(mu_);
     while (!running_.insert(id).second) wake_.Wait(mu_);
   }
-  Shard::Checkpoint checkpoint;
+  CheckpointTransfer::Checkpoint checkpoint;
   Epoch term = 0;
   bool wanted = false;
   RunOn(shard, [&] {
-    checkpoint = shard.BeginCheckpoint();
+    checkpoint = shard.checkpoints().Begin();
     term = shard.replica().config().term;
     wanted = shard.replica().AwaitsCheckpoint(learner);
   });
@@ -199,7 +199,7 @@ void CheckpointSender::Run(Shard& shard, const ReplicaId& learner) {
     }
   }
   RunOn(shard, [&] {
-    shard.EndCheckpoint();
+    shard.checkpoints().End();
     shard.WithReplica([&](Replica& replica, absl::Duration now) {
       if (!wanted || replica.config().term != term) return;
       if (sent.ok()) {

@@ -93,7 +93,7 @@ void CheckpointTaker::OnConfigured(Shard& shard) {
   const HistoryId history = found->second->state.history();
   const Epoch epoch = found->second->state.epoch();
   bool wanted = false;
-  RunOn(shard, [&] { wanted = shard.TakesCheckpointOf(history, epoch); });
+  RunOn(shard, [&] { wanted = shard.checkpoints().Accepts(history, epoch); });
   if (!wanted) Abandon(shard);
 }
 
@@ -117,7 +117,7 @@ void CheckpointTaker::Tick() {
 
 void CheckpointTaker::Abandon(Shard& shard) {
   Forget(shard.id());
-  RunOn(shard, [&] { shard.AbortInstall(); });
+  RunOn(shard, [&] { shard.checkpoints().AbortInstall(); });
 }
 
 absl::Status CheckpointTaker::Abort(Shard& shard, absl::Status why) {
@@ -134,7 +134,7 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
   if (!incoming->state.ParseFromString(part.state())) {
     return absl::InvalidArgumentError("the checkpoint's state cannot be read");
   }
-  PARAMO_RETURN_IF_ERROR(shard.CheckState(incoming->state));
+  PARAMO_RETURN_IF_ERROR(shard.state().Check(incoming->state));
   if (absl::Status room = options_.check_disk(); !room.ok()) {
     RunOn(shard, [&] { shard.MakeRoomFor(incoming->state); });
     return room;
@@ -146,8 +146,8 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
   }
   absl::Status ready;
   RunOn(shard, [&] {
-    ready =
-        shard.BeginInstall(incoming->state.history(), incoming->state.epoch());
+    ready = shard.checkpoints().BeginInstall(incoming->state.history(),
+                                             incoming->state.epoch());
     incoming->log_end = shard.replica().last();
   });
   PARAMO_RETURN_IF_ERROR(ready);
@@ -223,7 +223,8 @@ absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {
   PARAMO_RETURN_IF_ERROR(options_.before_install());
   // Promises are saved on this thread, so the role cannot change from here on.
   absl::Status status;
-  RunOn(shard, [&] { status = shard.ConfirmInstall(incoming.state); });
+  RunOn(shard,
+        [&] { status = shard.checkpoints().ConfirmInstall(incoming.state); });
   PARAMO_RETURN_IF_ERROR(status);
   PARAMO_RETURN_IF_ERROR(options_.rows->ReplaceShard(
       shard.id(), incoming.staged, incoming.state.SerializeAsString()));
@@ -233,8 +234,9 @@ absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {
     options_.rows->SetUse(id, shard.id(), table->use());
     tables.push_back(std::move(table));
   }
-  RunOn(shard,
-        [&] { status = shard.Install(incoming.state, std::move(tables)); });
+  RunOn(shard, [&] {
+    status = shard.checkpoints().Install(incoming.state, std::move(tables));
+  });
   if (status.ok()) {
     LogInfo("installed a checkpoint of shard %d at record %d", shard.id(),
             incoming.state.lsn());

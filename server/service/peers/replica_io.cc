@@ -203,8 +203,8 @@ absl::Status ReplicaIo::WipeNow(ShardId shard) {
 
 void ReplicaIo::ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,
                         size_t bytes_max) {
-  const bool copy =
-      shards_[shard]->CopyIsCheaper(peer, log_.log().BytesFrom(shard, from));
+  const bool copy = shards_[shard]->checkpoints().IsCheaper(
+      peer, log_.log().BytesFrom(shard, from));
   MutexLock lock(mu_);
   jobs_.push_back([this, shard, peer, from, bytes_max, copy] {
     absl::StatusOr<std::vector<Record>> read =

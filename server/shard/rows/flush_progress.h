@@ -68,17 +68,6 @@ class FlushProgress {
   Lsn ReleasableLsn(Lsn needed, std::optional<uint64_t> shard_bytes,
                     bool keep = false);
   bool keeps_log_for_peers() const { return !swept_.empty(); }
-  // A checkpoint that waits for its turn needs no log: it will start from the
-  // state of that moment.
-  void CopyQueued() { ++copies_queued_; }
-  void CopyStarted() {
-    --copies_queued_;
-    ++copies_running_;
-  }
-  void CopyEnded() { --copies_running_; }
-  bool copies_only_wait() const {
-    return copies_queued_ > 0 && copies_running_ == 0;
-  }
 
   // Whether the last ReleasableLsn used `keep`.
   bool kept() const { return kept_; }
@@ -108,8 +97,6 @@ class FlushProgress {
   size_t rows_in_flight_ = 0;
   std::deque<Swept> swept_;  // stored sweeps whose records a peer may lack
   bool kept_ = false;
-  int copies_queued_ = 0;
-  int copies_running_ = 0;
 };
 
 }  // namespace paramo

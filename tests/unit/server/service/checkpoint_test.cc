@@ -101,9 +101,9 @@ class CheckpointTakerTest : public ::testing::Test {
     part.set_rows(rows);
     part.set_last(last);
     if (index == 0) {
-      primary_.h.shard().QueueCheckpoint();
-      part.set_state(primary_.h.shard().BeginCheckpoint().state);
-      primary_.h.shard().EndCheckpoint();
+      primary_.h.shard().checkpoints().Queue();
+      part.set_state(primary_.h.shard().checkpoints().Begin().state);
+      primary_.h.shard().checkpoints().End();
     }
     return part;
   }
@@ -142,7 +142,7 @@ class CheckpointTakerTest : public ::testing::Test {
     state.set_epoch(learner_.config().epoch);
     state.set_lsn(1'000'000);
     Shard& shard = learner_.h.shard();
-    const bool confirmed = shard.ConfirmInstall(state).ok();
+    const bool confirmed = shard.checkpoints().ConfirmInstall(state).ok();
     shard.WithReplica(
         [](Replica& replica, absl::Duration) { replica.CancelCheckpoint(); });
     return confirmed;

@@ -118,7 +118,8 @@ class ShardCopyTest : public ShardHistoryTest {
   absl::Status Begin(HistoryId history) {
     absl::Status begun;
     const Epoch epoch = h_.view().shards[2].config.epoch;
-    h_.shard().Post([&] { begun = h_.shard().BeginInstall(history, epoch); });
+    h_.shard().Post(
+        [&] { begun = h_.shard().checkpoints().BeginInstall(history, epoch); });
     return begun;
   }
 };
@@ -130,7 +131,7 @@ TEST_F(ShardCopyTest, FlushesPauseWhileACopyComesIn) {
   EXPECT_GT(h_.shard().DirtyRows(), 0u);
   EXPECT_TRUE(Begin(config.history).ok());
   EXPECT_EQ(h_.shard().DirtyRows(), 0u) << "a stop would wait in vain";
-  h_.shard().Post([&] { h_.shard().AbortInstall(); });
+  h_.shard().Post([&] { h_.shard().checkpoints().AbortInstall(); });
   EXPECT_FALSE(h_.Flush().rows.empty());
 }
 
@@ -140,7 +141,10 @@ TEST_F(ShardCopyTest, ACopyOfAnEarlierTermDoesNotBegin) {
   const ShardConfig before = h_.view().shards[2].config;
   Follow(3);
   h_.shard().Post([&] {
-    EXPECT_FALSE(h_.shard().BeginInstall(before.history, before.epoch).ok());
+    EXPECT_FALSE(h_.shard()
+                     .checkpoints()
+                     .BeginInstall(before.history, before.epoch)
+                     .ok());
   });
 }
 

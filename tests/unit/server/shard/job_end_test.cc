@@ -30,7 +30,7 @@ class JobEndTest : public ::testing::Test {
 
   int StoredJobs() {
     v1::ShardState state;
-    EXPECT_TRUE(state.ParseFromString(h_.shard().BeginCheckpoint().state));
+    EXPECT_TRUE(state.ParseFromString(h_.shard().checkpoints().Begin().state));
     return state.jobs_size();
   }
 

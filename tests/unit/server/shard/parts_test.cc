@@ -1,35 +1,11 @@
 // The classes that own a shard's state, each without a Shard.
 #include <gtest/gtest.h>
 
-#include "server/shard/bootstrap.h"
 #include "server/shard/rows/flush_progress.h"
 #include "server/shard/sessions/session_table.h"
 
 namespace paramo {
 namespace {
-
-TEST(BootstrapTest, OnlyAnInstalledCheckpointEndsTheLossOfRows) {
-  Bootstrap bootstrap;
-  bootstrap.LoseRows();
-  ASSERT_TRUE(bootstrap.BeginInstall());
-  EXPECT_FALSE(bootstrap.may_flush());
-  ASSERT_TRUE(bootstrap.AbortInstall());
-  EXPECT_TRUE(bootstrap.may_flush());
-  EXPECT_TRUE(bootstrap.rows_lost());
-  ASSERT_TRUE(bootstrap.BeginInstall());
-  bootstrap.Complete();
-  EXPECT_FALSE(bootstrap.rows_lost());
-}
-
-TEST(BootstrapTest, WipeStartsOnceAndExcludesCheckpoints) {
-  Bootstrap bootstrap;
-  ASSERT_TRUE(bootstrap.BeginInstall());
-  ASSERT_TRUE(bootstrap.RequestWipe());
-  EXPECT_FALSE(bootstrap.AbortInstall());
-  EXPECT_FALSE(bootstrap.BeginInstall());
-  EXPECT_TRUE(bootstrap.BeginWipe());
-  EXPECT_FALSE(bootstrap.BeginWipe());
-}
 
 class ShardPartsTest : public ::testing::Test {
  protected:
