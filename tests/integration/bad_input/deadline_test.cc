@@ -164,9 +164,13 @@ TEST_F(DeadlineTest, W7_RepliesOfParkedPullsAreBounded) {
   ExpectUnharmed(64 * kMiB);
 }
 
+// It needs a server of its own, which goes on writing the round's pushes to
+// its store afterwards. Another test would count that memory as its own.
+using OpenRoundTest = DeadlineTest;
+
 // Pushes of 60 MiB each to a round that nobody closes: as many as the budget
 // for what is held has room for.
-TEST_F(DeadlineTest, W7_BytesOfAnOpenRoundAreBounded) {
+TEST_F(OpenRoundTest, W7_BytesOfAnOpenRoundAreBounded) {
   const v1::Table widest = Create(CountingTable("widest", kDimMax));
   JoinJob();
   RawStream stream(server().address());
