@@ -12,6 +12,7 @@ enable_language(CXX)
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache
 include(paramo_dependencies)  # every third-party package, found in one place
 include(paramo_targets)       # paramo_library, paramo_binary, paramo_test
+include(paramo_quick_start)   # paramo_start_quickly
 include(paramo_cuda)          # PARAMO_CUDA, paramo_cuda_module
 include(paramo_parquet)       # PARAMO_PARQUET, Apache Arrow
 

@@ -11,3 +11,4 @@ paramo_binary(paramo-worker
           federated_run.cc gossip_run.cc parallel_run.cc setting_warnings.cc
   DEPS paramo::common_tls ${worker_libraries} paramo::client_core paramo::common_config
        paramo::common_tensor_file paramo::common_clock paramo::common_base absl::cleanup)
+paramo_start_quickly(paramo-worker SHARED_ABSEIL)

@@ -23,3 +23,4 @@ paramo_library(client/cli COLD
   PRIVATE_DEPS paramo::proto paramo::proto_etcd nlohmann_json::nlohmann_json absl::cleanup
                paramo::common_tensor_file ZLIB::ZLIB)
 paramo_binary(paramo SOURCES paramo_main.cc DEPS paramo::client_cli)
+paramo_start_quickly(paramo)

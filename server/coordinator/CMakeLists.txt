@@ -35,3 +35,4 @@ paramo_library(server/coordinator COLD
 paramo_binary(paramo-coordinator
   SOURCES coordinator_main.cc
   DEPS paramo::server_coordinator paramo::server_rule paramo::common_config)
+paramo_start_quickly(paramo-coordinator)

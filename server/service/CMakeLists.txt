@@ -22,3 +22,4 @@ paramo_library(server/service
 paramo_binary(paramo-server
   SOURCES server_main.cc
   DEPS paramo::server_service paramo::common_config)
+paramo_start_quickly(paramo-server)

@@ -9,3 +9,4 @@ paramo_library(server/serving
 paramo_binary(paramo-serve
   SOURCES serve_main.cc
   DEPS paramo::server_serving paramo::common_config)
+paramo_start_quickly(paramo-serve)

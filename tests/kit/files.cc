@@ -9,7 +9,12 @@
 
 namespace paramo::test {
 
-TempDir::TempDir() { PARAMO_CHECK(::mkdtemp(path_.data()) != nullptr); }
+TempDir::TempDir() {
+  if (const char* memory = std::getenv("PARAMO_TEST_MEMORY_DIR")) {
+    path_.replace(0, path_.rfind('/'), memory);
+  }
+  PARAMO_CHECK(::mkdtemp(path_.data()) != nullptr);
+}
 
 TempDir::~TempDir() {
   std::error_code ignored;

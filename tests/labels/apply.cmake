@@ -49,6 +49,20 @@ function(cost value)
   endif()
 endfunction()
 
+# Keeps the temporary files of GoogleTest programs in memory, if there is room.
+# Journaling and syncing them takes a seventh of the processor time.
+function(in_memory)
+  find_tests(${ARGN})
+  list(REMOVE_ITEM matches "" ${tests_of_storage} ${tests_of_coordinator})
+  execute_process(COMMAND stat --file-system "--format=%a * %S" /dev/shm
+    OUTPUT_VARIABLE bytes OUTPUT_STRIP_TRAILING_WHITESPACE ERROR_QUIET)
+  math(EXPR gibibytes "(0${bytes}) >> 30")
+  if(matches AND gibibytes GREATER_EQUAL 8 AND NOT DEFINED ENV{TMPDIR})
+    set_tests_properties(${matches} PROPERTIES ENVIRONMENT_MODIFICATION
+      "PARAMO_TEST_MEMORY_DIR=set:/dev/shm;TMPDIR=set:/dev/shm")
+  endif()
+endfunction()
+
 # Sets `problems` to a message for each gap in the labels.
 function(find_problems)
   set(problems "")

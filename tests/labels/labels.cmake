@@ -59,10 +59,15 @@ quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
   python.storage_compat$ python.surface$
   python.table$ python.tls_access$ python.torch$)
 
+# Those in the areas storage and coordinator stay on the disk.
+in_memory(bad_input bench client cluster e2e transport worker_)
+
 # These mostly wait, so they run beside the chaos tests, which have a cost of 100.
-cost(90 coordinators etcd_kv transport.Stall python.network$
-  python.coordinator_recovery$ python.copied_directory$)
+cost(90 coordinators etcd_kv transport.Stall bad_input.DeadlineTest
+  python.network$ python.coordinator_recovery$ python.copied_directory$
+  python.storage_damage$ python.storage_loss$)
 # These are long, and would otherwise finish alone.
 cost(60 python.kubernetes$)
-cost(40 e2e.Demo e2e.Training model cluster bad_input.DeadlineTest
-  python.parallel$ python.compression_worker$ python.storage_)
+cost(40 e2e.Demo e2e.Training model cluster python.parallel$ python.strategy$
+  python.compression_worker$ python.torch_fault_points$
+  "python.storage_[^dl]")
