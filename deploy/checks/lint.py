@@ -38,6 +38,8 @@ def main() -> int:
                      "--no-error-summary", f"--cache-dir={args.cache}/mypy"],
                     typed),
     }
+    if any(name.startswith("client/python/paramo/") for name in python):
+        passed["import-linter"] = check_imports()
     if cpp and not args.no_tidy:
         passed["clang-tidy"] = Tidy(args.build, args.cache / "tidy").check(cpp)
     failed = [tool for tool, ok in passed.items() if not ok]
@@ -80,6 +82,16 @@ def released_files(release: str) -> set[str]:
             files.remove(old)
             files.add(new)
     return files
+
+
+def check_imports() -> bool:
+    """Checks the layers of the Python package, and prints only a failure."""
+    program = "from importlinter.cli import lint_imports_command as run; run()"
+    done = subprocess.run([sys.executable, "-c", program, "--no-cache"],
+                          cwd="client/python", capture_output=True, text=True)
+    if done.returncode:
+        print(done.stdout + done.stderr)
+    return not done.returncode
 
 
 def git(*arguments: str) -> list[str]:

@@ -18,6 +18,7 @@ from support.replicas import (  # noqa: E402
     batch_of,
     die,
     in_threads,
+    member_of,
     train,
     wrap,
 )
@@ -183,7 +184,7 @@ def test_a_joiner_gets_the_factors_of_powersgd(address, name):
                 train_wide(model, optimizer, [0], 3)
                 has_trained.set()
                 await_size(optimizer, 2)
-            factors = optimizer._replica.buckets.factors()
+            factors = member_of(optimizer).replica.buckets.factors()
             train_wide(model, optimizer, [member], 4)
         return factors
 

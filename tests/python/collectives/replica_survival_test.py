@@ -18,6 +18,7 @@ from support.replicas import (  # noqa: E402
     assert_matches,
     die,
     in_threads,
+    member_of,
     reference,
     train,
     wrap,
@@ -106,13 +107,13 @@ def test_all_leases_expire_and_no_step_is_lost(cluster, relay, name, hybrid):
                 wait_until(lambda: has_expired(cluster, name))
             both.wait()
             with torch.no_grad():  # only the servers can report the expiry
-                while hybrid and not optimizer._run.has_expired():
+                while hybrid and not member_of(optimizer).job.has_expired():
                     model.words(torch.tensor([0])).sum().item()
             both.wait()
             relay.set_up(True)
             train(model, optimizer, scheduler, member, 5)
             if not hybrid:  # peers must agree on it again
-                optimizer._member.group.abort()
+                member_of(optimizer).group.abort()
             train(model, optimizer, scheduler, member, 6)
         return model.state_dict()
 
@@ -138,7 +139,7 @@ def test_a_silent_worker_cannot_save_over_its_successor(address, relay, name):
         with optimizer:
             relay.set_up(True)
             with pytest.raises(paramo.FailedPrecondition, match="took over"):
-                silent._run.save()  # as if it was stopped just before this
+                member_of(silent).saves.save()  # as if it was stopped here
             die(silent)
             train(successor, optimizer, scheduler, 1, 3)
     expected = reference(False, [[0], [0], [1]])
@@ -206,7 +207,7 @@ class Gan:
 
 def lose_next_trailer(optimizer):
     """The peer commits the round and goes on to its other run."""
-    group, rounds = optimizer._member.group, optimizer._member._rounds
+    group, rounds = member_of(optimizer).group, member_of(optimizer)._rounds
 
     def all_gather(array):
         rows = paramo.Group.all_gather(group, array)
@@ -289,7 +290,7 @@ def test_a_worker_that_fell_behind_does_not_train_a_finished_run(address, name):
                 train(model, optimizer, scheduler, member, 1)
             return is_finished.set()
         for _ in range(2):  # a stand-in misses the step and the end of the run
-            optimizer._member.attend(sits_out=True)
+            member_of(optimizer).attend(sits_out=True)
         is_finished.wait(WAIT)
         with pytest.raises(paramo.FailedPrecondition, match="is finished"):
             with optimizer:
@@ -309,7 +310,7 @@ def test_a_spare_does_not_repeat_a_run_that_left_no_save(cluster, name):
     with ThreadPoolExecutor(1) as pool:
         late = pool.submit(join)
         with pytest.raises(paramo.Aborted, match="is joining"):
-            wait_until(optimizer._member.group.barrier)
+            wait_until(member_of(optimizer).group.barrier)
         optimizer.leave()  # as a script does that ends without close()
         with pytest.raises(paramo.FailedPrecondition, match="ended while"):
             late.result()

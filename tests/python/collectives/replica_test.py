@@ -19,6 +19,7 @@ from support.replicas import (  # noqa: E402
     batch_of,
     die,
     in_threads,
+    member_of,
     reference,
     train,
     wrap,
@@ -496,10 +497,10 @@ def test_a_member_that_was_dropped_catches_up(address, name):
         with optimizer:
             train(model, optimizer, scheduler, member, 2)
             if member == 1:
-                optimizer._member._rounds._commits -= 2
-                optimizer._replica.progress.steps -= 1
+                member_of(optimizer)._rounds._commits -= 2
+                member_of(optimizer).replica.progress.steps -= 1
                 model.out.bias.data += 1
-                optimizer._member.group.abort()
+                member_of(optimizer).group.abort()
             train(model, optimizer, scheduler, member, 4)
         return model.state_dict()
 

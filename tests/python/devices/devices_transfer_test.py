@@ -9,7 +9,7 @@ torch = pytest.importorskip("torch")
 from counting_device import DEVICE, Counts, counting, needs_counts  # noqa: E402
 from torch import nn  # noqa: E402
 
-from paramo.torch.step import transfer  # noqa: E402
+from paramo.torch.tensor import transfer  # noqa: E402
 
 
 def mixed_tensors():

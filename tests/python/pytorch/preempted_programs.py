@@ -12,7 +12,7 @@ from torch import nn
 
 import paramo
 import paramo.torch
-from paramo.torch.step import preemption
+from paramo.torch.run import preemption
 
 
 def run(program, workers, *arguments):

@@ -428,7 +428,7 @@ def test_workers_start_from_the_launchers_first_rank(
     local, joined = threading.local(), threading.Event()
     variables = {"WORLD_SIZE": lambda: "2", "RANK": lambda: str(local.rank)}
     monkeypatch.setattr(
-        remote.peers,
+        remote.team,
         "os",
         type("os", (), {"getenv": lambda key, default=None: variables[key]()}),
     )

@@ -212,7 +212,7 @@ def test_a_peer_that_runs_ahead_does_not_save_into_the_version(
     def work(cluster, _):
         with join(model := Counter(), cluster, name, "servers", 2) as optimizer:
             rank = optimizer.job.rank
-            publisher = optimizer._bound_model.publisher
+            publisher = optimizer._paramo_run.state.model.publisher
             publisher.wait = lambda: saved.set() or tried.wait(WAIT)
             for ids in optimizer.prefetch(EXAMPLES[:8].split(1), staleness=2):
                 if optimizer.steps == 3 and rank == 1:

@@ -87,9 +87,14 @@ def train(model: Any, optimizer: Any, scheduler: Any, member: int, end: int):
         scheduler.step()
 
 
+def member_of(optimizer: Any) -> Any:
+    """Returns the worker's side of the group's rounds."""
+    return optimizer._paramo_run.placement.team.member
+
+
 def die(optimizer: Any) -> None:
     """Leaves without a last save, as a killed worker does."""
-    optimizer._run.is_leader = False
+    member_of(optimizer).is_leader = False
     optimizer.leave()
 
 

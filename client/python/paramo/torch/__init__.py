@@ -3,9 +3,9 @@
 The rest of the package does not import PyTorch.
 """
 
-from paramo.torch.allreduce.hybrid import HybridOptimizer
-from paramo.torch.allreduce.replicated import ReplicatedOptimizer, replicate
-from paramo.torch.allreduce.run import continue_run, reset_run
+from paramo.torch.optimizers.hybrid import HybridOptimizer
+from paramo.torch.optimizers.replicated import ReplicatedOptimizer, replicate
+from paramo.torch.allreduce.status import continue_run, reset_run
 from paramo.torch.convert import distribute
 from paramo.torch.data.sampler import Sampler
 from paramo.torch.data.stream import Stream
@@ -14,9 +14,9 @@ from paramo.torch.gossip import Gossip
 from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import (DenseEmbeddingWarning, DenseTrafficWarning,
                                    DifferenceWarning)
-from paramo.torch.servers.optimizer import DistributedOptimizer
+from paramo.torch.optimizers.distributed import DistributedOptimizer
 from paramo.torch.serving import Attached, DensePart, attach
-from paramo.torch.table.embedding import Embedding, EmbeddingBag
+from paramo.torch.embedding import Embedding, EmbeddingBag
 
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DenseTrafficWarning",
            "DifferenceWarning",

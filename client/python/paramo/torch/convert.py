@@ -7,31 +7,53 @@ from typing import Any, Literal, cast, overload
 from torch import nn, optim
 
 from paramo.cluster import Cluster
-from paramo.torch import ddp, peers
-from paramo.torch.allreduce.hybrid import HybridOptimizer
+from paramo.default_cluster import default_cluster
+from paramo.rules import Sync
+from paramo.torch import ddp
+from paramo.torch.embedding import set_deferring, to_table
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.names import find_table, table_name
-from paramo.torch.registry import default_cluster, registry
-from paramo.torch.servers.naming import positional_tensors
-from paramo.torch.servers.optimizer import DistributedOptimizer
-from paramo.torch.step import accelerated, combined, translate
-from paramo.torch.table import meta, selection
+from paramo.torch.names import find_table, positional_tensors, table_name
+from paramo.torch.optimizers.distributed import (
+    DistributedOptimizer,
+    of_converted,
+)
+from paramo.torch.optimizers.hybrid import HybridOptimizer
+from paramo.torch.registry import registry
+from paramo.torch.step import accelerated
+from paramo.torch.table import combined, meta, selection, translate
 from paramo.torch.table import table_options as per_table
-from paramo.torch.table.embedding import set_deferring, to_table
 from paramo.torch.table.selection import Tables
+from paramo.torch.team import uses_ddp
+
+Existing = Literal["resume", "reset", "adapt"] | None
 
 
 @overload
 def distribute(model: nn.Module, optimizer: optim.Optimizer,
-               cluster: Cluster | None = None, *, dense: Literal["allreduce"],
+               cluster: Cluster | None = None, *, name: str | None = None,
+               tables: Tables | None = None,
+               table_options: Mapping[str, Any] | None = None,
+               defer: bool | Literal["always"] = True,
+               dense: Literal["allreduce"],
+               sync: Sync | None = None, workers: int = 1,
+               existing: Existing = None, timeout: float = 1800.0,
+               checkpoint_steps: int | None = 200, compress: str | None = None,
+               scheduler: Any = None, scaler: Any = None, state: Any = (),
                **options: Any) -> HybridOptimizer: ...
 
 
 @overload
 def distribute(model: nn.Module, optimizer: optim.Optimizer,
-               cluster: Cluster | None = None, *,
+               cluster: Cluster | None = None, *, name: str | None = None,
+               tables: Tables | None = None,
+               table_options: Mapping[str, Any] | None = None,
+               defer: bool | Literal["always"] = True,
                dense: Literal["servers"] = "servers",
+               sync: Sync | None = None, workers: int = 1,
+               existing: Existing = None, timeout: float = 1800.0,
+               checkpoint_steps: int | None = 200, compress: str | None = None,
+               scheduler: Any = None, scaler: Any = None, state: Any = (),
                **options: Any) -> DistributedOptimizer: ...
 
 
@@ -39,7 +61,12 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                cluster: Cluster | None = None, *, name: str | None = None,
                tables: Tables | None = None,
                table_options: Mapping[str, Any] | None = None,
-               defer: bool | Literal["always"] = True, dense: str = "servers",
+               defer: bool | Literal["always"] = True,
+               dense: str = "servers",
+               sync: Sync | None = None, workers: int = 1,
+               existing: Existing = None, timeout: float = 1800.0,
+               checkpoint_steps: int | None = 200, compress: str | None = None,
+               scheduler: Any = None, scaler: Any = None, state: Any = (),
                **options: Any) -> DistributedOptimizer | HybridOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
@@ -81,12 +108,16 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             registered operator, unless this is "always".
         dense: with "allreduce", the workers keep the dense layers and run
             their optimizer, and the result is a `HybridOptimizer`.
-        cluster, name, options: as for the result's class, as are errors.
+        options: further arguments of the result's class. That class also
+            describes the remaining arguments and the errors.
     """
     if dense not in ("servers", "allreduce"):
         raise invalid(f"dense is {dense!r}", 'use "servers" or "allreduce"')
     if not isinstance(defer, bool) and defer != "always":
         raise invalid(f"defer is {defer!r}", 'use True, False or "always"')
+    options.update(sync=sync, workers=workers, existing=existing, state=state,
+                   timeout=timeout, checkpoint_steps=checkpoint_steps,
+                   compress=compress, scheduler=scheduler, scaler=scaler)
     if accelerated.is_prepared(optimizer):
         wrap: Any = functools.partial(
             distribute, model, cluster=cluster, name=name, tables=tables,
@@ -99,7 +130,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     for group in optimizer.param_groups if dense == "servers" else ():
         translate.rule_of(optimizer, group)
     bound = BoundModel.of(cluster, name, model, dense)
-    resets = options.get("existing") == "reset"
+    resets = existing == "reset"
     reasons = selection.choose(model, optimizer, tables,
                                () if resets else _stored_dense(bound))
     weights = {x.weight for x, reason in reasons.items() if reason is None}
@@ -108,7 +139,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
-    ddp.guard(model, weights, lambda: peers.uses_ddp(cluster))
+    ddp.guard(model, weights, lambda: uses_ddp(cluster))
     for parameter in meta.materialize(model, weights):
         optimizer.state.pop(parameter, None)
     functions = meta.initializers(model)
@@ -137,20 +168,15 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         rows = to_table(module, bool(defer), cluster=cluster, name=stored,
                         **extra)
         if starts_empty:
-            rows.discard_staged(kept=module.padding_idx)
+            rows.local.keep_only_padding()
         if own is not None:
-            rows.follow(own)
+            rows.pusher.follow(own)
         if tables is not None:
             rows.checks.accept_rule()
     if dense == "allreduce":
         return HybridOptimizer(model, optimizer, cluster, name=name, **options)
-    wrapped = DistributedOptimizer(optimizer, cluster, name=name, model=model,
-                                   **options)
-    wrapped._reasons = {x.weight: why for x, why in reasons.items() if why}
-    if options.get("sync"):
-        wrapped._share([*model.buffers(), *(
-            p for p in model.parameters() if not p.requires_grad)])
-    return wrapped
+    why = {x.weight: reason for x, reason in reasons.items() if reason}
+    return of_converted(model, why, optimizer, cluster, name=name, **options)
 
 
 def _stored_dense(model: BoundModel) -> list[str]:

@@ -9,6 +9,7 @@ import torch
 from torch import Tensor, distributed, nn
 from torch.nn.parallel import DistributedDataParallel
 
+from paramo.torch import private
 from paramo.torch.messages import invalid
 
 
@@ -33,8 +34,8 @@ def guard(
     if tables:
         names = [name for name, p in model.named_parameters() if p in tables]
         # DDP puts a dot before the names of the model's own parameters.
-        vars(model)["_ddp_params_and_buffers_to_ignore"] = [
-            *getattr(model, "_ddp_params_and_buffers_to_ignore", ()),
+        vars(model)[private.DDP_IGNORED] = [
+            *getattr(model, private.DDP_IGNORED, ()),
             *names,
             *(f".{name}" for name in names),
         ]
@@ -52,7 +53,7 @@ def _check(
         parameter
         for module in modules
         if isinstance(module, DistributedDataParallel)
-        for parameter in module._module_parameters
+        for parameter in getattr(module, private.DDP_REDUCED)
     }
     if not reduced.isdisjoint(tables):
         raise invalid(
@@ -81,8 +82,7 @@ class _FirstCall:
     def __call__(self, model: nn.Module, _: Any) -> None:
         if self._check is None or not torch.is_grad_enabled():
             return
-        wrapper = DistributedDataParallel._get_active_ddp_module()
-        self._check([wrapper, *model.modules()])
+        self._check([private.active_ddp(), *model.modules()])
         self._handle.remove()
 
     def __reduce__(self) -> Any:

@@ -38,11 +38,12 @@ def warn_resumed(name: str) -> None:
          "to start from the model's weights")
 
 
-def check_existing(existing: str | None, *others: str) -> None:
+def check_existing(existing: str | None, *others: str) -> str | None:
     choices = ("resume", "reset", *others)
     if existing not in (None, *choices):
         raise invalid(f"existing is {existing!r}",
                       "use " + " or ".join(f'"{x}"' for x in choices))
+    return existing
 
 
 def check_count(name: str, value: Any, least: int = 1) -> int:

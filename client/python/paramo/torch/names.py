@@ -26,16 +26,13 @@ def step_count_name(table: str) -> str:
     return table_name(f"{table}.steps")
 
 
+def positional_tensors(cluster: Cluster, prefix: str) -> set[str]:
+    pattern = re.compile(re.escape(prefix) + r"\.\d+\.\d+")
+    return {x["name"] for x in cluster.tables() if pattern.fullmatch(x["name"])}
+
+
 def find_table(cluster: Cluster, name: str) -> Table | None:
     try:
         return cluster.table(name)
     except NotFound:
         return None
-
-
-def drop_table(cluster: Cluster, name: str) -> None:
-    """Drops a table, unless another process has."""
-    try:
-        cluster._core.drop_table(name)
-    except NotFound:
-        return

@@ -1,33 +1,54 @@
-"""The modules and optimizers that share a connection."""
+"""The modules and runs that share a connection."""
 
 from __future__ import annotations
 
 import contextlib
-import functools
-import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
-from paramo.cluster import Cluster, connect
+from paramo.cluster import Cluster
+from paramo.internal import Link
 from paramo.job import Job
 
 
+class WeakList:
+    """Keeps its members in the order of `add`, and does not keep them alive."""
+
+    def __init__(self) -> None:
+        self._refs: list[weakref.ref[Any]] = []
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter([x for ref in self._refs if (x := ref()) is not None])
+
+    def add(self, member: Any) -> None:
+        self._refs = [x for x in self._refs if x()] + [weakref.ref(member)]
+
+    def remove(self, member: Any) -> None:
+        """Undoes one call of `add`."""
+        self._refs.remove(weakref.ref(member))
+
+
 class Registry:
-    """Default names follow the order of construction, so workers agree."""
+    """Each layer keeps its own objects here.
+
+    Attributes:
+        pipelines, savers, models: those of the open runs that have tables.
+        pushes: adds the data position to every step, once a run takes batches.
+        team: that of a hybrid run, whose workers meet through their group.
+    """
 
     def __init__(self) -> None:
         self.names: set[str] = set()
-        self.optimizers: list[weakref.ref[Any]] = []
+        self.pipelines, self.savers = WeakList(), WeakList()
+        self.models = WeakList()
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
-        self.job_users: weakref.WeakKeyDictionary[Job, int] = (
-            weakref.WeakKeyDictionary())
-        # Adds the data position to every step, once an optimizer takes batches.
+        self.job_users = weakref.WeakKeyDictionary[Job, int]()
         self.pushes: Any = None
-        # Set by a hybrid optimizer, whose workers meet through their group.
-        self.before_assign: Callable[[], bool] | None = None
+        self.team: Any = None
 
     def unused_name(self, stem: str) -> str:
+        """Default names follow the order of construction, so workers agree."""
         name, number = stem, 1
         while name in self.names:
             number += 1
@@ -35,69 +56,24 @@ class Registry:
         self.names.add(name)
         return name
 
-    def open_optimizers(self) -> list[Any]:
-        return [optimizer for ref in self.optimizers if (optimizer := ref())]
-
     def save_training(self) -> None:
-        """Saves what open optimizers would save when they close."""
-        for optimizer in self.open_optimizers():
-            optimizer._save_training()
+        """Saves what the open runs can save without their peers."""
+        for saver in self.savers:
+            saver.save_alone()
 
     @contextlib.contextmanager
     def around_snapshot(self) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
-            for optimizer in self.open_optimizers():
-                stack.enter_context(optimizer._around_snapshot())
+            for saver in self.savers:
+                stack.enter_context(saver.around_snapshot())
             yield
 
 
-_registries: weakref.WeakKeyDictionary[Cluster, Registry] = (
-    weakref.WeakKeyDictionary())
+_registries = weakref.WeakKeyDictionary[Cluster, Registry]()
 
 
 def registry(cluster: Cluster) -> Registry:
-    if cluster not in _registries:
+    if (shared := _registries.get(cluster)) is None:
         shared = _registries.setdefault(cluster, Registry())
-        cluster._around_snapshot = shared.around_snapshot
-        cluster._before_close = shared.save_training
-    return _registries[cluster]
-
-
-class _LazyCluster(Cluster):
-    """Connects to $PARAMO_ADDRESS when a call first needs the connection."""
-
-    def __init__(self) -> None:
-        super().__init__(None, "", None)  # type: ignore[arg-type]
-        del self._core
-        self._connecting = threading.Lock()
-
-    def __getattr__(self, name: str) -> Any:
-        if name != "_core":
-            raise AttributeError(name)
-        return self.connected()._core
-
-    def connected(self) -> Cluster:
-        with self._connecting:
-            if "_core" not in vars(self):
-                opened = connect()
-                self.address, self._core = opened.address, opened._core
-        return self
-
-    @property
-    def closed(self) -> bool:
-        return "_core" in vars(self) and super().closed
-
-    def close(self) -> None:
-        if "_core" in vars(self):
-            super().close()
-
-
-@functools.cache
-def lazy_cluster() -> _LazyCluster:
-    """Returns `default_cluster()` without connecting yet."""
-    return _LazyCluster()
-
-
-def default_cluster() -> Cluster:
-    """Returns the process's connection to $PARAMO_ADDRESS."""
-    return lazy_cluster().connected()
+        Link(cluster).on_save(shared.around_snapshot, shared.save_training)
+    return shared

@@ -10,10 +10,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import torch
 from torch import Tensor
-from torch.autograd import Variable
 
 from paramo._core import fault_point
 from paramo.errors import Aborted
+from paramo.torch import private
 from paramo.torch.allreduce.agenda import Agenda, Header, Kind
 from paramo.torch.allreduce.member import Member, Request
 
@@ -27,7 +27,6 @@ class BackwardHooks:
     Attributes:
         weight: of this worker's gradients.
         is_paused: backward passes only accumulate.
-        is_counted: the last round included this worker's gradients.
         is_reduced: the gradients are the workers' mean.
         is_first: there was no round since the last step.
         gradients: counts those that backward passes have produced.
@@ -35,7 +34,7 @@ class BackwardHooks:
 
     def __init__(self, member: Member, parameters: Sequence[Tensor]) -> None:
         self._member, self._buckets = member, member.buckets
-        self.weight, self.is_paused, self.is_counted = 1.0, False, True
+        self.weight, self.is_paused, self._is_counted = 1.0, False, True
         self.is_first, self.gradients = True, 0
         self.is_reduced = False
         self._overlaps = True
@@ -57,6 +56,11 @@ class BackwardHooks:
                 )
                 parameter.requires_grad_(trained)
 
+    @property
+    def counted_weight(self) -> float:
+        """0 unless the last round included this worker's gradients."""
+        return self.weight if self._is_counted else 0
+
     def before_step(self) -> None:
         """Reduces the gradients, unless the last backward pass has."""
         self.cancel()
@@ -72,7 +76,7 @@ class BackwardHooks:
         fault_point("run.step.reducing")
         outcome = self._member.perform(self._request(), agenda)
         fault_point("run.step.reduced")
-        self.is_counted = outcome is not None and (
+        self._is_counted = outcome is not None and (
             outcome.agenda.share > 0 or self._member.tally.offered.is_replay
         )
         self.is_first, self.is_reduced = False, True
@@ -98,7 +102,7 @@ class BackwardHooks:
         The pass ends by waiting for the peers. That thread cannot handle Ctrl-C
         or SIGTERM meanwhile, and a peer in this process may need it too.
         """
-        if torch._C._is_multithreading_enabled():  # a setting of each thread
+        if private.backward_uses_threads():  # a setting of each thread
             torch.autograd.set_multithreading_enabled(False)
             self._changed_thread = threading.current_thread()
 
@@ -113,7 +117,7 @@ class BackwardHooks:
         if not self._in_pass:
             self._in_pass = True
             self._pass_overlaps = self._member.seat.begin_pass()
-            Variable._execution_engine.queue_callback(self._end_pass)
+            private.after_backward(self._end_pass)
         overlaps = self._overlaps and self._pass_overlaps
         if not (overlaps and self._member.is_current):
             return

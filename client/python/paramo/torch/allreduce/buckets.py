@@ -16,7 +16,7 @@ from paramo.group import Group
 from paramo.nccl_link import NcclLink
 from paramo.torch.allreduce.agenda import Agenda
 from paramo.torch.messages import invalid
-from paramo.torch.step import transfer
+from paramo.torch.tensor import transfer
 
 # What a member has for a parameter; the highest value decides.
 _NO_GRADIENT, _SPARSE, _DENSE = range(3)

@@ -6,12 +6,13 @@ from collections.abc import Callable, Sequence
 
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.member import Member, Request
-from paramo.torch.data.ledger import Lane, Ledger
-from paramo.torch.data.source import Team
+from paramo.torch.data.ledger import Keeper, Lane, Ledger, Roster
 
 
-class GroupKeeper:
+class GroupKeeper(Keeper):
     """A change to the ledger is a round, which the lowest rank wins.
+
+    It needs no fence, because a member that is behind has no part in a round.
 
     Args:
         size, rank: the `workers` and the `rank` that the program has passed.
@@ -29,17 +30,14 @@ class GroupKeeper:
         self._size, self._rank, self._catch_up = size, rank, catch_up
         self._known: str | None = None
 
-    def team(self) -> Team:
+    def roster(self) -> Roster:
         me = str(self._member.identity)
         members = tuple(map(str, self._tally.identities(have_finished=False)))
         index = self._member.group.rank if self._rank is None else self._rank
-        return Team(me, members, self._size, index, True)
+        return Roster(me, members, self._size, index, True)
 
     def is_gone(self, owner: str) -> bool:
-        return owner not in self.team().members
-
-    def settle(self) -> None:
-        pass
+        return owner not in self.roster().members
 
     def read(self) -> Ledger:
         self._known = self._tally.ledger()
@@ -55,14 +53,8 @@ class GroupKeeper:
         self._known = data
         return True
 
-    def load(self, text: str, only_if_absent: bool = False) -> None:
-        """The position is loaded with the rest of the workers' state."""
-
     def has_news(self) -> bool:
         return self._tally.ledger() != self._known
-
-    def fence(self, owner: str) -> None:
-        """A member that is not current contributes nothing to a round."""
 
     def fold(self, ledger: Ledger, lanes: Sequence[Lane]) -> None:
         offsets = self._tally.offsets()

@@ -6,10 +6,11 @@ import collections
 from dataclasses import replace
 from typing import Any
 
-from torch import Tensor, nn
+import torch
+from torch import nn
 from torch.optim import Optimizer
-from torch.utils._pytree import tree_leaves
 
+from paramo.torch import private
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.data.position import Position
 
@@ -73,7 +74,7 @@ class Iteration:
         if self._before_epoch_end:
             progress, marks = self._before_epoch_end
             if marks == list(map(self._mark, self._replica.extras)):
-                self._replica.progress = progress
+                self._replica.progress.assign(progress)
 
     def _changed(self) -> list[Any]:
         if self._marks is None:
@@ -88,9 +89,6 @@ class Iteration:
         leaves = (
             [*extra.parameters(), *extra.buffers()]
             if isinstance(extra, nn.Module)
-            else tree_leaves(extra.state_dict())
+            else private.tree_leaves(extra.state_dict())
         )
-        return [
-            x.is_inference() or x._version if isinstance(x, Tensor) else x
-            for x in leaves
-        ]
+        return [private.version(x) if torch.is_tensor(x) else x for x in leaves]

@@ -81,6 +81,7 @@ class LocalSteps:
                     anchor.copy_(parameter)
                 else:
                     parameter.copy_(anchor)
+        member.tally.note_step()
         self._taken, self._weight, self._is_open = 0, 0.0, False
         self.is_torn = False
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-
 from torch.optim import Optimizer
 
 from paramo.errors import InvalidArgument
@@ -25,42 +23,34 @@ def read_ahead_error() -> InvalidArgument:
 
 class LoopChecks:
     """Attributes:
-    is_pushing: a hybrid step is under way, in which `prefetch` reads.
-    is_in_epoch: a loop over `batches` is under way.
+    steps: of this worker.
+    skipped_first: the epoch's first batch was not trained.
     """
 
     def __init__(self) -> None:
-        self.is_pushing = self.is_in_epoch = False
-        self.steps = 0  # of this worker
-        self._skipped_first = False  # the epoch's first batch was not trained
+        self.steps, self.skipped_first = 0, False
         self._stepped: set[Optimizer] = set()
 
-    def before_read(self, thread: int, skipped_first: bool) -> None:
-        """`thread` has called `batches`."""
-        if self.is_pushing or threading.get_ident() != thread:
-            raise read_ahead_error()
-        self._skipped_first = skipped_first
-
-    def after_step(self) -> None:
+    def after_step(self, is_in_loop: bool) -> None:
         self.steps += 1
-        if self._skipped_first and not self.is_in_epoch:
-            self._skipped_first = False
+        if self.skipped_first and not is_in_loop:
+            self.skipped_first = False
             warn(f"{_READ_AHEAD}; {_ORDER}")
 
     def after_other_step(
-        self, other: Optimizer, index: int, has_reduced: bool
+        self, other: Optimizer, argument: str, has_reduced: bool
     ) -> None:
         """Joiners and saves take a step's first backward pass for the loop's.
 
         Args:
-            index: of `other` in `state=`.
+            argument: the name of `other`, such as "state[0]".
             has_reduced: there was a backward pass since the wrapped step.
         """
         is_late = other not in self._stepped and self.steps and has_reduced
         self._stepped.add(other)
         if not is_late:
             return
-        name = f"state[{index}] ({type(other).__name__})"
+        name = f"{argument} ({type(other).__name__})"
         problem = (
             f"{name} has its backward pass and step after those of the wrapped "
             "optimizer, so joiners and saves would get half an iteration"

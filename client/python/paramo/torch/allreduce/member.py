@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
 import zlib
+from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
@@ -12,15 +14,16 @@ from paramo.errors import Aborted
 from paramo.group import Group
 from paramo.torch.allreduce.agenda import EXPIRED, Agenda, Header, Kind
 from paramo.torch.allreduce.buckets import Buckets
+from paramo.torch.allreduce.group_job import GroupJob
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.rounds import Bytes, Rounds
-from paramo.torch.allreduce.run import Run
+from paramo.torch.allreduce.saves import Saves, patiently
 from paramo.torch.allreduce.shared_buffers import SharedBuffers
 from paramo.torch.allreduce.siblings import Seat
 from paramo.torch.allreduce.tally import Tally
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model.values import decode
-from paramo.torch.step import preemption
+from paramo.torch.run import preemption
 
 
 class Request(NamedTuple):
@@ -44,32 +47,43 @@ class Member:
 
     Meanwhile it contributes zeros to the rounds of others. If one of those
     updates the model, this member stops being current until it gets a copy.
+
+    Attributes:
+        is_leader: it leads the start, or had the last update's lowest rank.
     """
 
     def __init__(
         self,
         group: Group,
-        run: Run,
         replica: Replica,
         buckets: Buckets,
+        saves: Saves,
+        job: GroupJob | None,
         in_lockstep: bool,
+        timeout: float,
     ) -> None:
-        self.group, self.buckets = group, buckets
-        self._run, self._replica = run, replica
+        self.group, self.buckets, self.job = group, buckets, job
+        self.saves, self.replica, self.progress = (
+            saves,
+            replica,
+            replica.progress,
+        )
+        self._timeout, self._identity = timeout, secrets.randbits(62)
         self._in_lockstep = self._checks_weights = in_lockstep
         self._buffers = SharedBuffers(replica)
         self._parameters = len(buckets.trained())
-        # A trailer is `Buckets.held` and one byte for `Run.has_overflow`.
+        # A trailer is `Buckets.held` and one byte for `has_overflow`.
         self._rounds = Rounds(group, self._parameters + 1)
-        self._is_new = True  # it has never had the group's state
+        self._lead: Callable[[], None] | None = None  # until it has a state
+        self.is_leader = False
         self._joined_in = 0
         self.is_late = False  # it has joined peers that were already training
-        self.seat = Seat(run.status.name, self)
+        self.seat = Seat(saves.status.name, self)
         self.tally = Tally(replica)
 
     @property
     def identity(self) -> int:
-        return self._run.identity
+        return self.job.identity if self.job else self._identity
 
     @property
     def is_current(self) -> bool:
@@ -79,13 +93,16 @@ class Member:
     def is_open(self) -> bool:
         return not self.group._closed
 
-    def start(self) -> None:
-        """Returns when this member has the state and may begin a step."""
+    def start(self, lead: Callable[[], None]) -> None:
+        """Returns when this member has the state and may begin a step.
+
+        `lead` sets the state that all start from, if no member has one.
+        """
+        self._lead = lead
         with self.seat.waiting(Kind.JOIN):
             self.recover(reform=False)
         self.perform(Request(Kind.START, is_first=True))
         self._joined_in = self.group.generation
-        self._run.guard_writes()
         self.seat.open()
 
     def fall_behind(self) -> None:
@@ -129,12 +146,6 @@ class Member:
                     request = request._replace(weight=0.0, is_outdated=True)
             agenda = None
         return None
-
-    def sit_out(self, is_first: bool, checksum: int) -> Agenda:
-        """Takes part in one round without a request of its own."""
-        outcome = self.perform(Request(Kind.IDLE, is_first, checksum=checksum))
-        assert outcome is not None
-        return outcome.agenda
 
     def attend(self, sits_out: bool) -> Kind:
         """Takes part in one round for a thread that waits in another run.
@@ -197,17 +208,18 @@ class Member:
             if self.tally.offered.is_void or self.tally.offered.is_replay:
                 weight = 0.0
             flags = self.buckets.trained() + self._buffers.changed()
-            groups = self._replica.optimizer.param_groups
+            groups = self.replica.optimizer.param_groups
             rates = [float(group.get("lr") or 0) for group in groups]
             checksum = zlib.crc32(repr(rates).encode())
-            weights = self._replica.checksum() if self._checks_weights else 0
+            weights = self.replica.checksum() if self._checks_weights else 0
+        has_expired = self.job and self.job.has_expired()
         return Header(
             kind,
             self.is_current,
             request.is_first,
-            self._replica.progress.steps,
+            self.progress.steps,
             self._joined_in,
-            EXPIRED if self._run.has_expired() else self._run.clock,
+            EXPIRED if has_expired else self.saves.clock(),
             weight,
             checksum,
             weights,
@@ -236,7 +248,7 @@ class Member:
                 self.fall_behind()
                 header = self.header(Request(Kind.JOIN))
             else:
-                self._run.is_leader = False  # its state is not worth saving
+                self.is_leader = False  # its state is not worth saving
                 if len(agenda.misfits) < len(headers):
                     self.group.close()  # the others go on without it
                 raise invalid(
@@ -252,20 +264,24 @@ class Member:
 
     def recover(self, reform: bool = True) -> Bytes | None:
         """Continues in the next generation; see `Rounds.recover`."""
-        steps = self._replica.progress.steps
-        was_current = self.is_current
-        trailer = self._rounds.recover(
-            self._run.own_steps() if self._is_new else steps, reform
+        steps, was_current, lead = (
+            self.progress.steps,
+            self.is_current,
+            self._lead,
         )
-        inherits = self._is_new or (self.is_current and not was_current)
-        if inherits and self._run.status.is_finished():
-            raise self._run.status.refusal()
-        if self.is_current and self._is_new:
-            self._is_new = False
-            self._run.lead()
+        if lead and self.job:  # running members are training the tables
+            steps -= 1 << 62
+        trailer = self._rounds.recover(steps, reform)
+        if lead or (self.is_current and not was_current):
+            self.saves.status.check()
+        if self.is_current and lead:
+            self._lead, self.is_leader = None, True
+            lead()
+            self.is_leader = False
         elif self.is_current and not was_current:
             self.tally.note_state()
-            steps = self._run.load_newer_save()
+            self.saves.load_newer()
+            steps = self.progress.steps
             warn(f"the workers that were ahead are gone; back to step {steps}")
         return trailer
 
@@ -276,10 +292,14 @@ class Member:
     def _exchange(self, agenda: Agenda, data: bytes) -> list[Bytes]:
         """The body of a round. It changes nothing in the replica."""
         kind, is_root = agenda.kind, agenda.rank == agenda.root
-        if kind == Kind.RENEW:
-            self._run.renew()
+        if (
+            kind == Kind.RENEW
+        ):  # no peer pulls; the next round aligns the clocks
+            if self.job and self.job.has_expired():
+                patiently(self.job.renew, self._timeout)
             return []
-        self._run.advance(agenda.clock)
+        if self.job:
+            self.job.advance(agenda.clock)
         if kind == Kind.GRADIENTS:
             self.buckets.arrange(self.layout(agenda))
             self.buckets.reduce(agenda)
@@ -294,14 +314,14 @@ class Member:
         elif kind == Kind.LEDGER:
             return self._rounds.broadcast([data * is_root], agenda.root)
         elif kind == Kind.SCHEDULE:
-            own = self._replica.save_schedule() if is_root else b""
+            own = self.replica.save_schedule() if is_root else b""
             return self._rounds.broadcast([own], agenda.root)
         elif kind == Kind.FINISH and is_root:
-            self._run.finish()
+            patiently(self.saves.finish, self._timeout)
         if not agenda.behind:
             return []
         in_step = kind == Kind.ADMIT
-        state = self._replica.save(in_step) if is_root else [b"", b""]
+        state = self.replica.save(in_step) if is_root else [b"", b""]
         return self._rounds.broadcast(state, agenda.root)
 
     def _gather(self, agenda: Agenda, data: bytes) -> list[Bytes]:
@@ -311,7 +331,8 @@ class Member:
 
     def _trailer(self, agenda: Agenda) -> bytes:
         if agenda.kind == Kind.GRADIENTS and agenda.share:
-            return self.buckets.held() + bytes([self._run.has_overflow()])
+            has_overflow = bool(self.job and self.job.has_overflow())
+            return self.buckets.held() + bytes([has_overflow])
         return bytes(self._parameters + 1)
 
     def _apply(
@@ -320,25 +341,32 @@ class Member:
         kind, rank = agenda.kind, agenda.rank
         own = agenda.headers[rank]
         if rank in agenda.behind:
-            self._replica.load(*map(decode, parts))
-            if self._is_new:
+            self.replica.load(*map(decode, parts))
+            if self._lead:
                 self.is_late = agenda.headers[agenda.root].joined_in > 0
                 self.seat.is_late = self.is_late
-            self._rounds.is_current, self._is_new = True, False
+            self._rounds.is_current, self._lead = True, None
         elif kind == Kind.FINISH and own.kind == Kind.JOIN:
-            raise self._run.status.refusal()
+            raise self.saves.status.refusal()
         elif kind == Kind.SCHEDULE and rank in agenda.ranks:
-            self._replica.load_schedule(*decode(parts[0]))
+            self.replica.load_schedule(*decode(parts[0]))
             warn(
                 "the workers' learning rates differ, so all take those of the "
                 "lowest rank. Pass the scheduler as scheduler=, step it on "
                 "all workers, and give it optimizer.mean(metric)"
             )
         elif kind == own.kind and own.is_first:
-            self._run.at_boundary(rank == agenda.root)
+            saves = rank == agenda.root
+            if (
+                saves
+                and self.job
+                and self.job.admit_snapshot(self.saves.try_save)
+            ):
+                saves = False
+            self.saves.at_boundary(saves)
         self.tally.note_round(agenda, parts)
         if kind == Kind.GRADIENTS:
-            self._run.is_leader = rank == agenda.root
+            self.is_leader = rank == agenda.root
             self._rounds.is_current = rank in agenda.ranks
             self.buckets.deliver(trailer[:-1] if self.is_current else None)
             if self.is_current:

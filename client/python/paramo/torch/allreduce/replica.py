@@ -15,10 +15,10 @@ from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
-from paramo.torch.model.extras import check as check_extra
 from paramo.torch.model.parts import DenseTensors
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
+from paramo.torch.run.state import RunState
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import samples
 
@@ -37,16 +37,12 @@ class Replica:
     """
 
     def __init__(
-        self,
-        model: nn.Module,
-        optimizer: Optimizer,
-        extras: list[Any],
-        kinds: Mapping[str, str] | None,
+        self, run: RunState, model: nn.Module, kinds: Mapping[str, str] | None
     ) -> None:
         self.tensors = DenseTensors(model)
         self.state = ModelState(self.tensors, kinds)
-        self.optimizer, self.extras = optimizer, extras
-        self.progress = Position()
+        self.optimizer, self.progress = run.optimizer, run.progress
+        self.extras = list(run.extras.values())
         self.buckets: Buckets | None = None
         self._positions = {p: i for i, p in enumerate(model.parameters())}
         tensors = self.state.tensors()
@@ -61,10 +57,8 @@ class Replica:
             if tensor not in self._positions
         }
         self.earlier_buffers: dict[str, Tensor] = {}
-        for group in optimizer.param_groups:
+        for group in self.optimizer.param_groups:
             self.check_group(group)
-        for extra in extras:
-            check_extra(extra)
 
     def check_group(self, group: dict[str, Any]) -> None:
         """Raises InvalidArgument if it has a parameter outside the model."""
@@ -188,7 +182,7 @@ class Replica:
         if self.buckets is not None and moments and "factors" in training:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
-        self.progress = Position(**training["progress"])
+        self.progress.assign(Position(**training["progress"]))
 
     def save_schedule(self) -> bytes:
         """Returns the options of the parameter groups, and the extras."""

@@ -15,7 +15,7 @@ from paramo.model_state import assign
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.messages import invalid
 from paramo.torch.model.statistics import overflowed
-from paramo.torch.step import transfer
+from paramo.torch.tensor import transfer
 
 
 class SharedBuffers:

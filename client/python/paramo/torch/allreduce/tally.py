@@ -11,7 +11,7 @@ from paramo.torch.allreduce.agenda import MARKS_BYTES, Agenda, Header, Kind
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.rounds import Bytes
 from paramo.torch.data.ledger import Ledger
-from paramo.torch.step.preemption import DUE
+from paramo.torch.run.preemption import DUE
 
 
 class Offer(NamedTuple):
@@ -49,7 +49,10 @@ class Tally:
             int, int
         ] = {}  # in gradients, and not yet in a step
 
-    def offsets(self) -> dict[int, int]:
+    def offsets(self, ledger: Ledger | None = None) -> dict[int, int]:
+        """Returns how far the dense layers have each lane, by its claim."""
+        if ledger:
+            self.keep(ledger)
         return self._replica.progress.marks | self._pending
 
     def offer(self, is_outdated: bool) -> bytes:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import itertools
 import json
 import secrets
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from paramo.errors import FailedPrecondition
 
@@ -120,3 +122,53 @@ class Ledger:
 
     def clear(self, epoch: int) -> None:
         self.epoch, self.cursor, self.floor, self.lanes = epoch, 0, 0, []
+
+
+class Roster(NamedTuple):
+    """The live workers, by the names under which they own lanes.
+
+    Attributes:
+        members: in the order of their ranks.
+        size: the `workers=` of the run.
+        rank: this worker's, as its launcher knows it if possible.
+        in_lockstep: they take batches at the same rate.
+    """
+
+    me: str
+    members: tuple[str, ...]
+    size: int
+    rank: int
+    in_lockstep: bool
+
+    def loads(self, lanes: Iterable[Lane]) -> dict[str, int]:
+        counts = collections.Counter(lane.owner for lane in lanes)
+        return {member: counts[member] for member in self.members}
+
+
+class Keeper(Protocol):
+    """Stores the ledger, and the progress that steps have recorded."""
+
+    def roster(self) -> Roster: ...
+
+    def is_gone(self, owner: str) -> bool:
+        """Whether the steps of `owner` can no longer change."""
+
+    def read(self) -> Ledger: ...
+
+    def commit(self, ledger: Ledger) -> bool:
+        """Fails if the ledger has changed since the last `read`."""
+
+    def fold(self, ledger: Ledger, lanes: Sequence[Lane]) -> None:
+        """Moves the recorded progress into the lanes' offsets and covers."""
+
+    def has_news(self) -> bool:
+        """Whether the ledger is known to have changed, without a request."""
+        return False
+
+    def settle(self) -> None:
+        """Waits until this worker's steps are applied."""
+        return None
+
+    def fence(self, owner: str) -> None:
+        """Refuses the steps of `owner` that are still under way."""
+        return None

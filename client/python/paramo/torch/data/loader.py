@@ -24,7 +24,7 @@ from paramo.torch.model.values import decode, encode
 
 # After a kill, a worker loads and skips at most so many batches.
 _STATE_BATCHES = 64
-USE_SAMPLER = "A paramo.torch.Sampler works with any number of workers"
+_USE_SAMPLER = "A paramo.torch.Sampler works with any number of workers"
 
 
 def has_state(loader: Any) -> bool:
@@ -44,6 +44,13 @@ def warn_of_batch_size(epoch: int, before: int, now: int) -> None:
         f"epoch {epoch} began with batches of {before} and continues at the "
         f"same batch number with {now}, so examples are skipped or repeated. "
         "A paramo.torch.Sampler works with any batch size"
+    )
+
+
+def warn_of_workers(epoch: int, before: int, now: int) -> None:
+    warn(
+        f"epoch {epoch} began with the loaders of {before} workers, so the "
+        f"{now} workers repeat it from its start. {_USE_SAMPLER}"
     )
 
 
@@ -80,23 +87,23 @@ class LoaderSource:
         self.data = {"kind": "loader"}
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
-        team, epoch = turn.team, turn.epoch
-        self._is_alone = len(team.members) == 1
+        roster, epoch = turn.roster, turn.epoch
+        self._is_alone = len(roster.members) == 1
         if ledger.epoch > epoch:
             return
         if not any(lane.owner for lane in ledger.lanes):
-            self._check_size(ledger, team.size)
+            self._check_size(ledger, roster.size)
         lane = self._own_lane(ledger, turn)
         held = turn.held.get(lane.claim)
         has_ended = bool(held and held.is_drained and turn.is_idle)
         if lane.epoch < epoch + has_ended:
             lane.epoch, lane.offset = epoch + has_ended, 0
             lane.covers, lane.state = [], None
-            lane.give(team.me)
+            lane.give(roster.me)
         elif held and self.is_due([held], ledger):
             self.record(ledger, turn)
         epochs = {lane.owner: lane.epoch for lane in ledger.lanes}
-        reached = min(epochs.get(member, 0) for member in team.members)
+        reached = min(epochs.get(member, 0) for member in roster.members)
         if reached > ledger.epoch:
             self._warn_of_untrained(ledger, reached)
             ledger.epoch = reached
@@ -186,24 +193,24 @@ class LoaderSource:
 
     def _own_lane(self, ledger: Ledger, turn: Turn) -> Lane:
         """Ranks may have shifted, so the one of this worker may be taken."""
-        team = turn.team
+        roster = turn.roster
         for lane in ledger.lanes:
-            if lane.owner == team.me:
+            if lane.owner == roster.me:
                 return lane
         by_index = {lane.key[0]: lane for lane in ledger.lanes}
         index = next(
             x
-            for x in itertools.chain([team.rank], itertools.count())
+            for x in itertools.chain([roster.rank], itertools.count())
             if x not in by_index or by_index[x].owner is None
         )
         if (found := by_index.get(index)) is None:
-            found = ledger.add([index, team.size], None)
+            found = ledger.add([index, roster.size], None)
             found.epoch, found.offset = turn.epoch, self._first
         before, now = found.key[2:] or [0], batch_size_of(self._loader)
         if found.offset and before[0] not in (0, now):
             warn_of_batch_size(found.epoch, before[0], now)
         found.key[2:] = [now]
-        found.give(team.me)
+        found.give(roster.me)
         return found
 
     @staticmethod
@@ -211,11 +218,7 @@ class LoaderSource:
         if not ledger.lanes or (before := ledger.lanes[0].key[1]) == size:
             return
         if any(x.offset or x.epoch > ledger.epoch for x in ledger.lanes):
-            warn(
-                f"epoch {ledger.epoch} began with the loaders of {before} "
-                f"workers, so the {size} workers repeat it from its start. "
-                + USE_SAMPLER
-            )
+            warn_of_workers(ledger.epoch, before, size)
         ledger.clear(ledger.epoch)
 
     @staticmethod
@@ -224,5 +227,5 @@ class LoaderSource:
             if ledger.epoch <= lane.epoch < reached:
                 warn(
                     f"epoch {lane.epoch} ends without the rest of the loader "
-                    f"of worker {lane.key[0]}, which is gone. {USE_SAMPLER}"
+                    f"of worker {lane.key[0]}, which is gone. {_USE_SAMPLER}"
                 )

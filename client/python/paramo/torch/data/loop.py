@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from paramo.torch.data.loader import LoaderSource
@@ -11,7 +10,7 @@ from paramo.torch.data.masks import mask_of
 from paramo.torch.data.sampler import DatasetSource, sampler_of
 from paramo.torch.data.source import Source, Ticket
 from paramo.torch.data.stream import Stream, StreamSource
-from paramo.torch.messages import check_count, warn
+from paramo.torch.messages import check_count
 from paramo.torch.step.prefetcher import PrefetchedLoader, unwrap
 
 
@@ -62,19 +61,3 @@ class Loop:
         if isinstance(self._wrapped, PrefetchedLoader):
             return self._wrapped.over(items, self.accumulate is not None)
         return items
-
-
-def warn_if_untrained(
-    batches: Generator[Any, None, None], optimizer: Any, epoch: int
-) -> Iterator[Any]:
-    """Notices an evaluation that takes its batches from `batches`."""
-    steps = None
-    with contextlib.closing(batches):
-        for batch in batches:
-            steps = optimizer.steps if steps is None else steps
-            yield batch
-    if steps == optimizer.steps:
-        warn(
-            f"a loop over optimizer.batches took no step, but counts as epoch "
-            f"{epoch}. To evaluate, loop over a plain loader without batches"
-        )

@@ -12,6 +12,7 @@ from torch import Tensor
 
 from paramo.torch.data.ledger import Cover
 from paramo.torch.data.receipts import Keys, shards_of
+from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.table.rows import Rows
 
 
@@ -34,26 +35,26 @@ def mask_of(covers: Iterable[Cover]) -> Mask:
     )
 
 
-def table_ids(optimizer: Any, part: int) -> dict[str, int]:
+def table_ids(pipeline: Pipeline, part: int) -> dict[str, int]:
     """Returns the ids of its tables, by names that a copy shares."""
-    return {name: info["id"] for name, info, _ in _targets(optimizer, part)}
+    return {name: info["id"] for name, info, _ in _targets(pipeline, part)}
 
 
-def apply(mask: Mask, optimizer: Any, part: int) -> None:
+def apply(mask: Mask, pipeline: Pipeline, part: int) -> None:
     for text in {piece.layout for piece in mask if piece.part == part}:
         shards = [x.shard for x in mask if (x.part, x.layout) == (part, text)]
-        _remove(optimizer, part, json.loads(text), shards)
+        _remove(pipeline, part, json.loads(text), shards)
 
 
 def _remove(
-    optimizer: Any, part: int, layout: dict[str, Any], shards: list[int]
+    pipeline: Pipeline, part: int, layout: dict[str, Any], shards: list[int]
 ) -> None:
     def is_covered(name: str, table: int, keys: Keys) -> Tensor:
         table = layout["tables"].get(name, table)
         found = shards_of(table, keys, layout["shards"])
         return torch.from_numpy(np.isin(found, shards))
 
-    for name, info, target in _targets(optimizer, part):
+    for name, info, target in _targets(pipeline, part):
         if isinstance(target, Rows):
             if held := target.gradient.get():
                 keys = held[0].contiguous().numpy().view(np.uint64)
@@ -72,16 +73,13 @@ def _remove(
 
 
 def _targets(
-    optimizer: Any, part: int
+    pipeline: Pipeline, part: int
 ) -> Iterator[tuple[str, dict[str, Any], Rows | Tensor]]:
-    model = optimizer._bound_model
-    tables = model.parts.tables if model else {}
-    names = {rows: name for name, rows in tables.items()}
-    for rows in optimizer._tables.groups():
+    tables, dense = pipeline.tables, pipeline.dense
+    for rows in tables.groups():
         if rows.table is not None:
-            name = names.get(rows, rows.declared)
+            name = tables.names.get(rows, rows.spec.declared)
             yield f"{part}/{name}", rows.table._core.info, rows
-    dense = optimizer._pipeline.dense
     for parameter, remote in dense.remotes.items() if dense else ():
         name = dense.naming.key(parameter) or remote.name
         yield f"{part}/{name}", remote.info, parameter

@@ -33,6 +33,10 @@ class Position:
         # JSON turns the claims into strings.
         self.marks = {int(claim): x for claim, x in self.marks.items()}
 
+    def assign(self, other: Position) -> None:
+        """A run and its placement share one object, so it changes in place."""
+        vars(self).update(vars(other))
+
     def ledger(self) -> Ledger:
         """Returns `data` with all progress, and without owners."""
         ledger = Ledger.decode(self.data)

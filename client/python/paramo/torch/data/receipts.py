@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from paramo import _core
 from paramo.cluster import Cluster
+from paramo.internal import Link
 from paramo.rules import Rule
 from paramo.torch.data.ledger import Lane
 from paramo.torch.names import table_name
@@ -66,7 +67,7 @@ class Receipts:
     """
 
     def __init__(self, cluster: Cluster, model: str) -> None:
-        self._cluster = cluster
+        self._link = Link(cluster)
         self._table = cluster.table(
             table_of(model), len(_SHIFTS), rule=_Latest(), seed=1
         )
@@ -117,9 +118,9 @@ class Receipts:
         """Returns tags and values; `in_job` waits as the policy demands."""
         part, rows = self._table._pull_part(keys, None)
         if in_job:
-            self._cluster._pull([part], None)
+            self._link.pull([part])
         else:
-            self._cluster._core.pull([part])
+            self._link.native.pull([part])
         digits = (np.asarray(rows).astype(np.uint64) << _SHIFTS).astype(
             np.int64
         )
@@ -131,15 +132,13 @@ class Receipts:
 
     def fence(self, session: int) -> None:
         keys = self._unused_keys().tolist()
-        _core.fence_session(
-            self._cluster._core, session, self._table._core, keys
-        )
+        _core.fence_session(self._link.native, session, self._table._core, keys)
 
     def own_session(self) -> int:
         """Returns the session of steps outside a job, which a write opens."""
-        if not _core.own_session(self._cluster._core):
+        if not _core.own_session(self._link.native):
             self._table.delete(self._unused_keys()[:1])
-        return _core.own_session(self._cluster._core)
+        return _core.own_session(self._link.native)
 
     def _unused_keys(self) -> Keys:
         return _keys(self.id, self._shards, 0, _FENCE)

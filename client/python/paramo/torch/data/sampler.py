@@ -156,7 +156,7 @@ class DatasetSource:
         self._drop_complete(ledger)
         if ledger.lanes and not any(lane.owner for lane in ledger.lanes):
             self._return_untouched(ledger)
-        loads = turn.team.loads(ledger.lanes)
+        loads = turn.roster.loads(ledger.lanes)
         for lane in ledger.lanes:
             if lane.owner is None:
                 lane.give(owner := min(loads, key=loads.__getitem__))
@@ -235,24 +235,24 @@ class DatasetSource:
     def _open_block(
         self, ledger: Ledger, turn: Turn, loads: dict[str, int]
     ) -> None:
-        team, batch, start = turn.team, self._batch, ledger.cursor
-        batches = max(_LANE_BATCHES, 16 * len(team.members))
-        owners = [team.me]
-        if team.in_lockstep:
+        roster, batch, start = turn.roster, self._batch, ledger.cursor
+        batches = max(_LANE_BATCHES, 16 * len(roster.members))
+        owners = [roster.me]
+        if roster.in_lockstep:
             owners = [
                 member
                 for member, load in loads.items()
-                if member == team.me or load < _LANES_PER_WORKER_MAX
+                if member == roster.me or load < _LANES_PER_WORKER_MAX
             ]
-        elif team.size > 1:  # the last lanes are shorter, so all end together
-            fair = -(-(self._end(ledger) - start) // (batch * team.size))
-            least = min(8, -(-len(self._sampler) // team.size))
+        elif roster.size > 1:  # the last lanes are shorter, so all end together
+            fair = -(-(self._end(ledger) - start) // (batch * roster.size))
+            least = min(8, -(-len(self._sampler) // roster.size))
             batches = min(batches, max(fair, least))
         self._reserve = batches // 2
         left = sum(
             Span(*lane.key).size - _handed(lane, turn)
             for lane in ledger.lanes
-            if lane.owner == team.me
+            if lane.owner == roster.me
         )
         if left > self._reserve * batch or not self._has_pool(ledger):
             return

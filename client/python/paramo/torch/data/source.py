@@ -2,33 +2,11 @@
 
 from __future__ import annotations
 
-import collections
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
-from paramo.torch.data.ledger import Cover, Lane, Ledger
-
-
-class Team(NamedTuple):
-    """The live workers, by the names under which they own lanes.
-
-    Attributes:
-        members: in the order of their ranks.
-        size: the `workers=` of the run.
-        rank: this worker's, as its launcher knows it if possible.
-        in_lockstep: they take batches at the same rate.
-    """
-
-    me: str
-    members: tuple[str, ...]
-    size: int
-    rank: int
-    in_lockstep: bool
-
-    def loads(self, lanes: Iterable[Lane]) -> dict[str, int]:
-        counts = collections.Counter(lane.owner for lane in lanes)
-        return {member: counts[member] for member in self.members}
+from paramo.torch.data.ledger import Cover, Lane, Ledger, Roster
 
 
 @dataclass
@@ -86,7 +64,7 @@ class Turn(NamedTuple):
         is_between_steps: each batch that the loop has received is in a step.
     """
 
-    team: Team
+    roster: Roster
     held: dict[int, Held]
     epoch: int
     is_idle: bool

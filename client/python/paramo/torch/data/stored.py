@@ -4,22 +4,29 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
 
 import numpy as np
 
-from paramo import _core
 from paramo.errors import FailedPrecondition, InvalidArgument
-from paramo.job import Job
+from paramo.internal import Link, Session
 from paramo.records import Records
 from paramo.torch.data import masks
-from paramo.torch.data.ledger import WORKERS, Cover, Lane, Ledger
+from paramo.torch.data.ledger import (
+    WORKERS,
+    Cover,
+    Keeper,
+    Lane,
+    Ledger,
+    Roster,
+)
 from paramo.torch.data.receipts import Receipts
-from paramo.torch.data.source import Team
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
+from paramo.torch.step.pipeline import Pipeline
+from paramo.torch.team import launcher_rank
 
 RECORD = "position"
 _MEMBERS_SECONDS = 0.05  # for which a list of the job's members is reused
@@ -37,42 +44,35 @@ class Peers(Protocol):
     def offsets(self, ledger: Ledger) -> dict[int, int]:
         """Returns how far the dense layers have each lane, by its claim."""
 
-    def catch_up(self) -> bool:
-        """Returns whether this worker first had to get the group's state."""
 
-
-class _Session(NamedTuple):
-    id: int
-    rank: int
-    is_live: bool
-    is_gone: bool
-
-
-class StoredKeeper:
+class StoredKeeper(Keeper):
     """An owner is named SCOPE/JOB/SESSION. The scope is the cluster and the
     table of receipts, so the workers of a copy's source are never fenced."""
 
     def __init__(
         self,
-        optimizer: Any,
+        pipeline: Pipeline,
         model: BoundModel,
         peers: Peers | None = None,
+        catch_up: Callable[[], bool] = lambda: False,
         rank: int | None = None,
     ) -> None:
-        self._optimizer, self._model, self._peers = optimizer, model, peers
+        """`catch_up` gets the group's state, and tells if that was needed."""
+        self._pipeline, self._model, self._peers = pipeline, model, peers
         self._cluster, self._rank = model.cluster, rank
+        self._link, self._catch_up = Link(model.cluster), catch_up
         self._records = Records(model.cluster, model.store.table)
         self._receipts: Receipts | None = None
         self._version = 0
-        self._parts: dict[int, int] = {}  # by the id of an optimizer
-        self._membership: Any = None  # that the next three belong to
+        self._parts: dict[int, int] = {}  # by the id of a pipeline
+        self._token: object = None  # of the membership that has the next three
         self._job_id = self._session = 0
-        self._sessions: list[_Session] = []
+        self._sessions: list[Session] = []
         self._listed_at = 0.0
         self._gone_at: dict[int, int] = {}  # this worker's clock, by session
-        job = self._cluster._job
-        if not peers and job and job._core and job._core.first_clock:
-            gone = [x.id for x in self._list(fetch=True)[1] if x.is_gone]
+        member = self._link.member
+        if not peers and member and member.token and member.first_clock:
+            gone = [x.id for x in member.sessions(fetch=True)[1] if x.is_gone]
             self._gone_at = dict.fromkeys(gone, -(2**62))
 
     @property
@@ -83,57 +83,55 @@ class StoredKeeper:
 
     @property
     def scope(self) -> str:
-        return f"{self._cluster._core.id:x}.{self.receipts.id}"
+        return f"{self._link.native.id:x}.{self.receipts.id}"
 
-    def part_of(self, optimizer: Any) -> int:
+    def part_of(self, pipeline: Pipeline) -> int:
         """Numbers the connection's optimizers, the oldest first."""
-        if id(optimizer) not in self._parts:
-            for each in registry(self._cluster).open_optimizers():
+        if id(pipeline) not in self._parts:
+            for each in registry(self._cluster).pipelines:
                 self._parts.setdefault(id(each), len(self._parts))
-        return self._parts[id(optimizer)]
+        return self._parts[id(pipeline)]
 
     def check_policy(self) -> None:
-        job = self._cluster._job
-        if job is None and os.getenv("WORLD_SIZE", "1") != "1":
+        member = self._link.member
+        if member is None and os.getenv("WORLD_SIZE", "1") != "1":
             raise invalid(
                 "several workers take batches without a job",
                 "pass sync=paramo.BSP() or paramo.Async(), and workers=",
             )
-        if job and _drops_steps(job):
+        if member and member.drops_steps:
             raise invalid(
-                f"sync {job.sync.text()} drops late steps, so their batches "
+                f"sync {member.policy} drops late steps, so their batches "
                 "would be lost",
                 "use BSP(), SSP(n) or Async(), or take job.shards()",
             )
 
     def is_supported(self) -> bool:
         """Whether the policy and the cluster's release keep a position."""
-        if self._cluster._job and _drops_steps(self._cluster._job):
+        if (member := self._link.member) and member.drops_steps:
             return False
         try:
             return bool(self.receipts)
         except (FailedPrecondition, InvalidArgument):  # they lack its rule
             return False
 
-    def team(self) -> Team:
-        if (job := self._cluster._job) is None:
+    def roster(self) -> Roster:
+        if (member := self._link.member) is None:
             me = f"{self.scope}/0/{self.receipts.own_session()}"
-            return Team(me, (me,), 1, 0, False)
+            return Roster(me, (me,), 1, 0, False)
         members, finished = self._members(), self._finished()
         live = {
             x.id: x.rank for x in members if x.is_live and x.id not in finished
         }
-        live[self._session] = job.rank
-        prefix, size = f"{self.scope}/{self._job_id}/", job._spec["workers"]
-        index = job.rank if self._rank is None else self._rank
-        if self._rank is None and os.getenv("WORLD_SIZE") == str(size):
-            index = int(os.getenv("RANK", index))
-        return Team(
+        live[self._session] = member.job.rank
+        prefix = f"{self.scope}/{self._job_id}/"
+        ranks = self._rank, launcher_rank(member.workers), member.job.rank
+        return Roster(
             f"{prefix}{self._session}",
             tuple(f"{prefix}{x}" for x in sorted(live, key=live.__getitem__)),
-            size,
-            index,
-            job.sync.text() != "async",
+            member.workers,
+            next(x for x in ranks if x is not None),
+            member.policy != "async",
         )
 
     def session(self) -> int:
@@ -143,11 +141,10 @@ class StoredKeeper:
 
     def is_gone(self, owner: str) -> bool:
         scope, job_id, session = _parse(owner)
-        job = self._cluster._job
-        if job is None or scope != self.scope:
+        if (member := self._link.member) is None or scope != self.scope:
             return True
         members = {x.id: x for x in self._members()}
-        if not job._core.member or job_id > self._job_id:
+        if not member.is_live or job_id > self._job_id:
             return False  # this worker is the one that is gone
         if job_id != self._job_id or session in self._finished():
             return True
@@ -155,17 +152,16 @@ class StoredKeeper:
             return False
         if self._peers:  # its gradients may still reach the dense layers
             return session not in self._peers.identities(have_finished=False)
-        if not job.sync.text().startswith("bsp"):
+        if not member.is_bsp:
             return True
         # It may have left with steps in rounds that have yet to close.
-        clock = self._gone_at.setdefault(session, job.step)
-        return bool(job.step > clock + self._optimizer._pipeline.steps.lead)
+        clock = self._gone_at.setdefault(session, member.job.step)
+        return member.job.step > clock + self._pipeline.steps.lead
 
     def settle(self) -> None:
-        for optimizer in registry(self._cluster).open_optimizers():
-            optimizer._pipeline.steps.drain()
-        job = self._cluster._job
-        if job and self._receipts and job.sync.text().startswith("bsp"):
+        for pipeline in registry(self._cluster).pipelines:
+            pipeline.steps.drain()
+        if self._receipts and (member := self._link.member) and member.is_bsp:
             self._receipts.await_rounds()
 
     def read(self) -> Ledger:
@@ -174,7 +170,7 @@ class StoredKeeper:
         return Ledger.decode(found.value if found else None)
 
     def commit(self, ledger: Ledger) -> bool:
-        if self._peers and self._peers.catch_up():
+        if self._catch_up():
             return False
         self._model.store.write()  # raises if the name has moved
         ledger.layout = self._layout()
@@ -184,16 +180,13 @@ class StoredKeeper:
     def load(self, text: str, only_if_absent: bool = False) -> None:
         """Takes the position of a checkpoint, unless peers are training."""
         ledger = self.read()
-        members = self.team().members
+        members = self.roster().members
         if not (only_if_absent and ledger.data) and not any(
             lane.owner in members for lane in ledger.lanes
         ):
             self._records.commit(
                 {RECORD: text.encode()}, {RECORD: self._version}
             )
-
-    def has_news(self) -> bool:
-        return False
 
     def fence(self, owner: str) -> None:
         scope, _, session = _parse(owner)
@@ -217,12 +210,12 @@ class StoredKeeper:
 
     def _layout(self) -> dict[str, Any]:
         tables: dict[str, int] = {}
-        for optimizer in registry(self._cluster).open_optimizers():
-            tables |= masks.table_ids(optimizer, self.part_of(optimizer))
+        for pipeline in registry(self._cluster).pipelines:
+            tables |= masks.table_ids(pipeline, self.part_of(pipeline))
         return {
             "shards": self._cluster.shards,
             "receipts": self.receipts.id,
-            "main": self.part_of(self._optimizer),
+            "main": self.part_of(self._pipeline),
             "parts": len(self._parts),
             "tables": tables,
         }
@@ -237,35 +230,24 @@ class StoredKeeper:
             if x.is_live and (x.id in found or -1 - x.rank in found)
         }
 
-    def _members(self) -> list[_Session]:
-        job = self._cluster._job
-        assert job is not None
-        if job._joined() is not self._membership:
-            self._job_id, self._sessions = self._list(fetch=True)
-            own = [x.id for x in self._sessions if x.rank == job.rank]
-            self._membership, self._session = job._core, max(own)
+    def _members(self) -> list[Session]:
+        member = self._link.member
+        assert member is not None
+        rank = member.job.rank  # joins the job
+        if member.token is not self._token:
+            self._job_id, self._sessions = member.sessions(fetch=True)
+            own = [x.id for x in self._sessions if x.rank == rank]
+            self._token, self._session = member.token, max(own)
         elif time.monotonic() > self._listed_at + _MEMBERS_SECONDS:
-            job_id, sessions = self._list(fetch=False)
+            job_id, found = member.sessions(fetch=False)
             self._listed_at = time.monotonic()
             # The connection's state may be older than the first response.
-            if job_id == self._job_id and _age(sessions) >= _age(
-                self._sessions
-            ):
-                self._sessions = sessions
+            if job_id == self._job_id and _age(found) >= _age(self._sessions):
+                self._sessions = found
         return self._sessions
 
-    def _list(self, fetch: bool) -> tuple[int, list[_Session]]:
-        job = self._cluster._job
-        assert job is not None
-        job_id, rows = _core.job_sessions(self._cluster._core, job.name, fetch)
-        return job_id, [_Session(*row) for row in rows]
 
-
-def _drops_steps(job: Job) -> bool:
-    return job.sync.text().startswith(("round", "bsp+"))
-
-
-def _age(sessions: list[_Session]) -> int:
+def _age(sessions: list[Session]) -> int:
     """Grows with each join and each departure."""
     return sum(1 + (not x.is_live) + x.is_gone for x in sessions)
 

@@ -154,7 +154,7 @@ class StreamSource:
         self.data = {"kind": "stream"}
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
-        me, epoch = turn.team.me, turn.epoch
+        me, epoch = turn.roster.me, turn.epoch
         ledger.epoch = max(ledger.epoch, epoch)
         if ledger.epoch > epoch:
             return
@@ -217,7 +217,7 @@ class StreamSource:
     @staticmethod
     def _balance(lanes: list[Lane], turn: Turn) -> bool:
         """Only its owner gives a lane away. Returns whether all is settled."""
-        me, loads = turn.team.me, turn.team.loads(lanes)
+        me, loads = turn.roster.me, turn.roster.loads(lanes)
         for lane in sorted(lanes, key=lambda lane: lane.owner is not None):
             least = min(loads, key=loads.__getitem__)
             is_spare = lane.owner == me and loads[me] > loads[least] + 1

@@ -14,19 +14,24 @@ from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.futures import Future
+from paramo.internal import Link
 from paramo.rules import SGD, Initializer, Rule
 from paramo.table import Ack, Table
-from paramo.torch.legacy import callers, scaled
+from paramo.torch import callers
+from paramo.torch.legacy import scaled
 from paramo.torch.messages import invalid, warn
 from paramo.torch.names import digest, find_table, table_name
 from paramo.torch.registry import registry
-from paramo.torch.step import inputs, pooling, transfer
+from paramo.torch.step import inputs, pooling
 from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo.torch.step.module import TableModule
 from paramo.torch.step.output import Gradients, Output, add_gradients
 from paramo.torch.step.reads import reads
-from paramo.torch.table.module import TableModule
+from paramo.torch.table import gradient
+from paramo.torch.table.pusher import push_part
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import gradient, jagged
+from paramo.torch.table.spec import TableSpec
+from paramo.torch.tensor import jagged, transfer
 
 Bags = Mapping[str, tuple[Any, ...]]
 """The arguments of `nn.EmbeddingBag.forward`, by feature."""
@@ -132,11 +137,11 @@ class EmbeddingBags(TableModule):
             # 0.1.0 gave all tables of a module the same seed.
             keep = not seed or (found._core.info["seed"] == seed if found
                                 else name == min(dims))
-            rows = self._rows[f"{name}."] = Rows(
-                cluster, name, dim, rule or SGD(),
-                {**options, "init": init,
-                 "seed": seed if keep else digest(f"{seed} {name}")},
-                pushes_in_backward=True, unscaled=scaler is not None)
+            spec = TableSpec(table_name(name), dim, pushes_in_backward=True,
+                             unscaled=scaler is not None)
+            rows = self._rows[f"{name}."] = Rows(cluster, spec, rule or SGD(), {
+                **options, "init": init,
+                "seed": seed if keep else digest(f"{seed} {name}")})
             rows.open()
         registry(cluster).bags.add(self)
         self._attach()
@@ -166,7 +171,7 @@ class EmbeddingBags(TableModule):
             Wanted(rows, rows.source(), own)
             for rows, own in zip(tables, arrays, strict=True)])
         return Pulled(bags, lookups,
-                      self.cluster._pull_async([lookups.part()], True, None))
+                      Link(self.cluster).start_pull([lookups.part()]))
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, bags: Bags | Pulled) -> dict[str, Tensor]:
@@ -247,10 +252,10 @@ class EmbeddingBags(TableModule):
             self._parameters.pop(f"rows{index}", None)
             # torch.distributed.checkpoint looks up each key as an attribute.
             vars(self)[f"rows{index}"] = rows.gradient.handle
-        for optimizer in registry(self.cluster).open_optimizers()[:1]:
+        for pipeline in list(registry(self.cluster).pipelines)[:1]:
             for index, rows in enumerate(self._rows.values()):
                 setattr(self, f"rows{index}", rows.gradient.handle)
-                optimizer._tables.adopt(rows)
+                pipeline.tables.adopt(rows)
 
     def _note_omission(self) -> None:
         if not (self._parameters or self._omitted):
@@ -289,8 +294,8 @@ class EmbeddingBags(TableModule):
         parts, hosts = [], transfer.download_all([grad for _, grad in grads])
         for (lookup, _), grad in zip(grads, hosts, strict=True):
             rows, planned = lookup.rows, lookup.planned()
-            parts.append(rows.part_for(rows.table or rows.create(),
-                                       planned.keys, grad, planned))
+            parts.append(push_part(rows.table or rows.create(), planned.keys,
+                                   grad, planned))
         if parts:
             self._held.append(parts)
         if not self._awaits_scaler:
@@ -308,7 +313,7 @@ class EmbeddingBags(TableModule):
         for parts in held:
             while len(self._pushes) >= self._in_flight:
                 self._pushes.popleft().result()
-            self._pushes.append(self.cluster._push_before_close(parts))
+            self._pushes.append(Link(self.cluster).start_push(parts))
 
     def _await_pushes(self) -> None:
         while self._pushes:

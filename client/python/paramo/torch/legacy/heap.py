@@ -6,6 +6,7 @@ from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
 from paramo.instances import instances_of
+from paramo.torch.private import NormBase
 
 
 def under_ddp(parameters: Collection[Tensor]) -> bool:
@@ -22,6 +23,6 @@ def normalizations() -> list[nn.Module]:
     """Returns all modules that can have running statistics."""
     return [
         module
-        for module in instances_of(nn.modules.batchnorm._NormBase)
+        for module in instances_of(NormBase)
         if hasattr(module, "running_mean")  # constructed
     ]

@@ -15,13 +15,14 @@ from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 from torch.utils.hooks import RemovableHandle
 
 from paramo.cluster import Cluster
-from paramo.torch import assigns, peers
+from paramo.internal import Link
 from paramo.torch.messages import invalid, warn
-from paramo.torch.step import table_push, translate
-from paramo.torch.step.translate import Group
-from paramo.torch.table import checkpoint
+from paramo.torch.private import POST_HOOKS, PRE_HOOKS
+from paramo.torch.step import table_push
+from paramo.torch.table import checkpoint, gradient, translate
 from paramo.torch.table.rows import Rows, all_rows, by_handle
-from paramo.torch.tensor import gradient
+from paramo.torch.table.translate import Group
+from paramo.torch.team import team_of, uses_ddp
 
 # Gradients that are hidden from an optimizer while it steps.
 _hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Any]] = (
@@ -43,7 +44,7 @@ def expect(rows: Rows) -> None:
 def release(tables: Iterable[Rows]) -> None:
     """Undoes `expect` for converted tables whose new optimizer was wrapped."""
     for rows in tables:
-        if rows.is_bounded:
+        if rows.spec.is_bounded:
             _expected.discard(rows)
     while _hooks and not _expected:
         _hooks.pop().remove()
@@ -51,7 +52,7 @@ def release(tables: Iterable[Rows]) -> None:
 
 def join_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
     """A pre-hook that lets one optimizer step tables without the global one."""
-    if _before_step in optimizer._optimizer_step_pre_hooks.values():
+    if _before_step in getattr(optimizer, PRE_HOOKS).values():
         return None
     _follow_step(optimizer)
     return _before_step(optimizer, args, kwargs)
@@ -60,14 +61,14 @@ def join_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
 def _surround_step(optimizer: Any, *_: Any) -> None:
     """Makes `_before_step` the last pre-hook and `_after_step` the first
     post-hook, so that the program's hooks see the row gradients."""
-    optimizer._optimizer_step_pre_hooks[__name__] = _before_step
-    optimizer._optimizer_step_pre_hooks.move_to_end(__name__)
+    getattr(optimizer, PRE_HOOKS)[__name__] = _before_step
+    getattr(optimizer, PRE_HOOKS).move_to_end(__name__)
     _follow_step(optimizer)
 
 
 def _follow_step(optimizer: Any) -> None:
-    optimizer._optimizer_step_post_hooks[__name__] = _after_step
-    optimizer._optimizer_step_post_hooks.move_to_end(__name__, last=False)
+    getattr(optimizer, POST_HOOKS)[__name__] = _after_step
+    getattr(optimizer, POST_HOOKS).move_to_end(__name__, last=False)
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -82,15 +83,15 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
         if rows not in _stepped.setdefault(optimizer, weakref.WeakSet()):
             _take_over(rows, optimizer, group)
             _stepped[optimizer].add(rows)
-        if rows.owner() is None and not rows.pushes_in_backward:
+        if rows.owner() is None and not rows.spec.pushes_in_backward:
             rows.drive(weakref.ref(optimizer), None)
             if rows.source().slots:
                 optimizer.register_state_dict_pre_hook(lambda _: warn(
                     "this state_dict omits the embeddings' moments; pass "
                     "snapshots=URL to save them with the module"))
     for rows in all_rows():
-        if (rows.has_own_rule and rows.owner() is None
-                and not rows.pushes_in_backward and rows.gradient.get()):
+        if (rows.pusher.has_own_rule and rows.owner() is None
+                and not rows.spec.pushes_in_backward and rows.gradient.get()):
             tables[rows] = optimizer.param_groups[0]
             rows.bind(optimizer, tables[rows])
     closure = args[1] if len(args) > 1 else kwargs.get("closure")
@@ -112,19 +113,19 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
 
 def _take_over(rows: Rows, optimizer: Optimizer, group: Group) -> None:
     """Gives a new optimizer the fresh moments that it has in PyTorch."""
-    state = optimizer.state
-    if (rows.rule is None or rows.has_own_rule or not rows.source().slots
+    state, rule = optimizer.state, rows.pusher.rule
+    if (rule is None or rows.pusher.has_own_rule or not rows.source().slots
             or not rows.checks.has_other_state(state.get(rows.gradient.handle))
             or any(x.get("step") or x.get("momentum_buffer") is not None
                    for x in state.values())):
         return
     # This raises if the rule differs, before the moments are lost.
-    translate.lr_scale(rows.rule, translate.rule_of(optimizer, group), group)
+    translate.lr_scale(rule, translate.rule_of(optimizer, group), group)
     warn(f"{rows.name} keeps its moments on the servers, so this new optimizer "
          "resets them for all workers. To keep them, change the param_groups "
          "of the earlier optimizer instead")
-    assigns.run(rows.cluster, lambda: checkpoint.load_moments(rows, {}))
-    rows.step_count.forget()
+    team_of(rows.cluster).assign(lambda: checkpoint.load_moments(rows, {}))
+    rows.pusher.step_count.forget()
     rows.checks.moments_loaded()
 
 
@@ -148,10 +149,11 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
         if rows.owner() is not None:
             hidden[rows] = taken
     for cluster, request in parts.items():
-        if peers.uses_ddp(cluster):
-            peers.once(cluster, functools.partial(cluster._push, request, None))
+        push = functools.partial(Link(cluster).push, request)
+        if uses_ddp(cluster):
+            team_of(cluster).once(push)
         else:
-            cluster._push(request, None)
+            push()
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]

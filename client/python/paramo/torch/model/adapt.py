@@ -15,21 +15,18 @@ import numpy as np
 from torch import Tensor
 
 from paramo.errors import SchemaMismatch
+from paramo.internal import Link
 from paramo.rules import Rule
 from paramo.table import Table
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import shape_of
 from paramo.torch.model.store import REPLICA, VALUE
-from paramo.torch.names import (
-    drop_table,
-    find_table,
-    step_count_name,
-    table_name,
-)
+from paramo.torch.names import find_table, step_count_name, table_name
 from paramo.torch.table import row_ages, selection
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
+from paramo.torch.table.target import limits_of
 
 
 class Adaptation:
@@ -53,7 +50,7 @@ class Adaptation:
         self,
         dense: Mapping[Tensor, Rule],
         tables: Mapping[Rows, Rule],
-        save_fits: Callable[[Any], bool] = lambda _: False,
+        save_fits: Callable[[Any], bool],
     ) -> None:
         """Adapts the model, and prints what happened to each parameter.
 
@@ -127,8 +124,10 @@ class Adaptation:
         entry = self._entries.get(name)
         is_table = entry is not None and entry.placement == "table"
         is_own = rows.name.startswith(f"{self._model.name}.rows.")
-        if rows.is_bounded and is_own and not is_table:  # left by a rollback
-            drop_table(self._cluster, rows.name)
+        if (
+            rows.spec.is_bounded and is_own and not is_table
+        ):  # left by a rollback
+            Link(self._cluster).drop_tables([rows.name])
         old = find_table(self._cluster, rows.name)
         weight = None if is_table else self._read(name)
         if old is None and weight is None:
@@ -136,16 +135,16 @@ class Adaptation:
             return self._note("initialized", name)
         if rule is None:  # another optimizer trains it
             return self._note("kept", name)
-        rows.use_rule(rule)
-        shrinks = rows.is_bounded and (rows.count or 0) < (
+        rows.pusher.rule = rule
+        shrinks = rows.spec.is_bounded and (rows.count or 0) < (
             (entry and entry.shape[0]) or 0
         )
         if old and weight is None and not shrinks and _opens(rows):
             return self._note("kept", name)
         self._replaced.add(name)
         self._records[VALUE + name] = None
-        if old is not None:
-            rows.inherit_limits(old)
+        if old is not None:  # it keeps the limits that the program does not set
+            rows.target.options = limits_of(old) | rows.target.options
         rows.redirect(self._free_name(rows))
         if weight is not None and weight.shape[1:] == (rows.dim,):
             rows.stage_first(weight)
@@ -166,12 +165,13 @@ class Adaptation:
         """An interrupted adaptation may have left a table of that name."""
         taken = {entry.table for entry in self._entries.values()} | {rows.name}
         stem = re.sub(r"--\d+$", "", rows.name)
-        if not rows.is_bounded and not stem.startswith(f"{self._model.name}."):
+        if not rows.spec.is_bounded and not stem.startswith(
+            f"{self._model.name}."
+        ):
             stem = f"{self._model.name}.{stem}"
         names = (table_name(f"{stem}--{i}") for i in itertools.count(2))
         name = next(x for x in names if x not in taken)
-        drop_table(self._cluster, name)
-        drop_table(self._cluster, step_count_name(name))
+        Link(self._cluster).drop_tables([name, step_count_name(name)])
         return name
 
     def _note(self, outcome: str, name: str, detail: str = "") -> None:
@@ -199,7 +199,7 @@ def _copy_rows(old: Table, rows: Rows) -> str:
     """Fills the new table of `rows`, and describes the change."""
     new = rows.open()
     keeps_moments = old.rule == new.rule
-    count = rows.count if rows.is_bounded else None
+    count = rows.count if rows.spec.is_bounded else None
     for keys, stored, state in row_ages.scan_for_copy(old, new):
         inside = keys < count if count else slice(None)
         if not keeps_moments:
@@ -212,9 +212,9 @@ def _copy_rows(old: Table, rows: Rows) -> str:
         if len(keys[inside]):
             kept = {key: x[inside] for key, x in state.items()}
             new.assign(keys[inside], stored[inside], kept)
-    if keeps_moments and rows.has_sparse_adam:
-        steps = StepCount(rows.cluster, step_count_name(old.name)).read()
-        rows.step_count.load({"step": steps})
+    if keeps_moments and rows.pusher.has_sparse_adam:
+        steps = StepCount(rows.cluster, old.name).read()
+        rows.pusher.step_count.load({"step": steps})
     changes = [f"{old.storage} to {new.storage}"] * (old.storage != new.storage)
     changes += [f"{old.rule} to {new.rule}, new moments"] * (not keeps_moments)
     return ", ".join(changes) or "other size or options"

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import difflib
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping
-from typing import Any
+from collections.abc import Collection, Mapping
+from typing import Any, cast
 
 from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError, SchemaMismatch
+from paramo.internal import Link
 from paramo.torch.messages import ADAPT, warn
 from paramo.torch.model import numbered, values
 from paramo.torch.model.manifest import Entry, Manifest, retire
@@ -32,7 +32,6 @@ class BoundModel:
         dense: the placement of the dense layers.
         stored: the manifest as last read or written.
         trained: the parameters that open optimizers keep on the servers.
-        users: the number of open optimizers.
     """
 
     def __init__(
@@ -53,7 +52,11 @@ class BoundModel:
         self.values = values.Values(self.store)
         self.publisher = Publisher(self.store)
         self.trained: set[Tensor] = set()
-        self.users = 0
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether an open optimizer keeps dense layers of it on the servers."""
+        return self in registry(self.cluster).models
 
     @staticmethod
     def of(
@@ -61,11 +64,9 @@ class BoundModel:
     ) -> BoundModel:
         """Returns that of an open optimizer of the module, or a new one."""
         parameters = Parts(module).all_parameters()
-        for optimizer in registry(cluster).open_optimizers():
-            model: BoundModel | None = optimizer._bound_model
-            if model and model.dense == dense == "servers":
-                if Parts(model.module).all_parameters() == parameters:
-                    return model
+        for model in registry(cluster).models if dense == "servers" else ():
+            if Parts(model.module).all_parameters() == parameters:
+                return cast(BoundModel, model)
         return BoundModel(cluster, name, module, dense)
 
     def note_start(self) -> None:
@@ -105,8 +106,8 @@ class BoundModel:
         for name, rows in self.parts.tables.items():
             entry = self.entries.get(name)
             if entry and rows.name == entry.table and rows.name in seeds:
-                rows.use_seed(seeds[rows.name])
-            elif entry and rows.is_bounded and rows.name not in seeds:
+                rows.target.options["seed"] = seeds[rows.name]
+            elif entry and rows.spec.is_bounded and rows.name not in seeds:
                 for weight in values.read(self.store, {}, [name]).values():
                     if weight.shape[1:] == (rows.dim,):
                         rows.stage_first(weight)
@@ -212,21 +213,13 @@ class BoundModel:
                 is_inside and table != entry.declared
             ):
                 dropped += [step_count_name(table), table]
-        self.cluster._core.drop_tables(dropped)
+        Link(self.cluster).drop_tables(dropped)
         if unused:
             self.store.write(
                 dict.fromkeys(VALUE + name for name in unused),
                 entries=remaining,
             )
             self.stored = self.store.manifest()
-
-    @contextlib.contextmanager
-    def naming_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except ParamoError as error:
-            self.name_parameter(error)
-            raise
 
     def name_parameter(self, error: ParamoError) -> None:
         """Adds the program's name for the table that an error is about."""
@@ -241,14 +234,14 @@ class BoundModel:
                 error.hint = ADAPT
 
     def _table_of(self, name: str, rows: Rows) -> str:
-        entry = self.entries.get(name)
+        entry, declared = self.entries.get(name), rows.spec.declared
         if entry and entry.table and entry.placement == "table":
-            if rows.is_bounded or entry.declared == rows.declared:
+            if rows.spec.is_bounded or entry.declared == declared:
                 return entry.table
             if numbered.continues(rows, entry):
                 return entry.table
             # Released layouts do not say what the program called the table.
-            if not entry.declared and entry.table.endswith(rows.declared):
+            if not entry.declared and entry.table.endswith(declared):
                 return entry.table
         # The table of a closed module may also be that of another model.
         separate = self.table_for(name.removesuffix("weight").rstrip("."))
@@ -257,13 +250,13 @@ class BoundModel:
         if owner := numbered.find_owner(rows, self.name, self.parts.tables):
             if owner != self.name and rows.name != separate:
                 warn(
-                    f"model {owner!r} has the table {rows.declared!r}, so "
+                    f"model {owner!r} has the table {declared!r}, so "
                     f"{name} of model {self.name!r} gets its own. Give the "
-                    f'module name="{rows.declared}" to share that table, as in '
+                    f'module name="{declared}" to share that table, as in '
                     "release 0.3.0, or another name= to confirm this"
                 )
             return separate
-        return rows.name if rows.is_bounded else rows.declared
+        return rows.name if rows.spec.is_bounded else declared
 
     def _merged(
         self, old: Mapping[str, Entry], tensors: Mapping[str, Entry]
@@ -280,11 +273,11 @@ class BoundModel:
         for name, rows in self.parts.tables.items():
             new[name] = Entry(
                 "parameter",
-                [rows.count if rows.is_bounded else None, rows.dim],
+                [rows.count if rows.spec.is_bounded else None, rows.dim],
                 "float32",
                 "table",
                 rows.name,
-                None if rows.is_bounded else rows.declared,
+                None if rows.spec.is_bounded else rows.spec.declared,
                 name in self.parts.features,
             )
         taken = {entry.table for entry in new.values()}

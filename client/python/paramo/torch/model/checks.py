@@ -33,7 +33,7 @@ def check_fit(
                 ADAPT,
             )
         size = entry.shape[0] or 0
-        if entry.table and rows.is_bounded and (rows.count or 0) < size:
+        if entry.table and rows.spec.is_bounded and (rows.count or 0) < size:
             raise invalid(
                 f"{module_of(name)} has {rows.count} rows, but {model} has "
                 f"{size}",

@@ -5,11 +5,13 @@ from __future__ import annotations
 import contextlib
 import copyreg
 import pickle
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
 from paramo.torch.messages import invalid
 from paramo.torch.model.values import decode, encode
+from paramo.torch.private import STEP_REPORTS
+from paramo.torch.step.accelerated import plain_scheduler
 
 Step = TypeVar("Step", bound=Callable[..., Any])
 
@@ -17,12 +19,20 @@ Step = TypeVar("Step", bound=Callable[..., Any])
 _wrapped: dict[int, Any] = {}
 
 
-def listed(state: Any) -> list[Any]:
-    """`state=` is one object or several."""
-    return [state] if hasattr(state, "state_dict") else list(state)
+def by_argument(scheduler: Any, scaler: Any, state: Any) -> dict[str, Any]:
+    """Checks the objects. `state=` is one object or several."""
+    given = {"scheduler": scheduler, "scaler": scaler}
+    for index, extra in enumerate(
+        [state] if hasattr(state, "state_dict") else state
+    ):
+        given[f"state[{index}]"] = extra
+    found = {k: plain_scheduler(x) for k, x in given.items() if x is not None}
+    for extra in found.values():
+        _check(extra)
+    return found
 
 
-def check(extra: Any) -> None:
+def _check(extra: Any) -> None:
     """Fails now rather than when a worker joins, perhaps hours later."""
     name = type(extra).__name__
     if not (hasattr(extra, "state_dict") and hasattr(extra, "load_state_dict")):
@@ -40,13 +50,13 @@ def check(extra: Any) -> None:
 
 
 def reports_to_schedulers(step: Step) -> Step:
-    """Marks a `step` that sets `_opt_called`, as a scheduler's patch would."""
-    vars(step)["_wrapped_by_lr_sched"] = True
+    """Marks a `step` that records its calls, as a scheduler's patch would."""
+    vars(step)[STEP_REPORTS] = True
     return step
 
 
 @contextlib.contextmanager
-def attached(wrapper: Any, extras: list[Any]) -> Iterator[None]:
+def attached(wrapper: Any, extras: Iterable[Any]) -> Iterator[None]:
     """Points the wrapped optimizer's schedulers at `wrapper`.
 
     Both have the same parameter groups, but Lightning refuses a scheduler whose

@@ -18,7 +18,7 @@ from paramo.torch.table.rows import Rows
 
 def continues(rows: Rows, entry: Entry) -> bool:
     """Whether both this module and the one of the entry had no name."""
-    return rows.is_numbered and bool(
+    return rows.spec.is_numbered and bool(
         re.fullmatch(r"embedding(-\d+)?", entry.declared or "")
     )
 
@@ -31,17 +31,17 @@ def find_owner(
     Args:
         model, parameters: the names of the module's model and of its tables.
     """
-    is_open = rows.table is not None and rows.name == rows.declared
-    if is_open or not rows.is_numbered:
+    is_open = rows.table is not None and rows.name == rows.spec.declared
+    if is_open or not rows.spec.is_numbered:
         return None
     tables = {table["name"] for table in rows.cluster.tables()}
-    if rows.declared not in tables:
+    if rows.spec.declared not in tables:
         return None
     for name in (x[:-6] for x in tables if x.endswith(".model")):
         with contextlib.suppress(PermissionDenied):
             found = ModelStore(rows.cluster, name).manifest()
             if found and any(
-                entry.table == rows.declared
+                entry.table == rows.spec.declared
                 and (found.name != model or key in parameters)
                 for key, entry in found.entries.items()
             ):

@@ -7,8 +7,9 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from paramo.torch import private
+from paramo.torch.step.module import TableModule
 from paramo.torch.table import selection
-from paramo.torch.table.module import TableModule
 from paramo.torch.table.rows import Rows, by_handle
 
 
@@ -24,11 +25,8 @@ class DenseTensors(Mapping[str, Tensor]):
         self._places: dict[str, tuple[Any, str]] = {
             f"{plain[path]}.{key}".lstrip("."): (held, key)
             for path, module in model.named_modules()
-            for held in (module._parameters, module._buffers)
-            for key, tensor in held.items()
-            if tensor is not None
-            and id(tensor) not in by_handle
-            and key not in module._non_persistent_buffers_set
+            for held, key in private.saved_tensors(module)
+            if held[key] is not None and id(held[key]) not in by_handle
         }
 
     def __getitem__(self, name: str) -> Any:

@@ -8,6 +8,7 @@ import warnings
 from paramo._core import fault_point
 from paramo.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from paramo.futures import Future
+from paramo.internal import Link
 from paramo.torch.model.store import ModelStore
 from paramo.versions import PublishRequest, Version
 
@@ -51,7 +52,9 @@ class Publisher:
         self, request: PublishRequest, future: Publishing, cut: threading.Event
     ) -> None:
         try:
-            version = request.run(self._cluster._core, self._name, cut.set)
+            version = request.run(
+                Link(self._cluster).native, self._name, cut.set
+            )
         except Exception as error:
             future.set_exception(error)
             if cut.is_set() or not isinstance(error, _MISTAKES):

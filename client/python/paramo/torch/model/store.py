@@ -10,10 +10,11 @@ from typing import Any
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, NotFound
+from paramo.internal import Link
 from paramo.records import Records
-from paramo.torch.legacy import stored_run
+from paramo.torch.model import stored_run
 from paramo.torch.model.manifest import Entry, Manifest
-from paramo.torch.names import drop_table, find_table, table_name
+from paramo.torch.names import find_table, table_name
 
 VALUE = "value/"
 EXTRAS = "extras/"
@@ -179,7 +180,7 @@ class ModelStore:
         if changes:
             self._records.commit(changes)
         # Its receipts include the step.
-        drop_table(self.cluster, table_name(f"{self.name}.position"))
+        Link(self.cluster).drop_tables([table_name(f"{self.name}.position")])
 
     def make_part_of(self, owner: str) -> None:
         """Makes this name, that of a further optimizer, refer to `owner`."""
@@ -218,4 +219,4 @@ class ModelStore:
             return self._adopt()
         self._records.commit(changes, expect)
         for table in released:
-            drop_table(self.cluster, table)
+            Link(self.cluster).drop_tables([table])

@@ -10,11 +10,10 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor, nn
-from torch.utils._pytree import tree_map_only
 
-from paramo.cluster import Cluster
-from paramo.dense import Dense
+from paramo.internal import Link
 from paramo.model_state import assign
+from paramo.torch import private
 from paramo.torch.messages import warn
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
@@ -25,7 +24,9 @@ from paramo.torch.names import find_table
 def encode(value: Any) -> bytes:
     """Serializes containers of tensors and numbers."""
     stream = io.BytesIO()
-    torch.save(tree_map_only(np.generic, lambda x: x.item(), value), stream)
+    torch.save(
+        private.tree_map_only(np.generic, lambda x: x.item(), value), stream
+    )
     return stream.getvalue()
 
 
@@ -42,10 +43,6 @@ def encode_tensor(tensor: Tensor) -> bytes | None:
     return encode(plain) if type(plain) is Tensor else None
 
 
-def open_tensor(cluster: Cluster, name: str) -> Dense:
-    return Dense(cluster, name, {"": cluster._core.open_tensor(name)})
-
-
 def read(
     store: ModelStore, entries: Mapping[str, Entry], names: Iterable[str]
 ) -> dict[str, Tensor]:
@@ -59,7 +56,7 @@ def read(
         if entry is None or table is None:
             others.append(name)
         elif entry.placement == "servers":
-            values = open_tensor(cluster, table.name).pull(codec="f32")[""]
+            values = Link(cluster).open_tensor(table.name).pull(codec="f32")[""]
             found[name] = torch.from_numpy(values)
             if not entry.shape:
                 found[name] = found[name].reshape(())
@@ -164,11 +161,12 @@ class Values:
         self._store.write(records, **others)
         for name in changed.keys() & tensors.keys():
             values = torch.atleast_1d(decode(changed[name])).float()
-            open_tensor(self._store.cluster, tensors[name]).assign({"": values})
+            tensor = Link(self._store.cluster).open_tensor(tensors[name])
+            tensor.assign({"": values})
         for name, data in changed.items():
             self._checksums[name] = zlib.crc32(data)
             self._versions[name] = _version(parts.tensors[name])
 
 
 def _version(tensor: Tensor) -> tuple[int, int]:
-    return id(tensor), 0 if tensor.is_inference() else tensor._version
+    return id(tensor), private.version(tensor)

@@ -8,8 +8,9 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from paramo.torch import private
 from paramo.torch.servers.parameter import RemoteParameter, find_modified
-from paramo.torch.step import transfer
+from paramo.torch.tensor import transfer
 
 
 class DensePulls:
@@ -92,7 +93,7 @@ class _Block:
             bases = self._split(transfer.upload(self._host, self.device))
         pairs = list(zip(remotes, bases, strict=True))
         # `data` keeps the version, which a retained graph would check.
-        torch._foreach_copy_(
+        private.foreach_copy(
             [remote.parameter.data for remote in remotes],
             [x.with_changes(new) if x in changed else new for x, new in pairs],
         )

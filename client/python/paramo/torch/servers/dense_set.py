@@ -8,25 +8,25 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from paramo.cluster import Cluster
+from paramo.internal import Link
 from paramo.rules import Rule
-from paramo.torch import assigns, peers
-from paramo.torch.legacy import stored_run
 from paramo.torch.messages import invalid
-from paramo.torch.model.bound import BoundModel
+from paramo.torch.model import stored_run
 from paramo.torch.model.store import ModelStore
+from paramo.torch.names import positional_tensors, table_name
+from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_pull import DensePull, DensePulls
-from paramo.torch.servers.naming import Naming, positional_tensors
+from paramo.torch.servers.naming import Naming, any_trained
 from paramo.torch.servers.parameter import (
     RemoteParameter,
     find_modified,
     open_parameters,
     read_moments,
 )
-from paramo.torch.servers.tensor_states import any_trained
-from paramo.torch.step import transfer, translate
-from paramo.torch.step.steps import Steps
-from paramo.torch.step.translate import Group
+from paramo.torch.table import translate
+from paramo.torch.table.translate import Group
+from paramo.torch.team import team_of
+from paramo.torch.tensor import transfer
 from paramo.torch.tensor.samples import GradientWatch
 
 
@@ -37,21 +37,14 @@ class DenseSet:
         remotes: of the parameters that are or were trainable.
     """
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        name: str,
-        optimizer: torch.optim.Optimizer,
-        model: BoundModel | None,
-        options: dict[str, Any],
-    ) -> None:
-        self._cluster, self._name = cluster, name
-        self._optimizer, self._options = optimizer, options
-        self.model, self.naming = model, Naming(name, model)
-        self.is_first = self.naming.is_first
-        self.load_names = self.naming.load
+    def __init__(self, state: RunState, options: dict[str, Any]) -> None:
+        self._cluster, self._name = state.cluster, state.name
+        self._optimizer, self._options = state.optimizer, options
+        self._steps = state.pipeline.steps
+        self.model, self.naming = state.model, Naming(state.name, state.model)
         self.remotes: dict[Tensor, RemoteParameter] = {}
-        self.gradients = GradientWatch(lambda: peers.shared_job(cluster))
+        link = self._link = Link(state.cluster)
+        self.gradients = GradientWatch(lambda: link.shared)
         self._pulls = DensePulls()
 
     def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
@@ -78,14 +71,13 @@ class DenseSet:
         """Lists the tensors that the cluster has of this optimizer."""
         present = {table["name"] for table in self._cluster.tables()}
         names = {name for name, _, _ in self.listed()} & present
-        if self.is_first:
+        if self.naming.is_first:
             names |= positional_tensors(self._cluster, self._name)
         return names
 
     def was_trained(self) -> bool:
         """Whether a stored tensor has changed since its creation."""
-        tensors = map(self._cluster._core.open_tensor, self.stored_names())
-        return any_trained(self._cluster, tensors)
+        return any_trained(self._cluster, self.stored_names())
 
     def was_updated(self) -> bool:
         """Whether an open tensor has changed since its creation."""
@@ -100,13 +92,14 @@ class DenseSet:
         """Leaves the tensors of the model's other optimizers, by default."""
         if self._options:  # invalid ones must raise before anything is lost
             probe = {"probe": torch.zeros(1, device="cpu")}
-            self._cluster.dense(self._name, probe, **self._options)
-            self._cluster.drop(f"{self._name}.probe")
-        self._cluster._before_write()
-        self._cluster._core.drop_tables(list(self.stored_names()))
+            name = table_name(self._name)
+            self._cluster.dense(name, probe, **self._options)
+            self._cluster.drop(f"{name}.probe")
+        self._link.settle()
+        self._link.drop_tables(self.stored_names())
         if self.model is None:
             store = ModelStore(self._cluster, self._name)
-            self._cluster._core.drop_tables(
+            self._link.drop_tables(
                 [*stored_run.tables(self._name), store.table]
             )
             return
@@ -117,12 +110,12 @@ class DenseSet:
             if key in held
             or everything
             or (
-                self.is_first
+                self.naming.is_first
                 and entry.placement == "servers"
                 and not entry.optimizer
             )
         ]
-        self.model.reset(own, with_state=self.is_first)
+        self.model.reset(own, with_state=self.naming.is_first)
 
     def load_values(self) -> None:
         """Resumes the parts of the model that no pull of this set updates."""
@@ -139,7 +132,7 @@ class DenseSet:
         names = [
             name
             for name, tensor in model.parts.dense()
-            if tensor not in pulled and (not model.users or tensor in held)
+            if tensor not in pulled and (tensor in held or not model.is_in_use)
         ]
         model.values.load(model.parts, model.entries, names)
 
@@ -202,6 +195,10 @@ class DenseSet:
                 self.model.trained.add(remote.parameter)
         return opened
 
+    def create(self) -> None:
+        self.open()
+        self.record_names()
+
     def record_names(self) -> None:
         self.naming.record({p: x.name for p, x in self.remotes.items()})
 
@@ -217,7 +214,7 @@ class DenseSet:
             list(self.remotes.values() if remotes is None else remotes)
         )
         if parts := pull.parts():
-            self._cluster._pull(parts, None)
+            self._link.pull(parts)
         return pull
 
     def refresh(self) -> None:
@@ -236,10 +233,10 @@ class DenseSet:
             )
         )
 
-    def upload_changes(self, steps: Steps) -> bool:
+    def upload_changes(self) -> bool:
         """Uploads modified weights and the wrapped optimizer's state.
 
-        Returns False if it discarded them instead; see `assigns.prepare`.
+        Returns False if it discarded them instead; see `Team.prepare_assign`.
         """
         if new := self.open():
             self.record_names()
@@ -256,8 +253,8 @@ class DenseSet:
             if state or remote in modified:
                 changed.append((remote, state))
         if changed:
-            steps.drain()
-            if not assigns.prepare(self._cluster):
+            self._steps.drain()
+            if not team_of(self._cluster).prepare_assign():
                 self.refresh()
                 return False
         hosts = transfer.download_all([x.local() for x, _ in changed])
@@ -282,7 +279,7 @@ class DenseSet:
                     scales.append(scale)
                     grads.append(
                         translate.effective_gradient(
-                            grad.to_dense(), parameter.detach, rule, group
+                            grad.to_dense(), parameter, rule, group
                         )
                     )
         grads = transfer.download_all(grads)
@@ -292,6 +289,6 @@ class DenseSet:
         self.gradients.close()
         if model := self.model:
             model.trained -= self.remotes.keys()
-            for parameter in self.remotes if model.users else ():
+            for parameter in self.remotes if model.is_in_use else ():
                 if name := model.parts.names.get(parameter):
                     model.values.mark_saved(name, parameter)

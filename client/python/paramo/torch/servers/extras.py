@@ -8,9 +8,8 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paramo.torch.messages import invalid
-from paramo.torch.model import extras
 from paramo.torch.model.values import decode, encode
-from paramo.torch.step.accelerated import plain_scheduler
+from paramo.torch.private import HAS_STEPPED
 
 
 class Extras:
@@ -24,17 +23,9 @@ class Extras:
         objects: by the name of their argument.
     """
 
-    def __init__(
-        self, optimizer: Optimizer, scheduler: Any, scaler: Any, state: Any
-    ) -> None:
-        self._optimizer = optimizer
-        self._scheduler = plain_scheduler(scheduler)
-        given = {"scheduler": self._scheduler, "scaler": scaler}
-        for index, extra in enumerate(extras.listed(state)):
-            given[f"state[{index}]"] = plain_scheduler(extra)
-        self.objects = {k: x for k, x in given.items() if x is not None}
-        for extra in self.objects.values():
-            extras.check(extra)
+    def __init__(self, optimizer: Optimizer, objects: dict[str, Any]) -> None:
+        self._optimizer, self.objects = optimizer, objects
+        self._scheduler: Any = objects.get("scheduler")
         self._line: tuple[int, int] | None = None  # base and rate
         self._counts: list[int] = []  # before the last three steps
 
@@ -108,6 +99,6 @@ class Extras:
         if not (line and line[1]):
             return
         self._line = line
-        vars(self._optimizer)["_opt_called"] = True  # or the scheduler warns
+        vars(self._optimizer)[HAS_STEPPED] = True  # or the scheduler warns
         for _ in range(line[0] + steps - self._scheduler.last_epoch):
             self._scheduler.step()

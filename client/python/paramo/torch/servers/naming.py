@@ -4,30 +4,30 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
 
 from torch import Tensor
 
 from paramo.cluster import Cluster
-from paramo.torch import peers
+from paramo.internal import Link
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel, describe
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.store import ModelStore
-from paramo.torch.servers.tensor_states import any_trained
-from paramo.torch.step.translate import Group
+from paramo.torch.names import positional_tensors, table_name
 from paramo.torch.table.rows import by_handle
+from paramo.torch.table.translate import Group
+from paramo.torch.team import team_of
 
 
-def positional_tensors(cluster: Cluster, prefix: str) -> set[str]:
-    pattern = re.compile(re.escape(prefix) + r"\.\d+\.\d+")
-    return {x["name"] for x in cluster.tables() if pattern.fullmatch(x["name"])}
-
-
-def is_trained(cluster: Cluster, tensor: str) -> bool:
-    """Whether a tensor has changed since its creation."""
-    return any_trained(cluster, [cluster._core.open_tensor(tensor)])
+def any_trained(cluster: Cluster, tensors: Iterable[Any]) -> bool:
+    """Whether a tensor, open or named, has changed since its creation."""
+    link = Link(cluster)
+    opened = (
+        link.native.open_tensor(x) if isinstance(x, str) else x for x in tensors
+    )
+    return any(x["count"].max() > 1 for x in link.read_states(opened))
 
 
 class Naming:
@@ -42,7 +42,9 @@ class Naming:
     def __init__(self, name: str, model: BoundModel | None) -> None:
         self._name, self._model = name, model
         self.prefix = name
-        self.is_first = not model or (model.name == name and not model.users)
+        self.is_first = not model or (
+            model.name == name and not model.is_in_use
+        )
         self._keys: dict[Tensor, str] = {}  # of the entries
         self._assigned: dict[str, str] = {}  # tensor by entry
         self._taken: set[str] = set()
@@ -75,13 +77,13 @@ class Naming:
         unknown = positional_tensors(model.cluster, self.prefix)
         unknown -= set(self._assigned.values())
         if self._earlier is None:
-            is_sure = model.stored and not peers.may_have_started(model.cluster)
-            self._earlier = set(unknown if is_sure else ())
+            is_first = not team_of(model.cluster).may_have_started()
+            self._earlier = set(unknown if model.stored and is_first else ())
         self._earlier &= unknown
         self._left_over = {
             name
             for name in (unknown if model.stored else ())
-            if name in self._earlier or is_trained(model.cluster, name)
+            if name in self._earlier or any_trained(model.cluster, [name])
         }
         self._taken |= self._left_over
 
@@ -96,11 +98,9 @@ class Naming:
                     self._keys[parameter] = f"@{owner}{number}.{index}"
                 name = self._assigned.get(self._keys.get(parameter, ""))
                 if name is None:
-                    name = next(
-                        x
-                        for i in itertools.count(index)
-                        if (x := f"{self.prefix}.{number}.{i}") not in taken
-                    )
+                    places = (f"{number}.{i}" for i in itertools.count(index))
+                    names = (table_name(f"{self.prefix}.{x}") for x in places)
+                    name = next(x for x in names if x not in taken)
                     taken.add(name)
                 yield name, parameter, group
 

@@ -9,10 +9,12 @@ from torch import Tensor
 from paramo import _core
 from paramo.cluster import Cluster
 from paramo.dense import Dense
+from paramo.internal import Link
 from paramo.rules import Rule
-from paramo.torch.servers.tensor_states import read_states
-from paramo.torch.step import transfer, translate
-from paramo.torch.step.translate import array
+from paramo.torch import private
+from paramo.torch.table import translate
+from paramo.torch.table.translate import array
+from paramo.torch.tensor import transfer
 
 
 class RemoteParameter:
@@ -90,7 +92,7 @@ def open_parameters(cluster: Cluster, named: Sequence[tuple[str, Tensor, Rule]],
             "cpu", copy=True, memory_format=torch.contiguous_format))
         prefix, key = name.rsplit(".", 1)
         groups.append((prefix, _named_array(key, bases[-1]), rule))
-    opened = cluster._dense_groups(list(groups), **options)
+    opened = Link(cluster).create_tensors(list(groups), **options)
     return [RemoteParameter(dense, parameter, base, rule)
             for dense, base, (_, parameter, rule)
             in zip(opened, bases, named, strict=True)]
@@ -99,7 +101,7 @@ def open_parameters(cluster: Cluster, named: Sequence[tuple[str, Tensor, Rule]],
 def read_moments(cluster: Cluster, remotes: Sequence[RemoteParameter]
                  ) -> dict[Tensor, dict[str, Tensor]]:
     """Returns the cluster's optimizer state in PyTorch's format."""
-    states = read_states(cluster, [x.tensor for x in remotes])
+    states = Link(cluster).read_states([x.tensor for x in remotes])
     return {x.parameter: translate.to_torch(x.rule.name, state,
                                             x.parameter.shape)
             for x, state in zip(remotes, states, strict=True)}
@@ -123,7 +125,7 @@ def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:
         elif (remote.local().numpy() != remote.base.numpy()).any():
             found.add(remote)
     for own in by_device.values():
-        distances = torch._foreach_norm(torch._foreach_sub(
+        distances = private.foreach_norm(private.foreach_sub(
             [x.local() for x in own], [x.base for x in own]), 1)
         flags = transfer.download(torch.stack(distances)).tolist()
         found.update(x for x, flag in zip(own, flags, strict=True) if flag)

@@ -1,4 +1,4 @@
-"""`publish` for a run whose dense layers are on the servers."""
+"""Chooses the worker of a job that publishes a step."""
 
 from __future__ import annotations
 
@@ -6,26 +6,20 @@ import functools
 import json
 import secrets
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from paramo._core import fault_point
 from paramo.cluster import Cluster
-from paramo.errors import FailedPrecondition
+from paramo.internal import Link
 from paramo.records import Records
-from paramo.torch import peers
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.publisher import Publishing, left_to_peer
-from paramo.torch.registry import registry
-from paramo.versions import PublishRequest
-
-if TYPE_CHECKING:
-    from paramo.torch.servers.optimizer import DistributedOptimizer
+from paramo.torch.team import team_of
 
 _CLAIM = "publisher"
 _CLOCKS_AHEAD_MAX = 17  # the largest staleness of `prefetch`, and one step
 
 
-class StepPublisher:
+class StepClaim:
     """The first worker to claim a step publishes it.
 
     There is no barrier, because a worker may sit out the step or not call at
@@ -42,37 +36,16 @@ class StepPublisher:
             _await_cut, model.cluster, model.store.table
         )
 
-    def publish(self, request: PublishRequest, step: int) -> Publishing:
-        cluster = self._cluster
-        cluster._before_write()
-        optimizers = registry(cluster).open_optimizers()
-        optimizers = [x for x in optimizers if x._bound_model is self._model]
-        for optimizer in optimizers:
-            self._settle(optimizer)
-        if peers.rank(cluster) is not None and not self._claim(step):
-            return left_to_peer()
+    def take(self, step: int) -> bool:
+        """Returns whether this worker publishes the step."""
+        cluster, store = self._cluster, self._model.store
+        if team_of(cluster).rank is not None and not self._claim(step):
+            return False
         fault_point("run.publish.claimed")
-        if job := peers.shared_job(cluster):
-            _await_round(cluster, self._model.store.table)
-            self._model.store.write(run={"published": job.step})
-        for optimizer in optimizers:
-            optimizer._saves.save(is_forced=True)
-        return self._model.publisher.start(request)
-
-    def _settle(self, optimizer: DistributedOptimizer) -> None:
-        optimizer._steps.drain()
-        if peers.rank(self._cluster) is None:
-            optimizer._startup.settle()
-            optimizer._tables.bind()
-            optimizer._dense.upload_changes(optimizer._steps)
-        if not optimizer._matches_cluster():
-            raise FailedPrecondition(
-                "this worker's parameters are not the cluster's: they were "
-                "changed after the last step, or the model was replaced",
-                action=f"publish model {self._model.name}",
-                hint="call publish() directly after step()",
-            )
-        optimizer._record_position()
+        if member := Link(cluster).shared:
+            _await_round(cluster, store.table)
+            store.write(run={"published": member.job.step})
+        return True
 
     def _claim(self, step: int) -> bool:
         claim = json.dumps([step, self._token]).encode()
@@ -94,6 +67,6 @@ def _await_round(cluster: Cluster, table: str) -> None:
 
 def _await_cut(cluster: Cluster, table: str, run: Mapping[str, Any]) -> None:
     """Delays the save of a worker that has run ahead of a publishing peer."""
-    if "published" in run and (job := peers.shared_job(cluster)):
-        if 0 < job.step - run["published"] <= _CLOCKS_AHEAD_MAX:
+    if "published" in run and (member := Link(cluster).shared):
+        if 0 < member.job.step - run["published"] <= _CLOCKS_AHEAD_MAX:
             _await_round(cluster, table)

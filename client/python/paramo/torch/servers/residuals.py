@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from paramo.torch import peers
+from paramo.internal import Link
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import RESIDUAL
 from paramo.torch.model.values import decode, encode
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.parameter import RemoteParameter
+from paramo.torch.team import team_of
 
 
 class Residuals:
@@ -24,11 +25,10 @@ class Residuals:
     def take(self, discard: bool) -> None:
         """Adds this rank's records, and its share of those of further ranks."""
         cluster, store = self._model.cluster, self._model.store
-        self._rank = peers.rank(cluster) or 0
+        self._rank = team_of(cluster).rank or 0
         if not (remotes := self._remotes()):
             return
-        job = peers.shared_job(cluster)
-        size = job._spec["workers"] if job else 1
+        size = member.workers if (member := Link(cluster).shared) else 1
         keys = {}
         for name in store.names(RESIDUAL):
             rank, _, key = name.removeprefix(RESIDUAL).partition("/")

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import warnings
 
-import torch
-from torch import nn
-
-from paramo.cluster import Cluster
-from paramo.torch import peers
+from paramo.internal import Link
 from paramo.torch.legacy import heap
 from paramo.torch.messages import DenseTrafficWarning, invalid, warn
+from paramo.torch.private import NormBase
 from paramo.torch.registry import registry
+from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
-from paramo.torch.step import translate
 from paramo.torch.step.table_set import TableSet
+from paramo.torch.table import translate
 from paramo.torch.table.rows import Rows
+from paramo.torch.team import uses_ddp
 
 # About 50 ms of a step for a log that writes 300 to 400 MB/s.
 _DENSE_ROUND_BYTES_HIGH = 16_000_000
@@ -27,28 +26,18 @@ class StepChecks:
     buffers_checked: the program knows that buffers differ among workers.
     """
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        name: str,
-        optimizer: torch.optim.Optimizer,
-        dense: DenseSet,
-        tables: TableSet,
-        model: nn.Module | None,
-    ) -> None:
-        self._cluster, self._name, self._optimizer = cluster, name, optimizer
-        self._dense, self._tables, self._model = dense, tables, model
+    def __init__(self, state: RunState, dense: DenseSet) -> None:
+        self._cluster, self._name = state.cluster, state.name
+        self._optimizer, self._dense = state.optimizer, dense
+        self._model = state.model.module if state.model else None
         self.averaged = self.buffers_checked = self._is_stale = False
         self._watched: Rows | None = None
         self._sized = 0  # dense parameters at the last check of the traffic
 
-    def before_step(self, is_first: bool) -> None:
+    def before_step(self, tables: TableSet, is_first: bool) -> None:
         averaged, self.averaged = self.averaged, False
         remotes = self._dense.remotes
-        if (
-            self._tables.adopted
-            and len(registry(self._cluster).open_optimizers()) > 1
-        ):
+        if tables.adopted and len(list(registry(self._cluster).pipelines)) > 1:
             warn(
                 f"of several optimizers, {self._name!r} drives the "
                 "embeddings; to choose, put their parameters() into a later "
@@ -57,7 +46,7 @@ class StepChecks:
         if (
             is_first
             and self._model is None
-            and peers.uses_ddp(self._cluster)
+            and uses_ddp(self._cluster)
             and heap.under_ddp(remotes)
         ):
             raise invalid(
@@ -67,11 +56,11 @@ class StepChecks:
             )
         if len(remotes) > self._sized:
             self._check_traffic()
-        if not peers.shared_job(self._cluster):
+        if not Link(self._cluster).shared:
             return
         if not averaged and (
             self._dense.gradients.has_changes()
-            or any(x.gradient.modified() for x in self._tables.groups())
+            or any(x.gradient.modified() for x in tables.groups())
         ):
             warn(
                 "each worker clips or scales its own gradient, not the mean; "
@@ -89,7 +78,7 @@ class StepChecks:
                 "decay; call optimizer.average_gradients() after backward()"
             )
         if not self.buffers_checked and any(
-            isinstance(x, nn.modules.batchnorm._NormBase)
+            isinstance(x, NormBase)
             and x.training
             and x.track_running_stats
             and (
@@ -115,7 +104,7 @@ class StepChecks:
         if (
             rows is self._watched
             and not self._is_stale
-            and self._cluster._job is None
+            and Link(self._cluster).member is None
             and self._dense.moved()
         ):
             self._is_stale = True
@@ -127,12 +116,11 @@ class StepChecks:
 
     def _check_traffic(self) -> None:
         """Warns in the step in which the dense layers pass the limit."""
-        job = self._cluster._job
-        if job is None or not job.sync.text().startswith("bsp"):
+        if (member := Link(self._cluster).member) is None or not member.is_bsp:
             return
         sizes = [4 * parameter.numel() for parameter in self._dense.remotes]
         before, self._sized = sum(sizes[: self._sized]), len(sizes)
-        workers = job._spec["workers"]
+        workers = member.workers
         limit = _DENSE_ROUND_BYTES_HIGH / workers
         if before <= limit < sum(sizes) and not self._dense.compressed():
             warnings.warn(

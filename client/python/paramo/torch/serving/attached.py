@@ -14,10 +14,11 @@ from typing import Any
 from torch import nn
 
 from paramo.cluster import Cluster, _milliseconds
+from paramo.default_cluster import default_cluster
 from paramo.errors import NotFound, ParamoError
 from paramo.snapshot import Location
 from paramo.torch.model.parts import Parts
-from paramo.torch.registry import default_cluster, registry
+from paramo.torch.registry import registry
 from paramo.torch.serving import calls
 from paramo.torch.serving.binding import Binding, Weights
 from paramo.torch.serving.export import DensePart

@@ -11,15 +11,15 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.table import Table
+from paramo.torch.embedding import to_table
 from paramo.torch.messages import warn
 from paramo.torch.model import values
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts, module_of, shape_of
 from paramo.torch.serving.source import T, View, refusal
-from paramo.torch.step import transfer
 from paramo.torch.table import meta, selection
-from paramo.torch.table.embedding import to_table
 from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import transfer
 
 _HINT = "build the model as the trainer does"
 
@@ -152,12 +152,12 @@ class Binding:
         for name, (table, _) in weights.tables.items():
             rows = self.rows[name]
             if not (rows.owner() and rows.table):
-                rows.read_from(table)
+                rows.serve(table)
             elif isinstance(table, Table) and rows.cluster is self._cluster:
                 # An open optimizer has adopted this feature, and rejects
                 # read-only tables.
                 if rows.table._core.info != table._core.info:
-                    rows.use_seed(table._core.info["seed"])
+                    rows.target.options["seed"] = table._core.info["seed"]
                     rows.redirect(table.name)
 
     def _own(self, stored: Mapping[str, T]) -> dict[str, T]:
@@ -201,7 +201,7 @@ class Binding:
                     raise refusal(f"the stored model has no table {key}", _HINT)
                 continue
             count, dim = (
-                (rows.count if rows.is_bounded else None, rows.dim)
+                (rows.count if rows.spec.is_bounded else None, rows.dim)
                 if rows
                 else self._convertible[key].weight.shape
             )
@@ -217,7 +217,7 @@ class Binding:
         """Whether a feature of `EmbeddingBags` is outside the live model."""
         if view.number is not None or key not in self._parts.features:
             return False
-        return entry is None or entry.declared != self.rows[key].declared
+        return entry is None or entry.declared != self.rows[key].spec.declared
 
     def _saved_by_workers(self, view: View) -> dict[str, Tensor] | None:
         if view.manifest.dense == "servers":

@@ -11,11 +11,11 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.utils._pytree import tree_leaves
 
 from paramo.errors import NotFound
+from paramo.torch import private
 from paramo.torch.serving.follower import Follower, eager
-from paramo.torch.table.module import TableModule
+from paramo.torch.step.module import TableModule
 
 _EMBEDDINGS = nn.Embedding, nn.EmbeddingBag, TableModule
 _COMPARED_MAX = 1 << 16  # elements
@@ -75,7 +75,7 @@ class GuardedMethod:
 def close_earlier(model: nn.Module, owner: Any) -> None:
     """Closes the other attachments of the model and of its parts."""
     for module in model.modules():
-        call = vars(module).get("_call_impl")
+        call = vars(module).get(private.CALL)
         if isinstance(call, GuardedMethod) and call.owner is not owner:
             call.owner.close()
 
@@ -85,17 +85,15 @@ def guard(model: nn.Module, follower: Follower, owner: Any) -> None:
     for module in model.modules():
         # This covers the hooks too. TorchScript needs a dense module's own
         # `forward`, so only the others have a guard for direct calls of that.
-        call = GuardedMethod(module, "_call_impl", follower, owner)
-        vars(module)["_call_impl"] = call
+        call = GuardedMethod(module, private.CALL, follower, owner)
+        vars(module)[private.CALL] = call
         if call._has_tables:
             vars(module)["forward"] = GuardedMethod(
                 module, "forward", follower, owner
             )
 
 
-# torch.compile runs this function in Python, and compiles what `call` does.
-# torch.export rejects the public equivalent, `disable(recursive=False)`.
-@torch._dynamo.decorators.skip
+@private.run_uncompiled  # type: ignore[untyped-decorator]
 def in_request(
     follower: Follower, call: Callable[..., Any], args: Any, kwargs: Any
 ) -> Any:
@@ -123,12 +121,12 @@ def in_request(
 @eager
 def _fingerprint(inputs: Any) -> list[Any]:
     """Two results are equal only if the inputs have certainly not changed."""
-    return [_state_of(leaf) for leaf in tree_leaves(inputs)]
+    return [_state_of(leaf) for leaf in private.tree_leaves(inputs)]
 
 
 def _state_of(leaf: Any) -> Any:
     if isinstance(leaf, Tensor) and not leaf.is_inference():
-        return id(leaf), leaf._version
+        return id(leaf), private.version(leaf)
     # An inference tensor does not count its changes.
     if type(leaf) is Tensor and leaf.is_cpu and leaf.numel() <= _COMPARED_MAX:
         with contextlib.suppress(TypeError, RuntimeError):  # NumPy lacks it

@@ -15,8 +15,8 @@ from paramo.torch.serving.calls import GuardedMethod
 from paramo.torch.serving.request import Recorded, Request
 from paramo.torch.serving.source import refusal
 from paramo.torch.serving.tables import ServedTables
-from paramo.torch.table.module import TableModule
-from paramo.torch.tensor.weight import TableWeight
+from paramo.torch.step.module import TableModule
+from paramo.torch.table.weight import TableWeight
 
 # The rows that the running `DensePart` has not used yet, with their tables.
 _given: contextvars.ContextVar[Iterator[tuple[str, Tensor]]] = (

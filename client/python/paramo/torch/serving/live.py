@@ -12,11 +12,12 @@ import numpy as np
 from paramo.arrays import Keys, Rows
 from paramo.cluster import Cluster, connect
 from paramo.errors import NotFound, Unavailable
+from paramo.internal import Link
 from paramo.local import LocalCluster
 from paramo.snapshot import Location, SnapshotStore
 from paramo.table import Table
-from paramo.torch.legacy import stored_run
 from paramo.torch.messages import warn
+from paramo.torch.model import stored_run
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.store import ModelStore
 from paramo.torch.names import table_name
@@ -94,7 +95,7 @@ class LiveView:
             + ((_counters(len(x)),) if masks else ())
             for name, x in keys.items()
         }
-        self._cluster._pull(list(parts.values()), deadline)
+        Link(self._cluster).pull(list(parts.values()), deadline)
         return {
             name: (
                 x[2],
@@ -124,7 +125,7 @@ class StepReader:
         earlier: Any = None
         start = since = time.monotonic()
         while True:
-            self._cluster._pull(parts, None)
+            Link(self._cluster).pull(parts)
             counts = np.concatenate([_counts(part) for part in parts])
             now = time.monotonic()
             if not np.array_equal(counts, earlier):
@@ -149,7 +150,7 @@ class StepReader:
         return {name: x[2] for name, x in zip(tables, parts, strict=True)}
 
     def _part(self, name: str) -> tuple[Any, ...]:
-        tensor = self._cluster._core.open_tensor(name)
+        tensor = Link(self._cluster).native.open_tensor(name)
         info = tensor.info
         values = np.empty(info["shape"], np.float32)
         blocks = math.ceil(values.size / info["dim"])

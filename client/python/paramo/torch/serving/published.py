@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import types
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
 import paramo
 from paramo.arrays import Keys, Rows
+from paramo.default_cluster import lazy_cluster
 from paramo.snapshot import Location
 from paramo.table import RowLimits, TopK
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.store import REPLICA, VALUE
-from paramo.torch.registry import lazy_cluster
 from paramo.torch.serving.source import Found, T, View, refusal
 from paramo.versions import Reference, Version
 
@@ -147,10 +146,10 @@ class VersionTable:
 
     def __init__(self, view: VersionView, name: str, options: Any) -> None:
         self._view, self.name, self.dim = view, name, options["dim"]
-        self._core = types.SimpleNamespace(info=options)
+        self._options = options
 
     def _limits(self) -> RowLimits:
-        return RowLimits.of(self._core.info)
+        return RowLimits.of(self._options)
 
     def pull(self, keys: Keys, codec: str = "f32") -> Rows:
         return self._view.look_up({self.name: keys}, False, None)[self.name][0]

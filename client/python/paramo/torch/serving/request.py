@@ -16,9 +16,8 @@ from torch import Tensor, nn
 from paramo.errors import DeadlineExceeded
 from paramo.torch.serving.binding import Weights
 from paramo.torch.serving.source import Found, refusal
-from paramo.torch.step import transfer
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import raw_access
+from paramo.torch.tensor import raw_access, transfer
 from paramo.torch.tensor.deferred import Deferred
 
 # Bounds the memory of outputs that a long `pin` never uses.

@@ -6,16 +6,16 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch._subclasses import FakeTensor
 
 from paramo.table import TopK
+from paramo.torch.private import FakeTensor
 from paramo.torch.registry import registry
 from paramo.torch.serving.binding import Binding, Weights
 from paramo.torch.serving.calls import in_request
 from paramo.torch.serving.follower import Follower
 from paramo.torch.serving.request import Lookup
 from paramo.torch.serving.source import refusal
-from paramo.torch.table.module import TableModule
+from paramo.torch.step.module import TableModule
 from paramo.torch.tensor import jagged
 
 

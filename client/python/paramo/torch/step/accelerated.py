@@ -13,7 +13,8 @@ from typing import Any, TypeVar, cast
 
 import torch
 from torch import Tensor
-from torch.utils._pytree import tree_flatten
+
+from paramo.torch.private import tree_flatten
 
 T = TypeVar("T")
 

@@ -3,13 +3,12 @@
 import weakref
 from collections.abc import Sequence
 
-from torch.autograd import Variable
-
 from paramo.cluster import Cluster
-from paramo.torch import peers
+from paramo.torch import private
 from paramo.torch.registry import registry
+from paramo.torch.table import gradient
 from paramo.torch.table.rows import Rows, all_rows
-from paramo.torch.tensor import gradient
+from paramo.torch.team import team_of, uses_ddp
 
 _unaveraged: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
@@ -17,11 +16,11 @@ _unaveraged: weakref.WeakSet[Cluster] = weakref.WeakSet()
 def after_backward(tables: Sequence[Rows]) -> None:
     """Averages as DDP does, so that all ranks clip and skip steps alike."""
     cluster = tables[0].cluster
-    if peers.uses_ddp(cluster) and any(
-        x.owner() not in registry(cluster).open_optimizers() for x in tables
-    ):
-        _unaveraged.add(cluster)
-        Variable._execution_engine.queue_callback(lambda: _average(cluster))
+    if uses_ddp(cluster):
+        driven = [x.tables for x in registry(cluster).pipelines]
+        if any(rows.owner() not in driven for rows in tables):
+            _unaveraged.add(cluster)
+            private.after_backward(lambda: _average(cluster))
 
 
 def _average(cluster: Cluster) -> None:
@@ -33,5 +32,5 @@ def _average(cluster: Cluster) -> None:
         for rows in all_rows()
         if rows.cluster is cluster
     }
-    ranks = peers.gather(cluster, gradient.by_name(tables))
+    ranks = team_of(cluster).gather(gradient.by_name(tables))
     gradient.set_means(tables, ranks, [1] * len(ranks))

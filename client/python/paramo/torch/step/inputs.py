@@ -11,8 +11,8 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid
-from paramo.torch.step import transfer
 from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import transfer
 
 Integers = npt.NDArray[np.int64]
 
@@ -138,8 +138,8 @@ class Bags:
         key = int(ids[ids.view(np.uint64).argmax()]) if len(ids) else 0
         if 0 <= key < count:
             return
-        rows.note_outside_key()
-        if rows.is_bounded:
+        rows.checks.has_outside_keys = not rows.spec.is_bounded
+        if rows.spec.is_bounded:
             raise IndexError(
                 f"index {key} is out of range for {rows.name}, which has "
                 f"{count} rows; paramo.torch.Embedding takes any key"

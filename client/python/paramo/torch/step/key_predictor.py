@@ -9,12 +9,12 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch.messages import invalid, warn
-from paramo.torch.step import key_sources, transfer
+from paramo.torch.step import key_sources
 from paramo.torch.step.inputs import check_keys, host_integers
 from paramo.torch.step.key_sources import Constant, KeySource
 from paramo.torch.step.lookup import Wanted
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import jagged
+from paramo.torch.tensor import jagged, transfer
 
 # The inputs of a batch's lookups, by embedding module.
 KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]

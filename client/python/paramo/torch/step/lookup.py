@@ -12,10 +12,12 @@ from torch import Tensor
 
 from paramo import _core
 from paramo.cluster import Cluster
+from paramo.internal import Link
 from paramo.table import Table
-from paramo.torch.step import transfer
 from paramo.torch.step.inputs import Integers
-from paramo.torch.table.rows import PlannedKeys, Rows
+from paramo.torch.table.pusher import PlannedKeys
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import transfer
 
 
 class Wanted(NamedTuple):
@@ -43,7 +45,7 @@ class Lookups:
     ) -> None:
         self.wanted, self.arrived = wanted, False
         self._core = _core.Lookups(
-            cluster._core,
+            Link(cluster).native,
             [x.table._core for x in wanted],
             [x.ids for x in wanted],
             on_thread,
@@ -54,7 +56,7 @@ class Lookups:
         """Pulls the rows in the background, so that the pull of `part`
         transfers only those that have changed since."""
         if self.wanted:
-            self._core.pull_early(cluster._core)
+            self._core.pull_early(Link(cluster).native)
 
     def part(self) -> Any:
         """Returns its share of one pull. Call `receive` after that pull."""
@@ -79,7 +81,7 @@ class Lookups:
 
     def receive(self) -> None:
         for lookup in () if self.arrived else self.members:
-            if lookup.rows.staged or lookup.rows.padding:
+            if lookup.rows.local.staged or lookup.rows.local.padding:
                 lookup.rows.overlay(lookup.keys, lookup.values)
         self.arrived = True
 

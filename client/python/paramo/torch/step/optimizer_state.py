@@ -8,14 +8,12 @@ from typing import Any
 import torch
 
 from paramo.cluster import Cluster
-from paramo.torch import assigns, peers
-from paramo.torch.legacy import callers
+from paramo.torch import callers
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
-from paramo.torch.servers.dense_set import DenseSet
-from paramo.torch.step import translate
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import checkpoint
+from paramo.torch.table import checkpoint, translate
 from paramo.torch.table.rows import by_handle
+from paramo.torch.team import team_of
 
 
 class AbsentState(defaultdict[Any, Any]):
@@ -65,7 +63,7 @@ class AbsentState(defaultdict[Any, Any]):
 def save(
     cluster: Cluster,
     optimizer: torch.optim.Optimizer,
-    dense: DenseSet | None,
+    dense: Any,
     tables: TableSet,
 ) -> dict[str, Any]:
     """Returns PyTorch's format, with further keys where that has no place."""
@@ -94,14 +92,14 @@ def save(
         )
         first += len(listed)
     if others := [
-        rows for rows in tables.adopted if rows.unscaled or not plain
+        rows for rows in tables.adopted if rows.spec.unscaled or not plain
     ]:
         saved["tables"] = {
             rows.name: checkpoint.save_moments(rows) for rows in others
         }
     if compressed := dense.compressed() if dense else {}:
         saved["residuals"] = {
-            "rank": peers.rank(cluster),
+            "rank": team_of(cluster).rank,
             "values": {
                 index: remote.residual() for index, remote in compressed.items()
             },
@@ -117,7 +115,7 @@ def save(
 def load(
     cluster: Cluster,
     optimizer: torch.optim.Optimizer,
-    dense: DenseSet | None,
+    dense: Any,
     tables: TableSet,
     state_dict: dict[str, Any],
 ) -> None:
@@ -134,7 +132,7 @@ def load(
         )
     for group, options in zip(groups, saved, strict=True):
         group.update(options, params=group["params"])
-    if not assigns.prepare(cluster):
+    if not team_of(cluster).prepare_assign():
         return
     for options, parameters in zip(saved, listed, strict=True):
         for key, parameter in zip(options["params"], parameters, strict=True):
@@ -156,6 +154,6 @@ def load(
         warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
     # If all workers load one checkpoint, its residuals must count once.
     residuals = state_dict.get("residuals", {"rank": None, "values": {}})
-    own = peers.rank(cluster) in (None, residuals["rank"] or 0)
+    own = team_of(cluster).rank in (None, residuals["rank"] or 0)
     for index, remote in dense.compressed().items() if dense else ():
         remote.set_residual(residuals["values"].get(index) if own else None)

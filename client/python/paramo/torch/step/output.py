@@ -14,11 +14,13 @@ import torch
 from torch import Tensor
 from torch.autograd.function import once_differentiable
 
-from paramo.torch.step import averaging, pooling, transfer
+from paramo.torch import private
+from paramo.torch.step import averaging, pooling
 from paramo.torch.step.inputs import Bags
 from paramo.torch.step.lookup import Lookup
 from paramo.torch.step.pooling import Pooling
-from paramo.torch.tensor import accumulate
+from paramo.torch.table import accumulate
+from paramo.torch.tensor import transfer
 
 Gradients = list[tuple[Lookup, Tensor]]  # of the rows, [u, dim]
 Receiver = Callable[[Gradients], None]
@@ -29,7 +31,7 @@ def add_gradients(grads: Gradients) -> None:
     terms = []
     for lookup, grad in grads:
         planned = lookup.planned()
-        lookup.rows.use_plan(planned)
+        lookup.rows.pusher.planned = planned
         terms.append((lookup.rows.gradient.handle, planned.keys, grad))
     accumulate.add(terms)
 
@@ -138,7 +140,7 @@ class _HandOver(torch.autograd.Function):
         if not weight.requires_grad:
             return None, None, None
         if not weight.needs_autograd():
-            task = torch._C._current_graph_task_id()
+            task = private.backward_pass_id()
             ctx.handed.grads.setdefault(task, []).append((output, grad))
             return None, None, None
         [(lookup, sums)] = grads = _sum([(output, grad)])
@@ -160,7 +162,7 @@ class _Sum(torch.autograd.Function):
     def backward(ctx: Any, _: Any) -> tuple[None, None]:
         handed: _Handed = ctx.handed
         handed.was_summed = True
-        grads = handed.grads.pop(torch._C._current_graph_task_id(), [])
+        grads = handed.grads.pop(private.backward_pass_id(), [])
         shares: dict[Receiver, Gradients] = {}
         with torch.no_grad(), transfer.between(x.stream for x, _ in grads):
             for (output, _), sums in zip(grads, _sum(grads), strict=True):

@@ -8,11 +8,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 from paramo import _core
 from paramo.cluster import Cluster
-from paramo.job import Shards
+from paramo.internal import Link, fed_shards
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
@@ -69,11 +69,9 @@ class PrefetchedLoader(Generic[T]):
         self._pass: Prefetcher | None = None
 
     def __iter__(self) -> Iterator[T]:
-        loader = self._loader
-        if isinstance(loader, Shards) and (feed := loader._job._feed):
-            if (fed := feed(loader, self)) is not None:
-                return cast(Iterator[T], fed)
-        self._pass = self._start(loader)
+        if (fed := fed_shards(self._loader, self)) is not None:
+            return fed
+        self._pass = self._start(self._loader)
         return self._pass.run()
 
     def __len__(self) -> int:
@@ -257,7 +255,7 @@ class Prefetcher:
                 batch.prediction.lookups.pull_early(self._cluster)
         far = self._near + FAR_BATCHES
         if (self.order.allows_far(far)
-                and _core.announcing_helps(self._cluster._core)):
+                and _core.announcing_helps(Link(self._cluster).native)):
             for batch in self._read_ahead(far):
                 # The batch's own turn raises an error of `keys=` again.
                 with contextlib.suppress(Exception):
@@ -275,8 +273,9 @@ class Prefetcher:
                            on_thread=on_thread, keep=keep)
 
     def _is_outside_batches(self) -> bool:
-        job, pushes = self._cluster._job, registry(self._cluster).pushes
-        return (job is not None and job._batch is not None) or bool(
+        member = Link(self._cluster).member
+        pushes = registry(self._cluster).pushes
+        return bool(member and member.holds_batch) or bool(
             pushes and pushes.is_in_loop and not self.is_inner)
 
     def _read_ahead(self, wanted: int) -> list[_Batch]:

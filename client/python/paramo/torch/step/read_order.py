@@ -18,7 +18,8 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import warn
-from paramo.torch.step import key_sources, transfer
+from paramo.torch.step import key_sources
+from paramo.torch.tensor import transfer
 
 # Batches that are read only to announce their keys.
 FAR_BATCHES = 2

@@ -13,11 +13,12 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
-from paramo.torch.step import inputs, pooling, transfer
+from paramo.internal import Link
+from paramo.torch.step import inputs, pooling
 from paramo.torch.step.lookup import Lookup, Lookups, Wanted
 from paramo.torch.step.output import Graph, Output
 from paramo.torch.step.pooling import Pooling
-from paramo.torch.tensor import raw_access
+from paramo.torch.tensor import raw_access, transfer
 from paramo.torch.tensor.deferred import Deferred, Joinable
 
 # Bounds the memory of outputs that a program never uses.
@@ -97,7 +98,7 @@ class Reads:
         self.source: Source | None = None
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
-        cluster._before_write = self.settle
+        Link(cluster).on_write(self.settle)
 
     def read(self, output: Output) -> Tensor:
         """Returns the output's values, after a pull if that is needed."""
@@ -183,7 +184,7 @@ def _pull(outputs: dict[Output, Wanted]) -> None:
     wanted = list(outputs.values())
     cluster = wanted[0].rows.cluster
     lookups = Lookups(cluster, wanted)
-    cluster._pull([lookups.part()], None)
+    Link(cluster).pull([lookups.part()])
     lookups.receive()
     for output, lookup in zip(outputs, lookups.members, strict=True):
         output.use(lookup)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -19,10 +18,10 @@ from paramo.errors import (
     ResourceExhausted,
 )
 from paramo.futures import PushPull
-from paramo.job import Job, _loss_value
+from paramo.internal import Link, Membership
+from paramo.job import _loss_value
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
-from paramo.torch.servers.dense_pull import DensePull
 from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.reads import Source, reads
 
@@ -38,16 +37,31 @@ class Lookahead(Source, Protocol):
 
 
 @dataclass
-class _Flight:
+class Flight:
+    """One step, from its push until its results are taken."""
+
     number: int
-    job: Job | None
-    clock: int
+    member: Membership | None
     examples: int
-    dense: DensePull | None
+    loss: float | None
+    dense: Any  # the memory of the dense layers' pull, if there is one
     lookups: list[Lookups]
-    membership: Any = None  # the job's, when it was sent
+    staleness: int
+    clock: int = 0
+    token: object = None  # of the membership, when it was sent
     call: PushPull | None = None  # None: Ctrl-C came while it was being sent
-    error: ParamoError | None = None  # of the push, if it was awaited early
+    error: ParamoError | None = None
+
+    def acknowledge(self) -> None:
+        """Waits for the response to the push. `Steps.finish` raises errors."""
+        assert self.call is not None
+        try:
+            self.call.ack()
+        except ParamoError as failed:
+            self.error = failed
+            if self.member:
+                self.member.survives(failed)
+        fault_point("run.step.acknowledged")
 
 
 class Steps:
@@ -58,8 +72,8 @@ class Steps:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._flights: deque[_Flight] = deque()
+        self._cluster, self._link = cluster, Link(cluster)
+        self._flights: deque[Flight] = deque()
         self._ack = _NO_ACK
         self._unreported: ParamoError | None = None
         self.count = 0  # of steps sent
@@ -73,16 +87,11 @@ class Steps:
     def staleness(self) -> int:
         return self.lookahead.staleness if self.lookahead else 0
 
-    def send(self, parts: list[Any], dense: DensePull | None,
-             loss: Any, after_push: Callable[[], None] | None = None) -> Ack:
-        """Pushes `parts`, ends the job's step, and updates `dense`.
-
-        With a staleness of k, it returns once the step k before is received,
-        and returns that step's `Ack`. `after_push` runs once the push has its
-        response, even an error, and before any wait for the pulls.
-        """
-        ahead, job = self.lookahead, self._cluster._job
-        loss = _loss_value(loss) if job else None
+    def send(self, parts: list[Any], dense: Any, examples: int,
+             loss: Any) -> Flight:
+        """Pushes `parts`, ends the job's step, and starts the pulls."""
+        ahead, member = self.lookahead, self._link.member
+        loss = _loss_value(loss) if member else None
         if ahead is not None and ahead is self._reads.source:
             self._reads.pull()
             self.catch_up()
@@ -93,37 +102,32 @@ class Steps:
             # The program may change its gradients while they are in flight.
             parts = [(*part[:2], part[2].copy(), *part[3:]) for part in parts]
         self.count += 1
-        flight = _Flight(self.count, job, job.step if job else 0,
-                         job._examples if job else 1, dense,
-                         ahead.plan(self.count) if ahead else [],
-                         job._core if job else None)
+        flight = Flight(self.count, member, examples, loss, dense,
+                        ahead.plan(self.count) if ahead else [], staleness)
+        if member:
+            member.weigh(examples)
+            flight.clock, flight.token = member.job.step, member.token
         pulls = [*(dense.parts() if dense else ()),
                  *(lookup.part() for lookup in flight.lookups)]
         fault_point("run.step.pushing")
         with self._reads.lock:
-            try:
-                self._flights.append(flight)
-                flight.call = self._cluster._push_pull(parts, pulls)
-            finally:
-                if job:
-                    job._begin_step(flight.clock + 1)
-            fault_point("run.step.pushed")
-            if after_push:
-                try:
-                    flight.call.ack()
-                except ParamoError as failed:
-                    flight.error = failed
-                    if job:
-                        job._survives(failed)
-                fault_point("run.step.acknowledged")
-                after_push()
-            self.receive(self.count - staleness, None if staleness else flight)
+            self._flights.append(flight)
+            flight.call = self._link.start_step(parts, pulls)
+        fault_point("run.step.pushed")
+        return flight
+
+    def finish(self, flight: Flight) -> Ack:
+        """With a staleness of k, it returns the `Ack` of the step k before."""
+        self.receive(flight.number - flight.staleness,
+                     None if flight.staleness else flight)
+        if flight.error and not flight.staleness:  # another thread received it
+            raise flight.error
         fault_point("run.step.received")
-        if job:
-            job._record_step(loss, flight.examples)
+        if flight.member:
+            flight.member.report(flight.loss, flight.examples)
         return self._ack
 
-    def receive(self, number: int, fresh: _Flight | None = None) -> None:
+    def receive(self, number: int, fresh: Flight | None = None) -> None:
         """Waits for the steps up to `number`, and takes their results.
 
         The program has not run since `fresh` was sent.
@@ -139,7 +143,9 @@ class Steps:
                 except ParamoError as failed:
                     self._flights.popleft()
                     if self._outlives(flight, failed):
+                        flight.error = None
                         continue
+                    flight.error = failed
                     self._recover(flight, failed)
                     raise
                 self._flights.popleft()
@@ -159,7 +165,7 @@ class Steps:
         except ParamoError as error:
             self._unreported = error
 
-    def _take(self, flight: _Flight, fresh: bool) -> None:
+    def _take(self, flight: Flight, fresh: bool) -> None:
         if flight.call is None:
             self._complete(flight)
             return
@@ -171,7 +177,7 @@ class Steps:
         for lookup in flight.lookups:
             lookup.receive()
 
-    def _accept(self, dense: DensePull | None, fresh: bool) -> None:
+    def _accept(self, dense: Any, fresh: bool) -> None:
         changed = dense and dense.accept(may_be_modified=not fresh)
         if changed and self.lookahead and self.lookahead.staleness:
             self.lookahead.staleness = 0
@@ -179,35 +185,33 @@ class Steps:
                  "flight, so the changed elements lack those steps. This loop "
                  "continues with staleness=0")
 
-    def _outlives(self, flight: _Flight, error: ParamoError) -> bool:
+    def _outlives(self, flight: Flight, error: ParamoError) -> bool:
         """Whether the step failed only because a renewable lease expired."""
-        job = flight.job
-        if not (job and job._is_renewable and job._core is not None):
-            return False
-        if job._core is flight.membership and not job._survives(error):
+        member = flight.member
+        if not (member and member.token and (
+                member.was_renewed(flight.token) or member.survives(error))):
             return False
         if flight.error is not None and not registry(self._cluster).pushes:
-            warn(f"this worker's lease in job {job.name} expired during a "
-                 "push, so the tables may lack one of its batches")
+            warn(f"this worker's lease in job {member.job.name} expired during "
+                 "a push, so the tables may lack one of its batches")
         return True
 
-    def _recover(self, flight: _Flight, error: ParamoError) -> None:
+    def _recover(self, flight: Flight, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
         if self._flights:
             return  # a later step ends this one too, and pulls
         if isinstance(error, (InvalidArgument, NotFound, ResourceExhausted)):
             with contextlib.suppress(ParamoError):  # keep the first error
                 self._complete(flight)
-        elif flight.job and flight.call and not flight.call.acknowledged:
-            flight.job._begin_step(flight.clock)
+        elif flight.member and flight.call and not flight.call.acknowledged:
+            flight.member.begin_step(flight.clock)
 
-    def _complete(self, flight: _Flight) -> None:
+    def _complete(self, flight: Flight) -> None:
         """Ends a step on the shards that its push did not, and pulls again."""
-        if flight.job is None:
+        if flight.member is None:
             self._cluster.flush()
-        elif flight.job._core is not None:
-            flight.job._core.push([], clock=flight.clock, ends_step=True,
-                                  examples=flight.examples)
+        elif flight.member.token is not None:
+            flight.member.end_step(flight.clock, flight.examples)
         if flight.dense and (dense := flight.dense.again()).parts():
-            self._cluster._pull(dense.parts(), None)
+            self._link.pull(dense.parts())
             self._accept(dense, fresh=False)

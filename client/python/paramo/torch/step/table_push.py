@@ -10,9 +10,10 @@ import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
-from paramo.torch.step.translate import Group, Scales, key_array
+from paramo.internal import Link
+from paramo.torch.table import gradient, translate
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import gradient
+from paramo.torch.table.translate import Group, key_array
 
 
 def parts(optimizer: Optimizer, tables: Mapping[Rows, Group]) -> list[Any]:
@@ -20,16 +21,26 @@ def parts(optimizer: Optimizer, tables: Mapping[Rows, Group]) -> list[Any]:
     found = gradient.on_host([rows.gradient for rows in tables])
     grads = {rows: x for rows, x in zip(tables, found, strict=True) if x}
     weights = _pull(
-        {x: keys for x, (keys, _) in grads.items() if x.decays(tables[x])}
+        {
+            rows: keys
+            for rows, (keys, _) in grads.items()
+            if rows.pusher.decays(optimizer, tables[rows])
+        }
     )
-    scales = Scales()
-    return [
-        part
-        for rows, grad in grads.items()
-        for part in rows.push_parts(
-            optimizer, tables[rows], grad, weights.get(rows), scales
-        )
-    ]
+    scales, result = translate.Scales(), []
+    for rows, (keys, grad) in grads.items():
+        rows.note_push()
+        pusher, rule = rows.pusher, rows.pusher.rule
+        if rule and (ruler := pusher.ruled_by(optimizer, tables[rows])):
+            state = ruler[0].state.setdefault(rows.gradient.handle, {})
+            rows.checks.check_step(state, rule, ruler[1])
+            scale = scales.of(rule, *ruler)
+            decayed = weights.get(rows)
+            grad = translate.effective_gradient(grad, decayed, rule, ruler[1])
+        else:
+            scale = pusher.own_scale(rows.name, tables[rows])
+        result += pusher.parts(rows.source(), keys, grad, scale)
+    return result
 
 
 def _pull(keys: Mapping[Rows, Tensor]) -> dict[Rows, Tensor]:
@@ -37,5 +48,5 @@ def _pull(keys: Mapping[Rows, Tensor]) -> dict[Rows, Tensor]:
     outs = {x: np.empty((len(keys[x]), x.dim), np.float32) for x in keys}
     if keys:
         pulls = [(x.source()._core, key_array(keys[x]), outs[x]) for x in keys]
-        next(iter(keys)).cluster._pull(pulls, None, codec="f32")
+        Link(next(iter(keys)).cluster).pull(pulls, codec="f32")
     return {x: x.overlay(keys[x], torch.from_numpy(outs[x])) for x in keys}

@@ -1,9 +1,9 @@
-"""The tables that a `DistributedOptimizer` drives."""
+"""The tables that an optimizer drives."""
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import torch
@@ -12,34 +12,35 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
-from paramo.torch.step import table_push, translate
-from paramo.torch.step.translate import Group
-from paramo.torch.table import checkpoint
+from paramo.torch.step import table_push
+from paramo.torch.table import checkpoint, translate
+from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.new_tables import NewTables
 from paramo.torch.table.rows import Rows, all_rows, by_handle
-from paramo.torch.tensor.gradient import RowGradient
+from paramo.torch.table.spec import Winner
+from paramo.torch.table.translate import Group
 
 
 class TableSet:
     """Attributes:
+    names: the tables in its model, with the names of their weights.
     adopted: tables with their own rule that the program gave to no
         optimizer.
-    converted: the tables in its model.
-    existing: the default for tables that have none.
+    winner: the default for tables that have none.
+    before_prediction: checks a lookup that computes no gradient.
     """
 
     def __init__(
         self,
         cluster: Cluster,
-        owner: torch.optim.Optimizer,
         optimizer: torch.optim.Optimizer,
-        existing: str | None,
+        names: Mapping[Rows, str],
     ) -> None:
-        self._cluster, self._optimizer = cluster, optimizer
-        self._owner = weakref.ref(owner)
-        self.existing = existing
-        self.converted: Collection[Rows] = ()
+        self._cluster, self._optimizer, self.names = cluster, optimizer, names
+        self._owner = weakref.ref(self)
         self.adopted: list[Rows] = []
+        self.winner: Winner | None = None
+        self.before_prediction: Callable[[Rows], None] | None = None
 
     def groups(self) -> dict[Rows, Group]:
         """Returns each table with its parameter group."""
@@ -63,31 +64,31 @@ class TableSet:
         """Creates the tables that do not exist yet. All workers call it."""
         if self.adopted:  # a failed load into the optimizer leaves them out
             self.list_adopted()
-        new = NewTables(self._cluster, self.rules, self.existing)
+        new = NewTables(self._cluster, self.rules, self.winner)
         for rows, group in self.groups().items():
             if rows.cluster is not self._cluster:
                 raise invalid(
                     f"{rows.name} uses another connection",
                     "pass the same cluster to module and optimizer",
                 )
-            earlier = getattr(rows.owner(), "_tables", self)
-            if earlier is not self:
+            earlier = rows.owner()
+            if isinstance(earlier, TableSet) and earlier is not self:
                 earlier.release(rows)
             self._drive(rows, group, new)
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
         for rows in all_rows():
             if (
                 rows.cluster is self._cluster
-                and rows.has_own_rule
-                and not rows.pushes_in_backward
-                and not rows.is_copy
-                and (not rows.is_bounded or rows in self.converted)
+                and rows.pusher.has_own_rule
+                and not rows.spec.pushes_in_backward
+                and not rows.spec.is_copy
+                and (not rows.spec.is_bounded or rows in self.names)
             ):
                 self.adopt(rows)
 
     def rules(self) -> dict[Rows, Rule]:
         return {
-            rows: (rows.has_own_rule and rows.rule)
+            rows: (rows.pusher.has_own_rule and rows.pusher.rule)
             or translate.rule_of(self._optimizer, group)
             for rows, group in self.groups().items()
         }
@@ -109,7 +110,9 @@ class TableSet:
         """Puts adopted tables into the first group, for GradScaler to find."""
         first = self._optimizer.param_groups[0]
         first["params"] = self.given(first) + [
-            rows.gradient.handle for rows in self.adopted if not rows.unscaled
+            rows.gradient.handle
+            for rows in self.adopted
+            if not rows.spec.unscaled
         ]
 
     def release(self, rows: Rows, closes: bool = False) -> None:
@@ -131,16 +134,17 @@ class TableSet:
     def push_parts(self) -> list[Any]:
         return table_push.parts(self._optimizer, self.groups())
 
-    def close(self) -> bool:
-        """Returns whether it discarded a gradient of an adopted table."""
-        unsent = any(rows.gradient.get() for rows in self.adopted)
+    def has_unsent(self) -> bool:
+        """Whether `close` would discard a gradient of an adopted table."""
+        return any(rows.gradient.get() for rows in self.adopted)
+
+    def close(self) -> None:
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
-            self.release(rows, closes=rows.owner() is self._owner())
-        return unsent
+            self.release(rows, closes=rows.owner() is self)
 
     def _drive(
         self, rows: Rows, group: Group, new: NewTables | None = None
     ) -> None:
-        rows.drive(self._owner, self.existing)
+        rows.drive(self._owner, self.winner)
         rows.bind(self._optimizer, group, new.take if new else None)

@@ -10,12 +10,12 @@ from torch import Tensor
 
 from paramo.rules import Constant, Zeros
 from paramo.snapshot import SnapshotStore
-from paramo.torch import peers
+from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.names import step_count_name
-from paramo.torch.step import translate
-from paramo.torch.table import loaded_rows, row_ages
+from paramo.torch.table import loaded_rows, row_ages, translate
 from paramo.torch.table.rows import Rows
+from paramo.torch.team import team_of
 
 ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
 _INLINE_BYTES_MAX = 1 << 30
@@ -36,7 +36,7 @@ class Resizable(Tensor):
     that it stored as bytes. All other uses see an ordinary tensor.
     """
 
-    __torch_function__: Any = torch._C._disabled_torch_function_impl
+    __torch_function__: Any = private.no_torch_function
 
     def __create_write_items__(self, name: str, _: Any) -> list[Any]:
         from torch.distributed.checkpoint import metadata, planner
@@ -69,7 +69,7 @@ def save_rows(rows: Rows, snapshots: str | None,
         rows.source()._await_steps(None)
         tables = [rows.name]
         if rows.source().rule == "uncorrected_adam":
-            tables.append(rows.step_count.open().name)
+            tables.append(rows.pusher.step_count.open().name)
         rows.cluster.snapshot(name, snapshots, tables=tables)
         reference = json.dumps([name, str(snapshots), rows.name]).encode()
         return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8,
@@ -101,7 +101,7 @@ def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
 def _restore(rows: Rows, snapshot: str, url: str, table: str) -> None:
     names = {table: rows.name}
     if step_count_name(table) in SnapshotStore(url).describe(snapshot).tables:
-        names[step_count_name(table)] = rows.step_count.name
+        names[step_count_name(table)] = rows.pusher.step_count.name
     rows.cluster.restore(snapshot, url, tables=names, rename=names,
                          overwrite=True, jobs=False)
 
@@ -111,7 +111,7 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
     rows.check_writable()
     if "snapshot" in entries:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
-        peers.once(rows.cluster, lambda: _restore(rows, name, url, table))
+        team_of(rows.cluster).once(lambda: _restore(rows, name, url, table))
         rows.note_restore()
         return
     values = entries.get("weight", entries.get("values", torch.empty(0)))
@@ -119,11 +119,11 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
     if values.shape != (len(keys), rows.dim):
         raise invalid(f"the rows for {rows.name} have shape {values.shape}",
                       f"load rows of shape [{len(keys)}, {rows.dim}]")
-    if rows.is_bounded and "weight" in entries and len(keys) != rows.count:
+    if rows.spec.is_bounded and "weight" in entries and len(keys) != rows.count:
         raise invalid(f"the checkpoint has {len(keys)} rows for {rows.name}, "
                       f"which has {rows.count}",
                       "build the model with the checkpoint's size")
-    init = rows.options["init"] or Zeros()
+    init = rows.target.options["init"] or Zeros()
     if ("seed" in entries and int(entries["seed"]) != rows.seed % 2**63
             and not isinstance(init, (Zeros, Constant))):
         warn(f"{rows.name} has another seed than the saved table, so untrained "
@@ -132,8 +132,8 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
     saved_keys = metadata.get("stored_keys")
     if "weight" in entries:
         chosen = loaded_rows.choose_values(rows, values, saved_keys)
-        if rows.padding is not None:
-            rows.padding.note(keys, values.detach().cpu().float())
+        if rows.local.padding is not None:
+            rows.local.note_write(keys, values.detach().cpu().float())
         keys, values = chosen
     if loaded_rows.exceeds_limit(rows, len(keys)):
         warn(f"the checkpoint has {len(keys)} rows for {rows.name}, so its "
@@ -144,8 +144,8 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
 
 def save_moments(rows: Rows) -> dict[str, Tensor]:
     """Returns PyTorch's format where it is exact, or slots and steps by key."""
-    state = _stored_moments(rows)
-    return rows.step_count.saved(state) if rows.has_sparse_adam else state
+    state, pusher = _stored_moments(rows), rows.pusher
+    return pusher.step_count.saved(state) if pusher.has_sparse_adam else state
 
 
 def _stored_moments(rows: Rows) -> dict[str, Tensor]:
@@ -162,7 +162,7 @@ def _stored_moments(rows: Rows) -> dict[str, Tensor]:
     state = {name: torch.from_numpy(np.concatenate([b[name] for b in batches]))
              for name in ("keys", "step", *table.slots) if batches}
     # Adam counts steps per row, which PyTorch's format cannot hold.
-    if (state and not rows.has_own_rule and not state["step"].any()
+    if (state and not rows.pusher.has_own_rule and not state["step"].any()
             and (ids := _dense_keys(rows, state["keys"])) is not None):
         return translate.to_torch(table.rule, table.read(ids).state,
                                   torch.Size([len(ids), rows.dim]))
@@ -186,8 +186,8 @@ def load_moments(rows: Rows, state: dict[str, Any]) -> None:
         state = dict(pair for pairs in state.values() for pair in pairs)
     rows.checks.moments_loaded()
     table = rows.source()
-    if rows.has_sparse_adam:
-        state = rows.step_count.load(state)
+    if rows.pusher.has_sparse_adam:
+        state = rows.pusher.step_count.load(state)
     if not table.slots or "omitted" in state:
         return
     keeps_ages = table._limits().max_rows > 0

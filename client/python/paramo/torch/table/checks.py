@@ -7,8 +7,9 @@ from typing import Any
 from torch import Tensor
 
 from paramo.rules import Rule
+from paramo.torch import private
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
-from paramo.torch.step import translate
+from paramo.torch.table import translate
 
 
 class RowChecks:
@@ -16,6 +17,7 @@ class RowChecks:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self.has_outside_keys = False  # a lookup had one beyond the size
         self._warned_of_rule = False
         self._state: tuple[dict[str, Any], int] | None = None
         self._saved: tuple[Tensor, int] | None = None
@@ -32,7 +34,8 @@ class RowChecks:
         `state` is the weight's entry in the optimizer's state. No step
         changes it, so a change is an attempt to reset or load the moments.
         """
-        writes = sum(getattr(x, "_version", 0) for x in state.values())
+        writes = sum(private.version(x) for x in state.values()
+                     if isinstance(x, Tensor))
         earlier, self._state = self._state, (state, writes)
         if earlier and rule.name != "sgd" and (earlier[0] is not state
                                                or earlier[1] != writes):
@@ -63,14 +66,14 @@ class RowChecks:
         """Follows a tensor that PyTorch would share with the weight."""
         self._shared = None
         if value is not None and not value.is_inference():
-            base = value if value._base is None else value._base
-            self._shared = weakref.ref(base), base._version
+            base = private.base_of(value)
+            self._shared = weakref.ref(base), private.version(base)
 
     def check_saved(self) -> None:
         """Reports a change to a copy that the program takes for the rows."""
         if self._shared is not None:
             value, version = self._shared[0](), self._shared[1]
-            if value is not None and value._version != version:
+            if value is not None and private.version(value) != version:
                 self._shared = None
                 raise invalid(
                     f"the tensor assigned to the `data` of {self._name} has "

@@ -6,7 +6,6 @@ Storing those would admit their keys, or displace trained rows under max_rows.
 
 from __future__ import annotations
 
-import uuid
 from typing import Any
 
 import numpy as np
@@ -16,15 +15,15 @@ from torch import Tensor
 from paramo.rules import Constant, Initializer, Normal, Uniform, Xavier, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
-from paramo.torch.step.translate import key_array
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.translate import key_array
 
 
 def limits_of(rows: Rows) -> RowLimits:
     """Returns the table's limits, also before it is created."""
     if rows.table is not None:
         return rows.table._limits()
-    return RowLimits.of({key: x for key, x in rows.options.items() if x})
+    return RowLimits.of({key: x for key, x in rows.target.options.items() if x})
 
 
 def exceeds_limit(rows: Rows, count: int) -> bool:
@@ -95,10 +94,12 @@ def _read(table: Table, keys: Tensor) -> tuple[Tensor, Tensor]:
 def _initial_values(rows: Rows, keys: Tensor) -> Tensor:
     """Reads them from an empty table, as the real one hides some with rows."""
     if rows.table is None:
-        return torch.from_numpy(rows.blank().pull(key_array(keys), codec="f32"))
+        return torch.from_numpy(
+            rows.target.blank().pull(key_array(keys), codec="f32")
+        )
     info = rows.table._core.info
     empty = rows.cluster.table(
-        rows.helper_name("probe", uuid.uuid4().int >> 64),
+        rows.target.helper_name("probe"),
         rows.dim,
         init=_initializer(*info["initializer"]),
         seed=info["seed"],

@@ -8,12 +8,12 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.utils._python_dispatch import TorchDispatchMode
 
 from paramo import rules
+from paramo.torch import private
 from paramo.torch.messages import invalid
+from paramo.torch.table.weight import equivalent_initializer
 from paramo.torch.tensor.virtual import written
-from paramo.torch.tensor.weight import equivalent_initializer
 
 
 def materialize(
@@ -55,7 +55,7 @@ def materialize(
     for own, _ in found:
         for tensor in own:
             if tensor.is_meta:  # unless it is tied to an earlier one
-                torch._C._swap_tensor_impl(
+                private.swap_impl(
                     tensor,
                     torch.zeros_like(
                         tensor, device="cpu", requires_grad=tensor.requires_grad
@@ -129,7 +129,7 @@ def as_initializer(function: Any, path: str) -> rules.Initializer:
     )
 
 
-class _Writes(TorchDispatchMode):
+class _Writes(private.TorchDispatchMode):
     """Finds the initializer that equals the writes to a meta embedding."""
 
     def __init__(self, module: Any) -> None:

@@ -7,10 +7,12 @@ from collections.abc import Callable
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
+from paramo.internal import Link
 from paramo.rules import Rule, UncorrectedAdam
 from paramo.table import Table
-from paramo.torch import peers
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.spec import Winner
+from paramo.torch.team import team_of
 
 
 class NewTables:
@@ -18,16 +20,16 @@ class NewTables:
 
     Args:
         rules: returns the optimizer's tables with their rules.
-        existing: the default for tables that have none.
+        winner: the default for tables that have none.
     """
 
     def __init__(
         self,
         cluster: Cluster,
         rules: Callable[[], dict[Rows, Rule]],
-        existing: str | None,
+        winner: Winner | None,
     ) -> None:
-        self._cluster, self._rules, self._existing = cluster, rules, existing
+        self._cluster, self._rules, self._winner = cluster, rules, winner
         self._created: dict[Rows, Table] | None = None
 
     def take(self, rows: Rows) -> Table | None:
@@ -52,22 +54,22 @@ class NewTables:
             if not is_unbound or users[rows.name] > 1:
                 continue
             if rows.name in present:
-                existing = rows.existing or self._existing
-                if existing != "reset" or peers.is_rejoining(cluster):
+                resets = (rows.winner or self._winner) is Winner.LOCAL
+                if not resets or team_of(cluster).is_rejoining:
                     continue
-                rows.check_options()
+                rows.target.check_options()
                 dropped.append(rows.name)
             missing[rows] = rule
         if dropped:
-            cluster._before_write()
-            cluster._core.drop_tables(dropped)
+            Link(cluster).settle()
+            Link(cluster).drop_tables(dropped)
         return missing
 
     def _create(self, rules: dict[Rows, Rule]) -> dict[Rows, Table]:
         """Returns no table after an error that `Rows.open` can resolve."""
         try:
-            tables = self._cluster._tables(
-                (rows.name, rows.dim, {"rule": rule, **rows.options})
+            tables = Link(self._cluster).create_tables(
+                (rows.name, rows.dim, {"rule": rule, **rows.target.options})
                 for rows, rule in rules.items()
             )
         except SchemaMismatch:  # a peer has just created one of them

@@ -10,8 +10,9 @@ from typing import Any
 
 from torch import Tensor, nn, optim
 
+from paramo.torch import private
 from paramo.torch.messages import DenseEmbeddingWarning, invalid
-from paramo.torch.step import translate
+from paramo.torch.table import translate
 
 # Patterns of module names as in `named_modules`, or the modules themselves.
 Tables = str | nn.Module | Iterable[str | nn.Module]
@@ -32,7 +33,7 @@ def plain_names(model: nn.Module) -> dict[str, str]:
     names = {"": ""}
     for path in list(modules)[1:]:
         parent, _, own = path.rpartition(".")
-        hidden = own == "_orig_mod" or (
+        hidden = own == private.COMPILED or (
             own == "module" and isinstance(modules[parent], wrappers))
         names[path] = (names[parent] if hidden
                        else f"{names[parent]}.{own}".lstrip("."))
@@ -61,7 +62,7 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     """Returns the reason why an embedding cannot be a table, if it has one."""
     if all(type(module).forward is not x.forward for x in _PLAIN):
         return f"{type(module).__name__} has its own forward"
-    weight = module._parameters.get("weight")
+    weight = dict(module.named_parameters(recurse=False)).get("weight")
     if type(weight) is not nn.Parameter:
         return "its weight is not an ordinary parameter"
     if taken := [x for x in _TABLE_ATTRIBUTES if hasattr(module, x)]:
@@ -70,9 +71,7 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
         return "its weight is tied"
     if module.max_norm is not None or module.scale_grad_by_freq:
         return "it has max_norm or scale_grad_by_freq"
-    if (module._forward_hooks or module._forward_pre_hooks
-            or module._backward_hooks or weight._backward_hooks
-            or weight._post_accumulate_grad_hooks):
+    if private.has_hooks(module) or private.has_hooks(weight):
         return "it has hooks"
     return None
 

@@ -14,8 +14,9 @@ from typing import Any
 import torch
 
 from paramo.cluster import Cluster
+from paramo.internal import Link
 from paramo.table import Table
-from paramo.torch import peers
+from paramo.torch.names import step_count_name
 
 _KEY = [0]
 
@@ -28,9 +29,9 @@ class StepCount:
     gradient, and it is replicated and saved in snapshots like any row.
     """
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
+    def __init__(self, cluster: Cluster, table: str) -> None:
         self._cluster = cluster
-        self.name = name
+        self.name = step_count_name(table)
         self._table: Table | None = None
         self._known: int | None = None
         self._known_at: int | None = None  # the step of a shared job
@@ -38,7 +39,7 @@ class StepCount:
     def advance(self, table: Table) -> tuple[float, Any]:
         """Returns this step's factor on the rate of `table`, and the part of
         its push that counts the step."""
-        job = peers.shared_job(self._cluster)
+        job = (member := Link(self._cluster).shared) and member.job
         # Peers may have had gradients in the steps that this worker skipped.
         if self._known is None or self._known_at != (job.step if job else None):
             self._known = self.read()

@@ -12,10 +12,9 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid
+from paramo.torch.private import DATA_CHECK
 from paramo.torch.tensor.deferred import wait_for
-from paramo.torch.tensor.virtual import Virtual, aten
-
-_CHECK: Any = aten._has_compatible_shallow_copy_type.default
+from paramo.torch.tensor.virtual import Virtual
 
 
 def _check(target: Tensor, value: Tensor) -> Any:
@@ -27,10 +26,10 @@ def _check(target: Tensor, value: Tensor) -> Any:
     if isinstance(value, Virtual) and value.device != target.device:
         # A backend outside PyTorch has its own kernel for the check.
         plain = (torch.empty(0, device=x.device) for x in (target, value))
-        return _CHECK(*plain)
+        return DATA_CHECK(*plain)
     wait_for((target, value))
-    return _CHECK.decompose(target, value)
+    return DATA_CHECK.decompose(target, value)
 
 
 _library = torch.library.Library("aten", "IMPL")
-_library.impl(_CHECK, _check, "PythonTLSSnapshot")
+_library.impl(DATA_CHECK, _check, "PythonTLSSnapshot")

@@ -8,7 +8,8 @@ from typing import Any
 
 import torch
 from torch import Tensor
-from torch.utils._pytree import tree_map_only
+
+from paramo.torch import private
 
 _aten: Any = torch.ops.aten
 # These read no values, so their results can wait too.
@@ -39,13 +40,13 @@ class Deferred(Tensor):
     TorchScript calls it, and returns a plain tensor.
     """
 
-    __torch_function__: Any = torch._C._disabled_torch_function_impl
+    __torch_function__: Any = private.no_torch_function
     _wait: Callable[[], None] | None = None
 
     @staticmethod
     def over(buffer: Tensor, wait: Callable[[], None] | None) -> Deferred:
         """Shares the memory of `buffer`, which `wait` fills."""
-        tensor: Deferred = Tensor._make_subclass(Deferred, buffer)
+        tensor: Deferred = private.make_subclass(Deferred, buffer)
         tensor._wait = wait
         return tensor
 
@@ -55,7 +56,7 @@ class Deferred(Tensor):
     def __torch_dispatch__(cls, func: Any, types: Any,
                            args: Any = (), kwargs: Any = None) -> Any:
         if func in _JOINS and len(types) == 1 and not kwargs:
-            with torch._C._DisableTorchDispatch():
+            with private.without_dispatch():
                 joined = _join(func is _aten.stack.default, *args)
             if joined is not None:
                 return joined
@@ -63,10 +64,10 @@ class Deferred(Tensor):
         if wait is None:
             wait_for((*args, *kwargs.values()) if kwargs else args)
         if len(types) > 1:  # another subclass must see the operator too
-            args, kwargs = tree_map_only(Deferred, Deferred._plain,
-                                         (args, kwargs or {}))
+            args, kwargs = private.tree_map_only(Deferred, Deferred._plain,
+                                                 (args, kwargs or {}))
             return func(*args, **kwargs)
-        with torch._C._DisableTorchDispatch():
+        with private.without_dispatch():
             result = func(*args, **(kwargs or {}))
         return result if wait is None else Deferred.over(result, wait)
 

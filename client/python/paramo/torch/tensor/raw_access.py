@@ -13,6 +13,7 @@ import torch
 from torch import Tensor
 from torch.utils import dlpack
 
+from paramo.torch import private
 from paramo.torch.tensor.deferred import wait_for
 
 _MESSAGE = (
@@ -21,33 +22,29 @@ _MESSAGE = (
     "pass output.clone() to the code that reads it"
 )
 
-# PyTorch 2.4 lacks these. Such code then reads the NaN in the buffer.
-_forbid = getattr(torch._C, "_set_storage_data_ptr_access_error_msg", None)
-_allow = getattr(torch._C, "_clear_storage_data_ptr_access_error_msg", None)
-
 
 def forbid(buffer: Tensor) -> None:
     """Makes every access to the memory of `buffer` raise a RuntimeError.
 
     Other devices are left alone, because their allocators and backends may ask
-    for the address without reading the values.
+    for the address without reading the values. There, and in PyTorch 2.4, such
+    code reads the NaN in the buffer.
     """
-    if torch._C._autograd._profiler_enabled():  # it records addresses
+    if private.is_profiling():  # the profiler records addresses
         allow(buffer)
-    elif _forbid is not None and buffer.is_cpu:
-        _forbid(buffer.untyped_storage()._cdata, _MESSAGE)
+    elif buffer.is_cpu:
+        private.forbid_access(buffer, _MESSAGE)
 
 
 def allow(buffer: Tensor) -> None:
     """Undoes `forbid`, so that the buffer can be filled."""
-    if _allow is not None:
-        _allow(buffer.untyped_storage()._cdata)
+    private.forbid_access(buffer, None)
 
 
 def _to_dlpack(data: Tensor, *args: Any, **kwargs: Any) -> Any:
     wait_for([data])
-    return torch._C._to_dlpack(data, *args, **kwargs)
+    return private.to_dlpack(data, *args, **kwargs)
 
 
-_to_dlpack.__doc__ = torch._C._to_dlpack.__doc__
+_to_dlpack.__doc__ = private.to_dlpack.__doc__
 vars(dlpack)["to_dlpack"] = vars(torch)["to_dlpack"] = _to_dlpack

@@ -9,7 +9,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from paramo.torch.step import transfer
+from paramo.torch import private
+from paramo.torch.tensor import transfer
 
 
 def checksum(tensors: Iterable[Tensor]) -> int:
@@ -33,7 +34,7 @@ class GradientWatch:
             if not wanted():
                 recorded.clear()
             elif (grad := parameter.grad) is not None:
-                recorded[id(parameter)] = grad._version, _sample(grad)
+                recorded[id(parameter)] = private.version(grad), _sample(grad)
 
         self._recorded, self._record = recorded, record
         self._parameters: list[Tensor] = []
@@ -58,7 +59,8 @@ class GradientWatch:
         nonzero = [
             grad.any()
             for i, (grad, version, _) in enumerate(known)
-            if grad._version != version or data[2 * i] != data[2 * i + 1]
+            if private.version(grad) != version
+            or data[2 * i] != data[2 * i + 1]
         ]
         return any(transfer.download_all(nonzero))
 
@@ -69,7 +71,7 @@ class GradientWatch:
 
 def _sample(tensor: Tensor) -> Tensor:
     """Copies about 256 of the values, and leaves them on their device."""
-    values = (tensor._values() if tensor.is_sparse else tensor).detach()
+    values = private.values_of(tensor).detach()
     step = values.numel() // 256 | 1
     return values.reshape(-1)[::step].to(torch.float32, copy=True)
 

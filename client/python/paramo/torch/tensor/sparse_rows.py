@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid, warn
-from paramo.torch.step import transfer
+from paramo.torch.tensor import transfer
 from paramo.torch.tensor.virtual import (
     Source,
     Virtual,

@@ -12,14 +12,14 @@ from typing import Any
 
 import torch
 from torch import Tensor
-from torch.utils._pytree import tree_leaves, tree_map_only
 
+from paramo.torch import private
 from paramo.torch.messages import invalid
+from paramo.torch.private import tree_leaves, tree_map_only
 
 BYTES_MAX = 1 << 30  # of the rows that one operator may cover
 
 aten: Any = torch.ops.aten
-BASE: Any = torch._C.TensorBase  # has the attributes that subclasses override
 
 
 class Source:
@@ -60,7 +60,7 @@ class Source:
 class Virtual(Tensor):
     """The matrix of a `Source`, or a view of it."""
 
-    __torch_function__: Any = torch._C._disabled_torch_function_impl
+    __torch_function__: Any = private.no_torch_function
     source: Source
 
     @classmethod
@@ -72,7 +72,7 @@ class Virtual(Tensor):
         view: Tensor | None = None,
     ) -> Any:
         """Returns the whole matrix, or the part with the strides of `view`."""
-        made: Any = Tensor._make_wrapper_subclass(
+        made: Any = private.make_wrapper_subclass(
             cls,
             source.shape if view is None else view.shape,
             None if view is None else view.stride(),
@@ -122,7 +122,7 @@ class Virtual(Tensor):
 
     @property
     def data(self) -> Tensor:
-        data: Tensor = BASE.data.__get__(self)
+        data: Tensor = private.TensorBase.data.__get__(self)
         return data
 
     @data.setter

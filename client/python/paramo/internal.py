@@ -1,0 +1,281 @@
+"""The interface that paramo.torch uses to drive a connection and its job.
+
+It is not part of the public API. Both classes are views without state of their
+own, so any number of them may exist for one connection or job.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from paramo import _core
+from paramo.cluster import Cluster
+from paramo.connection import Ack
+from paramo.dense import Dense
+from paramo.errors import FailedPrecondition, ParamoError
+from paramo.futures import Future, PushPull
+from paramo.job import Job, Shards
+from paramo.row_state import State
+from paramo.rules import Rule
+from paramo.table import Table
+
+# Of one read, unless a single tensor is larger: 16 MiB of values.
+_READ_ELEMENTS_MAX = 1 << 22
+
+
+class Link:
+    """Sends the parts of pushes and pulls, and changes many tables at once."""
+
+    __slots__ = ("_cluster",)
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @property
+    def native(self) -> _core.Cluster:
+        """The argument of the native module's functions."""
+        return self._cluster._core
+
+    @property
+    def member(self) -> Membership | None:
+        """This worker's part in the connection's current job."""
+        return Membership(job) if (job := self._cluster._job) else None
+
+    @property
+    def shared(self) -> Membership | None:
+        """As `member`, but None if the job has only one worker."""
+        member = self.member
+        return member if member and member.workers > 1 else None
+
+    @contextlib.contextmanager
+    def outside_job(self) -> Iterator[None]:
+        """Keeps the calls in the block out of the job's steps."""
+        job, self._cluster._job = self._cluster._job, None
+        try:
+            yield
+        finally:
+            self._cluster._job = job
+
+    def on_write(self, settle: Callable[[], None]) -> None:
+        """Installs the function that `settle` calls."""
+        self._cluster._before_write = settle
+
+    def on_save(self, around_snapshot: Any, before_close: Any) -> None:
+        """Installs a context manager for snapshots and a hook for `close`."""
+        self._cluster._around_snapshot = around_snapshot
+        self._cluster._before_close = before_close
+
+    def settle(self) -> None:
+        """Completes the deferred lookups and the steps in flight."""
+        self._cluster._before_write()
+
+    def pull(
+        self, parts: list[Any], deadline: float | None = None, **options: Any
+    ) -> None:
+        self._cluster._pull(parts, deadline, **options)
+
+    def start_pull(self, parts: list[Any]) -> Future[bool]:
+        return self._cluster._pull_async(parts, True, None)
+
+    def push(self, parts: list[Any]) -> Ack:
+        return self._cluster._push(parts, None)
+
+    def start_push(self, parts: list[Any]) -> Future[Ack]:
+        """The connection's `close` waits for the push."""
+        return self._cluster._push_before_close(parts)
+
+    def start_step(self, pushes: list[Any], pulls: list[Any]) -> PushPull:
+        """Starts a push that ends the job's step, and the pulls after it.
+
+        The job's next step begins even if this raises.
+        """
+        job = self._cluster._job
+        clock = job.step if job else 0
+        try:
+            return self._cluster._push_pull(pushes, pulls)
+        finally:
+            if job:
+                job._begin_step(clock + 1)
+
+    def create_tables(
+        self, tables: Iterable[tuple[str, int, dict[str, Any]]]
+    ) -> list[tuple[Table, bool]]:
+        """Takes names, widths and options; tells which tables are new."""
+        return self._cluster._tables(tables)
+
+    def create_tensors(
+        self,
+        groups: list[tuple[str, Mapping[str, Any], Rule | None]],
+        **options: Any,
+    ) -> list[Dense]:
+        """Does what `Cluster.dense` does for each group, in one request."""
+        return self._cluster._dense_groups(groups, **options)
+
+    def drop_tables(self, names: Iterable[str]) -> None:
+        """Skips the tables that do not exist."""
+        self.native.drop_tables(list(names))
+
+    def open_tensor(self, name: str) -> Dense:
+        """Returns the tensor under the key ""."""
+        return Dense(self._cluster, name, {"": self.native.open_tensor(name)})
+
+    def read_states(self, tensors: Iterable[_core.Tensor]) -> Iterator[State]:
+        """Yields each tensor's state, as `Dense.read` does, in few requests."""
+        batch: dict[str, _core.Tensor] = {}
+        elements = 0
+        for tensor in tensors:
+            size = math.prod(tensor.info["shape"])
+            if batch and elements + size > _READ_ELEMENTS_MAX:
+                yield from Dense(self._cluster, "", batch).read()[1].values()
+                batch, elements = {}, 0
+            batch[str(len(batch))] = tensor
+            elements += size
+        if batch:
+            yield from Dense(self._cluster, "", batch).read()[1].values()
+
+
+class Session(NamedTuple):
+    """One membership of a job, as the coordinator knows it."""
+
+    id: int
+    rank: int
+    is_live: bool
+    is_gone: bool
+
+
+class Membership:
+    """A worker's side of a job. Reading the job's `step` or `rank` joins it."""
+
+    __slots__ = ("job",)
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+
+    @property
+    def workers(self) -> int:
+        return int(self.job._spec["workers"])
+
+    @property
+    def policy(self) -> str:
+        """For example "async", "bsp", "bsp+1" or "ssp:2"."""
+        return str(self.job._spec["sync"])
+
+    @property
+    def is_bsp(self) -> bool:
+        return self.policy.startswith("bsp")
+
+    @property
+    def drops_steps(self) -> bool:
+        """Whether a round may close without a slow worker's step."""
+        return self.policy.startswith(("round", "bsp+"))
+
+    @property
+    def token(self) -> object:
+        """Another object after each join, and None while it is no member."""
+        return self.job._core
+
+    @property
+    def is_live(self) -> bool:
+        return bool(self.job._joined().member)
+
+    @property
+    def first_clock(self) -> int:
+        """The job's clock when this worker joined."""
+        return int(self.job._joined().first_clock)
+
+    @property
+    def is_rejoining(self) -> bool:
+        """Whether it has joined a running job, and has not stepped yet."""
+        return 0 < self.job.step == self.first_clock
+
+    def await_leases(self) -> None:
+        """Lets a join with another `workers` or `lease` wait for old leases."""
+        self.job._awaits_leases = True
+
+    def join(self, is_renewable: bool = False) -> None:
+        """With `is_renewable`, the caller calls `renew` after an expiry."""
+        self.await_leases()
+        self.job._is_renewable = is_renewable
+        self.job._joined()
+
+    def fill_ranks(self, count: int) -> None:
+        """Starts a job that lacks `count` workers, by joining in their place.
+
+        A job starts once all its ranks have joined, even if some leave at once.
+        """
+        with contextlib.ExitStack() as stack:
+            for _ in range(count):
+                with contextlib.suppress(FailedPrecondition):  # a worker came
+                    stand_in = self.job._cluster._core.join(self.job._spec)
+                    stack.callback(stand_in.leave, "")
+
+    def sessions(self, fetch: bool) -> tuple[int, list[Session]]:
+        """Returns the job's id and sessions. `fetch` asks the coordinator."""
+        native = self.job._cluster._core
+        job_id, rows = _core.job_sessions(native, self.job.name, fetch)
+        return job_id, [Session(*row) for row in rows]
+
+    def has_expired(self) -> bool:
+        return self.job._has_expired()
+
+    def survives(self, error: ParamoError) -> bool:
+        """Whether `error` is an expiry that `renew` will repair."""
+        return self.job._survives(error)
+
+    def was_renewed(self, token: object) -> bool:
+        """Whether `renew` has replaced the membership that had this token."""
+        return self.job._is_renewable and self.token not in (None, token)
+
+    def renew(self) -> None:
+        self.job._renew()
+
+    def weigh(self, examples: int) -> None:
+        """Sets the weight of the current step in its round."""
+        self.job._examples = examples
+
+    def report(self, loss: float | None, examples: int) -> None:
+        """Records a finished step for the dashboard."""
+        self.job._record_step(loss, examples)
+
+    def end_step(
+        self, clock: int, examples: int = 0, parts: list[Any] | None = None
+    ) -> None:
+        """Ends the steps up to `clock` on all shards. This worker's stays."""
+        self.job._core.push(
+            parts or [], clock=clock, examples=examples, ends_step=True
+        )
+
+    def begin_step(self, clock: int) -> None:
+        self.job._begin_step(clock)
+
+    def skip_to(self, clock: int) -> None:
+        """Ends every step below `clock`, so that no peer waits for them."""
+        self.job._skip_to(clock)
+
+    @property
+    def leases_data(self) -> bool:
+        """Whether this worker has asked the coordinator for its batches."""
+        return bool(self.job._spec["examples"])
+
+    @property
+    def has_leased_data(self) -> bool:
+        """Whether any worker had done so when this one joined."""
+        return bool(self.job._joined().has_data)
+
+    @property
+    def holds_batch(self) -> bool:
+        """Whether a loop over leased batches is under way."""
+        return self.job._batch is not None
+
+    def feed_with(self, feed: Callable[[Shards, Any], Any] | None) -> None:
+        """Lets `feed` yield the batches of `job.shards()`, or return None."""
+        self.job._feed = feed
+
+
+def fed_shards(loader: Any, wrapped: Any) -> Iterator[Any] | None:
+    """Returns the batches of `job.shards()` if a feed supplies them."""
+    feed = loader._job._feed if isinstance(loader, Shards) else None
+    return feed(loader, wrapped) if feed else None

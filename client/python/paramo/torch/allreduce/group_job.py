@@ -1,0 +1,86 @@
+"""The job in which the workers of a hybrid run train its tables."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from paramo.errors import Cancelled, FailedPrecondition
+from paramo.group import Group
+from paramo.internal import Membership
+from paramo.job import Job
+from paramo.torch.step.table_set import TableSet
+from paramo.torch.table import gradient
+
+_SNAPSHOT_POLL_SECONDS = 0.005
+
+
+class GroupJob(Membership):
+    """A worker is in this BSP job only while it is in the group.
+
+    Each round moves all members to the highest clock among them, and a step
+    ends with a round after its pushes. A pull therefore never waits for a live
+    worker, which may itself be waiting for the group.
+
+    Attributes:
+        session: returns this worker's, once it takes batches.
+    """
+
+    def __init__(self, job: Job, group: Group, scaled: TableSet | None) -> None:
+        """`scaled` are the tables, if a `GradScaler` scales their gradients."""
+        super().__init__(job)
+        self._snapshots, self._scaled = group._core, scaled
+        self.session: Callable[[], int] | None = None
+
+    def leave(self, kind: Any, *_: Any) -> None:
+        """The job ends only with the run, so that any restart resumes it."""
+        left = Cancelled("left the unfinished run") if kind else None
+        self.job.__exit__(kind and Cancelled, left, None)
+
+    @property
+    def identity(self) -> int:
+        """The name under which this member owns lanes of the data."""
+        return self.session() if self.session else -1 - self.job.rank
+
+    def advance(self, clock: int) -> None:
+        """Ends the job's steps below `clock`, without waiting for peers."""
+        if self.job.step < clock:
+            try:
+                self.end_step(clock - 1)
+            except FailedPrecondition as error:
+                if not self.survives(error):
+                    raise
+            self.begin_step(clock)
+
+    def has_overflow(self) -> bool:
+        """Whether a gradient that the group does not reduce is not finite."""
+        held = self._scaled.gradients().values() if self._scaled else ()
+        grads = gradient.get_all(list(held))
+        return not gradient.all_finite([x[1] for x in grads if x])
+
+    def admit_snapshot(self, save: Callable[[], object]) -> bool:
+        """Lets a snapshot that waits take its cut, if `save` succeeds.
+
+        All workers have pushed the last step, and this one holds back the next.
+        """
+        if is_saved := bool(self._snapshots.snapshot_pending() and save()):
+            self._snapshots.await_snapshot(self.job.step)
+        return is_saved
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        done = threading.Event()
+
+        def answer() -> None:
+            while not done.wait(_SNAPSHOT_POLL_SECONDS):
+                self.admit_snapshot(lambda: True)
+
+        thread = threading.Thread(target=answer, name="paramo-pause")
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()

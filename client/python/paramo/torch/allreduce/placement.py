@@ -1,0 +1,293 @@
+"""Dense layers on the workers: a group averages their gradients."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from paramo.errors import FailedPrecondition, InvalidArgument
+from paramo.internal import Link
+from paramo.rules import BSP
+from paramo.torch.allreduce.agenda import Kind
+from paramo.torch.allreduce.backward import BackwardHooks
+from paramo.torch.allreduce.buckets import Buckets
+from paramo.torch.allreduce.group_job import GroupJob
+from paramo.torch.allreduce.local_steps import LocalSteps, Outer
+from paramo.torch.allreduce.member import Member, Request
+from paramo.torch.allreduce.pace import GroupPace
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.allreduce.saves import Saves
+from paramo.torch.allreduce.startup import Startup
+from paramo.torch.allreduce.team import GroupTeam, join_group, own_rank
+from paramo.torch.allreduce.update import Update
+from paramo.torch.data.position import Position
+from paramo.torch.messages import warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import Phase
+from paramo.torch.names import positional_tensors, table_name
+from paramo.torch.registry import registry
+from paramo.torch.run import preemption
+from paramo.torch.run.placement import Placement, Purpose, Step
+from paramo.torch.run.plan import StartPlan, Survey
+from paramo.torch.run.state import RunState
+from paramo.torch.step.pipeline import Push
+from paramo.torch.step.steps import Flight
+
+_JOB_LEASE = 3.0
+
+
+@dataclass(frozen=True)
+class Options:
+    """Of `ReplicatedOptimizer`; `group` has those for `Cluster.group`."""
+
+    group: dict[str, Any]
+    compress: str | None
+    local_steps: int | None
+    outer: Outer | None
+    kinds: Mapping[str, str] | None
+    bucket_bytes: int
+
+
+class OnWorkers(Placement):
+    """With tables, this is the hybrid, whose workers also share a job."""
+
+    _team: GroupTeam
+
+    def __init__(self, state: RunState, options: Options) -> None:
+        super().__init__(state)
+        assert state.model is not None
+        self._model, self._options = state.model, options
+        self.replica = Replica(state, self._model.module, options.kinds)
+        self._local = None
+        if options.local_steps is not None:
+            period = options.local_steps, options.outer
+            self._local = LocalSteps(self.replica.parameters, *period)
+            self.replica.extras.append(self._local)
+        self._saves = Saves(self._model.store, self.replica, state.interval)
+
+    @property
+    def team(self) -> GroupTeam:
+        return self._team
+
+    def join(self, cleanup: contextlib.ExitStack) -> None:
+        state, replica, local = self._state, self.replica, self._local
+        member = self._member = self._join_member(cleanup)
+        backward = BackwardHooks(member, [] if local else replica.parameters)
+        cleanup.callback(backward.close)
+        self._team = GroupTeam(state.cluster, member, backward, local)
+        if member.job:
+            registry(state.cluster).team = self._team
+            cleanup.callback(setattr, registry(state.cluster), "team", None)
+        self.update = Update(state, self._team)
+        parts = self._model, replica, self._saves, member.job
+        self._startup = Startup(state, *parts)
+        self._own_steps = state.progress.steps
+
+    def make_pace(
+        self, model: BoundModel, save: Callable[[], None]
+    ) -> GroupPace:
+        group, checks = self._options.group, self.update.checks
+        given = group["size"], own_rank(group)
+        self._pace = GroupPace(self._state, model, self._team, checks, *given)
+        return self._pace
+
+    def survey(self) -> Survey:
+        return self._startup.survey()
+
+    def reset(self, plan: StartPlan) -> None:
+        model = self._model
+        tensors = positional_tensors(model.cluster, model.name)
+        Link(model.cluster).drop_tables(tensors)
+        model.reset(list(model.entries), with_state=True)
+
+    def can_load(self, training: Any) -> bool:
+        return not self._startup.difference(training)
+
+    def load(self, plan: StartPlan) -> None:
+        self._startup.load(plan)
+
+    def begin(self, cleanup: contextlib.ExitStack) -> None:
+        state, member, steps = (
+            self._state,
+            self._member,
+            self._state.progress.steps,
+        )
+        self._model.store.check_run = self._saves.check_owner
+        if member.job and self._own_steps > steps:
+            raise FailedPrecondition(
+                f"this worker has a checkpoint of step {self._own_steps}, but "
+                f"the others are training the tables at step {steps}",
+                action=f"join run {state.name}",
+                hint="to continue from the checkpoint, restart all workers",
+            )
+        if member.job:  # open the tables that the leader has created
+            self._startup.keep_rows()
+            with Link(state.cluster).outside_job():
+                self._model.reload()
+                self._model.resume_tables()
+                state.pipeline.tables.bind()
+            self._team.takes_loads = not steps
+        if self._local:  # its first update may come after it has left
+            member.is_leader = member.group.rank == 0
+        self.update.watch_optimizers(cleanup)
+        cleanup.callback(self._leave)
+
+    def reduce(self, step: Step) -> Push | None:
+        return self.update.reduce(step)
+
+    def agree(self, step: Step, flight: Flight) -> None:
+        flight.acknowledge()
+        self.update.agree(step)
+
+    def apply(self, step: Step) -> bool:
+        if step.updates:
+            self.update.apply(step)
+        return True
+
+    def count(self, step: Step) -> None:
+        member, backward = self._member, self._team.backward
+        weight = backward.weight if self.update.has_batch else 0.0
+        if member.is_current:
+            super().count(step)
+            member.tally.note_step()
+        self._pace.after_step()
+        backward.after_step()
+        self._saves.end_step()
+        self._team.takes_loads = True
+        self.update.checks.after_step(self._pace.is_in_loop)
+        if self._local:
+            self._local.after_step(member, weight)
+
+    def save_periodically(self) -> None:
+        if not self._local:
+            self._saves.save_early(self._member.is_leader)
+
+    def agrees_to_stop(self, is_idle: bool) -> bool:
+        if self._member.tally.stops or self._member.group.size == 1:
+            return True
+        # These have no round in which to agree.
+        has_no_round = is_idle or self._local is not None
+        return has_no_round and preemption.level() == preemption.DUE
+
+    def can_save(self, purpose: Purpose) -> bool:
+        return True
+
+    @contextlib.contextmanager
+    def saving(self, purpose: Purpose) -> Iterator[bool]:
+        """The lowest rank that calls saves, while all wait."""
+        if purpose is Purpose.CLOSE:  # one member saves within this round
+            self._team.perform(Request(Kind.FINISH))
+            self._member.is_leader = False
+            yield False
+        elif outcome := self._team.perform(Request(Kind.MEET)):
+            self._saves.residuals.save()
+            yield outcome.agenda.rank == outcome.agenda.root
+            self._team.perform(Request(Kind.MEET))
+        else:
+            yield False
+
+    def save(self) -> None:
+        self._saves.save()
+
+    def paused(self) -> contextlib.AbstractContextManager[None]:
+        job = self._member.job
+        return job.paused() if job else super().paused()
+
+    def cancel_backward(self) -> None:
+        self._team.backward.cancel()
+
+    def takes_position(self, loaded: Position) -> bool:
+        """The position never moves back."""
+        progress = self._state.progress
+        if loaded.steps > progress.steps and self._team.takes_loads:
+            progress.assign(loaded)
+            return True
+        if loaded.steps != progress.steps and not self.update.checks.steps:
+            warn(
+                f"the run stays at step {progress.steps}, but the loaded state "
+                f"is of step {loaded.steps}; load checkpoints before joining"
+            )
+        return False
+
+    def flush(self, is_stopping: bool) -> None:
+        if is_stopping:
+            self._member.tally.stops = False
+            self._saves.iteration.settle()
+        self._team.end_period()
+
+    def note_error(self) -> None:
+        self._saves.iteration.reopen_epoch()
+
+    def _join_member(self, cleanup: contextlib.ExitStack) -> Member:
+        state, options, saves = self._state, self._options, self._saves
+        given, has_tables = dict(options.group), state.policy.has_tables
+        lease, timeout = given.get("lease", _JOB_LEASE), given["timeout"]
+        if has_tables:  # the job gives up on a worker before the group does
+            given |= {"lease": 1.5 * lease, "_joins_snapshots": True}
+        saves.status.check()
+        phase = self._model.store.phase()
+        has_begun = phase in (Phase.UNFINISHED, Phase.CONTINUED)
+        group = join_group(
+            state.cluster,
+            saves.status,
+            signature=self._signature(),
+            _takes_over=bool(state.interval.every),
+            _resumes=has_begun or state.progress.steps > 0,
+            **given,
+        )
+        cleanup.enter_context(group)
+        saves.owner = f"{group._core.incarnation():016x}"
+        reduced = (
+            self._local.anchors if self._local else self.replica.parameters
+        )
+        try:
+            self.replica.buckets = buckets = Buckets(
+                group, reduced, options.bucket_bytes, options.compress, timeout
+            )
+        except InvalidArgument as error:
+            error.action = error.action or f"join run {state.name}"
+            raise
+        job = None
+        if has_tables:
+            saves.status.check()  # a join would start the job anew
+            entered = state.cluster.job(
+                table_name(f"{state.name}-job"),
+                sync=BSP(),
+                workers=given["size"],
+                timeout=timeout,
+                lease=lease,
+            ).__enter__()
+            is_scaled = "scaler" in state.extras
+            scaled = state.pipeline.tables if is_scaled else None
+            job = GroupJob(entered, group, scaled)
+            cleanup.push(job.leave)
+            job.join(is_renewable=True)
+            saves.clock = lambda: entered.step
+        parts = self.replica, buckets, saves, job
+        return Member(group, *parts, not self._local, timeout)
+
+    def _signature(self) -> str:
+        """Returns `name: value` lines on which all workers must agree."""
+        replica, options = self.replica, self._options
+        devices = sorted({p.device.type for p in replica.parameters})
+        text = (
+            f"{replica.signature()}devices: {devices}\n"
+            f"compress: {options.compress or 'none'}\n"
+            f"local_steps: {options.local_steps}\n"
+            f"bucket_bytes: {options.bucket_bytes}\n"
+        )
+        rules = self._state.pipeline.tables.rules()
+        for rows in sorted(rules, key=lambda rows: rows.spec.declared):
+            rule = (rows.pusher.rule or rules[rows]).name
+            text += f"{rows.spec.declared}: {rows.count}x{rows.dim} {rule}\n"
+        return text
+
+    def _leave(self) -> None:
+        self._team.is_open, member, local = False, self._member, self._local
+        is_whole = member.is_current and not (local and local.is_torn)
+        if is_whole and not self._state.cluster.closed:
+            if self._team.backward.is_first:
+                self._saves.save_last_residuals()
+            self._saves.save_last_step(member.is_leader, not local)

@@ -1,0 +1,186 @@
+"""Saves a worker's replica in the cluster, when it is that of a whole step."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import zlib
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from paramo._core import fault_point
+from paramo.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    ParamoError,
+    Unavailable,
+)
+from paramo.torch.allreduce.iteration import Iteration
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.allreduce.residuals import Residuals
+from paramo.torch.allreduce.status import RunStatus
+from paramo.torch.data.stored import RECORD
+from paramo.torch.messages import warn
+from paramo.torch.model.store import ModelStore, Phase
+from paramo.torch.model.values import decode
+from paramo.torch.run import preemption
+from paramo.torch.run.state import Interval
+
+_RETRY_SECONDS = 1.0
+
+
+class Save(NamedTuple):
+    """The decoded parts of `Replica.save`, and the clock."""
+
+    tensors: Any
+    training: Any
+    clock: int
+
+    @property
+    def steps(self) -> int:
+        return int(self.training["progress"]["steps"])
+
+
+class Saves:
+    """Attributes:
+    clock: returns the job's clock; without a job, the steps.
+    owner: the incarnation of this worker's group.
+    """
+
+    def __init__(
+        self, store: ModelStore, replica: Replica, interval: Interval
+    ) -> None:
+        self._store, self._replica, self._interval = store, replica, interval
+        self._progress, self.status = replica.progress, RunStatus(store)
+        self.iteration = Iteration(replica, bool(interval.every))
+        self.residuals = Residuals(store, replica)
+        self.clock: Callable[[], int] = lambda: replica.progress.steps
+        self.owner = ""
+        self._step_clock = 0  # before this step's pushes
+        self._early: list[int] = []  # checksums of a save since the last step
+
+    def read(self) -> Save | None:
+        saved = self._store.replica()
+        return saved and Save(
+            decode(saved[0][0]), decode(saved[0][1]), saved[1]
+        )
+
+    def load_newer(self) -> None:
+        """For a member that sat out steps of peers that are now gone."""
+        with contextlib.suppress(DeadlineExceeded, Unavailable):
+            if (saved := self.read()) and saved.steps > self._progress.steps:
+                self._replica.load(saved.tensors, saved.training)
+
+    def at_boundary(self, is_leader: bool) -> None:
+        """Called when the replica has the state with which a step begins."""
+        self.iteration.begin()
+        if self._interval.is_due():
+            self.residuals.save()
+            if is_leader:
+                self.try_save()
+        self._interval.restart()
+        self._early, self._step_clock = [], self.clock()
+
+    def end_step(self) -> None:
+        fault_point("run.step.updated")
+        self.iteration.end_step()
+        self._step_clock = self.clock()
+
+    def save_early(self, is_leader: bool) -> None:
+        """Makes a save that is due, if the iteration seems to be complete.
+
+        `at_boundary` repeats it if the loop still changes something.
+        """
+        if self._interval.is_due():
+            self.residuals.save()
+            if is_leader and not self._early and self.iteration.is_complete():
+                self._early = self.try_save()
+
+    def try_save(self) -> list[int]:
+        """Returns the checksums of the save, or none if it failed."""
+        parts = self._replica.save(in_step=True)
+        checksums = [self.clock(), *map(zlib.crc32, parts)]
+        try:
+            if checksums != self._early:
+                self._write(parts, self.clock())
+        except (DeadlineExceeded, Unavailable) as error:
+            steps = self._progress.steps
+            warn(f"skipping the checkpoint of step {steps}: {error}")
+            return []
+        return checksums
+
+    def save(self) -> None:
+        self._write(self._replica.save(in_step=False), self.clock())
+
+    def save_last_residuals(self) -> None:
+        """Called on each worker that leaves between two steps."""
+        try:
+            if self.residuals.exist:
+                if self._interval.every or self._store.has_replica():
+                    self.residuals.save()
+        except ParamoError as error:
+            warn(f"the residuals were not saved: {error}")
+
+    def save_last_step(self, is_leader: bool, shares_buffers: bool) -> None:
+        """Called before leaving, while the peers cannot begin another save.
+
+        Args:
+            shares_buffers: the workers have agreed on them in the last step.
+        """
+        replica = self._replica
+        if not (
+            ((self._interval.every and is_leader) or preemption.is_exiting())
+            and self.iteration.is_complete()
+            and all(p.isfinite().all() for p in replica.parameters)
+        ):
+            return
+        replica.buffers.update(replica.earlier_buffers)
+        try:
+            if self._store.run().get("clock", 0) < self._step_clock:
+                self._write(replica.save(shares_buffers), self._step_clock)
+        except ParamoError as error:
+            warn(f"step {self._progress.steps} was not saved: {error}")
+
+    def finish(self) -> None:
+        """Called on one member when all have finished."""
+        store, steps = self._store, self._progress.steps
+        if self._interval.every or store.has_replica() or store.versions():
+            self.save()
+        store.write(run={"phase": Phase.FINISHED.value, "step": steps})
+
+    def check_owner(self, run: Mapping[str, Any]) -> None:
+        """A worker that was stopped may write before it learns of others."""
+        phase = Phase(run.get("phase", Phase.UNFINISHED))
+        name, steps = self._store.name, run.get("step", 0)
+        if run.get("owner", self.owner) != self.owner or phase is Phase.RESET:
+            raise FailedPrecondition(
+                f"run {name!r} was reset, or other workers took over, while "
+                "this one was silent",
+                action=f"save model {name}",
+                hint="start this worker again",
+            )
+        if phase is Phase.FINISHED and steps > self._progress.steps:
+            raise self.status.refusal()
+
+    def _write(self, parts: list[bytes], clock: int) -> None:
+        progress, records = self._progress, {}
+        if progress.data:  # for a successor with another placement
+            records[RECORD] = progress.ledger().encode().encode()
+        fault_point("run.save.writing")
+        self._store.save_replica(
+            parts, records, clock=clock, step=progress.steps
+        )
+        fault_point("run.save.written")
+        self.residuals.drop_outdated()
+
+
+def patiently(task: Callable[[], None], timeout: float) -> None:
+    """Repeats `task` for `timeout` seconds while the cluster is unreachable."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return task()
+        except (DeadlineExceeded, Unavailable):
+            if time.monotonic() >= deadline:
+                raise
+            time.sleep(_RETRY_SECONDS)

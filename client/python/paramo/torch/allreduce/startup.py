@@ -1,0 +1,181 @@
+"""Sets the state that a group starts from, on the member that leads it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paramo.model_state import difference
+from paramo.torch.allreduce.group_job import GroupJob
+from paramo.torch.allreduce.replica import Replica
+from paramo.torch.allreduce.saves import Save, Saves
+from paramo.torch.data.position import Position
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import invalid, warn, warn_resumed
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import Phase
+from paramo.torch.run.plan import StartPlan, Survey
+from paramo.torch.run.state import RunState
+from paramo.torch.table.rows import Rows, all_rows
+from paramo.torch.table.spec import Winner
+
+
+class Startup:
+    """Chooses between the last save and the worker's own checkpoint."""
+
+    def __init__(
+        self,
+        state: RunState,
+        model: BoundModel,
+        replica: Replica,
+        saves: Saves,
+        job: GroupJob | None,
+    ) -> None:
+        self._model, self._replica, self._saves = model, replica, saves
+        self._pipeline, self._progress = state.pipeline, state.progress
+        self._job = job
+        self._saved: Save | None = None  # from `survey` to `load`
+        self._reset_run = f"paramo.torch.reset_run({model.name!r})"
+
+    def survey(self) -> Survey:
+        model, phase = self._model, self._model.store.phase()
+        if phase is Phase.FINISHED:
+            raise self._saves.status.refusal()
+        model.reload()
+        saved = self._saved = (
+            None if phase is Phase.RESET else self._saves.read()
+        )
+        has_clock = self._job and self._job.first_clock
+        is_trained = not phase or bool(saved and (saved.steps or has_clock))
+        unfinished = (
+            f"run {model.name!r} is unfinished. To start anew, stop all "
+            f"workers and call {self._reset_run}"
+        ) * (phase is Phase.UNFINISHED)
+        is_stored = bool(model.stored or phase)
+        return Survey(is_stored, lambda: is_trained, phase, False, unfinished)
+
+    def difference(self, training: Any) -> str | None:
+        """Returns why the replica cannot load this part of a save."""
+        ours = self._replica.signature()
+        found = difference(ours, training["signature"], "the checkpoint")
+        groups = self._replica.groups()  # the run may have added more
+        stored = training["groups"][: len(groups)]
+        if not found and list(map(set, groups)) != list(map(set, stored)):
+            return "the optimizer's groups have other parameters"
+        return found
+
+    def load(self, plan: StartPlan) -> None:
+        model, saves, own = self._model, self._saves, self._progress.steps
+        saved, self._saved, has_moments = self._saved, None, False
+        saved = (saves.read() if plan.adapts else saved) if plan.keeps else None
+        if saved and (found := self.difference(saved.training)):
+            raise invalid(
+                f"run {model.name!r} has a checkpoint of another model: "
+                + found,
+                'pass existing="adapt" to keep what still fits, or discard it '
+                f"with {self._reset_run}",
+            )
+        run = model.store.run()
+        # An untrained save gives way to the module's values, unless requested.
+        is_wanted = not own and (plan.is_requested or run.get("adapted"))
+        is_loaded = bool(
+            saved and saved.steps + bool(self._job or is_wanted) > own
+        )
+        if saved and is_loaded:
+            has_moments = run.get("moments", True)
+            self._load_save(saved, has_moments, plan.adapts)
+        elif plan.keeps and not (saved or own) and run.get("adapted"):
+            self._load_adapted(run)
+        if self._job:
+            self._check_tables(self._job, plan, saved, own)
+            self._pipeline.tables.bind()
+            model.record()
+            if not (saved and is_loaded) or saves.clock() < saved.clock:
+                saves.save()  # also if the job has begun anew
+        elif plan.adapts and not self._progress.data:
+            self._take_stored_position()
+        saves.residuals.resume(has_moments)
+        model.record(
+            run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
+        )
+
+    def keep_rows(self) -> None:
+        """The tables have their start, whatever their modules ask for."""
+        self._pipeline.tables.winner = Winner.CLUSTER
+        for rows in self._own_rows():
+            rows.resume()
+
+    def _load_save(self, saved: Save, has_moments: bool, adapts: bool) -> None:
+        optimizer = self._replica.optimizer
+        own = [dict(group) for group in optimizer.param_groups]
+        self._replica.load(saved.tensors, saved.training, has_moments)
+        if adapts:  # only the rate is state of the run
+            for group, given in zip(optimizer.param_groups, own, strict=False):
+                for key in given.keys() - {"params", "lr", "initial_lr"}:
+                    group[key] = given[key]
+            self._saves.save()
+
+    def _load_adapted(self, run: dict[str, Any]) -> None:
+        """Starts from the values that an adaptation has kept."""
+        model, replica = self._model, self._replica
+        model.values.load(model.parts, {}, dict(model.parts.dense()))
+        model.values.forget_loads()
+        for name, buffer in replica.buffers.items():
+            buffer.copy_(replica.tensors[name])
+        position = run.get("progress", {"steps": run.get("step", 0)})
+        self._progress.assign(Position(**position))
+        self._saves.save()  # only a save is checked against the next program
+
+    def _take_stored_position(self) -> None:
+        """Continues the data of a run that had tables."""
+        keeper = StoredKeeper(self._pipeline, self._model)
+        if (ledger := keeper.read()).data:
+            keeper.fold(ledger, ledger.lanes)
+            self._progress.epoch = ledger.epoch
+            self._progress.data = ledger.released().encode()
+
+    def _check_tables(
+        self, job: GroupJob, plan: StartPlan, saved: Save | None, own: int
+    ) -> None:
+        """Warns if the tables may be of another step than the dense layers.
+
+        They stay either way, because this worker's checkpoint may lack them.
+        """
+        if saved is None:
+            for rows in self._own_rows() if own else ():
+                if rows.local.staged is None and not rows.is_restored:
+                    warn(
+                        "the dense layers start from this worker's checkpoint "
+                        f"of step {own}, but {rows.name} does not, and may be "
+                        "from another step. Load it too, before distribute"
+                    )
+            return
+        name, now, steps = self._model.name, job.first_clock, saved.steps
+        is_continued = plan.survey.phase is Phase.CONTINUED
+        tables: int | None = None  # their step, if it is known
+        if own and any(rows.is_restored for rows in self._own_rows()):
+            tables = own
+        elif is_continued or (self._model.is_copy and not now):
+            tables = steps
+        elif now >= max(saved.clock, 1):
+            tables = steps + now - saved.clock
+        if plan.winner is None:
+            warn_resumed(name)
+        if tables != max(own, steps):
+            source = "their save" if own <= steps else "this worker's file"
+            doubt = (
+                "may have other steps, of which a deleted job leaves no record"
+                if tables is None
+                else f"are at step {tables}"
+            )
+            warn(
+                f"the dense layers of {name!r} resume from {source} of step "
+                f"{max(own, steps)}, but the tables {doubt}. To make them "
+                f"agree, restore a snapshot, or call {self._reset_run} and "
+                "load a checkpoint that includes the tables"
+            )
+        self.keep_rows()
+
+    def _own_rows(self) -> list[Rows]:
+        held = self._pipeline.tables.groups()
+        rows = (x for x in all_rows() if x.cluster is self._model.cluster)
+        return [x for x in rows if x in held or x.pusher.has_own_rule]

@@ -1,0 +1,110 @@
+"""Whether a run with dense layers on the workers is finished."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+from paramo.cluster import Cluster
+from paramo.default_cluster import default_cluster
+from paramo.errors import FailedPrecondition, NotFound, ParamoError
+from paramo.torch.model.store import ModelStore, Phase
+from paramo.torch.names import table_name
+
+_POLL_SECONDS = 1.0
+
+
+def continue_run(name: str, cluster: Cluster | None = None) -> None:
+    """Lets the next workers resume a run.
+
+    The run may be finished, and the workers may have another `workers=` or
+    `lease=`. Call it once, while no worker runs.
+
+    Raises:
+        NotFound: there is no such run.
+        FailedPrecondition: it has no save, or its job has live workers.
+    """
+    store = _store_of(cluster or default_cluster(), name)
+    phase = store.phase()
+    if phase and not (store.has_replica() or store.versions()):
+        raise FailedPrecondition(
+            f"run {name!r} has no save, because it had no checkpoint_steps=",
+            action=f"continue run {name}",
+            hint=f"call paramo.torch.reset_run({name!r}), and load your own "
+            "checkpoint in the workers",
+        )
+    _delete_job(store.cluster, name)
+    if phase:
+        was_finished = phase in (Phase.FINISHED, Phase.CONTINUED)
+        phase = Phase.CONTINUED if was_finished else Phase.UNFINISHED
+        store.write(run={"phase": phase.value})
+
+
+def reset_run(name: str, cluster: Cluster | None = None) -> None:
+    """Makes the next workers discard a run's saves and tables, and start anew.
+
+    Call it once, while no worker runs.
+
+    Raises:
+        NotFound: there is no such run.
+        FailedPrecondition: its job has live workers.
+    """
+    store = _store_of(cluster or default_cluster(), name)
+    _delete_job(store.cluster, name)
+    store.write(run={"phase": Phase.RESET.value})
+
+
+def _store_of(cluster: Cluster, name: str) -> ModelStore:
+    store = ModelStore(cluster, name)
+    if store.phase() is None and store.manifest() is None:
+        raise NotFound(
+            f"the cluster has no run {name!r}",
+            action=f"open run {name}",
+            hint="pass the `name` of the optimizer that Paramo returned",
+        )
+    return store
+
+
+def _delete_job(cluster: Cluster, name: str) -> None:
+    try:
+        with contextlib.suppress(NotFound):
+            cluster.delete_job(table_name(f"{name}-job"))
+    except FailedPrecondition as error:
+        error.message = f"run {name!r} has live workers"
+        error.hint = "stop them, and wait until their leases have expired"
+        raise
+
+
+class RunStatus:
+    """Tells a worker that its run is finished."""
+
+    def __init__(self, store: ModelStore) -> None:
+        self._store, self.name = store, store.name
+        self._polled_at = time.monotonic()
+
+    def is_finished(self) -> bool:
+        return self._store.phase() is Phase.FINISHED
+
+    def check(self) -> None:
+        if self.is_finished():
+            raise self.refusal()
+
+    def is_set(self) -> bool:
+        """Cancels the wait of a spare worker when the run finishes."""
+        if time.monotonic() < self._polled_at + _POLL_SECONDS:
+            return False
+        self._polled_at = time.monotonic()
+        try:
+            return self.is_finished()
+        except ParamoError:  # the wait reports an outage itself
+            return False
+
+    def refusal(self) -> FailedPrecondition:
+        name = self._store.name
+        return FailedPrecondition(
+            f"run {name!r} is finished",
+            action=f"join run {name}",
+            hint="before starting the workers, call "
+            f"paramo.torch.continue_run({name!r}) to train it further, "
+            f"or paramo.torch.reset_run({name!r}) to start anew",
+        )

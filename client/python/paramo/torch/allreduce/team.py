@@ -1,0 +1,128 @@
+"""The workers of a group, which meet in its rounds."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Any, cast
+
+from paramo.cluster import Cluster
+from paramo.errors import Cancelled, FailedPrecondition, InvalidArgument
+from paramo.group import Group
+from paramo.internal import Link
+from paramo.torch.allreduce import siblings
+from paramo.torch.allreduce.agenda import Kind
+from paramo.torch.allreduce.backward import BackwardHooks
+from paramo.torch.allreduce.local_steps import LocalSteps
+from paramo.torch.allreduce.member import Member, Outcome, Request
+from paramo.torch.allreduce.status import RunStatus
+from paramo.torch.messages import warn
+from paramo.torch.model.values import decode, encode
+from paramo.torch.names import table_name
+from paramo.torch.team import Task, Team
+
+
+class GroupTeam(Team):
+    """One member leads the start, and the others get a copy of its state.
+
+    Attributes:
+        takes_loads: False from joining training peers until its first step.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        member: Member,
+        backward: BackwardHooks,
+        local: LocalSteps | None,
+    ) -> None:
+        self._cluster, self._name = cluster, member.saves.status.name
+        self.member, self.backward, self.local = member, backward, local
+        self.is_open = self.takes_loads = True
+
+    @property
+    def rank(self) -> int:
+        return self.member.group.rank
+
+    @property
+    def is_leader(self) -> bool:
+        return self.member.is_leader
+
+    def awaits_setup(self) -> bool:
+        return True
+
+    def start(self, begin: Task) -> None:
+        def lead() -> None:
+            if not (job := self.member.job):
+                begin()
+                return
+            # The group has stopped waiting for missing workers.
+            job.fill_ranks(job.workers - self.member.group.size)
+            # A write in the job would wait for peers that wait for this one.
+            with Link(self._cluster).outside_job():
+                begin()
+
+        self.member.start(lead)
+
+    def gather(self, value: Any) -> list[Any]:
+        outcome = self.perform(Request(Kind.ROWS, data=encode(value)))
+        return list(map(decode, outcome.parts)) if outcome else []
+
+    def prepare_assign(self) -> bool:
+        if Link(self._cluster).member is None:  # while the tables are opened
+            return True
+        if not self.takes_loads:
+            warn(
+                f"this worker joined run {self._name!r} at step "
+                f"{self.member.progress.steps}, so what it loads into the "
+                "tables before its first step is ignored; load checkpoints "
+                "before distribute instead"
+            )
+        return self.takes_loads and bool(self.perform(Request(Kind.MEET)))
+
+    def perform(self, request: Request) -> Outcome | None:
+        """As `Member.perform`, between two backward passes."""
+        self.check_open()
+        self.backward.cancel()
+        return self.member.perform(request)
+
+    def end_period(self) -> None:
+        if self.local:
+            self.local.synchronize(self.member)
+
+    def check_open(self) -> None:
+        if not self.is_open:
+            raise FailedPrecondition(
+                f"this worker has left run {self._name!r}",
+                action="train with PyTorch",
+                hint="to train on alone, use the wrapped optimizer",
+            )
+
+
+def own_rank(options: dict[str, Any]) -> int | None:
+    """Returns the `rank` that the program has passed, or else $RANK."""
+    rank = str(options.get("rank", os.getenv("RANK", "")))
+    return int(rank) if rank.isdecimal() else None
+
+
+def join_group(cluster: Cluster, status: RunStatus, **options: Any) -> Group:
+    """Takes the options of `Cluster.group`.
+
+    Raises:
+        FailedPrecondition: the run is finished.
+    """
+    try:
+        with siblings.joining(status.name):
+            return cluster.group(
+                table_name(f"{status.name}-job"),
+                _cancel=cast(Any, status),
+                **{"rank": own_rank(options), **options},
+            )
+    except (Cancelled, FailedPrecondition):
+        if not cluster.closed and status.is_finished():
+            raise status.refusal() from None
+        raise
+    except InvalidArgument as error:  # name the options as the caller does
+        pattern = r"\b(min_|max_|)size(?= is| must| \d)"
+        error.message = re.sub(pattern, r"\1workers", error.message)
+        raise

@@ -1,0 +1,173 @@
+"""The part of a step that updates the dense layers on the workers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.optim import Optimizer
+
+from paramo._core import fault_point
+from paramo.torch.allreduce.agenda import Kind
+from paramo.torch.allreduce.loop_checks import LoopChecks
+from paramo.torch.allreduce.member import Request
+from paramo.torch.allreduce.team import GroupTeam
+from paramo.torch.messages import invalid, warn
+from paramo.torch.run.placement import Step
+from paramo.torch.run.state import RunState
+from paramo.torch.step.pipeline import Push
+from paramo.torch.tensor import samples
+
+
+class Update:
+    """Attributes:
+    has_batch: this worker's batch is a part of the current step.
+    """
+
+    def __init__(self, state: RunState, team: GroupTeam) -> None:
+        self._state, self._team = state, team
+        self._member, self._backward = team.member, team.backward
+        self._replica = team.member.replica
+        self._iteration = team.member.saves.iteration
+        self.checks, self.has_batch, self._is_applying = (
+            LoopChecks(),
+            True,
+            False,
+        )
+
+    def watch_optimizers(self, cleanup: contextlib.ExitStack) -> None:
+        """Follows the steps of the wrapped optimizer and those in `state=`."""
+        hooks = [self._state.optimizer.register_step_pre_hook(self._refuse)]
+        for name, other in self._state.extras.items():
+            if isinstance(other, Optimizer) and not self._team.local:
+                before = self._iteration.begin_other_update
+                after = functools.partial(self._after_other_step, name)
+                hooks.append(other.register_step_pre_hook(before))
+                hooks.append(other.register_step_post_hook(after))
+        for hook in hooks:
+            cleanup.enter_context(hook)
+
+    def reduce(self, step: Step) -> Push | None:
+        member, backward, job = self._member, self._backward, self._member.job
+        self._team.check_open()
+        if job and job.leases_data:
+            raise invalid(
+                "job.shards() needs servers of release 0.4.0 in the hybrid",
+                "upgrade them, or loop over optimizer.batches(loader)",
+            )
+        if local := self._team.local:
+            self.has_batch = local.before_step(member)
+            self._iteration.begin()
+        elif step.closure and self._state.policy.repeats_closure:
+            self.has_batch = True  # each evaluation reduces its gradients
+        else:
+            backward.before_step()
+            self.has_batch = member.is_current
+        step.updates = self.has_batch and self._unscale(step)
+        if not (job and self.has_batch):
+            return None
+        self._state.pipeline.tables.bind()
+        if (weight := backward.counted_weight) != round(weight):
+            raise invalid(
+                f"weigh got {weight}, but tables need a whole number",
+                "pass the number of examples",
+            )
+        counts = not member.tally.offered.is_void
+        return Push(round(weight), bool(step.updates and weight), counts)
+
+    def agree(self, step: Step) -> None:
+        """Waits until all have pushed, and repairs steps that differ."""
+        grads = [p.grad for p in self._replica.parameters if step.updates]
+        checksum = samples.checksum(x for x in grads if x is not None)
+        weight = self._backward.weight
+        ratio = step.examples / weight if step.examples and weight else 0.0
+        if outcome := self._team.perform(
+            Request(Kind.STEP, False, ratio, checksum)
+        ):
+            headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
+            if len({header.checksum for header in headers}) > 1:
+                self._backward.reduce()
+                step.warning = (
+                    "the workers changed the dense gradients differently, so "
+                    "they were averaged again. To clip by a norm that includes "
+                    "tables, call optimizer.average_gradients() after "
+                    "backward()"
+                )
+            elif len({header.weight for header in headers} - {0}) > 1:
+                step.warning = (
+                    "step(examples=) comes too late to weight the gradients; "
+                    "call optimizer.weigh(examples) before backward()"
+                )
+        step.updates &= self._member.is_current
+
+    def apply(self, step: Step) -> None:
+        fault_point("run.step.updating")
+        self._replica.follow_moves()
+        closure = step.closure if self._state.policy.repeats_closure else None
+        if closure and not self._team.local:
+            closure = functools.partial(self._evaluate, closure)
+        self._is_applying = True
+        self._iteration.begin_update()
+        try:
+            with self._replica.dense_optimizer() as optimizer:
+                result = (
+                    optimizer.step(closure) if closure else optimizer.step()
+                )
+        finally:
+            self._is_applying = False
+        if self._state.policy.repeats_closure:
+            step.result = result
+
+    def mean(self, value: Any, examples: float) -> Any:
+        self._team.check_open()
+        self._backward.cancel()
+        own = torch.as_tensor(value, dtype=torch.float64, device="cpu").detach()
+        own = torch.from_numpy(self._member.mean(own.numpy(), float(examples)))
+        if not isinstance(value, Tensor):
+            return own.tolist()
+        dtype = value.dtype if value.is_floating_point() else torch.float64
+        return own.to(value.device, dtype)
+
+    def average_rows(self) -> None:
+        self._backward.before_step()
+        pipeline, weight = self._state.pipeline, self._backward.counted_weight
+        own = weight, pipeline.share() if weight else ({}, [])
+        if ranks := self._team.gather(own):
+            pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])
+
+    def _evaluate(self, closure: Callable[[], Any]) -> Any:
+        """A line search must see the same loss on all workers."""
+        loss = closure()
+        self._backward.before_step()
+        return None if loss is None else self.mean(loss, self._backward.weight)
+
+    def _unscale(self, step: Step) -> bool:
+        """Does GradScaler's part of a step; returns False to skip the step."""
+        if step.found_inf is None:
+            return True
+        if "scaler" not in self._state.extras and not self._team.local:
+            warn("pass the GradScaler as scaler=, so that a joiner gets it")
+        if bool(step.found_inf):
+            return False
+        if step.grad_scale is not None:
+            inverse = 1 / float(step.grad_scale)
+            for group in self._state.optimizer.param_groups:
+                for parameter in group["params"]:
+                    if (grad := parameter.grad) is not None:
+                        grad.mul_(inverse)
+        return True
+
+    def _after_other_step(self, name: str, other: Optimizer, *_: Any) -> None:
+        self._iteration.begin_other_update(other)  # after a closure
+        self.checks.after_other_step(other, name, not self._backward.is_first)
+
+    def _refuse(self, *_: Any) -> None:
+        if not self._is_applying:
+            raise invalid(
+                "this optimizer was wrapped, and its own step() is not counted",
+                "call step() on the optimizer that Paramo returned",
+            )

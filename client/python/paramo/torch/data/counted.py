@@ -1,0 +1,99 @@
+"""Positions a plain loader by one count of batches that all workers share."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from paramo.torch.data import loader as loaders
+from paramo.torch.data.ledger import Keeper
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.pace import Epoch, Pace
+from paramo.torch.data.position import Position
+from paramo.torch.data.seek import PATIENCE_SECONDS, Seek
+from paramo.torch.messages import warn
+
+
+class CountedLoader:
+    """All `size` workers are taken to be at the same batch of their loaders.
+
+    Attributes:
+        unstepped: the batches since the last step.
+    """
+
+    def __init__(self, progress: Position, size: int) -> None:
+        self._progress, self._size = progress, size
+        self.unstepped, self._has_looped = 0, False
+
+    def begin(self, loop: Loop, keeper: Keeper, is_counted: bool) -> None:
+        """Called for every loop. The count and the ledger ignore each other."""
+        progress, self.unstepped = self._progress, 0
+        if self._has_looped:
+            return
+        self._has_looped = True
+        if is_counted:
+            ledger = keeper.read()
+            has_begun = ledger.cursor or any(x.offset for x in ledger.lanes)
+            has_changed = ledger.epoch == progress.epoch and has_begun
+        else:
+            is_loader = isinstance(loop.source, loaders.LoaderSource)
+            has_changed = progress.batch and not is_loader
+        if has_changed:
+            warn(
+                f"epoch {progress.epoch} began with another kind of loader, so "
+                "it is repeated from its start"
+            )
+
+    def read(self, loop: Loop, epoch: int, pace: Pace, is_late: bool) -> Epoch:
+        """`is_late`: the peers train on while this worker seeks."""
+        progress, each = self._progress, loop.accumulate
+        self._check_size(loaders.batch_size_of(loop.loader))
+        start = progress.batch
+        batches = _seek(loop.loader, start, epoch, pace, is_late)
+        # A joiner does not chase the batches that the run took meanwhile.
+        index = max(start, progress.batch)
+        lists = iter(lambda: list(itertools.islice(batches, each)), [])
+        pace.between_steps(False)
+        for item in loop.prefetched(lists if each else batches):
+            if progress.epoch != epoch:  # the others went on without it
+                return
+            index += (count := len(item) if each else 1)
+            if index > progress.batch + self.unstepped:
+                self.unstepped += count
+                yield item
+                if not self.unstepped:
+                    pace.between_steps(False)
+
+    def after_step(self, counts: bool) -> None:
+        if counts and self.unstepped:
+            self._progress.batch += self.unstepped
+            self._progress.workers = self._size
+        self.unstepped = 0
+
+    def _check_size(self, batch_size: int) -> None:
+        progress, before = self._progress, self._progress.batch_size
+        if progress.batch and before not in (0, batch_size):
+            loaders.warn_of_batch_size(progress.epoch, before, batch_size)
+        progress.batch_size = batch_size
+        if progress.batch and progress.workers not in (0, self._size):
+            loaders.warn_of_workers(
+                progress.epoch, progress.workers, self._size
+            )
+            progress.batch = 0
+
+
+def _seek(
+    loader: Any, count: int, epoch: int, pace: Pace, is_late: bool
+) -> Iterator[Any]:
+    if count:
+        loaders.warn_if_shuffled(loader)
+    seek, wait = Seek(loader, count), PATIENCE_SECONDS if is_late else None
+    while (batches := seek.result(wait)) is None:
+        wait = 0
+        if not pace.wait(epoch, is_unfinished=True).was_paced:
+            time.sleep(pace.pause_max)
+    if wait == 0:
+        pace.resume()
+    return batches

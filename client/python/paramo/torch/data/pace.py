@@ -1,0 +1,86 @@
+"""Keeps a worker's loop over batches in step with those of its peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any, NamedTuple
+
+from paramo.torch.data.cursor import Cursor
+from paramo.torch.data.ledger import Keeper
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.position import Position
+from paramo.torch.data.pushes import Notes, Pushes
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.registry import registry
+from paramo.torch.step.pipeline import Pipeline
+
+Epoch = Generator[Any, None, None]
+
+
+class Waited(NamedTuple):
+    """Attributes:
+    goes_on: the workers have not yet agreed that the epoch is over.
+    was_paced: a peer has stepped, so the next wait needs no pause.
+    """
+
+    goes_on: bool
+    was_paced: bool
+
+
+class Pace:
+    """That of a worker for which no peer waits, and the interface of others.
+
+    Attributes:
+        between_steps: may stop the run. It is told whether the worker is idle.
+        pause_max: seconds between two calls of `wait`.
+    """
+
+    pause_max = 0.1
+    between_steps: Callable[[bool], None]
+
+    def __init__(
+        self, pipeline: Pipeline, progress: Position, keeper: Keeper
+    ) -> None:
+        self._pipeline, self._progress = pipeline, progress
+        self.keeper, self.cursor, self.is_in_loop = keeper, Cursor(), False
+        self.pushes = None
+        if isinstance(keeper, StoredKeeper):
+            self.pushes = Pushes(pipeline, keeper, self.cursor, self._notes)
+
+    def check(self) -> None:
+        """Called by `batches` itself, before the loop asks for a batch."""
+
+    def begin(self, loop: Loop, epoch: int) -> Epoch | None:
+        """Returns the epoch's batches, unless the ledger decides them."""
+        if self.pushes:
+            registry(self._pipeline.cluster).pushes = self.pushes
+        return None
+
+    def after_batch(self) -> None:
+        """The loop has asked for its next batch."""
+
+    def end_epoch(self, epoch: int, is_complete: bool) -> None:
+        self._progress.epoch = epoch + 1
+
+    def wait(self, epoch: int, is_unfinished: bool) -> Waited:
+        """Lets the peers take a step without this worker."""
+        return Waited(is_unfinished, False)
+
+    def resume(self) -> None:
+        """Catches up with the steps that the peers took meanwhile."""
+
+    def has_lost_batches(self) -> bool:
+        """Whether gradients may have been discarded since the last call."""
+        return False
+
+    def discard_gradients(self) -> None:
+        self._pipeline.zero_grad()
+
+    def apply_mask(self) -> None:
+        """Removes from the gradients what some shards already have."""
+        if self.pushes:
+            self.pushes.apply()
+
+    def _notes(self, is_main: bool) -> Notes:
+        """Returns further receipts for a step of this or another optimizer."""
+        return {}

@@ -1,0 +1,340 @@
+"""Replacements for nn.Embedding and nn.EmbeddingBag."""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from typing import Any, cast
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster
+from paramo.default_cluster import lazy_cluster
+from paramo.rules import Initializer, Normal, Rule
+from paramo.table import Table
+from paramo.torch.legacy import extensions, plain_step
+from paramo.torch.messages import check_existing, invalid, warn
+from paramo.torch.names import digest, table_name
+from paramo.torch.registry import registry
+from paramo.torch.step import averaging
+from paramo.torch.step.inputs import Bags, check_keys
+from paramo.torch.step.module import TableModule
+from paramo.torch.step.output import Gradients, Output, add_gradients
+from paramo.torch.step.reads import reads
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.spec import TableSpec, Winner
+from paramo.torch.tensor import data_setter, jagged  # noqa: F401
+
+
+class _SingleTable(TableModule):
+    num_embeddings: Any  # unlike in torch.nn, it may be None
+    max_norm: float | None
+    _defers = False  # the pull, until an output is used
+    _yields_to_extensions = False  # stops deferring once one is loaded
+
+    def __init__(self, num_embeddings: int | None, embedding_dim: int,
+                 padding_idx: int | None = None, max_norm: float | None = None,
+                 norm_type: float = 2.0, scale_grad_by_freq: bool = False,
+                 sparse: bool = False, _weight: Tensor | None = None,
+                 _freeze: bool = False, device: Any = None, dtype: Any = None,
+                 *, cluster: Cluster | None = None, name: str | None = None,
+                 rule: Rule | None = None, init: Initializer | None = None,
+                 seed: int = 0, existing: str | None = None,
+                 snapshots: str | None = None, _converts: bool = False,
+                 **options: Any) -> None:
+        winner = Winner(existing) if check_existing(existing) else None
+        if max_norm is not None or scale_grad_by_freq:
+            raise invalid("tables lack max_norm and scale_grad_by_freq",
+                          "keep torch.nn's module as a dense parameter")
+        if _weight is not None and _weight.shape != (num_embeddings,
+                                                     embedding_dim):
+            raise invalid(f"the weight has shape {_weight.shape}",
+                          "pass [num_embeddings, embedding_dim]")
+        super().__init__(cluster or lazy_cluster(), snapshots)
+        self._hides_from_ddp = not _converts
+        if padding_idx is not None and padding_idx < 0 and num_embeddings:
+            padding_idx += num_embeddings
+        self.num_embeddings, self.embedding_dim = num_embeddings, embedding_dim
+        self.padding_idx = padding_idx
+        self.norm_type, self.sparse = norm_type, sparse
+        self.max_norm, self.scale_grad_by_freq = None, False
+        # "resume" asks for the existing table, even that of another model.
+        is_numbered = not name and winner is not Winner.CLUSTER
+        name = name or registry(self.cluster).unused_name("embedding")
+        spec = TableSpec(table_name(name), embedding_dim, num_embeddings,
+                         _converts, is_numbered)
+        options |= {"init": init or Normal(1), "seed": digest(f"{seed} {name}")}
+        rows = self._rows[""] = Rows(self.cluster, spec, rule, options, winner)
+        if padding_idx is not None:
+            rows.local.padding = padding_idx, torch.zeros(
+                embedding_dim, dtype=torch.float32, device="cpu")
+            rows.local.keep_only_padding()
+        if _weight is not None and not _weight.is_meta:
+            rows.local.staged = (torch.arange(len(_weight), device="cpu"),
+                                 _weight.detach().cpu().float())
+            rows.local.note_write(*rows.local.staged)
+        self.register_parameter("weight", rows.gradient.handle)
+        self.requires_grad_(not _freeze)
+        self.to(device=device, dtype=dtype)
+        if not _converts:
+            plain_step.expect(rows)
+
+    @classmethod
+    def from_pretrained(cls, embeddings: Tensor, freeze: bool = True,
+                        *args: Any, **kwargs: Any) -> Any:
+        """Starts from `embeddings`, [n, dim], as the keys 0 to n - 1."""
+        kwargs["_weight"] = embeddings
+        module = cls(len(embeddings), embeddings.shape[-1], *args, **kwargs)
+        return module.requires_grad_(not freeze)
+
+    def topk(self, queries: Tensor, k: int, metric: str = "dot", *,
+             allow: Any = None, exclude: Any = None, approximate: bool = False,
+             effort: int = 0) -> tuple[Tensor, Tensor]:
+        """Ranks the stored rows on the servers, as `Table.topk` does.
+
+        Args:
+            queries: [q, dim] or [dim].
+            metric: "dot" or "cosine".
+            allow, exclude: [n] ids that are the only candidates, or are none.
+            approximate, effort: as for `Replicas.topk`, if the module is
+                attached to a version. A cluster always searches exactly.
+
+        Returns:
+            Scores and keys in the order of `torch.topk`, each [q, k] or [k].
+
+        Raises:
+            InvalidArgument: no optimizer has created the table yet.
+        """
+        search = (functools.partial(self._served.topk,
+                                    effort=effort if approximate else None)
+                  if self._served else self._stored_table().topk)
+        keys, scores = search(
+            queries.detach().cpu().float().numpy(), k, metric,
+            allow=_unsigned(allow), exclude=_unsigned(exclude))
+        return (torch.from_numpy(scores).to(queries.device),
+                torch.from_numpy(keys.view("int64")).to(queries.device))
+
+    def _stored_table(self) -> Table:
+        rows = self._rows[""]
+        self._settle()
+        table = rows.source()
+        if table.name != rows.name or rows.local.staged is not None:
+            raise invalid(f"the rows of {rows.name} are not on the servers yet",
+                          "call distribute or attach, or take a step, first")
+        return table
+
+    def reset_parameters(self) -> None:
+        """Does nothing while all rows have their initial values."""
+        rows = self._rows[""]
+        if rows.table is None:
+            staged = rows.local.staged
+            is_initial = staged is None or len(staged[0]) <= 1
+        else:
+            is_initial = rows.stored(4 * rows.dim) is not None
+        if not is_initial:
+            super().reset_parameters()  # type: ignore[misc]
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        other = super().__deepcopy__(memo)
+        _expect_optimizers(other._rows[""])
+        return other
+
+    def __getstate__(self) -> Any:
+        raise invalid("a table cannot be pickled", "save the state_dict")
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "weight":
+            raise _replaced()
+        super().__setattr__(name, value)
+
+    def extra_repr(self) -> str:
+        return (f"{self.num_embeddings}, {self.embedding_dim}, "
+                f"name={self._rows[''].name!r}")
+
+    def _look_up(self, bags: Bags, weights: Tensor | None = None) -> Tensor:
+        rows = bags.rows
+        handle = rows.gradient.handle
+        if self._parameters.get("weight") is not handle:
+            raise _replaced()  # by functional_call, for example
+        if not (self.training and torch.is_grad_enabled()) and (
+                check := getattr(rows.owner(), "before_prediction", None)):
+            check(rows)
+        if self._yields_to_extensions and (path := extensions.find()):
+            self._defers = self._yields_to_extensions = False
+            warn(f"the C++ extension {path} may read a table's output directly"
+                 ", so each call of a paramo.torch table pulls its own rows. "
+                 "Pass defer=False to distribute to confirm this, or "
+                 'defer="always" for one pull if the extension gets no output')
+        shared = reads(self.cluster)
+        output = Output(bags, handle.dtype, _accumulate)
+        values = shared.defer(output) if self._defers else shared.read(output)
+        return shared.graph.attach(output, values, weights)
+
+
+def _unsigned(ids: Any) -> Any:
+    """Hashed ids may be negative, unlike the keys of a `Table`."""
+    if isinstance(ids, list | tuple | set | frozenset):
+        return [x % 2**64 if isinstance(x, int) else x for x in ids]
+    if isinstance(ids, Tensor):
+        ids = ids.numpy(force=True)
+    is_signed = isinstance(ids, np.ndarray) and ids.dtype.kind == "i"
+    return ids.astype(np.uint64) if is_signed else ids
+
+
+def _expect_optimizers(rows: Rows) -> None:
+    """Lets an unwrapped optimizer that is built from now on step the table."""
+    rows.gradient.handle.when_optimized = functools.partial(
+        _on_new_optimizer, weakref.ref(rows))
+
+
+def _on_new_optimizer(ref: weakref.ref[Rows]) -> None:
+    # The first wrapper of a converted table is built before the table exists.
+    if (rows := ref()) and (rows.table or rows.is_closed or rows.spec.is_copy):
+        plain_step.expect(rows)
+
+
+def _replaced() -> Exception:
+    return invalid("a table's weight cannot be replaced or tied",
+                   "use load_state_dict, or keep torch.nn's module")
+
+
+def _accumulate(grads: Gradients) -> None:
+    add_gradients(grads)
+    averaging.after_backward([lookup.rows for lookup, _ in grads])
+
+
+class Embedding(_SingleTable, nn.Embedding):
+    """`nn.Embedding` in a cluster. Any int64 is a key.
+
+    Initial rows are standard normal, whatever `torch.manual_seed` is. Without
+    `num_embeddings`, `weight` is a placeholder of shape [1, 1] that carries
+    `requires_grad` and `grad`. That `grad` has one row per key used since
+    `zero_grad`, as does one with keys beyond `num_embeddings`. It can be
+    scaled, clamped, cloned and assigned.
+
+    `state_dict` holds PyTorch's `weight` if all keys are below
+    `num_embeddings`, and otherwise `keys` and `values`. It omits a table above
+    1 GiB, with a warning. The module keeps those rows until its next lookup, to
+    detect changes. With `snapshots`, each call instead takes a snapshot of rows
+    and moments, which all workers must load together. `copy.deepcopy` copies
+    the stored rows into the process.
+
+    The optimizer that holds `parameters()` drives the step. With `rule`, that
+    can be any optimizer, and its scheduler scales the rule's rate. It need not
+    be wrapped, because the constructor installs a step hook on all optimizers
+    of the process; `distribute` does not. An unwrapped optimizer's `state_dict`
+    lacks the table's moments, and a new one resets them for all workers. The
+    module may then be inside or beside `DistributedDataParallel`: row gradients
+    are averaged over the default process group after each backward pass, in
+    which every rank must use a table.
+
+    Args:
+        num_embeddings: sizes the weight in `state_dict`; may be None.
+        cluster: by default, a connection to $PARAMO_ADDRESS, opened at its
+            first use.
+        name: of the table; by default numbered in order of construction.
+            `distribute` replaces a default name that another model uses.
+        rule: by default, that of the optimizer that holds `parameters()`.
+        init, seed: initial rows depend on these and on the name.
+        existing: "resume" or "reset" a table that has rows. The default
+            resumes with a warning.
+        snapshots: a URL; `state_dict` then holds a snapshot reference.
+        options: further arguments of `Cluster.table`, such as `storage`.
+
+    Raises:
+        InvalidArgument: `max_norm` or `scale_grad_by_freq` is set.
+    """
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def forward(self, input: Tensor) -> Tensor:
+        """Returns [..., dim] for integer keys of any shape, or nested ones."""
+        if self._served:
+            return cast(Tensor, self._served.embed(input))
+        check_keys(self._rows[""], input)
+        if input.is_nested:
+            return jagged.embed(input, self._embed)
+        return self._embed(input)
+
+    def _embed(self, ids: Tensor) -> Tensor:
+        return self._look_up(
+            Bags(self._rows[""], ids, padding_idx=self.padding_idx))
+
+
+class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
+    """`nn.EmbeddingBag` in a cluster, with the options of `Embedding`."""
+
+    def __init__(self, num_embeddings: int | None, embedding_dim: int,
+                 max_norm: float | None = None, norm_type: float = 2.0,
+                 scale_grad_by_freq: bool = False, mode: str = "mean",
+                 sparse: bool = False, _weight: Tensor | None = None,
+                 include_last_offset: bool = False,
+                 padding_idx: int | None = None, device: Any = None,
+                 dtype: Any = None, **options: Any) -> None:
+        if mode not in ("sum", "mean", "max"):
+            raise invalid(f"mode is {mode!r}", 'use "sum", "mean" or "max"')
+        super().__init__(num_embeddings, embedding_dim, padding_idx, max_norm,
+                         norm_type, scale_grad_by_freq, sparse, _weight,
+                         device=device, dtype=dtype, **options)
+        self.mode, self.include_last_offset = mode, include_last_offset
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def forward(self, input: Tensor, offsets: Tensor | None = None,
+                per_sample_weights: Tensor | None = None) -> Tensor:
+        """Returns [bags, dim] for keys [n] with offsets, or [bags, length].
+
+        The length may be jagged.
+        """
+        if self._served:
+            return cast(Tensor, self._served.pool("", input, offsets,
+                                                  per_sample_weights))
+        check_keys(self._rows[""], input)
+        if input.is_nested:
+            input, offsets, per_sample_weights = jagged.bags(
+                input, per_sample_weights, self.include_last_offset)
+        return self._look_up(Bags(
+            self._rows[""], input, offsets, per_sample_weights, mode=self.mode,
+            padding_idx=self.padding_idx,
+            include_last_offset=self.include_last_offset), per_sample_weights)
+
+
+def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
+    """Changes the objects themselves, so that references stay valid."""
+    is_bag = isinstance(module, nn.EmbeddingBag)
+    if is_bag:
+        options.update(mode=module.mode,
+                       include_last_offset=module.include_last_offset)
+    weight = module.weight
+    table = (EmbeddingBag if is_bag else Embedding)(
+        len(weight), weight.shape[1], padding_idx=module.padding_idx,
+        _weight=weight, device=weight.device, dtype=weight.dtype,
+        _converts=True, **options)
+    rows = table._rows[""]
+    rows.take_over(weight)
+    _expect_optimizers(rows)
+    classes: Any = type(module), type(table)
+    module.__class__ = _table_class(*classes)
+    vars(module).update(vars(table) | vars(module), _defers=defer)
+    return rows
+
+
+def set_deferring(model: nn.Module, weights: set[Tensor],
+                  defer: bool | str) -> None:
+    """Applies `defer` to the tables that the program has built itself."""
+    for module in model.modules():
+        if not isinstance(module, _SingleTable):
+            continue
+        if module.weight in weights or module._rows[""].pusher.has_own_rule:
+            module._defers = bool(defer)
+            is_converted = module._rows[""].spec.is_bounded
+            module._yields_to_extensions = defer is True and not is_converted
+
+
+@functools.cache
+def _table_class(own: Any, table: Any) -> Any:
+    """Returns a class with a subclass's methods, whose `super()` is a table."""
+    if own in (nn.Embedding, nn.EmbeddingBag):
+        return table
+    return type(own)(own.__name__, (own, table), {
+        "__module__": own.__module__, "__qualname__": own.__qualname__})

@@ -1,0 +1,1 @@
+"""The released optimizer classes, which only configure a run."""

@@ -1,0 +1,220 @@
+"""The methods that all of Paramo's optimizers have."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, TypeVar
+
+import torch
+
+from paramo.snapshot import Location
+from paramo.torch.data import planner
+from paramo.torch.messages import invalid
+from paramo.torch.model import extras
+from paramo.torch.model.publisher import Publishing
+from paramo.torch.private import HAS_STEPPED
+from paramo.torch.run.placement import Step
+from paramo.torch.run.run import Run
+from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader, prefetched
+from paramo.versions import Metrics, PublishRequest
+
+T = TypeVar("T")
+Self = TypeVar("Self")
+
+
+class RunOptimizer(torch.optim.Optimizer):
+    """Hands each call to its run. A subclass's own names cannot collide."""
+
+    optimizer: torch.optim.Optimizer
+    name: str
+    _paramo_run: Run[Any]
+
+    @property
+    def steps(self) -> int:
+        """The model's steps so far, over all its runs and workers."""
+        return self._paramo_run.state.progress.steps
+
+    @property
+    def epoch(self) -> int:
+        """The model's completed loops over `batches`, over all its runs."""
+        return self._paramo_run.batches.epoch
+
+    def batches(self, loader: Iterable[Any], *,
+                accumulate: int | None = None) -> Iterator[Any]:
+        """Yields this worker's batches of the rest of the current epoch.
+
+        Each `step` commits the batches since the last one, so a restart, a copy
+        or a restored snapshot continues with the first untrained batch. The
+        loop ends when all workers have run out. Of several optimizers, call it
+        on the one that steps last.
+
+        With dense layers on the workers, a worker without batches waits for the
+        others and takes their state. There, a loader without a `Sampler` or a
+        `state_dict` is only counted: a worker that joins skips as many batches
+        as the others have trained in this epoch.
+
+        Args:
+            loader: a DataLoader whose `batch_sampler` is a `Sampler`, or a
+                `Stream`; the workers divide these among themselves, and `break`
+                keeps the position. Any other loader is this worker's own, and
+                `break` ends its epoch. `prefetch` goes inside `batches`.
+            accumulate: yields lists of at most so many batches, each for one
+                step. A list is shorter where the worker's data ends.
+
+        Raises:
+            InvalidArgument: the data set has changed in the middle of an epoch,
+                or the job's policy drops steps.
+            FailedPrecondition: a server runs a release before 0.4.0.
+        """
+        return self._paramo_run.batches.run(loader, accumulate)
+
+    def position(self) -> dict[str, Any]:
+        """Returns what all workers have trained through `batches`.
+
+        It has the first incomplete "epoch", and the "examples" of that epoch,
+        the "offsets" by partition, or the loaders' "batches" by rank.
+        """
+        state = self._paramo_run.state
+        found = planner.describe(self._paramo_run.batches.feed.current())
+        if state.policy.owns_epoch and (
+                list(found) == ["epoch"] or found["epoch"] < self.epoch):
+            ranks = range(state.progress.workers)  # the loader is only counted
+            return {"epoch": self.epoch,
+                    "batches": dict.fromkeys(ranks, state.progress.batch)}
+        return found
+
+    def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
+                 keys: KeysOf | None = None) -> PrefetchedLoader[T]:
+        """Wraps a loader, so that each step pulls the next batch's rows.
+
+        It also announces their keys to all replicas. If the servers have
+        evicted rows, it reads and announces two more batches, unless the
+        loader is an iterator, such as a generator.
+
+        It learns from the first batch which tensor, row or columns each table
+        gets, checks the keys at every lookup, and pulls as usual if they
+        differ. With `keys`, only the named tables are prefetched; return their
+        ids in the model's order, with repetitions. Of several optimizers, call
+        it on the one that steps last.
+
+        The loader is read ahead, and `break` discards those batches unless
+        `batches` keeps the position. One that overwrites its last batch is read
+        inside `step`, which is slower. Without staleness, one that draws from a
+        global random generator warns and is not read ahead. Random numbers may
+        still differ if the loader shares a generator object with the loop, or
+        draws rarely, as for a new shuffle within a pass.
+
+        With staleness k, errors are raised up to k steps later. The end of the
+        loop, `state_dict`, a snapshot and `close` wait for all steps. A loop
+        that changes a dense parameter warns and continues with staleness 0.
+
+        Args:
+            staleness: with 0, results are the same as without prefetching, and
+                a step waits for the servers once. With k, `step` does not wait
+                for its own response: rows and dense parameters may lack the
+                last k steps, and it returns the `Ack` of an earlier step.
+            keys: returns `{embedding module: its input}` for a batch, or a list
+                of inputs for a module that is called repeatedly. It is needed
+                if an input is not a tensor of the batch, or a slice of one.
+
+        Raises:
+            InvalidArgument: `staleness` is not an integer from 0 to 16.
+        """
+        pipeline = self._paramo_run.pipeline
+        return prefetched(pipeline.cluster, pipeline.steps, loader, staleness,
+                          keys)
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        self._paramo_run.placement.cancel_backward()
+        self._paramo_run.pipeline.zero_grad(set_to_none)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns PyTorch's format, with the moments from the servers.
+
+        Group 0 also holds the position, once there is one. The wrapped
+        optimizer loads that too, and hands it on when it is wrapped again.
+        Tables with hashed keys, Adam or their own `rule` save their moments by
+        key, which the plain optimizer does not load.
+        """
+        return self._paramo_run.state_dict()
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        """Loads the state of this class or of the wrapped one, on all workers.
+
+        With dense layers on the workers, the position never moves back.
+
+        Raises:
+            InvalidArgument: the groups have other sizes.
+        """
+        self._paramo_run.load_state_dict(state_dict)
+
+    def checkpoint(self) -> None:
+        """Saves the state that the workers hold. Call it between two steps.
+
+        With dense layers on the servers, that is the buffers, the frozen
+        parameters, the step and `state`. It saves nothing if they would not
+        belong to the cluster's other values: while dense parameters have
+        changes that only the next step uploads, and after the model has been
+        replaced or renamed.
+
+        Changed tensors of such a run are also saved at steps 1, 2, 4 and so on
+        up to the first `checkpoint_steps`, and before this connection takes a
+        snapshot or a copy, or closes. Running statistics that have overflowed
+        are never saved: the worker goes back to its last finite ones. A
+        scheduler that cannot catch up to a job's step is saved in the step
+        after each change.
+        """
+        self._paramo_run.saver.checkpoint()
+
+    def publish(self, store: Location | None = None, *,
+                metrics: Metrics | None = None, notes: str = "",
+                keep: int | None = None) -> Publishing:
+        """Makes the model's next version, of the step that has just ended.
+
+        Any or all workers call it between two steps, and one of them publishes.
+        It returns once the contents are fixed, and they are written in the
+        background. The arguments are those of `Models.publish`.
+
+        Returns:
+            A future of the `Version`, or of None on the other workers. An
+            outage of the store fails the future and warns.
+
+        Raises:
+            InvalidArgument: a malformed URL, metric or note.
+            FailedPrecondition: the model has no store yet.
+        """
+        run, state = self._paramo_run, self._paramo_run.state
+        if not (state.model and (run.is_open or state.policy.saves_together)):
+            raise invalid("only an open optimizer with a model can publish",
+                          "pass model=, or call cluster.models.publish")
+        request = PublishRequest(store, metrics, notes, keep)
+        return run.saver.publish(state.model, request)
+
+    def close(self) -> None:
+        """Saves, releases the name and leaves the job that `sync` joined.
+
+        With dense layers on the workers, it waits until all have finished, and
+        ends the run. All then have the final state. Later workers are refused.
+        """
+        self.__exit__(None, None, None)
+
+    def __enter__(self: Self) -> Self:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        """Calls `close`. After an exception, the run stays unfinished."""
+        self._paramo_run.close(error[1])
+
+    def _paramo_adopt(self, run: Run[Any]) -> None:
+        self._paramo_run = run
+        schedulers = extras.attached(self, run.state.extras.values())
+        run.cleanup.enter_context(schedulers)
+
+    def _paramo_step(self, closure: Any, examples: int | None = None,
+                     loss: Any = None) -> Any:
+        if closure is not None and not callable(closure):
+            closure, examples = None, closure
+        vars(self)[HAS_STEPPED] = True
+        scaling = vars(self).get("found_inf"), vars(self).get("grad_scale")
+        return self._paramo_run.step(Step(closure, examples, loss, *scaling))

@@ -1,0 +1,212 @@
+"""An optimizer whose updates run on the servers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+from collections.abc import Iterable
+from typing import Any, overload
+
+import torch
+from torch import Tensor, nn
+
+from paramo import _core
+from paramo.cluster import Cluster
+from paramo.default_cluster import default_cluster
+from paramo.internal import Link
+from paramo.job import Job
+from paramo.rules import Sync
+from paramo.torch.data.position import Position
+from paramo.torch.messages import check_existing, invalid
+from paramo.torch.model import extras
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.optimizers import wrapped
+from paramo.torch.optimizers.base import RunOptimizer
+from paramo.torch.registry import registry
+from paramo.torch.run.run import Run
+from paramo.torch.run.state import Policy
+from paramo.torch.servers.placement import OnServers, untrained
+from paramo.torch.step import optimizer_state
+from paramo.torch.table import combined, translate
+
+_DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()
+
+
+class DistributedOptimizer(RunOptimizer):
+    """Pushes all gradients and pulls the parameters in one call at `step`.
+
+    With `sync`, all workers start from the values of rank 0, which is $RANK if
+    $WORLD_SIZE is the number of workers.
+
+    It rejects `dampening`, `lr_decay`, `amsgrad`, `centered`,
+    `initial_accumulator_value` and RMSprop's `momentum`. `SparseAdam` keeps its
+    step count in a second table, `TABLE.steps`; include that in a snapshot of
+    selected tables. Gradient hooks see only the worker's own gradient.
+
+    Weights that the program modifies are uploaded at the next step, and a
+    loaded model with tables at once. With several workers, an upload takes one
+    extra step, and warns under BSP unless all of them do it. After `close`, a
+    load changes only the local model.
+
+    Args:
+        optimizer: supplies the rule, the moments and the shared `param_groups`.
+            It may be TorchRec's `CombinedOptimizer`.
+        cluster: by default, a connection to $PARAMO_ADDRESS.
+        sync: joins a job with this policy. Without it, steps belong to the
+            enclosing `cluster.job`, if there is one.
+        name: of the job and the tensors. A connection's open optimizers are
+            called "dense", "dense-2" and so on by default.
+        workers, timeout: as for `Cluster.job`.
+        existing: "resume" or "reset" weights that the cluster already has, or
+            "adapt" them to a changed `model`. The default resumes with a
+            warning.
+        compress: "topk:RATIO" or "sign", for dense gradients. `state_dict`
+            then includes this worker's residuals, and `close` stores them.
+        model: makes this module a model in the cluster, with its buffers and
+            frozen parameters. Without it, parameters are matched by position.
+        checkpoint_steps: steps between saves of the buffers, the frozen
+            parameters and `steps`. They are also saved by `close`.
+        scheduler, scaler, state: a learning-rate scheduler, a `GradScaler` and
+            further objects with a `state_dict`. They are saved with `model`,
+            and loaded when it resumes.
+        options: `durability` and `codec`, as for `Cluster.dense`.
+
+    Raises:
+        InvalidArgument: the servers have no rule for the optimizer.
+        SchemaMismatch: existing weights have another shape or rule.
+    """
+
+    _paramo_run: Run[OnServers]
+
+    def __init__(self, optimizer: torch.optim.Optimizer,
+                 cluster: Cluster | None = None, *, sync: Sync | None = None,
+                 name: str | None = None, workers: int = 1,
+                 timeout: float = 1800.0, existing: str | None = None,
+                 compress: str | None = None, model: nn.Module | None = None,
+                 checkpoint_steps: int | None = 200, scheduler: Any = None,
+                 scaler: Any = None, state: Iterable[Any] = (),
+                 **options: Any) -> None:
+        check_existing(existing, *["adapt"] * (model is not None))
+        if unknown := options.keys() - _DENSE_OPTIONS:
+            raise invalid(f"{min(unknown)}= is not an option of the optimizer",
+                          "pass options of tables in table_options={...}")
+        if not isinstance(sync, Sync | None):
+            raise invalid(f"sync is {sync!r}", "pass sync=paramo.BSP()")
+        if compress not in (None, "none"):
+            _core.PushCompressor(str(compress), 0)  # raises before joining
+            options["compress"] = compress
+        optimizer = combined.unwrap(optimizer)
+        for group in optimizer.param_groups:
+            translate.rule_of(optimizer, group)
+        given = extras.by_argument(scheduler, scaler, state)
+        if given and model is None:
+            raise invalid("scheduler=, scaler= and state= are saved with a "
+                          "model", "pass model=, or call distribute")
+        super().__init__(optimizer.param_groups, optimizer.defaults)
+        self.param_groups, self.optimizer = optimizer.param_groups, optimizer
+        vars(self)["state"] = optimizer_state.AbsentState(optimizer)
+        cluster = cluster or default_cluster()
+        self.name = name or registry(cluster).unused_name("dense")
+        self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
+        loaded = Position.found_in(self.param_groups)
+        self._paramo_adopt(run := Run(
+            functools.partial(OnServers, sync=sync, workers=workers,
+                              timeout=timeout, options=options),
+            Policy(), cluster, self.name, optimizer,
+            None if model is None else BoundModel.of(cluster, self.name, model,
+                                                     "servers"),
+            given, Position(data=loaded.data if loaded else None), existing,
+            checkpoint_steps))
+        wrapped.link(self, run.pipeline.tables)
+        if model is not None and run.pipeline.tables.names:
+            wrapped.follow_loads(model, run.placement.follow_load)
+
+    @property
+    def job(self) -> Job | None:
+        """The job that the steps belong to, for `timed` and `measure`."""
+        member = Link(self._paramo_run.state.cluster).member
+        return member.job if member else None
+
+    @property
+    def state(self) -> Any:
+        """Empty; `state_dict` returns the moments."""
+        return vars(self)["state"]
+
+    @state.setter
+    def state(self, value: Any) -> None:
+        if "state" in vars(self):
+            self.state._report()
+        else:
+            vars(self)["state"] = value
+
+    @overload
+    def step(self, closure: Any = None, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any: ...
+
+    @overload  # the signature of release 0.1.0
+    def step(self, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any: ...
+
+    @extras.reports_to_schedulers
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def step(self, closure: Any = None, examples: int = 1, *,
+             loss: Tensor | float | None = None) -> Any:
+        """Applies the gradients, which are a mean over `examples` examples.
+
+        Returns the closure's result, or the push's `Ack` without a closure. A
+        number as the first argument is taken as `examples`. In a job, `loss`
+        or the closure's result is shown on the dashboard.
+
+        A step that Ctrl-C interrupts is still applied. If a gradient is
+        rejected, it raises, the others are applied, and the loop may continue.
+        """
+        return self._paramo_step(closure, examples, loss)
+
+    def no_sync(self) -> contextlib.AbstractContextManager[None]:
+        """Does nothing, since only `step` sends gradients. One loop then serves
+        every placement."""
+        return contextlib.nullcontext()
+
+    def average_gradients(self, examples: int = 1) -> None:
+        """Replaces the gradients with their mean over a BSP job's workers.
+
+        All workers call it before they clip or unscale.
+        """
+        self._paramo_run.placement.average_gradients(int(examples))
+
+    def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
+        """Copies tensors, or a module's buffers and frozen parameters, from
+        rank 0, or the lowest rank left. All workers call it in one step."""
+        self._paramo_run.placement.broadcast(source)
+
+    def __repr__(self) -> str:
+        """Lists which parameters are tables and which are dense, and why."""
+        run = self._paramo_run
+        tables, dense = run.pipeline.tables, run.placement.dense
+        lines = [f"DistributedOptimizer {self.name!r} of "
+                 f"{type(self.optimizer).__name__}"]
+        for rows in tables.groups():
+            path = tables.names.get(rows, "").removesuffix("weight").rstrip(".")
+            lines.append(f"  table {path or rows.name}: "
+                         f"{rows.count or 'any number of'} rows of {rows.dim}")
+        for parameter, remote in dense.remotes.items():
+            why = self._reasons.get(parameter)
+            lines.append(
+                f"  dense {dense.naming.key(parameter) or remote.name}: "
+                f"{4 * parameter.numel():,} bytes each way per step"
+                + (f"; not a table, because {why}" if why else ""))
+        return "\n".join(lines)
+
+
+def of_converted(model: nn.Module, reasons: dict[Tensor, str], *args: Any,
+                 **options: Any) -> DistributedOptimizer:
+    """Makes the result of `distribute`, whose workers share untrained values.
+
+    `reasons` say why embeddings have stayed dense.
+    """
+    made = DistributedOptimizer(*args, model=model, **options)
+    made._reasons = reasons
+    if options.get("sync"):
+        made._paramo_run.placement.share(untrained(model))
+    return made

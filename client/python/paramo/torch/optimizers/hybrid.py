@@ -1,0 +1,120 @@
+"""Tables on the servers, and dense layers on the workers."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from paramo.cluster import Cluster
+from paramo.job import Job
+from paramo.rules import BSP, Sync
+from paramo.torch.allreduce.loop_checks import read_ahead_error
+from paramo.torch.messages import invalid
+from paramo.torch.model import extras
+from paramo.torch.optimizers.base import RunOptimizer
+from paramo.torch.optimizers.replicated import ReplicatedOptimizer
+from paramo.torch.run.batches import Batches
+from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
+from paramo.torch.table import combined
+
+T = TypeVar("T")
+
+_UNSUPPORTED = ("local_steps", "outer", "max_workers")
+
+
+class HybridOptimizer(ReplicatedOptimizer):
+    """A `ReplicatedOptimizer` that also trains tables, in a BSP job.
+
+    `distribute(..., dense="allreduce")` makes it.
+
+    Args:
+        existing: as for `DistributedOptimizer`.
+        sync: None or `BSP()`.
+        options: those of `ReplicatedOptimizer`, except for `max_workers` and
+            local steps.
+    """
+
+    _paramo_policy = dataclasses.replace(
+        ReplicatedOptimizer._paramo_policy,
+        has_tables=True,
+        repeats_closure=False,
+    )
+
+    def __init__(
+        self,
+        model: nn.Module,
+        optimizer: Optimizer,
+        cluster: Cluster,
+        *,
+        existing: str | None = None,
+        sync: Sync | None = None,
+        checkpoint_steps: int | None = 200,
+        **options: Any,
+    ) -> None:
+        given = [f"{x}=" for x in _UNSUPPORTED if options.get(x) is not None]
+        if sync not in (None, BSP()):
+            given.append(f"sync={sync!r}")
+        if isinstance(optimizer, combined.Combined):
+            given.append("a CombinedOptimizer of several optimizers")
+        if given:
+            raise invalid(
+                f'dense="allreduce" does not support {given[0]}',
+                "see the hybrid in docs/collectives.md",
+            )
+        options.update(existing=existing, checkpoint_steps=checkpoint_steps)
+        super().__init__(model, optimizer, cluster, **options)
+
+    @property
+    def job(self) -> Job:
+        """The job that the steps belong to, for `timed` and `measure`."""
+        member = self._paramo_run.placement.team.member.job
+        assert member is not None
+        return member.job
+
+    @extras.reports_to_schedulers
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def step(
+        self,
+        closure: Any = None,
+        examples: int | None = None,
+        *,
+        loss: Tensor | float | None = None,
+    ) -> Any:
+        """Pushes the tables' gradients and steps the dense layers.
+
+        Args:
+            closure: is evaluated once, and its result is returned.
+            examples: only checked; `weigh` weights the gradients.
+            loss: shown on the dashboard.
+        """
+        return self._paramo_step(closure, examples, loss)
+
+    def prefetch(
+        self,
+        loader: Iterable[T],
+        *,
+        staleness: int = 0,
+        keys: KeysOf | None = None,
+    ) -> PrefetchedLoader[T]:
+        """As `DistributedOptimizer.prefetch`; only rows can be stale.
+
+        It goes inside `batches`: `batches(prefetch(loader))`.
+        """
+        if getattr(loader, "gi_code", None) is Batches.one_epoch.__code__:
+            raise read_ahead_error()
+        return RunOptimizer.prefetch(
+            self, loader, staleness=staleness, keys=keys
+        )
+
+    def average_gradients(self, examples: int | None = None) -> None:
+        """Replaces the tables' gradients with their mean over the workers.
+
+        All workers call it before they clip the tables' gradients. The weights
+        are those of `weigh`; `examples` is accepted as in `step`.
+        """
+        self._paramo_run.placement.update.average_rows()

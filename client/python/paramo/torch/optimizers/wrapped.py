@@ -1,0 +1,76 @@
+"""Keeps a wrapped optimizer's own methods consistent with its wrapper."""
+
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from torch import nn
+from torch.optim import Optimizer
+
+from paramo.torch.legacy import plain_step
+from paramo.torch.messages import warn
+from paramo.torch.private import POST_HOOKS, PRE_HOOKS
+from paramo.torch.step.table_set import TableSet
+from paramo.torch.table import selection
+
+
+def link(wrapper: Any, tables: TableSet) -> None:
+    """Installs hooks on `wrapper.optimizer`, and shares its step hooks.
+
+    Its checkpoints leave out the tables that the wrapper added to the first
+    group, so that they have the sizes that the program gave to the groups.
+    """
+    inner, refs = wrapper.optimizer, (weakref.ref(wrapper), weakref.ref(tables))
+
+    def hide_tables(*_: Any) -> None:
+        if held := refs[1]():
+            inner.param_groups[0]["params"] = held.given(inner.param_groups[0])
+
+    def show_tables(*_: Any) -> None:
+        if outer := refs[0]():
+            outer.param_groups = inner.param_groups  # a load replaces them
+        if held := refs[1]():
+            held.list_adopted()
+
+    inner.register_state_dict_pre_hook(lambda _: warn(
+        "the moments are on the servers; call state_dict on the "
+        "DistributedOptimizer"))
+    inner.register_state_dict_pre_hook(hide_tables)
+    inner.register_state_dict_post_hook(show_tables)
+    inner.register_load_state_dict_pre_hook(hide_tables)
+    inner.register_load_state_dict_post_hook(show_tables)
+    inner.register_step_pre_hook(_before_local_step)
+    plain_step.release(tables.groups())
+    for hooks in (PRE_HOOKS, POST_HOOKS):
+        setattr(wrapper, hooks, getattr(inner, hooks))
+
+
+class _AfterLoad:
+    """A module's hook, which does nothing in a copy of the module."""
+
+    def __init__(self, method: Callable[[], None] | None = None) -> None:
+        self._method = weakref.WeakMethod(method) if method else lambda: None
+
+    def __call__(self, *_: Any) -> None:
+        if method := self._method():
+            method()
+
+    def __reduce__(self) -> Any:
+        return _AfterLoad, ()
+
+
+def follow_loads(model: nn.Module, method: Callable[[], None]) -> None:
+    """Calls `method` after each `load_state_dict` of the model."""
+    for path, name in selection.plain_names(model).items():
+        if not name:
+            model.get_submodule(path).register_load_state_dict_post_hook(
+                _AfterLoad(method))
+
+
+def _before_local_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
+    if hasattr(optimizer, "optimizer"):  # the wrapper shares this hook
+        return None
+    warn("this optimizer was wrapped, and its own step() uses neither the "
+         "servers' moments nor the other workers' gradients; call step() "
+         "on the DistributedOptimizer")
+    return plain_step.join_step(optimizer, args, kwargs)

@@ -1,0 +1,104 @@
+"""The private names of PyTorch that this package needs.
+
+Other modules only override private methods of the classes that they extend,
+and name the operators that they intercept. Each name here has a test in
+tests/python/pytorch/torch_private_test.py.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch._subclasses import FakeTensor as FakeTensor
+from torch.nn.parallel import DistributedDataParallel
+from torch.utils._python_dispatch import TorchDispatchMode as TorchDispatchMode
+from torch.utils._pytree import tree_flatten as tree_flatten
+from torch.utils._pytree import tree_leaves as tree_leaves
+from torch.utils._pytree import tree_map_only as tree_map_only
+
+_C: Any = torch._C
+_aten: Any = torch.ops.aten
+
+TensorBase: Any = _C.TensorBase  # has the attributes that subclasses override
+no_torch_function: Any = _C._disabled_torch_function_impl
+without_dispatch: Any = _C._DisableTorchDispatch
+make_subclass: Any = Tensor._make_subclass
+make_wrapper_subclass: Any = Tensor._make_wrapper_subclass
+# Unlike swap_tensors, it allows the weak references of optimizers.
+swap_impl: Any = _C._swap_tensor_impl
+# The only operator that `tensor.data = value` calls.
+DATA_CHECK: Any = _aten._has_compatible_shallow_copy_type.default
+to_dlpack: Any = _C._to_dlpack
+foreach_copy: Any = torch._foreach_copy_
+foreach_norm: Any = torch._foreach_norm
+foreach_sub: Any = torch._foreach_sub
+custom_backend: Any = _C._get_privateuse1_backend_name
+is_profiling: Any = _C._autograd._profiler_enabled
+
+backward_pass_id: Any = _C._current_graph_task_id
+after_backward: Any = torch.autograd.Variable._execution_engine.queue_callback
+is_plain_backward: Any = torch.autograd._is_checkpoint_valid  # not `grad`
+backward_uses_threads: Any = _C._is_multithreading_enabled
+# torch.compile runs the function in Python, and compiles those that it calls.
+# torch.export rejects the public equivalent, `disable(recursive=False)`.
+run_uncompiled: Any = torch._dynamo.decorators.skip
+
+NormBase: Any = nn.modules.batchnorm._NormBase
+active_ddp: Any = DistributedDataParallel._get_active_ddp_module
+CALL = "_call_impl"  # the method of a module that runs its hooks and `forward`
+COMPILED = "_orig_mod"  # the child of the result of `torch.compile`
+DDP_IGNORED = "_ddp_params_and_buffers_to_ignore"
+DDP_REDUCED = "_module_parameters"
+IN_BACKWARD = "_in_backward_optimizers"  # of a parameter
+# GradScaler calls `step` of such an optimizer even for a step that it skips.
+HANDLES_SCALING = "_step_supports_amp_scaling"
+# A scheduler warns unless `step` has the first mark and sets the second one.
+STEP_REPORTS, HAS_STEPPED = "_wrapped_by_lr_sched", "_opt_called"
+PRE_HOOKS = "_optimizer_step_pre_hooks"
+POST_HOOKS = "_optimizer_step_post_hooks"
+
+
+def version(tensor: Tensor) -> int:
+    """Counts the writes to a tensor, except in inference mode or to `data`."""
+    return 0 if tensor.is_inference() else tensor._version
+
+
+def base_of(tensor: Tensor) -> Tensor:
+    return tensor if tensor._base is None else tensor._base
+
+
+def values_of(tensor: Tensor) -> Tensor:
+    """Returns the stored values of a sparse tensor, without coalescing it."""
+    return tensor._values() if tensor.is_sparse else tensor
+
+
+def has_hooks(value: Tensor | nn.Module) -> bool:
+    if isinstance(value, Tensor):
+        return bool(value._backward_hooks or value._post_accumulate_grad_hooks)
+    forward = value._forward_hooks or value._forward_pre_hooks
+    return bool(forward or value._backward_hooks)
+
+
+def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
+    """Returns the dict and the key of each tensor in a module's own state."""
+    return [
+        (held, key)
+        for held in (module._parameters, module._buffers)
+        for key in held
+        if key not in module._non_persistent_buffers_set
+    ]
+
+
+def forbid_access(tensor: Tensor, message: str | None) -> None:
+    """Makes each request for the memory's address raise. None undoes that.
+
+    It does nothing in PyTorch 2.4.
+    """
+    if hasattr(_C, "_set_storage_data_ptr_access_error_msg"):
+        storage = tensor.untyped_storage()._cdata
+        if message is None:
+            _C._clear_storage_data_ptr_access_error_msg(storage)
+        else:
+            _C._set_storage_data_ptr_access_error_msg(storage, message)

@@ -1,0 +1,1 @@
+"""The run: its start, steps, saves, batches and end, for every placement."""

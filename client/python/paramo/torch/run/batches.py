@@ -1,0 +1,131 @@
+"""The loop over a run's batches, and the epochs that it counts."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from paramo.internal import Link
+from paramo.job import Shard, Shards
+from paramo.torch.data.feed import Feed
+from paramo.torch.data.ledger import Ledger
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.pace import Pace
+from paramo.torch.data.sampler import Sampler
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import warn
+from paramo.torch.run import preemption
+from paramo.torch.run.state import RunState
+from paramo.torch.step.prefetcher import PrefetchedLoader
+
+
+class Batches:
+    """`watched` is what SIGTERM saves and stops."""
+
+    def __init__(
+        self,
+        state: RunState,
+        pace: Pace,
+        adapts: bool,
+        watched: preemption.Stoppable,
+    ) -> None:
+        self._state, self._progress = state, state.progress
+        self.pace, self.feed, self._watched = pace, Feed(pace, adapts), watched
+        self._has_epoch = state.policy.owns_epoch
+
+    @property
+    def epoch(self) -> int:
+        if not self._has_epoch:
+            self._progress.epoch = self.pace.keeper.read().epoch
+            self._has_epoch = True
+        return self._progress.epoch
+
+    def load(self, text: str | None, only_if_absent: bool = False) -> None:
+        """Moves the ledger of a checkpoint to the cluster, if it is there."""
+        if isinstance(keeper := self.pace.keeper, StoredKeeper):
+            self._progress.data = None
+            if text and not self.feed.has_begun:
+                keeper.load(text, only_if_absent)
+                self._has_epoch = self._state.policy.owns_epoch
+
+    def run(self, loader: Any, accumulate: int | None) -> Iterator[Any]:
+        loop = Loop(loader, accumulate, self._progress.batch)
+        self.pace.check()
+        return self.one_epoch(loop)
+
+    def one_epoch(self, loop: Loop) -> Iterator[Any]:
+        pace, progress, epoch = self.pace, self._progress, self.epoch
+        preemption.watch(self._watched)
+        batches = pace.begin(loop, epoch) or self.feed.run(loop, epoch)
+        pace.is_in_loop, steps = True, None
+        try:
+            with (
+                preemption.stopping_on_error(self._watched),
+                contextlib.closing(batches),
+            ):
+                for batch in batches:
+                    steps = progress.steps if steps is None else steps
+                    yield batch
+                    pace.after_batch()
+        except GeneratorExit:
+            if loop.source.break_ends_epoch:
+                pace.end_epoch(epoch, is_complete=False)
+            raise
+        finally:
+            pace.is_in_loop = False
+        if steps == progress.steps:
+            warn(
+                "a loop over optimizer.batches took no step, but counts as "
+                f"epoch {epoch}. To evaluate, loop over a plain loader without "
+                "batches"
+            )
+        if progress.epoch == epoch:
+            pace.end_epoch(epoch, is_complete=True)
+
+    def shards(self, shards: Shards, wrapped: Any) -> Iterator[Shard] | None:
+        """Serves `job.shards()`, unless the coordinator has to lease the data.
+
+        That is so for a job that has leased before, for a policy that drops
+        steps, and for servers of an earlier release.
+        """
+        keeper, member = self.pace.keeper, Link(self._state.cluster).member
+        assert member and isinstance(keeper, StoredKeeper)
+        if member.has_leased_data or not keeper.is_supported():
+            return None
+        return self._epochs(shards, wrapped, is_new=not member.first_clock)
+
+    def _epochs(
+        self, shards: Shards, wrapped: Any, is_new: bool
+    ) -> Iterator[Shard]:
+        if is_new:  # a new job takes all its data again
+            keeper = self.pace.keeper
+            name = keeper.roster().me.rpartition("/")[0]
+            while (ledger := keeper.read()).job != name:
+                keeper.commit(Ledger(job=name))
+            if not self.feed.has_begun:
+                self._progress.epoch, self._has_epoch = ledger.epoch, True
+        while self.epoch < shards._epochs:
+            loader: Any = _ShardLoader(shards, self.epoch)
+            if isinstance(wrapped, PrefetchedLoader):
+                loader = wrapped.around(loader)
+            for shard in self.run(loader, None):
+                if shards._job.phase == "stopped":
+                    return
+                yield shard
+
+
+class _ShardLoader:
+    """Has the batches of one epoch, in the order that `job.shards` promises."""
+
+    def __init__(self, shards: Shards, epoch: int) -> None:
+        self._shards, self._epoch = shards, epoch
+        self.batch_sampler = Sampler(
+            shards._examples, shards._batch, shuffle=False
+        )
+
+    def __iter__(self) -> Iterator[Shard]:
+        shards, epoch = self._shards, self._epoch
+        for positions in self.batch_sampler:
+            number = epoch * shards._per_epoch + positions[0] // shards._batch
+            yield shards._at(epoch, positions, number)

@@ -1,0 +1,163 @@
+"""What a run needs from the place where its dense layers live."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from torch import Tensor
+
+from paramo.rules import Rule
+from paramo.torch.data.pace import Pace
+from paramo.torch.data.position import Position
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.plan import StartPlan, Survey
+from paramo.torch.run.state import RunState
+from paramo.torch.step.pipeline import Push
+from paramo.torch.step.steps import Flight
+from paramo.torch.team import Team, team_of
+
+
+@dataclass
+class Step:
+    """One call of `step`.
+
+    Attributes:
+        found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
+        result: of the closure.
+        updates: the dense layers take this step.
+        warning: is given once the step is counted.
+    """
+
+    closure: Callable[[], Any] | None = None
+    examples: int | None = None
+    loss: Any = None
+    found_inf: Any = None
+    grad_scale: Any = None
+    result: Any = None
+    updates: bool = True
+    warning: str | None = None
+
+
+class Purpose(enum.Enum):
+    """Of a save that the program has asked for."""
+
+    CHECKPOINT = enum.auto()
+    PUBLISH = enum.auto()
+    CLOSE = enum.auto()
+
+
+class Placement:
+    """`Run` calls the methods of each group in the order given here.
+
+    The defaults suit one worker whose dense layers stay in its process.
+    """
+
+    def __init__(self, state: RunState) -> None:
+        self._state = state
+
+    @property
+    def team(self) -> Team:
+        return team_of(self._state.cluster)
+
+    # The start. `Team.start` chooses the workers that go from survey to load.
+
+    def join(self, cleanup: contextlib.ExitStack) -> None:
+        """Joins the peers. `cleanup` gets the error with which the run ends."""
+
+    def make_pace(self, model: BoundModel, save: Callable[[], None]) -> Pace:
+        """`save` makes a checkpoint, if this worker has trained."""
+        pipeline, progress = self._state.pipeline, self._state.progress
+        return Pace(pipeline, progress, StoredKeeper(pipeline, model))
+
+    def survey(self) -> Survey:
+        raise NotImplementedError
+
+    def reset(self, plan: StartPlan) -> None:
+        """Discards the stored dense layers, on one worker."""
+        raise NotImplementedError
+
+    def server_rules(self) -> Mapping[Tensor, Rule]:
+        """Returns the rule of each dense parameter that the servers update."""
+        return {}
+
+    def can_load(self, training: Any) -> bool:
+        """Whether it can take the training state that workers have saved."""
+        return False
+
+    def reload(self) -> None:
+        """Follows a reset or an adaptation, which a peer may have made."""
+
+    def load(self, plan: StartPlan) -> None:
+        """Sets the dense layers and the progress, and binds the tables."""
+        raise NotImplementedError
+
+    def begin(self, cleanup: contextlib.ExitStack) -> None:
+        """Ends the start, on every worker."""
+
+    # A step.
+
+    def reduce(self, step: Step) -> Push | None:
+        """Completes the gradients. Returns what to push, if anything."""
+        self._state.pipeline.tables.bind()
+        return Push(1 if step.examples is None else step.examples)
+
+    def agree(self, step: Step, flight: Flight) -> None:
+        """Waits until the peers have pushed, if the update requires that."""
+
+    def apply(self, step: Step) -> bool:
+        """Returns whether the step now counts, even if its push fails."""
+        raise NotImplementedError
+
+    def count(self, step: Step) -> None:
+        self._state.progress.steps += 1
+
+    def save_periodically(self) -> None:
+        """Called after each step until it restarts the interval."""
+        self._state.interval.restart()
+        self.save()
+
+    def agrees_to_stop(self, is_idle: bool) -> bool:
+        """Whether a pending SIGTERM can take effect between these steps."""
+        return True
+
+    # A save that the program has asked for.
+
+    def can_save(self, purpose: Purpose) -> bool:
+        """Whether this worker's state belongs to the cluster's values."""
+        self._state.pipeline.steps.drain()
+        return True
+
+    @contextlib.contextmanager
+    def saving(self, purpose: Purpose) -> Iterator[bool]:
+        """Yields whether this worker is the one that saves."""
+        yield self.team.is_leader
+
+    def save(self) -> None:
+        raise NotImplementedError
+
+    def paused(self) -> contextlib.AbstractContextManager[None]:
+        """Lets snapshots proceed while this worker waits between two steps."""
+        return contextlib.nullcontext()
+
+    # Other calls of the program.
+
+    def cancel_backward(self) -> None:
+        """Abandons the work of a backward pass that has raised an error."""
+
+    def before_load(self) -> None:
+        """The program loads moments into the tables."""
+
+    def takes_position(self, loaded: Position) -> bool:
+        """Whether the run continues at the position of a loaded state."""
+        return True
+
+    def flush(self, is_stopping: bool) -> None:
+        """Completes the work that the last save must include."""
+
+    def note_error(self) -> None:
+        """An exception has ended the training loop."""

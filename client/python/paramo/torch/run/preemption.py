@@ -1,0 +1,193 @@
+"""Saves the main thread's runs when the process gets SIGTERM."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import signal
+import threading
+import time
+import weakref
+from collections.abc import Iterator
+from typing import Any, Protocol
+
+# Kubernetes and torchrun kill a process 30 s after SIGTERM.
+GRACE_SECONDS = 20.0
+# A worker trains on for so long, in case its peers get the signal too.
+AGREEMENT_SECONDS = 1.0
+EXIT_STATUS = 128 + signal.SIGTERM
+
+REQUESTED, DUE = 1, 2
+
+_NOTICE = (
+    b"paramo: SIGTERM takes effect after this step is saved. To handle it at "
+    b"once, call signal.signal(signal.SIGTERM, ...) after the first step.\n"
+)
+
+
+class Stoppable(Protocol):
+    def save_for_exit(self) -> None:
+        """Saves between two steps, and stays open."""
+
+    def close(self, error: BaseException | None) -> None:
+        """Leaves the run unfinished, and saves what is complete."""
+
+
+class _Handler:
+    """Defers the signal until the training loop is between two steps."""
+
+    def __init__(self) -> None:
+        self.runs: list[
+            weakref.ref[Stoppable]
+        ] = []  # in the order of first steps
+        self.pid = os.getpid()
+        self.requested_at: float | None = None
+        self.is_exiting = self._is_overdue = False
+        self._timer: threading.Timer | None = None
+        self._previous: Any = signal.signal(signal.SIGTERM, self)
+
+    def __call__(self, number: int, frame: Any) -> None:
+        if os.getpid() != self.pid or not self.open_runs():
+            self.forward(frame)
+        elif self._is_overdue:
+            self.finish(frame)
+        elif self.requested_at is None:
+            self.requested_at = time.monotonic()
+            self._timer = threading.Timer(GRACE_SECONDS, self._expire)
+            self._timer.daemon = True
+            self._timer.start()
+            _ignore_loader_deaths()
+            # The signal may have interrupted a write to sys.stderr.
+            with contextlib.suppress(OSError):
+                os.write(2, _NOTICE)
+
+    def open_runs(self) -> list[Stoppable]:
+        return [run for ref in self.runs if (run := ref()) is not None]
+
+    def finish(self, frame: Any) -> None:
+        """Calls the program's handler, or else exits."""
+        self.clear()
+        try:
+            if not callable(self._previous):
+                raise SystemExit(EXIT_STATUS)
+            self._previous(signal.SIGTERM, frame)
+        except SystemExit:
+            self.is_exiting = True
+            atexit.register(self.leave)  # for a run outside a `with` block
+            raise
+
+    def leave(self) -> None:
+        for run in reversed(self.open_runs()):
+            run.close(SystemExit("SIGTERM"))
+
+    @property
+    def exits(self) -> bool:
+        return not callable(self._previous)
+
+    def clear(self) -> None:
+        self.requested_at, self._is_overdue = None, False
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def remove(self) -> None:
+        installed: object = signal.getsignal(signal.SIGTERM)
+        if installed is self:
+            signal.signal(signal.SIGTERM, self._previous)
+
+    def forward(self, frame: Any) -> None:
+        """Acts as if this handler had never been installed."""
+        if callable(self._previous):
+            self._previous(signal.SIGTERM, frame)
+        else:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGTERM)
+
+    def _expire(self) -> None:
+        self._is_overdue = True
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+
+
+_handler: _Handler | None = None
+
+
+def watch(run: Stoppable) -> None:
+    """Called when a run begins to train. It does nothing on other threads."""
+    global _handler
+    if threading.current_thread() is not threading.main_thread():
+        return
+    if _handler is None or _handler.pid != os.getpid():
+        if signal.getsignal(signal.SIGTERM) in (signal.SIG_IGN, None):
+            return
+        _handler = _Handler()
+    if not _is_watched(run):
+        _handler.runs.append(weakref.ref(run))
+
+
+def forget(run: Stoppable) -> None:
+    """Called when a run has closed. A pending signal then takes effect."""
+    global _handler
+    if (handler := _handler) is None or not _is_watched(run):
+        return
+    handler.runs = [x for x in handler.runs if x() not in (None, run)]
+    if (
+        not handler.runs
+        and threading.current_thread() is threading.main_thread()
+    ):
+        _handler, is_pending = None, handler.requested_at is not None
+        handler.clear()
+        handler.remove()
+        if is_pending and not handler.is_exiting:
+            handler.forward(None)
+
+
+def level() -> int:
+    """Returns 0, REQUESTED, or DUE once the peers have had time to agree."""
+    if _handler is None or (since := _handler.requested_at) is None:
+        return 0
+    return DUE if time.monotonic() - since >= AGREEMENT_SECONDS else REQUESTED
+
+
+def is_exiting() -> bool:
+    return _handler is not None and _handler.is_exiting
+
+
+def steps_last(run: Stoppable) -> bool:
+    """Whether a step of this run ends an iteration of the training loop."""
+    return _handler is not None and _handler.open_runs()[-1:] == [run]
+
+
+def stop(run: Stoppable) -> None:
+    """Saves all runs. It returns only if the program's handler does."""
+    if (handler := _handler) is None or not _is_watched(run):
+        return
+    if not handler.exits:
+        handler.clear()  # a slow save must not call that handler early
+    for each in handler.open_runs():
+        each.save_for_exit()
+    if handler.exits:
+        handler.is_exiting = True
+        handler.leave()
+    handler.finish(None)
+
+
+@contextlib.contextmanager
+def stopping_on_error(run: Stoppable) -> Iterator[None]:
+    """A signal to the process group also kills a DataLoader's workers."""
+    try:
+        yield
+    except Exception:
+        if level():
+            stop(run)
+        raise
+
+
+def _is_watched(run: Stoppable) -> bool:
+    return _handler is not None and any(x() is run for x in _handler.runs)
+
+
+def _ignore_loader_deaths() -> None:
+    """PyTorch would raise an error for them in the middle of a step."""
+    module = getattr(signal.getsignal(signal.SIGCHLD), "__module__", "")
+    if module.startswith("torch."):
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)

@@ -1,0 +1,263 @@
+"""One worker's part in training a model, from its start to its end."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, Generic, TypeVar
+
+import torch
+from torch import Tensor
+from torch.optim import Optimizer
+
+from paramo.cluster import Cluster
+from paramo.errors import ParamoError, PermissionDenied
+from paramo.internal import Link
+from paramo.torch.data.position import POSITION, Position, without_position
+from paramo.torch.messages import invalid, warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.parts import Parts
+from paramo.torch.private import HAS_STEPPED
+from paramo.torch.registry import registry
+from paramo.torch.run import preemption, start
+from paramo.torch.run.batches import Batches
+from paramo.torch.run.placement import Placement, Purpose, Step
+from paramo.torch.run.saver import Saver
+from paramo.torch.run.state import Interval, Policy, RunState
+from paramo.torch.step.pipeline import Pipeline
+
+P = TypeVar("P", bound=Placement)
+
+
+class Run(Generic[P]):
+    """The constructor returns once this worker may take a step.
+
+    The arguments up to `progress` are those of `RunState`.
+
+    Attributes:
+        cleanup: runs when the worker leaves.
+    """
+
+    def __init__(
+        self,
+        place: Callable[[RunState], P],
+        policy: Policy,
+        cluster: Cluster,
+        name: str,
+        optimizer: Optimizer,
+        model: BoundModel | None,
+        extras: dict[str, Any],
+        progress: Position,
+        existing: str | None,
+        checkpoint_steps: int | None,
+    ) -> None:
+        tables = Parts(model.module).tables if model else {}
+        names = {rows: key for key, rows in tables.items()}
+        self.pipeline = Pipeline(cluster, optimizer, names)
+        interval = Interval(checkpoint_steps, progress)
+        self.state = RunState(
+            policy, cluster, name, optimizer, model, extras, self.pipeline,
+            progress, interval,
+        )  # fmt: skip
+        self.placement, self.cleanup = place(self.state), contextlib.ExitStack()
+        self.is_open = True
+        self._batches: Batches | None = None
+        self._stop_hooks = contextlib.ExitStack()
+        self._defers_stop = False
+        try:
+            self._start(existing)
+        except BaseException as error:
+            if isinstance(error, PermissionDenied):
+                error.hint += (
+                    "; to predict without training, call paramo.torch.attach"
+                )
+            self.leave(error)
+            raise
+
+    @property
+    def batches(self) -> Batches:
+        if self._batches is None:
+            raise invalid(
+                "the data position is saved with a model",
+                "pass model=, or call distribute",
+            )
+        return self._batches
+
+    def step(self, step: Step) -> Any:
+        """Returns the closure's result, or else what the policy says."""
+        placement, pipeline, ack = self.placement, self.pipeline, None
+        if step.closure and not self.state.policy.repeats_closure:
+            _evaluate(step, step.closure)
+        pipeline.steps.catch_up()
+        push = placement.reduce(step)
+        with self._naming_errors():
+            if flight := push and pipeline.send(push, step.loss):
+                placement.agree(step, flight)
+            counts = placement.apply(step)
+            try:
+                ack, counts = flight and pipeline.receive(flight), True
+            finally:
+                if counts:
+                    placement.count(step)
+                    # Its scheduler checks that the wrapped one has stepped.
+                    vars(self.state.optimizer)[HAS_STEPPED] = True
+        if step.warning:
+            warn(step.warning)
+        if self.state.interval.is_due():
+            placement.save_periodically()
+        self._stop_after_step()
+        returns_ack = self.state.policy.returns_ack and not step.closure
+        return ack if returns_ack else step.result
+
+    def state_dict(self) -> dict[str, Any]:
+        policy, progress = self.state.policy, self.state.progress
+        if policy.has_tables:
+            saved = self.pipeline.save_moments()
+        else:
+            saved = self.state.optimizer.state_dict()
+        ledger = self._batches and self._batches.feed.current()
+        if ledger and policy.owns_epoch:
+            progress.add_to(saved, ledger)
+        elif ledger and ledger.data:
+            Position(progress.steps, ledger.epoch).add_to(saved, ledger)
+        return saved
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        found = Position.found_in(saved["param_groups"])
+        saved = without_position(saved) if found else saved
+        if not self.state.policy.has_tables:
+            self.state.optimizer.load_state_dict(saved)
+        elif self.pipeline.is_just_saved(saved):
+            return
+        else:
+            self.placement.before_load()
+            self.pipeline.load_moments(saved)
+        if found and self._batches and self.placement.takes_position(found):
+            self._batches.load(found.data)
+
+    def close(self, error: BaseException | None = None) -> None:
+        """Ends the run, or after an error only this worker's part in it."""
+        if not self.is_open:
+            return
+        try:
+            if error is None:
+                self._flush(is_stopping=False)
+                self.saver.save_trained(Purpose.CLOSE)
+            else:
+                self.placement.note_error()
+            if isinstance(error, KeyboardInterrupt | SystemExit):
+                with contextlib.suppress(ParamoError):  # keep the first error
+                    self.saver.save_alone(Purpose.CLOSE)
+        except BaseException as failed:
+            error = failed
+            raise
+        finally:
+            self.leave(error)
+
+    def leave(self, error: BaseException | None) -> None:
+        """Releases everything. With an error, the run stays unfinished."""
+        was_open, self.is_open = self.is_open, False
+        has_unsent = error is None and self.pipeline.tables.has_unsent()
+        try:
+            kind = None if error is None else type(error)
+            self.cleanup.__exit__(kind, error, None)
+            if was_open and error is None and self.state.model:
+                self.state.model.publisher.wait()
+        finally:
+            preemption.forget(self)
+        if has_unsent:
+            warn(
+                "embedding gradients were discarded; while an optimizer is "
+                "open, only its step() applies them"
+            )
+
+    def save_for_exit(self) -> None:
+        if self.is_open:
+            self._flush(is_stopping=True)
+            self.saver.save_trained()
+
+    def _start(self, existing: str | None) -> None:
+        state, placement, cleanup = self.state, self.placement, self.cleanup
+        shared, feed = registry(state.cluster), None
+        if state.policy.has_tables:
+            self.pipeline.open(state.name)
+            cleanup.callback(self.pipeline.close, state.name)
+        placement.join(cleanup)
+        if state.model:
+            pace = placement.make_pace(state.model, self._save_trained)
+            pace.between_steps = self._stop_between_steps
+            self._batches = Batches(state, pace, existing == "adapt", self)
+            feed = self._batches.feed
+        self.saver = Saver(state, placement, feed)
+        with self._naming_errors():
+            placement.team.start(
+                lambda: start.begin(state, placement, existing)
+            )
+            placement.begin(cleanup)
+        cleanup.push(self._stop_hooks)
+        if state.policy.has_tables:
+            self.pipeline.adopt_bags()
+            shared.savers.add(self.saver)
+            cleanup.callback(shared.savers.remove, self.saver)
+        if self._batches:
+            state.optimizer.param_groups[0].pop(POSITION, None)
+            loaded = state.progress.data and state.progress.ledger().encode()
+            self._batches.load(loaded, only_if_absent=True)
+            member = Link(state.cluster).member
+            if member and state.policy.has_tables:
+                member.feed_with(self._batches.shards)
+                cleanup.callback(member.feed_with, None)
+
+    def _save_trained(self) -> None:
+        self.saver.save_trained()
+
+    def _flush(self, is_stopping: bool) -> None:
+        if self.state.policy.has_tables and not self.state.cluster.closed:
+            Link(self.state.cluster).settle()
+        self.placement.flush(is_stopping)
+
+    def _stop_after_step(self) -> None:
+        """Within a loop over batches, `_stop_between_steps` comes soon."""
+        state = self.state
+        preemption.watch(self)
+        if not (preemption.level() and preemption.steps_last(self)):
+            return
+        pushes = state.policy.has_tables and registry(state.cluster).pushes
+        loops = pushes, self._batches and self._batches.pace
+        if any(x and x.is_in_loop for x in loops):
+            return
+        if not self.placement.agrees_to_stop(is_idle=False):
+            return
+        waits = state.policy.stops_at_forward and state.extras
+        if not (waits and state.model) or self._defers_stop:
+            return self._stop()
+        self._defers_stop = True
+        for module in state.model.module.modules():
+            hook = module.register_forward_pre_hook(self._stop)
+            self._stop_hooks.enter_context(hook)
+
+    def _stop_between_steps(self, is_idle: bool) -> None:
+        if preemption.level() and self.placement.agrees_to_stop(is_idle):
+            self._stop()
+
+    def _stop(self, *_: Any) -> None:
+        self._defers_stop = False
+        self._stop_hooks.close()
+        preemption.stop(self)
+
+    @contextlib.contextmanager
+    def _naming_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except ParamoError as error:
+            if self.state.model:
+                self.state.model.name_parameter(error)
+            raise
+
+
+def _evaluate(step: Step, closure: Callable[[], Any]) -> None:
+    with torch.enable_grad():
+        result = step.result = closure()
+    is_loss = isinstance(result, Tensor) and result.numel() == 1
+    if step.loss is None and (is_loss or isinstance(result, float)):
+        step.loss = result

@@ -1,0 +1,80 @@
+"""Makes the saves and the versions that a program asks for."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+
+from paramo.errors import FailedPrecondition
+from paramo.internal import Link
+from paramo.torch.data.feed import Feed
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.publisher import Publishing, left_to_peer
+from paramo.torch.registry import registry
+from paramo.torch.run.placement import Placement, Purpose
+from paramo.torch.run.state import RunState
+from paramo.versions import PublishRequest
+
+
+class Saver:
+    """The placement chooses the worker that saves, and writes the state."""
+
+    def __init__(
+        self, state: RunState, placement: Placement, feed: Feed | None
+    ) -> None:
+        self._state, self.placement, self._feed = state, placement, feed
+        self._thread = threading.get_ident()
+
+    def checkpoint(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
+        if self._prepare(purpose) and self._state.model:
+            with self.placement.saving(purpose) as is_chosen:
+                if is_chosen:
+                    self.placement.save()
+
+    def save_trained(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
+        """A process that only predicts writes nothing."""
+        state = self._state
+        has_trained = state.pipeline.steps.count and not state.cluster.closed
+        if state.model and (has_trained or state.policy.saves_together):
+            self.checkpoint(purpose)
+
+    def save_alone(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
+        """For the moments at which the peers cannot be expected to save too."""
+        if not self._state.policy.saves_together:
+            self.save_trained(purpose)
+
+    @contextlib.contextmanager
+    def around_snapshot(self) -> Iterator[None]:
+        """The training thread cannot pause for a snapshot that it waits for."""
+        if threading.get_ident() != self._thread:
+            yield
+            return
+        self.save_trained()
+        with self.placement.paused():
+            yield
+
+    def publish(self, model: BoundModel, request: PublishRequest) -> Publishing:
+        """Saves all optimizers of the model, and waits for the cut."""
+        Link(model.cluster).settle()
+        others = registry(model.cluster).savers
+        savers = [x for x in others if x._state.model is model] or [self]
+        if not all(x._prepare(Purpose.PUBLISH) for x in savers):
+            raise FailedPrecondition(
+                "this worker's parameters are not the cluster's: they were "
+                "changed after the last step, or the model was replaced",
+                action=f"publish model {model.name}",
+                hint="call publish() directly after step()",
+            )
+        with self.placement.saving(Purpose.PUBLISH) as is_chosen:
+            if not is_chosen:
+                return left_to_peer()
+            for saver in savers:
+                saver.placement.save()
+            with self.placement.paused():
+                return model.publisher.start(request)
+
+    def _prepare(self, purpose: Purpose) -> bool:
+        if (can_save := self.placement.can_save(purpose)) and self._feed:
+            self._feed.record()
+        return can_save

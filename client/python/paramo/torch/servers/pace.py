@@ -1,0 +1,179 @@
+"""Keeps the batches of a job's workers in step, through its rounds."""
+
+from __future__ import annotations
+
+import enum
+import zlib
+from collections.abc import Callable
+
+import numpy as np
+
+from paramo.internal import Link, Membership
+from paramo.job import Job
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.pace import Pace, Waited
+from paramo.torch.data.pushes import Notes
+from paramo.torch.data.receipts import STEPS_KEY
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.registry import registry
+from paramo.torch.run.state import RunState
+from paramo.torch.servers.saves import Saves
+from paramo.torch.team import team_of
+
+_EPOCHS = 1 << 21  # a note has the epoch modulo this
+# The model's step is derived from the job's clock since the last save.
+_EMPTY_ROUNDS_PER_SAVE = 64
+
+
+class _Flag(enum.IntFlag):
+    STEPPED = 1
+    UNFINISHED = 2  # the worker knows of batches that its epoch still has
+    AVERAGES = 4
+
+
+class JobPace(Pace):
+    """A worker without batches ends empty steps, so that no peer waits for it.
+
+    Each step leaves a note in the row of its rank. Under BSP all workers read
+    the same notes after a round, and so leave an epoch at the same clock.
+
+    Args:
+        all_saves: returns those of all the connection's optimizers.
+        save: makes a checkpoint.
+    """
+
+    keeper: StoredKeeper
+
+    def __init__(
+        self,
+        state: RunState,
+        model: BoundModel,
+        saves: Saves,
+        all_saves: Callable[[], list[Saves]],
+        save: Callable[[], None],
+    ) -> None:
+        keeper = StoredKeeper(state.pipeline, model)
+        super().__init__(state.pipeline, state.progress, keeper)
+        self._cluster, self._link = state.cluster, Link(state.cluster)
+        self._saves, self._all_saves, self._save = saves, all_saves, save
+        self._is_behind = self.averages = False
+        self._empty_rounds = 0
+
+    def check(self) -> None:
+        self.keeper.check_policy()
+
+    def begin(self, loop: Loop, epoch: int) -> None:
+        super().begin(loop, epoch)
+        for saves in self._all_saves():
+            saves.leads = self._leads
+
+    def end_epoch(self, epoch: int, is_complete: bool) -> None:
+        super().end_epoch(epoch, is_complete)
+        if is_complete and self._empty_rounds:
+            self._save_step()
+
+    def wait(self, epoch: int, is_unfinished: bool) -> Waited:
+        if (member := self._link.shared) is None:
+            return Waited(is_unfinished, False)
+        self._link.settle()
+        if member.is_bsp:
+            return self._sit_out(member, epoch, is_unfinished)
+        self._is_behind |= is_unfinished
+        if member.policy == "async":
+            return Waited(is_unfinished, False)
+        self.pause_max = 0.005  # the peers get only so far ahead
+        clocks = [x[0] for x in self._read_notes(member, in_job=False)]
+        if is_behind := max(clocks, default=0) > member.job.step:
+            member.skip_to(max(clocks))
+        return Waited(is_unfinished, is_behind)
+
+    def resume(self) -> None:
+        if self._is_behind:
+            self._is_behind = False
+            for saves in self._all_saves():
+                saves.catch_up()
+            for pipeline in registry(self._cluster).pipelines:
+                if pipeline.dense:
+                    pipeline.dense.pull().accept(may_be_modified=True)
+
+    def _save_step(self) -> None:
+        """Keeps a resumed run from counting the empty rounds as steps."""
+        self._empty_rounds = 0
+        self._save()
+
+    def _sit_out(
+        self, member: Membership, epoch: int, is_unfinished: bool
+    ) -> Waited:
+        last = self._last_round(member)
+        if self.averages or any(_Flag.AVERAGES in x for _, x in last):
+            self.averages = True
+            team_of(self._cluster).gather(None)
+        if any(_Flag.STEPPED not in x for _, x in last) and self._leads():
+            for saves in self._all_saves():
+                saves.save_extras()  # for the peers that missed the last step
+        clock, flags = member.job.step, _Flag.UNFINISHED * is_unfinished
+        note = self._note(member.job, epoch, _Flag(flags))
+        member.end_step(clock, parts=self.keeper.receipts.part([], 0, note))
+        member.begin_step(clock + 1)
+        notes = self._last_round(member)
+        has_stepped = any(_Flag.STEPPED in flags for _, flags in notes)
+        self._is_behind |= has_stepped
+        for saves in self._all_saves() if has_stepped else ():
+            saves.miss_step()
+        self._empty_rounds += not has_stepped
+        if self._empty_rounds >= _EMPTY_ROUNDS_PER_SAVE:
+            self._save_step()
+        goes_on = any(
+            _Flag.UNFINISHED in flags and (epoch - of) % _EPOCHS < _EPOCHS // 2
+            for of, flags in notes
+        )
+        return Waited(goes_on, has_stepped or not is_unfinished)
+
+    def _leads(self) -> bool:
+        """Whether no lower rank took the last step, and this worker did."""
+        if (member := self._link.shared) is None or not member.is_bsp:
+            return False
+        ranks = np.arange(member.job.rank + 1, dtype=np.uint64)
+        tags, clocks = self.keeper.receipts.read(ranks, in_job=False)
+        stepped = (
+            (tags >> 24 == self._job_tag())
+            & (tags & _Flag.STEPPED.value > 0)
+            & (clocks >= clocks[-1])
+        )
+        return bool(stepped[-1] and not stepped[:-1].any())
+
+    def _notes(self, is_main: bool) -> Notes:
+        member, epoch = self._link.shared, self.cursor.epoch
+        notes: Notes = {}
+        if is_main and self._saves.is_first:
+            notes[STEPS_KEY] = 0, self._progress.steps + 1
+        if member is None or epoch is None or member.policy == "async":
+            return notes
+        flags = _Flag.UNFINISHED | (_Flag.STEPPED if is_main else _Flag(0))
+        return notes | self._note(member.job, epoch, flags)
+
+    def _note(self, job: Job, epoch: int, flags: _Flag) -> Notes:
+        flags |= _Flag.AVERAGES if self.averages else _Flag(0)
+        tag = self._job_tag() << 24 | epoch % _EPOCHS << 3 | flags.value
+        return {job.rank: (tag, job.step + 1)}
+
+    def _last_round(self, member: Membership) -> list[tuple[int, _Flag]]:
+        notes = self._read_notes(member, in_job=True)
+        return [note[1:] for note in notes if note[0] == member.job.step]
+
+    def _read_notes(
+        self, member: Membership, in_job: bool
+    ) -> list[tuple[int, int, _Flag]]:
+        """Returns each rank's clock after its last step, epoch and flags."""
+        ranks = np.arange(member.workers, dtype=np.uint64)
+        tags, clocks = self.keeper.receipts.read(ranks, in_job)
+        return [
+            (clock, (tag >> 3) % _EPOCHS, _Flag(tag & 7))
+            for tag, clock in zip(tags.tolist(), clocks.tolist(), strict=True)
+            if tag >> 24 == self._job_tag()
+        ]
+
+    def _job_tag(self) -> int:
+        """Tells this job's notes from those of earlier jobs."""
+        return zlib.crc32(self.cursor.owner.rpartition("/")[0].encode()) >> 8

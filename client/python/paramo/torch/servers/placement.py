@@ -1,0 +1,249 @@
+"""Dense layers on the servers: each step pushes and pulls them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.internal import Link, Membership
+from paramo.job import Job
+from paramo.rules import Rule, Sync
+from paramo.torch.messages import invalid, warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.names import table_name
+from paramo.torch.registry import registry
+from paramo.torch.run.placement import Placement, Purpose, Step
+from paramo.torch.run.plan import Action, StartPlan, Survey
+from paramo.torch.run.state import RunState
+from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.pace import JobPace
+from paramo.torch.servers.publishing import StepClaim
+from paramo.torch.servers.residuals import Residuals
+from paramo.torch.servers.saves import Saves
+from paramo.torch.servers.startup import Startup
+from paramo.torch.servers.step_checks import StepChecks
+from paramo.torch.step.pipeline import Push
+from paramo.torch.tensor import transfer
+from paramo.torch.tensor.virtual import Virtual
+
+
+class OnServers(Placement):
+    """The arguments are those of `DistributedOptimizer`."""
+
+    def __init__(
+        self,
+        state: RunState,
+        sync: Sync | None,
+        workers: int,
+        timeout: float,
+        options: dict[str, Any],
+    ) -> None:
+        super().__init__(state)
+        self._job_options = sync, workers, timeout
+        self._job: Job | None = None  # that `sync` has joined
+        dense = self.dense = state.pipeline.dense = DenseSet(state, options)
+        self._startup = Startup(state, dense)
+        self._saves = Saves(state, dense.naming.is_first)
+        self._checks = StepChecks(state, dense)
+        self._residuals = state.model and Residuals(state.model, dense)
+        self._claim = state.model and StepClaim(state.model)
+        self._pace: JobPace | None = None
+
+    def join(self, cleanup: contextlib.ExitStack) -> None:
+        """A connection is in one job at a time, so its optimizers share it."""
+        cluster, (sync, workers, timeout) = (
+            self._state.cluster,
+            self._job_options,
+        )
+        member, users = Link(cluster).member, registry(cluster).job_users
+        cleanup.callback(self.dense.close)
+        if member:
+            member.await_leases()
+        if sync is None:
+            if workers != 1 and not Link(cluster).shared:
+                raise invalid(
+                    f"workers is {workers}, but there is no sync=",
+                    "add sync=paramo.BSP(), or omit workers=",
+                )
+            return
+        job = member.job if member and member.workers == workers else None
+        if job is None or job not in users or job.sync != sync:
+            name = table_name(f"{self._state.name}-job")
+            job = cluster.job(name, sync=sync, workers=workers, timeout=timeout)
+            job.__enter__()
+        self._job, users[job] = job, users.get(job, 0) + 1
+
+        @cleanup.push
+        def leave(*error: Any) -> None:
+            users[job] -= 1
+            if not users[job]:
+                job.__exit__(*error)
+
+        Membership(job).join()
+
+    def make_pace(self, model: BoundModel, save: Callable[[], None]) -> JobPace:
+        def all_saves() -> list[Saves]:
+            places = (x.placement for x in registry(model.cluster).savers)
+            return [x._saves for x in places if isinstance(x, OnServers)]
+
+        self._pace = JobPace(self._state, model, self._saves, all_saves, save)
+        return self._pace
+
+    def survey(self) -> Survey:
+        return self._startup.survey(has_own_job=self._job is not None)
+
+    def reset(self, plan: StartPlan) -> None:
+        self.dense.drop(everything=bool(plan.survey.phase))
+
+    def server_rules(self) -> Mapping[Tensor, Rule]:
+        return self.dense.rules()
+
+    def reload(self) -> None:
+        self.dense.naming.load()
+
+    def load(self, plan: StartPlan) -> None:
+        dense, startup = self.dense, self._startup
+        startup.load_values(plan)
+        if self._job and plan.action is not Action.REJOIN:
+            self.team.once(dense.create)
+            self.reload()
+        startup.open()
+        if self._job:
+            self._job.barrier("begin")
+            self.share([p for p in dense.parameters() if not p.requires_grad])
+        startup.load_weights()
+        self._saves.start(plan, is_held=startup.holds_own)
+
+    def begin(self, cleanup: contextlib.ExitStack) -> None:
+        state = self._state
+        state.pipeline.tables.before_prediction = self._checks.before_prediction
+        if state.model:
+            state.model.store.pin()
+            registry(state.cluster).models.add(state.model)
+            cleanup.callback(registry(state.cluster).models.remove, state.model)
+
+    def reduce(self, step: Step) -> Push:
+        """The servers average the gradients, so this only prepares the push."""
+        pipeline, startup = self._state.pipeline, self._startup
+        tables, is_first = pipeline.tables, not pipeline.steps.count
+        startup.before_step()
+        tables.bind()
+        is_valid = self.dense.upload_changes()
+        self._checks.before_step(tables, is_first)
+        if is_first and self._residuals:
+            self._residuals.take(discard=startup.has_loaded_moments)
+        tables.before_prediction = None
+        self._saves.before_step()
+        return Push(1 if step.examples is None else step.examples, is_valid)
+
+    def apply(self, step: Step) -> bool:
+        return False  # the servers do that, and the response has the result
+
+    def count(self, step: Step) -> None:
+        super().count(step)
+        self._saves.after_step()
+
+    def save_periodically(self) -> None:
+        self._state.interval.restart()
+        if self._saves.is_chosen():
+            self._saves.save(thorough=False)
+
+    def can_save(self, purpose: Purpose) -> bool:
+        pipeline, dense = self._state.pipeline, self.dense
+        pipeline.steps.drain()
+        if purpose is Purpose.PUBLISH and self.team.rank is None:
+            self._startup.settle()
+            pipeline.tables.bind()
+            dense.upload_changes()
+        tables = filter(None, (x.table for x in pipeline.tables.groups()))
+        own = [x.info for x in dense.remotes.values()]
+        own += [table._core.info for table in tables]
+        ids = {x["name"]: x["id"] for x in self._state.cluster.tables()}
+        is_same = all(ids.get(info["name"]) == info["id"] for info in own)
+        return is_same and not dense.modified()
+
+    @contextlib.contextmanager
+    def saving(self, purpose: Purpose) -> Iterator[bool]:
+        assert self._claim and self._residuals
+        if purpose is Purpose.PUBLISH:
+            yield self._claim.take(self._state.progress.steps)
+        else:
+            yield self._saves.is_chosen()
+        if purpose is Purpose.CLOSE:
+            self._residuals.store()
+
+    def save(self) -> None:
+        self._saves.save()
+
+    def before_load(self) -> None:
+        self._state.pipeline.steps.drain()
+        self._startup.settle()
+        self._startup.has_loaded_moments = True
+
+    def flush(self, is_stopping: bool) -> None:
+        if is_stopping and self._pace:
+            self._pace.resume()
+        elif not (is_stopping or self._state.cluster.closed):
+            self.follow_load()
+
+    def follow_load(self) -> None:
+        """Uploads the dense parameters that belong to newly loaded rows."""
+        if sum(x.take_load() for x in self._state.pipeline.tables.groups()):
+            self._startup.settle()
+            if self.dense.upload_changes() and self._saves.is_chosen():
+                self.save()
+
+    def average_gradients(self, examples: int) -> None:
+        dense, pipeline = self.dense.parameters(), self._state.pipeline
+        rows = pipeline.share()
+        held = {p: p.grad.to_dense() for p in dense if p.grad is not None}
+        hosts = transfer.download_all(list(held.values()))
+        held = dict(zip(held, hosts, strict=True))
+        own = examples, [held.get(p) for p in dense], rows
+        # A worker without a batch sends None.
+        ranks = list(filter(None, self.team.gather(own)))
+        if self._pace:
+            self._pace.averages = True
+        counts, means = [rank[0] for rank in ranks], {}
+        for index, parameter in enumerate(dense):
+            if terms := [
+                grads[index] * (count / sum(counts))
+                for count, grads, _ in ranks
+                if grads[index] is not None
+            ]:
+                means[parameter] = torch.stack(terms).sum(0)
+        placed = transfer.upload_like(list(means.values()), list(means))
+        for parameter, mean in zip(means, placed, strict=True):
+            parameter.grad = mean
+        pipeline.set_mean([rank[2] for rank in ranks], counts)
+        self._checks.averaged = True
+
+    def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
+        if isinstance(source, nn.Module):
+            self._checks.buffers_checked = True
+            self._saves.statistics.check()
+            source = untrained(source)
+        if tensors := [x.data for x in source if not isinstance(x, Virtual)]:
+            ranks = self.team.gather((self.team.is_leader, tensors))
+            for index, value in enumerate(max(ranks, key=lambda x: x[0])[1]):
+                tensors[index].copy_(value)
+
+    def share(self, tensors: list[Tensor]) -> None:
+        """Gives all workers the same initial values of untrained tensors."""
+        are_tables = all(isinstance(x, Virtual) for x in tensors)
+        if not self.team.is_rejoining:
+            self.broadcast(tensors)
+        elif not (self._state.model or are_tables):
+            warn(
+                "without model=, a worker that rejoins a job keeps its own "
+                "frozen parameters; pass model= or use a fixed seed"
+            )
+
+
+def untrained(module: nn.Module) -> list[Tensor]:
+    frozen = (p for p in module.parameters() if not p.requires_grad)
+    return [*module.buffers(), *frozen]

@@ -1,0 +1,155 @@
+"""What the embedding modules share: their tables and state_dict."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+from paramo.cluster import Cluster
+from paramo.torch import callers
+from paramo.torch.messages import invalid, warn
+from paramo.torch.step.reads import reads
+from paramo.torch.table import checkpoint
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.weight import TableWeight
+
+
+class TableModule(nn.Module):
+    """A module whose weights are tables."""
+
+    # False for a converted module, which `ddp.guard` keeps from DDP instead.
+    _hides_from_ddp = True
+    # Takes the lookups of an attached module; see serving/tables.py.
+    _served: Any = None
+
+    def __init__(self, cluster: Cluster, snapshots: str | None) -> None:
+        nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
+        self.cluster = cluster
+        self._snapshots = snapshots
+        self._rows: dict[str, Rows] = {}  # by prefix in the state_dict
+
+    def flush(self) -> None:
+        """Waits for the pushes that backward passes have started."""
+
+    def named_parameters(self, prefix: str = "", recurse: bool = True,
+                         remove_duplicate: bool = True
+                         ) -> Iterator[tuple[str, nn.Parameter]]:
+        # DDP collects what it reduces with recurse=False, and must not wait
+        # for gradients of the tables.
+        if recurse or not (self._hides_from_ddp
+                           and callers.reducer_lists_parameters()):
+            yield from super().named_parameters(prefix, recurse,
+                                                remove_duplicate)
+
+    def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        if not (self._hides_from_ddp and callers.ddp_broadcasts_parameters()):
+            yield from super().named_modules(*args, **kwargs)
+
+    def _apply(self, fn: Any, recurse: bool = True) -> Any:
+        """Lets `to` and `to_empty` change only a weight's dtype and device."""
+        for rows in self._rows.values():
+            weight = rows.gradient.handle
+            like = fn(torch.empty(0, dtype=weight.dtype, device=weight.device))
+            weight.move(like.dtype, weight.device if like.is_meta
+                        else like.device)
+        with self._without_tables():
+            return super()._apply(fn, recurse)  # type: ignore[no-untyped-call]
+
+    @contextlib.contextmanager
+    def _without_tables(self) -> Iterator[None]:
+        """Lets `nn.Module` handle the parameters that a subclass adds."""
+        listed = self._parameters
+        self._parameters = {name: p for name, p in listed.items()
+                            if not isinstance(p, TableWeight)}
+        try:
+            yield
+        finally:
+            listed.update(self._parameters)
+            self._parameters = listed
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> TableModule:
+        self._settle()
+        other = memo[id(self)] = type(self).__new__(type(self))
+        memo[id(self.cluster)] = self.cluster
+        copy.deepcopy(self._rows, memo)  # maps the weights first
+        other.__dict__.update(copy.deepcopy(self.__dict__, memo))
+        return other
+
+    def _settle(self) -> None:
+        self.flush()
+        reads(self.cluster).settle()
+
+    def _save_to_state_dict(self, destination: Any, prefix: str,
+                            keep_vars: bool = False) -> None:
+        self._save_tables(destination, prefix)
+        with self._without_tables():
+            nn.Module._save_to_state_dict(self, destination, prefix, keep_vars)
+
+    def _save_tables(self, destination: Any, prefix: str) -> None:
+        if self.cluster.closed:
+            warn("state_dict omits the embedding rows; call it before the "
+                 "connection is closed")
+            return
+        self._settle()
+        for index, (name, rows) in enumerate(self._rows.items()):
+            rows.checks.check_saved()
+            metadata: dict[str, Any] = {}
+            entries = checkpoint.save_rows(rows, self._snapshots, metadata)
+            if metadata and hasattr(destination, "_metadata"):
+                own = destination._metadata.setdefault(prefix[:-1], {})
+                own[_parameter_name(name, index)] = metadata
+            is_plain = "weight" in entries and not name  # as in torch.nn
+            if not is_plain and callers.in_distributed_checkpoint():
+                destination[prefix + _parameter_name(name, index)] = (
+                    checkpoint.in_one_entry(rows, entries))
+                continue
+            if not entries:
+                warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
+                     "snapshots=URL to the module to save a snapshot reference")
+            rows.checks.watch(entries.get("weight", entries.get("values")))
+            for key, value in entries.items():
+                destination[prefix + name + key] = (
+                    value if key in ("weight", "seed")
+                    else value.as_subclass(checkpoint.Resizable))
+
+    def _load_from_state_dict(self, state_dict: Any, prefix: str,
+                              *results: Any, **_: Any) -> None:
+        metadata, missing = results[0], results[2]
+        self._settle()
+        left = {key[len(prefix):]: value for key, value in state_dict.items()
+                if key.startswith(prefix)}
+        for index, (name, rows) in enumerate(self._rows.items()):
+            packed = _parameter_name(name, index)
+            entries = dict(left.pop(packed)) if isinstance(
+                left.get(packed), tuple) else {
+                    key: left.pop(name + key) for key in checkpoint.ENTRIES
+                    if name + key in left}
+            if entries and (rows.was_resumed and not self.training
+                            and not rows.is_closed
+                            and rows.table is not None):
+                raise invalid(
+                    f"loading would overwrite the trained rows of {rows.name}",
+                    "evaluate a checkpoint in a plain model, or the cluster's "
+                    "weights with paramo.torch.attach; to roll training back, "
+                    "call model.train() first")
+            if entries:
+                rows.checks.watch(None)
+                checkpoint.load_rows(rows, entries, metadata.get(packed, {}))
+            elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
+                warn(f"the state_dict has no rows for {rows.name}; the table "
+                     "is unchanged")
+            else:
+                missing.append(f"{prefix}{name}weight")
+        with self._without_tables():
+            nn.Module._load_from_state_dict(
+                self, {prefix + key: x for key, x in left.items()}, prefix,
+                *results)
+
+
+def _parameter_name(prefix: str, index: int) -> str:
+    return f"rows{index}" if prefix else "weight"

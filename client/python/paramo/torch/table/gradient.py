@@ -1,0 +1,93 @@
+"""Accumulates row gradients where PyTorch's utilities can see them."""
+
+from collections.abc import Mapping, Sequence
+
+import torch
+from torch import Tensor
+
+from paramo.torch.table import accumulate
+from paramo.torch.table.accumulate import Sparse as Sparse
+from paramo.torch.table.weight import TableRows, TableWeight
+from paramo.torch.tensor import transfer
+from paramo.torch.tensor.sparse_rows import check_rests
+
+
+class RowGradient:
+    """A table's gradient, stored as the `grad` of its weight.
+
+    Clipping, unscaling, freezing and `zero_grad` therefore work unchanged.
+    """
+
+    def __init__(self, source: TableRows) -> None:
+        self.handle: TableWeight = TableWeight.of(
+            source, torch.float32, torch.device("cpu")).requires_grad_()
+
+    def get(self) -> Sparse | None:
+        held = self.handle.gradient()
+        if held is None or held.is_sent:
+            return None
+        keys, rows = held.nonzero()
+        return (keys, rows) if len(keys) else None
+
+    def mark_sent(self) -> None:
+        """Keeps `grad` readable, but excludes it from later steps."""
+        if self.handle.held is not None:
+            self.handle.held.is_sent = True
+
+    def set(self, value: Sparse | None) -> None:
+        if value is None:
+            self.handle.clear_gradient()
+        else:
+            self.handle.gradient()  # drops what autograd has left
+            self.handle.replace_gradient(value[0],
+                                         value[1].to(self.handle.device))
+
+    def modified(self) -> bool:
+        """Whether the gradient was changed after the backward pass."""
+        held = self.handle.gradient()
+        return (held is not None and not held.is_sent and held.changed
+                and bool(held.values.any()))
+
+
+def get_all(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
+    """Calls `get` on each, with at most one wait for a device."""
+    check_rests(x.handle.held for x in gradients if x.handle.held is not None)
+    return [x.get() for x in gradients]
+
+
+def on_host(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
+    """Downloads the result of `get_all` in one copy."""
+    found = get_all(gradients)
+    rows = iter(transfer.download_all([x[1] for x in found if x]))
+    return [(x[0], next(rows)) if x else None for x in found]
+
+
+def all_finite(tensors: Sequence[Tensor]) -> bool:
+    """Waits once for a device."""
+    return all(transfer.download_all([x.isfinite().all() for x in tensors]))
+
+
+def by_name(tables: Mapping[str, RowGradient]) -> dict[str, Sparse | None]:
+    """Returns host tensors with memory of their own, to send to peers."""
+    found = on_host(list(tables.values()))
+    return {name: (x[0], x[1].clone()) if x else None
+            for name, x in zip(tables, found, strict=True)}
+
+
+def set_means(tables: Mapping[str, RowGradient],
+              ranks: Sequence[Mapping[str, Sparse | None]],
+              weights: Sequence[float]) -> None:
+    """Sets the weighted mean of the workers' results of `by_name`."""
+    groups = {}
+    for name, gradient in tables.items():
+        if parts := [(x[0], x[1].cpu() * (weights[index] / sum(weights)))
+                     for index, rank in enumerate(ranks)
+                     if (x := rank.get(name))]:
+            groups[gradient] = parts
+        else:
+            gradient.set(None)
+    means = accumulate.sums(list(groups.values()))
+    placed = accumulate.place([rows for _, rows in means],
+                              [gradient.handle for gradient in groups])
+    for gradient, (keys, _), rows in zip(groups, means, placed, strict=True):
+        gradient.set((keys, rows))

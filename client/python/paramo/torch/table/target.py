@@ -1,0 +1,147 @@
+"""Creates or opens the table in the cluster that holds a module's rows."""
+
+from __future__ import annotations
+
+import sys
+import uuid
+from collections.abc import Mapping
+from typing import Any
+
+from paramo.cluster import Cluster, checked_limits
+from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
+from paramo.internal import Link
+from paramo.rules import Initializer, Normal, UncorrectedAdam
+from paramo.table import RowLimits, Table
+from paramo.torch.messages import warn
+from paramo.torch.names import digest, find_table
+from paramo.torch.table import translate
+from paramo.torch.table.pusher import Pusher
+from paramo.torch.table.spec import TableSpec
+
+
+class ModelScale(Normal):
+    """Measured on a module's weight; an existing table keeps its own."""
+
+
+class Target:
+    """Attributes:
+    name: differs from the declared one in a copy or an adapted model.
+    options: further arguments of `Cluster.table`.
+    """
+
+    def __init__(
+        self, cluster: Cluster, spec: TableSpec, options: dict[str, Any]
+    ) -> None:
+        self._cluster, self._spec = cluster, spec
+        self.name, self.options = spec.declared, options
+        self._given_init = options.get("init")
+
+    def find(self) -> Table | None:
+        return find_table(self._cluster, self.name)
+
+    def helper_name(self, kind: str, number: int | None = None) -> str:
+        """Extends the table's name, to stay within a certificate's prefix."""
+        number = uuid.uuid4().int >> 64 if number is None else number
+        return f"{self.name.partition('.copy-')[0][:80]}.{kind}-{number:x}"
+
+    def blank(self) -> Table:
+        """Returns an empty table with this one's initial rows."""
+        keys = (x for x in ("init", "seed", "storage") if x in self.options)
+        dim, options = self._spec.dim, {x: self.options[x] for x in keys}
+        name = self.helper_name("initial", digest(repr((dim, options))))
+        return self._cluster.table(name, dim, **options)
+
+    def check_options(self) -> None:
+        """Raises what creating the table would, before a reset drops it."""
+        is_plain = isinstance(self.options.get("init"), Initializer | None)
+        if self.options.keys() - {"init", "seed"} or not is_plain:
+            name = self.helper_name("probe")
+            self._cluster.table(name, self._spec.dim, **self.options)
+            self._cluster.drop(name)
+
+    def open(self, pusher: Pusher) -> Table:
+        """Creates or opens the table, and gives `pusher` the stored rule.
+
+        An existing table keeps its schedule, and the limits that the options do
+        not name.
+        """
+        options, init = dict(self.options), self.options.get("init")
+        # Another module's weight may have given the table its scale.
+        is_measured = isinstance(init, ModelScale) or (
+            self._spec.is_bounded and init == Normal(1)
+        )
+        if found := self.find():
+            options = {"schedule": found.schedule} | options | limits_of(found)
+            if is_measured:
+                options["init"] = Normal(found._core.info["initializer"][1])
+            if pusher.has_sparse_adam and found.rule == "adam":
+                pusher.rule = translate.with_row_steps(pusher.rule)
+            if not pusher.has_own_rule:
+                rate = found.rule_params["lr"]
+                pusher.rule = translate.with_lr(pusher.rule, rate)
+        try:
+            table = self._cluster.table(
+                self.name, self._spec.dim, rule=pusher.rule, **options
+            )
+        except SchemaMismatch:
+            if found or not is_measured:  # else a peer has just created it
+                if init is self._given_init:
+                    raise
+                # Release 0.2.0 ignored the call that `Rows.set_init` follows.
+                self.options["init"] = self._given_init
+            return self.open(pusher)
+        except (FailedPrecondition, InvalidArgument) as error:
+            is_unknown = UncorrectedAdam.name in str(error)  # an older cluster
+            if not (pusher.has_sparse_adam and is_unknown):
+                raise
+            pusher.rule = translate.with_row_steps(pusher.rule)
+            return self.open(pusher)
+        return _alter(self._cluster, table, self.options)
+
+    def check_upload(self, table: Table, count: int) -> None:
+        """Warns if the table cannot keep `count` rows of its module."""
+        is_measured = isinstance(self.options.get("init"), ModelScale)
+        if is_measured and 0 < (limit := table._limits().max_rows) < count:
+            warn(
+                f"with max_rows={limit}, {table.name} keeps only some of its "
+                f"module's {count} rows, and the others start from random "
+                'values. Pass "init" in table_options to confirm this; load a '
+                "checkpoint after distribute"
+            )
+
+
+def limits_of(table: Table) -> dict[str, Any]:
+    """Returns the options of the table that can change after its creation."""
+    info = table._core.info
+    return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
+
+
+def _alter(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
+    """Alters the table if `options` name other limits, and returns it."""
+    info = table._core.info
+    named = {key: options[key] for key in RowLimits._fields if key in options}
+    if budget := options.get("memory_budget"):
+        named["memory_budget"] = budget
+    changes = {k: x for k, x in checked_limits(**named).items() if x != info[k]}
+    # A restarted worker must not undo an operator's change of the budget.
+    if info["version"] > 1 and changes.pop("memory_budget", None):
+        warn(
+            f"table {table.name} has been altered, so it keeps its memory "
+            f"budget. To change it, run `paramo table alter {table.name} "
+            f"--memory-budget {budget}`"
+        )
+    if not changes:
+        return table
+    init, scale = options.get("init"), info["initializer"][1]
+    drops = changes.keys() != {"memory_budget"}
+    if drops and isinstance(init, Normal) and scale > 2 * init.std:
+        warn(
+            f"the rows that {table.name} drops will start again from its "
+            f"Normal({scale:.3g}), but the module has a scale of "
+            f'{init.std:.3g}. To change that, pass "init" in table_options '
+            'with existing="adapt"'
+        )
+    altered = Link(cluster).native.alter_table(table.name, changes)
+    text = ", ".join(f"{k} from {info[k]} to {x}" for k, x in changes.items())
+    print(f"paramo: altered table {table.name}: {text}", file=sys.stderr)
+    return Table(cluster, altered)

@@ -1,0 +1,166 @@
+"""Translates PyTorch's optimizers and their state to the servers' rules."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import torch
+from torch import Tensor, optim
+
+from paramo import rules
+from paramo.torch.messages import invalid
+from paramo.torch.private import IN_BACKWARD
+from paramo.torch.table.combined import Combined
+
+Group = dict[str, Any]
+
+_UNSUPPORTED = ("dampening", "lr_decay", "amsgrad", "centered",
+                "initial_accumulator_value")
+# PyTorch's name for each slot, by rule.
+_SLOTS = {
+    "momentum": {"velocity": "momentum_buffer"},
+    "nesterov": {"velocity": "momentum_buffer"},
+    "adagrad": {"square_sum": "sum"},
+    "rowwise_adagrad": {"square_sum": "sum"},
+    "rmsprop": {"mean_square": "square_avg"},
+    "adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+    "adamw": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+    "uncorrected_adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+}
+
+
+def member(optimizer: optim.Optimizer, group: Group) -> optim.Optimizer:
+    """Returns the optimizer whose class gives a group its rule."""
+    if isinstance(optimizer, Combined):
+        return optimizer.member(group)
+    return optimizer
+
+
+def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
+    """Returns the group's rule. Steps scale its rate, which is never zero."""
+    kind = type(member(optimizer, group))
+    lr = float(group.get("initial_lr", group.get("lr")) or 1)
+    if not any(group.get(option) for option in _UNSUPPORTED):
+        if kind is optim.SGD:
+            rule = rules.Nesterov if group["nesterov"] else rules.Momentum
+            momentum = group["momentum"]
+            return rule(lr, momentum) if momentum else rules.SGD(lr)
+        if kind is optim.Adagrad:
+            return rules.Adagrad(lr, group["eps"])
+        if (kind.__module__, kind.__name__) == (
+                "torchrec.optim.rowwise_adagrad", "RowWiseAdagrad"):
+            return rules.RowwiseAdagrad(lr, group["eps"])
+        if kind is optim.RMSprop and not group["momentum"]:
+            return rules.RMSprop(lr, group["alpha"], group["eps"])
+        if kind in (optim.Adam, optim.AdamW, optim.SparseAdam):
+            beta1, beta2 = map(float, group["betas"])
+            if kind is optim.SparseAdam:  # see sparse_adam.py
+                return rules.UncorrectedAdam(lr, beta1, beta2, group["eps"])
+            if kind is optim.AdamW or group.get("decoupled_weight_decay"):
+                return rules.AdamW(lr, beta1, beta2, group["eps"],
+                                   group["weight_decay"])
+            return rules.Adam(lr, beta1, beta2, group["eps"])
+    refused = _UNSUPPORTED + ("momentum",) * (kind is optim.RMSprop)
+    causes = ", ".join(f"{x}={group[x]}" for x in refused if group.get(x))
+    raise invalid(
+        f"the servers have no rule for {kind.__name__}"
+        + (f" with {causes}" if causes else ""),
+        "use SGD, Adagrad, Adam, AdamW, momentum-free RMSprop or TorchRec's "
+        "RowWiseAdagrad, without "
+        f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
+        "give each embedding a rule=")
+
+
+def optimizer_in_backward(parameter: Tensor) -> optim.Optimizer | None:
+    """Returns the optimizer that `_apply_optimizer_in_backward` attached."""
+    attached: list[optim.Optimizer] = vars(parameter).get(IN_BACKWARD, [])
+    return attached[0] if attached else None
+
+
+def with_lr(rule: Any, lr: float) -> rules.Rule:
+    changed: rules.Rule = replace(rule, lr=lr)
+    return changed
+
+
+def with_row_steps(rule: Any) -> Any:
+    """Returns the rule that SparseAdam had before release 0.3.0, or `rule`."""
+    is_sparse_adam = isinstance(rule, rules.UncorrectedAdam)
+    return rules.Adam(**rule.params()) if is_sparse_adam else rule
+
+
+def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
+    """Returns the factor that gives `stored` the group's learning rate."""
+    lr = stored.params()["lr"]
+    if stored not in (with_lr(wanted, lr), with_lr(with_row_steps(wanted), lr)):
+        raise invalid(
+            f"the optimizer changed to {wanted}; the servers have {stored}",
+            "schedule only the learning rate, as with cycle_momentum=False")
+    return float(group["lr"]) / lr
+
+
+class Scales:
+    """Computes `lr_scale` once for each group and rule of one step."""
+
+    def __init__(self) -> None:
+        self._last: dict[int, tuple[rules.Rule, float]] = {}
+
+    def of(self, stored: rules.Rule, optimizer: optim.Optimizer,
+           group: Group) -> float:
+        last = self._last.get(id(group))
+        if last is None or last[0] != stored:
+            scale = lr_scale(stored, rule_of(optimizer, group), group)
+            last = self._last[id(group)] = stored, scale
+        return last[1]
+
+
+def effective_gradient(grad: Tensor, weights: Any, rule: rules.Rule,
+                       group: Group) -> Tensor:
+    """Applies the options that the servers' rules lack."""
+    if group.get("maximize"):
+        grad = -grad
+    if group.get("weight_decay") and not isinstance(rule, rules.AdamW):
+        grad = grad.add(weights.detach().to(grad.device),
+                        alpha=group["weight_decay"])
+    return grad
+
+
+def updates_unused_rows(rule: rules.Rule, group: Group) -> bool:
+    return (rule.name not in ("sgd", "adagrad", "rowwise_adagrad",
+                              "uncorrected_adam")
+            or bool(group.get("weight_decay")))
+
+
+def to_torch(rule: str, state: Mapping[str, Any],
+             shape: torch.Size) -> dict[str, Tensor]:
+    if rule == "rowwise_adagrad":
+        shape = torch.Size([shape[0], 1])
+    moments = {name: torch.from_numpy(state[slot]).reshape(shape)
+               for slot, name in _SLOTS.get(rule, {}).items()}
+    if moments and "momentum_buffer" not in moments:
+        moments["step"] = torch.tensor(float(state["step"].max()), device="cpu")
+    return moments
+
+
+def from_torch(rule: str, state: Mapping[str, Any],
+               shape: torch.Size) -> dict[str, Any]:
+    """Returns the state for an assign; missing moments are zero."""
+    if rule == "rowwise_adagrad":
+        shape = torch.Size([shape[0], 1])
+    slots: dict[str, Any] = {
+        slot: array(torch.zeros(shape, device="cpu") if state.get(name) is None
+                    else state[name].to_dense().reshape(shape).cpu())
+        for slot, name in _SLOTS.get(rule, {}).items()}
+    if rule in ("adam", "adamw"):
+        slots["step"] = int(state.get("step", 0))
+    return slots
+
+
+def array(tensor: Tensor) -> Any:
+    """Returns contiguous data, through NumPy where that is cheaper."""
+    tensor = tensor.detach().contiguous()
+    return tensor.numpy() if tensor.is_cpu else tensor
+
+
+def key_array(keys: Tensor) -> Any:
+    """Reinterprets signed keys as the servers' unsigned ones."""
+    return array(keys.cpu()).view("uint64")

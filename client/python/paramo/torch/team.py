@@ -1,0 +1,218 @@
+"""The workers that train together: one, a job's or a process group's."""
+
+from __future__ import annotations
+
+import io
+import os
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, distributed
+
+from paramo.cluster import Cluster
+from paramo.internal import Link, Membership
+from paramo.job import Job
+from paramo.records import Mailbox
+from paramo.torch.messages import warn
+from paramo.torch.private import tree_map_only
+from paramo.torch.registry import registry
+
+Task = Callable[[], object]
+
+# Release 0.3.0 chose these, for a table that also held messages.
+_MARK_DIM, _MARK_KEY = 1024, (1 << 62) + 1
+# The empty steps of each job, and the step at which it refused a change.
+_empty_steps = weakref.WeakKeyDictionary[Job, int]()
+_refused_at = weakref.WeakKeyDictionary[Job, int]()
+
+
+class Team:
+    """A worker without peers, and the interface of the other teams."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @property
+    def rank(self) -> int | None:
+        """None for a worker without peers."""
+        return None
+
+    @property
+    def is_leader(self) -> bool:
+        return not self.rank
+
+    @property
+    def is_rejoining(self) -> bool:
+        """Whether the peers may be training, and so reach no setup barrier."""
+        member = Link(self._cluster).shared
+        return member is not None and member.is_rejoining
+
+    def may_have_started(self) -> bool:
+        """Whether a peer can be past its setup while this worker is not."""
+        return os.getenv("WORLD_SIZE", "1") != "1"
+
+    def awaits_setup(self) -> bool:
+        """Whether the peers, if there are any, write nothing during `once`."""
+        return not self.may_have_started()
+
+    def start(self, begin: Task) -> None:
+        """Runs `begin` on each worker that must read the stored model."""
+        begin()
+
+    def once(self, task: Task) -> None:
+        """Runs `task` on the leader while the other workers wait."""
+        task()
+
+    def gather(self, value: Any) -> list[Any]:
+        """Returns the live workers' values (containers of tensors) by rank."""
+        return [value]
+
+    def prepare_assign(self) -> bool:
+        """Orders a change of weights. Returns False if it must be left out."""
+        return True
+
+    def assign(self, task: Task) -> None:
+        """Assigns values that each worker has computed from the current."""
+        if self.prepare_assign():
+            task()
+
+
+class ProcessTeam(Team):
+    """The ranks of the default process group of `torch.distributed`."""
+
+    @property
+    def rank(self) -> int:
+        return distributed.get_rank()
+
+    def awaits_setup(self) -> bool:
+        return True
+
+    def once(self, task: Task) -> None:
+        distributed.barrier()
+        if self.is_leader:
+            task()
+        distributed.barrier()
+
+    def gather(self, value: Any) -> list[Any]:
+        values = [None] * distributed.get_world_size()
+        # A pickled GPU tensor would be loaded onto the sender's GPU.
+        on_host = tree_map_only(Tensor, Tensor.cpu, value)
+        distributed.all_gather_object(values, on_host)
+        return values
+
+    def assign(self, task: Task) -> None:
+        self.once(task)
+
+
+class JobTeam(Team):
+    """The members of a job, which numbers them in order of arrival."""
+
+    def __init__(self, cluster: Cluster, member: Membership) -> None:
+        self._cluster, self._member, self._job = cluster, member, member.job
+
+    @property
+    def rank(self) -> int:
+        return self._job.rank
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this is rank 0 of the launcher, or else of the job."""
+        own = launcher_rank(self._member.workers)
+        return not (self.rank if own is None else own)
+
+    def may_have_started(self) -> bool:
+        return self.is_rejoining
+
+    def once(self, task: Task) -> None:
+        self._job.barrier("torch-before")
+        if self.is_leader:
+            task()
+        self._job.barrier("torch-after")
+
+    def gather(self, value: Any) -> list[Any]:
+        job, stream = self._job, io.BytesIO()
+        mailbox = Mailbox(self._cluster, f"{job.name}.mail")
+        torch.save((job.step, value), stream)
+        mailbox.write(job.rank, stream.getvalue())
+        job.barrier("mail-written")
+        messages = mailbox.read(range(self._member.workers))
+        job.barrier("mail-read")
+        mailbox.delete(job.rank)
+        loaded = (
+            torch.load(io.BytesIO(messages[x]), "cpu", weights_only=True)
+            for x in sorted(messages)
+        )
+        # A crashed worker may have left a message of an earlier step.
+        return [value for step, value in loaded if step == job.step]
+
+    def prepare_assign(self) -> bool:
+        """Ends an empty step, which the following assign waits for.
+
+        Otherwise a slow peer could pull the assigned weights and modify them
+        again. Unlike a barrier, this also works if only one worker assigns. A
+        worker that has just rejoined its training peers must not assign.
+        """
+        job, workers = self._job, self._member.workers
+        if _refused_at.get(job) == job.step:
+            return False
+        empty = _empty_steps.get(job, 0)
+        is_new = 0 < self._member.first_clock == job.step - empty
+        _empty_steps[job] = empty + 1
+        if (count := self._end_empty_step()) >= workers:
+            return True
+        pipelines = registry(self._cluster).pipelines
+        if is_new and any(x.dense.moved() for x in pipelines):
+            _refused_at[job] = job.step
+            warn(
+                f"this worker rejoined job {job.name!r} while its peers train, "
+                "so the weights that it loads or sets before its first step "
+                "are ignored; load them before distribute instead"
+            )
+            return False
+        if self._member.policy == "bsp":
+            warn(
+                f"only {count} of {workers} workers load or change weights in "
+                "this step. The change reaches all of them, and overwrites the "
+                "steps that the others take meanwhile; make it on every "
+                "worker, or on rank 0 before distribute"
+            )
+        return True
+
+    def _end_empty_step(self) -> int:
+        """Returns the number of workers that have announced one too."""
+        job, step = self._job, self._job.step + 1
+        table = self._cluster.table(f"{job.name}.exchange", _MARK_DIM, seed=1)
+        mark = np.zeros((1, table.dim), np.float32)
+        mark[0, :2] = divmod(step, 1 << 16)
+        table.assign([_MARK_KEY + job.rank], mark)
+        self._member.skip_to(step)
+        keys = np.arange(self._member.workers) + _MARK_KEY
+        marks = table.pull(keys, codec="f32").astype(np.int64)
+        return int(((marks[:, 0] << 16) + marks[:, 1] >= step).sum())
+
+
+def team_of(cluster: Cluster) -> Team:
+    """Returns the team that trains a connection's tables at the moment."""
+    team: Team | None = registry(cluster).team
+    if team is None and (member := Link(cluster).shared):
+        return JobTeam(cluster, member)
+    return team or (ProcessTeam if uses_ddp(cluster) else Team)(cluster)
+
+
+def uses_ddp(cluster: Cluster) -> bool:
+    return (
+        distributed.is_available()
+        and distributed.is_initialized()
+        and distributed.get_world_size() > 1
+        and Link(cluster).member is None
+    )
+
+
+def launcher_rank(workers: int) -> int | None:
+    """Returns $RANK if the launcher has started this many workers."""
+    rank = os.getenv("RANK", "")
+    is_known = rank.isdecimal() and os.getenv("WORLD_SIZE") == str(workers)
+    return int(rank) if is_known else None

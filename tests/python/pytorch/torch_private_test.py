@@ -1,0 +1,278 @@
+"""The behaviour that the package expects of each private name of PyTorch."""
+
+import re
+import warnings
+from pathlib import Path
+
+import pytest
+
+torch = pytest.importorskip("torch")
+from torch import distributed, nn  # noqa: E402
+
+from paramo.torch import private  # noqa: E402
+
+PACKAGE = Path(private.__file__).parent
+
+
+def sgd():
+    return torch.optim.SGD([nn.Parameter(torch.ones(1))], lr=1)
+
+
+def in_backward(read, run=torch.Tensor.backward):
+    """Returns the result of `read` during a backward pass."""
+    found, x = [], torch.ones(1, requires_grad=True)
+    (y := x * 2).register_hook(lambda _: found.append(read()))
+    run(y, inputs=x) if run is torch.autograd.grad else run(y)
+    return found[0]
+
+
+class Recording(private.TorchDispatchMode):
+    def __torch_dispatch__(self, func, types, args=(), kwargs=None):
+        self.last = func
+        return func(*args, **(kwargs or {}))
+
+
+class Refusing(torch.Tensor):
+    __torch_function__ = private.no_torch_function
+
+    @classmethod
+    def __torch_dispatch__(cls, func, types, args=(), kwargs=None):
+        raise LookupError(func)
+
+
+def test_no_other_module_uses_a_private_name():
+    """A subclass may still override and call its base class's methods."""
+    pattern = re.compile(
+        r"\b(torch(\.\w+)*|nn\.modules(\.\w+)*|Tensor|Variable)\._[a-zA-Z]"
+        r"|(?<!self)\._(version|base|cdata|\w+_hooks)\b"
+        r'|"_(call_impl|opt_called|orig_mod)"'
+    )
+    assert not [
+        f"{path.name}: {found[0]}"
+        for path in PACKAGE.rglob("*.py")
+        if path.name != "private.py"
+        and (found := pattern.search(path.read_text()))
+    ]
+
+
+def test_each_name_has_a_test():
+    text = (PACKAGE / "private.py").read_text().split('"""', 2)[2]
+    names = re.findall(
+        r"^(?:def |from .* as )?([A-Za-z]\w+)(?::| =|,|\(|$)", text, re.M
+    )
+    own = Path(__file__).read_text()
+    assert len(names) > 30
+    assert [x for x in names if f"private.{x}" not in own] == []
+
+
+def test_trees_include_nested_containers():
+    tree = {"a": [1, (2.0,)], "b": None}
+    assert private.tree_leaves(tree) == [1, 2.0, None]
+    assert private.tree_flatten(tree)[0] == [1, 2.0, None]
+    assert private.tree_map_only(int, str, tree)["a"] == ["1", (2.0,)]
+
+
+def test_a_subclass_shares_memory_and_sees_each_operator():
+    plain = torch.ones(2)
+    tensor = private.make_subclass(Refusing, plain)
+    with pytest.raises(LookupError, match="add"):
+        tensor + 1
+    plain += 1
+    with private.without_dispatch():
+        assert (tensor + 1).tolist() == [3, 3]
+
+
+def test_a_wrapper_has_a_shape_but_no_memory():
+    tensor = private.make_wrapper_subclass(Refusing, (2**40, 4))
+    assert tensor.shape == (2**40, 4)
+    assert private.TensorBase.grad.__get__(tensor) is None
+
+
+def test_a_swap_keeps_both_objects():
+    first, second = torch.zeros(1), torch.ones(2)
+    private.swap_impl(first, second)
+    assert (first.tolist(), second.tolist()) == ([1, 1], [0])
+
+
+def test_assigning_data_calls_one_operator():
+    target, value = torch.zeros(1), torch.ones(1)
+    assert private.DATA_CHECK(target, value)
+    with torch.profiler.profile() as profile:
+        assert private.is_profiling()
+        target.data = value
+    assert not private.is_profiling()
+    assert {x.name for x in profile.events()} == {private.DATA_CHECK.name()}
+
+
+def test_a_mode_sees_operators():
+    with Recording() as mode:
+        torch.ones(1).neg()
+    assert mode.last is torch.ops.aten.neg.default
+
+
+def test_export_passes_fake_tensors():
+    class Asking(nn.Module):
+        def forward(self, x):
+            return x + isinstance(x, private.FakeTensor)
+
+    exported = torch.export.export(Asking(), (torch.zeros(1),), strict=False)
+    assert exported.module()(torch.zeros(1)) == 1
+
+
+def test_dlpack_shares_memory():
+    torch.from_dlpack(private.to_dlpack(tensor := torch.zeros(1))).add_(1)
+    assert tensor == 1
+
+
+def test_lists_of_tensors_take_one_call():
+    ones, targets = [torch.ones(2)], [torch.zeros(2)]
+    assert private.foreach_norm(private.foreach_sub(ones, targets), 1)[0] == 2
+    private.foreach_copy(targets, ones)
+    assert targets[0].equal(ones[0])
+
+
+def test_a_custom_backend_has_a_name():
+    assert torch.device(private.custom_backend()).type != "cpu"
+
+
+def test_a_backward_pass_can_be_identified_and_followed():
+    assert private.backward_pass_id() == -1
+    first = in_backward(private.backward_pass_id)
+    assert 0 <= first < in_backward(private.backward_pass_id)
+    assert in_backward(private.is_plain_backward)
+    assert not in_backward(private.is_plain_backward, torch.autograd.grad)
+    calls = []
+    assert not in_backward(
+        lambda: private.after_backward(lambda: calls.append(1)) or len(calls)
+    )
+    assert calls == [1]
+
+
+def test_the_threads_of_backward_are_a_readable_setting():
+    for uses_threads in (False, True):
+        with torch.autograd.set_multithreading_enabled(uses_threads):
+            assert private.backward_uses_threads() == uses_threads
+
+
+def test_an_uncompiled_function_compiles_those_that_it_calls():
+    def inner(x):
+        return x + torch.compiler.is_dynamo_compiling()
+
+    @private.run_uncompiled
+    def outer(x):
+        return inner(x), torch.compiler.is_dynamo_compiling()
+
+    compiled = torch.compile(lambda x: outer(x), backend="eager")
+    assert compiled(torch.zeros(1)) == (1, False)
+
+
+def test_modules_have_these_parts():
+    module = nn.BatchNorm1d(1, affine=False)
+    module.register_buffer("scratch", torch.zeros(1), persistent=False)
+    assert isinstance(module, private.NormBase)
+    saved = [
+        k for held, k in private.saved_tensors(module) if held[k] is not None
+    ]
+    assert saved == list(module.state_dict())
+    compiled = torch.compile(module, backend="eager")
+    assert dict(compiled.named_children()) == {private.COMPILED: module}
+    vars(module)[private.CALL] = lambda x: "replaced"
+    assert module(None) == "replaced"
+
+
+def test_ddp_tells_what_it_reduces(tmp_path):
+    model, active = nn.Linear(1, 1), []
+    model.register_forward_hook(lambda *_: active.append(private.active_ddp()))
+    vars(model)[private.DDP_IGNORED] = ["bias", ".bias"]
+    distributed.init_process_group(
+        "gloo", f"file://{tmp_path}/s", rank=0, world_size=1
+    )
+    try:
+        (ddp := nn.parallel.DistributedDataParallel(model))(torch.ones(1))
+    finally:
+        distributed.destroy_process_group()
+    assert active == [ddp] and private.active_ddp() is None
+    assert set(getattr(ddp, private.DDP_REDUCED)) == {model.weight}
+
+
+def test_a_parameter_names_its_optimizer_in_backward():
+    from torch.distributed.optim import _apply_optimizer_in_backward
+
+    weight = nn.Parameter(torch.ones(1))
+    _apply_optimizer_in_backward(torch.optim.SGD, [weight], {"lr": 1})
+    [optimizer] = vars(weight)[private.IN_BACKWARD]
+    assert type(optimizer) is torch.optim.SGD
+
+
+def test_a_scaler_leaves_an_overflow_to_an_optimizer_that_handles_it():
+    optimizer, scaler, seen = sgd(), torch.amp.GradScaler("cpu"), []
+    setattr(optimizer, private.HANDLES_SCALING, True)
+    optimizer.step = lambda: seen.append(bool(optimizer.found_inf))
+    scaler.scale(optimizer.param_groups[0]["params"][0] / 0).backward()
+    scaler.step(optimizer)
+    assert seen == [True]
+
+
+def test_a_scheduler_reads_two_marks():
+    optimizer = sgd()
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1)
+    optimizer.step = lambda: None
+    vars(optimizer.step)[private.STEP_REPORTS] = True
+    vars(optimizer)[private.HAS_STEPPED] = True
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        scheduler.step()
+    assert scheduler.last_epoch == 1
+
+
+def test_step_hooks_are_ordered_dicts():
+    optimizer, calls = sgd(), []
+    getattr(optimizer, private.POST_HOOKS)["a"] = lambda *_: calls.append("a")
+    getattr(optimizer, private.PRE_HOOKS)["b"] = lambda *_: calls.append("b")
+    getattr(optimizer, private.PRE_HOOKS).move_to_end("b")
+    optimizer.step()
+    assert calls == ["b", "a"]
+
+
+def test_a_tensor_counts_writes_through_its_views():
+    tensor = torch.zeros(2)
+    (view := tensor[:1]).add_(1)
+    tensor.data.add_(1)
+    assert private.version(tensor) == 1
+    assert private.base_of(view) is private.base_of(tensor) is tensor
+    with torch.inference_mode():
+        assert private.version(torch.zeros(1).add_(1)) == 0
+
+
+def test_a_sparse_tensor_shows_its_values_as_stored():
+    sparse = torch.sparse_coo_tensor(
+        [[0, 0]], [1.0, 2.0], check_invariants=True
+    )
+    assert private.values_of(sparse).tolist() == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "register",
+    [
+        "register_forward_hook",
+        "register_forward_pre_hook",
+        "register_full_backward_hook",
+        "register_hook",
+        "register_post_accumulate_grad_hook",
+    ],
+)
+def test_hooks_are_found(register):
+    module = nn.Linear(1, 1)
+    owner = module if hasattr(module, register) else module.weight
+    assert not private.has_hooks(owner)
+    getattr(owner, register)(lambda *_: None)
+    assert private.has_hooks(owner)
+
+
+def test_access_to_memory_can_be_forbidden():
+    private.forbid_access(tensor := torch.zeros(1), "not yet")
+    if torch.__version__ >= "2.5":
+        with pytest.raises(RuntimeError, match="not yet"):
+            tensor.data_ptr()
+    private.forbid_access(tensor, None)
+    assert tensor.data_ptr()

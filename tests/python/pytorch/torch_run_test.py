@@ -1,0 +1,316 @@
+"""The behaviour that a run has in every placement, against plain PyTorch."""
+
+import contextlib
+import copy
+import functools
+import signal
+import threading
+
+import pytest
+from support.jobs import run_workers
+from support.waiting import TIMEOUT
+
+import paramo
+
+torch = pytest.importorskip("torch")
+from torch import nn  # noqa: E402
+from toy_placement import ToyOptimizer  # noqa: E402
+
+import paramo.torch as remote  # noqa: E402
+
+PLACEMENTS = {
+    "servers": remote.distribute,
+    "job": functools.partial(remote.distribute, sync=paramo.BSP()),
+    "hybrid": functools.partial(remote.distribute, dense="allreduce"),
+    "replicate": functools.partial(remote.replicate, checkpoint_steps=200),
+    "toy": ToyOptimizer,
+}
+BATCHES = torch.arange(24).view(6, 4)
+
+
+class Net(nn.Module):
+    def __init__(self, seed=0, width=3):
+        super().__init__()
+        self.words, self.out = nn.Embedding(24, 2), nn.Linear(2, width)
+        self.register_buffer("calls", torch.tensor(0))
+        random = torch.Generator().manual_seed(seed)
+        for parameter in self.parameters():
+            parameter.data.normal_(generator=random)
+
+    def forward(self, ids):
+        self.calls += self.training
+        return self.out(self.words(torch.as_tensor(ids))).square().mean()
+
+
+class Trainer:
+    """A model with SGD and a scheduler; `wrap` returns the optimizer to use."""
+
+    def __init__(self, wrap=lambda _, plain, scheduler: plain, **shape):
+        self.model = Net(**shape)
+        plain = torch.optim.SGD(self.model.parameters(), lr=0.1)
+        self.scheduler = torch.optim.lr_scheduler.StepLR(plain, 1000)
+        self.optimizer = wrap(self.model, plain, scheduler=self.scheduler)
+
+    def train(self, batches):
+        for ids in batches:
+            self.optimizer.zero_grad()
+            self.model(ids).backward()
+            self.optimizer.step()
+            self.scheduler.step()
+        return self
+
+    def assert_has(self, batches, **shape):
+        expected = Trainer(**shape).train(batches).model.state_dict()
+        torch.testing.assert_close(dict(self.model.state_dict()), expected)
+        assert self.optimizer.steps == self.scheduler.last_epoch == len(batches)
+
+
+@pytest.fixture(params=PLACEMENTS)
+def placement(request):
+    return request.param
+
+
+@pytest.fixture
+def client(address):
+    with paramo.connect(address) as client:
+        yield client
+
+
+@pytest.fixture
+def start(placement, client, name):
+    """Starts the next run of one model, and ends it with the block."""
+
+    @contextlib.contextmanager
+    def start(existing, seed=0, width=3, name=name, **options):
+        phases = {x["name"]: x["phase"] for x in client.models.list()}
+        if phases.get(name) == "finished":  # dense layers on the workers
+            resets = existing == "reset"
+            (remote.reset_run if resets else remote.continue_run)(name, client)
+        options |= {"cluster": client, "name": name, "existing": existing}
+        wrap = functools.partial(PLACEMENTS[placement], **options)
+        trainer = Trainer(wrap, seed=seed, width=width)
+        with trainer.optimizer:
+            yield trainer
+
+    return start
+
+
+def attached(client, name, **options):
+    remote.attach(model := Net(seed=9), name, client, **options).close()
+    return model
+
+
+def saved_step(client, name):
+    return client.models.show(name)["step"]
+
+
+def test_steps_equal_those_of_pytorch(start):
+    with start("reset") as run:
+        run.train(BATCHES).assert_has(BATCHES)
+
+
+def test_prefetching_changes_no_result(start):
+    with start("reset") as run:
+        run.train(run.optimizer.prefetch(BATCHES)).assert_has(BATCHES)
+
+
+def test_a_step_returns_the_loss_of_its_closure(start):
+    def closure():
+        (loss := run.model(BATCHES[0])).backward()
+        return loss
+
+    with start("reset") as run:
+        assert run.optimizer.step(closure).item() == Net()(BATCHES[0]).item()
+        run.scheduler.step()
+        run.assert_has(BATCHES[:1])
+
+
+def test_a_closed_run_resumes(start):
+    with start("reset") as run:
+        run.train(BATCHES[:2])
+    run.optimizer.close()  # a second time
+    with start("resume", seed=1) as run:
+        run.train(BATCHES[2:]).assert_has(BATCHES)
+
+
+def test_a_reset_starts_from_the_module(start):
+    with start("reset") as run:
+        run.train(BATCHES[:2])
+    with start("reset", seed=1) as run:
+        run.train(BATCHES[:1]).assert_has(BATCHES[:1], seed=1)
+
+
+def test_resuming_a_missing_model_says_so(start, capsys):
+    with start("resume") as run:
+        run.train(BATCHES[:1]).assert_has(BATCHES[:1])
+    assert "there is no model" in capsys.readouterr().err
+
+
+def test_only_an_adaptation_accepts_another_shape(start):
+    with start("reset") as run:
+        rows = run.train(BATCHES[:2]).model.state_dict()["words.weight"].clone()
+    with pytest.raises(paramo.ParamoError, match="out.weight|out.bias"):
+        with start("resume", width=5):
+            pass
+    with start("adapt", seed=1, width=5) as run:
+        assert run.model.state_dict()["words.weight"].equal(rows)
+        assert run.model.out.weight.equal(Net(seed=1, width=5).out.weight)
+
+
+def test_an_adaptation_keeps_the_rows_of_a_module_that_was_reset(
+    placement, client, name
+):
+    model, given = Net(), {"cluster": client, "name": name}
+    for existing in ("reset", "adapt"):
+        plain = torch.optim.SGD(model.parameters(), lr=0.1)
+        if placement in ("hybrid", "replicate") and existing == "adapt":
+            remote.continue_run(name, client)
+        wrap = PLACEMENTS[placement]
+        with wrap(model, plain, existing=existing, **given) as optimizer:
+            optimizer.zero_grad()
+            model(BATCHES[optimizer.steps]).backward()
+            optimizer.step()
+    expected = Trainer().train(BATCHES[:2]).model.state_dict()
+    torch.testing.assert_close(dict(model.state_dict()), expected)
+
+
+def test_a_name_may_have_capitals(start, client, name):
+    with start("reset", name=f"Ranker-{name}") as run:
+        run.train(BATCHES[:2])
+    with start("resume", seed=1, name=f"Ranker-{name}") as run:
+        run.assert_has(BATCHES[:2])
+        client.models.copy(f"Ranker-{name}", name)
+        copied = attached(client, name).state_dict()
+        torch.testing.assert_close(copied, run.model.state_dict())
+
+
+def test_a_checkpoint_has_the_last_step(start, client, name, address):
+    with start("reset") as run, paramo.connect(address) as other:
+        run.train(BATCHES[:3]).optimizer.checkpoint()
+        assert saved_step(client, name) == 3
+        served = attached(other, name)
+        torch.testing.assert_close(served.state_dict(), run.model.state_dict())
+
+
+def test_a_run_saves_at_its_interval(start, client, name):
+    with start("reset", checkpoint_steps=4) as run:
+        run.train(BATCHES[:5])
+        assert saved_step(client, name) == 4
+
+
+def test_a_version_has_the_step_of_its_call(start, name, tmp_path):
+    with start("reset") as run:
+        future = run.train(BATCHES[:2]).optimizer.publish(tmp_path)
+        run.train(BATCHES[2:])
+    expected, served = Trainer().train(BATCHES[:2]).model, Net(seed=9)
+    with remote.attach(served, name, version=future.result(), store=tmp_path):
+        ids = BATCHES.flatten()
+        torch.testing.assert_close(served(ids), expected.eval()(ids))
+        assert served.calls == 2
+
+
+def test_batches_continue_within_an_epoch(start):
+    sampler = remote.Sampler(24, batch_size=4, shuffle=False)
+    with start("reset") as run:
+        for ids in run.optimizer.batches(sampler):
+            if run.train([ids]).optimizer.steps == 2:
+                break
+        assert run.optimizer.position() == {"epoch": 0, "examples": 8}
+    with start("resume", seed=1) as run:
+        run.train(run.optimizer.batches(sampler)).assert_has(BATCHES)
+        assert run.optimizer.epoch == 1
+
+
+def test_a_loop_without_steps_warns(start):
+    with start("reset") as run:
+        with pytest.warns(remote.DifferenceWarning, match="took no step"):
+            assert len(list(run.optimizer.batches(BATCHES))) == len(BATCHES)
+
+
+def test_a_state_dict_carries_the_position(start, name):
+    sampler = remote.Sampler(24, batch_size=4, shuffle=False)
+    with start("reset") as run:
+        for ids in run.optimizer.batches(sampler):
+            saved = copy.deepcopy(run.train([ids]).optimizer.state_dict())
+            break
+    with start("reset", name=f"{name}-other") as run:
+        run.optimizer.load_state_dict(saved)
+        assert next(run.optimizer.batches(sampler)) == BATCHES[1].tolist()
+
+
+def test_ctrl_c_keeps_the_last_step(start):
+    with pytest.raises(KeyboardInterrupt), start("reset") as run:
+        run.train(BATCHES[:3])
+        raise KeyboardInterrupt
+    with start("resume", seed=1) as run:
+        run.assert_has(BATCHES[:3])
+
+
+def test_sigterm_saves_and_exits_between_two_steps(start):
+    sampler = remote.Sampler(24, batch_size=4, shuffle=False)
+    with pytest.raises(SystemExit, match="143"), start("reset") as run:
+        for ids in run.optimizer.batches(sampler):
+            if run.optimizer.steps == 2:
+                signal.raise_signal(signal.SIGTERM)
+            run.train([ids])
+    assert run.optimizer.steps == 3
+    with start("resume", seed=1) as run:
+        run.train(run.optimizer.batches(sampler)).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])
+def test_two_workers_equal_one_with_both_batches(placement, address, name):
+    def work(cluster, _):
+        options = {"cluster": cluster, "name": name, "existing": "reset"}
+        run = Trainer(
+            functools.partial(PLACEMENTS[placement], workers=2, **options)
+        )
+        with run.optimizer as optimizer:
+            run.train(optimizer.batches(remote.Sampler(24, 2, shuffle=False)))
+            run.assert_has(BATCHES)
+
+    run_workers(address, 2, work)
+
+
+@pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])
+@pytest.mark.parametrize("launched", [False, True])
+def test_the_others_save_once_the_first_rank_is_gone(
+    placement, launched, address, client, name, monkeypatch
+):
+    """With a launcher, its rank 0 is the job's rank 1."""
+    local, left = threading.local(), threading.Event()
+    own = lambda workers: local.rank if launched else None  # noqa: E731
+    monkeypatch.setattr("paramo.torch.team.launcher_rank", own)
+    monkeypatch.setattr("paramo.torch.servers.saves.launcher_rank", own)
+    monkeypatch.setattr(
+        "paramo.internal.Membership.join",
+        noting_rank(paramo.internal.Membership.join, local, launched),
+    )
+
+    def work(cluster, _):
+        options = {"cluster": cluster, "name": name, "existing": "reset"}
+        run = Trainer(
+            functools.partial(PLACEMENTS[placement], workers=2, **options)
+        )
+        optimizer = run.optimizer
+        rank = local.rank if placement == "job" else optimizer.rank
+        with contextlib.suppress(ZeroDivisionError), optimizer:
+            run.train(BATCHES[:3])
+            if rank == 0:
+                raise ZeroDivisionError
+            assert left.wait(TIMEOUT)
+            run.train(BATCHES[3:5]).optimizer.checkpoint()
+            assert saved_step(client, name) == 5
+            run.train(BATCHES[5:])
+        left.set()
+
+    run_workers(address, 2, work)
+    assert saved_step(client, name) == attached(client, name).calls == 6
+
+
+def noting_rank(join, local, is_reversed):
+    def noting(member, **options):
+        join(member, **options)
+        local.rank = member.job.rank ^ is_reversed
+
+    return noting

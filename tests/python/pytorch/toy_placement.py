@@ -1,0 +1,87 @@
+"""A placement that the package does not know: dense layers in one process."""
+
+import torch
+
+from paramo.torch.data.position import Position
+from paramo.torch.embedding import Embedding, to_table
+from paramo.torch.model import extras
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.values import decode, encode
+from paramo.torch.optimizers.base import RunOptimizer
+from paramo.torch.run.placement import Placement
+from paramo.torch.run.plan import Survey
+from paramo.torch.run.run import Run
+from paramo.torch.run.state import Policy
+
+
+class InProcess(Placement):
+    """Applies SGD itself, and saves the dense layers as the model's values."""
+
+    def survey(self):
+        self.reload()
+        return Survey(is_stored=bool(self._state.model.stored))
+
+    def reset(self, plan):
+        model = self._state.model
+        model.reset(list(model.entries), with_state=True)
+
+    def reload(self):
+        self._state.model.reload()
+
+    def load(self, plan):
+        state, model = self._state, self._state.model
+        if plan.keeps:
+            names = dict(model.parts.dense())
+            model.values.load(model.parts, model.entries, names)
+            state.progress.steps = model.store.run().get("step", 0)
+            for name, data in model.store.read(state.extras).items():
+                state.extras[name].load_state_dict(decode(data))
+        state.pipeline.tables.bind()
+        model.record()
+        state.interval.restart()
+
+    @torch.no_grad()
+    def apply(self, step):
+        [group] = self._state.optimizer.param_groups
+        for parameter in self._state.model.parts.names:
+            parameter -= group["lr"] * parameter.grad
+        return True
+
+    def save(self):
+        state = self._state
+        saved = {k: encode(x.state_dict()) for k, x in state.extras.items()}
+        state.model.store.write(saved)
+        state.model.save({"step": state.progress.steps})
+
+
+class ToyOptimizer(RunOptimizer):
+    def __init__(
+        self,
+        model,
+        optimizer,
+        cluster,
+        name,
+        existing=None,
+        scheduler=None,
+        checkpoint_steps=200,
+    ):
+        table = f"{name}.rows.words"
+        if not isinstance(model.words, Embedding):
+            to_table(model.words, cluster=cluster, name=table)
+        self.optimizer, self.param_groups = optimizer, optimizer.param_groups
+        run = Run(
+            InProcess,
+            Policy(returns_ack=False),
+            cluster,
+            name,
+            optimizer,
+            BoundModel(cluster, name, model, "servers"),
+            extras.by_argument(scheduler, None, ()),
+            Position(),
+            existing,
+            checkpoint_steps,
+        )
+        self._paramo_adopt(run)
+
+    def step(self, closure=None):
+        return self._paramo_step(closure)
