@@ -15,7 +15,7 @@ from paramo import _core
 from paramo.cluster import Cluster
 from paramo.connection import Ack
 from paramo.dense import Dense
-from paramo.errors import FailedPrecondition, ParamoError
+from paramo.errors import FailedPrecondition, NotFound, ParamoError
 from paramo.futures import Future, PushPull
 from paramo.job import Job, Shards
 from paramo.row_state import State
@@ -71,6 +71,13 @@ class Link:
     def settle(self) -> None:
         """Completes the deferred lookups and the steps in flight."""
         self._cluster._before_write()
+
+    def sessions(self, job: str) -> list[Session]:
+        """Asks the coordinator about any job. A missing one has none."""
+        with contextlib.suppress(NotFound):
+            found = _core.job_sessions(self.native, job, True)[1]
+            return [Session(*row) for row in found]
+        return []
 
     def pull(
         self, parts: list[Any], deadline: float | None = None, **options: Any

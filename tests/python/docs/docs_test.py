@@ -92,7 +92,7 @@ def test_guides_train_with_two_workers(terminal, address, page, package):
     "page",
     ["attach", "tables", "python", "pytorch", "snapshots", "import_export",
      "collectives", "compression", "security", "federated", "models",
-     "versions", "data_position"],
+     "versions", "data_position", "daily"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
     if "import torch" in read(f"docs/{page}.md"):

@@ -13,56 +13,16 @@ from support.waiting import TIMEOUT
 import paramo
 
 torch = pytest.importorskip("torch")
-from torch import nn  # noqa: E402
-from toy_placement import ToyOptimizer  # noqa: E402
+from placed_model import (  # noqa: E402
+    BATCHES,
+    PLACEMENTS,
+    Net,
+    Trainer,
+    attached,
+    saved_step,
+)
 
 import paramo.torch as remote  # noqa: E402
-
-PLACEMENTS = {
-    "servers": remote.distribute,
-    "job": functools.partial(remote.distribute, sync=paramo.BSP()),
-    "hybrid": functools.partial(remote.distribute, dense="allreduce"),
-    "replicate": functools.partial(remote.replicate, checkpoint_steps=200),
-    "toy": ToyOptimizer,
-}
-BATCHES = torch.arange(24).view(6, 4)
-
-
-class Net(nn.Module):
-    def __init__(self, seed=0, width=3):
-        super().__init__()
-        self.words, self.out = nn.Embedding(24, 2), nn.Linear(2, width)
-        self.register_buffer("calls", torch.tensor(0))
-        random = torch.Generator().manual_seed(seed)
-        for parameter in self.parameters():
-            parameter.data.normal_(generator=random)
-
-    def forward(self, ids):
-        self.calls += self.training
-        return self.out(self.words(torch.as_tensor(ids))).square().mean()
-
-
-class Trainer:
-    """A model with SGD and a scheduler; `wrap` returns the optimizer to use."""
-
-    def __init__(self, wrap=lambda _, plain, scheduler: plain, **shape):
-        self.model = Net(**shape)
-        plain = torch.optim.SGD(self.model.parameters(), lr=0.1)
-        self.scheduler = torch.optim.lr_scheduler.StepLR(plain, 1000)
-        self.optimizer = wrap(self.model, plain, scheduler=self.scheduler)
-
-    def train(self, batches):
-        for ids in batches:
-            self.optimizer.zero_grad()
-            self.model(ids).backward()
-            self.optimizer.step()
-            self.scheduler.step()
-        return self
-
-    def assert_has(self, batches, **shape):
-        expected = Trainer(**shape).train(batches).model.state_dict()
-        torch.testing.assert_close(dict(self.model.state_dict()), expected)
-        assert self.optimizer.steps == self.scheduler.last_epoch == len(batches)
 
 
 @pytest.fixture(params=PLACEMENTS)
@@ -93,15 +53,6 @@ def start(placement, client, name):
             yield trainer
 
     return start
-
-
-def attached(client, name, **options):
-    remote.attach(model := Net(seed=9), name, client, **options).close()
-    return model
-
-
-def saved_step(client, name):
-    return client.models.show(name)["step"]
 
 
 def test_steps_equal_those_of_pytorch(start):
@@ -238,10 +189,11 @@ def test_a_state_dict_carries_the_position(start, name):
         assert next(run.optimizer.batches(sampler)) == BATCHES[1].tolist()
 
 
-def test_ctrl_c_keeps_the_last_step(start):
-    with pytest.raises(KeyboardInterrupt), start("reset") as run:
+@pytest.mark.parametrize("error", [KeyboardInterrupt, ZeroDivisionError])
+def test_an_exception_keeps_the_last_step(start, error):
+    with pytest.raises(error), start("reset") as run:
         run.train(BATCHES[:3])
-        raise KeyboardInterrupt
+        raise error
     with start("resume", seed=1) as run:
         run.assert_has(BATCHES[:3])
 

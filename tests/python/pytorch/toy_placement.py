@@ -8,6 +8,7 @@ from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.values import decode, encode
 from paramo.torch.optimizers.base import RunOptimizer
+from paramo.torch.run import process
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Survey
 from paramo.torch.run.run import Run
@@ -34,7 +35,8 @@ class InProcess(Placement):
             names = dict(model.parts.dense())
             model.values.load(model.parts, model.entries, names)
             state.progress.steps = model.store.run().get("step", 0)
-            for name, data in model.store.read(state.extras).items():
+            names = () if plan.renews else state.extras
+            for name, data in model.store.read(names).items():
                 state.extras[name].load_state_dict(decode(data))
         state.pipeline.tables.bind()
         model.record()
@@ -43,7 +45,7 @@ class InProcess(Placement):
     @torch.no_grad()
     def apply(self, step):
         [group] = self._state.optimizer.param_groups
-        for parameter in self._state.model.parts.names:
+        for parameter in self._state.model.parts.names if step.updates else ():
             parameter -= group["lr"] * parameter.grad
         return True
 
@@ -64,12 +66,14 @@ class ToyOptimizer(RunOptimizer):
         existing=None,
         scheduler=None,
         checkpoint_steps=200,
+        run=None,
     ):
+        process.make_room(cluster, name, run)
         table = f"{name}.rows.words"
         if not isinstance(model.words, Embedding):
             to_table(model.words, cluster=cluster, name=table)
         self.optimizer, self.param_groups = optimizer, optimizer.param_groups
-        run = Run(
+        made = Run(
             InProcess,
             Policy(returns_ack=False),
             cluster,
@@ -80,8 +84,9 @@ class ToyOptimizer(RunOptimizer):
             Position(),
             existing,
             checkpoint_steps,
+            run,
         )
-        self._paramo_adopt(run)
+        self._paramo_adopt(made)
 
     def step(self, closure=None):
         return self._paramo_step(closure)

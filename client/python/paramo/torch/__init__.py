@@ -15,6 +15,7 @@ from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import (DenseEmbeddingWarning, DenseTrafficWarning,
                                    DifferenceWarning)
 from paramo.torch.optimizers.distributed import DistributedOptimizer
+from paramo.torch.run.label import RunFinished
 from paramo.torch.serving import Attached, DensePart, attach
 from paramo.torch.embedding import Embedding, EmbeddingBag
 
@@ -22,5 +23,6 @@ __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DenseTrafficWarning",
            "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
+           "RunFinished",
            "Sampler", "Stream", "attach", "continue_run", "distribute",
            "DensePart", "feature_key", "prefetch", "replicate", "reset_run"]

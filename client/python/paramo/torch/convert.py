@@ -20,6 +20,8 @@ from paramo.torch.optimizers.distributed import (
 )
 from paramo.torch.optimizers.hybrid import HybridOptimizer
 from paramo.torch.registry import registry
+from paramo.torch.run import process
+from paramo.torch.run.label import label_of
 from paramo.torch.step import accelerated
 from paramo.torch.table import combined, meta, selection, translate
 from paramo.torch.table import table_options as per_table
@@ -36,7 +38,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                table_options: Mapping[str, Any] | None = None,
                defer: bool | Literal["always"] = True,
                dense: Literal["allreduce"],
-               sync: Sync | None = None, workers: int = 1,
+               sync: Sync | None = None, workers: int | None = None,
+               run: str | None = None,
                existing: Existing = None, timeout: float = 1800.0,
                checkpoint_steps: int | None = 200, compress: str | None = None,
                scheduler: Any = None, scaler: Any = None, state: Any = (),
@@ -50,7 +53,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                table_options: Mapping[str, Any] | None = None,
                defer: bool | Literal["always"] = True,
                dense: Literal["servers"] = "servers",
-               sync: Sync | None = None, workers: int = 1,
+               sync: Sync | None = None, workers: int | None = None,
+               run: str | None = None,
                existing: Existing = None, timeout: float = 1800.0,
                checkpoint_steps: int | None = 200, compress: str | None = None,
                scheduler: Any = None, scaler: Any = None, state: Any = (),
@@ -63,7 +67,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                table_options: Mapping[str, Any] | None = None,
                defer: bool | Literal["always"] = True,
                dense: str = "servers",
-               sync: Sync | None = None, workers: int = 1,
+               sync: Sync | None = None, workers: int | None = None,
+               run: str | None = None,
                existing: Existing = None, timeout: float = 1800.0,
                checkpoint_steps: int | None = 200, compress: str | None = None,
                scheduler: Any = None, scaler: Any = None, state: Any = (),
@@ -117,7 +122,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         raise invalid(f"defer is {defer!r}", 'use True, False or "always"')
     options.update(sync=sync, workers=workers, existing=existing, state=state,
                    timeout=timeout, checkpoint_steps=checkpoint_steps,
-                   compress=compress, scheduler=scheduler, scaler=scaler)
+                   compress=compress, scheduler=scheduler, scaler=scaler,
+                   run=label_of(run))
     if accelerated.is_prepared(optimizer):
         wrap: Any = functools.partial(
             distribute, model, cluster=cluster, name=name, tables=tables,
@@ -125,6 +131,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         return cast(DistributedOptimizer,
                     accelerated.insert(optimizer, wrap, options))
     cluster = cluster or default_cluster()
+    process.make_room(cluster, name, options["run"])
     name = name or registry(cluster).unused_name("dense")
     optimizer = combined.unwrap(optimizer)
     for group in optimizer.param_groups if dense == "servers" else ():

@@ -10,6 +10,8 @@ RESET_MOMENTS = ("to reset them, call load_state_dict({**optimizer.state_dict()"
                  ', "state": {}}) on the DistributedOptimizer')
 ADAPT = ('pass existing="adapt" to keep what still fits, or existing="reset" '
          "to start anew")
+NEW_RUN = ("Pass a new run= to begin a run whose epoch, data position, "
+           "schedule and options come from the script")
 
 
 class DifferenceWarning(UserWarning):
@@ -30,6 +32,13 @@ def warn(message: str) -> None:
 
 def invalid(message: str, hint: str) -> InvalidArgument:
     return InvalidArgument(message, action="train with PyTorch", hint=hint)
+
+
+def rejected_gradient(subject: str, table: str = "") -> InvalidArgument:
+    return InvalidArgument(
+        f"{subject} holds a NaN or an infinity", action="take a step",
+        table=table, applied="no",
+        hint="the step has skipped its batch, and the loop may continue")
 
 
 def warn_resumed(name: str) -> None:

@@ -34,6 +34,7 @@ class Registry:
 
     Attributes:
         pipelines, savers, models: those of the open runs that have tables.
+        runs: all that are open.
         pushes: adds the data position to every step, once a run takes batches.
         team: that of a hybrid run, whose workers meet through their group.
     """
@@ -41,7 +42,7 @@ class Registry:
     def __init__(self) -> None:
         self.names: set[str] = set()
         self.pipelines, self.savers = WeakList(), WeakList()
-        self.models = WeakList()
+        self.models, self.runs = WeakList(), WeakList()
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users = weakref.WeakKeyDictionary[Job, int]()
         self.pushes: Any = None
@@ -61,6 +62,11 @@ class Registry:
         for saver in self.savers:
             saver.save_alone()
 
+    def before_close(self) -> None:
+        """The connection closes, at the latest when the process exits."""
+        for run in self.runs:
+            run.abandon()
+
     @contextlib.contextmanager
     def around_snapshot(self) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
@@ -75,5 +81,5 @@ _registries = weakref.WeakKeyDictionary[Cluster, Registry]()
 def registry(cluster: Cluster) -> Registry:
     if (shared := _registries.get(cluster)) is None:
         shared = _registries.setdefault(cluster, Registry())
-        Link(cluster).on_save(shared.around_snapshot, shared.save_training)
+        Link(cluster).on_save(shared.around_snapshot, shared.before_close)
     return shared

@@ -41,8 +41,17 @@ class Team:
         return None
 
     @property
+    def size(self) -> int:
+        return 1
+
+    @property
+    def own_rank(self) -> int:
+        """As the program knows it, so that 0 is the leader."""
+        return self.rank or 0
+
+    @property
     def is_leader(self) -> bool:
-        return not self.rank
+        return not self.own_rank
 
     @property
     def is_rejoining(self) -> bool:
@@ -87,6 +96,10 @@ class ProcessTeam(Team):
     def rank(self) -> int:
         return distributed.get_rank()
 
+    @property
+    def size(self) -> int:
+        return distributed.get_world_size()
+
     def awaits_setup(self) -> bool:
         return True
 
@@ -118,10 +131,14 @@ class JobTeam(Team):
         return self._job.rank
 
     @property
-    def is_leader(self) -> bool:
-        """Whether this is rank 0 of the launcher, or else of the job."""
+    def size(self) -> int:
+        return self._member.workers
+
+    @property
+    def own_rank(self) -> int:
+        """That of the launcher, or else of the job."""
         own = launcher_rank(self._member.workers)
-        return not (self.rank if own is None else own)
+        return self.rank if own is None else own
 
     def may_have_started(self) -> bool:
         return self.is_rejoining
@@ -202,13 +219,16 @@ def team_of(cluster: Cluster) -> Team:
     return team or (ProcessTeam if uses_ddp(cluster) else Team)(cluster)
 
 
-def uses_ddp(cluster: Cluster) -> bool:
+def has_process_group() -> bool:
     return (
         distributed.is_available()
         and distributed.is_initialized()
         and distributed.get_world_size() > 1
-        and Link(cluster).member is None
     )
+
+
+def uses_ddp(cluster: Cluster) -> bool:
+    return has_process_group() and Link(cluster).member is None
 
 
 def launcher_rank(workers: int) -> int | None:

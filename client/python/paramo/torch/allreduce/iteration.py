@@ -9,10 +9,12 @@ from typing import Any
 import torch
 from torch import nn
 from torch.optim import Optimizer
+from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paramo.torch import private
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.data.position import Position
+from paramo.torch.model.extras import is_scheduler
 
 
 class Iteration:
@@ -29,6 +31,7 @@ class Iteration:
         self._marks: list[Any] | None = None  # of those, from step to backward
         self._other_steps: collections.Counter[Any] = collections.Counter()
         self._is_settled = True  # the loop has finished the last iteration
+        self._has_pattern = False  # `_trailing` has been observed
         self._is_torn = False  # this one has updated parameters
         self._before_epoch_end: tuple[Position, list[Any]] | None = None
 
@@ -37,8 +40,29 @@ class Iteration:
             self._is_settled or self._changed() == self._trailing
         )
 
+    def complete(self, needs_extras: bool) -> bool:
+        """Steps the schedulers in place of a loop that has ended before that.
+
+        Returns whether the state may be saved.
+        """
+        if self._is_torn or self._is_settled:
+            return not self._is_torn
+        changed = self._changed()
+        behind = [x for x in self._trailing if x not in changed]
+        schedulers = [
+            x
+            for x in behind
+            if is_scheduler(x) and not isinstance(x, ReduceLROnPlateau)
+        ]
+        if needs_extras and len(schedulers) < len(behind):
+            return False
+        for scheduler in schedulers if self._has_pattern else ():
+            scheduler.step()
+        return self._has_pattern or not (needs_extras and behind)
+
     def begin(self) -> None:
         """Called in the first round of a step."""
+        self._has_pattern |= self._marks is not None
         self._trailing, self._marks = self._changed(), None
         self.settle()
 

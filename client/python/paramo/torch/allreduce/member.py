@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
 
 from paramo.errors import Aborted
 from paramo.group import Group
@@ -174,26 +173,14 @@ class Member:
         asked = {x.kind for x in agenda.headers if x.is_current} - {Kind.AWAY}
         return Kind(max(asked, default=Kind.JOIN))
 
-    def mean(
-        self, values: NDArray[np.float64], weight: float
-    ) -> NDArray[np.float64]:
-        """Averages over the members that ask for a mean in the same round."""
-        data = values.tobytes()
+    def share(self, data: bytes, weight: float) -> list[tuple[Bytes, float]]:
+        """Returns those of the members that ask for a mean in this round."""
         outcome = self.perform(Request(Kind.MEAN, weight=weight, data=data))
         if outcome is None:
-            return values
-        if any(len(part) != len(data) for part in outcome.parts):
-            raise invalid(
-                "the workers' values have different sizes",
-                "pass tensors of one shape to mean()",
-            )
+            return []
         agenda = outcome.agenda
-        weights = np.array([agenda.headers[x].weight for x in agenda.ranks])
-        if not (counted := weights > 0).any():
-            return values
-        rows = np.stack(outcome.parts).view(np.float64)[counted]
-        mean = np.average(rows, 0, weights[counted])
-        return np.reshape(mean, values.shape)
+        weights = [agenda.headers[x].weight for x in agenda.ranks]
+        return list(zip(outcome.parts, weights, strict=True))
 
     def header(self, request: Request) -> Header:
         kind, checksum = self._kind(request), request.checksum

@@ -49,11 +49,15 @@ class GroupPace(Pace):
             peers = self._tally, self._catch_up
             keeper = StoredKeeper(state.pipeline, model, *peers, rank)
         super().__init__(state.pipeline, state.progress, keeper)
-        self.counted = CountedLoader(state.progress, size)
+        self._size, self.counted = size, CountedLoader(state.progress, size)
         self._tally.make_offer = self._offer
         self._token = self._job and self._job.token  # when it got its lanes
         self._rehearses = False  # see `Seat.open`
         self._thread, self._work = 0, (0, 0)  # when the loop began
+
+    @property
+    def workers(self) -> int:
+        return self._size
 
     def check(self) -> None:
         self._thread = threading.get_ident()

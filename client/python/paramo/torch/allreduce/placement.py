@@ -7,6 +7,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from torch import Tensor
+
+from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.internal import Link
 from paramo.rules import BSP
@@ -65,7 +68,8 @@ class OnWorkers(Placement):
             period = options.local_steps, options.outer
             self._local = LocalSteps(self.replica.parameters, *period)
             self.replica.extras.append(self._local)
-        self._saves = Saves(self._model.store, self.replica, state.interval)
+        self._saves = Saves(self._model.store, self.replica, state)
+        self._is_interrupted = False
 
     @property
     def team(self) -> GroupTeam:
@@ -102,8 +106,12 @@ class OnWorkers(Placement):
         Link(model.cluster).drop_tables(tensors)
         model.reset(list(model.entries), with_state=True)
 
-    def can_load(self, training: Any) -> bool:
-        return not self._startup.difference(training)
+    def before_new_rules(self, plan: StartPlan) -> None:
+        if not plan.adapts:
+            self._startup.check(plan, self._saves.read())
+
+    def can_load(self, plan: StartPlan, training: Any) -> bool:
+        return not self._startup.difference(plan, training)
 
     def load(self, plan: StartPlan) -> None:
         self._startup.load(plan)
@@ -123,7 +131,7 @@ class OnWorkers(Placement):
                 hint="to continue from the checkpoint, restart all workers",
             )
         if member.job:  # open the tables that the leader has created
-            self._startup.keep_rows()
+            state.pipeline.tables.keep_rows()
             with Link(state.cluster).outside_job():
                 self._model.reload()
                 self._model.resume_tables()
@@ -139,7 +147,7 @@ class OnWorkers(Placement):
 
     def agree(self, step: Step, flight: Flight) -> None:
         flight.acknowledge()
-        self.update.agree(step)
+        self.update.agree(step, flight.rejection)
 
     def apply(self, step: Step) -> bool:
         if step.updates:
@@ -191,9 +199,34 @@ class OnWorkers(Placement):
     def save(self) -> None:
         self._saves.save()
 
+    def save_last(self) -> None:
+        member, local = self._member, self._local
+        is_whole = member.is_current and not (local and local.is_torn)
+        if is_whole and not self._state.cluster.closed:
+            if self._team.backward.is_first:
+                self._saves.save_last_residuals()
+            # Ctrl-C reaches all workers, and the leader may lack the last step.
+            saves = member.is_leader or self._is_interrupted
+            self._saves.save_last_step(saves, not local)
+
     def paused(self) -> contextlib.AbstractContextManager[None]:
         job = self._member.job
         return job.paused() if job else super().paused()
+
+    def blocks(self, cluster: Cluster) -> bool:
+        group = self._options.group
+        is_alone = (group["max_size"] or group["size"]) == 1
+        return is_alone or cluster is self._state.cluster
+
+    def mean(self, values: Tensor, weight: float) -> Tensor:
+        return self.update.mean(values, weight)
+
+    def state_dict(self) -> dict[str, Any]:
+        return self.replica.save_own()
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        if self._team.takes_loads:
+            self.replica.load_own(saved, takes_residuals=not self._team.rank)
 
     def cancel_backward(self) -> None:
         self._team.backward.cancel()
@@ -217,7 +250,8 @@ class OnWorkers(Placement):
             self._saves.iteration.settle()
         self._team.end_period()
 
-    def note_error(self) -> None:
+    def note_error(self, error: BaseException) -> None:
+        self._is_interrupted = isinstance(error, KeyboardInterrupt)
         self._saves.iteration.reopen_epoch()
 
     def _join_member(self, cleanup: contextlib.ExitStack) -> Member:
@@ -278,6 +312,7 @@ class OnWorkers(Placement):
             f"local_steps: {options.local_steps}\n"
             f"bucket_bytes: {options.bucket_bytes}\n"
         )
+        text += f"run: {self._state.label}\n" * bool(self._state.label)
         rules = self._state.pipeline.tables.rules()
         for rows in sorted(rules, key=lambda rows: rows.spec.declared):
             rule = (rows.pusher.rule or rules[rows]).name
@@ -285,9 +320,5 @@ class OnWorkers(Placement):
         return text
 
     def _leave(self) -> None:
-        self._team.is_open, member, local = False, self._member, self._local
-        is_whole = member.is_current and not (local and local.is_torn)
-        if is_whole and not self._state.cluster.closed:
-            if self._team.backward.is_first:
-                self._saves.save_last_residuals()
-            self._saves.save_last_step(member.is_leader, not local)
+        self._team.is_open = False
+        self.save_last()

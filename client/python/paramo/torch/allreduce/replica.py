@@ -15,12 +15,15 @@ from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
+from paramo.torch.model.extras import is_scheduler, with_own_options
 from paramo.torch.model.parts import DenseTensors
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.run.state import RunState
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import samples
+
+_KINDS = "optimizer, scheduler and state: "
 
 
 class Replica:
@@ -43,6 +46,7 @@ class Replica:
         self.state = ModelState(self.tensors, kinds)
         self.optimizer, self.progress = run.optimizer, run.progress
         self.extras = list(run.extras.values())
+        self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self._positions = {p: i for i, p in enumerate(model.parameters())}
         tensors = self.state.tensors()
@@ -79,7 +83,7 @@ class Replica:
         return (
             f"{self.state.signature()}"
             f"order of the parameters: {zlib.crc32(order.encode()):08x}\n"
-            f"optimizer, scheduler and state: {', '.join(kinds)}\n"
+            f"{_KINDS}{', '.join(kinds)}\n"
         )
 
     def groups(self) -> list[list[int]]:
@@ -183,6 +187,60 @@ class Replica:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
         self.progress.assign(Position(**training["progress"]))
+
+    def renewed(self, training: Any) -> Any:
+        """Returns a save's training state as a new run takes it.
+
+        The moments and the other extras stay. The position, the schedulers and
+        all options are the script's.
+        """
+        head, _, kinds = training["signature"].rpartition(_KINDS)
+        optimizer, *names = kinds.strip().split(", ")
+        saved = list(zip(names, training["extras"], strict=True))
+        extras = []
+        for extra in self.extras:
+            own, kind = extra.state_dict(), type(extra).__name__
+            found = [i for i, (name, _) in enumerate(saved) if name == kind]
+            if found and not is_scheduler(extra):
+                own = with_own_options(own, saved.pop(found[0])[1])
+            extras.append(own)
+        names = [optimizer, *(type(x).__name__ for x in self.extras)]
+        with self.dense_optimizer() as dense:
+            options = with_own_options(
+                dense.state_dict(), training["optimizer"]
+            )
+        return training | {
+            "signature": f"{head}{_KINDS}{', '.join(names)}\n",
+            "groups": training["groups"][: len(options["param_groups"])],
+            "optimizer": options,
+            "extras": extras,
+            "trained": [p.requires_grad for p in self.parameters],
+            "progress": asdict(Position(**training["progress"]).renewed()),
+        }
+
+    def save_own(self) -> dict[str, Any]:
+        """Returns the state that none of the program's objects has."""
+        own: dict[str, Any] = {}
+        if extras := self.extras[self._given :]:
+            own["extras"] = [extra.state_dict() for extra in extras]
+        if self.buckets and (factors := self.buckets.factors()):
+            own |= {"factors": factors, "residuals": self.buckets.residuals()}
+        return own
+
+    def load_own(self, own: dict[str, Any], takes_residuals: bool) -> None:
+        """Only the sum of all workers' residuals counts, so one takes them."""
+        states = own.get("extras", ())
+        for extra, state in zip(
+            self.extras[self._given :], states, strict=False
+        ):
+            extra.load_state_dict(state)
+        if (buckets := self.buckets) is not None and "factors" in own:
+            buckets.arrange(buckets.trained())
+            buckets.load_factors(own["factors"])
+            buckets.add_residuals(
+                {k: -x for k, x in buckets.residuals().items()}
+            )
+            buckets.add_residuals(own["residuals"] if takes_residuals else {})
 
     def save_schedule(self) -> bytes:
         """Returns the options of the parameter groups, and the extras."""

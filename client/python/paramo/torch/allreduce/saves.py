@@ -23,8 +23,8 @@ from paramo.torch.data.stored import RECORD
 from paramo.torch.messages import warn
 from paramo.torch.model.store import ModelStore, Phase
 from paramo.torch.model.values import decode
-from paramo.torch.run import preemption
-from paramo.torch.run.state import Interval
+from paramo.torch.run import interrupts, preemption
+from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
 
@@ -48,11 +48,16 @@ class Saves:
     """
 
     def __init__(
-        self, store: ModelStore, replica: Replica, interval: Interval
+        self, store: ModelStore, replica: Replica, state: RunState
     ) -> None:
-        self._store, self._replica, self._interval = store, replica, interval
+        self._store, self._replica, self._guard = store, replica, state.guard
+        self._interval, self._has_tables = (
+            state.interval,
+            state.policy.has_tables,
+        )
+        self._label = state.label
         self._progress, self.status = replica.progress, RunStatus(store)
-        self.iteration = Iteration(replica, bool(interval.every))
+        self.iteration = Iteration(replica, bool(state.interval.every))
         self.residuals = Residuals(store, replica)
         self.clock: Callable[[], int] = lambda: replica.progress.steps
         self.owner = ""
@@ -96,8 +101,11 @@ class Saves:
             if is_leader and not self._early and self.iteration.is_complete():
                 self._early = self.try_save()
 
+    @interrupts.protected()
     def try_save(self) -> list[int]:
         """Returns the checksums of the save, or none if it failed."""
+        if not self._guard.allows():
+            return []
         parts = self._replica.save(in_step=True)
         checksums = [self.clock(), *map(zlib.crc32, parts)]
         try:
@@ -109,6 +117,7 @@ class Saves:
             return []
         return checksums
 
+    @interrupts.protected()
     def save(self) -> None:
         self._write(self._replica.save(in_step=False), self.clock())
 
@@ -121,6 +130,7 @@ class Saves:
         except ParamoError as error:
             warn(f"the residuals were not saved: {error}")
 
+    @interrupts.protected()
     def save_last_step(self, is_leader: bool, shares_buffers: bool) -> None:
         """Called before leaving, while the peers cannot begin another save.
 
@@ -130,14 +140,17 @@ class Saves:
         replica = self._replica
         if not (
             ((self._interval.every and is_leader) or preemption.is_exiting())
-            and self.iteration.is_complete()
-            and all(p.isfinite().all() for p in replica.parameters)
+            # The tables have the step, so an older save would fit even less.
+            and self.iteration.complete(needs_extras=not self._has_tables)
+            and self._guard.allows()
         ):
             return
         replica.buffers.update(replica.earlier_buffers)
         try:
             if self._store.run().get("clock", 0) < self._step_clock:
                 self._write(replica.save(shares_buffers), self._step_clock)
+            if self._has_tables and self._label:  # the next run deletes the job
+                self._store.write(run={"left_at": self._progress.steps})
         except ParamoError as error:
             warn(f"step {self._progress.steps} was not saved: {error}")
 
@@ -145,7 +158,8 @@ class Saves:
         """Called on one member when all have finished."""
         store, steps = self._store, self._progress.steps
         if self._interval.every or store.has_replica() or store.versions():
-            self.save()
+            if self._guard.allows():
+                self.save()
         store.write(run={"phase": Phase.FINISHED.value, "step": steps})
 
     def check_owner(self, run: Mapping[str, Any]) -> None:

@@ -8,15 +8,13 @@ from paramo.model_state import difference
 from paramo.torch.allreduce.group_job import GroupJob
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.saves import Save, Saves
-from paramo.torch.data.position import Position
+from paramo.torch.data.position import PLACEMENT, Position
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
-from paramo.torch.table.rows import Rows, all_rows
-from paramo.torch.table.spec import Winner
 
 
 class Startup:
@@ -33,6 +31,8 @@ class Startup:
         self._model, self._replica, self._saves = model, replica, saves
         self._pipeline, self._progress = state.pipeline, state.progress
         self._job = job
+        # From a checkpoint that the program has loaded into its optimizer.
+        self._loaded = state.optimizer.param_groups[0].pop(PLACEMENT, None)
         self._saved: Save | None = None  # from `survey` to `load`
         self._reset_run = f"paramo.torch.reset_run({model.name!r})"
 
@@ -47,14 +47,15 @@ class Startup:
         has_clock = self._job and self._job.first_clock
         is_trained = not phase or bool(saved and (saved.steps or has_clock))
         unfinished = (
-            f"run {model.name!r} is unfinished. To start anew, stop all "
-            f"workers and call {self._reset_run}"
+            f"run {model.name!r} is unfinished. To start anew, pass a new "
+            f"run=, or stop all workers and call {self._reset_run}"
         ) * (phase is Phase.UNFINISHED)
         is_stored = bool(model.stored or phase)
         return Survey(is_stored, lambda: is_trained, phase, False, unfinished)
 
-    def difference(self, training: Any) -> str | None:
+    def difference(self, plan: StartPlan, training: Any) -> str | None:
         """Returns why the replica cannot load this part of a save."""
+        training = self._replica.renewed(training) if plan.renews else training
         ours = self._replica.signature()
         found = difference(ours, training["signature"], "the checkpoint")
         groups = self._replica.groups()  # the run may have added more
@@ -63,16 +64,23 @@ class Startup:
             return "the optimizer's groups have other parameters"
         return found
 
+    def check(self, plan: StartPlan, saved: Save | None) -> None:
+        if saved and (found := self.difference(plan, saved.training)):
+            raise invalid(
+                f"run {self._model.name!r} has a checkpoint of another model: "
+                + found,
+                'pass existing="adapt" to keep what still fits, or discard it '
+                f"with {self._reset_run}",
+            )
+
     def load(self, plan: StartPlan) -> None:
         model, saves, own = self._model, self._saves, self._progress.steps
         saved, self._saved, has_moments = self._saved, None, False
         saved = (saves.read() if plan.adapts else saved) if plan.keeps else None
-        if saved and (found := self.difference(saved.training)):
-            raise invalid(
-                f"run {model.name!r} has a checkpoint of another model: "
-                + found,
-                'pass existing="adapt" to keep what still fits, or discard it '
-                f"with {self._reset_run}",
+        self.check(plan, saved)
+        if saved and plan.renews:
+            saved = saved._replace(
+                training=self._replica.renewed(saved.training)
             )
         run = model.store.run()
         # An untrained save gives way to the module's values, unless requested.
@@ -84,7 +92,14 @@ class Startup:
             has_moments = run.get("moments", True)
             self._load_save(saved, has_moments, plan.adapts)
         elif plan.keeps and not (saved or own) and run.get("adapted"):
-            self._load_adapted(run)
+            self._load_adapted(run, plan.renews)
+        elif plan.keeps and plan.renews and not (saved or own):
+            warn(
+                f"the last run of {model.name!r} has left no save, so the "
+                "dense layers start from the module's values"
+            )
+        if self._loaded and not is_loaded:
+            self._replica.load_own(self._loaded, takes_residuals=True)
         if self._job:
             self._check_tables(self._job, plan, saved, own)
             self._pipeline.tables.bind()
@@ -93,16 +108,12 @@ class Startup:
                 saves.save()  # also if the job has begun anew
         elif plan.adapts and not self._progress.data:
             self._take_stored_position()
+            if plan.renews:
+                self._progress.assign(self._progress.renewed())
         saves.residuals.resume(has_moments)
         model.record(
             run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
         )
-
-    def keep_rows(self) -> None:
-        """The tables have their start, whatever their modules ask for."""
-        self._pipeline.tables.winner = Winner.CLUSTER
-        for rows in self._own_rows():
-            rows.resume()
 
     def _load_save(self, saved: Save, has_moments: bool, adapts: bool) -> None:
         optimizer = self._replica.optimizer
@@ -114,7 +125,7 @@ class Startup:
                     group[key] = given[key]
             self._saves.save()
 
-    def _load_adapted(self, run: dict[str, Any]) -> None:
+    def _load_adapted(self, run: dict[str, Any], renews: bool) -> None:
         """Starts from the values that an adaptation has kept."""
         model, replica = self._model, self._replica
         model.values.load(model.parts, {}, dict(model.parts.dense()))
@@ -122,7 +133,8 @@ class Startup:
         for name, buffer in replica.buffers.items():
             buffer.copy_(replica.tensors[name])
         position = run.get("progress", {"steps": run.get("step", 0)})
-        self._progress.assign(Position(**position))
+        loaded = Position(**position)
+        self._progress.assign(loaded.renewed() if renews else loaded)
         self._saves.save()  # only a save is checked against the next program
 
     def _take_stored_position(self) -> None:
@@ -141,7 +153,7 @@ class Startup:
         They stay either way, because this worker's checkpoint may lack them.
         """
         if saved is None:
-            for rows in self._own_rows() if own else ():
+            for rows in self._pipeline.tables.own_rows() if own else ():
                 if rows.local.staged is None and not rows.is_restored:
                     warn(
                         "the dense layers start from this worker's checkpoint "
@@ -152,9 +164,13 @@ class Startup:
         name, now, steps = self._model.name, job.first_clock, saved.steps
         is_continued = plan.survey.phase is Phase.CONTINUED
         tables: int | None = None  # their step, if it is known
-        if own and any(rows.is_restored for rows in self._own_rows()):
+        if own and any(
+            rows.is_restored for rows in self._pipeline.tables.own_rows()
+        ):
             tables = own
         elif is_continued or (self._model.is_copy and not now):
+            tables = steps
+        elif not now and self._model.store.run().get("left_at") == steps:
             tables = steps
         elif now >= max(saved.clock, 1):
             tables = steps + now - saved.clock
@@ -173,9 +189,4 @@ class Startup:
                 f"agree, restore a snapshot, or call {self._reset_run} and "
                 "load a checkpoint that includes the tables"
             )
-        self.keep_rows()
-
-    def _own_rows(self) -> list[Rows]:
-        held = self._pipeline.tables.groups()
-        rows = (x for x in all_rows() if x.cluster is self._model.cluster)
-        return [x for x in rows if x in held or x.pusher.has_own_rule]
+        self._pipeline.tables.keep_rows()

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.errors import FailedPrecondition, NotFound, ParamoError
-from paramo.torch.model.store import ModelStore, Phase
-from paramo.torch.names import table_name
+from paramo.torch.model import runs
+from paramo.torch.model.store import RUNS, ModelStore, Phase
 
 _POLL_SECONDS = 1.0
 
@@ -33,7 +32,8 @@ def continue_run(name: str, cluster: Cluster | None = None) -> None:
             hint=f"call paramo.torch.reset_run({name!r}), and load your own "
             "checkpoint in the workers",
         )
-    _delete_job(store.cluster, name)
+    runs.delete_job(store)
+    runs.update(store, lambda x: x and x[-1].update(finished=False))
     if phase:
         was_finished = phase in (Phase.FINISHED, Phase.CONTINUED)
         phase = Phase.CONTINUED if was_finished else Phase.UNFINISHED
@@ -50,8 +50,8 @@ def reset_run(name: str, cluster: Cluster | None = None) -> None:
         FailedPrecondition: its job has live workers.
     """
     store = _store_of(cluster or default_cluster(), name)
-    _delete_job(store.cluster, name)
-    store.write(run={"phase": Phase.RESET.value})
+    runs.delete_job(store)
+    store.write({RUNS: None}, run={"phase": Phase.RESET.value})
 
 
 def _store_of(cluster: Cluster, name: str) -> ModelStore:
@@ -63,16 +63,6 @@ def _store_of(cluster: Cluster, name: str) -> ModelStore:
             hint="pass the `name` of the optimizer that Paramo returned",
         )
     return store
-
-
-def _delete_job(cluster: Cluster, name: str) -> None:
-    try:
-        with contextlib.suppress(NotFound):
-            cluster.delete_job(table_name(f"{name}-job"))
-    except FailedPrecondition as error:
-        error.message = f"run {name!r} has live workers"
-        error.hint = "stop them, and wait until their leases have expired"
-        raise
 
 
 class RunStatus:
@@ -104,7 +94,7 @@ class RunStatus:
         return FailedPrecondition(
             f"run {name!r} is finished",
             action=f"join run {name}",
-            hint="before starting the workers, call "
+            hint="pass a new run=. Or, before starting the workers, call "
             f"paramo.torch.continue_run({name!r}) to train it further, "
             f"or paramo.torch.reset_run({name!r}) to start anew",
         )

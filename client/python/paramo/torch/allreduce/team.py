@@ -45,6 +45,10 @@ class GroupTeam(Team):
         return self.member.group.rank
 
     @property
+    def size(self) -> int:
+        return self.member.group.size
+
+    @property
     def is_leader(self) -> bool:
         return self.member.is_leader
 

@@ -7,17 +7,21 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo._core import fault_point
+from paramo.errors import ParamoError
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.loop_checks import LoopChecks
 from paramo.torch.allreduce.member import Request
 from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.messages import invalid, warn
-from paramo.torch.run.placement import Step
+from paramo.torch.model import finite
+from paramo.torch.run import interrupts
+from paramo.torch.run.placement import Step, average, weighted_mean
 from paramo.torch.run.state import RunState
 from paramo.torch.step.pipeline import Push
 from paramo.torch.tensor import samples
@@ -70,6 +74,7 @@ class Update:
         step.updates = self.has_batch and self._unscale(step)
         if not (job and self.has_batch):
             return None
+        self._check_gradients(step)
         self._state.pipeline.tables.bind()
         if (weight := backward.counted_weight) != round(weight):
             raise invalid(
@@ -79,8 +84,18 @@ class Update:
         counts = not member.tally.offered.is_void
         return Push(round(weight), bool(step.updates and weight), counts)
 
-    def agree(self, step: Step) -> None:
-        """Waits until all have pushed, and repairs steps that differ."""
+    def agree(self, step: Step, rejection: ParamoError | None) -> None:
+        """Waits until all have pushed, and repairs steps that differ.
+
+        Args:
+            rejection: why this worker has pushed no gradient.
+        """
+        if self._team.size == 1:
+            step.reject(rejection)
+        elif rejection:  # the peers have pushed theirs, so the step goes on
+            step.warning = (
+                f"{rejection.message}, so the tables lack this worker's batch"
+            )
         grads = [p.grad for p in self._replica.parameters if step.updates]
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
@@ -91,6 +106,7 @@ class Update:
             headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
             if len({header.checksum for header in headers}) > 1:
                 self._backward.reduce()
+                self._check_gradients(step)
                 step.warning = (
                     "the workers changed the dense gradients differently, so "
                     "they were averaged again. To clip by a norm that includes "
@@ -114,23 +130,22 @@ class Update:
         self._iteration.begin_update()
         try:
             with self._replica.dense_optimizer() as optimizer:
-                result = (
-                    optimizer.step(closure) if closure else optimizer.step()
-                )
+                if closure:
+                    result = optimizer.step(closure)
+                else:
+                    with interrupts.protected():
+                        result = optimizer.step()
         finally:
             self._is_applying = False
         if self._state.policy.repeats_closure:
             step.result = result
 
-    def mean(self, value: Any, examples: float) -> Any:
+    def mean(self, values: Tensor, weight: float) -> Tensor:
         self._team.check_open()
         self._backward.cancel()
-        own = torch.as_tensor(value, dtype=torch.float64, device="cpu").detach()
-        own = torch.from_numpy(self._member.mean(own.numpy(), float(examples)))
-        if not isinstance(value, Tensor):
-            return own.tolist()
-        dtype = value.dtype if value.is_floating_point() else torch.float64
-        return own.to(value.device, dtype)
+        parts = self._member.share(values.numpy().tobytes(), weight)
+        ranks = [(torch.tensor(x.view(np.float64)), w) for x, w in parts]
+        return weighted_mean(ranks, values)
 
     def average_rows(self) -> None:
         self._backward.before_step()
@@ -139,11 +154,17 @@ class Update:
         if ranks := self._team.gather(own):
             pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])
 
+    def _check_gradients(self, step: Step) -> None:
+        """All workers have the same mean, and so decide alike."""
+        if step.updates and self._state.model:
+            step.reject(finite.check_gradients(self._state.model))
+
     def _evaluate(self, closure: Callable[[], Any]) -> Any:
         """A line search must see the same loss on all workers."""
         loss = closure()
         self._backward.before_step()
-        return None if loss is None else self.mean(loss, self._backward.weight)
+        weight = self._backward.weight
+        return None if loss is None else average(self.mean, loss, weight)
 
     def _unscale(self, step: Step) -> bool:
         """Does GradScaler's part of a step; returns False to skip the step."""

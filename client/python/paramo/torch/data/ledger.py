@@ -120,6 +120,15 @@ class Ledger:
         self.layout = {}
         return self
 
+    def renewed(self) -> Ledger:
+        """Returns that of a new run, which keeps only a stream's offsets."""
+        if self.data.get("kind") != "stream":
+            return Ledger()
+        self.epoch = 0
+        for lane in self.lanes:
+            lane.epoch = 0
+        return self.released()
+
     def clear(self, epoch: int) -> None:
         self.epoch, self.cursor, self.floor, self.lanes = epoch, 0, 0, []
 

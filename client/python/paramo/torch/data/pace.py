@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, NamedTuple
 
+from paramo.internal import Link
 from paramo.torch.data.cursor import Cursor
 from paramo.torch.data.ledger import Keeper
 from paramo.torch.data.loop import Loop
@@ -46,6 +47,12 @@ class Pace:
         self.pushes = None
         if isinstance(keeper, StoredKeeper):
             self.pushes = Pushes(pipeline, keeper, self.cursor, self._notes)
+
+    @property
+    def workers(self) -> int:
+        """The run's `workers=`."""
+        member = Link(self._pipeline.cluster).member
+        return member.workers if member else 1
 
     def check(self) -> None:
         """Called by `batches` itself, before the loop asks for a batch."""

@@ -22,7 +22,9 @@ def plan(source: Source, adapts: bool, ledger: Ledger, turn: Turn) -> None:
                 raise invalid(
                     f"the data has changed in epoch {ledger.epoch}, {change}",
                     "give all workers the same data. To discard the data "
-                    'position, stop them and pass existing="adapt"',
+                    'position, stop them and pass existing="adapt"'
+                    + " or a new run="
+                    * (ledger.data["kind"] != "stream"),
                 )
             notice = f"paramo: the data position starts anew, {change}"
             print(notice, flush=True)

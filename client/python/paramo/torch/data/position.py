@@ -7,7 +7,8 @@ from typing import Any
 
 from paramo.torch.data.ledger import Ledger
 
-POSITION = "paramo_position"  # a key of the first parameter group
+# Keys of the first parameter group; the second is for `Placement.state_dict`.
+POSITION, PLACEMENT = "paramo_position", "paramo_placement"
 
 
 @dataclass
@@ -44,6 +45,13 @@ class Position:
             lane.advance(self.marks.get(lane.claim, 0))
         return ledger.released()
 
+    def renewed(self) -> Position:
+        """Returns that with which a new run begins."""
+        data = self.ledger().renewed() if self.data else None
+        return Position(
+            self.steps, data=data.encode() if data and data.data else None
+        )
+
     def add_to(
         self, state_dict: dict[str, Any], ledger: Ledger
     ) -> dict[str, Any]:
@@ -71,7 +79,7 @@ class Position:
 
 def without_position(state_dict: dict[str, Any]) -> dict[str, Any]:
     groups = [
-        {key: x for key, x in group.items() if key != POSITION}
+        {key: x for key, x in group.items() if key not in (POSITION, PLACEMENT)}
         for group in state_dict["param_groups"]
     ]
     return {**state_dict, "param_groups": groups}

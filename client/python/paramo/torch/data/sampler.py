@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numbers
 from collections import deque
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Iterable, Iterator, Sequence, Sized
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -12,7 +12,8 @@ import numpy as np
 from paramo.torch.data.ledger import Lane, Ledger
 from paramo.torch.data.order import Indices, Order
 from paramo.torch.data.source import Held, Ticket, Turn
-from paramo.torch.messages import check_count, invalid
+from paramo.torch.messages import check_count, invalid, warn
+from paramo.torch.team import has_process_group
 
 EXAMPLES_MAX = 2**62
 # Batches of a lane. Each new block of lanes costs one commit of the ledger.
@@ -31,7 +32,8 @@ class Sampler:
 
     `optimizer.batches(loader)` divides each epoch among the live workers, and
     continues it after a restart with any number of them. Each batch is a list
-    of indices. `len` is the number of batches of all workers together.
+    of indices. `len` is the number of batches of all workers together, unless
+    `workers` is given.
 
     Args:
         dataset: anything with a length, or the length; at most 2**62.
@@ -40,6 +42,11 @@ class Sampler:
         shuffle, seed: the order depends only on the seed, the length and the
             epoch.
         drop_last: leaves out an epoch's last batch if it is incomplete.
+        workers: the run's number of workers. As under `DistributedSampler`,
+            each then gets `len` batches in an epoch. The last step's examples
+            are divided evenly, or left out by `drop_last`. If they are fewer
+            than the workers, the epoch's first ones are repeated, with a
+            warning.
 
     Raises:
         InvalidArgument: a number is out of range.
@@ -53,10 +60,14 @@ class Sampler:
         shuffle: bool = True,
         seed: int = 0,
         drop_last: bool = False,
+        workers: int | None = None,
     ) -> None:
         count = len(dataset) if isinstance(dataset, Sized) else dataset
         self.batch_size = check_count("batch_size", batch_size)
-        least = self.batch_size if drop_last else 1
+        self.workers = (
+            None if workers is None else check_count("workers", workers)
+        )
+        least = self.batch_size * (self.workers or 1) if drop_last else 1
         self.examples = check_count("the data set's length", count, least)
         if self.examples > EXAMPLES_MAX:
             raise invalid(f"the data set has {count} examples", "at most 2**62")
@@ -66,9 +77,16 @@ class Sampler:
         self.seed: int = int(seed)
         self.drop_last: bool = bool(drop_last)
         self._indices: Iterator[list[int]] | None = None
+        self._was_measured = False
 
     def __len__(self) -> int:
-        whole, rest = divmod(self.examples, self.batch_size)
+        self._was_measured = True
+        return self._count()
+
+    def _count(self) -> int:
+        whole, rest = divmod(
+            self.examples, self.batch_size * (self.workers or 1)
+        )
         return whole + bool(rest and not self.drop_last)
 
     def __iter__(self) -> Iterator[list[int]]:
@@ -123,7 +141,7 @@ class Span(NamedTuple):
 def examples_trained(ledger: Ledger) -> int:
     """Of the current epoch."""
     open_ = sum(Span(*lane.key).size - lane.offset for lane in ledger.lanes)
-    return ledger.cursor - open_
+    return min(ledger.cursor - open_, int(ledger.data["examples"]))
 
 
 class DatasetSource:
@@ -145,6 +163,30 @@ class DatasetSource:
             "seed": sampler.seed if sampler.shuffle else None,
         }
 
+    def check(self, workers: int, is_scheduled: bool) -> None:
+        """Warns of a loop that expects each worker to get `len` batches."""
+        sampler, fix = self._sampler, f"Pass workers={workers} to the Sampler"
+        if sampler.workers not in (None, workers):
+            raise invalid(
+                f"the Sampler has workers={sampler.workers}, but the run has "
+                f"{workers}",
+                "give both the same number",
+            )
+        if sampler.workers or workers == 1:
+            return
+        if is_scheduled and sampler._was_measured:
+            warn(
+                f"len(loader) counts the batches of all {workers} workers, so "
+                f"a schedule of that length ends too late. {fix}, or compute "
+                "the schedule from len(dataset)"
+            )
+        if sampler._count() % workers and has_process_group():
+            warn(
+                f"{workers} workers share {sampler._count()} batches, so a "
+                "call of torch.distributed in the loop would wait for ever "
+                f"for a worker without a batch. {fix}, or use optimizer.mean"
+            )
+
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         if ledger.epoch < turn.epoch:
             ledger.clear(turn.epoch)
@@ -154,13 +196,16 @@ class DatasetSource:
             if turn.is_idle and lane.claim in turn.held:
                 lane.advance(turn.held[lane.claim].handed)
         self._drop_complete(ledger)
-        if ledger.lanes and not any(lane.owner for lane in ledger.lanes):
+        is_restart = not any(lane.owner for lane in ledger.lanes)
+        if ledger.lanes and is_restart:
             self._return_untouched(ledger)
         loads = turn.roster.loads(ledger.lanes)
         for lane in ledger.lanes:
             if lane.owner is None:
                 lane.give(owner := min(loads, key=loads.__getitem__))
                 loads[owner] += 1
+        if self._sampler.workers and is_restart:
+            self._even_out(ledger, turn.roster.members)
         self._open_block(ledger, turn, loads)
         if not ledger.lanes:
             ledger.clear(turn.epoch + 1)
@@ -210,6 +255,7 @@ class DatasetSource:
             if of is not own or end > first + len(chunk):
                 last = min(span.size, max(end, begin + _CHUNK_EXAMPLES))
                 chunk = span.position(np.arange(begin, last)).astype(np.uint64)
+                chunk %= np.uint64(self._sampler.examples)  # see `_cut`
                 if self._sampler.shuffle:
                     chunk = order.examples(chunk)
                 of, first = own, begin
@@ -226,7 +272,8 @@ class DatasetSource:
 
     def _end(self, ledger: Ledger) -> int:
         examples = self._sampler.examples
-        rest = (examples - ledger.cursor) % self._batch
+        step = self._batch * (self._sampler.workers or 1)
+        rest = max(examples - ledger.cursor, 0) % step
         return examples - rest * self._sampler.drop_last
 
     def _has_pool(self, ledger: Ledger) -> bool:
@@ -238,7 +285,9 @@ class DatasetSource:
         roster, batch, start = turn.roster, self._batch, ledger.cursor
         batches = max(_LANE_BATCHES, 16 * len(roster.members))
         owners = [roster.me]
-        if roster.in_lockstep:
+        if self._sampler.workers:
+            owners = list(loads)
+        elif roster.in_lockstep:
             owners = [
                 member
                 for member, load in loads.items()
@@ -246,7 +295,7 @@ class DatasetSource:
             ]
         elif roster.size > 1:  # the last lanes are shorter, so all end together
             fair = -(-(self._end(ledger) - start) // (batch * roster.size))
-            least = min(8, -(-len(self._sampler) // roster.size))
+            least = min(8, -(-self._sampler._count() // roster.size))
             batches = min(batches, max(fair, least))
         self._reserve = batches // 2
         left = sum(
@@ -256,12 +305,44 @@ class DatasetSource:
         )
         if left > self._reserve * batch or not self._has_pool(ledger):
             return
-        stride = batch * len(owners)
-        ledger.cursor = min(start + batches * stride, self._end(ledger))
+        stride, pool = batch * len(owners), self._end(ledger) - start
+        if self._sampler.workers and pool < stride:
+            return self._cut(ledger, owners, pool)
+        batches = (
+            min(batches, pool // stride) if self._sampler.workers else batches
+        )
+        ledger.cursor = start + min(batches * stride, pool)
         for index, owner in enumerate(owners):
             span = Span(start + index * batch, batch, stride, ledger.cursor)
             if span.size:
                 ledger.add(list(span), owner)
+
+    def _even_out(self, ledger: Ledger, members: Sequence[str]) -> None:
+        """A kill in a step leaves some lanes one batch behind the others."""
+        left = dict.fromkeys(members, 0)
+        for lane in ledger.lanes:
+            examples = Span(*lane.key).size - lane.offset
+            left[lane.owner or ""] += -(-examples // self._batch)
+        most = max(left.values())
+        if owners := [x for x in members for _ in range(most - left[x])]:
+            pool = max(self._sampler.examples - ledger.cursor, 0)
+            self._cut(ledger, owners, min(pool, self._batch * len(owners)))
+
+    def _cut(self, ledger: Ledger, owners: Sequence[str], count: int) -> None:
+        """Divides the next examples into one batch for each owner.
+
+        Positions after the end of the order stand for those at its start.
+        """
+        if count < len(owners):
+            warn(
+                f"epoch {ledger.epoch} repeats {len(owners) - count} examples, "
+                "so that each worker has a batch. drop_last=True avoids that"
+            )
+        width, wider = divmod(max(count, len(owners)), len(owners))
+        for index, owner in enumerate(owners):
+            start, size = ledger.cursor, width + (index < wider)
+            ledger.cursor += size
+            ledger.add(list(Span(start, size, size, ledger.cursor)), owner)
 
     @staticmethod
     def _drop_complete(ledger: Ledger) -> None:

@@ -188,6 +188,12 @@ class StoredKeeper(Keeper):
                 {RECORD: text.encode()}, {RECORD: self._version}
             )
 
+    def renew(self) -> None:
+        """Begins a new run, while no worker trains."""
+        if (ledger := self.read()) != Ledger():
+            self.fold(ledger, [x for x in ledger.lanes if x.owner])
+            self._records.commit({RECORD: ledger.renewed().encode().encode()})
+
     def fence(self, owner: str) -> None:
         scope, _, session = _parse(owner)
         if scope == self.scope and session not in self._finished():

@@ -30,9 +30,14 @@ from paramo.torch.table.target import limits_of
 
 
 class Adaptation:
-    """One worker runs it, while no worker trains."""
+    """One worker runs it, while no worker trains.
 
-    def __init__(self, model: BoundModel) -> None:
+    Args:
+        keeps_moments: the caller moves those of tensors that keep their rule.
+    """
+
+    def __init__(self, model: BoundModel, keeps_moments: bool) -> None:
+        self._keeps_moments = keeps_moments
         self._model, self._cluster = model, model.cluster
         self._entries = dict(model.entries)
         self._embeddings = {
@@ -98,7 +103,7 @@ class Adaptation:
             fits = (entry.shape or [1]) == (shape or [1]) or shape == [None]
             if fits and (
                 rule is None
-                or (entry.placement == "servers" and _has_rule(table, rule))
+                or (entry.placement == "servers" and has_rule(table, rule))
             ):
                 return self._note("kept", name)
         self._replaced.add(name)
@@ -115,6 +120,8 @@ class Adaptation:
                 return self._note("converted", name, f"{change}, new moments")
             return self._note("initialized", name, change)
         self._records[VALUE + name] = values.encode_tensor(old)
+        if self._keeps_moments and table and rule and table.rule == rule.name:
+            return self._note("converted", name, "other options")
         had_moments = table or name in self._saved
         if had_moments and tensor in model.parts.names:
             return self._note("converted", name, "new moments")
@@ -178,7 +185,26 @@ class Adaptation:
         self._report[outcome].append(f"{name} ({detail})" if detail else name)
 
 
-def _has_rule(table: Table, rule: Rule) -> bool:
+def changes_only_options(
+    model: BoundModel, dense: Mapping[Tensor, Rule], tables: Mapping[Rows, Rule]
+) -> bool:
+    """Whether the stored rules are the program's, but with other options."""
+    names = model.parts.names
+    entries = [
+        (model.entries.get(names.get(p, "")), x) for p, x in dense.items()
+    ]
+    rules = {x.table: rule for x, rule in entries if x and x.table}
+    rules |= {rows.name: rule for rows, rule in tables.items()}
+    found = [
+        (model.cluster.table(x["name"]), rules[x["name"]])
+        for x in model.cluster.tables()
+        if x["name"] in rules
+    ]
+    is_same_kind = all(table.rule == rule.name for table, rule in found)
+    return is_same_kind and not all(itertools.starmap(has_rule, found))
+
+
+def has_rule(table: Table, rule: Rule) -> bool:
     """The rate does not count, because each push scales it."""
     return table.rule == rule.name and all(
         key == "lr" or table.rule_params.get(key) == value

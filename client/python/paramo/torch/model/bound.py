@@ -73,7 +73,7 @@ class BoundModel:
         """Says that there is nothing to resume, which may be a misspelling."""
         tables = (table["name"] for table in self.cluster.tables())
         names = [x[:-6] for x in tables if x.endswith(".model")]
-        similar = difflib.get_close_matches(self.name, names)
+        similar = difflib.get_close_matches(self.name, set(names) - {self.name})
         print(
             f"paramo: there is no model {self.name!r} to resume, so it starts "
             "anew"

@@ -49,6 +49,28 @@ def _check(extra: Any) -> None:
         ) from error
 
 
+def is_scheduler(kind: Any) -> bool:
+    """Takes an extra, or a saved state of one."""
+    fields = kind if isinstance(kind, dict) else dir(kind)
+    return "last_epoch" in fields or "_schedulers" in fields
+
+
+def with_own_options(own: Any, saved: Any) -> Any:
+    """Returns a saved state in which all optimizers have the script's groups.
+
+    `own` is the state with which the script begins.
+    """
+    if not (isinstance(own, dict) and isinstance(saved, dict)):
+        return saved
+    if not {"state", "param_groups"} <= own.keys() & saved.keys():
+        return {k: with_own_options(own.get(k), x) for k, x in saved.items()}
+    pairs = zip(own["param_groups"], saved["param_groups"], strict=False)
+    groups = [given | {"params": x["params"]} for given, x in pairs]
+    held = {key for group in groups for key in group["params"]}
+    state = {key: x for key, x in saved["state"].items() if key in held}
+    return saved | {"state": state, "param_groups": groups}
+
+
 def reports_to_schedulers(step: Step) -> Step:
     """Marks a `step` that records its calls, as a scheduler's patch would."""
     vars(step)[STEP_REPORTS] = True

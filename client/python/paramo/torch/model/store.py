@@ -16,6 +16,8 @@ from paramo.torch.model import stored_run
 from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.names import find_table, table_name
 
+ALIVE = "alive"
+RUNS = "runs"
 VALUE = "value/"
 EXTRAS = "extras/"
 RESIDUAL = "residual/"
@@ -171,9 +173,9 @@ class ModelStore:
                 return
 
     def discard_state(self) -> None:
-        """Keeps the manifest, the store of versions and a pending reset."""
+        """Keeps the manifest, the versions, the runs and a pending reset."""
         self._adopt()
-        kept = {"manifest", "versions"}
+        kept = {"manifest", "versions", RUNS, ALIVE}
         changes = dict.fromkeys(self._records.list().keys() - kept)
         if self.phase() is Phase.RESET:
             changes["run"] = json.dumps({"phase": Phase.RESET.value}).encode()

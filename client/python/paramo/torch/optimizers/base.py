@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
 import torch
@@ -13,13 +13,23 @@ from paramo.torch.messages import invalid
 from paramo.torch.model import extras
 from paramo.torch.model.publisher import Publishing
 from paramo.torch.private import HAS_STEPPED
-from paramo.torch.run.placement import Step
+from paramo.torch.run.placement import Step, average
 from paramo.torch.run.run import Run
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.versions import Metrics, PublishRequest
 
 T = TypeVar("T")
 Self = TypeVar("Self")
+
+
+class _Default:
+    """A property that a released subclass may replace with an attribute."""
+
+    def __init__(self, read: Callable[[Any], int]) -> None:
+        self._read, self.__doc__ = read, read.__doc__
+
+    def __get__(self, instance: Any, owner: Any = None) -> Any:
+        return self if instance is None else self._read(instance)
 
 
 class RunOptimizer(torch.optim.Optimizer):
@@ -32,12 +42,47 @@ class RunOptimizer(torch.optim.Optimizer):
     @property
     def steps(self) -> int:
         """The model's steps so far, over all its runs and workers."""
+        if tenure := self._paramo_run.tenure:
+            tenure.script.reads_steps = True
         return self._paramo_run.state.progress.steps
+
+    @_Default
+    def run_steps(self) -> int:
+        """The steps of the run that `run=` names, through all its restarts.
+
+        Without a label, it counts the steps since this worker's start.
+        """
+        tenure = self._paramo_run.tenure
+        return tenure.steps if tenure else self.steps
 
     @property
     def epoch(self) -> int:
-        """The model's completed loops over `batches`, over all its runs."""
+        """The completed loops over `batches`. A new `run=` starts at 0."""
+        if tenure := self._paramo_run.tenure:
+            tenure.script.reads_epoch = True
         return self._paramo_run.batches.epoch
+
+    @_Default
+    def rank(self) -> int:
+        """From 0 to `size` - 1; it is $RANK if the launcher fills all ranks."""
+        return self._paramo_run.placement.team.own_rank
+
+    @_Default
+    def size(self) -> int:
+        """The run's `workers`."""
+        return self._paramo_run.placement.team.size
+
+    def mean(self, value: Any, examples: float = 1) -> Any:
+        """Averages a metric over the workers that call this at the same point.
+
+        Returns a float for a number, and a detached tensor for a tensor. The
+        result has the same bits on all of them.
+
+        With dense layers on the servers, a worker that has rejoined its job
+        gets its own value until its first step. Under a policy other than BSP,
+        it waits for all live workers, so call it between epochs.
+        """
+        return average(self._paramo_run.placement.mean, value, examples)
 
     def batches(self, loader: Iterable[Any], *,
                 accumulate: int | None = None) -> Iterator[Any]:
@@ -196,6 +241,11 @@ class RunOptimizer(torch.optim.Optimizer):
 
         With dense layers on the workers, it waits until all have finished, and
         ends the run. All then have the final state. Later workers are refused.
+
+        A run with a label has finished once its last worker has called this.
+
+        Raises:
+            FailedPrecondition: the state is not finite, and is not saved.
         """
         self.__exit__(None, None, None)
 
@@ -203,7 +253,7 @@ class RunOptimizer(torch.optim.Optimizer):
         return self
 
     def __exit__(self, *error: Any) -> None:
-        """Calls `close`. After an exception, the run stays unfinished."""
+        """Calls `close`. An exception saves, but leaves the run unfinished."""
         self._paramo_run.close(error[1])
 
     def _paramo_adopt(self, run: Run[Any]) -> None:

@@ -24,6 +24,9 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.optimizers import wrapped
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.registry import registry
+from paramo.torch.run import process
+from paramo.torch.run.label import label_of
+from paramo.torch.run.launch import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.servers.placement import OnServers, untrained
@@ -57,7 +60,11 @@ class DistributedOptimizer(RunOptimizer):
             enclosing `cluster.job`, if there is one.
         name: of the job and the tensors. A connection's open optimizers are
             called "dense", "dense-2" and so on by default.
-        workers, timeout: as for `Cluster.job`.
+        workers, timeout: as for `Cluster.job`. With `sync` and a label,
+            `workers` is $WORLD_SIZE by default, and otherwise 1.
+        run: a label of at most 200 characters; by default $PARAMO_RUN. The same
+            label resumes everything. A new one applies `existing` once, and
+            takes the epoch, the schedule and all options from the script.
         existing: "resume" or "reset" weights that the cluster already has, or
             "adapt" them to a changed `model`. The default resumes with a
             warning.
@@ -75,17 +82,20 @@ class DistributedOptimizer(RunOptimizer):
     Raises:
         InvalidArgument: the servers have no rule for the optimizer.
         SchemaMismatch: existing weights have another shape or rule.
+        RunFinished: the run of this label has finished.
+        FailedPrecondition: another run is alive, or has replaced this one.
     """
 
     _paramo_run: Run[OnServers]
 
     def __init__(self, optimizer: torch.optim.Optimizer,
                  cluster: Cluster | None = None, *, sync: Sync | None = None,
-                 name: str | None = None, workers: int = 1,
+                 name: str | None = None, workers: int | None = None,
                  timeout: float = 1800.0, existing: str | None = None,
                  compress: str | None = None, model: nn.Module | None = None,
                  checkpoint_steps: int | None = 200, scheduler: Any = None,
                  scaler: Any = None, state: Iterable[Any] = (),
+                 run: str | None = None,
                  **options: Any) -> None:
         check_existing(existing, *["adapt"] * (model is not None))
         if unknown := options.keys() - _DENSE_OPTIONS:
@@ -100,27 +110,31 @@ class DistributedOptimizer(RunOptimizer):
         for group in optimizer.param_groups:
             translate.rule_of(optimizer, group)
         given = extras.by_argument(scheduler, scaler, state)
-        if given and model is None:
-            raise invalid("scheduler=, scaler= and state= are saved with a "
-                          "model", "pass model=, or call distribute")
+        label = label_of(run)
+        if (given or label) and model is None:
+            raise invalid("scheduler=, scaler=, state= and run= are saved with "
+                          "a model", "pass model=, or call distribute")
+        if workers is None:
+            workers = count_workers(None, label) if sync else 1
         super().__init__(optimizer.param_groups, optimizer.defaults)
         self.param_groups, self.optimizer = optimizer.param_groups, optimizer
         vars(self)["state"] = optimizer_state.AbsentState(optimizer)
         cluster = cluster or default_cluster()
+        process.make_room(cluster, name, label)
         self.name = name or registry(cluster).unused_name("dense")
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         loaded = Position.found_in(self.param_groups)
-        self._paramo_adopt(run := Run(
+        self._paramo_adopt(made := Run(
             functools.partial(OnServers, sync=sync, workers=workers,
                               timeout=timeout, options=options),
             Policy(), cluster, self.name, optimizer,
             None if model is None else BoundModel.of(cluster, self.name, model,
                                                      "servers"),
             given, Position(data=loaded.data if loaded else None), existing,
-            checkpoint_steps))
-        wrapped.link(self, run.pipeline.tables)
-        if model is not None and run.pipeline.tables.names:
-            wrapped.follow_loads(model, run.placement.follow_load)
+            checkpoint_steps, label))
+        wrapped.link(self, made.pipeline.tables)
+        if model is not None and made.pipeline.tables.names:
+            wrapped.follow_loads(model, made.placement.follow_load)
 
     @property
     def job(self) -> Job | None:
@@ -158,8 +172,9 @@ class DistributedOptimizer(RunOptimizer):
         number as the first argument is taken as `examples`. In a job, `loss`
         or the closure's result is shown on the dashboard.
 
-        A step that Ctrl-C interrupts is still applied. If a gradient is
-        rejected, it raises, the others are applied, and the loop may continue.
+        A step that Ctrl-C interrupts is still applied. If a gradient is not
+        finite, the step applies none and raises InvalidArgument. It is counted,
+        and the loop may continue.
         """
         return self._paramo_step(closure, examples, loss)
 

@@ -24,6 +24,9 @@ from paramo.torch.messages import check_count, check_existing, invalid
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.optimizers.base import RunOptimizer
+from paramo.torch.run import process
+from paramo.torch.run.label import label_of
+from paramo.torch.run.launch import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step import accelerated
@@ -47,10 +50,13 @@ class ReplicatedOptimizer(RunOptimizer):
         optimizer: any optimizer of the model's parameters. Use the returned
             object in its place.
         cluster: by default, a connection to $PARAMO_ADDRESS.
-        workers: how many must be present for the run to start.
+        workers: how many must be present for the run to start. The default is
+            $WORLD_SIZE for a run with a label, and otherwise 1.
         min_workers, max_workers: bound their number later. Workers beyond
             `max_workers`, which is `workers` by default, wait as spares.
         name: of the model in the cluster.
+        run: a label, as for `DistributedOptimizer`. With it, `checkpoint_steps`
+            is 200 by default.
         existing: "resume", "reset" or "adapt" what the cluster has of it. The
             default resumes. A reset spares an unfinished run that has a save.
         scheduler, scaler: a learning-rate scheduler and a `GradScaler`.
@@ -76,8 +82,9 @@ class ReplicatedOptimizer(RunOptimizer):
     Raises:
         InvalidArgument: an argument is invalid, or the model or the options
             differ from those of the other workers.
-        FailedPrecondition: the run is finished; see `continue_run` and
-            `reset_run`.
+        RunFinished: the run of this label has finished.
+        FailedPrecondition: another run is alive, or a run without a label is
+            finished; see `continue_run` and `reset_run`.
         DeadlineExceeded: workers are missing, or no rank became free.
     """
 
@@ -98,10 +105,11 @@ class ReplicatedOptimizer(RunOptimizer):
         optimizer: Optimizer,
         cluster: Cluster | None = None,
         *,
-        workers: int = 1,
+        workers: int | None = None,
         min_workers: int = 1,
         max_workers: int | None = None,
         name: str = "model",
+        run: str | None = None,
         existing: str | None = None,
         scheduler: Any = None,
         scaler: Any = None,
@@ -122,7 +130,13 @@ class ReplicatedOptimizer(RunOptimizer):
         _check_arguments(model, optimizer, policy, local_steps, outer, network)
         self.optimizer, self.name = optimizer, name
         cluster = cluster or default_cluster()
-        network["size"] = check_count("workers", workers)
+        label = label_of(run)
+        if workers is None and max_workers is not None and not label:
+            workers = 1  # the others join later
+        network["size"] = check_count("workers", count_workers(workers, label))
+        if label and checkpoint_steps is None:
+            checkpoint_steps = 200
+        process.make_room(cluster, name, label)
         network.update(
             min_size=min_workers, max_size=max_workers, timeout=timeout
         )
@@ -130,7 +144,7 @@ class ReplicatedOptimizer(RunOptimizer):
         given = Options(
             network, compress, local_steps, outer, kinds, bucket_bytes
         )
-        run = Run(
+        made = Run(
             functools.partial(OnWorkers, options=given),
             policy,
             cluster,
@@ -141,8 +155,9 @@ class ReplicatedOptimizer(RunOptimizer):
             _own_progress(optimizer, steps, epoch),
             check_existing(existing, "adapt"),
             checkpoint_steps,
+            label,
         )
-        self._paramo_adopt(run)
+        self._paramo_adopt(made)
 
     def __new__(cls, *args: Any, **options: Any) -> Any:
         # A subclass has its own arguments, and always gets its own instance.
@@ -198,14 +213,6 @@ class ReplicatedOptimizer(RunOptimizer):
     ) -> Any:
         """Returns `loader`, since a run without tables pulls nothing."""
         return loader
-
-    def mean(self, value: Any, examples: float = 1) -> Any:
-        """Averages a metric over the workers that call this at the same point.
-
-        Returns a float for a number, and a detached tensor for a tensor. The
-        result has the same bits on all of them.
-        """
-        return self._paramo_run.placement.update.mean(value, examples)
 
     @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]

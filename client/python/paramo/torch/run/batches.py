@@ -12,9 +12,9 @@ from paramo.torch.data.feed import Feed
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Pace
-from paramo.torch.data.sampler import Sampler
+from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import warn
+from paramo.torch.messages import NEW_RUN, warn
 from paramo.torch.run import preemption
 from paramo.torch.run.state import RunState
 from paramo.torch.step.prefetcher import PrefetchedLoader
@@ -32,7 +32,7 @@ class Batches:
     ) -> None:
         self._state, self._progress = state, state.progress
         self.pace, self.feed, self._watched = pace, Feed(pace, adapts), watched
-        self._has_epoch = state.policy.owns_epoch
+        self._has_epoch, self.has_looped = state.policy.owns_epoch, False
 
     @property
     def epoch(self) -> int:
@@ -52,6 +52,9 @@ class Batches:
     def run(self, loader: Any, accumulate: int | None) -> Iterator[Any]:
         loop = Loop(loader, accumulate, self._progress.batch)
         self.pace.check()
+        if not self.has_looped:
+            self._check_data(loop)
+        self.has_looped = True
         return self.one_epoch(loop)
 
     def one_epoch(self, loop: Loop) -> Iterator[Any]:
@@ -82,6 +85,23 @@ class Batches:
             )
         if progress.epoch == epoch:
             pace.end_epoch(epoch, is_complete=True)
+
+    def _check_data(self, loop: Loop) -> None:
+        """Called before the first loop."""
+        state, source = self._state, loop.source
+        if isinstance(source, DatasetSource):
+            is_scheduled = "initial_lr" in state.optimizer.param_groups[0]
+            source.check(self.pace.workers, is_scheduled)
+        if self.epoch and not state.label:
+            before = self.pace.keeper.read().data
+            if before.get("examples") not in (
+                None,
+                source.data.get("examples"),
+            ):
+                warn(
+                    f"{state.name!r} resumes at epoch {self.epoch} with other "
+                    f"data. {NEW_RUN}"
+                )
 
     def shards(self, shards: Shards, wrapped: Any) -> Iterator[Shard] | None:
         """Serves `job.shards()`, unless the coordinator has to lease the data.

@@ -8,12 +8,17 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+import torch
 from torch import Tensor
 
+from paramo.cluster import Cluster
+from paramo.errors import ParamoError
 from paramo.rules import Rule
 from paramo.torch.data.pace import Pace
 from paramo.torch.data.position import Position
 from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import invalid
+from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
@@ -30,7 +35,7 @@ class Step:
         found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
         result: of the closure.
         updates: the dense layers take this step.
-        warning: is given once the step is counted.
+        warning, error: is given or raised once the step is counted.
     """
 
     closure: Callable[[], Any] | None = None
@@ -41,6 +46,12 @@ class Step:
     result: Any = None
     updates: bool = True
     warning: str | None = None
+    error: ParamoError | None = None
+
+    def reject(self, error: ParamoError | None) -> None:
+        """Skips the update, if there is an error."""
+        if error:
+            self.error, self.updates = error, False
 
 
 class Purpose(enum.Enum):
@@ -85,7 +96,10 @@ class Placement:
         """Returns the rule of each dense parameter that the servers update."""
         return {}
 
-    def can_load(self, training: Any) -> bool:
+    def before_new_rules(self, plan: StartPlan) -> None:
+        """A new run is about to replace the servers' tensors, for its options."""
+
+    def can_load(self, plan: StartPlan, training: Any) -> bool:
         """Whether it can take the training state that workers have saved."""
         return False
 
@@ -96,6 +110,10 @@ class Placement:
         """Sets the dense layers and the progress, and binds the tables."""
         raise NotImplementedError
 
+    def renew(self) -> None:
+        """Saves the state with which a new run begins, on one worker."""
+        self.save()
+
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         """Ends the start, on every worker."""
 
@@ -104,13 +122,20 @@ class Placement:
     def reduce(self, step: Step) -> Push | None:
         """Completes the gradients. Returns what to push, if anything."""
         self._state.pipeline.tables.bind()
-        return Push(1 if step.examples is None else step.examples)
+        step.reject(
+            self._state.model and finite.check_gradients(self._state.model)
+        )
+        return Push(1 if step.examples is None else step.examples, step.updates)
 
     def agree(self, step: Step, flight: Flight) -> None:
         """Waits until the peers have pushed, if the update requires that."""
+        step.reject(flight.rejection)
 
     def apply(self, step: Step) -> bool:
-        """Returns whether the step now counts, even if its push fails."""
+        """Returns whether the step now counts, even if its push fails.
+
+        It changes nothing unless the step `updates`.
+        """
         raise NotImplementedError
 
     def count(self, step: Step) -> None:
@@ -140,11 +165,29 @@ class Placement:
     def save(self) -> None:
         raise NotImplementedError
 
+    def save_last(self) -> None:
+        """Saves the last whole step without the peers, if saves need them."""
+
     def paused(self) -> contextlib.AbstractContextManager[None]:
         """Lets snapshots proceed while this worker waits between two steps."""
         return contextlib.nullcontext()
 
     # Other calls of the program.
+
+    def blocks(self, cluster: Cluster) -> bool:
+        """Whether it keeps another run of its name out of that connection."""
+        return False
+
+    def mean(self, values: Tensor, weight: float) -> Tensor:
+        """Averages float64 values over the workers that call at this point."""
+        return weighted_mean(self.team.gather((values, weight)), values)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns its state that neither model nor optimizer has."""
+        return {}
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        """Called on every worker."""
 
     def cancel_backward(self) -> None:
         """Abandons the work of a backward pass that has raised an error."""
@@ -159,5 +202,29 @@ class Placement:
     def flush(self, is_stopping: bool) -> None:
         """Completes the work that the last save must include."""
 
-    def note_error(self) -> None:
+    def note_error(self, error: BaseException) -> None:
         """An exception has ended the training loop."""
+
+
+def weighted_mean(parts: list[tuple[Tensor, float]], own: Tensor) -> Tensor:
+    """Leaves out values of weight 0, which may be NaN. `own` is the default."""
+    if any(values.numel() != own.numel() for values, _ in parts):
+        raise invalid(
+            "the workers' values have different sizes",
+            "pass tensors of one shape to mean()",
+        )
+    terms = [x.view(own.shape) * weight for x, weight in parts if weight > 0]
+    total = sum(weight for _, weight in parts if weight > 0)
+    return torch.stack(terms).sum(0) / total if terms else own
+
+
+def average(
+    mean: Callable[[Tensor, float], Tensor], value: Any, weight: float
+) -> Any:
+    """Applies `Placement.mean` to a number or a tensor, and keeps its type."""
+    own = torch.as_tensor(value, dtype=torch.float64, device="cpu").detach()
+    own = mean(own, float(weight))
+    if not isinstance(value, Tensor):
+        return own.tolist()
+    dtype = value.dtype if value.is_floating_point() else torch.float64
+    return own.to(value.device, dtype)

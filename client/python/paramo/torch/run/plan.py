@@ -19,6 +19,13 @@ class Action(enum.Enum):
     REJOIN = enum.auto()  # the same, while other workers train them
 
 
+class Occasion(enum.Enum):
+    UNKNOWN = enum.auto()  # the run has no label
+    RELAUNCH = enum.auto()  # the same, but its launcher has restarted it
+    NEW = enum.auto()  # no worker has completed a start with its label
+    RESTART = enum.auto()
+
+
 class Survey(NamedTuple):
     """What a placement has found in the cluster.
 
@@ -51,19 +58,36 @@ class StartPlan:
 
     action: Action
     survey: Survey
+    occasion: Occasion
     is_requested: bool
     adapts: bool
     is_strict: bool
     spares_run: bool
 
     @staticmethod
-    def of(existing: str | None, survey: Survey) -> StartPlan:
-        action = _decide(existing, survey)
+    def of(
+        existing: str | None, survey: Survey, occasion: Occasion
+    ) -> StartPlan:
+        action = _decide(existing, survey, occasion)
+        is_restart = occasion is Occasion.RESTART
+        if occasion is Occasion.RELAUNCH:
+            survey = survey._replace(unfinished="the launcher has restarted it")
         spares = existing == "reset" and action is not Action.RESET
-        adapts, is_strict = existing == "adapt", existing == "resume"
-        is_spared = spares and bool(survey.unfinished)
         return StartPlan(
-            action, survey, bool(existing), adapts, is_strict, is_spared
+            action,
+            survey,
+            occasion,
+            is_requested=bool(existing) or is_restart,
+            adapts=existing == "adapt",
+            is_strict=existing == "resume",
+            spares_run=spares and bool(survey.unfinished) and not is_restart,
+        )
+
+    @property
+    def renews(self) -> bool:
+        """Whether the position, schedule and options come from the script."""
+        return (
+            self.occasion is Occasion.NEW and self.action is not Action.REJOIN
         )
 
     @property
@@ -80,14 +104,17 @@ class StartPlan:
         return Winner.CLUSTER if is_meant else None
 
 
-def _decide(existing: str | None, survey: Survey) -> Action:
+def _decide(existing: str | None, survey: Survey, occasion: Occasion) -> Action:
     """A restarted worker has the arguments of its first start, so a reset never
     discards a run that is known to be unfinished."""
     phase = survey.phase
     if survey.peers_train:
         return Action.REJOIN
-    if phase is Phase.RESET:
+    is_new = occasion is Occasion.NEW
+    if phase is Phase.RESET or (is_new and existing == "reset"):
         return Action.RESET
+    if survey.is_stored and occasion in (Occasion.RESTART, Occasion.RELAUNCH):
+        return Action.RESUME
     if phase is Phase.CONTINUED or (phase and survey.is_trained()):
         return Action.RESUME
     if existing == "reset":
@@ -96,4 +123,5 @@ def _decide(existing: str | None, survey: Survey) -> Action:
         return Action.START
     if existing or phase or survey.is_trained():
         return Action.RESUME
-    return Action.RESET if survey.resets_untrained else Action.GIVE_WAY
+    resets = survey.resets_untrained or is_new
+    return Action.RESET if resets else Action.GIVE_WAY

@@ -5,14 +5,17 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
+import re
 import signal
-import threading
 import time
 import weakref
 from collections.abc import Iterator
 from typing import Any, Protocol
 
-# Kubernetes and torchrun kill a process 30 s after SIGTERM.
+from paramo.torch.messages import invalid
+from paramo.torch.run import interrupts
+
+# Kubernetes and torchrun kill a process 30 s after SIGTERM by default.
 GRACE_SECONDS = 20.0
 # A worker trains on for so long, in case its peers get the signal too.
 AGREEMENT_SECONDS = 1.0
@@ -43,20 +46,21 @@ class _Handler:
         ] = []  # in the order of first steps
         self.pid = os.getpid()
         self.requested_at: float | None = None
-        self.is_exiting = self._is_overdue = False
-        self._timer: threading.Timer | None = None
+        self.is_exiting, self._grace = False, _grace_seconds()
+        self._timer: interrupts.Alarm | None = None
         self._previous: Any = signal.signal(signal.SIGTERM, self)
 
     def __call__(self, number: int, frame: Any) -> None:
         if os.getpid() != self.pid or not self.open_runs():
             self.forward(frame)
-        elif self._is_overdue:
-            self.finish(frame)
+        elif self._timer and self._timer.has_rung:
+            if interrupts.is_protected():
+                self._timer = interrupts.Alarm(AGREEMENT_SECONDS, number)
+            else:
+                self.finish(frame)
         elif self.requested_at is None:
             self.requested_at = time.monotonic()
-            self._timer = threading.Timer(GRACE_SECONDS, self._expire)
-            self._timer.daemon = True
-            self._timer.start()
+            self._timer = interrupts.Alarm(self._grace, number)
             _ignore_loader_deaths()
             # The signal may have interrupted a write to sys.stderr.
             with contextlib.suppress(OSError):
@@ -86,9 +90,9 @@ class _Handler:
         return not callable(self._previous)
 
     def clear(self) -> None:
-        self.requested_at, self._is_overdue = None, False
-        if self._timer is not None:
-            self._timer.cancel()
+        self.requested_at, timer, self._timer = None, self._timer, None
+        if timer is not None:
+            timer.cancel()
 
     def remove(self) -> None:
         installed: object = signal.getsignal(signal.SIGTERM)
@@ -103,10 +107,6 @@ class _Handler:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.raise_signal(signal.SIGTERM)
 
-    def _expire(self) -> None:
-        self._is_overdue = True
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
-
 
 _handler: _Handler | None = None
 
@@ -114,7 +114,7 @@ _handler: _Handler | None = None
 def watch(run: Stoppable) -> None:
     """Called when a run begins to train. It does nothing on other threads."""
     global _handler
-    if threading.current_thread() is not threading.main_thread():
+    if not interrupts.is_main_thread():
         return
     if _handler is None or _handler.pid != os.getpid():
         if signal.getsignal(signal.SIGTERM) in (signal.SIG_IGN, None):
@@ -130,10 +130,7 @@ def forget(run: Stoppable) -> None:
     if (handler := _handler) is None or not _is_watched(run):
         return
     handler.runs = [x for x in handler.runs if x() not in (None, run)]
-    if (
-        not handler.runs
-        and threading.current_thread() is threading.main_thread()
-    ):
+    if not handler.runs and interrupts.is_main_thread():
         _handler, is_pending = None, handler.requested_at is not None
         handler.clear()
         handler.remove()
@@ -180,6 +177,14 @@ def stopping_on_error(run: Stoppable) -> Iterator[None]:
         if level():
             stop(run)
         raise
+
+
+def _grace_seconds() -> float:
+    """Returns how long the process may take to reach the end of a step."""
+    text = os.getenv("PARAMO_GRACE_SECONDS") or str(GRACE_SECONDS)
+    if not re.fullmatch(r"\d{1,9}(\.\d*)?", text):
+        raise invalid(f"PARAMO_GRACE_SECONDS is {text!r}", "set it to seconds")
+    return float(text)
 
 
 def _is_watched(run: Stoppable) -> bool:

@@ -11,22 +11,38 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import ParamoError, PermissionDenied
+from paramo.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    ParamoError,
+    PermissionDenied,
+    Unavailable,
+)
 from paramo.internal import Link
-from paramo.torch.data.position import POSITION, Position, without_position
+from paramo.torch.data.position import (
+    PLACEMENT,
+    POSITION,
+    Position,
+    without_position,
+)
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.finite import SaveGuard
 from paramo.torch.model.parts import Parts
 from paramo.torch.private import HAS_STEPPED
 from paramo.torch.registry import registry
-from paramo.torch.run import preemption, start
+from paramo.torch.run import preemption, process, start
 from paramo.torch.run.batches import Batches
+from paramo.torch.run.interrupts import DeferredInterrupt
 from paramo.torch.run.placement import Placement, Purpose, Step
 from paramo.torch.run.saver import Saver
 from paramo.torch.run.state import Interval, Policy, RunState
+from paramo.torch.run.tenure import Tenure
 from paramo.torch.step.pipeline import Pipeline
 
 P = TypeVar("P", bound=Placement)
+
+_OUTAGES = DeadlineExceeded, Unavailable  # a save would wait and fail as well
 
 
 class Run(Generic[P]):
@@ -36,6 +52,7 @@ class Run(Generic[P]):
 
     Attributes:
         cleanup: runs when the worker leaves.
+        tenure: None without a model.
     """
 
     def __init__(
@@ -50,20 +67,26 @@ class Run(Generic[P]):
         progress: Position,
         existing: str | None,
         checkpoint_steps: int | None,
+        label: str | None = None,
     ) -> None:
+        for other in (
+            registry(cluster).runs if model and model.is_in_use else ()
+        ):
+            label = other.state.label if other.state.model is model else label
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
         self.pipeline = Pipeline(cluster, optimizer, names)
         interval = Interval(checkpoint_steps, progress)
         self.state = RunState(
             policy, cluster, name, optimizer, model, extras, self.pipeline,
-            progress, interval,
+            progress, interval, SaveGuard(model, optimizer, extras), label,
         )  # fmt: skip
+        self.tenure = model and Tenure(self.state, model)
         self.placement, self.cleanup = place(self.state), contextlib.ExitStack()
         self.is_open = True
         self._batches: Batches | None = None
         self._stop_hooks = contextlib.ExitStack()
-        self._defers_stop = False
+        self._defers_stop = self._is_started = False
         try:
             self._start(existing)
         except BaseException as error:
@@ -72,6 +95,9 @@ class Run(Generic[P]):
                     "; to predict without training, call paramo.torch.attach"
                 )
             self.leave(error)
+            if isinstance(error, FailedPrecondition):
+                if self.tenure and self.tenure.label:  # it may have waited
+                    self.tenure.label.check_open()
             raise
 
     @property
@@ -89,8 +115,10 @@ class Run(Generic[P]):
         if step.closure and not self.state.policy.repeats_closure:
             _evaluate(step, step.closure)
         pipeline.steps.catch_up()
-        push = placement.reduce(step)
-        with self._naming_errors():
+        if self.tenure:
+            self.tenure.before_step(lambda: placement.team)
+        with self._naming_errors(), DeferredInterrupt():
+            push = placement.reduce(step)
             if flight := push and pipeline.send(push, step.loss):
                 placement.agree(step, flight)
             counts = placement.apply(step)
@@ -101,6 +129,8 @@ class Run(Generic[P]):
                     placement.count(step)
                     # Its scheduler checks that the wrapped one has stepped.
                     vars(self.state.optimizer)[HAS_STEPPED] = True
+            if step.error:
+                raise step.error
         if step.warning:
             warn(step.warning)
         if self.state.interval.is_due():
@@ -120,10 +150,13 @@ class Run(Generic[P]):
             progress.add_to(saved, ledger)
         elif ledger and ledger.data:
             Position(progress.steps, ledger.epoch).add_to(saved, ledger)
+        if own := self.placement.state_dict():
+            saved["param_groups"][0][PLACEMENT] = own
         return saved
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         found = Position.found_in(saved["param_groups"])
+        own = saved["param_groups"][0].get(PLACEMENT) if found else None
         saved = without_position(saved) if found else saved
         if not self.state.policy.has_tables:
             self.state.optimizer.load_state_dict(saved)
@@ -132,6 +165,8 @@ class Run(Generic[P]):
         else:
             self.placement.before_load()
             self.pipeline.load_moments(saved)
+        if own:
+            self.placement.load_state_dict(own)
         if found and self._batches and self.placement.takes_position(found):
             self._batches.load(found.data)
 
@@ -143,11 +178,12 @@ class Run(Generic[P]):
             if error is None:
                 self._flush(is_stopping=False)
                 self.saver.save_trained(Purpose.CLOSE)
+                self._finish()
             else:
-                self.placement.note_error()
-            if isinstance(error, KeyboardInterrupt | SystemExit):
-                with contextlib.suppress(ParamoError):  # keep the first error
-                    self.saver.save_alone(Purpose.CLOSE)
+                self.placement.note_error(error)
+                if not isinstance(error, _OUTAGES):
+                    with contextlib.suppress(ParamoError):  # keep the first one
+                        self.saver.save_alone(Purpose.CLOSE)
         except BaseException as failed:
             error = failed
             raise
@@ -159,17 +195,36 @@ class Run(Generic[P]):
         was_open, self.is_open = self.is_open, False
         has_unsent = error is None and self.pipeline.tables.has_unsent()
         try:
+            if was_open and self.tenure and self._is_started:
+                is_alone = error is None or self.placement.team.size == 1
+                self.tenure.leave(is_alone and not isinstance(error, _OUTAGES))
             kind = None if error is None else type(error)
             self.cleanup.__exit__(kind, error, None)
             if was_open and error is None and self.state.model:
                 self.state.model.publisher.wait()
         finally:
+            process.remove(self)
             preemption.forget(self)
         if has_unsent:
             warn(
                 "embedding gradients were discarded; while an optimizer is "
                 "open, only its step() applies them"
             )
+
+    def abandon(self) -> None:
+        """The connection closes before the run, which stays unfinished."""
+        process.remove(self)
+        try:
+            self.saver.save_alone()
+            self.placement.save_last()
+        finally:
+            if self.tenure:
+                self.tenure.leave(self.placement.team.size == 1)
+        if self.tenure:
+            self.tenure.note_abandoned(self.batches.has_looped)
+
+    def blocks(self, cluster: Cluster) -> bool:
+        return self.placement.blocks(cluster)
 
     def save_for_exit(self) -> None:
         if self.is_open:
@@ -178,7 +233,9 @@ class Run(Generic[P]):
 
     def _start(self, existing: str | None) -> None:
         state, placement, cleanup = self.state, self.placement, self.cleanup
-        shared, feed = registry(state.cluster), None
+        shared, feed, tenure = registry(state.cluster), None, self.tenure
+        if tenure:
+            tenure.admit()
         if state.policy.has_tables:
             self.pipeline.open(state.name)
             cleanup.callback(self.pipeline.close, state.name)
@@ -191,7 +248,7 @@ class Run(Generic[P]):
         self.saver = Saver(state, placement, feed)
         with self._naming_errors():
             placement.team.start(
-                lambda: start.begin(state, placement, existing)
+                lambda: start.begin(state, placement, existing, tenure)
             )
             placement.begin(cleanup)
         cleanup.push(self._stop_hooks)
@@ -200,13 +257,29 @@ class Run(Generic[P]):
             shared.savers.add(self.saver)
             cleanup.callback(shared.savers.remove, self.saver)
         if self._batches:
-            state.optimizer.param_groups[0].pop(POSITION, None)
+            for key in (POSITION, PLACEMENT):
+                state.optimizer.param_groups[0].pop(key, None)
             loaded = state.progress.data and state.progress.ledger().encode()
             self._batches.load(loaded, only_if_absent=True)
             member = Link(state.cluster).member
             if member and state.policy.has_tables:
                 member.feed_with(self._batches.shards)
                 cleanup.callback(member.feed_with, None)
+        self._is_started = True
+        if tenure:
+            tenure.after_start(placement.team)
+        shared.runs.add(self)
+        cleanup.callback(shared.runs.remove, self)
+        has_saves = state.policy.saves_together and state.interval.every
+        process.add(self, holds=bool(state.label or has_saves))
+
+    def _finish(self) -> None:
+        """Of several optimizers, the last one ends the run."""
+        model, others = self.state.model, registry(self.state.cluster).runs
+        if not self.tenure or self.state.cluster.closed:
+            return
+        if not any(x.state.model is model and x is not self for x in others):
+            self.tenure.finish(self.batches.has_looped)
 
     def _save_trained(self) -> None:
         self.saver.save_trained()

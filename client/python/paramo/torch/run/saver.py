@@ -12,6 +12,7 @@ from paramo.torch.data.feed import Feed
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.publisher import Publishing, left_to_peer
 from paramo.torch.registry import registry
+from paramo.torch.run import interrupts
 from paramo.torch.run.placement import Placement, Purpose
 from paramo.torch.run.state import RunState
 from paramo.versions import PublishRequest
@@ -30,7 +31,8 @@ class Saver:
         if self._prepare(purpose) and self._state.model:
             with self.placement.saving(purpose) as is_chosen:
                 if is_chosen:
-                    self.placement.save()
+                    with interrupts.protected():
+                        self.placement.save()
 
     def save_trained(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
         """A process that only predicts writes nothing."""
@@ -41,7 +43,7 @@ class Saver:
 
     def save_alone(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
         """For the moments at which the peers cannot be expected to save too."""
-        if not self._state.policy.saves_together:
+        if not self._state.policy.saves_together and self._state.guard.allows():
             self.save_trained(purpose)
 
     @contextlib.contextmanager
@@ -75,6 +77,9 @@ class Saver:
                 return model.publisher.start(request)
 
     def _prepare(self, purpose: Purpose) -> bool:
+        if self._state.interval.every or purpose is not Purpose.CLOSE:
+            if error := self._state.guard.error():
+                raise error
         if (can_save := self.placement.can_save(purpose)) and self._feed:
             self._feed.record()
         return can_save

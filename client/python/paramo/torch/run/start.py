@@ -2,31 +2,55 @@
 
 from __future__ import annotations
 
+import functools
+
 from paramo.errors import ParamoError
-from paramo.torch.messages import warn
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import invalid, warn
 from paramo.torch.model import checks
-from paramo.torch.model.adapt import Adaptation
+from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.label import Label
 from paramo.torch.run.placement import Placement
-from paramo.torch.run.plan import Action, StartPlan
+from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.state import RunState
+from paramo.torch.run.tenure import Tenure
 
 
-def begin(state: RunState, placement: Placement, existing: str | None) -> None:
+def begin(
+    state: RunState,
+    placement: Placement,
+    existing: str | None,
+    tenure: Tenure | None,
+) -> StartPlan:
     """A reset or an adaptation runs on one worker while the others wait."""
-    plan = StartPlan.of(existing, placement.survey())
+    occasion = tenure.occasion() if tenure else Occasion.UNKNOWN
+    plan = StartPlan.of(existing, placement.survey(), occasion)
     model, tables, team = state.model, state.pipeline.tables, placement.team
+    is_first = bool(model and not model.is_in_use)
+    if occasion is Occasion.NEW and not plan.renews and is_first:
+        raise invalid(
+            f"run {state.label!r} is new, but its job has taken steps",
+            "pass sync= instead of entering the job, or call delete_job first",
+        )
+    if tenure:
+        tenure.before_load(plan)
     tables.winner = plan.winner
+    if plan.keeps and occasion in (Occasion.RESTART, Occasion.RELAUNCH):
+        tables.keep_rows()
     if plan.action is Action.RESET:
-        if not (plan.is_requested or plan.survey.phase):
+        if not (plan.is_requested or plan.survey.phase or state.label):
             warn_of_untrained(state.name)
         team.once(lambda: _reset(state, placement, plan))
         placement.reload()
     elif model and model.stored:
         if plan.adapts and plan.action is not Action.REJOIN:
-            team.once(lambda: _adapt(state, placement, model))
+            team.once(lambda: _adapt(state, placement, model, plan))
             placement.reload()
         _check(state, placement, model, plan)
+        if plan.renews and not plan.adapts:
+            team.once(lambda: _adapt(state, placement, model, plan))
+            placement.reload()
         model.resume_tables()
     elif model and plan.is_requested and team.is_leader:
         if not (plan.survey.is_stored or plan.survey.is_unrecorded()):
@@ -34,6 +58,12 @@ def begin(state: RunState, placement: Placement, existing: str | None) -> None:
     placement.load(plan)
     if plan.spares_run:
         warn(f'existing="reset" resumes, because {plan.survey.unfinished}')
+    if model and tenure:
+        tenure.after_load(plan)
+        if tenure.label and plan.renews:
+            label = tenure.label
+            team.once(lambda: _renew(state, placement, label, is_first))
+    return plan
 
 
 def warn_of_untrained(name: str) -> None:
@@ -52,9 +82,28 @@ def _reset(state: RunState, placement: Placement, plan: StartPlan) -> None:
     state.pipeline.tables.reset_moments()
 
 
-def _adapt(state: RunState, placement: Placement, model: BoundModel) -> None:
-    tables = state.pipeline.tables.rules()
-    Adaptation(model).run(placement.server_rules(), tables, placement.can_load)
+def _adapt(
+    state: RunState, placement: Placement, model: BoundModel, plan: StartPlan
+) -> None:
+    """A table's rule is fixed, so other betas in a new run need new tables."""
+    rules = placement.server_rules(), state.pipeline.tables.rules()
+    if not (plan.adapts or changes_only_options(model, *rules)):
+        return
+    if plan.renews:
+        placement.before_new_rules(plan)
+    adaptation = Adaptation(model, keeps_moments=plan.renews)
+    adaptation.run(*rules, functools.partial(placement.can_load, plan))
+
+
+def _renew(
+    state: RunState, placement: Placement, label: Label, is_first: bool
+) -> None:
+    """A start that is killed before the last commit is repeated."""
+    assert state.model is not None
+    if is_first:
+        StoredKeeper(state.pipeline, state.model).renew()
+    placement.renew()
+    label.begin(state.progress.steps)
 
 
 def _check(

@@ -11,6 +11,7 @@ from paramo.cluster import Cluster
 from paramo.torch.data.position import Position
 from paramo.torch.messages import check_count
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.finite import SaveGuard
 from paramo.torch.step.pipeline import Pipeline
 
 
@@ -25,8 +26,8 @@ class Policy:
             other runs of its connection.
         repeats_closure: the wrapped optimizer evaluates a step's closure.
         returns_ack: `step` returns the push's `Ack` unless it has a closure.
-        saves_together: a save needs the peers, so closing the connection or
-            Ctrl-C makes none. Otherwise only a worker that has stepped saves.
+        saves_together: a save that the program asks for needs the peers.
+            Otherwise only a worker that has stepped saves.
         resumes_all: "resume" refuses a stored model that lacks a parameter.
         owns_epoch: the workers count the epochs, and `state_dict` always has
             the position. Otherwise the ledger has it.
@@ -67,6 +68,7 @@ class RunState:
     optimizer: the one that the program has built.
     model: None for a `DistributedOptimizer` without `model=`.
     extras: `scheduler=`, `scaler=` and `state=`, by their arguments' names.
+    label: of the run, if it has one.
     """
 
     policy: Policy
@@ -78,3 +80,5 @@ class RunState:
     pipeline: Pipeline
     progress: Position
     interval: Interval
+    guard: SaveGuard
+    label: str | None

@@ -8,6 +8,7 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paramo.torch.messages import invalid
+from paramo.torch.model.extras import is_scheduler, with_own_options
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import HAS_STEPPED
 
@@ -66,6 +67,16 @@ class Extras:
         if self._restore(saved, adapts):
             self._catch_up(saved["line"], steps)
 
+    def load_all_but_schedule(self, data: bytes) -> None:
+        """For a new run, whose schedulers and options are the script's."""
+        for key, (kind, state) in decode(data)["objects"].items():
+            own = self.objects.get(key)
+            if own is not None and kind == type(own).__name__:
+                if not is_scheduler(own):
+                    own.load_state_dict(
+                        with_own_options(own.state_dict(), state)
+                    )
+
     def follow(self, data: bytes | None, since: int, steps: int) -> None:
         """Catches up with the steps that the peers took after `since`."""
         saved = decode(data) if data else {}
@@ -85,7 +96,7 @@ class Extras:
             elif not adapts:
                 raise invalid(
                     f"{key} is a {own} here and a {kind} in the cluster",
-                    'pass existing="adapt" to start it anew',
+                    'pass a new run=, or existing="adapt", to start it anew',
                 )
         for key, state in states.items():
             self.objects[key].load_state_dict(state)

@@ -18,6 +18,7 @@ from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
+from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.saves import Saves
 from paramo.torch.team import team_of
 
@@ -52,13 +53,14 @@ class JobPace(Pace):
         saves: Saves,
         all_saves: Callable[[], list[Saves]],
         save: Callable[[], None],
+        meeting: Meeting,
     ) -> None:
         keeper = StoredKeeper(state.pipeline, model)
         super().__init__(state.pipeline, state.progress, keeper)
         self._cluster, self._link = state.cluster, Link(state.cluster)
         self._saves, self._all_saves, self._save = saves, all_saves, save
         self._is_behind = self.averages = False
-        self._empty_rounds = 0
+        self._empty_rounds, self._meeting = 0, meeting
 
     def check(self) -> None:
         self.keeper.check_policy()
@@ -105,6 +107,7 @@ class JobPace(Pace):
     def _sit_out(
         self, member: Membership, epoch: int, is_unfinished: bool
     ) -> Waited:
+        self._meeting.excuse()
         last = self._last_round(member)
         if self.averages or any(_Flag.AVERAGES in x for _, x in last):
             self.averages = True

@@ -9,6 +9,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from paramo.cluster import Cluster
 from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.rules import Rule, Sync
@@ -16,10 +17,11 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
-from paramo.torch.run.placement import Placement, Purpose, Step
+from paramo.torch.run.placement import Placement, Purpose, Step, weighted_mean
 from paramo.torch.run.plan import Action, StartPlan, Survey
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.pace import JobPace
 from paramo.torch.servers.publishing import StepClaim
 from paramo.torch.servers.residuals import Residuals
@@ -52,6 +54,7 @@ class OnServers(Placement):
         self._residuals = state.model and Residuals(state.model, dense)
         self._claim = state.model and StepClaim(state.model)
         self._pace: JobPace | None = None
+        self._meeting = Meeting(state.cluster, timeout)
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
         """A connection is in one job at a time, so its optimizers share it."""
@@ -90,10 +93,13 @@ class OnServers(Placement):
             places = (x.placement for x in registry(model.cluster).savers)
             return [x._saves for x in places if isinstance(x, OnServers)]
 
-        self._pace = JobPace(self._state, model, self._saves, all_saves, save)
+        saves = self._saves, all_saves, save
+        self._pace = JobPace(self._state, model, *saves, self._meeting)
         return self._pace
 
     def survey(self) -> Survey:
+        if self.team.is_rejoining:
+            self._meeting.excuse()
         return self._startup.survey(has_own_job=self._job is not None)
 
     def reset(self, plan: StartPlan) -> None:
@@ -101,6 +107,9 @@ class OnServers(Placement):
 
     def server_rules(self) -> Mapping[Tensor, Rule]:
         return self.dense.rules()
+
+    def before_new_rules(self, plan: StartPlan) -> None:
+        self._startup.hold_moments()
 
     def reload(self) -> None:
         self.dense.naming.load()
@@ -117,6 +126,10 @@ class OnServers(Placement):
             self.share([p for p in dense.parameters() if not p.requires_grad])
         startup.load_weights()
         self._saves.start(plan, is_held=startup.holds_own)
+
+    def renew(self) -> None:
+        self._startup.return_moments()
+        self._saves.renew()
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state = self._state
@@ -178,6 +191,16 @@ class OnServers(Placement):
 
     def save(self) -> None:
         self._saves.save()
+
+    def blocks(self, cluster: Cluster) -> bool:
+        is_alone = self._job is not None and self.team.size == 1
+        return is_alone and cluster is not self._state.cluster
+
+    def mean(self, values: Tensor, weight: float) -> Tensor:
+        member = Link(self._state.cluster).shared
+        if not (member and member.is_bsp):
+            return super().mean(values, weight)
+        return weighted_mean(self._meeting.gather((values, weight)), values)
 
     def before_load(self) -> None:
         self._state.pipeline.steps.drain()

@@ -12,6 +12,7 @@ from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.statistics import FiniteStatistics
 from paramo.torch.model.store import EXTRAS
+from paramo.torch.run import interrupts
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.extras import Extras
@@ -33,6 +34,7 @@ class Saves:
         self._cluster, model = state.cluster, state.model
         self._model, self.is_first = model, is_first
         self._progress, self._interval = state.progress, state.interval
+        self._guard = state.guard
         self._extras = Extras(state.optimizer, state.extras)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
@@ -59,10 +61,21 @@ class Saves:
                 steps = max(steps, recorded_steps(self._cluster, model.name))
             self._progress.steps = steps
             if data := self._read_extras():
-                self._extras.load(data, steps, plan.adapts)
+                if plan.renews:
+                    self._extras.load_all_but_schedule(data)
+                else:
+                    self._extras.load(data, steps, plan.adapts)
         elif not is_held and self.is_first and team_of(self._cluster).is_leader:
             model.save({**self._run(), "phase": None}, has_stepped=False)
         self._interval.restart()
+
+    def renew(self) -> None:
+        """Replaces the last run's schedule, and its job's clock."""
+        assert self._model is not None
+        data = self._extras.objects and self._extras.save(self._progress.steps)
+        self._model.store.write(
+            {self._extras_record: data or None}, run=self._run()
+        )
 
     def before_step(self) -> None:
         """The loop has by now updated the extras for the last step."""
@@ -98,7 +111,7 @@ class Saves:
         model.values.forget_loads()
         is_early = own < (self._interval.every or 0) and own & (own - 1) == 0
         if is_early and not self._interval.is_due():
-            if team_of(self._cluster).is_leader:
+            if team_of(self._cluster).is_leader and self._guard.allows():
                 model.save(self._run(), thorough=False, if_changed=True)
 
     def is_chosen(self) -> bool:
@@ -115,10 +128,13 @@ class Saves:
         )
         return self._has_taken_over
 
+    @interrupts.protected()
     def save(self, thorough: bool = True) -> None:
         assert self._model is not None
         self.statistics.check()
         self.catch_up()
+        if not self._guard.allows():
+            return
         fault_point("run.save.writing")
         self._model.save(self._run(), thorough=thorough)
         fault_point("run.save.written")
@@ -127,7 +143,7 @@ class Saves:
             self.save_extras()
 
     def save_extras(self) -> None:
-        if self._model and self._extras.objects:
+        if self._model and self._extras.objects and self._guard.allows():
             data = self._extras.save(self._progress.steps)
             self._model.store.write(
                 {self._extras_record: data}, run=self._run()

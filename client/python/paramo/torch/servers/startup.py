@@ -5,9 +5,13 @@ from __future__ import annotations
 import functools
 import os
 
+from torch import Tensor
+
 from paramo.internal import Link
+from paramo.row_state import State
 from paramo.torch import private
 from paramo.torch.messages import warn, warn_resumed
+from paramo.torch.model.adapt import has_rule
 from paramo.torch.model.store import Phase
 from paramo.torch.run.plan import Action, StartPlan, Survey
 from paramo.torch.run.start import warn_of_untrained
@@ -32,6 +36,7 @@ class Startup:
         self._tables = state.pipeline.tables
         self.holds_own = self.has_loaded_moments = self._resumed = False
         self._replaced_at: int | None = None  # see `_writes`
+        self._moments: dict[Tensor, dict[str, State]] = {}
 
     def survey(self, has_own_job: bool) -> Survey:
         """Only the job tells whether such a run is unfinished."""
@@ -45,11 +50,32 @@ class Startup:
             lambda: not self._is_untrained(),
             phase if phase is Phase.RESET else None,
             team_of(cluster).is_rejoining,
-            f"job {name!r} is unfinished. To start again, stop all workers and "
-            f"call cluster.delete_job({name!r})",
+            f"job {name!r} is unfinished. To start again, pass a new run=, or "
+            f"stop all workers and call cluster.delete_job({name!r})",
             resets_untrained=has_own_job,
             is_unrecorded=functools.cache(dense.was_trained),
         )
+
+    def hold_moments(self) -> None:
+        """Reads them from tensors that are about to be replaced."""
+        cluster, rules = self._state.cluster, self._dense.rules()
+        tables = {table["name"]: table for table in cluster.tables()}
+        for name, parameter, _ in self._dense.listed():
+            rule = rules[parameter]
+            if name in tables and tables[name]["rule"] == rule.name:
+                if not has_rule(cluster.table(name), rule):
+                    values, states = Link(cluster).open_tensor(name).read()
+                    if values[""].shape == (parameter.shape or (1,)):
+                        self._moments[parameter] = states
+
+    def return_moments(self) -> None:
+        link = Link(self._state.cluster)
+        with link.outside_job():
+            while self._moments:
+                parameter, states = self._moments.popitem()
+                if remote := self._dense.remotes.get(parameter):
+                    tensor = link.open_tensor(remote.name)
+                    tensor.assign(tensor.pull(codec="f32"), states)
 
     def load_values(self, plan: StartPlan) -> None:
         """Sets the parts of the model that no pull updates."""

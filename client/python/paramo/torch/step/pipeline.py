@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+import numpy as np
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.connection import Ack
+from paramo.errors import InvalidArgument
+from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
 from paramo.torch.step import optimizer_state
 from paramo.torch.step.accelerated import RoundTrip
@@ -94,15 +97,23 @@ class Pipeline:
     def send(self, push: Push, loss: Any) -> Flight:
         dense, pushes = self.dense, self._shared.pushes
         parts = pushes.before_push(self, push.counts) if pushes else []
+        examples, rejection = push.examples, None
         if push.has_gradients:
-            parts += self.tables.push_parts()
-            parts += dense.push_parts() if dense else []
+            grads = self.tables.push_parts()
+            grads += dense.push_parts() if dense else []
+            if rejection := _check_finite(grads):
+                examples, grads = 0, []
+                for rows in self.tables.groups():
+                    rows.pusher.step_count.forget()
+            parts += grads
         pull = dense.plan_pull() if dense else None
         self.is_sending = True
         try:
-            return self.steps.send(parts, pull, push.examples, loss)
+            flight = self.steps.send(parts, pull, examples, loss)
         finally:
             self.is_sending = False
+        flight.rejection = rejection
+        return flight
 
     def receive(self, flight: Flight) -> Ack:
         ack = self.steps.finish(flight)
@@ -129,3 +140,12 @@ class Pipeline:
         optimizer_state.load(
             self.cluster, self._optimizer, self.dense, self.tables, state
         )
+
+
+def _check_finite(parts: list[Any]) -> InvalidArgument | None:
+    """A server would refuse only its own share of the step."""
+    for table, _, values, *_ in parts:
+        if not np.isfinite(values).all():
+            name = table.info["name"]
+            return rejected_gradient(f"the gradient of table {name}", name)
+    return None

@@ -51,6 +51,7 @@ class Flight:
     token: object = None  # of the membership, when it was sent
     call: PushPull | None = None  # None: Ctrl-C came while it was being sent
     error: ParamoError | None = None
+    rejection: ParamoError | None = None  # why it has no gradients
 
     def acknowledge(self) -> None:
         """Waits for the response to the push. `Steps.finish` raises errors."""

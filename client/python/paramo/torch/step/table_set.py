@@ -93,6 +93,18 @@ class TableSet:
             for rows, group in self.groups().items()
         }
 
+    def own_rows(self) -> list[Rows]:
+        """Returns its tables, and those that it may yet adopt."""
+        held = self.groups()
+        rows = (x for x in all_rows() if x.cluster is self._cluster)
+        return [x for x in rows if x in held or x.pusher.has_own_rule]
+
+    def keep_rows(self) -> None:
+        """The tables have their start, whatever their modules ask for."""
+        self.winner = Winner.CLUSTER
+        for rows in self.own_rows():
+            rows.resume()
+
     def reset_moments(self) -> None:
         """Tables that an earlier optimizer has left keep only their values."""
         for rows in self.groups():

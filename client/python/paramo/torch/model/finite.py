@@ -1,0 +1,102 @@
+"""Finds NaNs and infinities before they reach a step or a save."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from paramo.errors import FailedPrecondition, InvalidArgument
+from paramo.model_state import is_running_statistic
+from paramo.torch import private
+from paramo.torch.messages import rejected_gradient, warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.tensor import transfer
+
+
+def check_gradients(model: BoundModel) -> InvalidArgument | None:
+    """Returns an error if a dense parameter's gradient is not finite."""
+    grads = {
+        name: private.values_of(parameter.grad)
+        for parameter, name in model.parts.names.items()
+        if parameter.grad is not None
+    }
+    for name in _suspects(grads):
+        if not grads[name].isfinite().all():
+            return rejected_gradient(f"{name}: the gradient")
+    return None
+
+
+class SaveGuard:
+    """Keeps a state that training has made non-finite from replacing a save.
+
+    Masks and observers have infinite buffers, so only a NaN counts in buffers
+    and extras. Tensors that the program starts with such values do not count.
+    """
+
+    def __init__(
+        self,
+        model: BoundModel | None,
+        optimizer: Optimizer,
+        extras: Mapping[str, Any],
+    ) -> None:
+        self._model, self._optimizer, self._extras = model, optimizer, extras
+        self._exempt = set(self._find())
+
+    def error(self) -> FailedPrecondition | None:
+        for name in self._find():
+            if name not in self._exempt:
+                return FailedPrecondition(
+                    f"{name} holds a NaN or an infinity, so the model keeps "
+                    "its last save",
+                    action="save the model",
+                    hint="start the program again, to continue from that save",
+                )
+        return None
+
+    def allows(self) -> bool:
+        """Warns if it does not."""
+        if error := self.error():
+            warn(error.message)
+        return error is None
+
+    def _find(self) -> Iterator[str]:
+        if (model := self._model) is None:
+            return
+        strict, others = {}, {}
+        for name, tensor in model.parts.dense():
+            if tensor not in model.parts.names:
+                if not is_running_statistic(name):  # see statistics.py
+                    others[name] = tensor
+            elif tensor not in model.trained:
+                strict[name] = tensor
+                for key, x in self._optimizer.state.get(tensor, {}).items():
+                    strict[f"{key} of {name}"] = x
+        for key, extra in self._extras.items():
+            for index, x in enumerate(private.tree_leaves(extra.state_dict())):
+                others[f"value {index} of {key}"] = x
+        tensors = {k: x for k, x in (strict | others).items() if _is_plain(x)}
+        for name in _suspects(tensors):
+            tensor = tensors[name]
+            if (~tensor.isfinite() if name in strict else tensor.isnan()).any():
+                yield name
+
+
+def _is_plain(value: Any) -> bool:
+    return (
+        type(value) in (Tensor, nn.Parameter)
+        and value.is_floating_point()
+        and value.element_size() > 1
+        and value.layout == torch.strided
+        and not value.is_meta
+    )
+
+
+def _suspects(tensors: Mapping[str, Tensor]) -> list[str]:
+    """A sum is cheap, but it may also overflow. It waits once for a device."""
+    sums = transfer.download_all([x.detach().sum() for x in tensors.values()])
+    pairs = zip(tensors, sums, strict=True)
+    return [name for name, total in pairs if not abs(total.item()) < torch.inf]

@@ -1,0 +1,143 @@
+"""Tells a restart from a new run by the label that the program gives."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any
+
+from paramo._core import fault_point
+from paramo.errors import FailedPrecondition
+from paramo.internal import Link
+from paramo.torch.messages import invalid
+from paramo.torch.model import runs
+from paramo.torch.model.store import ModelStore, Phase
+from paramo.torch.run.presence import Presence
+
+LABEL_CHARACTERS_MAX = 200
+
+
+class RunFinished(SystemExit):
+    """The run of this label has finished before, so the program exits with 0.
+
+    Catch it to go on with further runs. The module has not been loaded.
+    """
+
+
+def label_of(run: Any) -> str | None:
+    """Checks `run=`, whose default is $PARAMO_RUN."""
+    if run is None and not (run := os.getenv("PARAMO_RUN")):
+        return None
+    is_text = isinstance(run, str) and run.isprintable() and run.strip()
+    if not is_text or len(run) > LABEL_CHARACTERS_MAX:
+        raise invalid(
+            f"run is {run!r:.80}",
+            f"pass a string of 1 to {LABEL_CHARACTERS_MAX} printable "
+            'characters, such as "2026-12-29"',
+        )
+    return str(run)
+
+
+class Label:
+    """One optimizer's side of a run's entry in the model's list of runs.
+
+    Attributes:
+        first_step: the model's step when the run began.
+    """
+
+    def __init__(
+        self, text: str, store: ModelStore, optimizer: str, presence: Presence
+    ) -> None:
+        self.text, self._store, self._presence = text, store, presence
+        self._optimizer, self.first_step = optimizer, 0
+
+    def admit(self) -> None:
+        """Called before the worker joins its peers.
+
+        Raises:
+            RunFinished: the run has finished.
+            FailedPrecondition: another run is alive, or has replaced this one.
+        """
+        self.check_open()
+        self._presence.claim(lambda: runs.delete_job(self._store))
+        self.check_open()
+        if self._store.phase() is Phase.FINISHED:
+            self._store.write(run={"phase": Phase.CONTINUED.value})
+        fault_point("run.start.admitted")
+
+    def check_open(self) -> None:
+        listed, name = runs.read(self._store), self._store.name
+        if (entry := self._find(listed)) is None:
+            return
+        run = self._store.run()
+        if (  # the workers have ended it, and were killed before `finish`
+            run.get("phase") == Phase.FINISHED.value
+            and run.get("label") == self.text
+        ):
+            entry["finished"] |= run["step"] > entry["first_step"]
+            if entry["finished"]:
+                self.finish(run["step"], waits_for_peers=False)
+        if entry["finished"]:
+            print(
+                f"paramo: run {self.text!r} of model {name!r} has finished, so "
+                "nothing is trained. Pass another run= to train again, or "
+                "catch paramo.torch.RunFinished to go on",
+                file=sys.stderr,
+            )
+            raise RunFinished(0)
+        if entry is not listed[-1]:
+            raise FailedPrecondition(
+                f"run {self.text!r} did not finish, and run "
+                f"{listed[-1]['name']!r} has since changed model {name!r}",
+                action=f"continue run {self.text}",
+                hint="pass another run= to train its data from the start",
+            )
+
+    def is_new(self) -> bool:
+        """Whether `existing=` has yet to be applied for this optimizer."""
+        self._presence.check_claim()
+        entry = self._find(runs.read(self._store))
+        return not (entry and self._optimizer in entry["optimizers"])
+
+    def begin(self, steps: int) -> None:
+        """Makes every later start with this label a restart."""
+
+        def add(listed: list[runs.Entry]) -> None:
+            if (entry := self._find(listed)) is None:
+                entry = {"name": self.text, "first_step": steps}
+                listed.append(entry := entry | {"finished": False})
+            known = entry.get("optimizers", ())
+            entry["optimizers"] = sorted({*known, self._optimizer})
+
+        fault_point("run.start.renewed")
+        runs.update(self._store, add)
+
+    def load(self) -> None:
+        """Called on every worker, at the end of its start."""
+        if entry := self._find(runs.read(self._store)):
+            self.first_step = entry["first_step"]
+
+    def finish(self, steps: int, waits_for_peers: bool) -> None:
+        """With `waits_for_peers`, only the job's last worker ends the run."""
+        member = Link(self._store.cluster).shared if waits_for_peers else None
+
+        def end(listed: list[runs.Entry]) -> None:
+            if (entry := self._find(listed)) is None or entry["finished"]:
+                return
+            entry["last_step"] = max(entry.get("last_step", 0), steps)
+            closed, live = set(entry.pop("closed", ())), set()
+            if member:
+                sessions = [x for x in member.sessions(True)[1] if x.is_live]
+                closed |= {x.id for x in sessions if x.rank == member.job.rank}
+                live = {x.id for x in sessions}
+            if live - closed:
+                entry["closed"] = sorted(closed & live)
+            else:
+                entry["finished"] = entry["last_step"] > entry["first_step"]
+
+        fault_point("run.close.finishing")
+        runs.update(self._store, end)
+        self._presence.note_finish()
+
+    def _find(self, listed: list[runs.Entry]) -> runs.Entry | None:
+        return next((x for x in listed if x["name"] == self.text), None)

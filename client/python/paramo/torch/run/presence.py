@@ -1,0 +1,180 @@
+"""Tells whether a run of a model is alive.
+
+The record `alive` names the last run that started. The coordinator knows the
+workers of its job. A run without a job rewrites the record at an interval.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import socket
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from paramo.errors import FailedPrecondition, ParamoError
+from paramo.internal import Link
+from paramo.records import Records
+from paramo.torch.model.store import ALIVE, ModelStore
+from paramo.torch.names import table_name
+
+BEAT_SECONDS = 1.0
+SILENCE_SECONDS = 5.0  # also longer than the default lease of a job
+_PEER_SECONDS = 1800.0  # for the peers of this process to close their run too
+_POLL_SECONDS = 0.1
+
+_attended: set[tuple[str, str | None]] = set()  # scopes and labels, if finished
+
+
+class Presence:
+    """`label` is None for a run without one."""
+
+    def __init__(self, store: ModelStore, label: str | None) -> None:
+        self._store, self._label, self._link = store, label, Link(store.cluster)
+        self._records = Records(store.cluster, store.table)
+        self._job = table_name(f"{store.name}-job")
+        self._lock, self._stopped = threading.Lock(), threading.Event()
+        self._version = 0  # of the last heartbeat
+        self._scope_at_start = ""
+        self._leads: Callable[[], int] = lambda: 0
+
+    def claim(self, prepare: Callable[[], None]) -> None:
+        """Makes this run the model's. One of its workers calls `prepare`.
+
+        Raises:
+            FailedPrecondition: another run is alive.
+        """
+        hint = "wait until it has ended, or stop its workers"
+        while (version := self._await_end(hint)) is not None:
+            if not self._store.identity():  # the scope needs the table's id
+                self._records.commit({ALIVE: b"{}"}, {ALIVE: 0})
+            elif own := self._commit(version, is_preparing=True):
+                prepare()
+                self._commit(own, job=self._job)
+
+    def check_claim(self) -> None:
+        if (found := self._read()[0]).get("run") != self._label:
+            raise self._refusal(found, "its workers", "start one run at a time")
+
+    def check_unused(self, hint: str) -> None:
+        """Raises FailedPrecondition if another process trains the model."""
+        if self._read()[0].get("process") != _process():
+            self._await_end(hint)
+
+    def record(self) -> dict[str, bytes]:
+        """Returns the change that names this run and its job."""
+        member = self._link.member
+        return {ALIVE: self._encode(job=member.job.name if member else None)}
+
+    def start(self, leads: Callable[[], int]) -> None:
+        """Writes heartbeats while `leads` returns the number of workers."""
+        self._scope_at_start, self._leads = self._scope(), leads
+        self.beat()
+        thread = threading.Thread(
+            target=_keep_beating,
+            args=(weakref.ref(self), self._stopped),
+            name="paramo-presence",
+            daemon=True,
+        )
+        thread.start()
+
+    def stop(self, has_ended: bool) -> None:
+        """`has_ended`: the next run need not wait for the silence."""
+        self._stopped.set()
+        if has_ended:
+            with self._lock, contextlib.suppress(ParamoError):
+                version, self._version = self._version, 0
+                if version and self._scope() == self._scope_at_start:
+                    self._commit(version)
+
+    def note_finish(self) -> None:
+        _attended.add((self._scope(), self._label))
+
+    def beat(self) -> None:
+        with self._lock, contextlib.suppress(ParamoError):
+            workers = not self._stopped.is_set() and self._leads()
+            if workers and self._scope() == self._scope_at_start:
+                found, version = self._read()
+                if found.get("run") == self._label:
+                    self._version = self._commit(version, workers=workers)
+
+    def _await_end(self, hint: str) -> int | None:
+        """Returns the record's version, or None if it names this run."""
+        began = changed_at = time.monotonic()
+        found, version = self._read()
+        has_beaten = False
+        while not self._is_own(found):
+            is_silent = time.monotonic() > changed_at + SILENCE_SECONDS
+            if "workers" in found or "is_preparing" in found:
+                if is_silent:
+                    return version
+                count, is_alive = found.get("workers", 1), has_beaten
+                workers = f"{count} worker(s), led by {found['process']}"
+            elif ranks := self._live_ranks(
+                job := found.get("job") or self._job
+            ):
+                workers, is_alive = f"ranks {ranks} of job {job!r}", is_silent
+            else:
+                return version
+            is_peer = (self._scope(), found.get("run")) in _attended
+            if is_alive and time.monotonic() >= began + is_peer * _PEER_SECONDS:
+                raise self._refusal(found, workers, hint)
+            time.sleep(_POLL_SECONDS)
+            before, (found, version) = version, self._read()
+            if version != before:
+                changed_at, has_beaten = time.monotonic(), "workers" in found
+        return None
+
+    def _is_own(self, found: dict[str, Any]) -> bool:
+        is_named = bool(self._label) and found.get("run") == self._label
+        return is_named and "is_preparing" not in found
+
+    def _live_ranks(self, job: str) -> list[int]:
+        member = self._link.member
+        if member and member.job.name == job:
+            return []
+        return sorted(x.rank for x in self._link.sessions(job) if x.is_live)
+
+    def _refusal(
+        self, found: dict[str, Any], workers: str, hint: str
+    ) -> FailedPrecondition:
+        run = f"run {found['run']!r}" if found.get("run") else "another run"
+        return FailedPrecondition(
+            f"{run} is training model {self._store.name!r}, with {workers}",
+            action=f"start a run of {self._store.name}",
+            hint=hint,
+        )
+
+    def _read(self) -> tuple[dict[str, Any], int]:
+        """Ignores a record that a copy or a restore has brought along."""
+        if (found := self._records.get([ALIVE]).get(ALIVE)) is None:
+            return {}, 0
+        fields = json.loads(found.value)
+        is_here = fields.get("scope") == self._scope()
+        return fields if is_here else {}, found.version
+
+    def _commit(self, version: int, **fields: Any) -> int:
+        changes = {ALIVE: self._encode(**fields)}
+        return self._records.commit(changes, {ALIVE: version}) or 0
+
+    def _encode(self, **fields: Any) -> bytes:
+        own = {"scope": self._scope(), "run": self._label}
+        return json.dumps(own | {"process": _process()} | fields).encode()
+
+    def _scope(self) -> str:
+        return f"{self._link.native.id:x}/{self._store.identity()}"
+
+
+def _process() -> str:
+    return f"process {os.getpid()} on {socket.gethostname()}"
+
+
+def _keep_beating(ref: weakref.ref[Presence], stopped: threading.Event) -> None:
+    """Does not keep a run alive that the program has dropped."""
+    while not stopped.wait(BEAT_SECONDS) and (presence := ref()):
+        presence.beat()
+        del presence

@@ -1,0 +1,59 @@
+"""The open runs of this process, of which a notebook may start one again."""
+
+from __future__ import annotations
+
+import os
+import threading
+import weakref
+from typing import Protocol
+
+from paramo.cluster import Cluster
+from paramo.errors import Cancelled
+from paramo.internal import Link
+from paramo.torch.run.state import RunState
+
+
+class OpenRun(Protocol):
+    state: RunState
+
+    def blocks(self, cluster: Cluster) -> bool:
+        """Whether a run of its name cannot start on this connection."""
+
+    def close(self, error: BaseException | None) -> None: ...
+
+
+_lock = threading.Lock()
+_threads = weakref.WeakKeyDictionary[OpenRun, tuple[int, int]]()
+_held: set[OpenRun] = set()
+
+
+def add(run: OpenRun, holds: bool) -> None:
+    """With `holds`, the run lives until it closes or its connection does."""
+    with _lock:
+        _threads[run] = os.getpid(), threading.get_ident()
+        _held.update([run] * holds)
+
+
+def remove(run: OpenRun) -> None:
+    with _lock:
+        _threads.pop(run, None)
+        _held.discard(run)
+
+
+def make_room(cluster: Cluster, name: str | None, label: str | None) -> None:
+    """Ends this thread's earlier run of a name, if the next would wait for it.
+
+    The earlier run saves, and stays unfinished.
+    """
+    with _lock:
+        own = os.getpid(), threading.get_ident()
+        runs = [run for run, thread in _threads.items() if thread == own]
+    for run in reversed(runs):
+        state = run.state
+        if (
+            state.name == name
+            and not state.cluster.closed
+            and Link(state.cluster).native.id == Link(cluster).native.id
+            and (label or state.label or run.blocks(cluster))
+        ):
+            run.close(Cancelled("the process has started the run again"))

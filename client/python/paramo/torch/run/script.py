@@ -1,0 +1,105 @@
+"""Says when a resumed run does not do what its script asks for."""
+
+from __future__ import annotations
+
+import numbers
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from paramo.torch.messages import NEW_RUN, warn
+from paramo.torch.run.state import RunState
+
+_LENGTHS = "T_max", "total_iters", "total_steps"  # of PyTorch's schedulers
+
+
+class Script:
+    """Construct it before the run loads a save.
+
+    Attributes:
+        reads_steps, reads_epoch: the program may use them to end its loop.
+    """
+
+    def __init__(self, state: RunState) -> None:
+        self._state, self._scheduler = state, state.extras.get("scheduler")
+        # The options of a checkpoint that it has loaded are not the script's.
+        self._given = {} if state.progress.steps else self._options()
+        self._stored: dict[str, str] = {}
+        self.reads_steps = self.reads_epoch = False
+
+    def compare(self, stored: Mapping[str, str]) -> None:
+        """Takes the options with which the resumed state began.
+
+        A loop may change them, so their values in the save prove nothing.
+        """
+        now = self._options()
+        self._stored = {
+            key: stored[key]
+            for key in self._given.keys() & stored.keys() & now.keys()
+            if self._given[key] not in (stored[key], now[key])
+        }
+        if self._stored:
+            ignored = (f"{x} = {self._given[x]}" for x in sorted(self._stored))
+            warn(
+                f"{self._state.name!r} resumes with the options of its save, "
+                f"and ignores {', '.join(ignored)}. {NEW_RUN}"
+            )
+
+    def effective(self) -> dict[str, str]:
+        """Returns the argument of the next run's `compare`."""
+        return self._given | self._stored
+
+    def check_schedule(self) -> None:
+        """Called before the first step of a resumed run without a label."""
+        count = getattr(self._scheduler, "last_epoch", 0)
+        ends = (getattr(self._scheduler, x, None) for x in _LENGTHS)
+        is_over = any(isinstance(end, int) and count >= end for end in ends)
+        groups = self._state.optimizer.param_groups
+        if count > 0 and all(
+            not x["lr"] or (is_over and x["lr"] < x.get("initial_lr", 0))
+            for x in groups
+        ):
+            warn(
+                f"{self._state.name!r} resumes a schedule that has finished, "
+                f"at a rate of {float(groups[0]['lr']):.3g}. {NEW_RUN}"
+            )
+
+    def note_idle(self, label: str | None) -> None:
+        """Called if the run ends without a step or a loop over batches."""
+        name, progress = self._state.name, self._state.progress
+        if label:
+            warn(
+                f"run {label!r} of {name!r} took no step, so it stays "
+                "unfinished. optimizer.steps counts all runs of the model, and "
+                "optimizer.run_steps only this one"
+            )
+        elif self.reads_epoch and progress.epoch:
+            warn(
+                f"{name!r} resumed at epoch {progress.epoch}, and nothing was "
+                f"trained. {NEW_RUN}"
+            )
+        elif self.reads_steps and progress.steps:
+            notice = f"{name!r} resumed at step {progress.steps}"
+            print(
+                f"paramo: {notice}, and nothing was trained. {NEW_RUN}",
+                file=sys.stderr,
+            )
+
+    def _options(self) -> dict[str, str]:
+        groups, found = self._state.optimizer.param_groups, {}
+        for index, group in enumerate(groups):
+            place = f" of group {index}" * (len(groups) > 1)
+            own = group | {"lr": group.get("initial_lr", group.get("lr"))}
+            own.pop("initial_lr", None)
+            found |= {f"{key}{place}": x for key, x in own.items()}
+        if self._scheduler is not None:
+            for key, x in self._scheduler.state_dict().items():
+                if not (key.startswith("_") or key == "last_epoch"):
+                    found[f"{key} of the scheduler"] = x
+        return {key: repr(x) for key, x in found.items() if _is_option(x)}
+
+
+def _is_option(value: Any) -> bool:
+    is_pair = isinstance(value, tuple) and len(value) == 2
+    parts = value if is_pair else [value]
+    return all(isinstance(x, numbers.Real) for x in parts)

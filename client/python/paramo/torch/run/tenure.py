@@ -1,0 +1,127 @@
+"""Records which run trains a model, from its admission to its end."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable
+
+from paramo.internal import Link
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.run import launch
+from paramo.torch.run.label import Label
+from paramo.torch.run.plan import Action, Occasion, StartPlan
+from paramo.torch.run.presence import Presence
+from paramo.torch.run.script import Script
+from paramo.torch.run.state import RunState
+from paramo.torch.team import Team
+
+
+class Tenure:
+    """Of several optimizers of a model, the first one speaks for the run.
+
+    Attributes:
+        label: None for a run without one.
+    """
+
+    def __init__(self, state: RunState, model: BoundModel) -> None:
+        self._state, self._store = state, model.store
+        self._is_first = not model.is_in_use
+        self._presence = Presence(model.store, state.label)
+        self.script, self.label = Script(state), None
+        if state.label:
+            own = "first" if self._is_first else state.name
+            self.label = Label(state.label, model.store, own, self._presence)
+        self._has_default_name = bool(re.fullmatch(r"dense(-\d+)?", model.name))
+        self._first_step = 0
+        self._is_announced = self._is_marked = self._has_stepped = False
+        self._plan: StartPlan | None = None  # on the workers that have loaded
+
+    @property
+    def steps(self) -> int:
+        """Of the run, or without a label since this worker's start."""
+        return self._state.progress.steps - self._first_step
+
+    def admit(self) -> None:
+        if self.label and self._is_first:
+            self.label.admit()
+
+    def occasion(self) -> Occasion:
+        if self.label:
+            return Occasion.NEW if self.label.is_new() else Occasion.RESTART
+        if launch.mark() and launch.restarts(self._store.run().get("launch")):
+            return Occasion.RELAUNCH
+        return Occasion.UNKNOWN
+
+    def before_load(self, plan: StartPlan) -> None:
+        """Unrelated experiments share the default name without knowing it."""
+        if self._has_default_name and plan.occasion is Occasion.UNKNOWN:
+            if plan.action is Action.RESET and self._is_first:
+                self._presence.check_unused(
+                    "give each experiment its own name=, because a reset "
+                    "would discard the other one's weights"
+                )
+
+    def after_load(self, plan: StartPlan) -> None:
+        self._plan = plan
+        if plan.keeps and not plan.renews and self._is_first:
+            self.script.compare(self._store.run().get("script", {}))
+
+    def after_start(self, team: Team) -> None:
+        self._first_step = self._state.progress.steps
+        if self.label:
+            self.label.load()
+            self._first_step = self.label.first_step
+        if self.label or self._state.policy.saves_together:
+            self._announce(team)
+
+    def before_step(self, team: Callable[[], Team]) -> None:
+        """Without a label, a process that only predicts writes nothing."""
+        if not self._has_stepped:
+            self._has_stepped = True
+            self._announce(team())
+            if self._first_step and not self.label:
+                self.script.check_schedule()
+
+    def note_abandoned(self, has_looped: bool) -> None:
+        if self.label and self.steps:
+            print(
+                f"paramo: run {self.label.text!r} is saved, but stays "
+                "unfinished until the program calls optimizer.close()",
+                file=sys.stderr,
+            )
+        self._check_progress(has_looped)
+
+    def finish(self, has_looped: bool) -> None:
+        """Called after the last save of a worker that has closed normally."""
+        if self.label:
+            waits = not self._state.policy.saves_together
+            self.label.finish(self._state.progress.steps, waits)
+        elif self._is_marked and not self._state.policy.saves_together:
+            self._store.write(run={"launch": None})
+        self._check_progress(has_looped)
+
+    def leave(self, has_ended: bool) -> None:
+        self._presence.stop(has_ended and not self._state.cluster.closed)
+
+    def _check_progress(self, has_looped: bool) -> None:
+        if not (self.steps or self._has_stepped or has_looped):
+            self.script.note_idle(self._state.label)
+
+    def _announce(self, team: Team) -> None:
+        was_announced, self._is_announced = self._is_announced, True
+        if was_announced or not self._is_first:
+            return
+        has_job = Link(self._state.cluster).member is not None
+        is_root = self._state.policy.saves_together or team.is_leader
+        if self._plan and is_root:
+            run = {"label": self._state.label, "launch": launch.mark()}
+            self._is_marked = bool(run["launch"])
+            run["script"] = self.script.effective()
+            self._store.write(self._presence.record(), run=run)
+        if not has_job and (self.label or self._has_default_name):
+            if self._state.policy.saves_together:  # its ranks change
+                self._presence.start(lambda: 0 if team.rank else team.size)
+            elif is_root:
+                size = team.size
+                self._presence.start(lambda: size)

@@ -1,0 +1,90 @@
+"""Gathers values from the workers of a BSP job that call at the same step."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from paramo.cluster import Cluster
+from paramo.errors import DeadlineExceeded
+from paramo.internal import Link
+from paramo.records import Mailbox
+from paramo.torch.model.values import decode, encode
+
+_FIRST_SLOT = 1 << 32  # those below belong to `JobTeam.gather`
+_STEPS = 32  # more than the staleness of `prefetch`
+_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.0005, 0.05
+
+
+class Meeting:
+    """A barrier would wait for workers that have no batch, or have just joined.
+
+    Each rank has two slots for each of the last steps, and one for `excuse`.
+    """
+
+    def __init__(self, cluster: Cluster, timeout: float) -> None:
+        self._cluster, self._link, self._timeout = (
+            cluster,
+            Link(cluster),
+            timeout,
+        )
+        self._call = -1, 0  # the step, and the number of a call within it
+        self._job_id: int | None = None
+
+    def excuse(self) -> None:
+        """Tells the peers that this worker makes no call in the current step."""
+        if (member := self._link.shared) and member.is_bsp:
+            message = encode((self._job(), member.job.step))
+            self._mailbox().write(_slot(member.job.rank), message)
+
+    def gather(self, value: Any) -> list[Any]:
+        member = self._link.shared
+        assert member is not None
+        step, rank, mailbox = member.job.step, member.job.rank, self._mailbox()
+        if member.is_rejoining:
+            return [value]
+        self._call = step, (self._call[1] + 1) * (self._call[0] == step)
+        tag, found, absent = (self._job(), *self._call), {rank: value}, {rank}
+        mailbox.write(_slot(rank, self._call), encode((tag, value)))
+        deadline, pause = time.monotonic() + self._timeout, _PAUSE_SECONDS_MIN
+        while True:
+            live = {
+                x.rank for x in member.sessions(fetch=False)[1] if x.is_live
+            }
+            missing = live - found.keys() - absent
+            # A peer posts its value before it is excused from a later step.
+            excuses = mailbox.read(map(_slot, missing))
+            posts = mailbox.read(_slot(x, self._call) for x in missing)
+            for peer in missing:
+                post = posts.get(_slot(peer, self._call))
+                if post and (message := decode(post))[0] == tag:
+                    found[peer] = message[1]
+                elif excuse := excuses.get(_slot(peer)):
+                    job, last = decode(excuse)
+                    absent |= (
+                        {peer} if job == tag[0] and last >= step else set()
+                    )
+            if not (missing := missing - found.keys() - absent):
+                return [found[x] for x in sorted(found)]
+            if time.monotonic() > deadline:
+                raise DeadlineExceeded(
+                    f"ranks {sorted(missing)} have not called mean()",
+                    action=f"average in job {member.job.name}",
+                    hint="call it at the same point on all workers",
+                )
+            time.sleep(pause := min(2 * pause, _PAUSE_SECONDS_MAX))
+
+    def _job(self) -> int:
+        if self._job_id is None and (member := self._link.shared):
+            self._job_id = member.sessions(fetch=True)[0]
+        return self._job_id or 0
+
+    def _mailbox(self) -> Mailbox:
+        member = self._link.shared
+        assert member is not None
+        return Mailbox(self._cluster, f"{member.job.name}.mail")
+
+
+def _slot(rank: int, call: tuple[int, int] | None = None) -> int:
+    within = 1 + 2 * (call[0] % _STEPS) + call[1] % 2 if call else 0
+    return _FIRST_SLOT + rank * (2 * _STEPS + 1) + within

@@ -1,0 +1,512 @@
+"""Named runs, the ways to end one, and ordinary loops, in every placement."""
+
+import copy
+import functools
+import signal
+import threading
+
+import pytest
+from support.jobs import run_workers
+from support.waiting import TIMEOUT
+
+import paramo
+
+torch = pytest.importorskip("torch")
+from placed_model import (  # noqa: E402
+    BATCHES,
+    PLACEMENTS,
+    Net,
+    Trainer,
+    attached,
+    saved_step,
+)
+from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR  # noqa: E402
+
+import paramo.torch as remote  # noqa: E402
+from paramo.torch.model.store import ModelStore  # noqa: E402
+from paramo.torch.run import interrupts, presence  # noqa: E402
+
+released = pytest.mark.parametrize(
+    "placement", ["servers", "job", "hybrid", "replicate"]
+)
+shared = pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])
+with_tables = pytest.mark.parametrize(
+    "placement", ["servers", "job", "hybrid", "toy"]
+)
+
+
+@pytest.fixture(params=PLACEMENTS)
+def placement(request):
+    return request.param
+
+
+@pytest.fixture
+def client(address):
+    with paramo.connect(address) as client:
+        yield client
+
+
+@pytest.fixture
+def wrap(placement, client, name):
+    return functools.partial(PLACEMENTS[placement], cluster=client, name=name)
+
+
+@pytest.fixture
+def start(wrap):
+    def start(run, existing="resume", seed=0, width=3, **options):
+        own = functools.partial(wrap, run=run, existing=existing, **options)
+        return Trainer(own, seed=seed, width=width)
+
+    return start
+
+
+def epoch_of(run, examples=24, until=None):
+    """The manual's loop. Returns the examples that it has trained."""
+    seen, sampler = [], remote.Sampler(examples, 4, shuffle=False)
+    while run.optimizer.epoch < 1:
+        for ids in run.optimizer.batches(sampler):
+            seen += ids
+            if run.train([ids]).optimizer.run_steps == until:
+                raise ZeroDivisionError
+    return seen
+
+
+def finished(run, batches):
+    with run.optimizer:
+        return run.train(batches)
+
+
+def assert_weights(model, batches, **shape):
+    expected = Trainer(**shape).train(batches).model.state_dict()
+    torch.testing.assert_close(dict(model.state_dict()), expected)
+
+
+def test_the_next_day_trains_its_own_data(start):
+    with (run := start("monday")).optimizer:
+        assert epoch_of(run) == list(range(24))
+    with (run := start("tuesday", seed=1)).optimizer as optimizer:
+        assert epoch_of(run, 8) == list(range(8))
+        assert (optimizer.steps, optimizer.run_steps) == (8, 2)
+        assert run.scheduler.last_epoch == 2
+        assert_weights(run.model, [*BATCHES, *BATCHES[:2]])
+
+
+def test_a_restart_continues_and_resets_only_once(start):
+    finished(start("monday", seed=2), BATCHES[:1])
+    with pytest.raises(ZeroDivisionError):
+        with (run := start("tuesday", "reset")).optimizer:
+            epoch_of(run, until=2)
+    with (run := start("tuesday", "reset", seed=1)).optimizer:
+        assert epoch_of(run) == list(range(8, 24))
+        run.assert_has(BATCHES)
+
+
+def test_a_finished_run_exits_with_zero_even_after_later_runs(
+    start, client, name, capsys
+):
+    for index, day in enumerate(["monday", "tuesday"]):
+        finished(start(day), BATCHES[index : index + 1])
+    for day in ("tuesday", "monday"):
+        with pytest.raises(remote.RunFinished) as raised:
+            start(day, "reset")
+        assert raised.value.code == 0
+        assert f"run '{day}' of model" in capsys.readouterr().err
+    assert_weights(attached(client, name), BATCHES[:2])
+
+
+def test_a_replaced_run_cannot_continue(start):
+    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
+        epoch_of(run, until=1)
+    finished(start("tuesday"), BATCHES[:1])
+    with pytest.raises(paramo.FailedPrecondition, match="'tuesday' has since"):
+        start("monday")
+
+
+@released
+def test_a_failed_start_leaves_the_unfinished_run_to_its_label(start):
+    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
+        epoch_of(run, until=2)
+    with pytest.raises(paramo.ParamoError, match="out.weight|out.bias"):
+        start("tuesday", width=5)
+    with (run := start("monday", seed=1)).optimizer:
+        epoch_of(run)
+        run.assert_has(BATCHES)
+
+
+def test_a_new_run_is_refused_while_another_is_alive(
+    placement, start, address, name, monkeypatch
+):
+    if placement in ("job", "hybrid"):
+        monkeypatch.setattr(presence, "SILENCE_SECONDS", 0.0)
+    monkeypatch.setattr(presence, "BEAT_SECONDS", 0.05)
+
+    def intrude(cluster, _):
+        pattern = "run 'monday' is training .* with (ranks|1 worker)"
+        with pytest.raises(paramo.FailedPrecondition, match=pattern):
+            start("tuesday", "reset", cluster=cluster)
+
+    with (run := start("monday")).optimizer:
+        run.train(BATCHES[:2])
+        run_workers(address, 1, intrude)
+        run.train(BATCHES[2:]).assert_has(BATCHES)
+
+
+def test_a_reset_under_the_default_name_spares_another_process(
+    address, client, monkeypatch
+):
+    def intrude(cluster, _):
+        with pytest.raises(paramo.FailedPrecondition, match="own name="):
+            Trainer(functools.partial(wrap, cluster=cluster))
+
+    monkeypatch.setattr(presence, "BEAT_SECONDS", 0.05)
+    monkeypatch.setattr(
+        presence, "_process", lambda: str(threading.get_ident())
+    )
+    wrap = functools.partial(remote.distribute, existing="reset")
+    with (run := Trainer(functools.partial(wrap, cluster=client))).optimizer:
+        run.train(BATCHES[:2])
+        run_workers(address, 1, intrude)
+        run.train(BATCHES[2:]).assert_has(BATCHES)
+
+
+@released
+def test_a_new_run_keeps_the_moments_and_takes_the_options(placement, wrap):
+    def day(model, wrap, previous=None, **options):
+        schedule, length = options.pop("schedule")
+        plain = torch.optim.Adam(model.parameters(), **options)
+        if previous:
+            plain.state.update(previous.state)
+        scheduler = schedule(plain, length)
+        optimizer = wrap(model, plain, scheduler=scheduler)
+        for _ in range(2):
+            optimizer.zero_grad()
+            model(BATCHES.flatten()).backward()
+            optimizer.step()
+            scheduler.step()
+        return optimizer
+
+    days = {
+        "monday": {"lr": 0.1, "schedule": (CosineAnnealingLR, 2)},
+        "tuesday": {
+            "lr": 0.2,
+            "betas": (0.5, 0.6),
+            "schedule": (LinearLR, 0.5),
+        },
+    }
+    oracle, previous = Net(), None
+    for seed, (run, options) in enumerate(days.items()):
+        previous = day(oracle, lambda _, x, scheduler: x, previous, **options)
+        tables = {} if placement == "replicate" else {"tables": ["words"]}
+        own = functools.partial(wrap, run=run, existing="resume", **tables)
+        with day(model := Net(seed), own, **options):
+            torch.testing.assert_close(
+                dict(model.state_dict()), oracle.state_dict()
+            )
+
+
+def test_a_new_run_keeps_the_offsets_of_a_stream(start):
+    def day(run, length):
+        def read(_, offset):
+            return ((x, x + 1) for x in range(offset, length))
+
+        stream = remote.Stream(["clicks"], read, 4, follow=False)
+        with run.optimizer as optimizer:
+            assert optimizer.epoch == 0
+            run.train(optimizer.batches(stream))
+            assert optimizer.position()["offsets"] == {"clicks": length}
+        return run
+
+    day(start("monday"), 8)
+    assert_weights(day(start("tuesday", seed=1), 24).model, BATCHES)
+
+
+def test_a_run_without_steps_stays_unfinished(start):
+    finished(start("monday"), BATCHES[:2])
+    with pytest.warns(remote.DifferenceWarning, match="run_steps"):
+        finished(start("tuesday"), [])
+    assert finished(start("tuesday"), BATCHES[2:]).optimizer.run_steps == 4
+
+
+def test_a_process_starts_its_open_run_again(start, address):
+    start("monday").train(BATCHES[:2])
+    start("monday", seed=1).train(BATCHES[2:3])
+    with paramo.connect(address) as other:
+        with (run := start("monday", seed=2, cluster=other)).optimizer:
+            run.train(BATCHES[3:]).assert_has(BATCHES)
+
+
+@shared
+def test_workers_sweep_under_one_name(placement, address, name):
+    def work(cluster, _):
+        for seed in range(3):
+            options = {"cluster": cluster, "name": name, "run": f"trial {seed}"}
+            options |= {"existing": "reset", "workers": 2}
+            own = functools.partial(PLACEMENTS[placement], **options)
+            with (run := Trainer(own, seed=seed)).optimizer:
+                run.train(BATCHES[:2]).assert_has(BATCHES[:2], seed=seed)
+
+    run_workers(address, 2, work)
+
+
+def test_the_label_and_the_workers_come_from_the_environment(
+    address, name, monkeypatch
+):
+    def work(cluster, _):
+        own = functools.partial(
+            PLACEMENTS["hybrid"], cluster=cluster, name=name
+        )
+        assert finished(Trainer(own), BATCHES[:1]).optimizer.size == 2
+
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("PARAMO_RUN", "2026-12-29")
+    run_workers(address, 2, work)
+
+
+@shared
+def test_a_worker_that_ignores_its_launcher_warns(start, monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    with pytest.raises(remote.DifferenceWarning, match="workers=2"):
+        start(None)
+
+
+@pytest.mark.parametrize("label", ["", " ", "a\nb", "x" * 201, 20261229])
+def test_a_malformed_label_is_refused(client, name, label):
+    own = functools.partial(remote.distribute, cluster=client, run=label)
+    with pytest.raises(paramo.InvalidArgument, match="run is"):
+        Trainer(own)
+
+
+@pytest.mark.parametrize("placement", ["servers", "job"])
+def test_a_restart_by_the_launcher_does_not_reset(start, monkeypatch):
+    monkeypatch.setenv("TORCHELASTIC_RUN_ID", "none")
+    monkeypatch.setenv("TORCHELASTIC_RESTART_COUNT", "0")
+    for _ in range(2):  # two launches
+        with pytest.raises(ZeroDivisionError):
+            with (run := start(None, "reset")).optimizer:
+                run.train(BATCHES[:2]).assert_has(BATCHES[:2])
+                raise ZeroDivisionError
+    monkeypatch.setenv("TORCHELASTIC_RESTART_COUNT", "1")
+    with pytest.warns(remote.DifferenceWarning, match="launcher"):
+        run = start(None, "reset", seed=1)
+    with run.optimizer:
+        run.train(BATCHES[2:]).assert_has(BATCHES)
+    with (run := start(None, "reset", seed=1)).optimizer:  # the next trial
+        run.train(BATCHES[:1]).assert_has(BATCHES[:1], seed=1)
+
+
+@released
+def test_without_a_label_a_resume_names_what_it_ignores(wrap, client, name):
+    def resume(length):
+        remote.continue_run(name, client)
+        return begin(length)
+
+    def begin(length):
+        plain = torch.optim.SGD((model := Net()).parameters(), 0.1)
+        scheduler = CosineAnnealingLR(plain, length)
+        run = Trainer()
+        run.model, run.scheduler = model, scheduler
+        run.optimizer = wrap(
+            model, plain, existing="resume", scheduler=scheduler
+        )
+        return run
+
+    def warns(pattern):
+        return pytest.warns(remote.DifferenceWarning, match=f"{pattern}.*run=")
+
+    with (run := begin(6)).optimizer:
+        epoch_of(run)
+    with warns("epoch 1, and nothing"), (run := resume(6)).optimizer:
+        assert not epoch_of(run)
+    with warns("T_max of the scheduler = 9"):
+        resume(9).optimizer.close()
+    with (run := resume(6)).optimizer:
+        with warns("other data"):
+            run.optimizer.batches(remote.Sampler(8))
+        with warns("schedule that has finished"):
+            run.train(BATCHES[:1])
+
+
+def test_closing_the_connection_saves_the_last_step(
+    start, address, name, capsys
+):
+    with paramo.connect(address) as other:
+        start("monday", cluster=other).train(BATCHES[:3])
+    assert "optimizer.close()" in capsys.readouterr().err
+    with paramo.connect(address) as reader:
+        assert_weights(attached(reader, name), BATCHES[:3])
+
+
+@released
+def test_ctrl_c_in_a_step_takes_effect_after_it(start, monkeypatch):
+    def interrupt(step):
+        signal.raise_signal(signal.SIGINT)
+        return apply(step)
+
+    with pytest.raises(KeyboardInterrupt), (run := start("monday")).optimizer:
+        placed = run.train(BATCHES[:2]).optimizer._paramo_run.placement
+        apply, placed.apply = placed.apply, interrupt
+        run.train(BATCHES[2:])
+    with (run := start("monday", seed=1)).optimizer:
+        run.train(BATCHES[3:]).assert_has(BATCHES)
+
+
+@released
+def test_the_timer_of_sigterm_spares_a_save(start, client, name, monkeypatch):
+    def slow_write(store, *arguments, **options):
+        if not alarms:
+            signal.raise_signal(signal.SIGTERM)
+            assert rearmed.wait(TIMEOUT)
+        write(store, *arguments, **options)
+
+    def count_alarm(alarm, *arguments):
+        alarms.append(alarm)
+        if len(alarms) == 2:
+            rearmed.set()
+        begin(alarm, TIMEOUT if len(alarms) > 1 else 0, arguments[1])
+
+    write, begin = ModelStore.write, interrupts.Alarm.__init__
+    alarms, rearmed, handled = [], threading.Event(), []
+    before = signal.signal(signal.SIGTERM, lambda *_: handled.append(True))
+    try:
+        with (run := start("monday")).optimizer:
+            run.train(BATCHES[:3])
+            monkeypatch.setattr(ModelStore, "write", slow_write)
+            monkeypatch.setattr(interrupts.Alarm, "__init__", count_alarm)
+            run.optimizer.checkpoint()
+            assert saved_step(client, name) == 3 and not handled
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert handled
+
+
+@with_tables
+@pytest.mark.parametrize("part", ["words", "out"])
+def test_a_step_with_a_nan_changes_nothing(start, part):
+    with (run := start("monday")).optimizer as optimizer:
+        run.train(BATCHES[:2])
+        optimizer.zero_grad()
+        poison = (
+            run.model.out.bias if part == "out" else run.model.words(BATCHES[0])
+        )
+        (run.model.eval()(BATCHES[2]) + poison.sum() * torch.nan).backward()
+        with pytest.raises(paramo.InvalidArgument, match=f"{part}.*NaN"):
+            optimizer.step()
+        run.model.train()
+        assert_weights(run.train(BATCHES[2:]).model, BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_a_state_that_is_not_finite_is_never_saved(start, client, name):
+    run = start("monday", checkpoint_steps=2).train(BATCHES[:3])
+    run.model.out.bias.register_hook(torch.zeros_like)
+    run.model.out.bias.data[0] = torch.inf
+    with pytest.warns(remote.DifferenceWarning, match="out.bias holds a NaN"):
+        run.optimizer.zero_grad()
+        run.model.out.bias[1].backward()
+        run.optimizer.step()
+        run.scheduler.step()
+        with pytest.raises(paramo.FailedPrecondition, match="last save"):
+            run.optimizer.close()
+    assert saved_step(client, name) == 2
+    assert attached(client, name).out.bias.isfinite().all()
+
+
+@pytest.mark.parametrize(
+    "options", [{"local_steps": 2}, {"compress": "powersgd:1"}]
+)
+@pytest.mark.parametrize("loads_first", [True, False])
+def test_a_file_has_all_state_of_a_run(client, name, options, loads_first):
+    def train(name, batches, saved=None):
+        model = torch.nn.Sequential(
+            torch.nn.Embedding(24, 64), torch.nn.Linear(64, 64)
+        )
+        torch.manual_seed(0)
+        for parameter in model.parameters():
+            parameter.data.normal_()
+        plain = torch.optim.AdamW(model.parameters(), 0.01)
+        if saved:
+            model.load_state_dict(saved[0])
+        if saved and loads_first:
+            plain.load_state_dict(saved[1])
+        with remote.replicate(
+            model, plain, client, name=name, **options
+        ) as run:
+            if saved and not loads_first:
+                run.load_state_dict(saved[1])
+            for ids in batches:
+                run.zero_grad()
+                model(ids).square().mean().backward()
+                run.step()
+            return copy.deepcopy((model.state_dict(), run.state_dict()))
+
+    saved = train(f"{name}-first", BATCHES[:3])
+    resumed = train(f"{name}-second", BATCHES[3:], saved)
+    torch.testing.assert_close(resumed[0], train(name, BATCHES)[0])
+
+
+@shared
+@pytest.mark.parametrize(
+    ("examples", "drop_last"), [(23, False), (23, True), (19, False)]
+)
+@pytest.mark.filterwarnings("ignore:epoch . repeats 2 examples")
+def test_workers_get_equally_many_batches(
+    placement, address, name, examples, drop_last
+):
+    meet = threading.Barrier(3, timeout=TIMEOUT)
+
+    def work(cluster, _):
+        options = {"cluster": cluster, "name": name, "workers": 3, "run": "a"}
+        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
+        sampler = remote.Sampler(examples, 3, drop_last=drop_last, workers=3)
+        seen = []
+        with run.optimizer as optimizer:
+            for epoch in (1, 2):
+                for ids in optimizer.batches(sampler):
+                    seen += ids * (epoch == 2)
+                    run.train([ids])
+                    meet.wait()
+                assert optimizer.steps == epoch * len(sampler)
+        return seen
+
+    seen = sum(run_workers(address, 3, work), [])
+    distinct = 18 if drop_last else examples
+    assert (len(set(seen)), len(seen)) == (
+        distinct,
+        distinct + 2 * (examples == 19),
+    )
+
+
+@shared
+def test_a_mean_leaves_out_workers_without_a_batch(placement, address, name):
+    def work(cluster, _):
+        options = {"cluster": cluster, "name": name, "workers": 2}
+        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
+        means = []
+        with run.optimizer as optimizer:
+            for ids in optimizer.batches(remote.Sampler(5, shuffle=False)):
+                means.append(run.train([ids]).optimizer.mean(ids[0]))
+            assert optimizer.size == 2
+            assert (
+                optimizer.mean(optimizer.rank, 1 + 2 * optimizer.rank) == 0.75
+            )
+        return means
+
+    means = sorted(run_workers(address, 2, work))
+    assert means == [[0.5, 2.5], [0.5, 2.5, 4]]
+
+
+@shared
+def test_the_length_of_an_elastic_sampler_warns(placement, address, name):
+    def work(cluster, _):
+        options = {"cluster": cluster, "name": name, "workers": 2}
+        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
+        assert len(sampler := remote.Sampler(8, 2)) == 4
+        with run.optimizer as optimizer:
+            with pytest.raises(
+                remote.DifferenceWarning, match="len.*workers=2"
+            ):
+                optimizer.batches(sampler)
+            with pytest.raises(paramo.InvalidArgument, match="the run has 2"):
+                optimizer.batches(remote.Sampler(8, workers=3))
+
+    run_workers(address, 2, work)
