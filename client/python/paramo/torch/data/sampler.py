@@ -107,7 +107,7 @@ def sampler_of(loader: Any) -> Sampler | None:
     if isinstance(loader, Sampler):
         return loader
     batches = getattr(loader, "batch_sampler", None)
-    inner = batches or getattr(loader, "sampler", None)
+    inner = getattr(loader, "sampler", None) if batches is None else batches
     if isinstance(inner, Sampler):
         if not getattr(loader, "in_order", True):
             raise invalid("the loader has in_order=False", "leave it True")
