@@ -1,13 +1,14 @@
 """Arrays on their way to the C++ client, which borrows their memory.
 
-Nothing is copied that need not be: contiguous uint64 and int64 keys and
-contiguous float32 rows pass as they are. What needs a copy is copied up to
-1 MiB, and refused above, so that no large copy happens unseen. Arrays of a GPU
-are copied to pinned memory (gpu.py).
+Nothing is copied that need not be: contiguous and aligned arrays of uint64,
+int64 or float32 pass as they are. Others are copied. Arrays of a GPU are copied
+to pinned memory (gpu.py).
 """
 
 from __future__ import annotations
 
+import functools
+import sys
 from typing import Any
 
 import numpy as np
@@ -15,8 +16,6 @@ import numpy.typing as npt
 
 from paramo import gpu
 from paramo.errors import InvalidArgument, SchemaMismatch
-
-COPY_BYTES_MAX = 1 << 20
 
 Keys = npt.NDArray[np.uint64]
 Rows = npt.NDArray[np.float32]
@@ -52,9 +51,11 @@ class Context:
 
 
 def array_of(value: Any, name: str, context: Context) -> npt.NDArray[Any]:
-    """`value` as an array that shares its memory, where it has any."""
+    """`value` as an array that shares its memory, where NumPy can."""
     if isinstance(value, np.ndarray):
         return value
+    if _is_bfloat16(value):
+        value = value.float()
     if hasattr(value, "__dlpack__"):
         return _from_dlpack(value, name, context)
     try:
@@ -80,8 +81,6 @@ def keys_of(value: Any, context: Context) -> Keys:
         _refuse_negative(keys, context)
         if keys.dtype == _INT64:
             keys = keys.view(_UINT64)
-        else:
-            keys = _copied(keys, _UINT64, "keys", context)
     elif isinstance(value, (list, tuple)) and all(
             isinstance(key, int) for key in value):
         keys = _exact(value, context)  # NumPy made them floats, or objects
@@ -90,9 +89,7 @@ def keys_of(value: Any, context: Context) -> Keys:
             f"keys has type {keys.dtype}; keys are integers from 0 to "
             "2**64 - 1", "keys.astype(np.uint64), once their values are whole "
             "numbers in that range")
-    if not keys.flags.c_contiguous:
-        keys = _copied(keys, _UINT64, "keys", context)
-    return keys
+    return borrowable(keys, _UINT64)
 
 
 def rows_of(value: Any, name: str, shape: tuple[int, ...],
@@ -100,25 +97,28 @@ def rows_of(value: Any, name: str, shape: tuple[int, ...],
     """Checked gradients or values, float32 of that shape, contiguous."""
     rows = array_of(value, name, context)
     if rows.dtype != _FLOAT32:
-        if isinstance(value, np.ndarray) or rows.dtype.kind not in "fiu":
+        if not _fits_float32(rows.dtype) and (
+                isinstance(value, np.ndarray) or rows.dtype.kind not in "fiu"):
             raise context.invalid(
                 f"{name} has type {rows.dtype}; float32 is needed",
                 f"{name}.astype(np.float32)")
-        rows = _copied(rows, _FLOAT32, name, context)  # a list of numbers
+        rows = np.atleast_1d(rows)
     _check_shape(rows, name, shape, context)
-    if not rows.flags.c_contiguous:
-        rows = _copied(rows, _FLOAT32, name, context)
-    return rows
+    return borrowable(rows, _FLOAT32)
 
 
 def out_of(value: Any, shape: tuple[int, ...], context: Context) -> Rows:
-    """An array to be written: the caller's own memory, never a copy."""
-    out: Rows = value
+    """An array to be written: the caller's own memory if the client can write
+    to it, or else a `gpu.Staged` that delivers to it."""
+    out: npt.NDArray[Any] = value
+    is_bfloat16 = False
     if isinstance(value, np.ndarray):
         pass
     elif hasattr(value, "__dlpack__") and gpu.holds(value):
         out = gpu.stage(value, "out", context)
     else:
+        if is_bfloat16 := _is_bfloat16(value) and not value.requires_grad:
+            value = value.view(sys.modules["torch"].int16)
         out = array_of(value, "out", context)
         writable = np.asarray(value)
         if writable.ctypes.data != out.ctypes.data:
@@ -126,22 +126,59 @@ def out_of(value: Any, shape: tuple[int, ...], context: Context) -> Rows:
                 f"out is a {type(value).__name__} whose memory cannot be "
                 "written from here", "pass a NumPy array, or a torch tensor")
         out = writable
-    if out.dtype != _FLOAT32:
+    if not (out.dtype is _FLOAT32 or is_bfloat16 or _fits_float32(out.dtype)):
         raise context.invalid(f"out has type {out.dtype}; float32 is needed",
                               f"out=np.empty({shape}, np.float32)")
     _check_shape(out, "out", shape, context)
-    if not out.flags.c_contiguous:
-        raise context.invalid(
-            "out is not contiguous: rows are written one after the other",
-            f"out=np.empty({shape}, np.float32)")
     if not out.flags.writeable:
         raise context.invalid("out is read-only",
                               f"out=np.empty({shape}, np.float32)")
-    return out
+    if _has_layout(out, _FLOAT32):
+        return borrowable(out, _FLOAT32)
+    if any(size > 1 and not step for size, step in zip(shape, out.strides)):
+        raise context.invalid("out is expanded, so its elements share memory",
+                              f"out=np.empty({shape}, np.float32)")
+    rows = np.empty(shape, np.float32)
+    return gpu.staged(rows, functools.partial(_store, out, rows))
+
+
+def borrowable(array: npt.NDArray[Any],
+               dtype: np.dtype[Any]) -> npt.NDArray[Any]:
+    """Returns `array`, or else a copy that the client can read as `dtype`."""
+    if not _has_layout(array, dtype):
+        return array.astype(dtype, order="C")
+    # An equal type may spell out its byte order, as those of HDF5 files do.
+    return array if array.dtype is dtype else array.view(dtype)
+
+
+def _has_layout(array: npt.NDArray[Any], dtype: np.dtype[Any]) -> bool:
+    flags = array.flags
+    return flags.c_contiguous and flags.aligned and array.dtype == dtype
+
+
+def _fits_float32(dtype: np.dtype[Any]) -> bool:
+    """The name also matches the bfloat16 that JAX adds to NumPy."""
+    return dtype.itemsize <= 4 and "float" in dtype.name
+
+
+def _is_bfloat16(value: Any) -> bool:
+    """Whether `value` is a tensor of this type, which NumPy lacks."""
+    torch = sys.modules.get("torch")
+    dtype = getattr(value, "dtype", None)
+    return dtype is not None and dtype is getattr(torch, "bfloat16", None)
+
+
+def _store(out: npt.NDArray[Any], rows: npt.NDArray[Any]) -> None:
+    if out.dtype == np.int16:  # the bits of a bfloat16 tensor
+        torch = sys.modules["torch"]
+        rows = torch.from_numpy(rows).bfloat16().view(torch.int16).numpy()
+    with np.errstate(over="ignore"):  # float16 gets an infinity, as in PyTorch
+        out[...] = rows
 
 
 def _from_dlpack(value: Any, name: str, context: Context) -> npt.NDArray[Any]:
     if gpu.holds(value):
+        value = value.contiguous() if hasattr(value, "contiguous") else value
         return gpu.fetch(value, name, context)
     kind = value.__dlpack_device__()[0]
     if int(kind) not in (1, 3):  # kDLCPU, kDLCUDAHost
@@ -183,16 +220,3 @@ def _check_shape(rows: npt.NDArray[Any], name: str, shape: tuple[int, ...],
         f"{name} has shape {rows.shape}; the table needs {shape}",
         f"one row of the table's width for each key: {name}.reshape{shape}, or "
         "open the table that has this width")
-
-
-def _copied(array: npt.NDArray[Any], dtype: npt.DTypeLike, name: str,
-            context: Context) -> npt.NDArray[Any]:
-    if array.nbytes > COPY_BYTES_MAX:
-        why = ("is not contiguous" if array.dtype == dtype
-               else f"has type {array.dtype}")
-        raise context.invalid(
-            f"{name} {why}: it would be copied, {array.nbytes >> 20} MiB each "
-            "time",
-            f"{name} = np.ascontiguousarray({name}, np.{np.dtype(dtype).name})"
-            ", once, where it is made")
-    return np.ascontiguousarray(array, dtype)

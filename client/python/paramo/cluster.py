@@ -17,7 +17,7 @@ from typing import Any, Mapping, TypeVar
 import numpy as np
 
 from paramo import _core, gpu
-from paramo.arrays import Context, Rows, array_of, keys_of
+from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.dense import Dense
 from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
 from paramo.futures import Future, PullFuture, PushPull
@@ -293,9 +293,9 @@ class Cluster(GroupMethods, SnapshotMethods):
         for name, values, rule in groups:
             compressors.append({})
             for key, value in values.items():
-                first = np.ascontiguousarray(
+                first = borrowable(
                     array_of(value, key, Context("create", f"{name}.{key}")),
-                    np.float32)
+                    np.dtype(np.float32))
                 if compress not in (None, "none"):
                     compressors[-1][key] = _core.PushCompressor(str(compress),
                                                                 first.size)

@@ -9,8 +9,9 @@ to do with the array, and are over when the call is.
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
-from typing import TYPE_CHECKING, Any, Iterable
+from typing import TYPE_CHECKING, Any, Callable, Iterable
 
 import numpy as np
 import numpy.typing as npt
@@ -44,13 +45,17 @@ def fetch(value: Any, name: str, context: Context) -> npt.NDArray[Any]:
 
 
 class Staged(np.ndarray[Any, np.dtype[np.float32]]):
-    """Pinned memory for rows that belong into a GPU's array."""
+    """Memory for rows that belong into an array that the client cannot write
+    to, such as a GPU's."""
 
-    target: Any
-    pinned: Any
+    deliver: Callable[[], None]
 
-    def deliver(self) -> None:
-        self.target.store(self.pinned)
+
+def staged(rows: Rows, deliver: Callable[[], None]) -> Rows:
+    """Returns `rows`, marked so that a pull into them ends with `deliver`."""
+    marked = rows.view(Staged)
+    marked.deliver = deliver
+    return marked
 
 
 def stage(value: Any, name: str, context: Context) -> Rows:
@@ -64,13 +69,12 @@ def stage(value: Any, name: str, context: Context) -> Rows:
         pinned: Any = array.pin()
     except RuntimeError as error:
         raise _failed(name, error, context) from error
-    staged = Staged(array.shape, np.float32, buffer=pinned)
-    staged.target, staged.pinned = array, pinned
-    return staged
+    return staged(np.ndarray(array.shape, np.float32, buffer=pinned),
+                  functools.partial(array.store, pinned))
 
 
 def deliver(parts: Iterable[tuple[Any, ...]]) -> None:
-    """Takes what was pulled to the GPU, where it was asked for there."""
+    """Takes the staged rows of a pull to the caller's arrays."""
     for _, _, rows, *_ in parts:
         if type(rows) is Staged:
             rows.deliver()

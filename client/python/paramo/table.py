@@ -82,9 +82,9 @@ class Table:
         Args:
             keys: [n] integers, 0 to 2**64 - 1, any order, duplicates fine;
                 uint64 and int64 arrays are not copied, but from a GPU.
-            out: [n, dim] float32, written in place and returned; NumPy array or
-                torch tensor, on an NVIDIA GPU too. On an error its contents
-                are unspecified.
+            out: [n, dim] float32 or 16-bit floats, written in place and
+                returned; NumPy array or torch tensor. On an NVIDIA GPU it must
+                be contiguous float32. On an error its contents are unspecified.
             deadline: seconds; the connection's if not given.
             codec: how rows travel, "f32", "f16", "bf16" or "int8"; the
                 table's if not given.
@@ -112,7 +112,7 @@ class Table:
 
         Args:
             keys: [n] as for `pull`; gradients of the same key are summed.
-            grads: [n, dim] float32.
+            grads: [n, dim] float32 or 16-bit floats.
             lr_scale: multiplies the table's learning rate, 0 to 1e12.
             deadline: seconds; the connection's if not given.
             codec: how gradients travel and are logged, as for `pull`; "int8"
@@ -157,7 +157,7 @@ class Table:
 
         Args:
             keys: [n] as for `pull`, without duplicates.
-            values: [n, dim] float32.
+            values: [n, dim] float32 or 16-bit floats.
             state: all slots, "step" or both, as in `RowBatch.state`. What is
                 left out stays unchanged, or is zero in a new row.
             deadline: seconds; the connection's if not given.

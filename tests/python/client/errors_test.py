@@ -29,10 +29,6 @@ BAD_KEYS = {
                        "keys.reshape(-1)"),
     "ragged": ([[1], [2, 3]], "", "NumPy array"),
     "one number": (7, "0 dimensions", "keys.reshape(-1)"),
-    "not contiguous and large": (np.zeros(2**19, np.uint64)[::2],
-                                 "copied, 2 MiB", "ascontiguousarray"),
-    "another type and large": (np.zeros(2**20, np.int32),
-                               "copied, 4 MiB", "np.uint64"),
 }
 
 BAD_GRADS = {
@@ -54,9 +50,8 @@ BAD_OUTS = {
     "read-only": (read_only(np.empty((1, 4), np.float32)), "read-only"),
     "float64": (np.empty((1, 4)), "type float64"),
     "another shape": (np.empty((4, 1), np.float32), "shape (4, 1)"),
-    "not contiguous": (np.empty((4, 1), np.float32).T[:, ::1],
-                       None),  # a transposed column is contiguous: fine
-    "strided": (np.empty((1, 8), np.float32)[:, ::2], "not contiguous"),
+    "expanded": (np.lib.stride_tricks.as_strided(ROW, strides=(0, 0)),
+                 "share memory"),
 }
 
 
@@ -91,19 +86,9 @@ def test_refuses_gradients(table, case):
     assert (table.pull([1]) == 0).all()
 
 
-def test_large_gradients_are_not_copied_unseen(cluster, name):
-    table = cluster.table(name, dim=64)
-    keys = np.arange(8192)
-    with pytest.raises(paramo.InvalidArgument, match="copied, 2 MiB"):
-        table.push(keys, np.zeros((64, 8192), np.float32).T)
-
-
 @pytest.mark.parametrize("case", BAD_OUTS)
 def test_refuses_outs(table, case):
     out, what = BAD_OUTS[case]
-    if what is None:
-        assert table.pull([1], out=out) is out
-        return
     with pytest.raises(paramo.InvalidArgument) as error:
         table.pull([1], out=out)
     explains(error.value, what, "np.empty((1, 4), np.float32)"

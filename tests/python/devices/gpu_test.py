@@ -122,9 +122,8 @@ def test_async_calls_and_tensors(cluster, table, name):
 def test_bad_arrays_of_a_gpu_are_refused(table):
     grads = torch.ones(2, 4, device="cuda")
     for call, message in (
-            (lambda: table.push([1, 2], torch.ones(4, 2, device="cuda").t()),
+            (lambda: table.pull([1, 2], out=grads.view(4, 2).t()),
              "not contiguous on its GPU"),
-            (lambda: table.push([1, 2], grads.bfloat16()), "bfloat16"),
             (lambda: table.push([1, 2], grads.requires_grad_()), "gradient"),
             (lambda: table.pull([1, 2], out=torch.empty(
                 2, 4, device="cuda", dtype=torch.float16)), "float16"),

@@ -85,6 +85,50 @@ def test_a_large_dense_embedding_is_reported_and_can_be_chosen(client, name):
         torch.testing.assert_close(train(model, optimizer), expected)
 
 
+def unaligned(tensor):
+    """Returns a copy that starts at an odd byte, as in a mapped file."""
+    memory = bytearray(1 + tensor.nbytes)
+    copied = torch.frombuffer(memory, dtype=tensor.dtype, offset=1)
+    return copied.view(tensor.shape).copy_(tensor.detach())
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_unaligned_weights_and_gradients_train(start, dense):
+    def unalign(module, _, output):
+        if output.requires_grad:
+            output.register_hook(unaligned)
+
+    model = Shop()
+    for parameter in model.parameters():
+        parameter.data = unaligned(parameter)
+    model.top.weight.register_hook(unaligned)
+    with start(model, dense=dense) as optimizer:
+        model.items.register_forward_hook(unalign)
+        torch.testing.assert_close(train(model, optimizer), plain_result(3))
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+@pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16], ids=str)
+def test_a_16_bit_table_keeps_its_moments(start, dense, dtype):
+    def build():
+        model = Shop()
+        model.items.to(dtype)
+        model.top.register_forward_pre_hook(lambda _, x: x[0].float())
+        optimizer = optim.Adagrad(model.parameters(), 0.1, eps=1e-3)
+        train(model, optimizer)
+        return model, optimizer
+
+    plain, expected = build()
+    model, trained = build()
+    with start(model, trained, dense=dense) as optimizer:
+        sums = optimizer.state_dict()["state"][4]["sum"]
+        assert sums.equal(expected.state[plain.items.weight]["sum"].float())
+        optimizer.load_state_dict(copy.deepcopy(expected.state_dict()))
+        torch.testing.assert_close(
+            train(model, optimizer), train(plain, expected), atol=0.01, rtol=0
+        )
+
+
 def test_slips_in_the_arguments_are_named(start):
     with pytest.raises(paramo.InvalidArgument, match="use one of 'items'"):
         start(Shop(), tables=["item"])

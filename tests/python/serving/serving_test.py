@@ -50,6 +50,12 @@ def test_every_version_equals_the_table_at_its_time(
         )
     with serve(name, tmp_path, shards=shards) as (_, client):
         assert client.lookup({}).version == 7
+        shifted = np.frombuffer(b"0" + keys.tobytes(), np.uint64, offset=1)
+        half = QUERIES.astype(np.float16)
+        assert_same_top(
+            client.topk(table.name, half, 9, allow=shifted),
+            table.topk(half.astype(np.float32), 9, allow=keys),
+        )
         for version, (rows, found, tops) in expected.items():
             got = client.lookup(
                 {table.name: keys.view(np.int64)}, version=version

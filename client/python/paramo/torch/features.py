@@ -10,6 +10,7 @@ from torch import Tensor
 
 from paramo import _core
 from paramo.features import _cell
+from paramo.model_state import to_numpy
 
 
 def feature_key(column: str, values: Any, *, version: int = 2) -> Tensor:
@@ -32,7 +33,7 @@ def feature_key(column: str, values: Any, *, version: int = 2) -> Tensor:
     if version not in (1, 2):
         raise ValueError(f"version must be 1 or 2, not {version!r}")
     if isinstance(values, Tensor):
-        values = values.numpy(force=True)
+        values = to_numpy(values)
     # Widening a float32 to a Python float would change its digits.
     dtype = getattr(values, "dtype", None)
     keeps_type = isinstance(dtype, np.dtype) and dtype.kind == "f"

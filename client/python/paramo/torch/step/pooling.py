@@ -87,7 +87,8 @@ def _sum_on_host(grads: Sequence[tuple[Pooling, Tensor]]) -> list[Tensor]:
         if grad.dtype is not torch.float32:
             grad = grad.float()
         given = grad.numpy(force=True).reshape(-1, dim)
-        if given.strides[1] != 4 or given.strides[0] < 4 * dim:
+        has_rows = given.strides[1] == 4 and given.strides[0] >= 4 * dim
+        if not (has_rows and given.flags.aligned):
             given = given.copy()
         sums = block[at : at + count * dim].reshape(count, dim)
         items.append((*_native(pooling), given, sums))

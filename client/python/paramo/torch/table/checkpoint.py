@@ -201,7 +201,7 @@ def load_moments(rows: Rows, state: dict[str, Any]) -> None:
         table.assign(keys, values, zeros)
     if "keys" in state:
         ids = state["keys"]
-        slots = {name: state[name].cpu().numpy()
+        slots = {name: translate.array(state[name].cpu())
                  for name in ("step", *table.slots)}
     elif state:
         shape = next(v.shape for name, v in state.items() if name != "step")

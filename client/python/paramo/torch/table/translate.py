@@ -156,9 +156,15 @@ def from_torch(rule: str, state: Mapping[str, Any],
 
 
 def array(tensor: Tensor) -> Any:
-    """Returns contiguous data, through NumPy where that is cheaper."""
+    """Returns contiguous, aligned data, with floats as float32, through NumPy
+    where that is cheaper."""
     tensor = tensor.detach().contiguous()
-    return tensor.numpy() if tensor.is_cpu else tensor
+    if tensor.dtype is not torch.float32 and tensor.is_floating_point():
+        tensor = tensor.float()
+    if not tensor.is_cpu:
+        return tensor
+    host = tensor.numpy()
+    return host if host.flags.aligned else host.copy()
 
 
 def key_array(keys: Tensor) -> Any:
