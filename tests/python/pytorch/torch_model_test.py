@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.jobs import run_workers
 from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT, wait_until
 
@@ -504,6 +505,75 @@ def test_workers_start_from_the_launchers_first_rank(
     with ThreadPoolExecutor() as pool:
         for result in pool.map(work, range(2)):
             torch.testing.assert_close(result, plain_result(3))
+
+
+class Tracking(Shop):
+    """Its buffer `seen` becomes `update(seen, ids)` in each forward pass."""
+
+    def __init__(self, initial, update, persistent):
+        super().__init__()
+        self.register_buffer("seen", torch.tensor(initial), persistent)
+        self.update = update
+
+    def forward(self, ids):
+        self.seen = self.update(self.seen, ids)
+        return super().forward(ids)
+
+
+@pytest.mark.parametrize(
+    ("initial", "update", "persistent", "differs"),
+    [
+        (0.0, lambda seen, ids: (seen + ids.sum()) / 2, True, True),
+        ([0, 0, 0], lambda seen, ids: seen + ids, True, True),
+        ([0, 0, 0], lambda seen, ids: seen + ids, False, False),
+        ([1.0, 2.0], lambda seen, ids: seen / 2, True, False),
+        (0, lambda seen, ids: seen + 1, True, False),
+    ],
+    ids=["mean", "counts", "cache", "equal on all workers", "counter"],
+)
+def test_a_buffer_that_differs_between_workers_is_reported(
+    address, name, recwarn, initial, update, persistent, differs
+):
+    def work(client, number):
+        model = Tracking(initial, update, persistent)
+        options = {"name": name, "sync": paramo.BSP(), "workers": 2}
+        with remote.distribute(model, adagrad(model), client, **options) as own:
+            for _ in range(5):
+                own.zero_grad()
+                model(IDS + number).sum().backward()
+                own.step()
+
+    run_workers(address, 2, work)
+    assert {str(x.message).partition(";")[0] for x in recwarn} == (
+        {"the buffer 'seen' differs between workers"} if differs else set()
+    )
+
+
+@pytest.mark.filterwarnings("ignore")  # TorchRec uses deprecated functions
+@pytest.mark.parametrize(
+    ("workers", "learns"), [(2, True), (2, False), (1, True)]
+)
+def test_several_workers_must_not_manage_collisions(
+    address, name, workers, learns
+):
+    modules = pytest.importorskip("torchrec.modules.mc_modules")
+
+    def work(client, _):
+        model = Shop()
+        model.mapper = modules.MCHManagedCollisionModule(
+            5, torch.device("cpu"), modules.LFU_EvictionPolicy(), 2
+        ).train(learns)
+        options = {"name": name, "sync": paramo.BSP(), "workers": workers}
+        with remote.distribute(model, adagrad(model), client, **options) as own:
+            if workers == 1 or not learns:
+                return train(model, own)
+            with pytest.raises(paramo.InvalidArgument, match="hashed keys"):
+                train(model, own, steps=1)
+            return model(IDS).detach().clone()
+
+    steps = 0 if workers == 2 and learns else 3
+    for result in run_workers(address, workers, work):
+        torch.testing.assert_close(result, plain_result(steps))
 
 
 def announcing(make_job, joined):

@@ -7,9 +7,9 @@ import warnings
 from paramo.internal import Link
 from paramo.torch.legacy import heap
 from paramo.torch.messages import DenseTrafficWarning, invalid, warn
-from paramo.torch.private import NormBase
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
+from paramo.torch.servers.buffer_checks import BufferChecks
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import translate
@@ -30,6 +30,7 @@ class StepChecks:
         self._cluster, self._name = state.cluster, state.name
         self._optimizer, self._dense = state.optimizer, dense
         self._model = state.model.module if state.model else None
+        self._buffers = BufferChecks(state, dense)
         self.averaged = self.buffers_checked = self._is_stale = False
         self._watched: Rows | None = None
         self._sized = 0  # dense parameters at the last check of the traffic
@@ -56,8 +57,9 @@ class StepChecks:
             )
         if len(remotes) > self._sized:
             self._check_traffic()
-        if not Link(self._cluster).shared:
+        if not (member := Link(self._cluster).shared):
             return
+        self._buffers.before_step(member, self.buffers_checked)
         if not averaged and (
             self._dense.gradients.has_changes()
             or any(x.gradient.modified() for x in tables.groups())
@@ -77,26 +79,6 @@ class StepChecks:
                 "a parameter that only some workers use gets less weight "
                 "decay; call optimizer.average_gradients() after backward()"
             )
-        if not self.buffers_checked and any(
-            isinstance(x, NormBase)
-            and x.training
-            and x.track_running_stats
-            and (
-                x.weight is None
-                or not x.weight.requires_grad
-                or x.weight in remotes
-            )
-            for x in (
-                heap.normalizations()
-                if self._model is None
-                else self._model.modules()
-            )
-        ):
-            warn(
-                "running statistics differ between workers; call "
-                "optimizer.broadcast(model) before evaluating or saving"
-            )
-        self.buffers_checked = True
 
     def before_prediction(self, rows: Rows) -> None:
         """Checks a lookup without gradients in a process that never stepped."""
