@@ -7,6 +7,7 @@ import random
 import subprocess
 import sys
 import threading
+import warnings
 
 import numpy as np
 import pytest
@@ -20,7 +21,11 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from count_model import PLACEMENTS, WAIT, Program  # noqa: E402
 from support.lookup_models import count_waits  # noqa: E402
 from support.replicas import die, in_threads  # noqa: E402
-from torch.utils.data import DataLoader  # noqa: E402
+from torch.utils.data import (  # noqa: E402
+    DataLoader,
+    IterableDataset,
+    SubsetRandomSampler,
+)
 
 from paramo.torch import DifferenceWarning, Sampler, Stream  # noqa: E402
 from paramo.torch.data.order import Order  # noqa: E402
@@ -371,7 +376,134 @@ def test_a_loader_resumes_from_its_state(client, placement):
             taken += ids.tolist()
         kill(optimizer)
     assert sorted(taken) == list(range(100))
-    assert len(loaded) == 100 - 64  # the last stored state is that of batch 64
+    assert len(loaded) == 100 - 65  # it has stored those of batches 1, 2 and 65
+
+
+def take_epochs(cluster, name, loader, epochs, placement="servers", steps=None):
+    """Returns the examples up to the end of an epoch, or a kill at a step."""
+    model, optimizer = plain_model(cluster, name, placement)
+    taken = []
+    while optimizer.epoch < epochs and optimizer.steps != steps:
+        for ids in (batches := optimizer.batches(loader)):
+            step(model, optimizer, ids)
+            taken += ids.tolist()
+            if optimizer.steps == steps:
+                break
+    kill(optimizer)
+    batches.close()
+    return taken
+
+
+def stateful_loader(*arguments, **options):
+    module = pytest.importorskip("torchdata.stateful_dataloader")
+    return module.StatefulDataLoader(*arguments, **options)
+
+
+def share_of_process():
+    info = torch.utils.data.get_worker_info()
+    return range(info.id, 50, info.num_workers) if info else range(50)
+
+
+class Shuffled(IterableDataset):
+    def __init__(self, seed):
+        self.seed = seed
+
+    def __iter__(self):
+        ids = share_of_process()
+        return iter(random.Random(self.seed).sample(ids, len(ids)))
+
+
+@pytest.mark.filterwarnings("ignore:This DataLoader will create")
+@pytest.mark.parametrize(
+    ("placement", "processes"),
+    [("servers", 0), ("servers", 2)],
+)
+def test_an_iterable_data_set_resumes_or_warns(client, placement, processes):
+    def train(seed, epochs, steps=None):
+        loader = DataLoader(Shuffled(seed), 5, num_workers=processes)
+        return take_epochs(client, name, loader, epochs, placement, steps)
+
+    name = f"iterable{next(numbers)}"
+    taken = train(0, 1, steps=4) + train(0, 2, steps=14)
+    assert sorted(taken[:50]) == list(range(50))
+    assert taken[50:] == taken[:20]
+    with pytest.warns(DifferenceWarning, match="with other batches"):
+        train(1, 2)
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_constant_and_random_tensors_say_nothing_of_the_order(client, seed):
+    def batches(seed):
+        for ids in DataLoader(Shuffled(seed), 5):
+            yield ids, torch.arange(5), torch.rand(5)
+
+    model, optimizer = plain_model(client, f"transformed{seed}")
+    for ids, *_ in itertools.islice(loop := optimizer.batches(batches(0)), 4):
+        step(model, optimizer, ids)
+    kill(optimizer)
+    loop.close()
+    _, optimizer = plain_model(client, f"transformed{seed}")
+    with optimizer, warnings.catch_warnings(record=True) as found:
+        warnings.simplefilter("always", DifferenceWarning)
+        next(optimizer.batches(batches(seed)))
+    assert len(found) == seed
+
+
+def test_a_loader_that_ends_before_its_position_warns(client):
+    take(client, "shortened", [[1], [2], [3], [4]], 3)
+    with pytest.warns(DifferenceWarning, match="ended after 2 batches, but 3"):
+        assert take(client, "shortened", [[1], [2]], None)[0] == []
+
+
+@pytest.mark.parametrize("steps", [11, 13])
+def test_a_distributed_sampler_resumes_early_in_a_later_epoch(client, steps):
+    samplers = pytest.importorskip("torchdata.stateful_dataloader.sampler")
+    taken = []
+    for last in steps, None:
+        sampler = samplers.StatefulDistributedSampler(range(50), 1, 0)
+        loader = stateful_loader(range(50), 5, sampler=sampler)
+        taken += take_epochs(client, f"later{steps}", loader, 2, steps=last)
+    assert taken == list(sampler) * 2
+
+
+@pytest.mark.parametrize("steps", [1, 4])
+def test_a_state_without_the_samplers_order_warns(client, steps):
+    sampler = SubsetRandomSampler(range(50))
+    loader = stateful_loader(range(50), 5, sampler=sampler)
+    take(client, f"subset{steps}", loader, steps)
+    with pytest.warns(DifferenceWarning, match="skipped and repeated"):
+        take(client, f"subset{steps}", loader, None)
+
+
+class HubStream(IterableDataset):
+    """Like `datasets.IterableDataset`, it starts every pass at a loaded state,
+    and has the state of the last pass until the next one's first example."""
+
+    def __init__(self):
+        self._starting_state_dict, self.position = None, 0
+
+    def __iter__(self):
+        self.position = (self._starting_state_dict or {}).get("position", 0)
+        for index in share_of_process()[self.position :]:
+            self.position += 1
+            yield index
+
+    def state_dict(self):
+        return {"position": self.position}
+
+    def load_state_dict(self, state):
+        self._starting_state_dict = state
+
+
+@pytest.mark.filterwarnings("ignore:This DataLoader will create")
+@pytest.mark.parametrize("processes", [0, 1, 2])
+def test_a_loaded_state_applies_to_one_epoch(client, processes):
+    options = {"num_workers": processes, "persistent_workers": processes > 0}
+    taken = []
+    for steps in 14, None:
+        loader = stateful_loader(HubStream(), 5, **options)
+        taken += take_epochs(client, f"hub{processes}", loader, 3, steps=steps)
+    assert collections.Counter(taken) == dict.fromkeys(range(50), 3)
 
 
 class Numbers:

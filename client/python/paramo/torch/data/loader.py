@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import base64
-import copy
-import inspect
 import itertools
-import pickle
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from torch.utils.data import (
+    IterableDataset,
     RandomSampler,
     SubsetRandomSampler,
     WeightedRandomSampler,
 )
 
 from paramo.torch.data.ledger import Lane, Ledger
-from paramo.torch.data.seek import PATIENCE_SECONDS, Seek
+from paramo.torch.data.loader_pass import LoaderPass, Point
+from paramo.torch.data.seek import PATIENCE_SECONDS, Seek, has_indices
 from paramo.torch.data.source import Held, Ticket, Turn
 from paramo.torch.messages import warn
-from paramo.torch.model.values import decode, encode
 
 # After a kill, a worker loads and skips at most so many batches.
 _STATE_BATCHES = 64
@@ -31,6 +28,19 @@ def has_state(loader: Any) -> bool:
     """Accelerate's wrapper has the methods even if its loader lacks them."""
     loader = getattr(loader, "base_dataloader", loader)
     return hasattr(loader, "state_dict") and hasattr(loader, "load_state_dict")
+
+
+def needs_lane(loader: Any) -> bool:
+    """Whether a restart needs more than a count of batches. Only the batches of
+    an iterable data set show whether it has the same order again."""
+    dataset = getattr(loader, "dataset", None)
+    return has_state(loader) or isinstance(dataset, IterableDataset)
+
+
+def index_sampler_of(loader: Any) -> Any:
+    """Returns what orders the examples of a DataLoader, or None."""
+    batches = getattr(loader, "batch_sampler", None)
+    return getattr(loader if batches is None else batches, "sampler", None)
 
 
 def batch_size_of(loader: Any) -> int:
@@ -54,10 +64,12 @@ def warn_of_workers(epoch: int, before: int, now: int) -> None:
     )
 
 
-def warn_if_shuffled(loader: Any) -> None:
-    """Called before a loader without state skips its trained batches."""
-    sampler = getattr(getattr(loader, "batch_sampler", None), "sampler", None)
-    if isinstance(
+def warn_if_shuffled(loader: Any, is_restored: bool = False) -> None:
+    """Called before a loader skips batches that cannot be verified."""
+    sampler = index_sampler_of(loader)
+    # That of torchdata is no subclass, and has its order in the loader's state.
+    is_lost = type(sampler).__name__ == "RandomSampler" and not is_restored
+    if is_lost or isinstance(
         sampler, RandomSampler | SubsetRandomSampler | WeightedRandomSampler
     ):
         warn(
@@ -78,8 +90,8 @@ class LoaderSource:
 
     def __init__(self, loader: Any, first: int = 0) -> None:
         self._loader, self._first = loader, first
-        self._has_state = has_state(loader)
-        self._states: dict[int, Any] = {}  # by offset
+        self._pass = LoaderPass(loader, has_state(loader), Point(), 0)
+        self._opening: list[Any] | None = None  # the point after batch 1
         self._seek: Seek | None = None
         self._batches: Iterator[Any] | None = None
         self._place: tuple[int, int] | None = None  # of those: claim, offset
@@ -110,22 +122,15 @@ class LoaderSource:
 
     def record(self, ledger: Ledger, turn: Turn) -> None:
         for lane in ledger.lanes:
-            if lane.claim in turn.held and lane.offset in self._states:
-                if text := self._encode(self._states[lane.offset]):
-                    lane.state = [lane.offset, text]
-                self._states = {
-                    k: x for k, x in self._states.items() if k >= lane.offset
-                }
+            if lane.claim not in turn.held:
+                continue
+            if offset := self._pass.last_checked(lane.offset):
+                lane.state, self._opening = self._pass.stored(offset), None
+            elif self._opening:
+                lane.state = self._opening
 
     def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
-        return self._has_state and any(
-            x.handed in self._states
-            and (
-                x.lane.state is None
-                or x.handed >= x.lane.state[0] + _STATE_BATCHES
-            )
-            for x in held
-        )
+        return any(map(self._is_outdated, held))
 
     def read(
         self, held: dict[int, Held], epoch: int
@@ -142,54 +147,48 @@ class LoaderSource:
                     self._batches = iter(())  # it has waited once
                     return
                 self._seek = None
-                # A generator has not yet begun its pass.
-                if own.read or not inspect.isgenerator(self._batches):
-                    self._keep_state(own.read)
-                if self.is_due([own], Ledger()):
-                    return  # the shuffle is stored before its first batch
+                if self._pass.has_state and not own.read:
+                    first = list(itertools.islice(self._batches, 1))
+                    self._batches = itertools.chain(first, self._batches)
+                    self._opening = self._pass.stored(1)[:2] if first else None
+                    if self._is_outdated(own):
+                        return  # the shuffle is stored before its first step
             assert self._batches is not None
             while (batch := next(self._batches, self)) is not self:
                 self._place = own.lane.claim, own.read + 1
-                self._keep_state(own.read + 1)
                 yield own.take(own.read + 1), batch
             own.is_drained = True
 
     def close(self) -> None:
         self._batches = self._seek = self._place = None
+        self._pass.close()
+
+    def _is_outdated(self, held: Held) -> bool:
+        stored = held.lane.state or []
+        if self._opening and not held.handed:
+            return stored != self._opening
+        is_checked = len(stored) > 2
+        if is_checked and held.handed < stored[0] + _STATE_BATCHES:
+            return False
+        offset = self._pass.last_checked(held.handed)
+        return offset > (stored[0] if is_checked else 0)
 
     def _begin_seek(self, held: Held) -> None:
-        start, stored = 0, held.lane.state
-        same_lane = (
-            self._place is not None and self._place[0] == held.lane.claim
-        )
-        if same_lane and held.read in self._states:
-            start = held.read
-            self._loader.load_state_dict(self._states[start])
-        elif stored and self._has_state:
-            start = stored[0]
-            self._loader.load_state_dict(decode(base64.b64decode(stored[1])))
-        elif held.read:
-            warn_if_shuffled(self._loader)
-        self._states, self._batches = {}, None
-        self._seek = Seek(self._loader, held.read - start)
-        self._place = held.lane.claim, held.read
-
-    def _keep_state(self, offset: int) -> None:
-        if self._has_state:
-            self._states[offset] = copy.deepcopy(self._loader.state_dict())
-
-    def _encode(self, state: Any) -> str | None:
-        try:
-            decode(data := encode(state))
-        except (pickle.PickleError, AttributeError, TypeError):
-            self._has_state = False
-            warn(
-                "the loader's state_dict cannot be saved, so a restart skips "
-                "batches by loading them. Keep only tensors, numbers, strings, "
-                "lists and dicts in it"
-            )
-            return None
-        return base64.b64encode(data).decode()
+        loader, last, point = self._loader, self._pass, None
+        if last.has_state and self._place and self._place[0] == held.lane.claim:
+            point = last.point_at(held.read)
+        is_begun = held.read or held.lane.covers
+        if point is None:
+            stored = held.lane.state if is_begun else None
+            point = Point.decode(stored) if stored else Point()
+        self.close()
+        self._pass = LoaderPass(loader, last.has_state, point, held.read)
+        if is_begun and not point.checks:
+            warn_if_shuffled(loader, self._pass.is_restored)
+        if last.has_state or not has_indices(loader):
+            loader = self._pass
+        self._seek = Seek(loader, held.read - self._pass.start)
+        self._place, self._opening = (held.lane.claim, held.read), None
 
     def _own_lane(self, ledger: Ledger, turn: Turn) -> Lane:
         """Ranks may have shifted, so the one of this worker may be taken."""

@@ -26,7 +26,7 @@ class Seek:
     """Skips the indices of a DataLoader. Other loaders load on a thread."""
 
     def __init__(self, loader: Iterable[Any], count: int) -> None:
-        if count and _has_indices(loader):
+        if count and has_indices(loader):
             loader = copy.copy(loader)
             fields = vars(loader)
             name = (
@@ -67,7 +67,8 @@ class Seek:
             self._done.set()
 
 
-def _has_indices(loader: Any) -> bool:
+def has_indices(loader: Any) -> bool:
+    """Whether a `Seek` loads none of the batches that it skips."""
     return (
         isinstance(loader, DataLoader)
         and type(loader).__iter__ is DataLoader.__iter__
