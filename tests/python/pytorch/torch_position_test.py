@@ -416,7 +416,7 @@ class Shuffled(IterableDataset):
 @pytest.mark.filterwarnings("ignore:This DataLoader will create")
 @pytest.mark.parametrize(
     ("placement", "processes"),
-    [("servers", 0), ("servers", 2)],
+    [("servers", 0), ("servers", 2), ("hybrid", 0), ("replicate", 0)],
 )
 def test_an_iterable_data_set_resumes_or_warns(client, placement, processes):
     def train(seed, epochs, steps=None):

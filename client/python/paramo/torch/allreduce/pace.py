@@ -12,7 +12,7 @@ from paramo.torch.allreduce.tally import Offer
 from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.data.counted import CountedLoader
 from paramo.torch.data.ledger import WORKERS, Keeper
-from paramo.torch.data.loader import LoaderSource, has_state
+from paramo.torch.data.loader import LoaderSource, needs_lane
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace, Waited
 from paramo.torch.data.stored import StoredKeeper
@@ -72,7 +72,7 @@ class GroupPace(Pace):
     def begin(self, loop: Loop, epoch: int) -> Epoch | None:
         stored = self.keeper if isinstance(self.keeper, StoredKeeper) else None
         is_counted = isinstance(loop.source, LoaderSource) and not (
-            has_state(loop.loader) and (not stored or stored.is_supported())
+            needs_lane(loop.loader) and (not stored or stored.is_supported())
         )
         self._work = self._backward.gradients, self._checks.steps
         self._before_read()
