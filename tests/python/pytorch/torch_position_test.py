@@ -23,6 +23,7 @@ from support.lookup_models import count_waits  # noqa: E402
 from support.replicas import die, in_threads  # noqa: E402
 from torch.utils.data import (  # noqa: E402
     DataLoader,
+    DistributedSampler,
     IterableDataset,
     SubsetRandomSampler,
 )
@@ -504,6 +505,35 @@ def test_a_loaded_state_applies_to_one_epoch(client, processes):
         loader = stateful_loader(HubStream(), 5, **options)
         taken += take_epochs(client, f"hub{processes}", loader, 3, steps=steps)
     assert collections.Counter(taken) == dict.fromkeys(range(50), 3)
+
+
+@pytest.mark.parametrize("has_rank", [False, True])
+def test_a_joiner_without_a_rank_may_repeat_a_share(
+    address, has_rank, monkeypatch
+):
+    monkeypatch.delenv("RANK", raising=False)
+    is_training, name = threading.Event(), f"share{next(numbers)}"
+
+    def work(cluster, member):
+        assert not member or is_training.wait(WAIT)
+        options = {"max_workers": 2, "timeout": WAIT}
+        options |= {"rank": member} if has_rank else {}
+        model, optimizer = plain_model(cluster, name, "replicate", **options)
+        data = range(10**6)
+        sampler = DistributedSampler(data, 2, member, shuffle=False)
+        with optimizer:
+            for ids in optimizer.batches(DataLoader(data, sampler=sampler)):
+                step(model, optimizer, ids % 2)
+                is_training.set()
+                if model.weight[1] > 0:
+                    return
+
+    with warnings.catch_warnings(record=True) as found:
+        warnings.simplefilter("always", DifferenceWarning)
+        in_threads(address, 2, work)
+    assert ["without $RANK" in str(x.message) for x in found] == (
+        [] if has_rank else [True]
+    )
 
 
 class Numbers:

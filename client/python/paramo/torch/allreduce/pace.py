@@ -49,7 +49,8 @@ class GroupPace(Pace):
             peers = self._tally, self._catch_up
             keeper = StoredKeeper(state.pipeline, model, *peers, rank)
         super().__init__(state.pipeline, state.progress, keeper)
-        self._size, self.counted = size, CountedLoader(state.progress, size)
+        self.counted = CountedLoader(state.progress, size, rank)
+        self._size = size
         self._tally.make_offer = self._offer
         self._token = self._job and self._job.token  # when it got its lanes
         self._rehearses = False  # see `Seat.open`

@@ -19,12 +19,15 @@ from paramo.torch.messages import warn
 class CountedLoader:
     """All `size` workers are taken to be at the same batch of their loaders.
 
+    Args:
+        rank: this worker's, if its launcher or the program has given one.
+
     Attributes:
         unstepped: the batches since the last step.
     """
 
-    def __init__(self, progress: Position, size: int) -> None:
-        self._progress, self._size = progress, size
+    def __init__(self, progress: Position, size: int, rank: int | None) -> None:
+        self._progress, self._size, self._rank = progress, size, rank
         self.unstepped, self._has_looped = 0, False
 
     def begin(self, loop: Loop, keeper: Keeper, is_counted: bool) -> None:
@@ -51,6 +54,15 @@ class CountedLoader:
         progress, each = self._progress, loop.accumulate
         self._check_size(loaders.batch_size_of(loop.loader))
         start = progress.batch
+        sampler = loaders.index_sampler_of(loop.loader)
+        is_share = getattr(sampler, "num_replicas", 1) > 1
+        if is_late and start and is_share and self._rank is None:
+            warn(
+                f"this worker joins epoch {epoch} without $RANK or rank=, so "
+                "its DistributedSampler may have a peer's share and repeat "
+                "its batches. Give it the rank of the worker that it replaces, "
+                "or use a paramo.torch.Sampler"
+            )
         batches = _seek(loop.loader, start, epoch, pace, is_late)
         # A joiner does not chase the batches that the run took meanwhile.
         index = max(start, progress.batch)
