@@ -29,6 +29,7 @@ from torch.utils.data import (  # noqa: E402
 )
 
 from paramo.torch import DifferenceWarning, Sampler, Stream  # noqa: E402
+from paramo.torch.data import listing, stream  # noqa: E402
 from paramo.torch.data.order import Order  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings(
@@ -534,6 +535,102 @@ def test_a_joiner_without_a_rank_may_repeat_a_share(
     assert ["without $RANK" in str(x.message) for x in found] == (
         [] if has_rank else [True]
     )
+
+
+class Hours:
+    """A store in which partition n has the records 2n and 2n + 1."""
+
+    def __init__(self, hours):
+        self.hours, self.before_listing = hours, lambda: None
+
+    def partitions(self):
+        self.before_listing()
+        return self.hours
+
+    def read(self, hour, offset):
+        if hour not in self.hours:
+            raise FileNotFoundError(hour)
+        return [(2 * hour + x, x + 1) for x in range(offset, 2)]
+
+
+def train_loop(model, optimizer, data, after_step=lambda: None):
+    taken = []
+    for ids in optimizer.batches(data):
+        step(model, optimizer, ids)
+        taken += ids.tolist()
+        after_step()
+    return sorted(taken)
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid", "replicate"])
+def test_the_position_of_rotating_partitions_is_bounded(
+    client, placement, monkeypatch
+):
+    monkeypatch.setattr(stream, "_FORGET_AFTER_PARTITIONS", 3)
+    store, taken = Hours([]), []
+    data = Stream(store.partitions, store.read, 2, follow=False)
+    model, optimizer = plain_model(client, f"hours-{placement}", placement)
+    with optimizer:
+        for hour in range(12):
+            store.hours = range(max(0, hour - 1), hour + 1)
+            taken += train_loop(model, optimizer, data)
+        assert taken == list(range(24))
+        assert model(torch.arange(24)).eq(1).all()
+        assert optimizer.position()["offsets"] == dict.fromkeys(range(7, 12), 2)
+        lanes = optimizer._paramo_run.batches.feed.current().lanes
+        assert max(lane.slot for lane in lanes) < 5
+
+        store.hours = range(12, 20)  # one wrong listing forgets none of its own
+        train_loop(model, optimizer, data)
+        store.hours = range(10, 20)
+        assert train_loop(model, optimizer, data) == []
+
+
+@pytest.mark.parametrize("fault", ["raised OSError", "has not returned"])
+def test_a_stream_outlasts_its_listing(client, fault, monkeypatch):
+    store, is_back = Hours([0, 1]), threading.Event()
+
+    def fail():
+        if fault == "raised OSError":
+            raise OSError
+        is_back.wait(WAIT)
+
+    data = Stream(store.partitions, store.read, 2, follow=False)
+    model, optimizer = plain_model(client, f"outage{next(numbers)}")
+    with optimizer:
+        for ids in itertools.islice(optimizer.batches(data), 1):
+            step(model, optimizer, ids)
+        store.hours, store.before_listing = [1, 2], fail
+        with (
+            monkeypatch.context() as patch,
+            pytest.warns(DifferenceWarning, match=fault) as found,
+        ):
+            if fault == "has not returned":
+                patch.setattr(listing, "_HANG_SECONDS", 0)
+            assert train_loop(model, optimizer, data) == [2, 3]
+        assert len(found) == 1
+        store.before_listing = lambda: None
+        is_back.set()
+        assert train_loop(model, optimizer, data) == [4, 5]
+
+
+def test_only_a_removed_partition_may_fail_to_be_read(client):
+    store = Hours([0])
+    model, optimizer = plain_model(client, "removed")
+
+    def read(hour, offset):
+        for record in Hours([hour]).read(hour, offset):
+            store.read(hour, offset)
+            yield record
+
+    with optimizer:
+        data = Stream(store.partitions, read, follow=False)
+        with pytest.warns(DifferenceWarning, match="0 has disappeared"):
+            assert train_loop(model, optimizer, data, store.hours.clear) == [0]
+        with pytest.raises(FileNotFoundError):
+            train_loop(model, optimizer, Stream(lambda: [0], read))
+        store.hours = [0]
+        assert train_loop(model, optimizer, data) == [1]
 
 
 class Numbers:

@@ -11,11 +11,13 @@ from typing import Any
 from torch.utils.data import default_collate
 
 from paramo.torch.data.ledger import Lane, Ledger
+from paramo.torch.data.listing import Listing, Partition
 from paramo.torch.data.source import Held, Ticket, Turn
-from paramo.torch.messages import check_count, invalid
+from paramo.torch.messages import check_count, invalid, warn
 
-Partition = str | int
 PARTITIONS_MAX = 4096
+# A missing partition keeps its offset until so many new ones have appeared.
+_FORGET_AFTER_PARTITIONS = 256
 _RETRY_SECONDS = 0.1  # until a partition without new records is read again
 _BALANCE_SECONDS = 0.2
 _LIST_SECONDS = 5.0
@@ -30,7 +32,10 @@ class Stream:
 
     Args:
         partitions: at most 4,096 names or numbers, or a function that lists
-            them, which is called again every 5 s.
+            them. That is called again at least every 5 s, on another thread. If
+            such a call fails or takes 30 s, there is a warning, and the last
+            list stays in use. A partition that is no longer listed keeps its
+            offset until 256 new ones have appeared.
         read: `read(partition, offset)` yields `(record, next_offset)` from that
             offset on, and always the same records. Offsets are integers below
             2**63 that start at 0 and grow. When no record is ready, it returns,
@@ -59,6 +64,7 @@ class Stream:
                 "read or collate is no function", "see paramo.torch.Stream"
             )
         self._list = partitions if callable(partitions) else None
+        self._listing = Listing(self.partitions)
         self._fixed = [] if callable(partitions) else _checked(partitions)
         self.read, self.collate, self.follow = read, collate, bool(follow)
         self.batch_size = check_count("batch_size", batch_size)
@@ -66,6 +72,12 @@ class Stream:
     def partitions(self) -> list[Partition]:
         """Lists the partitions that exist now."""
         return _checked(self._list()) if self._list else self._fixed
+
+    def _listed(self, must_be_fresh: bool) -> list[Partition] | None:
+        """Returns None while the partitions cannot be listed."""
+        if self._list is None:
+            return self.partitions()
+        return self._listing.get(must_be_fresh)
 
     def __iter__(self) -> Iterator[Any]:
         raise invalid(
@@ -91,11 +103,15 @@ def _checked(partitions: Iterable[Any]) -> list[Partition]:
 class _Reader:
     """Keeps one call of `read` open from batch to batch."""
 
-    def __init__(self, stream: Stream, partition: Partition) -> None:
-        self._stream, self._partition = stream, partition
+    def __init__(
+        self, stream: Stream, lane: Lane, may_be_removed: Callable[[Any], bool]
+    ) -> None:
+        self._stream, self._partition = stream, lane.key
+        self._may_be_removed = may_be_removed
         self._records: Iterator[Any] | None = None
         self._offset = 0
         self._retry_at = 0.0
+        self._is_behind = not lane.offset  # more records seem to be ready
 
     def take(self, held: Held) -> tuple[list[Any], int]:
         """Returns the next records, if there are any, and their end."""
@@ -106,14 +122,15 @@ class _Reader:
         if time.monotonic() < self._retry_at:
             return records, self._offset
         if self._records is None:
-            self._records = iter(self._stream.read(self._partition, held.read))
+            self._records = self._open(held.read)
         limit = held.limit() or math.inf
         while len(records) < self._stream.batch_size and self._offset < limit:
             item = next(self._records, self)
+            self._is_behind = item is not self and item is not None
             if item is self:
                 self.close()
                 held.is_drained = not self._stream.follow
-            if item is self or item is None:
+            if not self._is_behind:
                 self._retry_at = time.monotonic() + _RETRY_SECONDS
                 break
             records.append(self._accept(item))
@@ -123,6 +140,22 @@ class _Reader:
         records, self._records = self._records, None
         if close := getattr(records, "close", None):
             close()
+
+    def note_removal(self) -> None:
+        was_behind, self._is_behind = self._is_behind, False
+        if was_behind:
+            warn(
+                f"partition {self._partition!r} has disappeared before it was "
+                "read to its end. The rest is trained only if it returns"
+            )
+
+    def _open(self, offset: int) -> Iterator[Any]:
+        try:
+            yield from self._stream.read(self._partition, offset)
+        except Exception:
+            if not self._may_be_removed(self._partition):
+                raise
+            self.note_removal()
 
     def _accept(self, item: Any) -> Any:
         is_pair = isinstance(item, tuple) and len(item) == 2
@@ -142,7 +175,8 @@ class _Reader:
 
 
 class StreamSource:
-    """A partition is a lane, which stays when it is no longer listed."""
+    """A partition is a lane. While it is not listed, the lane's `state` counts
+    the partitions that have appeared since."""
 
     break_ends_epoch = False
 
@@ -150,7 +184,7 @@ class StreamSource:
         self._stream = stream
         self._readers: dict[int, _Reader] = {}  # by claim
         self._turns: dict[int, int] = {}  # when each was last read
-        self._due_at = 0.0
+        self._due_at, self._has_listed = 0.0, False
         self.data = {"kind": "stream"}
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
@@ -158,18 +192,19 @@ class StreamSource:
         ledger.epoch = max(ledger.epoch, epoch)
         if ledger.epoch > epoch:
             return
-        listed = self._stream.partitions()
-        known = {lane.key for lane in ledger.lanes}
-        for name in listed:
-            if name not in known:
-                ledger.add(name, None)
-        names = set(listed)
+        listed = self._stream._listed(must_be_fresh=not self._has_listed)
+        self._has_listed = True
+        if listed is not None:
+            self._follow(ledger, listed)
+        names = {lane.key for lane in ledger.lanes if lane.state is None}
         for lane in ledger.lanes:
             held = turn.held.get(lane.claim)
             if held and held.is_drained and turn.is_idle:
                 lane.advance(held.handed)
                 lane.epoch = epoch + 1
             if lane.owner == me and lane.key not in names:
+                if reader := self._readers.get(lane.claim):
+                    reader.note_removal()
                 if turn.is_between_steps:
                     lane.give(None)
         active = [
@@ -207,12 +242,37 @@ class StreamSource:
             if (own := held[claim]).is_drained:
                 continue
             if claim not in self._readers:
-                self._readers[claim] = _Reader(self._stream, own.lane.key)
+                reader = _Reader(self._stream, own.lane, self._may_be_removed)
+                self._readers[claim] = reader
             records, end = self._readers[claim].take(own)
             if records:
                 turns[claim] = max(turns.values()) + 1
                 return own.take(end), self._stream.collate(records)
         return None
+
+    def _may_be_removed(self, partition: Partition) -> bool:
+        listed = self._stream._listed(must_be_fresh=False)
+        if listed and partition in listed:
+            listed = self._stream._listed(must_be_fresh=True)
+        if listed is None:
+            return True
+        self._due_at = 0.0
+        return partition not in listed
+
+    @staticmethod
+    def _follow(ledger: Ledger, listed: list[Partition]) -> None:
+        """No single listing can make the ledger forget a partition."""
+        names, known = set(listed), {lane.key for lane in ledger.lanes}
+        new = [name for name in listed if name not in known]
+        for lane in list(ledger.lanes):
+            if lane.key in names:
+                lane.state = None
+                continue
+            lane.state = [lane.state[0] + len(new) if lane.state else 0]
+            if lane.state[0] >= _FORGET_AFTER_PARTITIONS and not lane.owner:
+                ledger.lanes.remove(lane)
+        for name in new:
+            ledger.add(name, None)
 
     @staticmethod
     def _balance(lanes: list[Lane], turn: Turn) -> bool:

@@ -1,0 +1,75 @@
+"""Lists a stream's partitions, through errors and hangs of their store."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from concurrent import futures
+
+from paramo.errors import InvalidArgument
+from paramo.torch.messages import warn
+
+Partition = str | int
+_PATIENCE_SECONDS = 0.05  # for which a listing may delay a step
+_HANG_SECONDS = 30.0
+
+
+class Listing:
+    """Makes one call of `fetch` at a time, and all but the first on a thread.
+
+    The first call raises its error, which is probably a bug of the program.
+    """
+
+    def __init__(self, fetch: Callable[[], list[Partition]]) -> None:
+        self._fetch = fetch
+        self._last: list[Partition] | None = None
+        self._call: futures.Future[list[Partition]] | None = None
+        self._called_at, self._is_failing = 0.0, False
+
+    def get(self, must_be_fresh: bool) -> list[Partition] | None:
+        """Returns the newest list, or None while `fetch` fails or hangs."""
+        if self._last is None:
+            self._last = self._fetch()
+            return self._last
+        if self._call and must_be_fresh:
+            self._collect(_HANG_SECONDS)  # it may have begun long ago
+        if not self._call:
+            self._call, self._called_at = futures.Future(), time.monotonic()
+            threading.Thread(
+                target=self._run,
+                args=(self._call,),
+                name="paramo-list",
+                daemon=True,
+            ).start()
+        self._collect(_HANG_SECONDS if must_be_fresh else _PATIENCE_SECONDS)
+        return None if self._is_failing else self._last
+
+    def _run(self, call: futures.Future[list[Partition]]) -> None:
+        try:
+            call.set_result(self._fetch())
+        except Exception as error:
+            call.set_exception(error)
+
+    def _collect(self, seconds: float) -> None:
+        """Waits until the call is so old."""
+        call = self._call
+        assert call is not None
+        age = time.monotonic() - self._called_at
+        if not futures.wait([call], max(0, seconds - age)).done:
+            if time.monotonic() >= self._called_at + _HANG_SECONDS:
+                self._fail(f"has not returned for {_HANG_SECONDS:g} s")
+            return
+        self._call, error = None, call.exception()
+        if error is None or isinstance(error, InvalidArgument):
+            self._last, self._is_failing = call.result(), False
+        else:
+            self._fail(f"raised {error!r}")
+
+    def _fail(self, reason: str) -> None:
+        was_failing, self._is_failing = self._is_failing, True
+        if not was_failing:
+            warn(
+                f"the function that lists the stream's partitions {reason}. "
+                "Training continues with the last list until a call succeeds"
+            )
