@@ -7,7 +7,8 @@ paramo_library(worker/data
     files/input_file.cc files/lake_tables.cc files/line_reader.cc
     files/path_pattern.cc files/run_files.cc files/s3_location.cc
     formats/cell_values.cc formats/csv.cc formats/csv_layout.cc
-    formats/csv_row.cc formats/debgraph.cc formats/idx_dataset.cc
+    formats/csv_row.cc formats/date_cells.cc formats/debgraph.cc
+    formats/idx_dataset.cc
     formats/libsvm.cc formats/parquet.cc formats/row_report.cc
     formats/grouped_numbers.cc formats/text_examples.cc formats/total_rows.cc
     shares/batch_plan.cc shares/block_cache.cc shares/block_order.cc

@@ -214,6 +214,7 @@ def test_a_list_of_files_may_have_an_empty_one() -> None:
     ([1] * 450 + [None] * 150, {"label": "x"}, "row 451: the label is missing"),
     ([1e300] * N, {"numeric": "x"}, "row 1: 1e+300 in column `x` is not a"),
     (["one"] * N, {"numeric": "x"}, "`one` in column `x` is not a finite"),
+    (["5/1/2024"] * N, {"numeric": "x"}, "`x` is a date that is ambiguous"),
     ([-1] * N, {"weight": "x"}, "-1 in column `x` is not a finite weight"),
     ([1] * N, {"numeric": "q*"}, "the pattern `q*` matches no column"),
 ])

@@ -11,8 +11,8 @@
 #include "common/base/random.h"
 #include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
-#include "common/text/timestamp.h"
 #include "common/text/unicode.h"
+#include "worker/data/formats/date_cells.h"
 
 namespace paramo {
 namespace {
@@ -41,9 +41,9 @@ bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value) {
           : ParseFloat(cell, value)) {
     return true;
   }
-  const std::optional<Timestamp> time = Timestamp::Parse(cell);
-  if (time.has_value()) value = static_cast<float>(time->UnixSeconds());
-  return time.has_value();
+  const std::optional<double> seconds = ParseDateCell(cell);
+  if (seconds.has_value()) value = static_cast<float>(*seconds);
+  return seconds.has_value();
 }
 
 bool IsMissingCell(absl::string_view cell, bool literal) {

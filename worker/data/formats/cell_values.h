@@ -9,7 +9,7 @@
 
 namespace paramo {
 
-// Reads a finite number, true, false, or a Timestamp as seconds since 1970.
+// Reads a finite number, true, false, or a date as seconds since 1970.
 // `cell` has no padding.
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value);
 

@@ -10,6 +10,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/formats/cell_values.h"
 #include "worker/data/formats/csv_row.h"
+#include "worker/data/formats/date_cells.h"
 #include "worker/data/formats/grouped_numbers.h"
 #include "worker/data/formats/total_rows.h"
 
@@ -131,11 +132,12 @@ class RowParser {
   bool ShouldSkip() {
     const size_t columns = layout_.names.size();
     const bool any_line = columns == 1 && !layout_.label;
+    if (!layout_.label && row_.cells().size() == columns &&
+        std::ranges::all_of(row_.cells(), IsMissingValue)) {
+      Count(Oddity::kBlankValue);
+      return false;
+    }
     if (std::ranges::all_of(row_.cells(), IsEmpty)) {
-      if (!layout_.label && row_.cells().size() == columns) {
-        Count(Oddity::kBlankValue);
-        return false;
-      }
       Count(layout_.label ? Oddity::kBlankRow : Oddity::kUnscoredRow);
       return true;
     }
@@ -201,9 +203,11 @@ class RowParser {
   }
 
   absl::Status NotANumber(size_t field, absl::string_view cell) const {
+    const std::string subject = absl::StrCat(Quoted(cell), " in column ",
+                                             Quoted(format_.numeric[field]));
+    if (LooksLikeDate(cell)) return Error(subject + kUnreadableDate);
     return Error(absl::StrCat(
-        Quoted(cell), " in column ", Quoted(format_.numeric[field]),
-        " is not a finite number; ",
+        subject, " is not a finite number; ",
         absl::StrContains(cell, format_.decimal_comma ? '.' : ',')
             ? "remove thousands separators, and set data.decimal to the "
               "file's decimal mark (point or comma)"

@@ -14,6 +14,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/files/folder_columns.h"
 #include "worker/data/formats/cell_values.h"
+#include "worker/data/formats/date_cells.h"
 #include "worker/data/formats/parquet_module.h"
 
 namespace paramo {
@@ -309,11 +310,14 @@ class ParquetFile::RowBuilder final : public Position {
       return Error("the weight is missing" + where);
     }
     const bool text = values.numbers.empty();
+    const bool date =
+        text && LooksLikeDate(StripPadding(values.texts[values.codes[row]]));
     return Error(absl::StrCat(
         text ? Quoted(values.texts[values.codes[row]])
              : absl::StrCat(values.numbers[row]),
         where,
         column.role == kWeight ? " is not a finite weight of at least 0"
+        : date                 ? kUnreadableDate
         : text ? " is not a finite number; list the column in data.categorical"
                : " is not a finite 32-bit number"));
   }

@@ -16,7 +16,7 @@ enum class Oddity {
   kTitleLine,
   kBlankRow,         // skipped in training
   kUnscoredRow,      // blank or a comment, in a file to predict
-  kBlankValue,       // only empty cells, in a file to predict
+  kBlankValue,       // only missing values, in a file to predict
   kRepeatedHeader,   // skipped
   kValueLikeHeader,  // the only column, in a file to predict
   kRowLikeHeader,    // with data.columns

@@ -127,6 +127,45 @@ TEST_F(CsvTest, SpellingsOfOneInstantShareAKeyAndANumber) {
   Expect("y,c\n1,2024-03-01T00:00:00", {"2024-03-01T00:00:00"});
 }
 
+TEST_F(CsvTest, ADateWithOneReadingIsANumberButKeepsItsKey) {
+  for (const char* text :
+       {"2024/03/01", "2024.3.1", "2024-3-1", "1 Mar 2024", "01-MAR-2024",
+        "March 1, 2024", "Mar. 1, 2024", "2024-Mar-01", "2024/3/1 0:00",
+        "1 March 2024 01:00:00+01"}) {
+    for (const bool decimal_comma : {false, true}) {
+      float seconds = 0;
+      EXPECT_TRUE(ParseNumberCell(text, decimal_comma, seconds)) << text;
+      EXPECT_EQ(seconds, 1709251200.0F) << text;
+    }
+    Expect(absl::StrCat("y,c\n1,\"", text, "\""), {text});
+  }
+}
+
+TEST_F(CsvTest, AnotherDateIsRefusedWithTheIsoSpelling) {
+  format_.numeric = {"x"};
+  const auto refusal = [&](const char* cell) {
+    return Refusal(absl::StrCat("y,c,x\n1,a,\"", cell, "\"\n"));
+  };
+  for (const char* cell :
+       {"01/03/2024", "25.12.2024", "3-1-2024 9:30", "1/3/24", "1-Mar-24",
+        "2023/02/29", "2024/13/01", "2024/3/1 1:00 PM"}) {
+    EXPECT_THAT(refusal(cell), HasSubstr("in column `x` is a date")) << cell;
+    EXPECT_THAT(refusal(cell), HasSubstr("YYYY-MM-DD")) << cell;
+  }
+  for (const char* cell : {"1.400.000", "1.2.3", "10.20.30.40", "12 34 56",
+                           "1 Ma 2024", "Mar 2024", "May May 2024", "1/2/"}) {
+    EXPECT_THAT(refusal(cell), HasSubstr("is not a finite number")) << cell;
+  }
+}
+
+TEST_F(CsvTest, ReportsARowOfUnitsThatGetsAScore) {
+  format_.needs_label = false;
+  format_.numeric = {"x"};
+  ASSERT_EQ(Read("y,x,c\n,-,-\n,-,a\n"), absl::OkStatus());
+  EXPECT_EQ(others_.size(), 2u);
+  EXPECT_THAT(log_, HasSubstr("missing values: 1 (first at line 2)"));
+}
+
 TEST_F(CsvTest, AHeaderOverridesTheGivenColumns) {
   format_.columns = {"y", "c", "d"};
   Expect("\nd;C;y\nx;a;1\n", {"a"});
