@@ -463,6 +463,7 @@ def test_workers_get_equally_many_batches(
             for epoch in (1, 2):
                 for ids in optimizer.batches(sampler):
                     seen += ids * (epoch == 2)
+                    meet.wait()  # as a collective in the forward pass does
                     run.train([ids])
                     meet.wait()
                 assert optimizer.steps == epoch * len(sampler)

@@ -83,6 +83,9 @@ class Sampler:
         self._was_measured = True
         return self._count()
 
+    def __bool__(self) -> bool:
+        return True
+
     def _count(self) -> int:
         whole, rest = divmod(
             self.examples, self.batch_size * (self.workers or 1)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection
 
-from torch import Tensor
+from torch import Tensor, nn
 
 from paramo.errors import SchemaMismatch
 from paramo.torch.messages import ADAPT, invalid
@@ -95,6 +96,19 @@ def check_complete(
             f"the cluster's {stored.name!r} has no {', '.join(missing)}; it "
             f"has {', '.join(labels.values()) or 'nothing'}",
             f"resume the same model, or {ADAPT}",
+        )
+
+
+def check_shareable(module: nn.Module) -> None:
+    """Raises if several workers cannot train the module together."""
+    torchrec = sys.modules.get("torchrec.modules.mc_modules")
+    mapper = getattr(torchrec, "ManagedCollisionModule", ())
+    if any(x.training and isinstance(x, mapper) for x in module.modules()):
+        raise invalid(
+            "with managed collisions, each worker would map ids to the shared "
+            "rows in its own way",
+            "pass the raw ids as hashed keys to paramo.torch.Embedding(None, "
+            "dim) or EmbeddingBag(None, dim), with max_rows= to bound the table",
         )
 
 

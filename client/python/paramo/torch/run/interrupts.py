@@ -39,7 +39,6 @@ class Alarm(threading.Timer):
     def __init__(self, seconds: float, number: int) -> None:
         super().__init__(seconds, self._ring)
         self.daemon, self.has_rung, self._number = True, False, number
-        self.start()
 
     def _ring(self) -> None:
         self.has_rung = True
@@ -76,6 +75,7 @@ class DeferredInterrupt:
             return
         if alarm is None or (alarm.has_rung and is_protected()):
             self._alarm = Alarm(PATIENCE_SECONDS, number)
+            self._alarm.start()
         else:
             alarm.cancel()
             self._alarm = None

@@ -97,7 +97,7 @@ class Placement:
         return {}
 
     def before_new_rules(self, plan: StartPlan) -> None:
-        """A new run is about to replace the servers' tensors, for its options."""
+        """A new run may replace the servers' tensors, for its options."""
 
     def can_load(self, plan: StartPlan, training: Any) -> bool:
         """Whether it can take the training state that workers have saved."""

@@ -55,12 +55,12 @@ class _Handler:
             self.forward(frame)
         elif self._timer and self._timer.has_rung:
             if interrupts.is_protected():
-                self._timer = interrupts.Alarm(AGREEMENT_SECONDS, number)
+                self._set_timer(AGREEMENT_SECONDS)
             else:
                 self.finish(frame)
         elif self.requested_at is None:
             self.requested_at = time.monotonic()
-            self._timer = interrupts.Alarm(self._grace, number)
+            self._set_timer(self._grace)
             _ignore_loader_deaths()
             # The signal may have interrupted a write to sys.stderr.
             with contextlib.suppress(OSError):
@@ -106,6 +106,10 @@ class _Handler:
         else:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.raise_signal(signal.SIGTERM)
+
+    def _set_timer(self, seconds: float) -> None:
+        self._timer = interrupts.Alarm(seconds, signal.SIGTERM)
+        self._timer.start()
 
 
 _handler: _Handler | None = None

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from paramo.internal import Link
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.checks import check_shareable
 from paramo.torch.run import launch
 from paramo.torch.run.label import Label
 from paramo.torch.run.plan import Action, Occasion, StartPlan
@@ -78,6 +79,8 @@ class Tenure:
     def before_step(self, team: Callable[[], Team]) -> None:
         """Without a label, a process that only predicts writes nothing."""
         if not self._has_stepped:
+            if self._state.model and team().size > 1:
+                check_shareable(self._state.model.module)
             self._has_stepped = True
             self._announce(team())
             if self._first_step and not self.label:

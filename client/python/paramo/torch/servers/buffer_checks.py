@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 import zlib
 
 import torch
@@ -12,7 +11,7 @@ from torch import Tensor, nn
 from paramo.internal import Membership
 from paramo.records import Mailbox
 from paramo.torch.legacy import heap
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import warn
 from paramo.torch.private import NormBase
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
@@ -28,24 +27,9 @@ class BufferChecks:
         self._cluster, self._model = state.cluster, state.model
         self._dense, self._steps = dense, 0
         self._first: dict[str, int] = {}  # the checksums in the first step
-        torchrec = sys.modules.get("torchrec.modules.mc_modules")
-        mapper = getattr(torchrec, "ManagedCollisionModule", ())
-        self._mappers = [x for x in self._modules() if isinstance(x, mapper)]
 
     def before_step(self, member: Membership, is_expected: bool) -> None:
-        """`is_expected` says that the program broadcasts its buffers.
-
-        Raises:
-            InvalidArgument: TorchRec's managed collisions are in training mode.
-        """
-        if any(x.training for x in self._mappers):
-            raise invalid(
-                "with managed collisions, each worker would map ids to the "
-                "shared rows in its own way",
-                "pass the raw ids as hashed keys to paramo.torch.Embedding("
-                "None, dim) or EmbeddingBag(None, dim), with max_rows= to "
-                "bound the table",
-            )
+        """`is_expected` says that the program broadcasts its buffers."""
         self._steps += 1
         if is_expected:
             return

@@ -32,7 +32,7 @@ class Meeting:
         self._job_id: int | None = None
 
     def excuse(self) -> None:
-        """Tells the peers that this worker makes no call in the current step."""
+        """Tells the peers that this worker makes no call in this step."""
         if (member := self._link.shared) and member.is_bsp:
             message = encode((self._job(), member.job.step))
             self._mailbox().write(_slot(member.job.rank), message)
