@@ -198,7 +198,7 @@ def test_steps_without_an_epoch_give_a_warning(start, own, name):
 
 @both
 @pytest.mark.parametrize(
-    "place, saved", [("backward", 4), ("step", 0), ("scheduler", 5)]
+    "place, saved", [("backward", 4), ("step", 5), ("scheduler", 5)]
 )
 def test_an_exception_saves_the_last_whole_step(start, hybrid, place, saved):
     model, optimizer, scheduler = start(hybrid, checkpoint_steps=100)
@@ -214,10 +214,7 @@ def test_an_exception_saves_the_last_whole_step(start, hybrid, place, saved):
                 call()
                 if (step, key) == (4, place):
                     raise KeyboardInterrupt
-    if hybrid and not saved:
-        with pytest.warns(DifferenceWarning, match="the tables are at step"):
-            return start(hybrid)[1].close()
-    worker = start(hybrid, seed=5 * bool(saved))
+    worker = start(hybrid, seed=5)
     assert worker[1].epoch == 0
     assert next(batches := worker[1].batches(range(8))) == saved
     finish(worker, hybrid, saved)

@@ -57,7 +57,7 @@ def seeded(model):
 
 def kill(optimizer):
     """Leaves a run with dense layers on the servers without a save."""
-    optimizer.__exit__(RuntimeError, RuntimeError("killed"), None)
+    optimizer._paramo_run.leave(RuntimeError("killed"))
 
 
 def normalized():

@@ -24,7 +24,7 @@ from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
-from paramo.torch.run import interrupts, presence  # noqa: E402
+from paramo.torch.run import interrupts, presence, tenure  # noqa: E402
 
 released = pytest.mark.parametrize(
     "placement", ["servers", "job", "hybrid", "replicate"]
@@ -286,6 +286,7 @@ def test_a_restart_by_the_launcher_does_not_reset(start, monkeypatch):
                 run.train(BATCHES[:2]).assert_has(BATCHES[:2])
                 raise ZeroDivisionError
     monkeypatch.setenv("TORCHELASTIC_RESTART_COUNT", "1")
+    monkeypatch.setattr(tenure, "_relaunched", {})  # as in a new process
     with pytest.warns(remote.DifferenceWarning, match="launcher"):
         run = start(None, "reset", seed=1)
     with run.optimizer:

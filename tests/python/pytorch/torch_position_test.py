@@ -1,11 +1,13 @@
 """The data position: samplers, loaders with state and streams."""
 
+import contextlib
 import collections
 import dataclasses
 import itertools
 import random
 import subprocess
 import sys
+import sqlite3
 import threading
 import warnings
 
@@ -611,6 +613,17 @@ def test_a_stream_outlasts_its_listing(client, fault, monkeypatch):
         assert len(found) == 1
         store.before_listing = lambda: None
         is_back.set()
+        assert train_loop(model, optimizer, data) == [4, 5]
+
+
+def test_a_listing_may_be_bound_to_its_thread(client):
+    store = Hours([0, 1])
+    model, optimizer = plain_model(client, "bound")
+    with optimizer, contextlib.closing(sqlite3.connect(":memory:")) as database:
+        store.before_listing = lambda: database.execute("select 1")
+        data = Stream(store.partitions, store.read, 2, follow=False)
+        assert sorted(train_loop(model, optimizer, data)) == [0, 1, 2, 3]
+        store.hours = [1, 2]
         assert train_loop(model, optimizer, data) == [4, 5]
 
 

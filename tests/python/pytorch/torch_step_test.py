@@ -432,9 +432,9 @@ def test_a_rejected_last_step_is_reported_and_training_continues(
             if step == 2:
                 break
         model.counts()
-    assert model.counts() == (2, 3)
+    assert model.counts() == (2, 2)
     model.step(optimizer)
-    assert model.counts() == (3, 4)
+    assert model.counts() == (3, 3)
 
 
 @pytest.mark.parametrize("where", ["_push_pull", "ack", "wait"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections.abc import Callable
@@ -19,6 +20,7 @@ class Listing:
     """Makes one call of `fetch` at a time, and all but the first on a thread.
 
     The first call raises its error, which is probably a bug of the program.
+    A function that fails only on the thread, as SQLite does, is called without.
     """
 
     def __init__(self, fetch: Callable[[], list[Partition]]) -> None:
@@ -26,10 +28,11 @@ class Listing:
         self._last: list[Partition] | None = None
         self._call: futures.Future[list[Partition]] | None = None
         self._called_at, self._is_failing = 0.0, False
+        self._works_on_thread: bool | None = None
 
     def get(self, must_be_fresh: bool) -> list[Partition] | None:
         """Returns the newest list, or None while `fetch` fails or hangs."""
-        if self._last is None:
+        if self._last is None or self._works_on_thread is False:
             self._last = self._fetch()
             return self._last
         if self._call and must_be_fresh:
@@ -63,8 +66,15 @@ class Listing:
         self._call, error = None, call.exception()
         if error is None or isinstance(error, InvalidArgument):
             self._last, self._is_failing = call.result(), False
-        else:
+            self._works_on_thread = True
+        elif not self._is_bound_to_thread():
             self._fail(f"raised {error!r}")
+
+    def _is_bound_to_thread(self) -> bool:
+        if self._works_on_thread is None and not self._is_failing:
+            with contextlib.suppress(Exception):
+                self._last, self._works_on_thread = self._fetch(), False
+        return self._works_on_thread is False
 
     def _fail(self, reason: str) -> None:
         was_failing, self._is_failing = self._is_failing, True

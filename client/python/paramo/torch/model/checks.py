@@ -108,7 +108,7 @@ def check_shareable(module: nn.Module) -> None:
             "with managed collisions, each worker would map ids to the shared "
             "rows in its own way",
             "pass the raw ids as hashed keys to paramo.torch.Embedding(None, "
-            "dim) or EmbeddingBag(None, dim), with max_rows= to bound the table",
+            "dim) or EmbeddingBag(None, dim), with max_rows= as a bound",
         )
 
 

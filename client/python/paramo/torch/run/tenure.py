@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Callable
@@ -16,6 +17,9 @@ from paramo.torch.run.presence import Presence
 from paramo.torch.run.script import Script
 from paramo.torch.run.state import RunState
 from paramo.torch.team import Team
+
+_WRITING = Action.START, Action.RESET
+_relaunched: dict[tuple[int, int, str], bool] = {}  # by process, cluster, model
 
 
 class Tenure:
@@ -50,9 +54,14 @@ class Tenure:
     def occasion(self) -> Occasion:
         if self.label:
             return Occasion.NEW if self.label.is_new() else Occasion.RESTART
-        if launch.mark() and launch.restarts(self._store.run().get("launch")):
-            return Occasion.RELAUNCH
-        return Occasion.UNKNOWN
+        if launch.mark() is None:
+            return Occasion.UNKNOWN
+        key = os.getpid(), Link(self._state.cluster).native.id, self._store.name
+        if self._is_first:  # a later run of this process is no restart
+            _relaunched[key] = key not in _relaunched and launch.restarts(
+                self._store.run().get("launch")
+            )
+        return Occasion.RELAUNCH if _relaunched.get(key) else Occasion.UNKNOWN
 
     def before_load(self, plan: StartPlan) -> None:
         """Unrelated experiments share the default name without knowing it."""
@@ -73,7 +82,8 @@ class Tenure:
         if self.label:
             self.label.load()
             self._first_step = self.label.first_step
-        if self.label or self._state.policy.saves_together:
+        has_written = self._plan and self._plan.action in _WRITING
+        if self.label or has_written or self._state.policy.saves_together:
             self._announce(team)
 
     def before_step(self, team: Callable[[], Team]) -> None:
