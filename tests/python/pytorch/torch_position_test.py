@@ -206,7 +206,7 @@ def step(model, optimizer, ids):
 
 def kill(optimizer):
     if isinstance(optimizer, paramo.torch.DistributedOptimizer):
-        optimizer.__exit__(OSError, OSError("killed"), None)
+        optimizer._paramo_run.leave(OSError("killed"))
     else:
         die(optimizer)
 
@@ -284,7 +284,8 @@ def test_other_data_in_mid_epoch_needs_an_adaptation(client, placement, capsys):
     if placement == "replicate":  # its save is from before the loop's end
         assert take(client, name, Sampler(9, 9), None, placement)[0] == []
         return
-    taken, position = take(client, name, Sampler(9, 9), None, placement)
+    with pytest.warns(DifferenceWarning, match="other data.*run="):
+        taken, position = take(client, name, Sampler(9, 9), None, placement)
     assert (len(taken), position["epoch"]) == (1, 2)
 
 

@@ -220,6 +220,7 @@ class Run(Generic[P]):
         finally:
             if self.tenure:
                 self.tenure.leave(self.placement.team.size == 1)
+            preemption.forget(self)
         if self.tenure:
             self.tenure.note_abandoned(self.batches.has_looped)
 
