@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 
-from paramo.errors import ParamoError
+from paramo.errors import FailedPrecondition, ParamoError
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import checks
@@ -63,6 +63,12 @@ def begin(
         if tenure.label and plan.renews:
             label = tenure.label
             team.once(lambda: _renew(state, placement, label, is_first))
+            if label.is_new():  # a barrier does not wait for a dead worker
+                raise FailedPrecondition(
+                    f"the leader died while it began run {label.text!r}",
+                    action=f"start a run of {model.name}",
+                    hint="start the workers again",
+                )
     return plan
 
 
