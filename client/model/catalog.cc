@@ -91,6 +91,9 @@ StoredModel FromRecords(const std::map<std::string, Record>& records) {
   model.info.version = manifest.version;
   SetManifest(ParseManifest(manifest.value), model);
   if (records.contains("run")) ParseRun(records.at("run").value, model.info);
+  if (records.contains("runs")) {
+    model.info.runs = ParseRuns(records.at("runs").value);
+  }
   return model;
 }
 
@@ -215,7 +218,8 @@ absl::StatusOr<StoredModel> Catalog::TryRead(const std::string& name) const {
 absl::StatusOr<StoredModel> Catalog::ReadStore(const std::string& table) const {
   if (!IsStore(tables_, table)) return absl::NotFoundError("");
   StoredModel model;
-  auto records = Records(*cluster_, StandIn(table)).Get({"manifest", "run"});
+  auto records =
+      Records(*cluster_, StandIn(table)).Get({"manifest", "run", "runs"});
   if (records.status().code() == Code::kDataLoss) {
     model.damage = ToAbsl(records.status());
     return model;

@@ -19,7 +19,8 @@ namespace {
 using Json = nlohmann::ordered_json;
 
 constexpr uint64_t kFormat = 1;
-constexpr int kNestingMax = 64;  // copying and printing recurse
+constexpr int kNestingMax = 64;         // copying and printing recurse
+constexpr size_t kLabelBytesMax = 800;  // 200 characters of 4 bytes
 
 absl::Status Malformed(absl::string_view problem) {
   return absl::DataLossError(absl::StrCat("malformed manifest: ", problem));
@@ -59,6 +60,16 @@ const Json& Member(const Json& object, const std::string& key) {
 
 std::string TextOf(const Json& json) {
   return json.is_string() ? json.get<std::string>() : "";
+}
+
+// Each version copies its label into the registry, whose size is limited.
+std::string LabelOf(const Json& json) {
+  return TextOf(json).size() <= kLabelBytesMax ? TextOf(json) : "";
+}
+
+std::optional<uint64_t> StepOf(const Json& json) {
+  if (!json.is_number_unsigned()) return std::nullopt;
+  return json.get<uint64_t>();
 }
 
 absl::StatusOr<ModelEntry> ParseEntry(const std::string& name,
@@ -232,8 +243,24 @@ absl::StatusOr<Manifest> ParseLayout(const std::string& text,
 void ParseRun(const std::string& text, ModelInfo& info) {
   const Json run = ParseObject(text);
   info.phase = TextOf(Member(run, "phase"));
-  const Json& step = Member(run, "step");
-  if (step.is_number_unsigned()) info.step = step.get<uint64_t>();
+  info.step = StepOf(Member(run, "step"));
+  info.run = LabelOf(Member(run, "label"));
+}
+
+std::vector<ModelRun> ParseRuns(const std::string& text) {
+  const Json record = ParseObject(text);
+  std::vector<ModelRun> runs;
+  if (!Member(record, "runs").is_array()) return runs;
+  for (const Json& run : Member(record, "runs")) {
+    std::string name = LabelOf(Member(run, "name"));
+    const auto first_step = StepOf(Member(run, "first_step"));
+    if (name.empty() || !first_step) continue;
+    runs.push_back({.name = std::move(name),
+                    .first_step = *first_step,
+                    .last_step = StepOf(Member(run, "last_step")),
+                    .finished = Member(run, "finished") == true});
+  }
+  return runs;
 }
 
 std::string WithoutMoments(const std::string& run) {
@@ -271,6 +298,15 @@ std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info) {
   json["released"] = info.released;
   json["step"] = info.step ? Json(*info.step) : Json();
   json["phase"] = info.phase.empty() ? Json() : Json(info.phase);
+  json["run"] = info.run.empty() ? Json() : Json(info.run);
+  json["runs"] = Json::array();
+  for (const ModelRun& run : info.runs) {
+    json["runs"].push_back(
+        {{"name", run.name},
+         {"first_step", run.first_step},
+         {"last_step", run.last_step ? Json(*run.last_step) : Json()},
+         {"finished", run.finished}});
+  }
   json["tables"] = info.tables;
   for (const ModelEntry& entry : info.entries) {
     if (entry.table.empty()) continue;

@@ -34,8 +34,11 @@ absl::StatusOr<Manifest> ParseLayout(const std::string& text,
                                      const std::string& name,
                                      const TableSpecs& tables);
 
-// Sets the step and the phase from the record "run", as far as it has them.
+// Sets the step, the phase and the label from the record "run", as far as it
+// has them.
 void ParseRun(const std::string& text, ModelInfo& info);
+// Returns the well-formed entries of the record "runs".
+std::vector<ModelRun> ParseRuns(const std::string& text);
 // Returns the record "run", which may be empty, with "moments": false.
 std::string WithoutMoments(const std::string& run);
 // Returns it as new workers need it to continue at `step`, in a new job.

@@ -150,6 +150,7 @@ class PublishAttempt {
     WarnOfOldBuffers(saved.model.info);
     PARAMO_RETURN_IF_ERROR(CheckWorkersSave(*snapshot, saved));
     PARAMO_ASSIGN_OR_RETURN(const auto sizes, client::Summarize(*snapshot));
+    version_.run = saved.model.info.run;
     version_.snapshot_id = snapshot->id();
     version_.created_unix_ms = sizes.created_unix_ms;
     version_.rows = sizes.rows;

@@ -114,6 +114,7 @@ VersionInfo model::DescribeVersion(const Registry& registry,
   info.number = version.number;
   info.created_unix_ms = version.created_unix_ms;
   info.step = version.step;
+  info.run = version.run;
   info.rows = version.rows;
   info.bytes = version.bytes;
   info.new_bytes = version.new_bytes;

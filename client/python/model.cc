@@ -126,7 +126,7 @@ void BindVersions(pybind11::module_& module) {
         return pybind11::make_tuple(x.number, x.step, x.created_unix_ms / 1e3,
                                     x.metrics, x.notes, x.aliases, x.rows,
                                     x.bytes, x.new_bytes, x.snapshot,
-                                    x.snapshot_url, x.warnings);
+                                    x.snapshot_url, x.run, x.warnings);
       });
   pybind11::class_<AliasChange>(module, "AliasChange")
       .def("fields", [](const AliasChange& x) {

@@ -60,6 +60,7 @@ RegistryFile FromJson(const Json& json) {
     Version version;
     VisitVersion(version, ReaderOf(item));
     if (item.contains("step")) version.step = item.at("step").get<uint64_t>();
+    if (item.contains("run")) item.at("run").get_to(version.run);
     file.list.versions[version.number] = version;
   }
   for (const Json& item : json.at("history")) {
@@ -96,6 +97,7 @@ std::string EncodeRegistryFile(const RegistryFile& file) {
     Json& item = json["versions"].emplace_back();
     VisitVersion(version, WriterOf(item));
     if (version.step) item["step"] = *version.step;
+    if (!version.run.empty()) item["run"] = version.run;
   }
   for (const AliasMove& move : file.list.history) {
     VisitMove(move, WriterOf(json["history"].emplace_back()));

@@ -32,6 +32,7 @@ struct Version {
   uint64_t new_bytes = 0;  // of the files that it added
   std::map<std::string, double> metrics;
   std::string notes;
+  std::string run;  // the label of the run that trained it, if any
 };
 
 struct AliasMove {

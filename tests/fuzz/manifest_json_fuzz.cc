@@ -1,4 +1,5 @@
-// The input is a model's manifest, a released layout or the record "run".
+// The input is a model's manifest, a released layout, or the record "run" or
+// "runs".
 #include <string>
 
 #include "client/model/manifest.h"
@@ -33,6 +34,11 @@ void CheckInput(const std::string& text) {
   ModelInfo marked;
   ParseRun(WithoutMoments(text), marked);
   PARAMO_CHECK(marked.step == info.step && marked.phase == info.phase);
+  ParseRun(ContinuedRun(text, info, 7), marked);
+  PARAMO_CHECK(marked.run == info.run);
+  // What `show` prints has the list of runs in the record's format.
+  info.runs = ParseRuns(text);
+  PARAMO_CHECK(ParseRuns(DescribeAsJson({}, info)).size() == info.runs.size());
   PARAMO_CHECK(!ParseSaveClock(ContinuedRun(text, info, 7), info));
   TableSpecs tables;
   tables["old.shop.rows.items"].spec.dim = 4;

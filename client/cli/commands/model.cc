@@ -11,6 +11,8 @@
 namespace paramo::cli {
 namespace {
 
+constexpr size_t kRunsShownMax = 5;
+
 Cell NullCell() {
   Cell cell("-");
   cell.json = "null";
@@ -53,9 +55,25 @@ std::string EntryOptionsText(const TableSpec& spec) {
   return absl::StrJoin(options, " ");
 }
 
+std::string LastRunsText(const std::vector<ModelRun>& runs) {
+  const size_t hidden = runs.size() - std::min(runs.size(), kRunsShownMax);
+  Records rows({"run", "first_step", "last_step", "finished"});
+  for (size_t i = hidden; i < runs.size(); ++i) {
+    const ModelRun& run = runs[i];
+    rows.Add({run.name, run.first_step,
+              run.last_step ? Cell(*run.last_step) : NullCell(), run.finished});
+  }
+  std::string text = RecordsCell(rows).text;
+  if (hidden > 0) {
+    absl::StrAppend(&text, "--output json lists all ", runs.size(), " runs\n");
+  }
+  return text;
+}
+
 std::string ModelText(const ModelInfo& model) {
   std::string text = absl::StrCat("model ", Printable(model.name), ": dense ",
                                   Printable(model.dense));
+  if (!model.run.empty()) text += ", run " + Printable(model.run);
   if (model.step) absl::StrAppend(&text, ", step ", *model.step);
   if (!model.phase.empty()) text += ", " + Printable(model.phase);
   if (model.released) text += ", stored by an earlier release";
@@ -68,7 +86,7 @@ std::string ModelText(const ModelInfo& model) {
                  entry.table, entry.spec ? entry.spec->rule.name : absent,
                  entry.spec ? EntryOptionsText(*entry.spec) : ""});
   }
-  return text + "\n" + RecordsCell(entries).text;
+  return text + "\n" + RecordsCell(entries).text + LastRunsText(model.runs);
 }
 
 struct ModelPairFlags {

@@ -108,10 +108,13 @@ Cell OptionalCell(uint64_t value, bool is_present) {
 VersionFields FieldsOf(const VersionInfo& version) {
   Cell metrics(absl::StrJoin(version.metrics, " ", absl::PairFormatter("=")));
   metrics.json = JsonObject({version.metrics.begin(), version.metrics.end()});
+  Cell run(version.run.empty() ? "-" : version.run);
+  if (version.run.empty()) run.json = "null";
   return {{"number", version.number},
           {"aliases", ListCell(version.aliases)},
           {"step",
            OptionalCell(version.step.value_or(0), version.step.has_value())},
+          {"run", run},
           {"created", TimeCell(version.created_unix_ms)},
           {"rows", version.rows},
           {"bytes", BytesCell(version.bytes)},
@@ -160,7 +163,8 @@ int ShowVersion(const VersionFlags& flags, const std::string& verb,
       flags.cluster,
       absl::StrCat(
           verb, " version ", version->number, " of ", Printable(flags.model),
-          version->step ? absl::StrCat(", at step ", *version->step) : ""),
+          version->step ? absl::StrCat(", at step ", *version->step) : "",
+          version->run.empty() ? "" : ", from run " + Printable(version->run)),
       FieldsOf(*version));
 }
 

@@ -34,6 +34,14 @@ struct ModelEntry {
   bool unused = false;            // kept from an earlier version of the program
 };
 
+// A training run that was started with a label.
+struct ModelRun {
+  std::string name;                   // the label
+  uint64_t first_step = 0;            // the model's step when the run began
+  std::optional<uint64_t> last_step;  // absent if it is not recorded
+  bool finished = false;
+};
+
 struct ModelInfo {
   std::string name;
   std::string dense;      // "servers" or "allreduce"
@@ -43,9 +51,12 @@ struct ModelInfo {
   std::string phase;  // of its run; empty if that is not recorded
   std::vector<ModelEntry> entries;
   std::vector<std::string> tables;  // all that exist, sorted
-  // All of the above and the manifest's other keys, as a JSON object.
+  // The other fields and the manifest's other keys, as a JSON object.
   std::string json;
   std::string error;  // ListModels only: why the manifest is unreadable
+  // The label of the run that trained the present state; empty without one.
+  std::string run = {};
+  std::vector<ModelRun> runs = {};  // oldest first
 };
 
 // Returns the models sorted by name. Cost: a read of each manifest.

@@ -34,6 +34,8 @@ struct VersionInfo {
   std::string snapshot;
   std::string snapshot_url;
   std::vector<std::string> warnings;  // PublishModel only
+  // The label of the run that trained it; empty without one.
+  std::string run = {};
 };
 
 struct AliasChange {

@@ -53,6 +53,10 @@ class Models:
         It adds the keys "name", "version", "released", "step", "phase" and
         "tables". Each of the "entries" that has a table gets its "rule",
         "rule_params" and "options", or "missing": True.
+
+        "run" is the label of the run that trained the present state, or None.
+        "runs" lists the labelled runs, oldest first. Each has a "name", a
+        "first_step", a "last_step", which may be None, and "finished".
         """
         return dict(json.loads(core.show_model(self._cluster._core, name)))
 

@@ -42,6 +42,7 @@ class Version:
     new_bytes: int  # of the files that it added
     snapshot: str  # its name in `SnapshotStore(snapshot_url)`
     snapshot_url: str
+    run: str | None = None  # the label of the run that trained it
 
 
 @dataclasses.dataclass(frozen=True)
@@ -166,10 +167,10 @@ class PublishRequest:
 
 
 def version_of(info: core.VersionInfo) -> Version:
-    *fields, problems = info.fields()
+    *fields, run, problems = info.fields()
     for problem in problems:
         warnings.warn(f"version {fields[0]}: {problem}", stacklevel=4)
-    return Version(*fields)
+    return dataclasses.replace(Version(*fields), run=run or None)
 
 
 def _change_of(change: core.AliasChange) -> AliasChange:

@@ -1,6 +1,7 @@
 """Publishing, promoting, retaining and loading versions in a directory."""
 
 import dataclasses
+import json
 import shutil
 from pathlib import Path
 
@@ -68,6 +69,26 @@ def test_commands_publish_promote_and_roll_back(cluster, name, tmp_path):
         assert contents(cluster.table(f"{model}.rows")) == before
     assert cli(cluster, "model", "publish", name)["number"] == 3
     assert offline("prune", "--keep", 1) == {"deleted": [2]}
+
+
+def test_versions_name_their_runs(cluster, name, tmp_path):
+    make_model(cluster, name)
+    models, labels = cluster.models, [None, "20261229", '"größer"']
+    for label in labels:
+        record = json.dumps({"label": label} if label else {}).encode()
+        paramo.Records(cluster, f"{name}.model").commit({"run": record})
+        assert models.publish(name, tmp_path).run == label
+    models.versions(name).promote(1)
+    assert [x.run for x in models.versions(name).list()] == labels
+    assert [x["run"] for x in cli(cluster, "model", "versions", name)] == labels
+    assert labels[1] in run(cluster, "model", "versions", name).stdout.split()
+
+    resumed = run(cluster, "model", "resume", name, 2, "--yes").stdout
+    assert f"from run {labels[1]}" in resumed
+    assert models.branch(name, 3, f"{name}-branch").run == labels[2]
+    models.copy(name, f"{name}-copy")
+    for suffix, label in ("", 1), ("-copy", 1), ("-branch", 2):
+        assert models.publish(name + suffix, tmp_path).run == labels[label]
 
 
 def test_bad_input_changes_nothing(cluster, name, tmp_path):

@@ -103,6 +103,8 @@ def test_show_and_list_describe_the_model(cluster):
         "released": False,
         "step": 7,
         "phase": "finished",
+        "run": None,
+        "runs": [],
         "tables": sorted(shop_tables("shop", "users")),
     }
     assert items.items() >= entry("shop.rows.items", note="kept").items()
@@ -114,6 +116,44 @@ def test_show_and_list_describe_the_model(cluster):
     assert cluster.models.show("shop")["entries"]["users"]["missing"]
     with pytest.raises(paramo.NotFound, match="plain; the models are shop"):
         cluster.models.show("plain")
+
+
+def test_show_names_the_runs(servers, cluster):
+    describe(cluster, "shop")
+    runs = [
+        {"name": f"day {x}", "first_step": x, "last_step": x + 1}
+        | {"finished": True}
+        for x in range(6)
+    ]
+    last = {"name": '007, "größer"', "first_step": 6, "finished": False}
+    write(cluster, "shop", "run", {"step": 9, "label": last["name"]})
+    write(cluster, "shop", "runs", {"runs": [*runs, last | {"closed": [1]}]})
+    cluster.models.copy("shop", "copy", moments=False)
+    for name in "shop", "copy":
+        shown = cluster.models.show(name)
+        assert shown["run"] == last["name"]
+        assert shown["runs"] == [*runs, last | {"last_step": None}]
+        assert cli(servers, "model", "show", name) == shown
+    text = run(servers, "model", "show", "shop").stdout
+    assert "run 007, " in text and "all 7 runs" in text
+    rows = [x.split() for x in text.splitlines() if x.startswith("day")]
+    assert rows == [
+        ["day", f"{x}", f"{x}", f"{x + 1}", "yes"] for x in range(2, 6)
+    ]
+
+
+def test_show_leaves_out_malformed_runs(cluster):
+    describe(cluster, "shop")
+    good = {"name": "a", "first_step": 0, "last_step": None, "finished": False}
+    for record in b"", b"\xff{", b"[" * 10**5, b'{"runs": 3}', b"[]":
+        paramo.Records(cluster, "shop.model").commit({"runs": record})
+        assert cluster.models.show("shop")["runs"] == []
+    for label in 7, "", "x" * 801:
+        bad = [None, [], good | {"name": label}, good | {"first_step": -1}]
+        write(cluster, "shop", "runs", {"runs": [*bad, good]})
+        write(cluster, "shop", "run", {"label": label})
+        shown = cluster.models.show("shop")
+        assert (shown["run"], shown["runs"]) == (None, [good])
 
 
 @pytest.mark.parametrize("name", ["My Modèl", "x" * 125])
