@@ -24,8 +24,9 @@ constexpr absl::string_view kPrefix = "PARAMO_";
 
 // The client libraries read these, so they are never misspelled settings.
 constexpr absl::string_view kLibraryVariables[] = {
-    "PARAMO_ADDRESS", "PARAMO_BIN",     "PARAMO_FAULT_DIR",
-    "PARAMO_SHM",     "PARAMO_TLS_DIR", "PARAMO_TRACE_DIR"};
+    "PARAMO_ADDRESS",       "PARAMO_BIN",     "PARAMO_FAULT_DIR",
+    "PARAMO_GRACE_SECONDS", "PARAMO_LAUNCH",  "PARAMO_RUN",
+    "PARAMO_SHM",           "PARAMO_TLS_DIR", "PARAMO_TRACE_DIR"};
 
 // The text of a YAML value: a scalar, or a list of scalars where the setting
 // takes several.

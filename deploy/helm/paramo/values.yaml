@@ -66,7 +66,8 @@ worker:
   job: {}  # The contents of a job file, for the built-in worker.
   # command: [python, /app/train.py]  # Your own program, in `image`.
   # replicas: 1  # Pods that run `command`; 0 pauses the training.
-  # terminationGracePeriodSeconds: 120  # Covers a step and the save.
+  # run: "2026-12-29"  # The label of the run that `command` trains. Quote it.
+  # terminationGracePeriodSeconds: 120  # Half for a step, and half for the save.
   # credentialsSecret: ""  # A Secret whose keys are AWS_* variables.
   # serviceAccount: {create: false, annotations: {}}  # Named NAME-worker.
   gpus: 0  # Per worker.

@@ -436,6 +436,8 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
     _, replacement = release.run_until(both_train)
     assert steps(replacement)[0] >= steps(victim)[-1]
     assert "failed" not in job_status()
+    launch = release.items("batch", "jobs")[0]["metadata"]["uid"]
+    assert {x.env["PARAMO_LAUNCH"] for x in (victim, replacement)} == {launch}
 
     release.apply(worker={"replicas": 0})
     release.run_until(lambda: not release.pods("worker"))
@@ -545,9 +547,10 @@ def test_a_rollback_works_once_a_recreated_job_is_deleted(release):
     assert worker["image"] == "paramo:first"
 
 
-def render(settings):
-    return subprocess.run(["helm", "template", "ads", CHART, "--set", settings],
-                          text=True, capture_output=True)
+def render(settings, values=""):
+    return subprocess.run(
+        ["helm", "template", "ads", CHART, "--set", settings, "--values", "-"],
+        input=values, text=True, capture_output=True)
 
 
 def test_operators_get_their_custom_resources():
@@ -562,8 +565,8 @@ def test_operators_get_their_custom_resources():
         (CHART / "files/alerts.yaml").read_text())
 
 
-def rendered(settings, kind):
-    result = render(settings)
+def rendered(settings, kind, values=""):
+    result = render(settings, values)
     assert result.returncode == 0, result.stderr
     return {item["metadata"]["name"].removeprefix("ads-paramo"): item["spec"]
             for item in yaml.safe_load_all(result.stdout)
@@ -618,6 +621,40 @@ def test_own_workers_get_a_gpu_the_store_and_their_variables():
         volume["name"] for volume in pod["volumes"]}
 
 
+def variables(settings, values=""):
+    [job] = rendered(f"{OWN},{settings}", "Job", values).values()
+    env = job["template"]["spec"]["containers"][0]["env"]
+    found = {x["name"]: x.get("value") for x in env}
+    assert len(found) == len(env)
+    return found
+
+
+@pytest.mark.parametrize("label", [
+    "2026-12-29", "20261229", "20261229120000", "0", "007", "1.10", "1e3", "on",
+    'a: "größer" #1'])
+def test_the_label_of_a_run_stays_text(label):
+    assert variables(f"worker.run={label}")["PARAMO_RUN"] == label
+
+
+@pytest.mark.parametrize("text, value", [
+    ("2026-12-29", "2026-12-29"), ("20261229", "20261229"), ('""', None),
+    ("$(HOME)", "$$(HOME)")])  # Kubernetes turns $$ into $.
+def test_a_values_file_gives_the_label(text, value):
+    assert variables("", f"worker: {{run: {text}}}").get("PARAMO_RUN") == value
+
+
+@pytest.mark.parametrize("settings, seconds", [
+    ("", "60"),
+    ("worker.terminationGracePeriodSeconds=1", "1"),
+    ("worker.terminationGracePeriodSeconds=901", "450"),
+    ("worker.env[0].name=PARAMO_GRACE_SECONDS,worker.env[0].value=2.5", "2.5"),
+])
+def test_half_of_the_grace_period_is_left_for_the_save(settings, seconds):
+    found = variables(settings)
+    assert found["PARAMO_GRACE_SECONDS"] == seconds
+    assert "PARAMO_LAUNCH" in found and "PARAMO_RUN" not in found
+
+
 def test_released_values_keep_their_job():
     assert list(rendered(BUILT_IN, "Job")) == ["-worker-0466b271"]  # of 0.3.0
 
@@ -669,6 +706,9 @@ def test_images_and_switches_are_rendered_usably(settings, image):
     ("worker.job.epochs=1", "worker.job.workers is required"),
     ("worker.command={train}", "needs worker.image"),
     (f"{OWN},{BUILT_IN}", "are for the built-in worker"),
+    (f"{BUILT_IN},worker.run=a", "worker.run is for worker.command"),
+    (f"{OWN},worker.run={'a' * 201}", "run"),
+    (f"{OWN},worker.run={2**53 + 1}", "run"),
     (f"{BUILT_IN},worker.replicas=2", "set worker.job.workers"),
     ("worker.serviceAccount.annotations.a=b", "worker.serviceAccount.create"),
 ])

@@ -1,3 +1,7 @@
+{{- define "paramo.workerGrace" -}}
+{{ .Values.worker.terminationGracePeriodSeconds | default 120 | int }}
+{{- end }}
+
 {{/* The two kinds of worker container. Each takes the root, and ends with the
 volume mounts. */}}
 
@@ -29,18 +33,29 @@ command:
 
 {{- define "paramo.ownWorker" -}}
 {{- $worker := deepCopy .Values.worker }}
+{{- /* toJson prints large numbers without an exponent. Kubernetes would expand
+$(NAME) in a variable's value, and turns $$ into $. */}}
+{{- $run := dig "run" "" $worker }}
+{{- $run = kindIs "string" $run | ternary $run (toJson $run) | replace "$" "$$" }}
+{{- /* The step may take half of the grace period, and the save the rest. */}}
+{{- $grace := div (include "paramo.workerGrace" .) 2 | max 1 }}
+{{- $launch := dict "fieldRef" (dict "fieldPath" "metadata.labels['batch.kubernetes.io/controller-uid']") }}
 {{- /* The image is read-only and may not know the pod's user, but PyTorch needs
 a home and a user name for its caches. */}}
 {{- $defaults := dict
   "WORLD_SIZE" (dig "replicas" 1 $worker | toString)
   "MODEL_STORE" (include "paramo.snapshotStore" .)
+  "PARAMO_RUN" $run
+  "PARAMO_GRACE_SECONDS" (toString $grace)
+  "PARAMO_LAUNCH" $launch
   "HOME" "/tmp"
   "USER" "paramo"
   "PYTHONUNBUFFERED" "1" }}
 {{- $env := $worker.env | default list }}
 {{- range $env }}{{ $_ := unset $defaults .name }}{{ end }}
 {{- range $name, $value := $defaults }}
-  {{- if $value }}{{ $env = prepend $env (dict "name" $name "value" $value) }}{{ end }}
+  {{- $key := kindIs "map" $value | ternary "valueFrom" "value" }}
+  {{- if $value }}{{ $env = prepend $env (dict "name" $name $key $value) }}{{ end }}
 {{- end -}}
 command: {{ toJson $worker.command }}
 {{ include "paramo.container" (list . (set $worker "env" $env) "worker") }}

@@ -41,6 +41,9 @@ upgrade.yaml those about changes. */}}
 {{- if and .command (not .image) }}
   {{- fail "worker.command needs worker.image, because Paramo's image has no Python" }}
 {{- end }}
+{{- if and .job (dig "run" "" . | toString) }}
+  {{- fail "worker.run is for worker.command; to train again, change worker.job.job" }}
+{{- end }}
 {{- if and .job (hasKey . "replicas") }}
   {{- fail "worker.replicas is for worker.command; set worker.job.workers instead" }}
 {{- end }}

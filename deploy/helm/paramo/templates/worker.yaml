@@ -44,7 +44,7 @@ spec:
     {{- else }}
     spec:
       restartPolicy: Never
-      terminationGracePeriodSeconds: {{ $worker.terminationGracePeriodSeconds | default 120 | int }}
+      terminationGracePeriodSeconds: {{ include "paramo.workerGrace" . }}
       {{- if $worker.command }}
       # As process 1, a program would ignore SIGTERM until its first step.
       shareProcessNamespace: true
