@@ -23,8 +23,10 @@ import paramo.torch
 ACTIONS = [
     *["kill", "kill_all", "tear", "tear", "tear_all", "preempt", "preempt_all"],
     *["pause", "pause_all", "refill", "refill", "resize", "fail_over"],
-    *["snapshot", "roll_back", "branch"],
+    *["snapshot", "roll_back", "branch", "interrupt_all", "new_run"],
 ]
+# The counts in a module that must not reach the cluster.
+NEVER_LOADED = -1000
 
 
 class Machine:
@@ -51,6 +53,7 @@ class Machine:
         self.workers, self.log, self.snapshots = [], [], []
         self.faults = nodes.faults
         self.tears = 0  # confirmed ones
+        self.first_count = 0  # of each example, when the run began
         self.is_dense_exact, self.is_finished = True, False
 
     def run(self, actions):
@@ -107,6 +110,11 @@ class Machine:
             )
 
         wait_until(has_trained)
+        if self.program.run:  # a second reset would now show in the counts
+            self.change_program(initial=NEVER_LOADED)
+
+    def change_program(self, **fields):
+        self.program = dataclasses.replace(self.program, **fields)
 
     def finish(self):
         def has_finished():
@@ -119,7 +127,8 @@ class Machine:
             )
 
         wait_until(has_finished)
-        table, dense = self.program.counts(self.admin) - self.program.epochs
+        expected = self.first_count + self.program.epochs
+        table, dense = self.program.counts(self.admin) - expected
         assert not table.any(), table.unique(return_counts=True)
         if self.is_dense_exact or self.program.placement != "hybrid":
             assert not dense.any(), dense.unique(return_counts=True)
@@ -155,7 +164,7 @@ class Machine:
             period=0.1,
         )
 
-    def first_at(self, hold):
+    def first_at(self, hold, steps=PUBLISH_STEPS):
         """Returns the first worker that is held, or None if the run ends."""
 
         def has_arrived():
@@ -163,7 +172,7 @@ class Machine:
             return hold.held or self.is_finished
 
         for worker in self.workers:
-            worker.allow(PUBLISH_STEPS)
+            worker.allow(steps)
         wait_until(has_arrived)
         pids = hold.held[:1]
         return next((x for x in self.workers if x.process.pid in pids), None)
@@ -180,11 +189,33 @@ class Machine:
         self.stop(self.workers if kills_all else [victim], signal.SIGKILL)
 
     def kill_at(self, point):
+        """At the end of a run all workers die, so that a retry must end it."""
+        is_start, is_end = map(point.startswith, ("run.start.", "run.close."))
+        if is_start:
+            self.prepare_new_run()
         with self.faults.hold(point) as hold:
-            victim = self.first_at(hold)
+            if is_start:
+                self.refill()
+            victim = self.first_at(hold, 10**9 if is_end else PUBLISH_STEPS)
             assert victim, f"the run has finished without reaching {point}"
-            self.stop([victim], signal.SIGKILL)
+            is_exact = self.is_dense_exact  # these points follow a save
+            self.stop(self.workers if is_end else [victim], signal.SIGKILL)
+            self.is_dense_exact |= is_exact and (is_start or is_end)
         self.refill()
+
+    def prepare_new_run(self):
+        """A stream keeps its offsets, and so has data only after a reset."""
+        self.finish()
+        for worker in self.workers:  # those that came too late
+            worker.send(signal.SIGKILL)
+            worker.join()
+        self.workers, self.snapshots, self.is_finished = [], [], False
+        self.change_program(run=f"run {len(self.log)}")
+        if self.program.existing == "reset" or self.program.source == "stream":
+            self.first_count, self.is_dense_exact = 10 * len(self.log), True
+            self.change_program(existing="reset", initial=self.first_count)
+        else:
+            self.first_count += self.program.epochs
 
     def refill_if_empty(self):
         if not self.workers:
@@ -220,12 +251,18 @@ class Machine:
         self.stop(self.workers, signal.SIGTERM)
         self.refill()
 
+    def interrupt_all(self):
+        self.stop(self.workers, signal.SIGINT)
+        self.refill()
+
+    def new_run(self):
+        self.prepare_new_run()
+        self.refill()
+
     def resize(self):
         self.stop(self.workers, signal.SIGTERM)
-        self.program = dataclasses.replace(
-            self.program,
-            workers=self.random.randint(1, 3),
-            batch=self.random.randint(2, 5),
+        self.change_program(
+            workers=self.random.randint(1, 3), batch=self.random.randint(2, 5)
         )
         self.refill()
 
@@ -263,7 +300,7 @@ class Machine:
         self.await_expiry()
         name, model, self.is_dense_exact = self.random.choice(self.snapshots)
         self.admin.restore(name, self.store, models=[model], overwrite=True)
-        self.program = dataclasses.replace(self.program, name=model)
+        self.change_program(name=model)
         paramo.torch.continue_run(model, self.admin)
         self.is_finished = False
         self.refill()
@@ -274,6 +311,6 @@ class Machine:
         self.await_expiry()
         name = f"{self.program.name}-{len(self.log)}b"
         self.admin.models.copy(self.program.name, name)
-        self.program = dataclasses.replace(self.program, name=name)
+        self.change_program(name=name)
         self.is_finished = False
         self.refill()

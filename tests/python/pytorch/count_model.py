@@ -5,6 +5,7 @@ import ctypes
 import dataclasses
 import os
 import re
+import signal
 import sys
 import time
 import warnings
@@ -33,10 +34,11 @@ context = fork_context("paramo.torch")
 
 
 class Counter(nn.Module):
-    def __init__(self, examples, has_tables):
+    def __init__(self, examples, has_tables, initial=0):
         super().__init__()
-        self.table = nn.Embedding(examples, 1, _weight=torch.zeros(examples, 1))
-        self.dense = nn.Parameter(torch.zeros(examples, SPREAD))
+        counts = torch.full((examples, 1), float(initial))
+        self.table = nn.Embedding(examples, 1, _weight=counts)
+        self.dense = nn.Parameter(counts.repeat(1, SPREAD))
         if has_tables:
             self.ballast = nn.Embedding(BALLAST, 64, device="meta")
 
@@ -67,12 +69,16 @@ class Program:
     lease: float = 2.0
     is_large: bool = False  # each step also pushes all of the ballast
     versions: str | None = None  # a store to which it publishes regularly
+    run: str | None = None
+    existing: str = "resume"
+    initial: int = 0  # the counts in the script's own module
 
     def open(self, cluster, **options):
-        model = Counter(self.examples, self.placement != "replicate")
+        has_tables = self.placement != "replicate"
+        model = Counter(self.examples, has_tables, self.initial)
         plain = torch.optim.RMSprop(model.parameters(), 1, alpha=0, eps=1e-20)
-        options = {"existing": "resume", "timeout": WAIT, **options}
-        options |= {"name": self.name, "workers": self.workers}
+        options = {"existing": self.existing, "timeout": WAIT, **options}
+        options |= {"name": self.name, "workers": self.workers, "run": self.run}
         if self.placement in POLICIES:
             options |= {"sync": POLICIES[self.placement]}
         else:
@@ -181,6 +187,7 @@ def _work(address, program, shared, fault_directory):
     os.environ["PARAMO_SHM"] = "off"  # as for a worker on another host
     if fault_directory:
         _core.enable_fault_points(str(fault_directory))
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     torch.set_num_threads(1)
     warnings.showwarning = note
     with paramo.connect(address, timeout=WAIT, deadline=WAIT) as cluster:
@@ -189,6 +196,8 @@ def _work(address, program, shared, fault_directory):
             shared.is_open = True
             with optimizer:
                 program.train(model, optimizer, before_step)
+        except KeyboardInterrupt:
+            sys.exit(128 + signal.SIGINT)
         except (paramo.FailedPrecondition, paramo.NotFound) as error:
             if "is finished" in error.message:
                 return

@@ -17,6 +17,7 @@ from life_model import (
     build,
     optimizer_of,
 )
+from life_runs import RunActions
 from life_versions import VersionActions
 from support.replicas import WAIT, die
 
@@ -51,7 +52,7 @@ class Machine:
         self.admin = paramo.connect(address, timeout=WAIT, deadline=WAIT)
         self.oracles, self.snapshots, self.served = {}, [], {}
         self.name, self.workers, self.log, self.names = None, [], [], 0
-        self.versions = VersionActions(self)
+        self.versions, self.runs = VersionActions(self), RunActions(self)
 
     def run(self, actions, first=()):
         """Takes the actions named in `first`, and then random ones."""
@@ -59,7 +60,7 @@ class Machine:
             self.create()
             for wanted in [*first, *[None] * actions]:
                 own = self.open_actions if self.name else self.idle_actions
-                choices = own() + self.versions.choices()
+                choices = own() + self.versions.choices() + self.runs.choices()
                 action = self.random.choice(
                     [x for x in choices if wanted in (None, x.__name__)]
                 )
@@ -101,6 +102,7 @@ class Machine:
 
     def check(self):
         self.versions.check()
+        self.runs.check()
         if self.name:
             expected = self.oracle.model.values()
             for found in self.on_workers(lambda worker: worker.model.values()):
@@ -151,6 +153,7 @@ class Machine:
 
     def start(self, name, oracle, seed, change=None, **options):
         self.log.append(f"({name} {oracle.placement} {options})")
+        is_new_run = options.get("run") != oracle.label
         self.workers = [Worker(self.address, rank) for rank in range(self.size)]
         options |= {"name": name, "workers": self.size, "timeout": WAIT}
         options |= {"checkpoint_steps": self.every}
@@ -171,16 +174,20 @@ class Machine:
             if oracle.placement == "replicate":
                 call = paramo.torch.replicate
             worker.optimizer = call(model, plain, worker.cluster, **options)
+            if is_new_run:
+                assert worker.optimizer.param_groups[0]["lr"] == 0.05
             oracle.set_up(model, worker.optimizer)
 
         self.on_workers(work)
+        if is_new_run:
+            oracle.begin_run(options["run"], options.get("existing"))
         self.name, self.oracles[name] = name, oracle
 
-    def start_anew(self, name, users, **options):
+    def start_anew(self, name, users, runs=(), **options):
         seed, kind = self.seed(), self.random.choice(["sgd", "adagrad"])
         model = Net(seed)
         plain = optimizer_of(model, kind, 0.05)
-        oracle = Oracle(model, plain, self.placement, kind, users)
+        oracle = Oracle(model, plain, self.placement, kind, users, runs=[*runs])
         if self.placement != "replicate":
             with paramo.connect(self.address) as cluster:
                 rows = paramo.torch.Embedding(
@@ -191,12 +198,22 @@ class Machine:
 
     def stop(self, leave):
         self.on_workers(lambda worker: leave(worker.optimizer))
+        self.end_workers()
+
+    def end_workers(self):
         for worker in self.workers:
             worker.end()
         self.name, self.workers = None, []
 
     def allow_restart(self, name):
         paramo.torch.continue_run(name, self.admin)
+
+    def prepare_next_run(self, name):
+        """Returns its options. With a new label, it needs no other call."""
+        if self.oracles[name].runs:
+            return {"run": self.new_name()}
+        self.allow_restart(name)
+        return {}
 
     @contextlib.contextmanager
     def saved(self, name):
@@ -237,7 +254,8 @@ class Machine:
 
     def create(self):
         name = self.new_name()
-        self.start_anew(name, f"{self.root}-users")
+        label = self.random.choice([None, "first"])
+        self.start_anew(name, f"{self.root}-users", run=label)
 
     def train(self):
         seeds = [self.seed() for _ in range(self.random.randint(1, 3))]
@@ -311,6 +329,7 @@ class Machine:
             self.on_workers(lambda worker: worker.optimizer.checkpoint())
 
     def close(self):
+        self.oracle.close_run()
         self.stop(lambda optimizer: optimizer.close())
 
     def kill(self):
@@ -323,10 +342,14 @@ class Machine:
             self.stop(die)
 
     def resume(self):
-        name = self.any_model()
-        if self.admin.models.show(name)["phase"] == "finished":
-            self.allow_restart(name)
-        self.start(name, self.oracles[name], self.seed(), existing="resume")
+        """A restart has the arguments of the first start, even "reset"."""
+        oracle = self.oracles[name := self.any_model()]
+        options = {"existing": "resume"}
+        if oracle.is_restartable:
+            options = {"existing": oracle.existing, "run": oracle.label}
+        elif oracle.runs or self.admin.models.show(name)["phase"] == "finished":
+            options |= self.prepare_next_run(name)
+        self.start(name, oracle, self.seed(), **options)
 
     def resume_other_model(self):
         """A wider layer is refused by name, and changes nothing."""
@@ -335,32 +358,33 @@ class Machine:
             model.unused = torch.nn.Linear(3, 2)
 
         oracle = self.oracles[name := self.any_model()]
-        self.allow_restart(name)
+        options = {"existing": "resume"} | self.prepare_next_run(name)
         try:
-            self.start(name, oracle, self.seed(), widen, existing="resume")
+            self.start(name, oracle, self.seed(), widen, **options)
         except paramo.ParamoError as error:
             assert "unused.weight" in error.message, error
-            for worker in self.workers:
-                worker.end()
-            self.workers = []
+            self.end_workers()
         else:
             raise AssertionError("a wider layer was resumed")
 
     def adapt(self):
         """Changes the optimizer, and perhaps the place of the dense layers."""
         oracle = self.oracles[name := self.any_model()]
-        self.allow_restart(name)
+        options = self.prepare_next_run(name)
         oracle.kind = "sgd" if oracle.kind == "adagrad" else "adagrad"
         if oracle.placement != "replicate":
             oracle.placement = self.random.choice(PLACEMENTS[:2])
         oracle.checkpoint = None
         oracle.forget_moments()
-        self.start(name, oracle, self.seed(), existing="adapt")
+        self.start(name, oracle, self.seed(), existing="adapt", **options)
 
     def reset(self):
-        users = self.oracles[name := self.any_model()].users
-        paramo.torch.reset_run(name, self.admin)
-        self.start_anew(name, users)
+        old, options = self.oracles[name := self.any_model()], {}
+        if old.runs:
+            options = {"existing": "reset", "run": self.new_name()}
+        else:
+            paramo.torch.reset_run(name, self.admin)
+        self.start_anew(name, old.users, old.runs, **options)
 
     def copy(self):
         source, target = self.any_model(), self.new_name()

@@ -104,6 +104,26 @@ class Oracle:
     frozen: frozenset = frozenset()
     steps: int = 0
     checkpoint: tuple | None = None  # of the workers, and of the oracle
+    runs: list = dataclasses.field(default_factory=list)  # as `show` has them
+    existing: str | None = None  # the argument of the last labelled run
+
+    @property
+    def label(self):
+        return self.runs[-1]["name"] if self.runs else None
+
+    @property
+    def is_restartable(self):
+        return bool(self.runs) and not self.runs[-1]["finished"]
+
+    def begin_run(self, label, existing):
+        run = {"name": label, "first_step": self.steps, "last_step": None}
+        self.runs.append(run | {"finished": False})
+        self.existing = existing
+
+    def close_run(self):
+        for run in self.runs[-1:]:
+            run["last_step"] = self.steps
+            run["finished"] = self.steps > run["first_step"]
 
     def step(self, seed, workers):
         self.optimizer.zero_grad()

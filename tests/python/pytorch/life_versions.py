@@ -24,7 +24,7 @@ class Releases:
 
     def add(self, version, oracle):
         assert version.number == max(self.oracles, default=0) + 1
-        assert version.step == oracle.steps
+        assert (version.step, version.run) == (oracle.steps, oracle.label)
         self.oracles[version.number] = copy.deepcopy(oracle)
         kept = {*sorted(self.oracles)[-KEEP:], *self.production[-2:]}
         self.oracles = {x: self.oracles[x] for x in sorted(kept)}

@@ -1,4 +1,4 @@
-"""A worker is killed at each point of a step, a save and a publish in turn."""
+"""A worker is killed at each fault point of a run in turn."""
 
 import pytest
 from support.fault_points import point_names
@@ -11,7 +11,22 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from count_machine import Machine  # noqa: E402
 from count_model import WAIT  # noqa: E402
 
-RUN_POINTS = [name for name in point_names() if name.startswith("run.")]
+START_POINTS = [x for x in point_names() if x.startswith("run.start.")]
+END_POINTS = [x for x in point_names() if x.startswith("run.close.")]
+RUN_POINTS = [
+    name
+    for name in point_names()
+    if name.startswith("run.") and name not in START_POINTS + END_POINTS
+]
+PLAIN = {
+    "source": "sampler",
+    "staleness": None,
+    "accumulate": None,
+    "averages": False,
+    "workers": 2,
+    "epochs": 1,
+    "lease": 1.0,
+}
 # The last words of the points that a placement does not pass.
 ABSENT = {
     "bsp": "reducing reduced acknowledged updating updated",
@@ -32,15 +47,9 @@ def test_each_example_is_trained_once(tmp_path, placement):
             None,
             seed=0,
             placement=placement,
-            source="sampler",
-            staleness=None,
-            accumulate=None,
-            averages=False,
-            workers=2,
             examples=3600,
-            epochs=1,
-            lease=1.0,
             versions=store,
+            **PLAIN,
         )
         machine.run(points)
         assert machine.log == points
@@ -54,3 +63,19 @@ def test_each_example_is_trained_once(tmp_path, placement):
         with paramo.connect(nodes.address, timeout=WAIT) as cluster:
             last = cluster.models.publish(machine.program.name, store)
         assert last.number > max(x.number for x in versions)
+
+
+@pytest.mark.parametrize("existing", ["reset", "resume"])
+@pytest.mark.parametrize("placement", ABSENT)
+def test_a_label_applies_existing_once(tmp_path, placement, existing):
+    """Each start point interrupts a new run, which later restarts again."""
+    actions = [x for point in START_POINTS for x in (point, "preempt_all")]
+    fields = {"placement": placement, "run": "first", "existing": existing}
+    with StorageCluster(tmp_path) as nodes:
+        nodes.start()
+        machine = Machine(nodes, None, 0, examples=600, **fields, **PLAIN)
+        machine.run(actions + END_POINTS)
+        assert machine.log == actions + END_POINTS
+        with paramo.connect(nodes.address, timeout=WAIT) as cluster:
+            runs = cluster.models.show(machine.program.name)["runs"]
+    assert [x["finished"] for x in runs] == [True] * (1 + len(START_POINTS))

@@ -38,7 +38,7 @@ def nodes(tmp_path_factory):
         ("bsp", "sampler", ["tear", "resize"]),
         ("ssp", "stream", ["tear", "refill"]),
         ("async", "sampler", ["snapshot", "branch"]),
-        ("hybrid", "sampler", ["tear", "preempt_all"]),
+        ("hybrid", "sampler", ["tear", "preempt_all", "interrupt_all"]),
         ("replicate", "stream", ["kill", "refill", "resize"]),
     ],
 )

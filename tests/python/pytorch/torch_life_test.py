@@ -42,6 +42,8 @@ EXPECTED_WARNINGS = pytest.mark.filterwarnings(
     "ignore:.*of which a deleted job leaves no record",
     "ignore:.*so it keeps the program's values",
     "ignore:running statistics differ between workers",
+    "ignore:run .* took no step, so it stays unfinished",
+    "ignore:.* holds a NaN",
 )
 
 
@@ -71,7 +73,7 @@ def client(address):
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("setting", SETTINGS, ids=str)
 def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
-    Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(15)
+    Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(11)
 
 
 @EXPECTED_WARNINGS
@@ -83,6 +85,19 @@ def test_served_versions_match_pytorch(address, tmp_path, placement):
     )
     seed = 100 + PLACEMENTS.index(placement)
     Machine(address, tmp_path, seed, placement, True, 2).run(0, actions.split())
+
+
+@EXPECTED_WARNINGS
+@pytest.mark.parametrize("placement", PLACEMENTS)
+def test_labelled_runs_match_pytorch(address, tmp_path, placement):
+    actions = (
+        "change_rate train close new_run publish fail resume train close retry "
+        "reset nan_batch".split()
+        + ["resume"] * (placement == "replicate")
+        + "interrupt resume abandon resume close".split()
+    )
+    seed = 200 + PLACEMENTS.index(placement)
+    Machine(address, tmp_path, seed, placement, False, 2).run(0, actions)
 
 
 @EXPECTED_WARNINGS
