@@ -153,6 +153,8 @@ def become(arguments, environment, directory, numbers, files):
     os.environ.update(environment)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGQUIT, signal.SIG_DFL)  # the shell ignored both
+    # multiprocessing blocks signals in a command that may start the server.
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
     if "torch" in sys.modules:
         sys.modules["torch"].default_generator.seed()
     if "numpy.random" in sys.modules:
