@@ -201,6 +201,8 @@ def _work(address, program, shared, fault_directory):
         except (paramo.FailedPrecondition, paramo.NotFound) as error:
             if "is finished" in error.message:
                 return
+            if "died during the start" in error.message:
+                sys.exit(EXPIRED)
             if program.placement not in POLICIES or not _EXPIRY.search(
                 str(error)
             ):

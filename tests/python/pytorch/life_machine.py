@@ -337,7 +337,7 @@ class Machine:
         if self.every > 1 or not self.oracle.steps:
             self.on_workers(lambda worker: worker.optimizer.checkpoint())
         if self.oracle.placement == "servers":
-            self.stop(lambda x: x.__exit__(OSError, OSError("killed"), None))
+            self.stop(lambda x: x._paramo_run.leave(OSError("killed")))
         else:
             self.stop(die)
 

@@ -34,6 +34,8 @@ class RunActions:
         """Leaves the `with` block, perhaps in the middle of a step."""
         self.machine.train()
         seed, is_in_step = self.machine.seed(), self.random.random() < 0.5
+        # Only dense layers on the workers keep the buffers of the last step.
+        is_in_step &= self.machine.oracle.placement != "servers"
         self.machine.log.append(f"({is_in_step=})")
 
         def leave(worker):

@@ -67,6 +67,10 @@ class Team:
         """Whether the peers, if there are any, write nothing during `once`."""
         return not self.may_have_started()
 
+    def has_lost_worker(self) -> bool:
+        """Whether one has left or died since they began."""
+        return False
+
     def start(self, begin: Task) -> None:
         """Runs `begin` on each worker that must read the stored model."""
         begin()
@@ -142,6 +146,11 @@ class JobTeam(Team):
 
     def may_have_started(self) -> bool:
         return self.is_rejoining
+
+    def has_lost_worker(self) -> bool:
+        sessions = self._member.sessions(fetch=True)[1]
+        live = sum(x.is_live for x in sessions)
+        return self._job.phase == "running" and live < self.size
 
     def once(self, task: Task) -> None:
         self._job.barrier("torch-before")

@@ -127,6 +127,7 @@ class Update:
         if closure and not self._team.local:
             closure = functools.partial(self._evaluate, closure)
         self._is_applying = True
+        result: Any
         self._iteration.begin_update()
         try:
             with self._replica.dense_optimizer() as optimizer:

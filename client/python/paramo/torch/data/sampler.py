@@ -77,7 +77,7 @@ class Sampler:
         self.seed: int = int(seed)
         self.drop_last: bool = bool(drop_last)
         self._indices: Iterator[list[int]] | None = None
-        self._was_measured = False
+        self._was_measured: bool = False
 
     def __len__(self) -> int:
         self._was_measured = True

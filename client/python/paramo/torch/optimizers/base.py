@@ -65,12 +65,12 @@ class RunOptimizer(torch.optim.Optimizer):
     @_Default
     def rank(self) -> int:
         """From 0 to `size` - 1; it is $RANK if the launcher fills all ranks."""
-        return self._paramo_run.placement.team.own_rank
+        return int(self._paramo_run.placement.team.own_rank)
 
     @_Default
     def size(self) -> int:
         """The run's `workers`."""
-        return self._paramo_run.placement.team.size
+        return int(self._paramo_run.placement.team.size)
 
     def mean(self, value: Any, examples: float = 1) -> Any:
         """Averages a metric over the workers that call this at the same point.

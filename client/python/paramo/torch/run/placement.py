@@ -122,9 +122,8 @@ class Placement:
     def reduce(self, step: Step) -> Push | None:
         """Completes the gradients. Returns what to push, if anything."""
         self._state.pipeline.tables.bind()
-        step.reject(
-            self._state.model and finite.check_gradients(self._state.model)
-        )
+        if self._state.model:
+            step.reject(finite.check_gradients(self._state.model))
         return Push(1 if step.examples is None else step.examples, step.updates)
 
     def agree(self, step: Step, flight: Flight) -> None:

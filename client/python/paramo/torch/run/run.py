@@ -81,7 +81,7 @@ class Run(Generic[P]):
             policy, cluster, name, optimizer, model, extras, self.pipeline,
             progress, interval, SaveGuard(model, optimizer, extras), label,
         )  # fmt: skip
-        self.tenure = model and Tenure(self.state, model)
+        self.tenure = Tenure(self.state, model) if model else None
         self.placement, self.cleanup = place(self.state), contextlib.ExitStack()
         self.is_open = True
         self._batches: Batches | None = None

@@ -86,7 +86,8 @@ class Script:
             )
 
     def _options(self) -> dict[str, str]:
-        groups, found = self._state.optimizer.param_groups, {}
+        groups = self._state.optimizer.param_groups
+        found: dict[str, Any] = {}
         for index, group in enumerate(groups):
             place = f" of group {index}" * (len(groups) > 1)
             own = group | {"lr": group.get("initial_lr", group.get("lr"))}

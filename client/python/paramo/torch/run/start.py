@@ -55,6 +55,8 @@ def begin(
     elif model and plan.is_requested and team.is_leader:
         if not (plan.survey.is_stored or plan.survey.is_unrecorded()):
             model.note_start()
+    if plan.renews and team.has_lost_worker():
+        raise _interrupted(state)
     placement.load(plan)
     if plan.spares_run:
         warn(f'existing="reset" resumes, because {plan.survey.unfinished}')
@@ -63,12 +65,8 @@ def begin(
         if tenure.label and plan.renews:
             label = tenure.label
             team.once(lambda: _renew(state, placement, label, is_first))
-            if label.is_new():  # a barrier does not wait for a dead worker
-                raise FailedPrecondition(
-                    f"the leader died while it began run {label.text!r}",
-                    action=f"start a run of {model.name}",
-                    hint="start the workers again",
-                )
+            if label.is_new():
+                raise _interrupted(state)
     return plan
 
 
@@ -77,6 +75,15 @@ def warn_of_untrained(name: str) -> None:
         f"the cluster's weights for {name!r} never trained, so this run starts "
         'from the model\'s. Pass existing="reset" to confirm, or '
         'existing="resume" to keep the cluster\'s'
+    )
+
+
+def _interrupted(state: RunState) -> FailedPrecondition:
+    """A barrier does not wait for a dead worker, whose work is incomplete."""
+    return FailedPrecondition(
+        f"a worker died during the start of run {state.label!r}",
+        action=f"start a run of {state.name}",
+        hint="start the workers again",
     )
 
 
