@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import time
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -22,6 +23,7 @@ from paramo.torch.registry import registry
 
 Task = Callable[[], object]
 
+_LEASES_SECONDS = 15.0  # five default leases
 # Release 0.3.0 chose these, for a table that also held messages.
 _MARK_DIM, _MARK_KEY = 1024, (1 << 62) + 1
 # The empty steps of each job, and the step at which it refused a change.
@@ -238,6 +240,22 @@ def has_process_group() -> bool:
 
 def uses_ddp(cluster: Cluster) -> bool:
     return has_process_group() and Link(cluster).member is None
+
+
+def await_process_group(cluster: Cluster, job: str, workers: int) -> None:
+    """Lets the ranks of a process group resume their job at the same step.
+
+    They restart together, so the job's live members are dead predecessors. A
+    rank that joined beside one would begin later than its peers, and they would
+    wait for it in a collective.
+    """
+    if has_process_group() and distributed.get_world_size() == workers:
+        deadline = time.monotonic() + _LEASES_SECONDS
+        while time.monotonic() < deadline:
+            if not any(x.is_live for x in Link(cluster).sessions(job)):
+                break
+            time.sleep(0.1)
+        distributed.barrier()
 
 
 def launcher_rank(workers: int) -> int | None:

@@ -29,6 +29,7 @@ from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step.pipeline import Push
+from paramo.torch.team import await_process_group
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.virtual import Virtual
 
@@ -76,6 +77,8 @@ class OnServers(Placement):
         job = member.job if member and member.workers == workers else None
         if job is None or job not in users or job.sync != sync:
             name = table_name(f"{self._state.name}-job")
+            if self._state.label:
+                await_process_group(cluster, name, workers)
             job = cluster.job(name, sync=sync, workers=workers, timeout=timeout)
             job.__enter__()
         self._job, users[job] = job, users.get(job, 0) + 1
