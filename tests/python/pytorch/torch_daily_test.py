@@ -12,6 +12,8 @@ from support.waiting import TIMEOUT
 import paramo
 
 torch = pytest.importorskip("torch")
+import process_group_worker  # noqa: E402
+from count_model import context  # noqa: E402
 from placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
@@ -131,6 +133,17 @@ def test_a_failed_start_leaves_the_unfinished_run_to_its_label(start):
     with (run := start("monday", seed=1)).optimizer:
         epoch_of(run)
         run.assert_has(BATCHES)
+
+
+def test_a_run_that_fails_before_its_first_step_starts_anew(start):
+    finished(start("monday"), BATCHES[:1])
+    with pytest.raises(ZeroDivisionError):
+        with (run := start("tuesday", "reset", seed=2)).optimizer as optimizer:
+            next(optimizer.batches(remote.Sampler(8)))
+            raise ZeroDivisionError
+    with (run := start("tuesday", "reset", seed=1)).optimizer:
+        epoch_of(run)
+        run.assert_has(BATCHES, seed=1)
 
 
 def test_a_new_run_is_refused_while_another_is_alive(
@@ -512,3 +525,27 @@ def test_the_length_of_an_elastic_sampler_warns(placement, address, name):
                 optimizer.batches(remote.Sampler(8, workers=3))
 
     run_workers(address, 2, work)
+
+
+@pytest.mark.leases_expire
+def test_a_process_group_resumes_at_one_step(address, name, tmp_path):
+    """Rank 1 takes a step alone, and its lease outlasts the restart."""
+
+    def launch(store, last_steps):
+        workers = [
+            context.Process(
+                target=process_group_worker.work,
+                args=(address, name, rank, tmp_path / store, last_step),
+                daemon=True,
+            )
+            for rank, last_step in enumerate(last_steps)
+        ]
+        for worker in workers:
+            worker.start()
+        for worker in workers:
+            worker.join(TIMEOUT)
+            worker.kill()
+        return [worker.exitcode for worker in workers]
+
+    assert launch("first", [3, 4]) == [9, 9]
+    assert launch("second", [None, None]) == [0, 0]

@@ -116,6 +116,10 @@ class OnWorkers(Placement):
     def load(self, plan: StartPlan) -> None:
         self._startup.load(plan)
 
+    def renew(self) -> None:
+        self.save()
+        self._model.store.write(run={"left_at": self._state.progress.steps})
+
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state, member, steps = (
             self._state,

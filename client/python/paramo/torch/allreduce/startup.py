@@ -70,7 +70,7 @@ class Startup:
                 f"run {self._model.name!r} has a checkpoint of another model: "
                 + found,
                 'pass existing="adapt" to keep what still fits, or discard it '
-                f"with {self._reset_run}",
+                f'with existing="reset" in a new run=, or {self._reset_run}',
             )
 
     def load(self, plan: StartPlan) -> None:
@@ -94,10 +94,12 @@ class Startup:
         elif plan.keeps and not (saved or own) and run.get("adapted"):
             self._load_adapted(run, plan.renews)
         elif plan.keeps and plan.renews and not (saved or own):
-            warn(
-                f"the last run of {model.name!r} has left no save, so the "
-                "dense layers start from the module's values"
-            )
+            lack = f"the last run of {model.name!r} has left no save"
+            if plan.is_requested:
+                raise invalid(
+                    lack, 'load your checkpoint, with existing="reset"'
+                )
+            warn(f"{lack}, so the dense layers start from the module's values")
         if self._loaded and not is_loaded:
             self._replica.load_own(self._loaded, takes_residuals=True)
         if self._job:

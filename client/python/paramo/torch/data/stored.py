@@ -152,7 +152,7 @@ class StoredKeeper(Keeper):
             return False
         if self._peers:  # its gradients may still reach the dense layers
             return session not in self._peers.identities(have_finished=False)
-        if not member.is_bsp:
+        if not member.is_bsp or member.workers == 1:
             return True
         # It may have left with steps in rounds that have yet to close.
         clock = self._gone_at.setdefault(session, member.job.step)

@@ -15,6 +15,7 @@ from paramo.torch.model.store import ModelStore, Phase
 from paramo.torch.run.presence import Presence
 
 LABEL_CHARACTERS_MAX = 200
+FIRST = "first"  # stands for the name of a model's first optimizer
 
 
 class RunFinished(SystemExit):
@@ -94,28 +95,42 @@ class Label:
             )
 
     def is_new(self) -> bool:
-        """Whether `existing=` has yet to be applied for this optimizer."""
+        """Whether this optimizer has yet to take a step in the run."""
         self._presence.check_claim()
         entry = self._find(runs.read(self._store))
         return not (entry and self._optimizer in entry["optimizers"])
 
     def begin(self, steps: int) -> None:
-        """Makes every later start with this label a restart."""
+        """Lists the run, once `existing=` has been applied."""
 
         def add(listed: list[runs.Entry]) -> None:
-            if (entry := self._find(listed)) is None:
+            entry: runs.Entry | None = self._find(listed)
+            if entry is None:
                 entry = {"name": self.text, "first_step": steps}
-                listed.append(entry := entry | {"finished": False})
-            known = entry.get("optimizers", ())
-            entry["optimizers"] = sorted({*known, self._optimizer})
+                entry |= {"finished": False, "optimizers": []}
+                listed.append(entry)
+            if self._optimizer == FIRST:
+                entry["first_step"] = steps
 
         fault_point("run.start.renewed")
         runs.update(self._store, add)
 
-    def load(self) -> None:
-        """Called on every worker, at the end of its start."""
+    def load(self) -> bool:
+        """Returns whether the run is listed."""
         if entry := self._find(runs.read(self._store)):
             self.first_step = entry["first_step"]
+        return entry is not None
+
+    def note_step(self) -> None:
+        """Makes every later start a restart. Called before the first push."""
+
+        def mark(listed: list[runs.Entry]) -> None:
+            if entry := self._find(listed):
+                entry["optimizers"] = sorted(
+                    {*entry["optimizers"], self._optimizer}
+                )
+
+        runs.update(self._store, mark)
 
     def finish(self, steps: int, waits_for_peers: bool) -> None:
         """With `waits_for_peers`, only the job's last worker ends the run."""

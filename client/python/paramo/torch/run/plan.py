@@ -22,7 +22,7 @@ class Action(enum.Enum):
 class Occasion(enum.Enum):
     UNKNOWN = enum.auto()  # the run has no label
     RELAUNCH = enum.auto()  # the same, but its launcher has restarted it
-    NEW = enum.auto()  # no worker has completed a start with its label
+    NEW = enum.auto()  # no worker has taken a step with its label
     RESTART = enum.auto()
 
 

@@ -28,7 +28,8 @@ def begin(
     plan = StartPlan.of(existing, placement.survey(), occasion)
     model, tables, team = state.model, state.pipeline.tables, placement.team
     is_first = bool(model and not model.is_in_use)
-    if occasion is Occasion.NEW and not plan.renews and is_first:
+    is_unlisted = tenure and tenure.label and not tenure.label.load()
+    if is_unlisted and not plan.renews:
         raise invalid(
             f"run {state.label!r} is new, but its job has taken steps",
             "pass sync= instead of entering the job, or call delete_job first",
@@ -65,7 +66,7 @@ def begin(
         if tenure.label and plan.renews:
             label = tenure.label
             team.once(lambda: _renew(state, placement, label, is_first))
-            if label.is_new():
+            if not label.load():
                 raise _interrupted(state)
     return plan
 

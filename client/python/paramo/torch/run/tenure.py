@@ -11,7 +11,7 @@ from paramo.internal import Link
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.checks import check_shareable
 from paramo.torch.run import launch
-from paramo.torch.run.label import Label
+from paramo.torch.run.label import FIRST, Label
 from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.presence import Presence
 from paramo.torch.run.script import Script
@@ -35,7 +35,7 @@ class Tenure:
         self._presence = Presence(model.store, state.label)
         self.script, self.label = Script(state), None
         if state.label:
-            own = "first" if self._is_first else state.name
+            own = FIRST if self._is_first else state.name
             self.label = Label(state.label, model.store, own, self._presence)
         self._has_default_name = bool(re.fullmatch(r"dense(-\d+)?", model.name))
         self._first_step = 0
@@ -91,6 +91,10 @@ class Tenure:
         if not self._has_stepped:
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
+            if self.label:
+                self.label.note_step()
+                if self._state.policy.saves_together and not team().rank:
+                    self._store.write(run={"left_at": None})
             self._has_stepped = True
             self._announce(team())
             if self._first_step and not self.label:
