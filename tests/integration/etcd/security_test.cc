@@ -260,10 +260,12 @@ TEST_F(SecurityTest, TheDoctorComesInAsACoordinatorDoes) {
     return RunBinary("paramo", args).output;
   };
   const auto certificate = Tls("ours", "client");
-  EXPECT_THAT(doctor({certificate, User("paramo", kPassword)}),
+  // etcd hashes a password, which takes seconds on a busy machine.
+  const std::vector<std::string> patient = {"--timeout", "1m"};
+  EXPECT_THAT(doctor({certificate, patient, User("paramo", kPassword)}),
               HasSubstr(", leads,"));
-  EXPECT_THAT(doctor({certificate}), HasSubstr(", leads,"));
-  EXPECT_THAT(doctor({certificate, User("paramo", "wrong")}),
+  EXPECT_THAT(doctor({certificate, patient}), HasSubstr(", leads,"));
+  EXPECT_THAT(doctor({certificate, patient, User("paramo", "wrong")}),
               HasSubstr("see --etcd-user and --etcd-password-file"));
   EXPECT_THAT(doctor({Tls("others", "client")}),
               HasSubstr("--etcd-ca-file must have the authority"));
