@@ -248,6 +248,41 @@ def test_a_process_starts_its_open_run_again(start, address):
             run.train(BATCHES[3:]).assert_has(BATCHES)
 
 
+@pytest.mark.parametrize("sync", [None, paramo.BSP()])
+def test_two_optimizers_share_one_run(client, name, sync):
+    def day(label, existing, batches, seed, fails=False):
+        model = Net(seed)
+        rows, dense = (
+            torch.optim.SGD(x.parameters(), 0.1) for x in model.children()
+        )
+        options = {"cluster": client, "existing": existing, "sync": sync}
+        with remote.distribute(
+            model, rows, name=name, run=label, **options
+        ) as first:
+            with pytest.raises(paramo.InvalidArgument, match="another name="):
+                remote.distribute(model, dense, name=name, **options)
+            with remote.distribute(
+                model, dense, name=f"{name}-2", **options
+            ) as last:
+                for ids in batches:
+                    model.zero_grad()
+                    model(ids).backward()
+                    first.step()
+                    last.step()
+                assert not fails
+            return copy.deepcopy(model.state_dict())
+
+    day("monday", "reset", BATCHES[:1], seed=3)
+    with pytest.raises(AssertionError):
+        day("tuesday", "reset", BATCHES[:2], seed=0, fails=True)
+    day("tuesday", "reset", BATCHES[2:4], seed=1)
+    found = day("wednesday", "resume", BATCHES[4:], seed=2)
+    expected = Trainer().train(BATCHES).model.state_dict()
+    torch.testing.assert_close(dict(found), expected)
+    with pytest.raises(remote.RunFinished):
+        day("wednesday", "reset", BATCHES, seed=0)
+
+
 @shared
 def test_workers_sweep_under_one_name(placement, address, name):
     def work(cluster, _):

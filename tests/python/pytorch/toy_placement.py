@@ -68,7 +68,7 @@ class ToyOptimizer(RunOptimizer):
         checkpoint_steps=200,
         run=None,
     ):
-        process.make_room(cluster, name, run)
+        process.make_room(cluster, name, run, optimizer)
         table = f"{name}.rows.words"
         if not isinstance(model.words, Embedding):
             to_table(model.words, cluster=cluster, name=table)

@@ -131,7 +131,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         return cast(DistributedOptimizer,
                     accelerated.insert(optimizer, wrap, options))
     cluster = cluster or default_cluster()
-    process.make_room(cluster, name, options["run"])
+    process.make_room(cluster, name, options["run"], optimizer)
     name = name or registry(cluster).unused_name("dense")
     optimizer = combined.unwrap(optimizer)
     for group in optimizer.param_groups if dense == "servers" else ():

@@ -120,7 +120,7 @@ class DistributedOptimizer(RunOptimizer):
         self.param_groups, self.optimizer = optimizer.param_groups, optimizer
         vars(self)["state"] = optimizer_state.AbsentState(optimizer)
         cluster = cluster or default_cluster()
-        process.make_room(cluster, name, label)
+        process.make_room(cluster, name, label, optimizer)
         self.name = name or registry(cluster).unused_name("dense")
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         loaded = Position.found_in(self.param_groups)

@@ -136,7 +136,7 @@ class ReplicatedOptimizer(RunOptimizer):
         network["size"] = check_count("workers", count_workers(workers, label))
         if label and checkpoint_steps is None:
             checkpoint_steps = 200
-        process.make_room(cluster, name, label)
+        process.make_room(cluster, name, label, optimizer)
         network.update(
             min_size=min_workers, max_size=max_workers, timeout=timeout
         )

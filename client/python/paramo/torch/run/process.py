@@ -7,9 +7,13 @@ import threading
 import weakref
 from typing import Protocol
 
+from torch import Tensor
+from torch.optim import Optimizer
+
 from paramo.cluster import Cluster
 from paramo.errors import Cancelled
 from paramo.internal import Link
+from paramo.torch.messages import invalid
 from paramo.torch.run.state import RunState
 
 
@@ -40,10 +44,15 @@ def remove(run: OpenRun) -> None:
         _held.discard(run)
 
 
-def make_room(cluster: Cluster, name: str | None, label: str | None) -> None:
+def make_room(
+    cluster: Cluster, name: str | None, label: str | None, optimizer: Optimizer
+) -> None:
     """Ends this thread's earlier run of a name, if the next would wait for it.
 
     The earlier run saves, and stays unfinished.
+
+    Raises:
+        InvalidArgument: `optimizer` trains another part of that run's module.
     """
     with _lock:
         own = os.getpid(), threading.get_ident()
@@ -56,4 +65,16 @@ def make_room(cluster: Cluster, name: str | None, label: str | None) -> None:
             and Link(state.cluster).native.id == Link(cluster).native.id
             and (label or state.label or run.blocks(cluster))
         ):
+            given, held = _parameters(optimizer), _parameters(state.optimizer)
+            module = set(state.model.module.parameters() if state.model else ())
+            if given.isdisjoint(held) and not given.isdisjoint(module):
+                raise invalid(
+                    f"model {name!r} already has an open optimizer",
+                    "give the module's next optimizer another name=. With "
+                    "dense layers on the workers, pass it in state= instead",
+                )
             run.close(Cancelled("the process has started the run again"))
+
+
+def _parameters(optimizer: Optimizer) -> set[Tensor]:
+    return {p for group in optimizer.param_groups for p in group["params"]}
