@@ -255,9 +255,9 @@ def test_two_optimizers_share_one_run(client, name, sync):
         rows, dense = (
             torch.optim.SGD(x.parameters(), 0.1) for x in model.children()
         )
-        options = {"cluster": client, "existing": existing, "sync": sync}
+        options = {"cluster": client, "sync": sync}
         with remote.distribute(
-            model, rows, name=name, run=label, **options
+            model, rows, name=name, run=label, existing=existing, **options
         ) as first:
             with pytest.raises(paramo.InvalidArgument, match="another name="):
                 remote.distribute(model, dense, name=name, **options)

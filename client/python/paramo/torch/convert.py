@@ -97,7 +97,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     dtype of its outputs and gradients.
 
     For several optimizers, call it once for each. They share a job, and those
-    of one module share one model, which has the first one's name.
+    of one module share one model, which has the first one's name. If that
+    has a label, they also share it and, by default, its `existing`.
 
     Args:
         tables: the embeddings to convert instead, under any optimizer: modules,

@@ -69,10 +69,11 @@ class Run(Generic[P]):
         checkpoint_steps: int | None,
         label: str | None = None,
     ) -> None:
-        for other in (
-            registry(cluster).runs if model and model.is_in_use else ()
-        ):
-            label = other.state.label if other.state.model is model else label
+        for other in registry(cluster).runs:
+            if model and other.state.model is model:  # it has begun the run
+                label = other.state.label
+                existing = existing or (label and other._existing)
+        self._existing: str | None = existing
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
         self.pipeline = Pipeline(cluster, optimizer, names)
@@ -88,7 +89,7 @@ class Run(Generic[P]):
         self._stop_hooks = contextlib.ExitStack()
         self._defers_stop = self._is_started = False
         try:
-            self._start(existing)
+            self._start()
         except BaseException as error:
             if isinstance(error, PermissionDenied):
                 error.hint += (
@@ -232,9 +233,10 @@ class Run(Generic[P]):
             self._flush(is_stopping=True)
             self.saver.save_trained()
 
-    def _start(self, existing: str | None) -> None:
+    def _start(self) -> None:
         state, placement, cleanup = self.state, self.placement, self.cleanup
         shared, feed, tenure = registry(state.cluster), None, self.tenure
+        existing = self._existing
         if tenure:
             tenure.admit()
         if state.policy.has_tables:

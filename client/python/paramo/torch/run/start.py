@@ -35,7 +35,7 @@ def begin(
             "pass sync= instead of entering the job, or call delete_job first",
         )
     if tenure:
-        tenure.before_load(plan)
+        tenure.before_load(plan, team)
     tables.winner = plan.winner
     if plan.keeps and occasion in (Occasion.RESTART, Occasion.RELAUNCH):
         tables.keep_rows()

@@ -16,7 +16,7 @@ from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.presence import Presence
 from paramo.torch.run.script import Script
 from paramo.torch.run.state import RunState
-from paramo.torch.team import Team
+from paramo.torch.team import ProcessTeam, Team
 
 _WRITING = Action.START, Action.RESET
 _relaunched: dict[tuple[int, int, str], bool] = {}  # by process, cluster, model
@@ -63,8 +63,10 @@ class Tenure:
             )
         return Occasion.RELAUNCH if _relaunched.get(key) else Occasion.UNKNOWN
 
-    def before_load(self, plan: StartPlan) -> None:
+    def before_load(self, plan: StartPlan, team: Team) -> None:
         """Unrelated experiments share the default name without knowing it."""
+        if isinstance(team, ProcessTeam) and not team.is_leader:
+            return  # its leader may still have the previous run open
         if self._has_default_name and plan.occasion is Occasion.UNKNOWN:
             if plan.action is Action.RESET and self._is_first:
                 self._presence.check_unused(
