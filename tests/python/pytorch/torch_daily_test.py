@@ -444,6 +444,33 @@ def test_a_step_with_a_nan_changes_nothing(start, part):
         assert_weights(run.train(BATCHES[2:]).model, BATCHES)
 
 
+@pytest.mark.parametrize("placement", ["job", "hybrid"])
+def test_the_nan_of_one_worker_reaches_no_weight(placement, address, name):
+    """The hybrid has already averaged it, so both workers skip the step."""
+
+    def work(cluster, number):
+        options = {"cluster": cluster, "name": name, "workers": 2}
+        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
+        skips = placement == "hybrid"
+        with run.optimizer as optimizer:
+            (
+                run.model.eval()(BATCHES[0]) * (torch.nan if number else 1)
+            ).backward()
+            if skips or number:
+                with pytest.raises(paramo.InvalidArgument, match="NaN"):
+                    optimizer.step()
+            else:
+                optimizer.step()
+            run.train(BATCHES[1:])
+            expected = Trainer()
+            expected.model.eval()
+            expected.train(BATCHES[skips:])
+            found = dict(run.model.state_dict())
+            torch.testing.assert_close(found, expected.model.state_dict())
+
+    run_workers(address, 2, work)
+
+
 @pytest.mark.parametrize("placement", ["hybrid", "replicate"])
 def test_a_state_that_is_not_finite_is_never_saved(start, client, name):
     run = start("monday", checkpoint_steps=2).train(BATCHES[:3])
