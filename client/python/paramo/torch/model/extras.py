@@ -8,6 +8,8 @@ import pickle
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
+from torch.optim.lr_scheduler import LRScheduler
+
 from paramo.torch.messages import invalid
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import STEP_REPORTS
@@ -49,10 +51,8 @@ def _check(extra: Any) -> None:
         ) from error
 
 
-def is_scheduler(kind: Any) -> bool:
-    """Takes an extra, or a saved state of one."""
-    fields = kind if isinstance(kind, dict) else dir(kind)
-    return "last_epoch" in fields or "_schedulers" in fields
+def is_scheduler(extra: Any) -> bool:
+    return isinstance(extra, LRScheduler) or hasattr(extra, "last_epoch")
 
 
 def with_own_options(own: Any, saved: Any) -> Any:
