@@ -11,6 +11,7 @@ import re
 import pytest
 from support.local_cluster import PatientCluster
 from support.manual_blocks import BLOCK, SOURCE, blocks, read
+from support.processes import write_torch_python
 from support.terminal import BUILD, Terminal, check_build_commands
 
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
@@ -92,7 +93,7 @@ def test_guides_train_with_two_workers(terminal, address, page, package):
     "page",
     ["attach", "tables", "python", "pytorch", "snapshots", "import_export",
      "collectives", "compression", "security", "federated", "models",
-     "versions", "data_position", "daily"],
+     "versions", "data_position"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
     if "import torch" in read(f"docs/{page}.md"):
@@ -104,6 +105,19 @@ def test_examples_run_against_a_cluster(terminal, page):
             "PARAMO_ADDRESS": cluster.address,
         }
         terminal.follow(read(f"docs/{page}.md"))
+
+
+def test_the_daily_guide_trains_each_day_once(terminal, address, tmp_path):
+    require("torch")
+    days, program, commands, shown = blocks(read("docs/daily.md"))
+    (tmp_path / program.title).write_text(program.code)
+    write_torch_python(tmp_path / "python")
+    runnable = days, commands, shown
+    path = f"{tmp_path}:{os.defpath}"
+    terminal.env = {**os.environ, "PATH": path, "PARAMO_ADDRESS": address}
+    terminal.follow(
+        "".join(f"```{x.language}\n{x.code}```\n" for x in runnable)
+    )
 
 
 def test_serving_examples_run_after_the_cluster_stops(terminal):
