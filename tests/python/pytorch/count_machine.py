@@ -201,6 +201,10 @@ class Machine:
             is_exact = self.is_dense_exact  # these points follow a save
             self.stop(self.workers if is_end else [victim], signal.SIGKILL)
             self.is_dense_exact |= is_exact and (is_start or is_end)
+        if point == "run.start.renewed" and self.program.placement == "bsp":
+            # Its peers notice the death and exit, and all start again.
+            assert {x.join() for x in self.workers} == {EXPIRED}
+            self.workers = []
         self.refill()
 
     def prepare_new_run(self):

@@ -146,6 +146,32 @@ def test_a_run_that_fails_before_its_first_step_starts_anew(start):
         run.assert_has(BATCHES, seed=1)
 
 
+def test_a_start_recovers_from_a_job_that_a_failed_start_has_advanced(
+    address, client, name
+):
+    def advance(cluster, _):
+        with pytest.raises(ZeroDivisionError):
+            with cluster.job(f"{name}-job", workers=2) as job:
+                job.barrier("joined")
+                job.clock()
+                job.barrier("stepped")
+                raise ZeroDivisionError
+
+    def work(cluster, _):
+        options = {"cluster": cluster, "name": name, "run": "a", "workers": 2}
+        finished(
+            Trainer(functools.partial(PLACEMENTS["job"], **options)),
+            BATCHES[:1],
+        )
+
+    presence.Presence(ModelStore(client, name), "a").claim(lambda: None)
+    run_workers(address, 2, advance)
+    with pytest.raises(paramo.FailedPrecondition, match="died during the"):
+        work(client, 0)
+    run_workers(address, 2, work)
+    assert client.models.show(name)["runs"][0]["finished"]
+
+
 def test_a_new_run_is_refused_while_another_is_alive(
     placement, start, address, name, monkeypatch
 ):

@@ -66,6 +66,14 @@ class Label:
             self._store.write(run={"phase": Phase.CONTINUED.value})
         fault_point("run.start.admitted")
 
+    @property
+    def is_first(self) -> bool:
+        return self._optimizer == FIRST
+
+    def release(self) -> None:
+        """Makes the next start with this label delete the job again."""
+        self._presence.release()
+
     def check_open(self) -> None:
         listed, name = runs.read(self._store), self._store.name
         if (entry := self._find(listed)) is None:
@@ -109,7 +117,7 @@ class Label:
                 entry = {"name": self.text, "first_step": steps}
                 entry |= {"finished": False, "optimizers": []}
                 listed.append(entry)
-            if self._optimizer == FIRST:
+            if self.is_first:
                 entry["first_step"] = steps
 
         fault_point("run.start.renewed")

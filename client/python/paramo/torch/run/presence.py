@@ -57,8 +57,14 @@ class Presence:
                 self._commit(own, job=self._job)
 
     def check_claim(self) -> None:
-        if (found := self._read()[0]).get("run") != self._label:
+        found = self._read()[0]
+        if self._label not in (found.get("run"), found.get("released")):
             raise self._refusal(found, "its workers", "start one run at a time")
+
+    def release(self) -> None:
+        found, version = self._read()
+        if self._is_own(found):
+            self._commit(version, run=None, released=self._label)
 
     def check_unused(self, hint: str) -> None:
         """Raises FailedPrecondition if another process trains the model."""

@@ -6,7 +6,7 @@ import functools
 
 from paramo.errors import FailedPrecondition, ParamoError
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import warn
 from paramo.torch.model import checks
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
@@ -25,15 +25,18 @@ def begin(
 ) -> StartPlan:
     """A reset or an adaptation runs on one worker while the others wait."""
     occasion = tenure.occasion() if tenure else Occasion.UNKNOWN
+    label = tenure.label if tenure else None
+    is_listed = bool(label and label.load())
+    if is_listed and label and label.is_first and occasion is Occasion.NEW:
+        existing = existing or "resume"  # the program may have loaded weights
     plan = StartPlan.of(existing, placement.survey(), occasion)
     model, tables, team = state.model, state.pipeline.tables, placement.team
     is_first = bool(model and not model.is_in_use)
-    is_unlisted = tenure and tenure.label and not tenure.label.load()
-    if is_unlisted and not plan.renews:
-        raise invalid(
-            f"run {state.label!r} is new, but its job has taken steps",
-            "pass sync= instead of entering the job, or call delete_job first",
-        )
+    if label and not (is_listed or plan.renews):  # its job is past step 0
+        label.release()
+        error = _interrupted(state)
+        error.hint += "; if the program enters a job, call delete_job first"
+        raise error
     if tenure:
         tenure.before_load(plan, team)
     tables.winner = plan.winner
@@ -63,8 +66,7 @@ def begin(
         warn(f'existing="reset" resumes, because {plan.survey.unfinished}')
     if model and tenure:
         tenure.after_load(plan)
-        if tenure.label and plan.renews:
-            label = tenure.label
+        if label and plan.renews:
             team.once(lambda: _renew(state, placement, label, is_first))
             if not label.load():
                 raise _interrupted(state)
