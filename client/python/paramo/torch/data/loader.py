@@ -32,9 +32,13 @@ def has_state(loader: Any) -> bool:
 
 def needs_lane(loader: Any) -> bool:
     """Whether a restart needs more than a count of batches. Only the batches of
-    an iterable data set show whether it has the same order again."""
-    dataset = getattr(loader, "dataset", None)
-    return has_state(loader) or isinstance(dataset, IterableDataset)
+    an iterable data set show whether it has the same order again.
+
+    One without `batch_size` is only counted, as in release 0.4.0. A lane adds
+    rounds to the group, which a collective in the loop could block.
+    """
+    is_iterable = isinstance(getattr(loader, "dataset", None), IterableDataset)
+    return has_state(loader) or (is_iterable and batch_size_of(loader) > 0)
 
 
 def index_sampler_of(loader: Any) -> Any:
