@@ -25,17 +25,19 @@ set_source_files_properties(
   client_load.cc clients.cc cluster_shape.cc inspect.cc run.cc
   PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 
-set(short_run paramo-chaos --replicas 2 --seed 1
+# The five default runs inject 60 faults together. Few of them kill etcd or a
+# coordinator, because those faults last three times as long as the others.
+set(short_run paramo-chaos --clients 3 --replicas 2 --seed 1
   --kinds kill9,stop,delay,partition,disk_full,coordinator_kill,worker_kill)
 add_test(NAME chaos.ShortRun COMMAND ${short_run} --faults 17)
 add_test(NAME chaos.Etcd
-  COMMAND paramo-chaos --store etcd --replicas 2 --faults 14 --seed 1
+  COMMAND paramo-chaos --store etcd --clients 3 --replicas 2 --faults 6 --seed 1
     --kinds etcd_kill,coordinator_kill,kill9)
 add_test(NAME chaos.Replay
-  COMMAND paramo-chaos --rule adam --replicas 2 --faults 12 --seed 1
+  COMMAND paramo-chaos --rule adam --clients 3 --replicas 2 --faults 16 --seed 1
     --kinds kill9,stop,worker_kill)
 add_test(NAME chaos.Evicting
-  COMMAND paramo-chaos --evict --replicas 2 --faults 12 --seed 1
+  COMMAND paramo-chaos --evict --clients 3 --replicas 2 --faults 16 --seed 1
     --kinds kill9,stop,partition,disk_full)
 # With this timeout, a busy machine does not take the intact replica away.
 add_test(NAME chaos.Storage
