@@ -2,7 +2,9 @@
 // weight by weight.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
+#include <zlib.h>
 
+#include <cstdint>
 #include <memory>
 #include <string>
 #include <vector>
@@ -17,18 +19,42 @@ namespace {
 
 using ::testing::HasSubstr;
 
+// Copies the first `count` items of a Fashion-MNIST file to `dir`. The copy is
+// not compressed, because inflating costs a worker more than training does.
+void CopyFashion(const TempDir& dir, const std::string& name,
+                 size_t header_bytes, size_t item_bytes, uint32_t count) {
+  const std::string path =
+      absl::StrCat("/usr/share/datasets/fashion-mnist/", name, ".gz");
+  std::string bytes(header_bytes + count * item_bytes, '\0');
+  gzFile file = gzopen(path.c_str(), "rb");
+  ASSERT_NE(file, nullptr) << path;
+  EXPECT_EQ(gzfread(bytes.data(), 1, bytes.size(), file), bytes.size()) << path;
+  gzclose(file);
+  // Bytes 4 to 7 hold the number of items, big-endian.
+  for (int i = 0; i < 4; ++i) bytes[7 - i] = static_cast<char>(count >> 8 * i);
+  dir.Write(name, bytes);
+}
+
 // Two workers train a job on a cluster of its own; the file of its weights.
 class TrainingTest : public ::testing::Test {
  protected:
+  // In batches of 64, an epoch has 235 steps, of which the last is short.
+  void SetUp() override {
+    CopyFashion(dir_, "train-images-idx3-ubyte", 16, 784, 15'000);
+    CopyFashion(dir_, "train-labels-idx1-ubyte", 8, 1, 15'000);
+    CopyFashion(dir_, "t10k-images-idx3-ubyte", 16, 784, 1'000);
+    CopyFashion(dir_, "t10k-labels-idx1-ubyte", 8, 1, 1'000);
+  }
+
   std::string Job(const std::string& name, const std::string& rest) {
     return dir_.Write(
         name + ".yaml",
         absl::StrCat("version: 1\njob: ", name,
                      "\nsync: bsp\nepochs: 1\nseed: 3\nworkers: 2\n"
-                     "data: {format: idx, dir: "
-                     "/usr/share/datasets/fashion-mnist, global_batch: 256, "
-                     "batches_per_data_shard: 7}\n",
-                     rest, "\n"));
+                     "data: {format: idx, dir: ",
+                     dir_.path(),
+                     ", global_batch: 64, batches_per_data_shard: 7}\n", rest,
+                     "\n"));
   }
   std::string Train(const std::string& job) {
     const std::string weights = job + ".npz";
@@ -67,7 +93,7 @@ class TrainingTest : public ::testing::Test {
   }
 
   const TempDir dir_;
-  TestCluster cluster_{{.servers = 2, .shards = 8}};
+  TestCluster cluster_{{.servers = 2, .shards = 4}};
 };
 
 constexpr char kMlp[] = "model: {kind: mlp, layers: [784, 64, 10]}\n";
