@@ -23,7 +23,8 @@ namespace {
 
 constexpr uint32_t kDim = 64;
 constexpr size_t kBatch = 1024;
-constexpr size_t kBatches = 512;  // half a million keys: no batch stays cached
+// Half a million keys, so that no batch stays cached.
+constexpr size_t kBatchesMax = 512;
 constexpr size_t kShards = 64;
 
 size_t RowCount() {
@@ -107,7 +108,8 @@ const Shards& TableOf(const std::string& rule, uint32_t dim,
 // Keys of rows that are there, or, from RowCount() on, of none.
 std::vector<std::vector<Key>> MakeBatches(uint64_t first = 0) {
   BitGen gen(/*seed=*/7);
-  std::vector<std::vector<Key>> batches(kBatches);
+  std::vector<std::vector<Key>> batches(
+      std::clamp<size_t>(RowCount() / kBatch, 1, kBatchesMax));
   for (std::vector<Key>& batch : batches) {
     std::set<Key> keys;
     while (keys.size() < kBatch) {
@@ -131,7 +133,7 @@ void GatherBatches(benchmark::State& state, uint64_t first_key,
   size_t at = 0;
   for (auto _ : state) {
     ForEachSection(
-        table, batches[at++ % kBatches],
+        table, batches[at++ % batches.size()],
         [&](TableShard& shard, absl::Span<const Key> section, size_t first) {
           shard.Gather(section, out.data() + first * dim * sizeof(float));
         });
@@ -174,7 +176,7 @@ void Push(benchmark::State& state, const std::string& rule, uint32_t dim,
   for (auto _ : state) {
     ++lsn;
     ForEachSection(
-        table, batches[at++ % kBatches],
+        table, batches[at++ % batches.size()],
         [&](TableShard& shard, absl::Span<const Key> section, size_t first) {
           shard.Apply(section, gradients.rows.data() + first, {.lsn = lsn});
         });
@@ -239,8 +241,8 @@ void CheckFinite(benchmark::State& state) {
   const Gradients gradients(kDim);
   size_t at = 0;
   for (auto _ : state) {
-    benchmark::DoNotOptimize(
-        table.CheckFinite(batches[at++ % kBatches], gradients.rows.data()));
+    benchmark::DoNotOptimize(table.CheckFinite(batches[at++ % batches.size()],
+                                               gradients.rows.data()));
   }
   CountRows(state);
 }

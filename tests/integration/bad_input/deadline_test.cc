@@ -164,9 +164,18 @@ TEST_F(DeadlineTest, W7_RepliesOfParkedPullsAreBounded) {
   ExpectUnharmed(64 * kMiB);
 }
 
-// It needs a server of its own, which goes on writing the round's pushes to
-// its store afterwards. Another test would count that memory as its own.
-using OpenRoundTest = DeadlineTest;
+// Its server never flushes. Every flush would store the whole open round again,
+// and the server would refuse pushes of 60 MiB until it had caught up.
+class OpenRoundTest : public DeadlineTest {
+ protected:
+  static void SetUpTestSuite() {
+    cluster_ = std::make_unique<TestCluster>(ClusterOptions{
+        .servers = 1,
+        .server_args = {"--flush-interval=1h", "--flush-log-bytes=4GiB"}});
+    victim_ = Create(CountingTable("victim", 4));
+    good_ = Create(CountingTable("good", 1));
+  }
+};
 
 // Pushes of 60 MiB each to a round that nobody closes: as many as the budget
 // for what is held has room for.

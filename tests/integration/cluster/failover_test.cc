@@ -20,6 +20,7 @@ class FailoverTest : public CountedClusterTest {
                         Durability durability = Durability::kLogged)
       : CountedClusterTest({.servers = 3,
                             .replicas = 2,
+                            .shards = 8,
                             .failure_timeout = kShortFailureTimeout},
                            dim, durability) {}
 

@@ -121,6 +121,9 @@ class Load {
   }
 
  private:
+  // An outage lasts for seconds, so it meets many pushes even at this pace.
+  static constexpr absl::Duration kPace = absl::Milliseconds(10);
+
   void Run() {
     const std::vector<float> ones(keys_.size() * 2, 1);
     std::vector<float> rows(keys_.size() * 2);
@@ -131,6 +134,7 @@ class Load {
       if (ack.ok()) ++pushes_;
       if (pushes_ % 8 == 0) Note(table_.Pull(keys_, rows));
       longest_ = std::max(longest_, absl::Now() - start);
+      absl::SleepFor(kPace);
     }
   }
   void Note(const Status& status) {
