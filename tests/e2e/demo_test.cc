@@ -93,7 +93,7 @@ void ExpectFlatResult(const nlohmann::json& result) {
 
 // A server dies in mid-run, and nothing comes out differently.
 TEST(Demo, BspTrainsLikeOneProcessThoughAServerIsKilled) {
-  Demo demo({"--epochs", "2"});
+  Demo demo({"--epochs", "2", "--shards=4"});
   EXPECT_EQ(demo.Finish(), "exit status 0") << demo.output();
   const auto lines = JsonLines(demo.json());
   EXPECT_GT(lines.size(), 2u);
