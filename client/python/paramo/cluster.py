@@ -493,12 +493,15 @@ class Cluster(GroupMethods, SnapshotMethods):
         with Phase(self._meter(), "push"):
             return _ack(caller.push(parts, **options), options["clock"])
 
-    def _push_pull(self, pushes: list[Any], pulls: list[Any]) -> PushPull:
+    def _push_pull(self, pushes: list[Any], pulls: list[Any],
+                   timeout: float | None) -> PushPull:
         """Starts a push that ends the job's step, and pulls that follow it.
 
         The caller has done what `_before_write` would.
         """
         caller, options = self._caller(None, push=True, ends_step=True)
+        if timeout:  # the core limits the push's share of it to 600 s
+            options["deadline_ms"] = max(1, round(timeout * 1000))
         with Phase(self._meter(), "push"):
             return PushPull(caller.push_pull(pushes, pulls, **options), pulls,
                             lambda raw: _ack(raw, options["clock"]),

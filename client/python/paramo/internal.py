@@ -94,7 +94,9 @@ class Link:
         """The connection's `close` waits for the push."""
         return self._cluster._push_before_close(parts)
 
-    def start_step(self, pushes: list[Any], pulls: list[Any]) -> PushPull:
+    def start_step(
+        self, pushes: list[Any], pulls: list[Any], timeout: float | None
+    ) -> PushPull:
         """Starts a push that ends the job's step, and the pulls after it.
 
         The job's next step begins even if this raises.
@@ -102,7 +104,7 @@ class Link:
         job = self._cluster._job
         clock = job.step if job else 0
         try:
-            return self._cluster._push_pull(pushes, pulls)
+            return self._cluster._push_pull(pushes, pulls, timeout)
         finally:
             if job:
                 job._begin_step(clock + 1)

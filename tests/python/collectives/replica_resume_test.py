@@ -150,10 +150,13 @@ def test_a_finished_run_is_continued_or_reset(start, own, name, hybrid):
     with pytest.raises(paramo.NotFound, match="no run"):
         reset_run(name, own)
     finish(start(hybrid, **options), hybrid, 0, 3)
+    reset_run(name, own)
     if not hybrid:
+        train(*(worker := start(hybrid)), 0, 1)
+        die(worker[1])
         with pytest.raises(paramo.FailedPrecondition, match="has no save"):
             continue_run(name, own)
-    reset_run(name, own)
+        reset_run(name, own)
     finish(start(hybrid, checkpoint_steps=100), hybrid, 0, 2)
     with pytest.raises(paramo.FailedPrecondition, match="continue_run"):
         start(hybrid, **options)

@@ -2,12 +2,12 @@
 
 import functools
 
+import paramo
+import paramo.torch as remote
+import pytest
 import torch
 from torch import nn
 from toy_placement import ToyOptimizer
-
-import paramo
-import paramo.torch as remote
 
 PLACEMENTS = {
     "servers": remote.distribute,
@@ -17,6 +17,14 @@ PLACEMENTS = {
     "toy": ToyOptimizer,
 }
 BATCHES = torch.arange(24).view(6, 4)
+
+released = pytest.mark.parametrize(
+    "placement", ["servers", "job", "hybrid", "replicate"]
+)
+shared = pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])
+with_tables = pytest.mark.parametrize(
+    "placement", ["servers", "job", "hybrid", "toy"]
+)
 
 
 class Net(nn.Module):
@@ -63,3 +71,24 @@ def attached(client, name, **options):
 
 def saved_step(client, name):
     return client.models.show(name)["step"]
+
+
+def epoch_of(run, examples=24, until=None):
+    """The manual's loop. Returns the examples that it has trained."""
+    seen, sampler = [], remote.Sampler(examples, 4, shuffle=False)
+    while run.optimizer.epoch < 1:
+        for ids in run.optimizer.batches(sampler):
+            seen += ids
+            if run.train([ids]).optimizer.run_steps == until:
+                raise ZeroDivisionError
+    return seen
+
+
+def finished(run, batches):
+    with run.optimizer:
+        return run.train(batches)
+
+
+def assert_weights(model, batches, **shape):
+    expected = Trainer(**shape).train(batches).model.state_dict()
+    torch.testing.assert_close(dict(model.state_dict()), expected)

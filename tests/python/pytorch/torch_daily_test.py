@@ -1,86 +1,32 @@
-"""Named runs, the ways to end one, and ordinary loops, in every placement."""
+"""Restarts and new runs under a label, in every placement."""
 
 import copy
 import functools
-import signal
 import threading
 
+import paramo
 import pytest
 from support.jobs import run_workers
-from support.waiting import TIMEOUT
-
-import paramo
 
 torch = pytest.importorskip("torch")
-import process_group_worker  # noqa: E402
-from count_model import context  # noqa: E402
+import paramo.torch as remote  # noqa: E402
+from paramo.torch.model.store import ModelStore  # noqa: E402
+from paramo.torch.run import presence, tenure  # noqa: E402
 from placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
     Net,
     Trainer,
+    assert_weights,
     attached,
-    saved_step,
+    epoch_of,
+    finished,
+    released,
+    shared,
 )
 from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR  # noqa: E402
 
-import paramo.torch as remote  # noqa: E402
-from paramo.torch.model.store import ModelStore  # noqa: E402
-from paramo.torch.run import interrupts, presence, tenure  # noqa: E402
-
-released = pytest.mark.parametrize(
-    "placement", ["servers", "job", "hybrid", "replicate"]
-)
-shared = pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])
-with_tables = pytest.mark.parametrize(
-    "placement", ["servers", "job", "hybrid", "toy"]
-)
-
-
-@pytest.fixture(params=PLACEMENTS)
-def placement(request):
-    return request.param
-
-
-@pytest.fixture
-def client(address):
-    with paramo.connect(address) as client:
-        yield client
-
-
-@pytest.fixture
-def wrap(placement, client, name):
-    return functools.partial(PLACEMENTS[placement], cluster=client, name=name)
-
-
-@pytest.fixture
-def start(wrap):
-    def start(run, existing="resume", seed=0, width=3, **options):
-        own = functools.partial(wrap, run=run, existing=existing, **options)
-        return Trainer(own, seed=seed, width=width)
-
-    return start
-
-
-def epoch_of(run, examples=24, until=None):
-    """The manual's loop. Returns the examples that it has trained."""
-    seen, sampler = [], remote.Sampler(examples, 4, shuffle=False)
-    while run.optimizer.epoch < 1:
-        for ids in run.optimizer.batches(sampler):
-            seen += ids
-            if run.train([ids]).optimizer.run_steps == until:
-                raise ZeroDivisionError
-    return seen
-
-
-def finished(run, batches):
-    with run.optimizer:
-        return run.train(batches)
-
-
-def assert_weights(model, batches, **shape):
-    expected = Trainer(**shape).train(batches).model.state_dict()
-    torch.testing.assert_close(dict(model.state_dict()), expected)
+pytest_plugins = ["placed_fixtures"]
 
 
 def test_the_next_day_trains_its_own_data(start):
@@ -172,19 +118,21 @@ def test_a_start_recovers_from_a_job_that_a_failed_start_has_advanced(
     assert client.models.show(name)["runs"][0]["finished"]
 
 
+@pytest.mark.parametrize("label", ["monday", None])
 def test_a_new_run_is_refused_while_another_is_alive(
-    placement, start, address, name, monkeypatch
+    placement, label, start, address, name, monkeypatch
 ):
     if placement in ("job", "hybrid"):
         monkeypatch.setattr(presence, "SILENCE_SECONDS", 0.0)
     monkeypatch.setattr(presence, "BEAT_SECONDS", 0.05)
 
     def intrude(cluster, _):
-        pattern = "run 'monday' is training .* with (ranks|1 worker)"
+        other = "run 'monday'" if label else "another run"
+        pattern = f"{other} is training .* with (ranks|1 worker)"
         with pytest.raises(paramo.FailedPrecondition, match=pattern):
             start("tuesday", "reset", cluster=cluster)
 
-    with (run := start("monday")).optimizer:
+    with (run := start(label)).optimizer:
         run.train(BATCHES[:2])
         run_workers(address, 1, intrude)
         run.train(BATCHES[2:]).assert_has(BATCHES)
@@ -399,241 +347,3 @@ def test_without_a_label_a_resume_names_what_it_ignores(wrap, client, name):
             run.optimizer.batches(remote.Sampler(8))
         with warns("schedule that has finished"):
             run.train(BATCHES[:1])
-
-
-def test_closing_the_connection_saves_the_last_step(
-    start, address, name, capsys
-):
-    with paramo.connect(address) as other:
-        start("monday", cluster=other).train(BATCHES[:3])
-    assert "optimizer.close()" in capsys.readouterr().err
-    with paramo.connect(address) as reader:
-        assert_weights(attached(reader, name), BATCHES[:3])
-
-
-@released
-def test_ctrl_c_in_a_step_takes_effect_after_it(start, monkeypatch):
-    def interrupt(step):
-        signal.raise_signal(signal.SIGINT)
-        return apply(step)
-
-    with pytest.raises(KeyboardInterrupt), (run := start("monday")).optimizer:
-        placed = run.train(BATCHES[:2]).optimizer._paramo_run.placement
-        apply, placed.apply = placed.apply, interrupt
-        run.train(BATCHES[2:])
-    with (run := start("monday", seed=1)).optimizer:
-        run.train(BATCHES[3:]).assert_has(BATCHES)
-
-
-@released
-def test_the_timer_of_sigterm_spares_a_save(start, client, name, monkeypatch):
-    def slow_write(store, *arguments, **options):
-        if not alarms:
-            signal.raise_signal(signal.SIGTERM)
-            assert rearmed.wait(TIMEOUT)
-        write(store, *arguments, **options)
-
-    def count_alarm(alarm, *arguments):
-        alarms.append(alarm)
-        if len(alarms) == 2:
-            rearmed.set()
-        begin(alarm, TIMEOUT if len(alarms) > 1 else 0, arguments[1])
-
-    write, begin = ModelStore.write, interrupts.Alarm.__init__
-    alarms, rearmed, handled = [], threading.Event(), []
-    before = signal.signal(signal.SIGTERM, lambda *_: handled.append(True))
-    try:
-        with (run := start("monday")).optimizer:
-            run.train(BATCHES[:3])
-            monkeypatch.setattr(ModelStore, "write", slow_write)
-            monkeypatch.setattr(interrupts.Alarm, "__init__", count_alarm)
-            run.optimizer.checkpoint()
-            assert saved_step(client, name) == 3 and not handled
-    finally:
-        signal.signal(signal.SIGTERM, before)
-    assert handled
-
-
-@with_tables
-@pytest.mark.parametrize("part", ["words", "out"])
-def test_a_step_with_a_nan_changes_nothing(start, part):
-    with (run := start("monday")).optimizer as optimizer:
-        run.train(BATCHES[:2])
-        optimizer.zero_grad()
-        poison = (
-            run.model.out.bias if part == "out" else run.model.words(BATCHES[0])
-        )
-        (run.model.eval()(BATCHES[2]) + poison.sum() * torch.nan).backward()
-        with pytest.raises(paramo.InvalidArgument, match=f"{part}.*NaN"):
-            optimizer.step()
-        run.model.train()
-        assert_weights(run.train(BATCHES[2:]).model, BATCHES)
-
-
-@pytest.mark.parametrize("placement", ["job", "hybrid"])
-def test_the_nan_of_one_worker_reaches_no_weight(placement, address, name):
-    """The hybrid has already averaged it, so both workers skip the step."""
-
-    def work(cluster, number):
-        options = {"cluster": cluster, "name": name, "workers": 2}
-        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
-        skips = placement == "hybrid"
-        with run.optimizer as optimizer:
-            (
-                run.model.eval()(BATCHES[0]) * (torch.nan if number else 1)
-            ).backward()
-            if skips or number:
-                with pytest.raises(paramo.InvalidArgument, match="NaN"):
-                    optimizer.step()
-            else:
-                optimizer.step()
-            run.train(BATCHES[1:])
-            expected = Trainer()
-            expected.model.eval()
-            expected.train(BATCHES[skips:])
-            found = dict(run.model.state_dict())
-            torch.testing.assert_close(found, expected.model.state_dict())
-
-    run_workers(address, 2, work)
-
-
-@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
-def test_a_state_that_is_not_finite_is_never_saved(start, client, name):
-    run = start("monday", checkpoint_steps=2).train(BATCHES[:3])
-    run.model.out.bias.register_hook(torch.zeros_like)
-    run.model.out.bias.data[0] = torch.inf
-    with pytest.warns(remote.DifferenceWarning, match="out.bias holds a NaN"):
-        run.optimizer.zero_grad()
-        run.model.out.bias[1].backward()
-        run.optimizer.step()
-        run.scheduler.step()
-        with pytest.raises(paramo.FailedPrecondition, match="last save"):
-            run.optimizer.close()
-    assert saved_step(client, name) == 2
-    assert attached(client, name).out.bias.isfinite().all()
-
-
-@pytest.mark.parametrize(
-    "options", [{"local_steps": 2}, {"compress": "powersgd:1"}]
-)
-@pytest.mark.parametrize("loads_first", [True, False])
-def test_a_file_has_all_state_of_a_run(client, name, options, loads_first):
-    def train(name, batches, saved=None):
-        model = torch.nn.Sequential(
-            torch.nn.Embedding(24, 64), torch.nn.Linear(64, 64)
-        )
-        torch.manual_seed(0)
-        for parameter in model.parameters():
-            parameter.data.normal_()
-        plain = torch.optim.AdamW(model.parameters(), 0.01)
-        if saved:
-            model.load_state_dict(saved[0])
-        if saved and loads_first:
-            plain.load_state_dict(saved[1])
-        with remote.replicate(
-            model, plain, client, name=name, **options
-        ) as run:
-            if saved and not loads_first:
-                run.load_state_dict(saved[1])
-            for ids in batches:
-                run.zero_grad()
-                model(ids).square().mean().backward()
-                run.step()
-            return copy.deepcopy((model.state_dict(), run.state_dict()))
-
-    saved = train(f"{name}-first", BATCHES[:3])
-    resumed = train(f"{name}-second", BATCHES[3:], saved)
-    torch.testing.assert_close(resumed[0], train(name, BATCHES)[0])
-
-
-@shared
-@pytest.mark.parametrize(
-    ("examples", "drop_last"), [(23, False), (23, True), (19, False)]
-)
-@pytest.mark.filterwarnings("ignore:epoch . repeats 2 examples")
-def test_workers_get_equally_many_batches(
-    placement, address, name, examples, drop_last
-):
-    meet = threading.Barrier(3, timeout=TIMEOUT)
-
-    def work(cluster, _):
-        options = {"cluster": cluster, "name": name, "workers": 3, "run": "a"}
-        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
-        sampler = remote.Sampler(examples, 3, drop_last=drop_last, workers=3)
-        seen = []
-        with run.optimizer as optimizer:
-            for epoch in (1, 2):
-                for ids in optimizer.batches(sampler):
-                    seen += ids * (epoch == 2)
-                    meet.wait()  # as a collective in the forward pass does
-                    run.train([ids])
-                    meet.wait()
-                assert optimizer.steps == epoch * len(sampler)
-        return seen
-
-    seen = sum(run_workers(address, 3, work), [])
-    distinct = 18 if drop_last else examples
-    assert (len(set(seen)), len(seen)) == (
-        distinct,
-        distinct + 2 * (examples == 19),
-    )
-
-
-@shared
-def test_a_mean_leaves_out_workers_without_a_batch(placement, address, name):
-    def work(cluster, _):
-        options = {"cluster": cluster, "name": name, "workers": 2}
-        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
-        means = []
-        with run.optimizer as optimizer:
-            for ids in optimizer.batches(remote.Sampler(5, shuffle=False)):
-                means.append(run.train([ids]).optimizer.mean(ids[0]))
-            assert optimizer.size == 2
-            assert (
-                optimizer.mean(optimizer.rank, 1 + 2 * optimizer.rank) == 0.75
-            )
-        return means
-
-    means = sorted(run_workers(address, 2, work))
-    assert means == [[0.5, 2.5], [0.5, 2.5, 4]]
-
-
-@shared
-def test_the_length_of_an_elastic_sampler_warns(placement, address, name):
-    def work(cluster, _):
-        options = {"cluster": cluster, "name": name, "workers": 2}
-        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
-        assert len(sampler := remote.Sampler(8, 2)) == 4
-        with run.optimizer as optimizer:
-            with pytest.raises(
-                remote.DifferenceWarning, match="len.*workers=2"
-            ):
-                optimizer.batches(sampler)
-            with pytest.raises(paramo.InvalidArgument, match="the run has 2"):
-                optimizer.batches(remote.Sampler(8, workers=3))
-
-    run_workers(address, 2, work)
-
-
-@pytest.mark.leases_expire
-def test_a_process_group_resumes_at_one_step(address, name, tmp_path):
-    """Rank 1 takes a step alone, and its lease outlasts the restart."""
-
-    def launch(store, last_steps):
-        workers = [
-            context.Process(
-                target=process_group_worker.work,
-                args=(address, name, rank, tmp_path / store, last_step),
-                daemon=True,
-            )
-            for rank, last_step in enumerate(last_steps)
-        ]
-        for worker in workers:
-            worker.start()
-        for worker in workers:
-            worker.join(TIMEOUT)
-            worker.kill()
-        return [worker.exitcode for worker in workers]
-
-    assert launch("first", [3, 4]) == [9, 9]
-    assert launch("second", [None, None]) == [0, 0]

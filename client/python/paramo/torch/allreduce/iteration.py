@@ -25,9 +25,12 @@ class Iteration:
     expected to change after the next one too.
     """
 
-    def __init__(self, replica: Replica, watches_extras: bool) -> None:
+    def __init__(self, replica: Replica, watches_all: bool) -> None:
+        """Without `watches_all`, it follows only the schedulers."""
         self._replica = replica
-        self._trailing = list(replica.extras) if watches_extras else []
+        self._trailing = [
+            x for x in replica.extras if watches_all or is_scheduler(x)
+        ]
         self._marks: list[Any] | None = None  # of those, from step to backward
         self._other_steps: collections.Counter[Any] = collections.Counter()
         self._is_settled = True  # the loop has finished the last iteration

@@ -14,7 +14,7 @@ from paramo.torch.data.counted import CountedLoader
 from paramo.torch.data.ledger import WORKERS, Keeper
 from paramo.torch.data.loader import LoaderSource, needs_lane
 from paramo.torch.data.loop import Loop
-from paramo.torch.data.pace import Epoch, Pace, Waited
+from paramo.torch.data.pace import Epoch, Pace, Waited, explaining_deadlock
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel
@@ -78,6 +78,7 @@ class GroupPace(Pace):
         self._work = self._backward.gradients, self._checks.steps
         self._before_read()
         self._checks.skipped_first = False
+        self.counted.may_be_share = self._team.read >= {"rank", "size"}
         self.counted.begin(loop, self.keeper, is_counted)
         if is_counted:
             return self._count(loop, epoch)
@@ -102,6 +103,7 @@ class GroupPace(Pace):
             self._iteration.end_epoch()
             self.counted.unstepped = 0
 
+    @explaining_deadlock()
     def wait(self, epoch: int, is_unfinished: bool) -> Waited:
         self._team.check_open()
         self._team.end_period()
@@ -148,7 +150,8 @@ class GroupPace(Pace):
         yield from self.counted.read(loop, epoch, self, self._member.is_late)
         if self._progress.epoch == epoch and self._team.is_open:
             self._team.end_period()
-            self._team.perform(Request(Kind.EPOCH))
+            with explaining_deadlock():
+                self._team.perform(Request(Kind.EPOCH))
 
     def _catch_up(self) -> bool:
         """Returns whether this worker first had to get the group's state."""

@@ -150,7 +150,7 @@ class OnWorkers(Placement):
         return self.update.reduce(step)
 
     def agree(self, step: Step, flight: Flight) -> None:
-        flight.acknowledge()
+        step.has_failed = not flight.acknowledge()
         self.update.agree(step, flight.rejection)
 
     def apply(self, step: Step) -> bool:
@@ -254,9 +254,11 @@ class OnWorkers(Placement):
             self._saves.iteration.settle()
         self._team.end_period()
 
-    def note_error(self, error: BaseException) -> None:
+    @contextlib.contextmanager
+    def after_error(self, error: BaseException) -> Iterator[None]:
         self._is_interrupted = isinstance(error, KeyboardInterrupt)
         self._saves.iteration.reopen_epoch()
+        yield
 
     def _join_member(self, cleanup: contextlib.ExitStack) -> Member:
         state, options, saves = self._state, self._options, self._saves

@@ -124,9 +124,7 @@ class Saves:
     def save_last_residuals(self) -> None:
         """Called on each worker that leaves between two steps."""
         try:
-            if self.residuals.exist:
-                if self._interval.every or self._store.has_replica():
-                    self.residuals.save()
+            self.residuals.save()
         except ParamoError as error:
             warn(f"the residuals were not saved: {error}")
 
@@ -139,7 +137,7 @@ class Saves:
         """
         replica = self._replica
         if not (
-            ((self._interval.every and is_leader) or preemption.is_exiting())
+            (is_leader or preemption.is_exiting())
             # The tables have the step, so an older save would fit even less.
             and self.iteration.complete(needs_extras=not self._has_tables)
             and self._guard.allows()
@@ -148,18 +146,24 @@ class Saves:
         replica.buffers.update(replica.earlier_buffers)
         try:
             if self._store.run().get("clock", 0) < self._step_clock:
-                self._write(replica.save(shares_buffers), self._step_clock)
+                is_spare = not (preemption.is_exiting() or self._is_expected())
+                parts = replica.save(shares_buffers)
+                self._write(parts, self._step_clock, is_spare)
             if self._has_tables and self._label:  # the next run deletes the job
                 self._store.write(run={"left_at": self._progress.steps})
-        except ParamoError as error:
+        except Exception as error:  # also a state that cannot be pickled
             warn(f"step {self._progress.steps} was not saved: {error}")
 
     def finish(self) -> None:
         """Called on one member when all have finished."""
         store, steps = self._store, self._progress.steps
-        if self._interval.every or store.has_replica() or store.versions():
+        try:
             if self._guard.allows():
                 self.save()
+        except Exception as error:
+            if self._is_expected() or store.versions():
+                raise
+            warn(f"step {steps} was not saved: {error}")
         store.write(run={"phase": Phase.FINISHED.value, "step": steps})
 
     def check_owner(self, run: Mapping[str, Any]) -> None:
@@ -176,13 +180,26 @@ class Saves:
         if phase is Phase.FINISHED and steps > self._progress.steps:
             raise self.status.refusal()
 
-    def _write(self, parts: list[bytes], clock: int) -> None:
+    def _is_expected(self) -> bool:
+        """Whether the program has asked for saves, and so expects to resume."""
+        return bool(self._interval.every) or (
+            self._store.has_replica() and not self._store.run().get("spare")
+        )
+
+    def _write(
+        self, parts: list[bytes], clock: int, is_spare: bool = False
+    ) -> None:
+        """A start loads a spare save only if the program asks it to resume."""
         progress, records = self._progress, {}
         if progress.data:  # for a successor with another placement
             records[RECORD] = progress.ledger().encode().encode()
         fault_point("run.save.writing")
         self._store.save_replica(
-            parts, records, clock=clock, step=progress.steps
+            parts,
+            records,
+            clock=clock,
+            step=progress.steps,
+            spare=is_spare or None,
         )
         fault_point("run.save.written")
         self.residuals.drop_outdated()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 from paramo.model_state import difference
@@ -9,10 +10,10 @@ from paramo.torch.allreduce.group_job import GroupJob
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.saves import Save, Saves
 from paramo.torch.data.position import PLACEMENT, Position
-from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.data.stored import RECORD, StoredKeeper
 from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.store import Phase
+from paramo.torch.model.store import REPLICA, Phase
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
 
@@ -45,7 +46,9 @@ class Startup:
             None if phase is Phase.RESET else self._saves.read()
         )
         has_clock = self._job and self._job.first_clock
-        is_trained = not phase or bool(saved and (saved.steps or has_clock))
+        is_trained = not phase or bool(
+            saved and (saved.steps or has_clock) and not self._is_spare()
+        )
         unfinished = (
             f"run {model.name!r} is unfinished. To start anew, pass a new "
             f"run=, or stop all workers and call {self._reset_run}"
@@ -77,6 +80,10 @@ class Startup:
         model, saves, own = self._model, self._saves, self._progress.steps
         saved, self._saved, has_moments = self._saved, None, False
         saved = (saves.read() if plan.adapts else saved) if plan.keeps else None
+        is_meant = plan.winner is not None or plan.renews
+        if saved and not is_meant and self._is_spare():
+            self._discard_spare(saved)
+            saved = None
         self.check(plan, saved)
         if saved and plan.renews:
             saved = saved._replace(
@@ -116,6 +123,20 @@ class Startup:
         model.record(
             run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
         )
+
+    def _is_spare(self) -> bool:
+        return bool(self._model.store.run().get("spare"))
+
+    def _discard_spare(self, saved: Save) -> None:
+        """A program that never asked for a save starts as it would without."""
+        print(
+            f"paramo: {self._model.name!r} starts from this program's values, "
+            f"although its last run ended at step {saved.steps}. To continue "
+            'an interrupted run, pass run= or existing="resume"',
+            file=sys.stderr,
+        )
+        fields = dict.fromkeys(["spare", "clock", "step"])
+        self._model.store.write(dict.fromkeys([*REPLICA, RECORD]), run=fields)
 
     def _load_save(self, saved: Save, has_moments: bool, adapts: bool) -> None:
         optimizer = self._replica.optimizer

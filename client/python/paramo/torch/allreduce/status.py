@@ -27,7 +27,8 @@ def continue_run(name: str, cluster: Cluster | None = None) -> None:
     phase = store.phase()
     if phase and not (store.has_replica() or store.versions()):
         raise FailedPrecondition(
-            f"run {name!r} has no save, because it had no checkpoint_steps=",
+            f"run {name!r} has no save, because it was killed and had no "
+            "checkpoint_steps=",
             action=f"continue run {name}",
             hint=f"call paramo.torch.reset_run({name!r}), and load your own "
             "checkpoint in the workers",

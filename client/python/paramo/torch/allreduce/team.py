@@ -27,6 +27,7 @@ class GroupTeam(Team):
 
     Attributes:
         takes_loads: False from joining training peers until its first step.
+        read: has "rank" and "size" once the program has asked for them.
     """
 
     def __init__(
@@ -39,6 +40,7 @@ class GroupTeam(Team):
         self._cluster, self._name = cluster, member.saves.status.name
         self.member, self.backward, self.local = member, backward, local
         self.is_open = self.takes_loads = True
+        self.read: set[str] = set()
 
     @property
     def rank(self) -> int:

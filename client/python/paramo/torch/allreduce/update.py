@@ -26,6 +26,8 @@ from paramo.torch.run.state import RunState
 from paramo.torch.step.pipeline import Push
 from paramo.torch.tensor import samples
 
+_FAILED = -1.0  # the weight in a STEP round of a worker whose push has failed
+
 
 class Update:
     """Attributes:
@@ -100,10 +102,16 @@ class Update:
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = step.examples / weight if step.examples and weight else 0.0
-        if outcome := self._team.perform(
-            Request(Kind.STEP, False, ratio, checksum)
-        ):
+        ratio = _FAILED if step.has_failed else ratio
+        outcome = self._team.perform(Request(Kind.STEP, False, ratio, checksum))
+        if outcome:
             headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
+            headers = [x for x in headers if x.weight != _FAILED]
+        if step.has_failed:
+            if outcome and headers:  # these peers take the step
+                self._member.fall_behind()
+            self._backward.after_step()
+        elif outcome:
             if len({header.checksum for header in headers}) > 1:
                 self._backward.reduce()
                 self._check_gradients(step)

@@ -24,11 +24,12 @@ class CountedLoader:
 
     Attributes:
         unstepped: the batches since the last step.
+        may_be_share: the program has read `rank` and `size`.
     """
 
     def __init__(self, progress: Position, size: int, rank: int | None) -> None:
         self._progress, self._size, self._rank = progress, size, rank
-        self.unstepped, self._has_looped = 0, False
+        self.unstepped, self._has_looped, self.may_be_share = 0, False, False
 
     def begin(self, loop: Loop, keeper: Keeper, is_counted: bool) -> None:
         """Called for every loop. The count and the ledger ignore each other."""
@@ -55,13 +56,13 @@ class CountedLoader:
         self._check_size(loaders.batch_size_of(loop.loader))
         start = progress.batch
         sampler = loaders.index_sampler_of(loop.loader)
-        is_share = getattr(sampler, "num_replicas", 1) > 1
+        is_share = self.may_be_share or getattr(sampler, "num_replicas", 1) > 1
         if is_late and start and is_share and self._rank is None:
             warn(
                 f"this worker joins epoch {epoch} without $RANK or rank=, so "
-                "its DistributedSampler may have a peer's share and repeat "
-                "its batches. Give it the rank of the worker that it replaces, "
-                "or use a paramo.torch.Sampler"
+                "a loader that divides the data by rank may have a peer's "
+                "share and repeat its batches. Give it the rank of the worker "
+                "that it replaces, or use a paramo.torch.Sampler"
             )
         batches = _seek(loop.loader, start, epoch, pace, is_late)
         # A joiner does not chase the batches that the run took meanwhile.

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+import contextlib
+import sys
+import threading
+from collections.abc import Callable, Generator, Iterator
 from typing import Any, NamedTuple
 
 from paramo.internal import Link
@@ -14,8 +17,17 @@ from paramo.torch.data.pushes import Notes, Pushes
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.registry import registry
 from paramo.torch.step.pipeline import Pipeline
+from paramo.torch.team import has_process_group
 
 Epoch = Generator[Any, None, None]
+
+DEADLOCK_SECONDS = 10.0
+_DEADLOCK = (
+    "paramo: this worker has no batch, and its peers have not ended their "
+    "step. If they wait in a call of torch.distributed inside the loop, they "
+    "wait for ever. Average with optimizer.mean, or give all workers equally "
+    "many batches with paramo.torch.Sampler(workers=)"
+)
 
 
 class Waited(NamedTuple):
@@ -91,3 +103,18 @@ class Pace:
     def _notes(self, is_main: bool) -> Notes:
         """Returns further receipts for a step of this or another optimizer."""
         return {}
+
+
+@contextlib.contextmanager
+def explaining_deadlock() -> Iterator[None]:
+    """Surrounds the wait of a worker without a batch for its peers."""
+    notice = threading.Timer(
+        DEADLOCK_SECONDS, print, [_DEADLOCK], {"file": sys.stderr}
+    )
+    notice.daemon = True
+    if has_process_group():
+        notice.start()
+    try:
+        yield
+    finally:
+        notice.cancel()

@@ -65,6 +65,8 @@ class DistributedOptimizer(RunOptimizer):
         run: a label of at most 200 characters; by default $PARAMO_RUN. The same
             label resumes everything. A new one applies `existing` once, and
             takes the epoch, the schedule and all options from the script.
+            With a label, a step waits for the servers up to `timeout`, but at
+            most 600 s.
         existing: "resume" or "reset" weights that the cluster already has, or
             "adapt" them to a changed `model`. The default resumes with a
             warning.
@@ -131,7 +133,7 @@ class DistributedOptimizer(RunOptimizer):
             None if model is None else BoundModel.of(cluster, self.name, model,
                                                      "servers"),
             given, Position(data=loaded.data if loaded else None), existing,
-            checkpoint_steps, label))
+            checkpoint_steps, label, timeout))
         wrapped.link(self, made.pipeline.tables)
         if model is not None and made.pipeline.tables.names:
             wrapped.follow_loads(model, made.placement.follow_load)

@@ -64,9 +64,10 @@ class ReplicatedOptimizer(RunOptimizer):
         steps, epoch: of a checkpoint that the program has loaded, unless the
             optimizer's state is from `state_dict`, which has them. All workers
             start from the state of the one with the most steps.
-        checkpoint_steps: saves the state in the cluster at this interval, and
-            on leaving. An unfinished run resumes from there after all workers
-            have stopped.
+        checkpoint_steps: saves the state in the cluster at this interval. An
+            unfinished run resumes from there after all workers have stopped.
+            The last step is always saved on leaving, but without this option
+            or a call of `checkpoint`, only `existing="resume"` loads it.
         compress: "f16", "bf16" or "powersgd:RANK".
         local_steps: the workers exchange only their displacement after this
             many steps, which `outer` applies as a gradient (DiLoCo).
@@ -156,6 +157,7 @@ class ReplicatedOptimizer(RunOptimizer):
             check_existing(existing, "adapt"),
             checkpoint_steps,
             label,
+            timeout,
         )
         self._paramo_adopt(made)
 
@@ -180,12 +182,16 @@ class ReplicatedOptimizer(RunOptimizer):
     @property
     def rank(self) -> int:
         """From 0 to `size` - 1. It can change in any call that communicates."""
-        return self._paramo_run.placement.team.rank
+        team = self._paramo_run.placement.team
+        team.read.add("rank")
+        return team.rank
 
     @property
     def size(self) -> int:
         """The current number of workers."""
-        return self._paramo_run.placement.team.member.group.size
+        team = self._paramo_run.placement.team
+        team.read.add("size")
+        return team.size
 
     def weigh(self, examples: float) -> None:
         """Weights this step's gradients, a mean over `examples` examples.
@@ -228,7 +234,7 @@ class ReplicatedOptimizer(RunOptimizer):
     def leave(self) -> None:
         """Leaves at once. The others go on, and the run stays unfinished.
 
-        With `checkpoint_steps`, the lowest rank saves its last step first.
+        The lowest rank saves its last step first.
         """
         self._paramo_run.leave(Cancelled("left the unfinished run"))
 

@@ -35,6 +35,7 @@ class Step:
         found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
         result: of the closure.
         updates: the dense layers take this step.
+        has_failed: its push has, so it is neither applied nor counted.
         warning, error: is given or raised once the step is counted.
     """
 
@@ -45,6 +46,7 @@ class Step:
     grad_scale: Any = None
     result: Any = None
     updates: bool = True
+    has_failed: bool = False
     warning: str | None = None
     error: ParamoError | None = None
 
@@ -127,11 +129,12 @@ class Placement:
         return Push(1 if step.examples is None else step.examples, step.updates)
 
     def agree(self, step: Step, flight: Flight) -> None:
-        """Waits until the peers have pushed, if the update requires that."""
+        """Waits until the pushes have succeeded, as the update requires."""
+        step.has_failed = not flight.acknowledge()
         step.reject(flight.rejection)
 
     def apply(self, step: Step) -> bool:
-        """Returns whether the step now counts, even if its push fails.
+        """Returns whether the step now counts, even if its pull fails.
 
         It changes nothing unless the step `updates`.
         """
@@ -201,8 +204,10 @@ class Placement:
     def flush(self, is_stopping: bool) -> None:
         """Completes the work that the last save must include."""
 
-    def note_error(self, error: BaseException) -> None:
-        """An exception has ended the training loop."""
+    @contextlib.contextmanager
+    def after_error(self, error: BaseException) -> Iterator[None]:
+        """An exception has ended the loop. The block saves the last step."""
+        yield
 
 
 def weighted_mean(parts: list[tuple[Tensor, float]], own: Tensor) -> Tensor:

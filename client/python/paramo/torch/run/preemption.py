@@ -46,7 +46,8 @@ class _Handler:
         ] = []  # in the order of first steps
         self.pid = os.getpid()
         self.requested_at: float | None = None
-        self.is_exiting, self._grace = False, _grace_seconds()
+        self.is_exiting = self.has_saved = False
+        self._grace = _grace_seconds()
         self._timer: interrupts.Alarm | None = None
         self._previous: Any = signal.signal(signal.SIGTERM, self)
 
@@ -153,6 +154,11 @@ def is_exiting() -> bool:
     return _handler is not None and _handler.is_exiting
 
 
+def has_saved() -> bool:
+    """Whether the process exits between two steps, after a save."""
+    return _handler is not None and _handler.has_saved
+
+
 def steps_last(run: Stoppable) -> bool:
     """Whether a step of this run ends an iteration of the training loop."""
     return _handler is not None and _handler.open_runs()[-1:] == [run]
@@ -167,7 +173,7 @@ def stop(run: Stoppable) -> None:
     for each in handler.open_runs():
         each.save_for_exit()
     if handler.exits:
-        handler.is_exiting = True
+        handler.is_exiting = handler.has_saved = True
         handler.leave()
     handler.finish(None)
 

@@ -27,20 +27,26 @@ class OpenRun(Protocol):
 
 
 _lock = threading.Lock()
-_threads = weakref.WeakKeyDictionary[OpenRun, tuple[int, int]]()
+_places = weakref.WeakKeyDictionary[OpenRun, tuple[int, int, int]]()
 _held: set[OpenRun] = set()
 
 
 def add(run: OpenRun, holds: bool) -> None:
     """With `holds`, the run lives until it closes or its connection does."""
     with _lock:
-        _threads[run] = os.getpid(), threading.get_ident()
+        _places[run] = _place(run.state.cluster)
         _held.update([run] * holds)
+
+
+def release(run: OpenRun) -> None:
+    """Its connection has closed, but it may still be a member of a group."""
+    with _lock:
+        _held.discard(run)
 
 
 def remove(run: OpenRun) -> None:
     with _lock:
-        _threads.pop(run, None)
+        _places.pop(run, None)
         _held.discard(run)
 
 
@@ -55,15 +61,14 @@ def make_room(
         InvalidArgument: `optimizer` trains another part of that run's module.
     """
     with _lock:
-        own = os.getpid(), threading.get_ident()
-        runs = [run for run, thread in _threads.items() if thread == own]
+        own = _place(cluster)
+        runs = [run for run, place in _places.items() if place == own]
     for run in reversed(runs):
-        state = run.state
+        state, has_lost = run.state, run.state.cluster.closed
         if (
             state.name == name
-            and not state.cluster.closed
-            and Link(state.cluster).native.id == Link(cluster).native.id
-            and (label or state.label or run.blocks(cluster))
+            and (state.policy.saves_together or not has_lost)
+            and (label or state.label or has_lost or run.blocks(cluster))
         ):
             given, held = _parameters(optimizer), _parameters(state.optimizer)
             module = set(state.model.module.parameters() if state.model else ())
@@ -74,6 +79,10 @@ def make_room(
                     "dense layers on the workers, pass it in state= instead",
                 )
             run.close(Cancelled("the process has started the run again"))
+
+
+def _place(cluster: Cluster) -> tuple[int, int, int]:
+    return os.getpid(), threading.get_ident(), Link(cluster).native.id
 
 
 def _parameters(optimizer: Optimizer) -> set[Tensor]:

@@ -48,7 +48,9 @@ _OUTAGES = DeadlineExceeded, Unavailable  # a save would wait and fail as well
 class Run(Generic[P]):
     """The constructor returns once this worker may take a step.
 
-    The arguments up to `progress` are those of `RunState`.
+    The arguments up to `progress` are those of `RunState`. With a label, a step
+    waits for the servers up to `timeout` seconds, because some shards may
+    already have applied it.
 
     Attributes:
         cleanup: runs when the worker leaves.
@@ -68,6 +70,7 @@ class Run(Generic[P]):
         existing: str | None,
         checkpoint_steps: int | None,
         label: str | None = None,
+        timeout: float | None = None,
     ) -> None:
         for other in registry(cluster).runs:
             if model and other.state.model is model:  # it has begun the run
@@ -77,6 +80,7 @@ class Run(Generic[P]):
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
         self.pipeline = Pipeline(cluster, optimizer, names)
+        self.pipeline.steps.timeout = timeout if label else None
         interval = Interval(checkpoint_steps, progress)
         self.state = RunState(
             policy, cluster, name, optimizer, model, extras, self.pipeline,
@@ -122,7 +126,7 @@ class Run(Generic[P]):
             push = placement.reduce(step)
             if flight := push and pipeline.send(push, step.loss):
                 placement.agree(step, flight)
-            counts = placement.apply(step)
+            counts = not step.has_failed and placement.apply(step)
             try:
                 ack, counts = flight and pipeline.receive(flight), True
             finally:
@@ -181,9 +185,10 @@ class Run(Generic[P]):
                 self.saver.save_trained(Purpose.CLOSE)
                 self._finish()
             else:
-                self.placement.note_error(error)
-                if not isinstance(error, _OUTAGES):
-                    with contextlib.suppress(ParamoError):  # keep the first one
+                # The first error is the one that the program gets.
+                others = contextlib.suppress(ParamoError)
+                with self.placement.after_error(error), others:
+                    if not isinstance(error, _OUTAGES):
                         self.saver.save_alone(Purpose.CLOSE)
         except BaseException as failed:
             error = failed
@@ -214,7 +219,7 @@ class Run(Generic[P]):
 
     def abandon(self) -> None:
         """The connection closes before the run, which stays unfinished."""
-        process.remove(self)
+        process.release(self)
         try:
             self.saver.save_alone()
             self.placement.save_last()
@@ -273,8 +278,7 @@ class Run(Generic[P]):
             tenure.after_start(placement.team)
         shared.runs.add(self)
         cleanup.callback(shared.runs.remove, self)
-        has_saves = state.policy.saves_together and state.interval.every
-        process.add(self, holds=bool(state.label or has_saves))
+        process.add(self, bool(state.label) or state.policy.saves_together)
 
     def _finish(self) -> None:
         """Of several optimizers, the last one ends the run."""

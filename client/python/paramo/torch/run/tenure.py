@@ -138,7 +138,7 @@ class Tenure:
             self._is_marked = bool(run["launch"])
             run["script"] = self.script.effective()
             self._store.write(self._presence.record(), run=run)
-        if not has_job and (self.label or self._has_default_name):
+        if not has_job:
             if self._state.policy.saves_together:  # its ranks change
                 self._presence.start(lambda: 0 if team.rank else team.size)
             elif is_root:

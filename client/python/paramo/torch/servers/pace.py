@@ -11,7 +11,7 @@ import numpy as np
 from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.torch.data.loop import Loop
-from paramo.torch.data.pace import Pace, Waited
+from paramo.torch.data.pace import Pace, Waited, explaining_deadlock
 from paramo.torch.data.pushes import Notes
 from paramo.torch.data.receipts import STEPS_KEY
 from paramo.torch.data.stored import StoredKeeper
@@ -75,6 +75,7 @@ class JobPace(Pace):
         if is_complete and self._empty_rounds:
             self._save_step()
 
+    @explaining_deadlock()
     def wait(self, epoch: int, is_unfinished: bool) -> Waited:
         if (member := self._link.shared) is None:
             return Waited(is_unfinished, False)

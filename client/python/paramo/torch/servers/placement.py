@@ -17,6 +17,7 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
+from paramo.torch.run import preemption
 from paramo.torch.run.placement import Placement, Purpose, Step, weighted_mean
 from paramo.torch.run.plan import Action, StartPlan, Survey
 from paramo.torch.run.state import RunState
@@ -29,6 +30,7 @@ from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step.pipeline import Push
+from paramo.torch.step.steps import Flight
 from paramo.torch.team import await_process_group
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.virtual import Virtual
@@ -156,6 +158,9 @@ class OnServers(Placement):
         self._saves.before_step()
         return Push(1 if step.examples is None else step.examples, is_valid)
 
+    def agree(self, step: Step, flight: Flight) -> None:
+        step.reject(flight.rejection)
+
     def apply(self, step: Step) -> bool:
         return False  # the servers do that, and the response has the result
 
@@ -215,6 +220,13 @@ class OnServers(Placement):
             self._pace.resume()
         elif not (is_stopping or self._state.cluster.closed):
             self.follow_load()
+
+    @contextlib.contextmanager
+    def after_error(self, error: BaseException) -> Iterator[None]:
+        """SIGTERM has already saved, between two iterations."""
+        buffers = None if preemption.has_saved() else self._saves.buffers
+        with buffers.at_last_step() if buffers else contextlib.nullcontext():
+            yield
 
     def follow_load(self) -> None:
         """Uploads the dense parameters that belong to newly loaded rows."""

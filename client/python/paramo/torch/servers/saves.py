@@ -15,6 +15,7 @@ from paramo.torch.model.store import EXTRAS
 from paramo.torch.run import interrupts
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
+from paramo.torch.servers.buffers import SteppedBuffers
 from paramo.torch.servers.extras import Extras
 from paramo.torch.team import launcher_rank, team_of
 
@@ -38,6 +39,7 @@ class Saves:
         self._extras = Extras(state.optimizer, state.extras)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
+        self.buffers = model and SteppedBuffers(model.parts)
         self._own_steps = self._missed = 0
         self._are_extras_due = self._has_taken_over = False
         self._token: object = None  # of the membership in the last step
@@ -109,6 +111,8 @@ class Saves:
         if (model := self._model) is None:
             return
         model.values.forget_loads()
+        assert self.buffers is not None
+        self.buffers.note_step()
         is_early = own < (self._interval.every or 0) and own & (own - 1) == 0
         if is_early and not self._interval.is_due():
             if team_of(self._cluster).is_leader and self._guard.allows():

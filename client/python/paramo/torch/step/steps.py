@@ -26,6 +26,7 @@ from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.reads import Source, reads
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
+_RESTART = "start the program again, which completes this step exactly once"
 
 
 class Lookahead(Source, Protocol):
@@ -53,16 +54,22 @@ class Flight:
     error: ParamoError | None = None
     rejection: ParamoError | None = None  # why it has no gradients
 
-    def acknowledge(self) -> None:
-        """Waits for the response to the push. `Steps.finish` raises errors."""
+    def acknowledge(self) -> bool:
+        """Waits for the response to the push. Returns False if `Steps.finish`
+        will raise its error."""
         assert self.call is not None
         try:
             self.call.ack()
         except ParamoError as failed:
             self.error = failed
-            if self.member:
-                self.member.survives(failed)
         fault_point("run.step.acknowledged")
+        return self.error is None or self.outlives(self.error)
+
+    def outlives(self, error: ParamoError) -> bool:
+        """Whether the step failed only because a renewable lease expired."""
+        member = self.member
+        return bool(member and member.token and (
+            member.was_renewed(self.token) or member.survives(error)))
 
 
 class Steps:
@@ -70,6 +77,9 @@ class Steps:
 
     A step stays here until its result is taken, so one that Ctrl-C interrupts
     is completed by the next call.
+
+    Attributes:
+        timeout: of a step, in seconds. None is the connection's deadline.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -77,6 +87,7 @@ class Steps:
         self._flights: deque[Flight] = deque()
         self._ack = _NO_ACK
         self._unreported: ParamoError | None = None
+        self.timeout: float | None = None
         self.count = 0  # of steps sent
         self.lead = 0  # the highest staleness so far
         self.lookahead: Lookahead | None = None
@@ -113,15 +124,15 @@ class Steps:
         fault_point("run.step.pushing")
         with self._reads.lock:
             self._flights.append(flight)
-            flight.call = self._link.start_step(parts, pulls)
+            flight.call = self._link.start_step(parts, pulls, self.timeout)
         fault_point("run.step.pushed")
         return flight
 
     def finish(self, flight: Flight) -> Ack:
         """With a staleness of k, it returns the `Ack` of the step k before."""
-        self.receive(flight.number - flight.staleness,
-                     None if flight.staleness else flight)
-        if flight.error and not flight.staleness:  # another thread received it
+        staleness = 0 if flight.error else flight.staleness
+        self.receive(flight.number - staleness, None if staleness else flight)
+        if flight.error and not staleness:  # another thread received it
             raise flight.error
         fault_point("run.step.received")
         if flight.member:
@@ -143,7 +154,8 @@ class Steps:
                     self._take(flight, flight is fresh)
                 except ParamoError as failed:
                     self._flights.popleft()
-                    if self._outlives(flight, failed):
+                    if flight.outlives(failed):
+                        self._warn_of_expiry(flight)
                         flight.error = None
                         continue
                     flight.error = failed
@@ -186,19 +198,17 @@ class Steps:
                  "flight, so the changed elements lack those steps. This loop "
                  "continues with staleness=0")
 
-    def _outlives(self, flight: Flight, error: ParamoError) -> bool:
-        """Whether the step failed only because a renewable lease expired."""
+    def _warn_of_expiry(self, flight: Flight) -> None:
         member = flight.member
-        if not (member and member.token and (
-                member.was_renewed(flight.token) or member.survives(error))):
-            return False
-        if flight.error is not None and not registry(self._cluster).pushes:
+        if member and flight.error and not registry(self._cluster).pushes:
             warn(f"this worker's lease in job {member.job.name} expired during "
                  "a push, so the tables may lack one of its batches")
-        return True
 
     def _recover(self, flight: Flight, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
+        pushes = registry(self._cluster).pushes
+        if pushes and error.applied in ("partly", "unknown"):
+            error.hint = "; ".join(filter(None, [error.hint, _RESTART]))
         if self._flights:
             return  # a later step ends this one too, and pulls
         if isinstance(error, (InvalidArgument, NotFound, ResourceExhausted)):

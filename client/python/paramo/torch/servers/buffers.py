@@ -1,0 +1,65 @@
+"""Remembers a model's buffers as they were at its last step."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import torch
+from torch import Tensor
+
+from paramo.model_state import is_running_statistic
+from paramo.torch import private
+from paramo.torch.model.parts import Parts
+
+
+class SteppedBuffers:
+    """Copies only buffers that training has changed, since others may be large.
+
+    A buffer that first changes after the last step therefore keeps that change.
+    """
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self._marks = {name: _mark(x) for name, x in self._buffers()}
+        self._copies: dict[str, Tensor] = {}
+
+    def note_step(self) -> None:
+        pairs = []
+        for name, buffer in self._buffers():
+            mark, copy = _mark(buffer), self._copies.get(name)
+            # The kernels of BatchNorm do not raise the version of statistics.
+            if mark != self._marks.get(name) or is_running_statistic(name):
+                if copy is None or _form(copy) != _form(buffer):
+                    copy = self._copies[name] = torch.empty_like(buffer)
+                self._marks[name] = mark
+                pairs.append((copy, buffer.detach()))
+        if pairs:
+            private.foreach_copy(*map(list, zip(*pairs, strict=True)))
+
+    @contextlib.contextmanager
+    def at_last_step(self) -> Iterator[None]:
+        """Gives the model those values within the block."""
+        own = [(k, x, x.data) for k, x in self._buffers() if k in self._copies]
+        try:
+            for name, buffer, _ in own:
+                buffer.data = self._copies[name].to(buffer)
+            yield
+        finally:
+            for _, buffer, data in own:
+                buffer.data = data
+
+    def _buffers(self) -> Iterator[tuple[str, Tensor]]:
+        for name in self._parts.buffers:
+            x = self._parts.tensors.get(name)
+            is_plain = type(x) is Tensor and x.layout == torch.strided
+            if x is not None and is_plain and not (x.is_meta or x.is_quantized):
+                yield name, x
+
+
+def _mark(buffer: Tensor) -> tuple[int, int]:
+    return buffer.data_ptr(), private.version(buffer)
+
+
+def _form(buffer: Tensor) -> object:
+    return buffer.shape, buffer.dtype, buffer.device

@@ -1,0 +1,312 @@
+"""The ways to end a run or to fail a step, in every placement."""
+
+import copy
+import functools
+import signal
+import threading
+
+import paramo
+import pytest
+from paramo import _core
+from support.fault_points import FaultPoints
+from support.jobs import run_workers
+from support.waiting import TIMEOUT
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+from count_model import context  # noqa: E402
+from paramo.torch.model.store import ModelStore  # noqa: E402
+from paramo.torch.run import interrupts  # noqa: E402
+from placed_model import (  # noqa: E402
+    BATCHES,
+    PLACEMENTS,
+    Trainer,
+    assert_weights,
+    attached,
+    released,
+    saved_step,
+    with_tables,
+)
+
+pytest_plugins = ["placed_fixtures"]
+
+
+@pytest.mark.leases_expire
+def test_closing_the_connection_saves_the_last_step(
+    start, address, name, capsys
+):
+    with paramo.connect(address) as other:
+        start("monday", cluster=other).train(BATCHES[:3])
+    assert "optimizer.close()" in capsys.readouterr().err
+    with paramo.connect(address) as reader:
+        assert_weights(attached(reader, name), BATCHES[:3])
+    with (run := start("monday", seed=1)).optimizer:
+        run.train(BATCHES[3:]).assert_has(BATCHES)
+
+
+@released
+def test_ctrl_c_in_a_step_takes_effect_after_it(start, monkeypatch):
+    def interrupt(step):
+        signal.raise_signal(signal.SIGINT)
+        return apply(step)
+
+    with pytest.raises(KeyboardInterrupt), (run := start("monday")).optimizer:
+        placed = run.train(BATCHES[:2]).optimizer._paramo_run.placement
+        apply, placed.apply = placed.apply, interrupt
+        run.train(BATCHES[2:])
+    with (run := start("monday", seed=1)).optimizer:
+        run.train(BATCHES[3:]).assert_has(BATCHES)
+
+
+@released
+def test_the_timer_of_sigterm_spares_a_save(start, client, name, monkeypatch):
+    def slow_write(store, *arguments, **options):
+        if not alarms:
+            signal.raise_signal(signal.SIGTERM)
+            assert rearmed.wait(TIMEOUT)
+        write(store, *arguments, **options)
+
+    def count_alarm(alarm, *arguments):
+        alarms.append(alarm)
+        if len(alarms) == 2:
+            rearmed.set()
+        begin(alarm, TIMEOUT if len(alarms) > 1 else 0, arguments[1])
+
+    write, begin = ModelStore.write, interrupts.Alarm.__init__
+    alarms, rearmed, handled = [], threading.Event(), []
+    before = signal.signal(signal.SIGTERM, lambda *_: handled.append(True))
+    try:
+        with (run := start("monday")).optimizer:
+            run.train(BATCHES[:3])
+            monkeypatch.setattr(ModelStore, "write", slow_write)
+            monkeypatch.setattr(interrupts.Alarm, "__init__", count_alarm)
+            run.optimizer.checkpoint()
+            assert saved_step(client, name) == 3 and not handled
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert handled
+
+
+@with_tables
+@pytest.mark.parametrize("part", ["words", "out"])
+def test_a_step_with_a_nan_changes_nothing(start, part):
+    with (run := start("monday")).optimizer as optimizer:
+        run.train(BATCHES[:2])
+        optimizer.zero_grad()
+        poison = (
+            run.model.out.bias if part == "out" else run.model.words(BATCHES[0])
+        )
+        (run.model.eval()(BATCHES[2]) + poison.sum() * torch.nan).backward()
+        with pytest.raises(paramo.InvalidArgument, match=f"{part}.*NaN"):
+            optimizer.step()
+        run.model.train()
+        assert_weights(run.train(BATCHES[2:]).model, BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["job", "hybrid"])
+def test_the_nan_of_one_worker_reaches_no_weight(placement, address, name):
+    """The hybrid has already averaged it, so both workers skip the step."""
+
+    def work(cluster, number):
+        options = {"cluster": cluster, "name": name, "workers": 2}
+        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
+        skips = placement == "hybrid"
+        with run.optimizer as optimizer:
+            (
+                run.model.eval()(BATCHES[0]) * (torch.nan if number else 1)
+            ).backward()
+            if skips or number:
+                with pytest.raises(paramo.InvalidArgument, match="NaN"):
+                    optimizer.step()
+            else:
+                optimizer.step()
+            run.train(BATCHES[1:])
+            expected = Trainer()
+            expected.model.eval()
+            expected.train(BATCHES[skips:])
+            found = dict(run.model.state_dict())
+            torch.testing.assert_close(found, expected.model.state_dict())
+
+    run_workers(address, 2, work)
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_a_state_that_is_not_finite_is_never_saved(start, client, name):
+    run = start("monday", checkpoint_steps=2).train(BATCHES[:3])
+    run.model.out.bias.register_hook(torch.zeros_like)
+    run.model.out.bias.data[0] = torch.inf
+    with pytest.warns(remote.DifferenceWarning, match="out.bias holds a NaN"):
+        run.optimizer.zero_grad()
+        run.model.out.bias[1].backward()
+        run.optimizer.step()
+        run.scheduler.step()
+        with pytest.raises(paramo.FailedPrecondition, match="last save"):
+            run.optimizer.close()
+    assert saved_step(client, name) == 2
+    assert attached(client, name).out.bias.isfinite().all()
+
+
+@pytest.mark.parametrize(
+    "options", [{"local_steps": 2}, {"compress": "powersgd:1"}]
+)
+@pytest.mark.parametrize("loads_first", [True, False])
+def test_a_file_has_all_state_of_a_run(client, name, options, loads_first):
+    def train(name, batches, saved=None):
+        model = torch.nn.Sequential(
+            torch.nn.Embedding(24, 64), torch.nn.Linear(64, 64)
+        )
+        torch.manual_seed(0)
+        for parameter in model.parameters():
+            parameter.data.normal_()
+        plain = torch.optim.AdamW(model.parameters(), 0.01)
+        if saved:
+            model.load_state_dict(saved[0])
+        if saved and loads_first:
+            plain.load_state_dict(saved[1])
+        with remote.replicate(
+            model, plain, client, name=name, **options
+        ) as run:
+            if saved and not loads_first:
+                run.load_state_dict(saved[1])
+            for ids in batches:
+                run.zero_grad()
+                model(ids).square().mean().backward()
+                run.step()
+            return copy.deepcopy((model.state_dict(), run.state_dict()))
+
+    saved = train(f"{name}-first", BATCHES[:3])
+    resumed = train(f"{name}-second", BATCHES[3:], saved)
+    torch.testing.assert_close(resumed[0], train(name, BATCHES)[0])
+
+
+@released
+@pytest.mark.parametrize("last_call", ["forward", "backward"])
+def test_an_exception_saves_no_part_of_its_iteration(start, last_call):
+    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
+        loss = run.train(BATCHES[:2]).model(BATCHES[2])
+        if last_call == "backward":
+            loss.backward()
+        raise ZeroDivisionError
+    assert run.model.calls in (2, 3)
+    with (run := start("monday", seed=1)).optimizer:
+        run.assert_has(BATCHES[:2])
+
+
+def test_an_exception_saves_the_statistics_of_the_last_step(client, name):
+    def build():
+        model = torch.nn.BatchNorm1d(4)
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        return model, remote.distribute(
+            model, plain, client, name=name, run="a"
+        )
+
+    model, optimizer = build()
+    with pytest.raises(ZeroDivisionError), optimizer:
+        for batch in BATCHES.float().split(2):
+            model(batch).sum().backward()
+            optimizer.step()
+        expected = copy.deepcopy(model.state_dict())
+        model(BATCHES.float())
+        raise ZeroDivisionError
+    assert model.num_batches_tracked == 4
+    model, optimizer = build()
+    with optimizer:
+        torch.testing.assert_close(model.state_dict(), expected)
+
+
+@pytest.mark.parametrize(
+    ("ending", "existing"),
+    [
+        ("exception", None),
+        ("exception", "reset"),
+        ("exception", "resume"),
+        ("close", None),
+        ("exit", "resume"),
+    ],
+)
+def test_replicate_saves_unasked_and_resumes_on_request(
+    address, client, name, ending, existing, capsys
+):
+    def start(cluster, seed, **options):
+        options |= {"cluster": cluster, "name": name}
+        return Trainer(
+            functools.partial(remote.replicate, **options), seed=seed
+        )
+
+    with paramo.connect(address) as other:
+        optimizer = start(other, 0).train(BATCHES[:2]).optimizer
+        if ending != "exit":
+            error = ZeroDivisionError() if ending == "exception" else None
+            optimizer.__exit__(None, error, None)
+    assert_weights(attached(client, name), BATCHES[:2])
+    if ending == "close":
+        remote.continue_run(name, client)
+    with (run := start(client, 1, existing=existing)).optimizer:
+        if existing == "resume" or ending == "close":
+            run.train(BATCHES[2:]).assert_has(BATCHES)
+        else:
+            run.train(BATCHES[:1]).assert_has(BATCHES[:1], seed=1)
+            assert ("at step 2" in capsys.readouterr().err) == (not existing)
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "toy"])
+def test_a_refused_push_leaves_the_dense_layers_alone(start, client, name):
+    with pytest.raises(paramo.NotFound), (run := start(None)).optimizer:
+        before = copy.deepcopy(run.train(BATCHES[:2]).model.out.state_dict())
+        run.optimizer.zero_grad()
+        run.model(BATCHES[2]).backward()
+        client.drop(f"{name}.rows.words")
+        run.optimizer.step()
+    torch.testing.assert_close(run.model.out.state_dict(), before)
+    assert run.optimizer.steps == saved_step(client, name) == 2
+
+
+def count_examples(address, name, placement, fault_directory=None):
+    """With `fault_directory`, the third step reaches half of the shards."""
+    model = torch.nn.Embedding.from_pretrained(torch.zeros(24, 1), freeze=False)
+    model = torch.nn.ModuleList(
+        [model, torch.nn.ParameterList([torch.zeros(24)])]
+    )
+    plain = torch.optim.SGD(model.parameters(), 1)
+    with (
+        paramo.connect(address) as cluster,
+        PLACEMENTS[placement](model, plain, cluster, name=name, run="a") as run,
+    ):
+        for ids in run.batches(remote.Sampler(24, 4)):
+            run.zero_grad()
+            ids = torch.tensor(ids)
+            (-model[0](ids).sum() - model[1][0][ids].sum()).backward()
+            if fault_directory and run.steps == 2:
+                _core.enable_fault_points(fault_directory)
+                run._paramo_run.pipeline.steps.timeout = 0.5
+                with FaultPoints(fault_directory).hold(
+                    "client.push.odd_shards"
+                ):
+                    run.step()
+            else:
+                run.step()
+        return model[0](torch.arange(24)).flatten().tolist(), model[1][
+            0
+        ].tolist()
+
+
+def time_out(*arguments):
+    with pytest.raises(
+        paramo.DeadlineExceeded, match="completes this step"
+    ) as raised:
+        count_examples(*arguments)
+    assert raised.value.applied == "partly"
+
+
+@pytest.mark.parametrize("placement", ["servers", "job", "hybrid"])
+@pytest.mark.filterwarnings("ignore:.*but the tables are at step 3")
+def test_a_restart_completes_a_step_that_has_timed_out(
+    placement, address, name, tmp_path
+):
+    arguments = address, name, placement, str(tmp_path)
+    worker = context.Process(target=time_out, args=arguments)
+    worker.start()
+    worker.join(TIMEOUT)
+    worker.kill()
+    assert worker.exitcode == 0
+    assert count_examples(address, name, placement) == ([1] * 24, [1] * 24)
