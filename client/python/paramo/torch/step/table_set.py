@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -15,7 +16,7 @@ from paramo.torch.messages import invalid
 from paramo.torch.step import table_push
 from paramo.torch.table import checkpoint, translate
 from paramo.torch.table.gradient import RowGradient
-from paramo.torch.table.new_tables import NewTables
+from paramo.torch.table.new_tables import create_missing
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.translate import Group
@@ -64,7 +65,9 @@ class TableSet:
         """Creates the tables that do not exist yet. All workers call it."""
         if self.adopted:  # a failed load into the optimizer leaves them out
             self.list_adopted()
-        new = NewTables(self._cluster, self.rules, self.winner)
+        create_all = functools.cache(
+            lambda: create_missing(self._cluster, self.rules(), self.winner)
+        )
         for rows, group in self.groups().items():
             if rows.cluster is not self._cluster:
                 raise invalid(
@@ -74,7 +77,8 @@ class TableSet:
             earlier = rows.owner()
             if isinstance(earlier, TableSet) and earlier is not self:
                 earlier.release(rows)
-            self._drive(rows, group, new)
+            rows.drive(self._owner, self.winner)
+            rows.bind(self._optimizer, group, create_all)
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
         for rows in all_rows():
             if (
@@ -114,7 +118,8 @@ class TableSet:
     def adopt(self, rows: Rows) -> None:
         """Drives a table that has its own rule and no optimizer."""
         if rows.owner() is None:
-            self._drive(rows, self._optimizer.param_groups[0])
+            rows.drive(self._owner, self.winner)
+            rows.bind(self._optimizer, self._optimizer.param_groups[0])
             self.adopted.append(rows)
             self.list_adopted()
 
@@ -154,9 +159,3 @@ class TableSet:
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
             self.release(rows, closes=rows.owner() is self)
-
-    def _drive(
-        self, rows: Rows, group: Group, new: NewTables | None = None
-    ) -> None:
-        rows.drive(self._owner, self.winner)
-        rows.bind(self._optimizer, group, new.take if new else None)

@@ -228,11 +228,11 @@ class Rows:
         return table
 
     def bind(self, optimizer: torch.optim.Optimizer, group: Group,
-             take_new: Callable[[Rows], Table | None] | None = None) -> None:
+             create_all: Callable[[], dict[Rows, Table]] = dict) -> None:
         """Creates the table for an optimizer. All workers call this.
 
         Args:
-            take_new: see `NewTables.take`.
+            create_all: returns the result of one call of `create_missing`.
         """
         self.check_writable()
         self.is_closed = False
@@ -253,8 +253,7 @@ class Rows:
                 self.resume()
             self.create(moments)
         else:
-            team.once(lambda: self.create(
-                moments, take_new(self) if take_new else None))
+            team.once(lambda: self.create(moments, create_all().get(self)))
         if self.table is None:  # another worker has created it
             self.open()
         self.local.staged = None
