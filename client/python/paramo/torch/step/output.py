@@ -8,7 +8,7 @@ node runs after all of them, and sums the gradients of all tables.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor
@@ -78,19 +78,11 @@ class Output:
         )
 
 
-class _Handed:
-    """The outputs' gradients, by the number of their backward pass."""
-
-    def __init__(self) -> None:
-        self.grads: dict[int, list[tuple[Output, Tensor]]] = {}
-        self.was_summed = False
-
-
 class Graph:
     """Gives a connection's outputs one summing node per backward pass."""
 
     def __init__(self) -> None:
-        self._current: tuple[Tensor, _Handed] | None = None
+        self._summed: Any = None  # the output of the current `_Sum`
 
     def attach(
         self, output: Output, values: Tensor, weights: Tensor | None
@@ -110,27 +102,22 @@ class Graph:
         weight = output.bags.rows.gradient.handle
         if not weight.requires_grad:
             return values
-        current = self._current
+        summed = self._summed
         # A new node also releases what a failed backward pass has handed over.
-        if current is None or current[1].was_summed:
+        if summed is None or summed.grad_fn.has_run:
             leaf = torch.empty(0, device="cpu", requires_grad=True)
-            handed = _Handed()
-            current = self._current = _Sum.apply(leaf, handed), handed
-        result: Tensor = _HandOver.apply(
-            weight, current[0], (output, current[1], values)
-        )
+            summed = self._summed = _Sum.apply(leaf)
+        result: Tensor = _HandOver.apply(weight, summed, (output, values))
         return result
 
 
 class _HandOver(torch.autograd.Function):
     @staticmethod
     def forward(
-        ctx: Any,
-        _weight: Tensor,
-        _sum: Tensor,
-        given: tuple[Output, _Handed, Tensor],
+        ctx: Any, _weight: Tensor, summed: Tensor, given: tuple[Output, Tensor]
     ) -> Tensor:
-        ctx.output, ctx.handed, values = given
+        ctx.output, values = given
+        ctx.handed = cast(Any, summed.grad_fn).handed
         return values
 
     @staticmethod
@@ -141,7 +128,7 @@ class _HandOver(torch.autograd.Function):
             return None, None, None
         if not weight.needs_autograd():
             task = private.backward_pass_id()
-            ctx.handed.grads.setdefault(task, []).append((output, grad))
+            ctx.handed.setdefault(task, []).append((output, grad))
             return None, None, None
         [(lookup, sums)] = grads = _sum([(output, grad)])
         if (result := weight.for_autograd(lookup.keys, sums)) is None:
@@ -152,24 +139,24 @@ class _HandOver(torch.autograd.Function):
 
 
 class _Sum(torch.autograd.Function):
+    """Its node holds the outputs' gradients by the number of their pass."""
+
     @staticmethod
-    def forward(ctx: Any, leaf: Tensor, handed: _Handed) -> Tensor:
-        ctx.handed = handed
+    def forward(ctx: Any, leaf: Tensor) -> Tensor:
+        ctx.handed, ctx.has_run = {}, False
         ctx.set_materialize_grads(False)
         return leaf.clone()
 
     @staticmethod
-    def backward(ctx: Any, _: Any) -> tuple[None, None]:
-        handed: _Handed = ctx.handed
-        handed.was_summed = True
-        grads = handed.grads.pop(private.backward_pass_id(), [])
+    def backward(ctx: Any, _: Any) -> None:
+        ctx.has_run = True
+        grads = ctx.handed.pop(private.backward_pass_id(), [])
         shares: dict[Receiver, Gradients] = {}
         with torch.no_grad(), transfer.between(x.stream for x, _ in grads):
             for (output, _), sums in zip(grads, _sum(grads), strict=True):
                 shares.setdefault(output.receive, []).append(sums)
             for receive, share in shares.items():
                 receive(share)
-        return None, None
 
 
 class _Weigh(torch.autograd.Function):
