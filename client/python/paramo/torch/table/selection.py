@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import fnmatch
 import warnings
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
 from typing import Any
 
 from torch import Tensor, nn, optim
@@ -50,11 +50,17 @@ def parameter_names(model: nn.Module) -> dict[Tensor, str]:
     return names
 
 
+def embedding_names(model: nn.Module) -> dict[Any, str]:
+    """Returns the name of each embedding and table, without wrappers."""
+    plain = plain_names(model)
+    return {module: plain[path] for path, module in model.named_modules()
+            if isinstance(module, _PLAIN)}
+
+
 def embeddings(model: nn.Module) -> Iterator[tuple[str, Any]]:
     """Yields the embeddings that are not tables, by their names."""
     for path, module in list(model.named_modules()):
-        if (isinstance(module, (nn.Embedding, nn.EmbeddingBag))
-                and not hasattr(module, "_rows")):
+        if isinstance(module, _PLAIN) and not hasattr(module, "_rows"):
             yield path, module
 
 
@@ -76,45 +82,43 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     return None
 
 
-def count_uses(model: nn.Module) -> Counter[Tensor]:
-    return Counter([parameter for module in model.modules()
-                    for parameter in module.parameters(recurse=False)])
-
-
-def named(model: nn.Module, tables: Tables) -> list[nn.Module]:
+def _named(tables: Tables, names: Mapping[Any, str],
+           obstacles: Mapping[Any, str | None]) -> list[nn.Module]:
     """Returns the embeddings that `tables` names or that its modules contain.
 
     Raises:
         InvalidArgument: an item names no embedding, or one that cannot be a
             table.
     """
-    plain, uses = plain_names(model), count_uses(model)
     chosen: list[nn.Module] = []
-    candidates = {path: module for path, module in model.named_modules()
-                  if isinstance(module, (nn.Embedding, nn.EmbeddingBag))}
     for item in [tables] if isinstance(tables, (str, nn.Module)) else tables:
-        found = [(plain[path], module) for path, module in candidates.items()
-                 if matches(item, plain[path], module)]
-        if not found:
-            label = repr(item) if isinstance(item, str) else type(item).__name__
-            raise invalid(
-                f"tables= has {label}, which names no embedding of the model",
-                "use one of " + ", ".join(repr(plain[x]) for x in candidates))
-        for path, module in found:
-            if hasattr(module, "_rows"):
-                continue
-            if reason := obstacle(module, uses):
-                raise invalid(f"{path!r} cannot be a table, because {reason}",
-                              "leave it out of tables=")
-            chosen.append(module)
+        chosen += matching(item, names, "tables=", "embedding of the model")
+        for module in chosen:
+            if reason := obstacles.get(module):
+                raise invalid(
+                    f"{names[module]!r} cannot be a table, because {reason}",
+                    "leave it out of tables=")
     return chosen
 
 
-def matches(item: Any, path: str, module: nn.Module) -> bool:
+def matching(item: Any, names: Mapping[Any, str], argument: str,
+             noun: str) -> list[nn.Module]:
+    """Returns those of `names` that a pattern names or a module contains.
+
+    Raises:
+        InvalidArgument: `item`, which is part of `argument`, matches no `noun`.
+    """
     if isinstance(item, str):
-        return (fnmatch.fnmatchcase(path, item)
-                or fnmatch.fnmatchcase(path, f"{item}.*"))
-    return isinstance(item, nn.Module) and module in item.modules()
+        found = [x for x, name in names.items()
+                 if fnmatchcase(name, item) or fnmatchcase(name, f"{item}.*")]
+    else:
+        found = [x for x in names
+                 if isinstance(item, nn.Module) and x in item.modules()]
+    if not found:
+        label = repr(item) if isinstance(item, str) else type(item).__name__
+        raise invalid(f"{argument} has {label}, which names no {noun}",
+                      "use one of " + ", ".join(map(repr, names.values())))
+    return found
 
 
 def choose(model: nn.Module, optimizer: optim.Optimizer,
@@ -127,17 +131,18 @@ def choose(model: nn.Module, optimizer: optim.Optimizer,
     """
     groups = {parameter: group for group in optimizer.param_groups
               for parameter in group["params"]}
-    wanted = None if tables is None else named(model, tables)
-    plain, uses = plain_names(model), count_uses(model)
-    reasons: dict[nn.Module, str | None] = {}
+    uses = Counter[Tensor](parameter for module in model.modules()
+                           for parameter in module.parameters(recurse=False))
+    names = embedding_names(model)
+    reasons = {x: obstacle(x, uses) for _, x in embeddings(model)}
+    wanted = None if tables is None else _named(tables, names, reasons)
     large, fixable = [], []
-    for path, module in embeddings(model):
-        weight = module.weight
-        reason, could_be = obstacle(module, uses), False
+    for module, reason in reasons.items():
+        weight, could_be = module.weight, False
         if wanted is not None and not weight.is_meta:
             reason = None if module in wanted else "tables= leaves it out"
         elif type(module) not in _PLAIN and (
-                f"{plain[path]}.weight".lstrip(".") in stored_dense):
+                f"{names[module]}.weight".lstrip(".") in stored_dense):
             reason = "the cluster has it as a dense parameter"
         elif reason is None and not weight.is_meta:
             reason = _default_reason(module, optimizer, groups.get(weight))
@@ -146,11 +151,10 @@ def choose(model: nn.Module, optimizer: optim.Optimizer,
         size = 4 * weight.numel()
         if (reason and wanted is None and weight in groups
                 and weight.requires_grad and size >= _WARN_BYTES):
-            large.append(f"{plain[path]!r} ({size / 1e6:.1f} MB; {reason})")
-            fixable += [plain[path]] * could_be
+            large.append(f"{names[module]!r} ({size / 1e6:.1f} MB; {reason})")
+            fixable += [names[module]] * could_be
     if large:
-        chosen = [plain[path] for path, module in embeddings(model)
-                  if reasons[module] is None]
+        chosen = [names[x] for x, reason in reasons.items() if reason is None]
         warnings.warn(
             "these embeddings stay dense parameters, so every step sends and "
             f"receives all their rows: {', '.join(large)}. Pass tables="

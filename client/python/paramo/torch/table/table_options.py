@@ -7,7 +7,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import warn
 from paramo.torch.table import selection
 from paramo.torch.table.target import ModelScale
 
@@ -23,22 +23,16 @@ def by_module(
         InvalidArgument: a pattern names no table.
     """
     shared = {k: x for k, x in options.items() if not isinstance(x, Mapping)}
-    plain = selection.plain_names(model)
     tables = {
-        module: plain[path]
-        for path, module in model.named_modules()
-        if isinstance(module, (nn.Embedding, nn.EmbeddingBag))
-        and (hasattr(module, "_rows") or module.weight in weights)
+        module: name
+        for module, name in selection.embedding_names(model).items()
+        if hasattr(module, "_rows") or module.weight in weights
     }
     chosen: dict[nn.Module, dict[str, Any]] = {x: dict(shared) for x in tables}
     for pattern in (key for key in options if key not in shared):
-        named = [x for x in tables if selection.matches(pattern, tables[x], x)]
-        if not named:
-            raise invalid(
-                f"table_options has {pattern!r}, which names no table",
-                "use one of " + ", ".join(map(repr, tables.values())),
-            )
-        for module in named:
+        for module in selection.matching(
+            pattern, tables, "table_options", "table"
+        ):
             chosen[module] |= options[pattern]
     return chosen
 
