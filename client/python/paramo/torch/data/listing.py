@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from collections.abc import Callable
 from concurrent import futures
 
 from paramo.errors import InvalidArgument
+from paramo.torch.data.background import in_background
 from paramo.torch.messages import warn
 
 Partition = str | int
@@ -38,21 +38,10 @@ class Listing:
         if self._call and must_be_fresh:
             self._collect(_HANG_SECONDS)  # it may have begun long ago
         if not self._call:
-            self._call, self._called_at = futures.Future(), time.monotonic()
-            threading.Thread(
-                target=self._run,
-                args=(self._call,),
-                name="paramo-list",
-                daemon=True,
-            ).start()
+            self._called_at = time.monotonic()
+            self._call = in_background("paramo-list", self._fetch)
         self._collect(_HANG_SECONDS if must_be_fresh else _PATIENCE_SECONDS)
         return None if self._is_failing else self._last
-
-    def _run(self, call: futures.Future[list[Partition]]) -> None:
-        try:
-            call.set_result(self._fetch())
-        except Exception as error:
-            call.set_exception(error)
 
     def _collect(self, seconds: float) -> None:
         """Waits until the call is so old."""

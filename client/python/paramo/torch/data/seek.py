@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import copy
 import itertools
-import threading
 from collections.abc import Iterable, Iterator
+from concurrent import futures
 from typing import Any
 
 from torch.utils.data import DataLoader, IterableDataset
+
+from paramo.torch.data.background import in_background
 
 # A seek that takes longer lets the peers go on meanwhile.
 PATIENCE_SECONDS = 0.5
 
 
-class _Skipping:
-    def __init__(self, sampler: Iterable[Any], count: int) -> None:
-        self._sampler, self._count = sampler, count
-
-    def __iter__(self) -> Iterator[Any]:
-        yield from itertools.islice(self._sampler, self._count, None)
+def _skipping(sampler: Iterable[Any], count: int) -> Iterator[Any]:
+    """A generator starts the sampler only when the loader asks for indices."""
+    yield from itertools.islice(sampler, count, None)
 
 
 class Seek:
@@ -34,37 +33,21 @@ class Seek:
                 if fields["batch_sampler"] is None
                 else "batch_sampler"
             )
-            fields[name], count = _Skipping(fields[name], count), 0
+            fields[name], count = _skipping(fields[name], count), 0
             fields["persistent_workers"] = False
         self._iterator = iter(loader)
-        self._error: Exception | None = None
-        self._done = threading.Event()
+        self._call: futures.Future[Any] | None = None
         if count:
-            threading.Thread(
-                target=self._skip,
-                args=(count,),
-                name="paramo-seek",
-                daemon=True,
-            ).start()
-        else:
-            self._done.set()
+            skip = itertools.islice(self._iterator, count, count)
+            self._call = in_background("paramo-seek", lambda: list(skip))
 
     def result(self, timeout: float | None = None) -> Iterator[Any] | None:
         """Returns the rest of the batches, or None after `timeout` seconds."""
-        if not self._done.wait(timeout):
-            return None
-        if self._error is not None:
-            raise self._error
+        if self._call:
+            if not futures.wait([self._call], timeout).done:
+                return None
+            self._call.result()  # raises the loader's error
         return self._iterator
-
-    def _skip(self, count: int) -> None:
-        try:
-            for _ in itertools.islice(self._iterator, count):
-                pass
-        except Exception as error:
-            self._error = error
-        finally:
-            self._done.set()
 
 
 def has_indices(loader: Any) -> bool:
