@@ -71,7 +71,7 @@ class Feed:
             self._keeper.settle()
         ledger, held = self._keeper.read(), self._cursor.held
         self._keeper.fold(ledger, [x for x in ledger.lanes if x.owner])
-        if self._source is not None:
+        if isinstance(self._source, LoaderSource):
             turn = Turn(self._roster, held, ledger.epoch, False, False)
             self._source.record(ledger, turn)
         return ledger.released()

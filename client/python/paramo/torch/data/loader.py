@@ -105,8 +105,6 @@ class LoaderSource:
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         roster, epoch = turn.roster, turn.epoch
         self._is_alone = len(roster.members) == 1
-        if ledger.epoch > epoch:
-            return
         if not any(lane.owner for lane in ledger.lanes):
             self._check_size(ledger, roster.size)
         lane = self._own_lane(ledger, turn)
@@ -125,6 +123,7 @@ class LoaderSource:
             ledger.epoch = reached
 
     def record(self, ledger: Ledger, turn: Turn) -> None:
+        """Adds the state that a restart needs besides the offset."""
         for lane in ledger.lanes:
             if lane.claim not in turn.held:
                 continue

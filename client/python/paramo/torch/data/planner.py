@@ -12,7 +12,9 @@ from paramo.torch.messages import invalid
 
 def plan(source: Source, adapts: bool, ledger: Ledger, turn: Turn) -> None:
     """Gives out the lanes of `source`, which replaces other data if it may."""
-    if ledger.epoch <= turn.epoch and ledger.data != source.data:
+    if ledger.epoch > turn.epoch:
+        return
+    if ledger.data != source.data:
         is_loader = ledger.data.get("kind") == "loader"
         has_begun = any(x.offset or not is_loader for x in ledger.lanes)
         if ledger.cursor or has_begun:

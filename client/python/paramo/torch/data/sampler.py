@@ -193,8 +193,6 @@ class DatasetSource:
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         if ledger.epoch < turn.epoch:
             ledger.clear(turn.epoch)
-        if ledger.epoch > turn.epoch:
-            return
         for lane in ledger.lanes:
             if turn.is_idle and lane.claim in turn.held:
                 lane.advance(turn.held[lane.claim].handed)
@@ -212,9 +210,6 @@ class DatasetSource:
         self._open_block(ledger, turn, loads)
         if not ledger.lanes:
             ledger.clear(turn.epoch + 1)
-
-    def record(self, ledger: Ledger, turn: Turn) -> None:
-        pass
 
     def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
         left = sum(Span(*x.lane.key).size - x.handed for x in held)

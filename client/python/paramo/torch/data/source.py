@@ -81,10 +81,10 @@ class Source(Protocol):
     break_ends_epoch: bool
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
-        """Assigns lanes without an owner, adds lanes, and ends the epoch."""
+        """Assigns lanes without an owner, adds lanes, and ends the epoch.
 
-    def record(self, ledger: Ledger, turn: Turn) -> None:
-        """Adds what a restart needs besides the offsets."""
+        The ledger is not past the turn's epoch.
+        """
 
     def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
         """Whether to `plan` again. `ledger` is as of the last time."""

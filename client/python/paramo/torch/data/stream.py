@@ -189,9 +189,7 @@ class StreamSource:
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         me, epoch = turn.roster.me, turn.epoch
-        ledger.epoch = max(ledger.epoch, epoch)
-        if ledger.epoch > epoch:
-            return
+        ledger.epoch = epoch
         listed = self._stream._listed(must_be_fresh=not self._has_listed)
         self._has_listed = True
         if listed is not None:
@@ -217,9 +215,6 @@ class StreamSource:
         self._due_at = time.monotonic() + wait
         if not (active or self._stream.follow):
             ledger.epoch = epoch + 1
-
-    def record(self, ledger: Ledger, turn: Turn) -> None:
-        pass
 
     def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
         return time.monotonic() >= self._due_at
