@@ -11,7 +11,6 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-import numpy as np
 from torch import Tensor
 
 from paramo.errors import SchemaMismatch
@@ -20,7 +19,7 @@ from paramo.rules import Rule
 from paramo.table import Table
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.parts import shape_of
+from paramo.torch.model.parts import fits, shape_of
 from paramo.torch.model.store import REPLICA, VALUE
 from paramo.torch.names import find_table, step_count_name, table_name
 from paramo.torch.table import row_ages, selection
@@ -97,11 +96,9 @@ class Adaptation:
 
     def _adapt_dense(self, name: str, tensor: Any, rule: Rule | None) -> None:
         entry, model = self._entries.get(name), self._model
-        shape = shape_of(tensor)
         table = entry and entry.table and find_table(self._cluster, entry.table)
         if entry and table and model.dense == "servers":
-            fits = (entry.shape or [1]) == (shape or [1]) or shape == [None]
-            if fits and (
+            if fits(entry.shape, tensor) and (
                 rule is None
                 or (entry.placement == "servers" and has_rule(table, rule))
             ):
@@ -111,8 +108,8 @@ class Adaptation:
         old = self._read(name)
         if old is None:
             return self._note("initialized", name)
-        if (list(old.shape) or [1]) != (shape or [1]) and shape != [None]:
-            change = f"{list(old.shape)} to {shape}"
+        if not fits(old.shape, tensor):
+            change = f"{list(old.shape)} to {shape_of(tensor)}"
             if tensor in self._embeddings and old.shape[1:] == tensor.shape[1:]:
                 rows = tensor.detach().cpu().clone()
                 rows[: len(old)] = old[: len(rows)]
@@ -228,13 +225,11 @@ def _copy_rows(old: Table, rows: Rows) -> str:
     count = rows.count if rows.spec.is_bounded else None
     for keys, stored, state in row_ages.scan_for_copy(old, new):
         inside = keys < count if count else slice(None)
-        if not keeps_moments:
-            state = {key: state[key] for key in ("count", "last_use")} | {
-                "step": 0 * state["step"]
-            }
-        state["count"] = np.maximum(
-            state["count"], new._core.info["admit_after"]
-        )
+        counters = row_ages.counters_of(new, state)
+        if keeps_moments:
+            state |= counters
+        else:
+            state = counters | {"step": 0 * state["step"]}
         if len(keys[inside]):
             kept = {key: x[inside] for key, x in state.items()}
             new.assign(keys[inside], stored[inside], kept)

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Collection, Mapping
 from typing import Any, cast
 
+import torch
 from torch import Tensor, nn
 
 from paramo.cluster import Cluster
@@ -17,7 +18,7 @@ from paramo.internal import Link
 from paramo.torch.messages import ADAPT, warn
 from paramo.torch.model import numbered, values
 from paramo.torch.model.manifest import Entry, Manifest, retire
-from paramo.torch.model.parts import Parts, shape_of
+from paramo.torch.model.parts import Parts, fits, shape_of
 from paramo.torch.model.publisher import Publisher
 from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.names import step_count_name, table_name
@@ -80,10 +81,6 @@ class BoundModel:
             + (f"; the cluster has {', '.join(similar)}" if similar else ""),
             file=sys.stderr,
         )
-
-    def table_for(self, path: str) -> str:
-        """Returns the default name of the table of a converted module."""
-        return table_name(f"{self.name}.rows.{path}")
 
     @property
     def entries(self) -> dict[str, Entry]:
@@ -156,17 +153,22 @@ class BoundModel:
         if not has_stepped:
             skipped |= {p for p in self.parts.names if p.requires_grad}
         changed = self.values.changed(self.parts, skipped, thorough)
-        tensors, replaced = {}, []
-        for name in changed:
+        records, tensors, replaced = {}, {}, []
+        for name, data in changed.items():
             if (entry := self.entries.get(name)) and entry.table:
-                if entry.placement == "servers" and (entry.shape or [1]) == (
-                    shape_of(self.parts.tensors[name]) or [1]
-                ):
-                    tensors[name] = entry.table
-                else:
-                    replaced.append(name)
+                tensor = self.parts.tensors[name]
+                if entry.placement == "servers" and fits(entry.shape, tensor):
+                    tensors[entry.table] = data
+                    continue
+                replaced.append(name)
+            records[VALUE + name] = data
         if changed or not if_changed:
-            self.values.write(self.parts, changed, tensors, run=run)
+            self.store.write(records, run=run)
+        for table, data in tensors.items():
+            value = torch.atleast_1d(values.decode(data)).float()
+            Link(self.cluster).open_tensor(table).assign({"": value})
+        for name, data in changed.items():
+            self.values.mark_saved(name, self.parts.tensors[name], data)
         if replaced:
             self.record(forget=replaced)
         if thorough and has_stepped:
@@ -244,7 +246,8 @@ class BoundModel:
             if not entry.declared and entry.table.endswith(declared):
                 return entry.table
         # The table of a closed module may also be that of another model.
-        separate = self.table_for(name.removesuffix("weight").rstrip("."))
+        path = name.removesuffix("weight").rstrip(".")
+        separate = table_name(f"{self.name}.rows.{path}")
         if rows.is_closed:
             return separate
         if owner := numbered.find_owner(rows, self.name, self.parts.tables):

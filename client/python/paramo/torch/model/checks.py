@@ -10,7 +10,7 @@ from torch import Tensor, nn
 from paramo.errors import SchemaMismatch
 from paramo.torch.messages import ADAPT, invalid
 from paramo.torch.model.manifest import Manifest
-from paramo.torch.model.parts import Parts, module_of, shape_of
+from paramo.torch.model.parts import Parts, fits, module_of, shape_of
 
 
 def check_fit(
@@ -114,8 +114,7 @@ def check_shareable(module: nn.Module) -> None:
 
 def _check_shape(stored: Manifest, name: str, parameter: Tensor) -> None:
     entry, shape = stored.entries[name], shape_of(parameter)
-    is_known = [None] not in (shape, entry.shape)
-    if is_known and (shape or [1]) != (entry.shape or [1]):
+    if entry.shape != [None] and not fits(entry.shape, parameter):
         raise SchemaMismatch(
             f"{name} has shape {shape}, but the cluster's {stored.name!r} has "
             f"{entry.shape}",

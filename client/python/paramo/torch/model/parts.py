@@ -86,5 +86,11 @@ def shape_of(tensor: Any) -> list[int | None]:
     return [None] if nn.parameter.is_lazy(tensor) else list(tensor.shape)
 
 
+def fits(stored: Any, tensor: Any) -> bool:
+    """Whether values of this shape fit it. Servers store a scalar as [1]."""
+    shape = shape_of(tensor)
+    return shape == [None] or list(stored or [1]) == (shape or [1])
+
+
 def module_of(weight: str) -> str:
     return weight.removesuffix("weight").rstrip(".") or "the model"

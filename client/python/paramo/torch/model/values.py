@@ -17,7 +17,7 @@ from paramo.torch import private
 from paramo.torch.messages import warn
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
-from paramo.torch.model.store import VALUE, ModelStore
+from paramo.torch.model.store import ModelStore
 from paramo.torch.names import find_table
 
 
@@ -91,8 +91,8 @@ class Values:
 
     def __init__(self, store: ModelStore) -> None:
         self._store = store
-        self._checksums: dict[str, int] = {}  # of what the cluster has
-        self._versions: dict[str, tuple[int, int]] = {}
+        # The checksum of what the cluster has, and the tensor's version then.
+        self._saved: dict[str, tuple[int, tuple[int, int]]] = {}
         # The program's values of parameters that another optimizer may reset.
         self._displaced: dict[Tensor, Tensor] = {}
 
@@ -100,7 +100,7 @@ class Values:
         self, parts: Parts, entries: Mapping[str, Entry], names: Iterable[str]
     ) -> None:
         """Skips the values that this process has loaded or saved before."""
-        wanted = [name for name in names if name not in self._checksums]
+        wanted = [name for name in names if name not in self._saved]
         for name, values in read(self._store, entries, wanted).items():
             tensor = parts.tensors[name]
             if tensor.requires_grad and not nn.parameter.is_lazy(tensor):
@@ -117,10 +117,10 @@ class Values:
     def forget_loads(self) -> None:
         self._displaced.clear()
 
-    def mark_saved(self, name: str, tensor: Tensor) -> None:
-        if data := encode_tensor(tensor):
-            self._checksums[name] = zlib.crc32(data)
-            self._versions[name] = _version(tensor)
+    def mark_saved(self, name: str, tensor: Tensor, data: bytes = b"") -> None:
+        """`data` is the encoded tensor, if the caller has it."""
+        if encoded := data or encode_tensor(tensor):
+            self._saved[name] = zlib.crc32(encoded), _version(tensor)
 
     def changed(
         self, parts: Parts, skipped: Collection[Tensor], thorough: bool
@@ -131,41 +131,18 @@ class Values:
         """
         changed = {}
         for name, tensor in parts.dense():
+            checksum, version = self._saved.get(name, (None, None))
             if tensor in skipped:
-                self._checksums.pop(name, None)
+                self._saved.pop(name, None)
             elif (
                 thorough
                 or tensor not in parts.names
-                or name not in self._checksums
-                or self._versions[name] != _version(tensor)
+                or version != _version(tensor)
             ):
                 data = encode_tensor(tensor)
-                if data and zlib.crc32(data) != self._checksums.get(name):
+                if data and zlib.crc32(data) != checksum:
                     changed[name] = data
         return changed
-
-    def write(
-        self,
-        parts: Parts,
-        changed: Mapping[str, bytes],
-        tensors: Mapping[str, str],
-        **others: Any,
-    ) -> None:
-        """Saves the result of `changed`.
-
-        Args:
-            tensors: the table of each value that has one.
-            others: arguments of `ModelStore.write`.
-        """
-        records = {VALUE + k: x for k, x in changed.items() if k not in tensors}
-        self._store.write(records, **others)
-        for name in changed.keys() & tensors.keys():
-            values = torch.atleast_1d(decode(changed[name])).float()
-            tensor = Link(self._store.cluster).open_tensor(tensors[name])
-            tensor.assign({"": values})
-        for name, data in changed.items():
-            self._checksums[name] = zlib.crc32(data)
-            self._versions[name] = _version(parts.tensors[name])
 
 
 def _version(tensor: Tensor) -> tuple[int, int]:
