@@ -1,10 +1,12 @@
 """The ways to end a run or to fail a step, in every placement."""
 
+import contextlib
 import copy
 import functools
 import signal
 import threading
 
+import numpy as np
 import paramo
 import pytest
 from paramo import _core
@@ -259,6 +261,32 @@ def test_a_refused_push_leaves_the_dense_layers_alone(start, client, name):
         run.optimizer.step()
     torch.testing.assert_close(run.model.out.state_dict(), before)
     assert run.optimizer.steps == saved_step(client, name) == 2
+
+
+@pytest.mark.parametrize("failing", [{1}, {0, 1}])
+def test_only_the_workers_whose_push_is_refused_skip_the_step(
+    address, client, name, failing
+):
+    def work(cluster, number):
+        options = {"cluster": cluster, "name": name, "workers": 2}
+        run = Trainer(functools.partial(PLACEMENTS["hybrid"], **options))
+        with contextlib.suppress(paramo.NotFound), run.optimizer as optimizer:
+            run.train(BATCHES[:2])
+            if number in failing:  # its next push has only a dropped table
+                gone = cluster.table(f"{name}-{number}", 1)
+                part = gone._core, np.zeros(1, np.uint64), np.ones((1, 1), "f")
+                optimizer._paramo_run.pipeline.tables.push_parts = lambda: [
+                    part
+                ]
+                cluster.drop(gone.name)
+            run.train(BATCHES[2:3])
+        return optimizer.steps, run.model.out.bias
+
+    for number, (steps, bias) in enumerate(run_workers(address, 2, work)):
+        assert steps == (2 if number in failing else 3)
+        expected = Trainer().train(BATCHES[:steps]).model.out.bias
+        torch.testing.assert_close(bias, expected)
+    assert saved_step(client, name) == (2 if len(failing) == 2 else 3)
 
 
 def count_examples(address, name, placement, fault_directory=None):

@@ -14,6 +14,7 @@ import process_group_worker  # noqa: E402
 from count_model import context  # noqa: E402
 from paramo.torch.data import pace  # noqa: E402
 from placed_model import (  # noqa: E402
+    BATCHES,
     PLACEMENTS,
     Trainer,
     shared,
@@ -159,3 +160,18 @@ def test_a_joiner_warns_of_a_share_that_the_program_has_cut(
 
     with pytest.warns(remote.DifferenceWarning, match="share.*torch.Sampler"):
         run_workers(address, 2, work)
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_a_group_resumes_an_iterable_that_makes_its_own_batches(start):
+    class Batched(torch.utils.data.IterableDataset):
+        def __iter__(self):
+            return iter(BATCHES)
+
+    loader = torch.utils.data.DataLoader(Batched(), batch_size=None)
+    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
+        for ids in run.optimizer.batches(loader):
+            if run.train([ids]).optimizer.steps == 2:
+                raise ZeroDivisionError
+    with (run := start("monday", seed=1)).optimizer as optimizer:
+        run.train(optimizer.batches(loader)).assert_has(BATCHES)
