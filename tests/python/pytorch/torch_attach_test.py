@@ -93,6 +93,7 @@ def test_bags_pool_as_in_pytorch(client, name, mode):
         (ids[:0], offsets * 0),
     ):
         assert_close(served(*inputs), plain(*inputs))
+    assert served(ids, offsets[: int(has_last)]).tolist() == []
     with attached.pin():
         output = served(reused := ITEMS.clone())
         reused.zero_()

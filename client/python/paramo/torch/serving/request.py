@@ -57,6 +57,8 @@ class Lookup:
             rows = torch.from_numpy(rows).to(self.dtype).float().numpy()
         if self.mode is None:
             return torch.from_numpy(rows.take(places, 0))
+        if self.output_shape()[0] == 0:  # PyTorch would crash if there are ids
+            return torch.zeros(self.output_shape(), dtype=torch.float32)
         pads = self.padding_idx is not None and self.padding_idx in keys
         is_plain = places.ndim == 2 and len(inputs) == 1 and not pads
         if is_plain and 0 < places.size <= _NUMPY_IDS_MAX:
