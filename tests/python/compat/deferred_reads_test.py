@@ -7,7 +7,6 @@ import copy
 import ctypes
 import io
 import pickle
-import sys
 from pathlib import Path
 
 import numpy as np
@@ -149,6 +148,6 @@ def test_the_profiler_may_record_an_outputs_address(table, capfd):
 @needs_guard
 def test_a_cpp_extension_gets_the_rows_of_hand_built_tables(address):
     program = Path(__file__).with_name("extension_program.py")
-    command = [sys.executable, "-Werror", program, address]
+    command = [*processes.TORCH_PYTHON, program, address]
     with processes.started(command, **processes.PIPED) as process:
         processes.finish(process)

@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import sysconfig
+import warnings
 from pathlib import Path
 
 import pytest
@@ -107,5 +108,6 @@ def main(cluster):
 
 
 if __name__ == "__main__":
+    warnings.simplefilter("error")
     with paramo.connect(sys.argv[1]) as connection:
         main(connection)

@@ -6,7 +6,8 @@ Importing PyTorch takes longer than most test programs. This command stands in
 for `python`: the fork gets its arguments, environment, directory and open
 files, and the command exits as the fork does. It forwards SIGTERM and SIGINT,
 and the fork is killed if the command is. Other signals, namespaces and limits
-do not reach the fork. Paramo itself is not preloaded.
+do not reach the fork. Paramo itself is not preloaded. The fork's exit finalizes
+the program and Paramo as usual, but does not free the preloaded packages.
 
 The first command starts the server. The server ends with the process that
 $PRELOADED_FOR names, which by default is the parent of the command.
@@ -105,14 +106,40 @@ def serve(owner):
 
 
 def _preload():
+    import atexit
+
     gc.disable()
+    packages = []
+    atexit.register(_leak_modules, packages)  # the first handler runs last
     with contextlib.suppress(ImportError):
         import pytest  # noqa: F401
         import torch
 
         torch.optim.SGD([torch.zeros(1)]).step()  # imports torch._dynamo
+    for name in sys.modules.keys() - {"__main__"}:
+        if name.partition(".")[0] not in sys.stdlib_module_names:
+            packages.append(name)
+    _skip_earlier_destructors()
     gc.freeze()
     gc.enable()
+
+
+def _leak_modules(names):
+    """Hides modules from the interpreter, which would free them at its exit."""
+    import ctypes
+
+    modules = [sys.modules.pop(name, None) for name in names]
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(modules))
+
+
+def _skip_earlier_destructors():
+    """Makes `exit` stop before the static objects of the libraries loaded so
+    far. Those of PyTorch take a third of a second to destroy in a fork."""
+    import ctypes
+
+    # The handlers run in reverse order, and get the status as first argument.
+    libc = ctypes.CDLL(None)
+    libc.on_exit(libc._exit, None)
 
 
 def _supervise(client):
