@@ -270,6 +270,12 @@ class Machine:
         )
         self.refill()
 
+    def hurry(self):
+        """Large batches make the rest of the run short."""
+        self.stop(self.workers, signal.SIGTERM)
+        self.change_program(batch=self.program.examples // 20)
+        self.refill()
+
     def pause(self, workers=None):
         """For less than a lease, or for longer."""
         workers = workers or [self.random.choice(self.workers)]

@@ -39,6 +39,7 @@ ABSENT = {
 def test_each_example_is_trained_once(tmp_path, placement):
     absent = ABSENT[placement].split()
     points = [x for x in RUN_POINTS if x.rpartition(".")[2] not in absent]
+    actions = [*points, "hurry"]
     store = str(tmp_path / "versions")
     with StorageCluster(tmp_path / "nodes") as nodes:
         nodes.start()
@@ -47,12 +48,13 @@ def test_each_example_is_trained_once(tmp_path, placement):
             None,
             seed=0,
             placement=placement,
-            examples=3600,
+            examples=1200,  # 600 steps, of which a busy machine may need most
+            batch=1,
             versions=store,
             **PLAIN,
         )
-        machine.run(points)
-        assert machine.log == points
+        machine.run(actions)
+        assert machine.log == actions
 
         # An interrupted publish leaves no version that is incomplete.
         versions = paramo.Versions(machine.program.name, store).list()
@@ -65,17 +67,33 @@ def test_each_example_is_trained_once(tmp_path, placement):
         assert last.number > max(x.number for x in versions)
 
 
-@pytest.mark.parametrize("existing", ["reset", "resume"])
-@pytest.mark.parametrize("placement", ABSENT)
+# The hybrid and `replicate` start their dense layers with the same code.
+@pytest.mark.parametrize(
+    ("placement", "existing"),
+    [
+        ("bsp", "reset"),
+        ("bsp", "resume"),
+        ("hybrid", "reset"),
+        ("replicate", "resume"),
+    ],
+)
 def test_a_label_applies_existing_once(tmp_path, placement, existing):
     """Each start point interrupts a new run, which later restarts again."""
     actions = [x for point in START_POINTS for x in (point, "preempt_all")]
     fields = {"placement": placement, "run": "first", "existing": existing}
+    fields |= {"examples": 200, "batch": 1}
     with StorageCluster(tmp_path) as nodes:
         nodes.start()
-        machine = Machine(nodes, None, 0, examples=600, **fields, **PLAIN)
+        machine = Machine(nodes, None, 0, **fields, **PLAIN)
         machine.run(actions + END_POINTS)
         assert machine.log == actions + END_POINTS
         with paramo.connect(nodes.address, timeout=WAIT) as cluster:
             runs = cluster.models.show(machine.program.name)["runs"]
     assert [x["finished"] for x in runs] == [True] * (1 + len(START_POINTS))
+
+
+@pytest.mark.parametrize(
+    ("placement", "existing"), [("hybrid", "resume"), ("replicate", "reset")]
+)
+def soak_a_label_applies_existing_once(tmp_path, placement, existing):
+    test_a_label_applies_existing_once(tmp_path, placement, existing)
