@@ -34,6 +34,10 @@ function(paramo_python_test name)
 endfunction()
 
 file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*/*_test.py)
+# These files share one process and one cluster.
+file(GLOB position_files ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/torch_position_*_test.py)
+list(REMOVE_ITEM files ${position_files})
+paramo_python_test(torch_position ${pytest_with_torch} ${position_files})
 foreach(file ${files})
   get_filename_component(name ${file} NAME_WE)
   string(REPLACE _test "" name ${name})
@@ -73,7 +77,8 @@ paramo_soak_test(snapshot_chaos ENVIRONMENT PARAMO_CHAOS_SEEDS=2-21
 paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
 paramo_soak_test(model_life COMMAND ${soak} pytorch/torch_life_test.py)
-paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py)
+paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py
+  pytorch/torch_fault_points_test.py)
 paramo_soak_test(federated COMMAND ${soak} federated/federated_fault_test.py
   federated/federated_worker_test.py)
 paramo_soak_test(upgrade LABEL upgrade COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
