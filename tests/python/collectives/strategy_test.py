@@ -166,6 +166,7 @@ def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
             job.name = f"{name}-{first}-{index}"
             job.write(
                 strategy,
+                workers=2,
                 epochs=1,
                 rule=f"rule: {rule}, lr: 0.01, "
                 "clipping: {norm: 0.1}, schedule: {warmup: 5}",

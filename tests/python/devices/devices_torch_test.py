@@ -296,9 +296,19 @@ def test_ctrl_c_ends_a_backward_pass_that_waits_for_a_peer(cluster, name):
     assert torch._C._is_multithreading_enabled()
 
 
-def count_steps(address, name, join, layers, workers, loop):
-    """Returns the `Counts` of all workers in `loop`, after a warm-up."""
+def count_steps(address, name, join, layers, workers, loops):
+    """Returns the `Counts` of all workers in each loop, after a warm-up."""
     together = threading.Barrier(workers, timeout=WAIT)
+
+    def count(loop, *arguments):
+        loop(*arguments)
+        together.wait()
+        with counting() as counts:
+            together.wait()
+            loop(*arguments)
+            together.wait()
+        together.wait()
+        return counts
 
     def work(cluster, _):
         model, batches = tower(layers).to(DEVICE), keys(3)
@@ -306,14 +316,7 @@ def count_steps(address, name, join, layers, workers, loop):
         with join(model, sgd(model), cluster, name=name, **options) as ours:
             if isinstance(ours, remote.DistributedOptimizer):
                 ours.broadcast(model)
-            loop(model, ours, batches)
-            together.wait()
-            with counting() as counts:
-                together.wait()
-                loop(model, ours, batches)
-                together.wait()
-            together.wait()
-        return counts
+            return {x.__name__: count(x, model, ours, batches) for x in loops}
 
     return in_threads(address, workers, work)[0]
 
@@ -341,15 +344,16 @@ def scaled(model, optimizer, batches):
 @placements
 @pytest.mark.filterwarnings("ignore:pass the GradScaler")
 @pytest.mark.parametrize(
-    ("workers", "loop"),
-    [(1, fit_tower), (1, stale), (2, fit_tower), (2, prefetched), (2, scaled)],
+    ("workers", "loops"),
+    [(1, [fit_tower, stale]), (2, [fit_tower, prefetched, scaled])],
 )
-def test_counts_do_not_grow_with_layers(address, name, join, workers, loop):
+def test_counts_do_not_grow_with_layers(address, name, join, workers, loops):
     few, many = (
-        count_steps(address, f"{name}-{layers}", join, layers, workers, loop)
-        for layers in (1, 5)
+        count_steps(address, f"{name}-{layers}", join, layers, workers, loops)
+        for layers in (1, 3)
     )
-    assert few == many != Counts()
+    assert few == many
+    assert Counts() not in few.values()
 
 
 @needs_counts

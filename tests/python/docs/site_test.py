@@ -40,19 +40,20 @@ def test_the_site_has_the_manual_the_examples_and_every_name(tmp_path):
     assert read(example) in html.unescape(re.sub("<[^>]*>", "", page))
 
 
-@pytest.mark.parametrize("link", ["absent.py", "README.md#absent"])
-def test_a_broken_link_fails_the_build(tmp_path, link):
+def test_broken_links_fail_the_build(tmp_path):
     shutil.copytree(SOURCE / "deploy", tmp_path / "deploy")
     package = tmp_path / "client/python/paramo"
     package.mkdir(parents=True)
     for module in "__init__", "torch", "federated", "snapshot":
         (package / f"{module}.py").touch()
-    (tmp_path / "README.md").write_text(f"# A\n\n[a](#a) [b]({link})\n")
+    links = "[a](#a) [b](absent.py) [c](README.md#absent)"
+    (tmp_path / "README.md").write_text(f"# A\n\n{links}\n")
 
     result = build(tmp_path, tmp_path / "site")
 
-    (warning,) = re.findall("WARNING.*", result.stderr)
-    assert result.returncode and link in warning
+    file, anchor = re.findall("WARNING.*", result.stderr)
+    assert "absent.py" in file and "README.md#absent" in anchor
+    assert result.returncode
 
 
 def test_a_directory_with_other_files_is_left_alone(tmp_path):

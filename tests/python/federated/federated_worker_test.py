@@ -125,7 +125,7 @@ def demo(flags):
 
 
 def test_demo_with_secure_aggregation_and_privacy():
-    result = demo("--secure --dp --workers=2 --rounds=5")
+    result = demo("--secure --dp --workers=2 --rounds=5 --shards=4")
     assert result["server_killed"] and result["dropouts"] > 0
     assert 0 < result["epsilon"] <= 8 and result["metric"] > 0.3
 

@@ -20,7 +20,7 @@ print(peer.address, flush=True)
 with peer:
     while True:
         peer.mix()
-        if not select.select([sys.stdin], [], [], 0.003)[0]:
+        if not select.select([sys.stdin], [], [], 0.012)[0]:
             continue
         if not (line := sys.stdin.readline()):
             break

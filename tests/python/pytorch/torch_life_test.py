@@ -611,16 +611,14 @@ def unpack(release, directory):
     subprocess.run(["tar", "-xof", archive, "-C", directory], check=True)
 
 
-@pytest.mark.parametrize("prefix", ["", "trial."])
 @pytest.mark.parametrize("release", ["a2f3b90", "d2cd986c"])
-def test_models_of_earlier_releases_are_adopted(tmp_path, release, prefix):
+def test_models_of_earlier_releases_are_adopted(tmp_path, release):
     unpack(release, tmp_path)
     with paramo.connect(PatientCluster(shards=2)) as cluster:
         cluster.restore("models", tmp_path, jobs=False)
-        if prefix:
-            cluster.restore("models", tmp_path, prefix=prefix)
-            if release == "d2cd986c":
-                released_models.check(cluster, release, prefix)
+        cluster.restore("models", tmp_path, prefix="trial.")
+        if release == "d2cd986c":
+            released_models.check(cluster, release, "trial.")
         released_models.check(cluster, release)
         names = [table["name"] for table in cluster.tables()]
         assert not [x for x in names if x.endswith((".layout", ".replica"))]

@@ -76,12 +76,6 @@ def plain_weights(model, data):
     return model.state_dict()
 
 
-@pytest.fixture(scope="module")
-def address():
-    with PatientCluster(shards=64) as local:
-        yield local.address
-
-
 @pytest.fixture
 def client(address):
     with paramo.connect(address) as client, warnings.catch_warnings():
@@ -93,11 +87,26 @@ def distributed(model, client, name, **options):
     return remote.distribute(model, sgd(model), client, name=name, **options)
 
 
+@pytest.fixture(scope="module")
+def wide_address():
+    with PatientCluster(shards=64) as local:
+        yield local.address
+
+
+@pytest.fixture
+def wide_client(wide_address):
+    """Its cluster has 64 shards, for the tests that count sections."""
+    with paramo.connect(wide_address) as client:
+        yield client
+
+
 @pytest.mark.parametrize(
     "tables, sync", [(26, None), (26, paramo.BSP()), (200, paramo.BSP())]
 )
-def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
-    model, data = Recommender(tables), batches(tables)
+def test_a_step_blocks_twice_or_with_prefetch_once(
+    wide_client, name, tables, sync
+):
+    client, model, data = wide_client, Recommender(tables), batches(tables)
     expected = plain_weights(model, data)
     with distributed(model, client, name, sync=sync) as optimizer:
         for ids in data[:3]:
@@ -124,9 +133,9 @@ def test_a_step_blocks_twice_or_with_prefetch_once(client, name, tables, sync):
 @pytest.mark.parametrize("sync", [None, paramo.BSP()])
 @pytest.mark.parametrize("unused", [False, True])
 def test_dense_tensors_on_every_shard_add_no_pull_section(
-    client, name, sync, unused
+    wide_client, name, sync, unused
 ):
-    model, data = Recommender(26), batches(26, 3)
+    client, model, data = wide_client, Recommender(26), batches(26, 3)
     model.top = nn.Sequential(nn.Linear(52, 8192), nn.Linear(8192, 64))
     if unused:  # between two parameters that have gradients
         model.top[0].unused = nn.Parameter(torch.rand(8192, 64))

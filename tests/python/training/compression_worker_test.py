@@ -108,9 +108,9 @@ def run_demo(*flags):
 
 
 def test_the_demo_keeps_its_accuracy_with_30_times_fewer_bytes():
-    result = run_demo(
-        "fashion", "--compress=topk:0.01", "--epochs=1", "--shards=4"
-    )
+    """rows/compression_push_test.py covers replicas and failovers."""
+    cluster = "--servers=1", "--replicas=1", "--shards=2", "--no-kill"
+    result = run_demo("fashion", "--compress=topk:0.01", "--epochs=1", *cluster)
     assert result["pass"]
     assert result["compression_ratio"] >= 30
     assert result["metric"] >= result["uncompressed_metric"] - 0.01

@@ -217,6 +217,10 @@ def test_divergence_ends_all_workers(job):
         assert "not finite" in job.log(worker)
 
 
+def capped(data_bytes):
+    return ["prlimit", f"--data={data_bytes}"]
+
+
 def measure_overhead(job, strategy):
     """The bytes that a worker maps with a tiny model, mostly for threads."""
     job.write(strategy, workers=4, layers=LAYERS, epochs=1_000_000)
@@ -228,8 +232,7 @@ def measure_overhead(job, strategy):
     return max(int(re.search(r"VmData:\s+(\d+)", t)[1]) for t in texts) << 10
 
 
-@pytest.mark.parametrize("strategy", STRATEGIES)
-def test_a_model_too_large_for_one_worker_trains_in_four(job, strategy):
+def test_a_model_too_large_for_one_worker_trains_in_four(job, name):
     job.data = job.root
     pixels = np.random.default_rng(1).bytes(8 * 16)
     for part in ("train", "t10k"):
@@ -248,11 +251,13 @@ def test_a_model_too_large_for_one_worker_trains_in_four(job, strategy):
     with PatientCluster(shards=4) as local:
         job.address = local.address
         # 25 million parameters and their gradients take 191 MiB.
-        cap = measure_overhead(job, strategy) + (140 << 20)
-        capped = ["prlimit", f"--data={cap}"]
-        job.name += "-alone"
+        caps = {}
+        for strategy in STRATEGIES:
+            job.name = f"{name}-{strategy}-tiny"
+            caps[strategy] = measure_overhead(job, strategy) + (140 << 20)
+        job.name = f"{name}-alone"
         job.write("ps", workers=1, **options)
-        (alone,) = job.start(launcher=capped)
+        (alone,) = job.start(launcher=capped(max(caps.values())))
         status = alone.wait(TIMEOUT)
         assert status != 0
         # The allocation that fails may be a library's, and gRPC then aborts
@@ -260,9 +265,16 @@ def test_a_model_too_large_for_one_worker_trains_in_four(job, strategy):
         assert status < 0 or re.search(
             "memory|std::system_error", job.log(alone), re.IGNORECASE
         )
-        job.name += "-split"
-        job.write(strategy, workers=4, **options)
-        job.check(job.start(launcher=capped))
+        job.write("pipeline", workers=4, **options)
+        reference = job.finish(job.start("--reference", count=1))
+        for strategy, cap in caps.items():
+            job.name = f"{name}-{strategy}"
+            job.write(strategy, workers=4, **options)
+            weights = job.finish(job.start(launcher=capped(cap)))
+            assert weights.keys() == reference.keys()
+            for key, values in weights.items():  # assert_allclose is slow
+                assert values.shape == reference[key].shape
+                assert abs(values - reference[key]).max(initial=0) <= 1e-5, key
 
 
 @pytest.mark.parametrize(
