@@ -10,6 +10,7 @@ import numpy as np
 import paramo
 import pytest
 from paramo import _core
+from paramo.futures import PushPull
 from support.fault_points import FaultPoints
 from support.jobs import run_workers
 from support.waiting import TIMEOUT
@@ -25,6 +26,7 @@ from placed_model import (  # noqa: E402
     Trainer,
     assert_weights,
     attached,
+    epoch_of,
     released,
     saved_step,
     with_tables,
@@ -287,6 +289,51 @@ def test_only_the_workers_whose_push_is_refused_skip_the_step(
         expected = Trainer().train(BATCHES[:steps]).model.out.bias
         torch.testing.assert_close(bias, expected)
     assert saved_step(client, name) == (2 if len(failing) == 2 else 3)
+
+
+@pytest.mark.parametrize("placement", ["servers", "job", "hybrid"])
+def test_ctrl_c_while_a_step_waits_for_the_servers_keeps_the_step(
+    start, monkeypatch
+):
+    def interrupt(_):
+        monkeypatch.setattr(PushPull, "ack", ack)
+        raise KeyboardInterrupt
+
+    ack = PushPull.ack
+    with pytest.raises(KeyboardInterrupt), (run := start("monday")).optimizer:
+        for ids in run.optimizer.batches(remote.Sampler(24, 4, shuffle=False)):
+            if run.optimizer.steps == 2:
+                monkeypatch.setattr(PushPull, "ack", interrupt)
+            run.train([ids])
+    with (run := start("monday", seed=1)).optimizer:
+        assert epoch_of(run) == list(range(12, 24))
+        assert_weights(run.model, BATCHES)
+
+
+@released
+def test_an_exception_in_a_closure_saves_the_last_step(start):
+    def closure():
+        run.optimizer.zero_grad()
+        loss = run.model(BATCHES[run.optimizer.steps])
+        if run.optimizer.steps == 2:
+            raise ZeroDivisionError
+        loss.backward()
+
+    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
+        while True:
+            run.optimizer.step(closure)
+            run.scheduler.step()
+    with (run := start("monday", seed=1)).optimizer:
+        run.assert_has(BATCHES[:2])
+
+
+def test_an_exit_within_an_iteration_saves_none_of_it(client, address, name):
+    with paramo.connect(address) as other:
+        options = {"cluster": other, "name": name, "run": "a"}
+        run = Trainer(functools.partial(remote.distribute, **options))
+        batches = run.optimizer.batches(remote.Sampler(24, 4, shuffle=False))
+        run.train([next(batches)]).model(next(batches))
+    assert_weights(attached(client, name), BATCHES[:1])
 
 
 def count_examples(address, name, placement, fault_directory=None):

@@ -1,6 +1,7 @@
 """Loops that several workers share, in every placement."""
 
 import functools
+import itertools
 import threading
 
 import paramo
@@ -17,6 +18,7 @@ from placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
     Trainer,
+    released,
     shared,
 )
 
@@ -175,3 +177,12 @@ def test_a_group_resumes_an_iterable_that_makes_its_own_batches(start):
                 raise ZeroDivisionError
     with (run := start("monday", seed=1)).optimizer as optimizer:
         run.train(optimizer.batches(loader)).assert_has(BATCHES)
+
+
+@released
+def test_a_loop_that_reads_ahead_of_batches_warns(start):
+    with (run := start("monday")).optimizer as optimizer:
+        batches = optimizer.batches(remote.Sampler(12, 4))
+        with pytest.warns(remote.DifferenceWarning, match="reads ahead"):
+            pairs = itertools.pairwise(itertools.chain(batches, [None]))
+            run.train(ids for ids, _ in pairs)

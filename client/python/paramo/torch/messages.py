@@ -12,6 +12,11 @@ ADAPT = ('pass existing="adapt" to keep what still fits, or existing="reset" '
          "to start anew")
 NEW_RUN = ("Pass a new run= to begin a run whose epoch, data position, "
            "schedule and options come from the script")
+_READ_AHEAD = ("the loop reads ahead of optimizer.batches, which then "
+               "misplaces the run's position and the end of the epoch")
+_ORDER = ("make batches the outermost wrapper, as in "
+          "optimizer.batches(optimizer.prefetch(loader)). For Lightning, give "
+          "the loader a __len__")
 
 
 class DifferenceWarning(UserWarning):
@@ -39,6 +44,14 @@ def rejected_gradient(subject: str, table: str = "") -> InvalidArgument:
         f"{subject} holds a NaN or an infinity", action="take a step",
         table=table, applied="no",
         hint="the step has skipped its batch, and the loop may continue")
+
+
+def read_ahead_error() -> InvalidArgument:
+    return invalid(_READ_AHEAD, _ORDER)
+
+
+def warn_of_read_ahead() -> None:
+    warn(f"{_READ_AHEAD}; {_ORDER}")
 
 
 def warn_resumed(name: str) -> None:

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor, distributed
 
 from paramo.cluster import Cluster
+from paramo.errors import DeadlineExceeded
 from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.records import Mailbox
@@ -155,7 +156,11 @@ class JobTeam(Team):
         return self._job.phase == "running" and live < self.size
 
     def once(self, task: Task) -> None:
-        self._job.barrier("torch-before")
+        try:
+            self._job.barrier("torch-before")
+        except DeadlineExceeded as error:
+            error.hint = f"start all {self.size} workers, or change workers="
+            raise
         if self.is_leader:
             task()
         self._job.barrier("torch-after")

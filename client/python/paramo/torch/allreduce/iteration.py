@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import collections
+import contextlib
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -36,6 +38,7 @@ class Iteration:
         self._is_settled = True  # the loop has finished the last iteration
         self._has_pattern = False  # `_trailing` has been observed
         self._is_torn = False  # this one has updated parameters
+        self._before_update: list[int] | None = None  # see `_versions`
         self._before_epoch_end: tuple[Position, list[Any]] | None = None
 
     def is_complete(self) -> bool:
@@ -73,8 +76,19 @@ class Iteration:
         """The loop has asked for its next batch."""
         self._is_settled, self._before_epoch_end = True, None
 
-    def begin_update(self) -> None:
+    def begin_update(self, has_closure: bool) -> None:
+        is_watched = has_closure and not self._is_torn
+        self._before_update = self._versions() if is_watched else None
         self._is_torn = True
+
+    @contextlib.contextmanager
+    def evaluating(self) -> Iterator[None]:
+        """An error in a step's first closure call has not torn the state."""
+        before, self._before_update = self._before_update, None
+        if is_whole := before is not None and before == self._versions():
+            self._is_torn = False
+        yield
+        self._is_torn |= is_whole
 
     def begin_other_update(self, other: Optimizer, *_: Any) -> None:
         """A step hook of an optimizer among the extras."""
@@ -102,6 +116,9 @@ class Iteration:
             progress, marks = self._before_epoch_end
             if marks == list(map(self._mark, self._replica.extras)):
                 self._replica.progress.assign(progress)
+
+    def _versions(self) -> list[int]:
+        return list(map(private.version, self._replica.parameters))
 
     def _changed(self) -> list[Any]:
         if self._marks is None:

@@ -4,21 +4,7 @@ from __future__ import annotations
 
 from torch.optim import Optimizer
 
-from paramo.errors import InvalidArgument
-from paramo.torch.messages import invalid, warn
-
-_READ_AHEAD = (
-    "the loop reads ahead of optimizer.batches, which then misplaces the run's "
-    "position and the end of the epoch"
-)
-_ORDER = (
-    "make batches the outermost wrapper, as in "
-    "optimizer.batches(optimizer.prefetch(loader))"
-)
-
-
-def read_ahead_error() -> InvalidArgument:
-    return invalid(_READ_AHEAD, _ORDER)
+from paramo.torch.messages import invalid, warn, warn_of_read_ahead
 
 
 class LoopChecks:
@@ -35,7 +21,7 @@ class LoopChecks:
         self.steps += 1
         if self.skipped_first and not is_in_loop:
             self.skipped_first = False
-            warn(f"{_READ_AHEAD}; {_ORDER}")
+            warn_of_read_ahead()
 
     def after_other_step(
         self, other: Optimizer, argument: str, has_reduced: bool

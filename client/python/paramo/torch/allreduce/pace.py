@@ -6,7 +6,7 @@ import threading
 
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.group_keeper import GroupKeeper
-from paramo.torch.allreduce.loop_checks import LoopChecks, read_ahead_error
+from paramo.torch.allreduce.loop_checks import LoopChecks
 from paramo.torch.allreduce.member import Request
 from paramo.torch.allreduce.tally import Offer
 from paramo.torch.allreduce.team import GroupTeam
@@ -16,7 +16,7 @@ from paramo.torch.data.loader import LoaderSource, needs_lane
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace, Waited, explaining_deadlock
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import warn
+from paramo.torch.messages import read_ahead_error, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.state import RunState
 

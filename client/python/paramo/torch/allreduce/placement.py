@@ -150,7 +150,7 @@ class OnWorkers(Placement):
         return self.update.reduce(step)
 
     def agree(self, step: Step, flight: Flight) -> None:
-        step.has_failed = not flight.acknowledge()
+        step.is_refused = not flight.acknowledge()
         self.update.agree(step, flight.rejection)
 
     def apply(self, step: Step) -> bool:

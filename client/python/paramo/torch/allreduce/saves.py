@@ -89,7 +89,10 @@ class Saves:
     def end_step(self) -> None:
         fault_point("run.step.updated")
         self.iteration.end_step()
-        self._step_clock = self.clock()
+        # A push that has timed out sets the clock back, but may still arrive.
+        self._step_clock = max(
+            self.clock(), self._step_clock + self._has_tables
+        )
 
     def save_early(self, is_leader: bool) -> None:
         """Makes a save that is due, if the iteration seems to be complete.

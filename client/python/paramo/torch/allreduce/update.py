@@ -26,7 +26,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.step.pipeline import Push
 from paramo.torch.tensor import samples
 
-_FAILED = -1.0  # the weight in a STEP round of a worker whose push has failed
+_REFUSED = -1.0  # the weight in a STEP round of a refused push
 
 
 class Update:
@@ -102,12 +102,12 @@ class Update:
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = step.examples / weight if step.examples and weight else 0.0
-        ratio = _FAILED if step.has_failed else ratio
+        ratio = _REFUSED if step.is_refused else ratio
         outcome = self._team.perform(Request(Kind.STEP, False, ratio, checksum))
         if outcome:
             headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
-            headers = [x for x in headers if x.weight != _FAILED]
-        if step.has_failed:
+            headers = [x for x in headers if x.weight != _REFUSED]
+        if step.is_refused:
             if outcome and headers:  # these peers take the step
                 self._member.fall_behind()
             self._backward.after_step()
@@ -132,11 +132,11 @@ class Update:
         fault_point("run.step.updating")
         self._replica.follow_moves()
         closure = step.closure if self._state.policy.repeats_closure else None
-        if closure and not self._team.local:
+        if closure:
             closure = functools.partial(self._evaluate, closure)
         self._is_applying = True
         result: Any
-        self._iteration.begin_update()
+        self._iteration.begin_update(has_closure=bool(closure))
         try:
             with self._replica.dense_optimizer() as optimizer:
                 if closure:
@@ -170,7 +170,10 @@ class Update:
 
     def _evaluate(self, closure: Callable[[], Any]) -> Any:
         """A line search must see the same loss on all workers."""
-        loss = closure()
+        with self._iteration.evaluating():
+            loss = closure()
+        if self._team.local:
+            return loss
         self._backward.before_step()
         weight = self._backward.weight
         return None if loss is None else average(self.mean, loss, weight)

@@ -13,8 +13,7 @@ from torch.optim import Optimizer
 from paramo.cluster import Cluster
 from paramo.job import Job
 from paramo.rules import BSP, Sync
-from paramo.torch.allreduce.loop_checks import read_ahead_error
-from paramo.torch.messages import invalid
+from paramo.torch.messages import invalid, read_ahead_error
 from paramo.torch.model import extras
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.optimizers.replicated import ReplicatedOptimizer

@@ -35,7 +35,8 @@ class Step:
         found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
         result: of the closure.
         updates: the dense layers take this step.
-        has_failed: its push has, so it is neither applied nor counted.
+        is_refused: a shard has not taken its push, so the dense layers do not
+            take it either, and it is not counted.
         warning, error: is given or raised once the step is counted.
     """
 
@@ -46,9 +47,9 @@ class Step:
     grad_scale: Any = None
     result: Any = None
     updates: bool = True
-    has_failed: bool = False
+    is_refused: bool = False
     warning: str | None = None
-    error: ParamoError | None = None
+    error: BaseException | None = None
 
     def reject(self, error: ParamoError | None) -> None:
         """Skips the update, if there is an error."""
@@ -129,12 +130,12 @@ class Placement:
         return Push(1 if step.examples is None else step.examples, step.updates)
 
     def agree(self, step: Step, flight: Flight) -> None:
-        """Waits until the pushes have succeeded, as the update requires."""
-        step.has_failed = not flight.acknowledge()
+        """Waits for the responses to the pushes, as the update requires."""
+        step.is_refused = not flight.acknowledge()
         step.reject(flight.rejection)
 
     def apply(self, step: Step) -> bool:
-        """Returns whether the step now counts, even if its pull fails.
+        """Returns whether the step now counts, even if its push fails.
 
         It changes nothing unless the step `updates`.
         """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 import weakref
 from typing import Protocol
@@ -48,6 +49,12 @@ def remove(run: OpenRun) -> None:
     with _lock:
         _places.pop(run, None)
         _held.discard(run)
+
+
+def fatal_error() -> BaseException | None:
+    """Returns the unhandled exception with which the process is exiting."""
+    has_ended = not (threading.main_thread().is_alive() or hasattr(sys, "ps1"))
+    return getattr(sys, "last_value", None) if has_ended else None
 
 
 def make_room(

@@ -125,8 +125,13 @@ class Run(Generic[P]):
         with self._naming_errors(), DeferredInterrupt():
             push = placement.reduce(step)
             if flight := push and pipeline.send(push, step.loss):
-                placement.agree(step, flight)
-            counts = not step.has_failed and placement.apply(step)
+                try:
+                    placement.agree(step, flight)
+                except (KeyboardInterrupt, SystemExit) as interrupt:
+                    # The push cannot be taken back, so the step is completed.
+                    step.reject(flight.rejection)
+                    step.error, flight = interrupt, None
+            counts = not step.is_refused and placement.apply(step)
             try:
                 ack, counts = flight and pipeline.receive(flight), True
             finally:
@@ -220,9 +225,15 @@ class Run(Generic[P]):
     def abandon(self) -> None:
         """The connection closes before the run, which stays unfinished."""
         process.release(self)
+        error = process.fatal_error()
+        if self._batches and self._batches.pace.cursor.unstepped:
+            error = error or SystemExit("in the middle of an iteration")
         try:
-            self.saver.save_alone()
-            self.placement.save_last()
+            with contextlib.ExitStack() as stack:
+                if error:
+                    stack.enter_context(self.placement.after_error(error))
+                self.saver.save_alone()
+                self.placement.save_last()
         finally:
             if self.tenure:
                 self.tenure.leave(self.placement.team.size == 1)

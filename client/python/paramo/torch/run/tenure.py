@@ -105,8 +105,8 @@ class Tenure:
     def note_abandoned(self, has_looped: bool) -> None:
         if self.label and self.steps:
             print(
-                f"paramo: run {self.label.text!r} is saved, but stays "
-                "unfinished until the program calls optimizer.close()",
+                f"paramo: run {self.label.text!r} stays unfinished until the "
+                "program calls optimizer.close()",
                 file=sys.stderr,
             )
         self._check_progress(has_looped)

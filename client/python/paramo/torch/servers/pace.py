@@ -10,11 +10,13 @@ import numpy as np
 
 from paramo.internal import Link, Membership
 from paramo.job import Job
+from paramo.torch import private
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Pace, Waited, explaining_deadlock
 from paramo.torch.data.pushes import Notes
 from paramo.torch.data.receipts import STEPS_KEY
 from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import warn_of_read_ahead
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
@@ -61,6 +63,8 @@ class JobPace(Pace):
         self._saves, self._all_saves, self._save = saves, all_saves, save
         self._is_behind = self.averages = False
         self._empty_rounds, self._meeting = 0, meeting
+        self._at_begin: list[object] | None = None  # until the second batch
+        self._skipped_first = False
 
     def check(self) -> None:
         self.keeper.check_policy()
@@ -69,6 +73,17 @@ class JobPace(Pace):
         super().begin(loop, epoch)
         for saves in self._all_saves():
             saves.leads = self._leads
+        self._at_begin, self._skipped_first = self._work(), False
+
+    def after_batch(self) -> None:
+        before, self._at_begin = self._at_begin, None
+        self._skipped_first |= bool(before) and before == self._work()
+
+    def after_step(self) -> None:
+        """A loop that reads ahead trains its last batch after the epoch."""
+        if self._skipped_first and not self.is_in_loop:
+            self._skipped_first = False
+            warn_of_read_ahead()
 
     def end_epoch(self, epoch: int, is_complete: bool) -> None:
         super().end_epoch(epoch, is_complete)
@@ -99,6 +114,12 @@ class JobPace(Pace):
             for pipeline in registry(self._cluster).pipelines:
                 if pipeline.dense:
                     pipeline.dense.pull().accept(may_be_modified=True)
+
+    def _work(self) -> list[object]:
+        """Changes in a backward pass or a step. Empty without dense layers."""
+        grads = (p.grad for p in self._pipeline.dense.remotes)
+        marks = [x is not None and (id(x), private.version(x)) for x in grads]
+        return [self._pipeline.steps.count, *marks] if marks else []
 
     def _save_step(self) -> None:
         """Keeps a resumed run from counting the empty rounds as steps."""

@@ -57,6 +57,7 @@ class OnServers(Placement):
         self._residuals = state.model and Residuals(state.model, dense)
         self._claim = state.model and StepClaim(state.model)
         self._pace: JobPace | None = None
+        self._is_in_flight = False  # the last step was sent, but not counted
         self._meeting = Meeting(state.cluster, timeout)
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
@@ -160,13 +161,17 @@ class OnServers(Placement):
 
     def agree(self, step: Step, flight: Flight) -> None:
         step.reject(flight.rejection)
+        self._is_in_flight = True
 
     def apply(self, step: Step) -> bool:
         return False  # the servers do that, and the response has the result
 
     def count(self, step: Step) -> None:
         super().count(step)
+        self._is_in_flight = False
         self._saves.after_step()
+        if self._pace:
+            self._pace.after_step()
 
     def save_periodically(self) -> None:
         self._state.interval.restart()
@@ -223,8 +228,11 @@ class OnServers(Placement):
 
     @contextlib.contextmanager
     def after_error(self, error: BaseException) -> Iterator[None]:
-        """SIGTERM has already saved, between two iterations."""
-        buffers = None if preemption.has_saved() else self._saves.buffers
+        """The buffers stay after SIGTERM's save, and if an interrupt has ended
+        the wait for a step that the servers still apply."""
+        is_interrupted = self._is_in_flight and not isinstance(error, Exception)
+        is_whole = is_interrupted or preemption.has_saved()
+        buffers = None if is_whole else self._saves.buffers
         with buffers.at_last_step() if buffers else contextlib.nullcontext():
             yield
 

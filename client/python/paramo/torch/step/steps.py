@@ -55,15 +55,17 @@ class Flight:
     rejection: ParamoError | None = None  # why it has no gradients
 
     def acknowledge(self) -> bool:
-        """Waits for the response to the push. Returns False if `Steps.finish`
-        will raise its error."""
+        """Waits for the response to the push. Returns False if a shard has
+        certainly not taken it. `Steps.finish` raises errors."""
         assert self.call is not None
         try:
             self.call.ack()
         except ParamoError as failed:
             self.error = failed
         fault_point("run.step.acknowledged")
-        return self.error is None or self.outlives(self.error)
+        if self.error is None or self.outlives(self.error):
+            return True
+        return self.error.applied not in ("no", "partly")
 
     def outlives(self, error: ParamoError) -> bool:
         """Whether the step failed only because a renewable lease expired."""
