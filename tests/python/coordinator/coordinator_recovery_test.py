@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 from support.recovery_cluster import KEYS, ONES, RecoveryCluster, open_table
-from support.storage_cluster import StartFailed
+from support.storage_cluster import CLI_PERIOD, StartFailed
 from support.waiting import wait_until
 
 import paramo
@@ -139,7 +139,8 @@ def test_the_replication_factor_changes_only_on_request(nodes):
     nodes.start_servers("server-3")
     # Surplus replicas would be dropped before any replica is moved.
     wait_until(lambda: sorted(
-        one["replicas"] for one in nodes.cli("server", "list")) == [2, 3, 3])
+        one["replicas"] for one in nodes.cli("server", "list")) == [2, 3, 3],
+        CLI_PERIOD)
     nodes.kill_coordinator()
     nodes.start_coordinator("--balance-after=10ms", "--replicas=1")
     nodes.wait_for_replicas(1)
@@ -159,5 +160,5 @@ def test_added_servers_get_shards_with_one_replica(tmp_path):
                 return all(one["shards"] == one["replicas"] == 1
                            for one in nodes.cli("server", "list"))
 
-            wait_until(push_and_check_balance)
+            wait_until(push_and_check_balance, 0.05)
         assert nodes.counts() == {"rows": {len(acks)}}

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 from support.processes import frozen, spawn
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -72,7 +72,7 @@ class Pods(StorageCluster):
         return [server[name] for server in self.cli("server", "list")]
 
     def await_replicas(self, counts):
-        wait_until(lambda: self.column("replicas") == counts, 0.2)
+        wait_until(lambda: self.column("replicas") == counts, CLI_PERIOD)
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def pods(tmp_path):
 
 
 @contextlib.contextmanager
-def load(cluster, rows=256, threads=1, pause=0.005):
+def load(cluster, rows=256, threads=1, pause=0.02):
     """Pushes and pulls. No request may fail, and each push must count once."""
     keys, gradient = np.arange(rows), -np.ones((rows, 64), np.float32)
     done = threading.Event()
@@ -157,9 +157,10 @@ def test_a_server_serves_on_while_another_is_away(pods, zones, end):
     with load(pods):
         # A server that was slow to start may still be catching up.
         wait_until(lambda: all(len(shard["in_sync"].split()) == 2
-                               for shard in pods.cli("shard", "list")), 0.1)
+                               for shard in pods.cli("shard", "list")),
+                   CLI_PERIOD)
         getattr(pods, end)("pod-0")
-        wait_until(lambda: pods.column("status")[0] == "down", 0.1)
+        wait_until(lambda: pods.column("status")[0] == "down", CLI_PERIOD)
         pods.processes["pod-1"].terminate()
         wait_until(lambda: "need this server" in pods.output("pod-1"))
         with paramo.connect(pods.address, timeout=TIMEOUT) as client:

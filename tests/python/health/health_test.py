@@ -10,6 +10,7 @@ import subprocess
 import pytest
 from dashboard_support import request
 from support.processes import started
+from support.storage_cluster import CLI_PERIOD
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -93,11 +94,12 @@ def test_doctor_fails_unless_every_shard_is_served(start, addresses):
     address = addresses["coordinator"]
     start("coordinator")
     wait_until(lambda: doctor(address)
-               == (1, "0 of 4 serving, 4 without a primary"))
+               == (1, "0 of 4 serving, 4 without a primary"), CLI_PERIOD)
     server = start("server")
-    wait_until(lambda: doctor(address) == (0, "4 of 4 serving"))
+    wait_until(lambda: doctor(address) == (0, "4 of 4 serving"), CLI_PERIOD)
     server.kill()
-    wait_until(lambda: doctor(address) == (1, "0 of 4 serving, 4 offline"))
+    wait_until(lambda: doctor(address) == (1, "0 of 4 serving, 4 offline"),
+               CLI_PERIOD)
 
 
 def reports(local):
@@ -142,11 +144,11 @@ def test_doctor_fails_without_a_coordinator(start, addresses):
     coordinator = start("coordinator")
     start("server")
     both = ",".join(addresses.values())
-    wait_until(lambda: doctor(both) == (0, "4 of 4 serving"))
+    wait_until(lambda: doctor(both) == (0, "4 of 4 serving"), CLI_PERIOD)
     with paramo.connect(addresses["coordinator"], timeout=TIMEOUT) as cluster:
         cluster.table("t", dim=1)  # returns once the server has that state too
     coordinator.kill()
-    wait_until(lambda: doctor(both) == (1, "4 of 4 serving"))
+    wait_until(lambda: doctor(both) == (1, "4 of 4 serving"), CLI_PERIOD)
 
 
 @pytest.mark.parametrize("role, advertise", [

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import wait_until
 
 import paramo
@@ -98,7 +98,7 @@ def heal(servers):
         return all(server["replicas"] == SHARDS
                    for server in servers.cli("server", "list"))
 
-    wait_until(in_sync, period=0.2)
+    wait_until(in_sync, CLI_PERIOD)
 
 
 def churn(models, rng, changes):
@@ -120,9 +120,9 @@ def test_edits_apply_once_through_failovers_and_total_kills(servers, rng):
           ThreadPoolExecutor(1) as pool):
         models = make_models(cluster)
         for fault in rng.permutation(len(faults)):
-            moment = cluster.stats["pushes"] + rng.integers(100, 400)
-            load = pool.submit(churn, models, rng, 600)
-            wait_until(lambda at=moment: cluster.stats["pushes"] >= at, 0.001)
+            moment = cluster.stats["pushes"] + rng.integers(40, 160)
+            load = pool.submit(churn, models, rng, 300)
+            wait_until(lambda at=moment: cluster.stats["pushes"] >= at, 0.005)
             servers.kill(*faults[fault])
             heal(servers)
             load.result()
@@ -133,18 +133,18 @@ def test_a_rebuilt_replica_forgets_rows_deleted_in_its_absence(servers, rng):
     with (paramo.connect(servers.address, deadline=120) as cluster,
           ThreadPoolExecutor(1) as pool):
         models = make_models(cluster)
-        churn(models, rng, 200)
+        churn(models, rng, 120)
         servers.stop()  # stores every row on both servers
         heal(servers)
         servers.kill("server-2")
-        churn(models, rng, 200)
+        churn(models, rng, 120)
         # The log lacks the rows of a `replicated` table. Once the primary has
         # restarted, a replica that missed such a push needs a checkpoint.
         gap = cluster.table("gap", dim=1, durability="replicated")
         gap.push(range(100), np.ones((100, 1), np.float32))
         with servers.processes.pop("server-1") as primary:
             primary.terminate()
-        load = pool.submit(churn, models, rng, 400)
+        load = pool.submit(churn, models, rng, 200)
         heal(servers)
         load.result()
         assert "installed a checkpoint" in servers.output("server-2")

@@ -28,9 +28,14 @@ def publish_up_to_the_limit(cluster, name, store, change):
     return version
 
 
-@pytest.mark.parametrize("options", [{}, {"storage": "f16", "admit_after": 2}])
-def test_long_chains_cost_only_their_changes(cluster, name, tmp_path, options):
-    size, updates, deletions, last = 5000, 8, 3, 100
+# The layers of the first chain are merged repeatedly, those of the second once.
+@pytest.mark.parametrize(
+    ("last", "options"), [(100, {}), (40, {"storage": "f16", "admit_after": 2})]
+)
+def test_long_chains_cost_only_their_changes(
+    cluster, name, tmp_path, last, options
+):
+    size, updates, deletions = 5000, 8, 3
     random = np.random.default_rng(0)
     table = make_model(cluster, name, size, **options)
     train(table, range(size))
@@ -49,12 +54,13 @@ def test_long_chains_cost_only_their_changes(cluster, name, tmp_path, options):
         assert_array_equal(got.found[table.name], found)
 
     with serve(name, tmp_path) as (local, client):
+        after = state()
         for number in range(2, last + 1):
-            before = state()
             table.delete(random.choice(keys, deletions, replace=False))
             train(table, random.choice(keys, updates), number)
             assert release(cluster, name, tmp_path) == number
-            assert_serves(number, *state())
+            before, after = after, state()
+            assert_serves(number, *after)
             assert_serves(number - 1, *before)
             version = versions.get(number)
             written += version.new_bytes

@@ -19,12 +19,13 @@ from storage_faults import (
 )
 from support.background import Background
 from support.fault_points import point_names
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
 FLAGS = ["--flush-interval=20ms", "--log-segment-bytes=1MiB"]
+STEP_PAUSE = 0.03  # seconds, so that waiting takes little processor time
 ON_BACKUPS = "server.push.replicated"
 
 
@@ -58,7 +59,7 @@ class Trainer:
                 job = stack.enter_context(
                     client.job("job", sync=paramo.BSP(), lease=60)
                 )
-            while not self.stop.is_set():
+            while not self.stop.wait(STEP_PAUSE):
                 add_one(table)
                 if self.in_rounds:
                     job.clock()
@@ -71,8 +72,8 @@ class Trainer:
         with counter(self.cluster, **self.options), ThreadPoolExecutor() as on:
             run = on.submit(self.run)
             try:
-                yield lambda ready: wait_until(
-                    lambda: ready() or (run.done() and run.result())
+                yield lambda ready, period=None: wait_until(
+                    lambda: ready() or (run.done() and run.result()), period
                 )
             finally:
                 self.stop.set()
@@ -88,7 +89,7 @@ def train_through_a_kill(cluster, point, before_restart=lambda: True):
         with cluster.faults.hold(point, pid=pid, allowed=1) as hold:
             wait(lambda: hold.held)
             cluster.kill("server-1")
-        wait(before_restart)
+        wait(before_restart, CLI_PERIOD)
         cluster.start()
         goal = trainer.steps + 2
         wait(lambda: trainer.steps >= goal)

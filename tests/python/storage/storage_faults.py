@@ -6,6 +6,7 @@ import os
 import subprocess
 
 import numpy as np
+from support.storage_cluster import CLI_PERIOD
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -29,7 +30,7 @@ def status(cluster):
 
 
 def wait_until_healthy(cluster):
-    wait_until(lambda: status(cluster).get("health") == "ok", period=0.1)
+    wait_until(lambda: status(cluster).get("health") == "ok", CLI_PERIOD)
 
 
 @contextlib.contextmanager
@@ -46,7 +47,9 @@ def add_one(table):
 
 
 def counts(table):
-    return set(np.unique(table.pull(KEYS)).tolist())
+    values = table.pull(KEYS)
+    first = values.item(0)
+    return {first, *values[values != first].tolist()}
 
 
 def lead_all_shards(cluster, server):

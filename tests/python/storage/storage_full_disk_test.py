@@ -12,7 +12,7 @@ import pytest
 from support import processes
 from support.background import Background
 from support.processes import frozen
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -58,7 +58,7 @@ class Blocks:
 
     def check(self) -> None:
         rows = self.table.pull(np.concatenate(self.acknowledged))
-        np.testing.assert_array_equal(np.unique(rows), [1])
+        assert (rows.min(), rows.max()) == (1, 1)
 
 
 @contextlib.contextmanager
@@ -115,7 +115,7 @@ def wait_for_replicas(nodes: StorageCluster) -> None:
     wait_until(lambda: all(
         shard["state"] == "serving"
         and len(shard["in_sync"].split()) == len(nodes.servers)
-        for shard in nodes.cli("shard", "list")), period=0.1)
+        for shard in nodes.cli("shard", "list")), CLI_PERIOD)
 
 
 def fill_disk(folder: Path) -> None:
@@ -138,7 +138,7 @@ def delete_fillers(nodes: StorageCluster) -> None:
 
 def wait_for_gauges(nodes: StorageCluster, *, full: bool) -> None:
     wait_until(lambda: all(nodes.metric(name, "paramo_disk_full") == full
-                           for name in nodes.servers))
+                           for name in nodes.servers), period=0.1)
 
 
 def expect_recovery(nodes: StorageCluster, blocks: Blocks) -> None:
@@ -167,7 +167,8 @@ def test_deleting_a_filler_resumes_pushes(nodes: StorageCluster,
     expect_recovery(nodes, blocks)
 
 
-@pytest.mark.parametrize("cause", ["filler", "growth"])
+@pytest.mark.parametrize(("nodes", "cause"), [(2, "filler"), (1, "growth")],
+                         indirect=["nodes"])
 def test_dropping_a_table_resumes_pushes(nodes: StorageCluster,
                                          client: paramo.Cluster,
                                          cause: str) -> None:
@@ -184,7 +185,7 @@ def test_dropping_a_table_resumes_pushes(nodes: StorageCluster,
     if cause == "growth":
         kept.push_until_refused(deadline=1, cause="largest table is dropped")
         wait_until(lambda: "nearly full server: dropped"
-                   in str(nodes.cli("status")["problems"]), period=0.2)
+                   in str(nodes.cli("status")["problems"]), CLI_PERIOD)
     client.drop("dropped")
     expect_recovery(nodes, kept)
 
@@ -328,7 +329,7 @@ def test_a_server_with_a_full_disk_takes_on_no_shard(
     blocks = Blocks(client, "kept")
     blocks.push()
     nodes.kill("server-2")
-    wait_until(lambda: in_sync_counts() == {1}, period=0.1)
+    wait_until(lambda: in_sync_counts() == {1}, CLI_PERIOD)
     filler = nodes.root / "server-2" / "filler"
     free = shutil.disk_usage(filler.parent).free
     filler.write_bytes(bytes(free - (12 << 20)))

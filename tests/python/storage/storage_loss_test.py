@@ -5,7 +5,7 @@ import shutil
 import subprocess
 
 import pytest
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from storage_faults import (
     add_one,
     counter,
@@ -78,7 +78,7 @@ def cluster_in(root, servers):
     # A false alarm would drop the replica that a test relies on.
     timeout = "3s" if servers > 1 else FAILOVER
     return StorageCluster(
-        root, servers=servers, flags=FLAGS, failure_timeout=timeout
+        root, servers=servers, shards=2, flags=FLAGS, failure_timeout=timeout
     )
 
 
@@ -100,7 +100,7 @@ def run_three_days(cluster, server):
             shutil.copytree(cluster.root / server, yesterday)
     cluster.kill(*cluster.servers)
     # Otherwise every test would wait for the coordinator to notice the crash.
-    wait_until(lambda: all_are_down(cluster), period=0.2)
+    wait_until(lambda: all_are_down(cluster), CLI_PERIOD)
 
 
 @functools.cache  # pytest repeats a fixture whenever its parameter changes

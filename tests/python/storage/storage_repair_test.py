@@ -17,7 +17,7 @@ from storage_faults import (
     wait_until_healthy,
 )
 from support.background import Background
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -117,7 +117,7 @@ def test_without_an_intact_replica_the_other_rows_are_still_served(tmp_path):
         with counter(cluster, **EVICTED) as table:
             with pytest.raises(paramo.DataLoss, match="|".join(names)):
                 table.pull(KEYS)
-            wait_until(lambda: status(cluster)["health"] == "BAD")
+            wait_until(lambda: status(cluster)["health"] == "BAD", CLI_PERIOD)
         with counter(cluster, "other") as table:
             add_one(table)
             assert counts(table) == {1}
@@ -148,7 +148,7 @@ def test_damaged_shard_states_restart_the_server_in_place(tmp_path):
             for file in set(folder.glob("*.sst")) - set(row_files(cluster)):
                 with open(file, "r+b") as entries:
                     entries.write(b"damaged")
-            wait_until(push_until_restarted, period=0)
+            wait_until(push_until_restarted, period=0.02)
         wait_until_healthy(cluster)
         assert "unusable shards" in cluster.output("server-1")
         assert counts_on(cluster, "server-1") == {pushes}

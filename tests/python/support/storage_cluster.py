@@ -16,6 +16,9 @@ from support.waiting import TIMEOUT, wait_until
 # reach. A test that needs a failover passes FAILOVER.
 PATIENT = "60s"
 FAILOVER = "1s"
+# Seconds between two runs of the command line in a wait. One run takes as much
+# processor time as half a second of an idle cluster.
+CLI_PERIOD = 0.3
 
 
 class StartFailed(Exception):
