@@ -75,6 +75,7 @@ set(soak ${pytest} -s -o python_functions=soak_)
 paramo_soak_test(snapshot_chaos ENVIRONMENT PARAMO_CHAOS_SEEDS=2-21
   COMMAND ${pytest} snapshots/snapshot_chaos_test.py)
 paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
+paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
 paramo_soak_test(model_life COMMAND ${soak} pytorch/torch_life_test.py)
 paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py

@@ -27,6 +27,11 @@ RELEASES_16BIT = RELEASES[2:]
 RECORDS_RELEASES = RELEASES[3:]
 THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
 OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
+# Each archive, and whether the machine has rebooted since it was written. The
+# archives alternate, so that every pair of the three values occurs.
+UPGRADES = [(release, ending, (i + j) % 2 == 0)
+            for i, release in enumerate(RELEASES)
+            for j, ending in enumerate(sample.ENDINGS)]
 
 
 def crc32c(data):
@@ -98,11 +103,19 @@ def check_and_restore(client, store):
     lifecycle.check(client, lifecycle.PHASES + 1)
 
 
-@pytest.mark.parametrize("rebooted", [False, True])
-@pytest.mark.parametrize("ending", sample.ENDINGS)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(("release", "ending", "rebooted"), UPGRADES)
 def test_values_and_optimizer_state_survive_an_upgrade(
         tmp_path, release, ending, rebooted):
+    check_upgrade(tmp_path, release, ending, rebooted)
+
+
+@pytest.mark.parametrize(("release", "ending", "rebooted"), UPGRADES)
+def soak_the_other_combinations_survive_an_upgrade(
+        tmp_path, release, ending, rebooted):
+    check_upgrade(tmp_path, release, ending, not rebooted)
+
+
+def check_upgrade(tmp_path, release, ending, rebooted):
     path = unpack(release, ending, tmp_path)
     # A server that may have lost pushes registers once its last run is down.
     timeout = FAILOVER if ending == "killed" and rebooted else PATIENT
