@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 from snapshot_load import DIM, PAIRED, Client, counts_after
 from support.processes import started
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -69,7 +69,10 @@ class Chaos:
     def wait_until_healthy(self):
         wait_until(lambda: all(
             shard["state"] == "serving" and len(shard["in_sync"].split()) >= 2
-            for shard in self.servers.cli("shard", "list")), period=0.1)
+            for shard in self.servers.cli("shard", "list")), CLI_PERIOD)
+        self.wait_for_pushes()
+
+    def wait_for_pushes(self):
         before = {c: c.acknowledged for c in self.clients if not c.killed}
         wait_until(lambda: all(c.acknowledged > n for c, n in before.items()))
 
@@ -83,8 +86,18 @@ class Chaos:
         self.bounds[name] = {client: (fewest.get(client, 0), client.begun)
                              for client in self.clients}
 
+    @contextlib.contextmanager
+    def full_load(self):
+        """Outside this block, the clients pause to save processor time."""
+        for client in self.clients:
+            client.hurry(True)
+        self.wait_for_pushes()
+        yield
+        for client in self.clients:
+            client.hurry(False)
+
     def snapshot(self, name):
-        with self.recording(name):
+        with self.full_load(), self.recording(name):
             return self.cluster.snapshot(name, self.store)
 
     def snapshot_with_fault(self, role, phase):
@@ -92,7 +105,7 @@ class Chaos:
         point = self.random.choice(PHASES[phase])
         print(f"killing a {role} at {point}")
         with self.recording(name):
-            with self.servers.faults.hold(point) as hold:
+            with self.full_load(), self.servers.faults.hold(point) as hold:
                 self.requester = self.stack.enter_context(started([
                     binary("paramo"), "snapshot", "create", name,
                     f"--to={self.store}", f"--address={self.servers.address}",

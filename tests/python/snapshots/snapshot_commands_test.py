@@ -251,7 +251,8 @@ def test_full_store_harms_nothing(cluster, table, small_disk):
 
 def test_demo_finishes_with_the_weights_of_an_undisturbed_run(small_fashion):
     demo = run(None, "demo", "fashion", "--snapshot-and-restore", "--shards=4",
-               "--data", small_fashion, "--epochs", 1, "--json", "-")
+               "--replicas=1", "--data", small_fashion, "--epochs", 1,
+               "--json", "-")
     assert demo.returncode == 0, demo.stderr
     result = json.loads(demo.stdout.splitlines()[-1])
     assert result["weights_identical"]

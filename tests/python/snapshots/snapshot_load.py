@@ -3,6 +3,7 @@
 import collections
 import itertools
 import sys
+import time
 
 import numpy as np
 from support.processes import spawn
@@ -13,7 +14,8 @@ DIM = 16
 KEYS = 4096  # per writer
 PAIRED = np.arange(64)  # in every push; enough keys to touch every shard
 IN_FLIGHT = 4
-BEGUN, ACKNOWLEDGED = 0, 1
+BEGUN, ACKNOWLEDGED, HURRIED = 0, 1, 2
+PAUSE = 0.03  # seconds before each push of a client that is not hurried
 
 
 def increments(keys):
@@ -40,7 +42,7 @@ class Client:
         self.table = table
         self.keys = np.arange(KEYS) + number * KEYS
         path = directory / f"ledger-{number}"
-        self.ledger = np.memmap(path, np.int64, "w+", shape=2)
+        self.ledger = np.memmap(path, np.int64, "w+", shape=3)
         self.killed = False
         self.process = spawn([
             sys.executable, __file__, role, address, table, str(number), path])
@@ -54,6 +56,10 @@ class Client:
         assert self.killed or self.process.poll() is None, "a client failed"
         return int(self.ledger[ACKNOWLEDGED])
 
+    def hurry(self, is_hurried):
+        """Makes the client push without a pause, or ends that."""
+        self.ledger[HURRIED] = is_hurried
+
     def kill(self):
         """Stops the process as an injected fault."""
         self.killed = True
@@ -64,9 +70,15 @@ class Client:
         self.process.wait()
 
 
+def pace(ledger):
+    if not ledger[HURRIED]:
+        time.sleep(PAUSE)
+
+
 def write(table, first_key, ledger):
     pending = collections.deque()
     for push in itertools.count():
+        pace(ledger)
         keys = keys_of(push) + first_key
         ledger[BEGUN] += 1
         pending.append(table.push_async(keys, increments(keys)))
@@ -79,6 +91,7 @@ def train(cluster, table, ledger):
     """Each round adds 1 to the paired rows, whoever contributes to it."""
     with cluster.job("train", sync=paramo.BSP(), workers=2) as job:
         while True:
+            pace(ledger)
             table.pull(PAIRED)
             ledger[ACKNOWLEDGED] = job.step
             ledger[BEGUN] = job.step + 1
