@@ -6,9 +6,11 @@ import http.client
 import json
 import os
 import secrets
+import select
 import ssl
 import subprocess
 
+from support.processes import THRIFTY_GO
 from support.waiting import TIMEOUT, wait_until
 
 
@@ -35,7 +37,8 @@ def inside(host):
 class ControlPlane:
     """etcd, the API server, the controller manager and the scheduler.
 
-    Create and use it inside() the host that has the address of ETCD.
+    Create and use it inside() the host that has the address of ETCD. Requests
+    share one connection, so only one thread may make them.
     """
 
     def __init__(self, network):
@@ -48,7 +51,9 @@ class ControlPlane:
              "ec_paramgen_curve:P-256", "-subj", "/CN=api", "-addext",
              "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out",
              certificate], check=True, capture_output=True)
-        self._tls = ssl.create_default_context(cafile=certificate)
+        self._server = http.client.HTTPSConnection(
+            "127.0.0.1", 6443, timeout=60,
+            context=ssl.create_default_context(cafile=certificate))
         (folder / "tokens").write_text(f"{self._token},a,a,system:masters\n")
         self._kubeconfig = folder / "kubeconfig"
         self._kubeconfig.touch(mode=0o600)
@@ -70,6 +75,7 @@ class ControlPlane:
             "kube-apiserver", f"--etcd-servers=http://{ETCD}",
             "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
             "--endpoint-reconciler-type=none",
+            "--enable-priority-and-fairness=false",
             "--service-cluster-ip-range=192.0.2.0/27",
             f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}",
             f"--service-account-key-file={certificate}",
@@ -78,7 +84,7 @@ class ControlPlane:
             f"--token-auth-file={folder}/tokens",
             "--disable-admission-plugins=TaintNodesByCondition",
             "--feature-gates=PodTopologyLabelsAdmission=true")
-        wait_until(self._is_ready)
+        wait_until(self._is_ready, period=0.2)
         flags = [f"--kubeconfig={self._kubeconfig}", "--leader-elect=false",
                  "--secure-port=0"]
         self._start("kube-controller-manager", *flags,
@@ -86,11 +92,16 @@ class ControlPlane:
                     "--pvclaimbinder-sync-period=1s")
         self._start("kube-scheduler", *flags)
 
+    def close(self):
+        self._server.close()
+
     def request(self, method, path, body=None):
         """Returns the status and the body. A relative path is in /api/v1."""
         kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
-        with contextlib.closing(http.client.HTTPSConnection(
-                "127.0.0.1", 6443, context=self._tls, timeout=60)) as server:
+        server = self._server
+        if server.sock and select.select([server.sock], [], [], 0)[0]:
+            server.close()  # The API server has closed an idle connection.
+        try:
             server.request(
                 method, os.path.join("/api/v1", path),
                 body and json.dumps(body),
@@ -98,6 +109,9 @@ class ControlPlane:
                  "Content-Type": f"application/{kind}"})
             response = server.getresponse()
             return response.status, response.read()
+        except OSError:
+            server.close()
+            raise
 
     def call(self, method, path, body=None):
         status, text = self.request(method, path, body)
@@ -110,13 +124,13 @@ class ControlPlane:
     def helm(self, *arguments, **options):
         # HELM_* variables could point it at another cluster.
         env = {"PATH": os.environ["PATH"], "HOME": self._network.folder,
-               "KUBECONFIG": self._kubeconfig}
+               "KUBECONFIG": self._kubeconfig, **THRIFTY_GO}
         return subprocess.run(["helm", *arguments], env=env, text=True,
                               capture_output=True, timeout=TIMEOUT, **options)
 
     def _start(self, *command):
         with open(self._network.folder / f"{command[0]}.log", "w") as log:
-            self._network.start(command, stdout=log, stderr=log)
+            self._network.start(command, THRIFTY_GO, stdout=log, stderr=log)
 
     def _is_ready(self):
         with contextlib.suppress(OSError):

@@ -19,6 +19,7 @@ from support.dockerfile import Image
 from kubernetes_control_plane import ETCD, ControlPlane, inside
 from kubernetes_node import Files, Nodes
 from support.private_network import Network
+from support.processes import THRIFTY_GO
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio
 from support.waiting import TIMEOUT, wait_until
 
@@ -47,7 +48,7 @@ with paramo.connect(timeout=60) as cluster:
     table = cluster.table("counter", dim=1, rule=paramo.SGD(lr=1))
     keys, count, last = numpy.arange(64), 0, False
     while not last:
-        last = select.select([sys.stdin], [], [], 0.02)[0]
+        last = select.select([sys.stdin], [], [], 0.05)[0]
         table.push(keys, -numpy.ones((64, 1), numpy.float32))
         count += 1
         assert (table.pull(keys) == count).all()
@@ -106,7 +107,7 @@ def nodes(tmp_path_factory):
         with open(folder / "resolv.conf", "a") as resolver:
             resolver.write("options ndots:5\n")
         stack.enter_context(inside(network.add_host(ETCD.split(":")[0])))
-        api = ControlPlane(network)
+        api = stack.enter_context(contextlib.closing(ControlPlane(network)))
         for name in ("a1", "a2", "b1"):
             api.call("POST", "nodes", {
                 "metadata": {"name": name, "labels": {
@@ -220,11 +221,12 @@ class Release:
         return {server["name"]: server for server in self.paramo("server list")
                 if server["status"] == "up"}
 
-    def await_training(self):
+    def await_training(self, total=0):
+        """Waits for further steps, and for `total` examples since the start."""
         def examples():
             return sum(job["examples"] for job in self.paramo("job list"))
-        before = examples()
-        self.run_until(lambda: examples() > before + 256)
+        goal = max(examples() + 256, total)
+        self.run_until(lambda: examples() > goal)
 
     def await_workers(self):
         self.run_until(lambda: "completionTime"
@@ -262,10 +264,10 @@ def test_training_continues_through_a_rolling_restart(release):
         "accessModes": ["ReadWriteMany"],
         "resources": {"requests": {"storage": "1Gi"}}})
     release.upgrade(
-        shards=4, snapshots={"claim": "backups"},
+        shards=4, snapshots={"claim": "backups", "every": "never"},
         server={"antiAffinity": "required"},
         worker={"job": JOB | {"epochs": 1000000},
-                "flags": {"slow-factor": 500}, **DATA})
+                "flags": {"slow-factor": 1000}, **DATA})
     assert sorted(s["zone"] for s in release.servers().values()) == list("aab")
     release.run_until(lambda: all(
         budget["status"]["disruptionsAllowed"] == 1
@@ -278,7 +280,7 @@ def test_training_continues_through_a_rolling_restart(release):
         # Like a new image, this restarts both StatefulSets at once.
         changed = {"podAnnotations": {"revision": "2"}}
         release.upgrade(server=changed, coordinator=changed)
-        release.await_training()
+        release.await_training(total=2048)
 
     assert [pod.process.poll() for pod in old] == [0] * 4
     servers = release.servers()
@@ -288,6 +290,8 @@ def test_training_continues_through_a_rolling_restart(release):
     release.paramo("job stop clicks")
     release.await_workers()
 
+    # A schedule that began before the first table would wait for a minute.
+    release.upgrade(snapshots={"every": "1h"})
     release.run_until(lambda: release.paramo("snapshot list --from /snapshots"))
     release.upgrade(snapshots={"every": "never"})
     assert release.paramo("snapshot schedules") == []
@@ -477,7 +481,7 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
 
     def pods():
         return release.api.get(f"{release.path}/pods")["items"]
-    wait_until(lambda: len(pods()) == 7)
+    wait_until(lambda: len(pods()) == 7, period=0.3)
     [worker] = pods()[-1]["spec"]["containers"]
     assert worker["image"].endswith("-cuda")
     assert worker["resources"]["limits"] == {"nvidia.com/gpu": "2"}
@@ -550,7 +554,8 @@ def test_a_rollback_works_once_a_recreated_job_is_deleted(release):
 def render(settings, values=""):
     return subprocess.run(
         ["helm", "template", "ads", CHART, "--set", settings, "--values", "-"],
-        input=values, text=True, capture_output=True)
+        input=values, text=True, capture_output=True,
+        env=os.environ | THRIFTY_GO)
 
 
 def test_operators_get_their_custom_resources():

@@ -77,10 +77,11 @@ class Network:
             stderr=subprocess.PIPE)
         self._await_zone()
 
-    def start(self, command, **options):
+    def start(self, command, variables=None, **options):
         # Shared memory would bypass the addresses under test.
-        return self._exit_stack.enter_context(started(
-            command, env={**os.environ, "PARAMO_SHM": "off"}, **options))
+        env = {**os.environ, "PARAMO_SHM": "off", **(variables or {})}
+        return self._exit_stack.enter_context(
+            started(command, env=env, **options))
 
     def add_host(self, *addresses):
         host = Host(self)

@@ -17,6 +17,10 @@ from support.waiting import TIMEOUT, wait_until
 # Options of `started` for a process whose output `finish` returns.
 PIPED = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
 
+# Variables for programs in Go. Idle threads of its scheduler spin, and its
+# garbage collector trades memory for processor time.
+THRIFTY_GO = {"GOMAXPROCS": "1", "GOGC": "400"}
+
 # The command `python` for programs that import PyTorch; see preloaded.py.
 TORCH_PYTHON = [sys.executable, preloaded.__file__]
 _PYTHON_FILE = "PRELOADED_PYTHON_FILE"

@@ -10,7 +10,7 @@ import re
 import socket
 import time
 
-from support.processes import spawn
+from support.processes import THRIFTY_GO, spawn
 from support.waiting import wait_until
 
 
@@ -32,7 +32,8 @@ class Minio:
             env={"PATH": os.environ["PATH"], "HOME": str(self._folder),
                  "MINIO_ROOT_USER": ACCESS_KEY,
                  "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_UPDATE": "off",
-                 "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"})
+                 "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off",
+                 **THRIFTY_GO})
         wait_until(self._is_ready)
 
     def kill(self):
