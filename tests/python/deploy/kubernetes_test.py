@@ -79,6 +79,18 @@ with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
             print("started", flush=True)
 """
 
+# Runs a program that pauses after each epoch, when it prints. A worker would
+# otherwise train at full speed while it waits for the next event of the test.
+PACED = """
+import os, runpy, sys, time
+def print_and_pause(text):
+    print(text, flush=True)
+    time.sleep(1 if "ended" in text else 0)
+sys.argv.pop(0)
+sys.path[0] = os.path.dirname(sys.argv[0])
+runpy.run_path(sys.argv[0], {"print": print_and_pause}, "__main__")
+"""
+
 # Evaluates the served version of deploy/helm/example/train.py.
 SCORER = """
 import os, runpy, paramo.torch
@@ -431,7 +443,8 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
         return release.items("batch", "jobs")[0]["status"]
 
     command = example["worker"]["command"]
-    example["worker"]["command"] = [*command, "--epochs=1000000"]
+    example["worker"]["command"] = [
+        command[0], "-c", PACED, *command[1:], "--epochs=1000000"]
     release.apply(shards=2, replicationFactor=1, server={"replicas": 1},
                   **example)
     victim, survivor = release.run_until(both_train)
