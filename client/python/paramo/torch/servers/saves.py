@@ -39,7 +39,7 @@ class Saves:
         self._extras = Extras(state.optimizer, state.extras)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
-        self.buffers = model and SteppedBuffers(model.parts)
+        self.buffers = SteppedBuffers(model.parts) if model else None
         self._own_steps = self._missed = 0
         self._are_extras_due = self._has_taken_over = False
         self._token: object = None  # of the membership in the last step
