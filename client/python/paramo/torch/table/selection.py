@@ -131,8 +131,9 @@ def choose(model: nn.Module, optimizer: optim.Optimizer,
     """
     groups = {parameter: group for group in optimizer.param_groups
               for parameter in group["params"]}
-    uses = Counter[Tensor](parameter for module in model.modules()
-                           for parameter in module.parameters(recurse=False))
+    # With a generator, callers.py would take Counter for the program.
+    uses = Counter[Tensor]([x for module in model.modules()
+                            for x in module.parameters(recurse=False)])
     names = embedding_names(model)
     reasons = {x: obstacle(x, uses) for _, x in embeddings(model)}
     wanted = None if tables is None else _named(tables, names, reasons)
