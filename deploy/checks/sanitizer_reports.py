@@ -38,7 +38,8 @@ def is_library_race(report: str) -> bool:
     # It sees neither gRPC close descriptors (tsan.supp) nor memfd_create and
     # openat open them, so a reused number looks like the same file.
     return any(sides) or "paramo::SharedMemory::Make(" in report or (
-        "#0 accept4 " in report and "directory_store.cc" in report)
+        "#0 accept4 " in report
+        and ("directory_store.cc" in report or "#0 closedir " in report))
 
 
 def main(directory: Path) -> int:
