@@ -196,6 +196,16 @@ def test_an_exception_saves_no_part_of_its_iteration(start, last_call):
         run.assert_has(BATCHES[:2])
 
 
+@pytest.mark.parametrize("placement", ["servers"])
+def test_an_exception_keeps_the_buffers_of_a_checkpoint(start, client, name):
+    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
+        run.train(BATCHES[:2]).model.calls.fill_(7)
+        run.optimizer.checkpoint()
+        run.model(BATCHES[2])
+        raise ZeroDivisionError
+    assert attached(client, name).calls == 7
+
+
 def test_an_exception_saves_the_statistics_of_the_last_step(client, name):
     def build():
         model = torch.nn.BatchNorm1d(4)

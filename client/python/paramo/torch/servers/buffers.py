@@ -1,4 +1,4 @@
-"""Remembers a model's buffers as they were at its last step."""
+"""Remembers a model's buffers as they were at its last step or checkpoint."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ class SteppedBuffers:
         self._marks = {name: _mark(x) for name, x in self._buffers()}
         self._copies: dict[str, Tensor] = {}
 
-    def note_step(self) -> None:
-        pairs = []
+    def remember(self) -> None:
+        # A list is copied in one operation only if its types are equal.
+        lists: dict[object, list[tuple[Tensor, Tensor]]] = {}
         for name, buffer in self._buffers():
             mark, copy = _mark(buffer), self._copies.get(name)
             # The kernels of BatchNorm do not raise the version of statistics.
@@ -33,8 +34,9 @@ class SteppedBuffers:
                 if copy is None or _form(copy) != _form(buffer):
                     copy = self._copies[name] = torch.empty_like(buffer)
                 self._marks[name] = mark
+                pairs = lists.setdefault((copy.dtype, copy.device), [])
                 pairs.append((copy, buffer.detach()))
-        if pairs:
+        for pairs in lists.values():
             private.foreach_copy(*map(list, zip(*pairs, strict=True)))
 
     @contextlib.contextmanager

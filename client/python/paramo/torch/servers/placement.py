@@ -203,6 +203,8 @@ class OnServers(Placement):
             self._residuals.store()
 
     def save(self) -> None:
+        if self._saves.buffers:
+            self._saves.buffers.remember()
         self._saves.save()
 
     def blocks(self, cluster: Cluster) -> bool:

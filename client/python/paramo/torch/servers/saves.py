@@ -112,7 +112,7 @@ class Saves:
             return
         model.values.forget_loads()
         assert self.buffers is not None
-        self.buffers.note_step()
+        self.buffers.remember()
         is_early = own < (self._interval.every or 0) and own & (own - 1) == 0
         if is_early and not self._interval.is_due():
             if team_of(self._cluster).is_leader and self._guard.allows():
