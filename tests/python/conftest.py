@@ -6,7 +6,6 @@ import itertools
 import os
 import shutil
 import struct
-import sys
 import tempfile
 import threading
 from multiprocessing.util import Finalize
@@ -105,13 +104,6 @@ def long_leases(request, local_faults):
         yield
         timer.cancel()
         timer.join()
-
-
-@pytest.fixture(autouse=True)
-def rare_heartbeats(monkeypatch):
-    """A run's heartbeats would disturb the tests that count its requests."""
-    if presence := sys.modules.get("paramo.torch.run.presence"):
-        monkeypatch.setattr(presence, "BEAT_SECONDS", 3600.0)
 
 
 @pytest.fixture(scope="session")

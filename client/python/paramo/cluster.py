@@ -98,8 +98,10 @@ def connect(address: str | LocalCluster | None = None, *,
         core = _core.connect(address or "", _milliseconds(timeout, "timeout"),
                              _milliseconds(deadline, "deadline"), threads,
                              keep_memory, os.fspath(tls_dir))
-        return Cluster(core, address or os.environ.get("PARAMO_ADDRESS", ""),
-                       local)
+        address = address or os.environ.get("PARAMO_ADDRESS", "")
+        cluster = Cluster(core, address, local)
+        cluster._connect_options = {"deadline": deadline, "tls_dir": tls_dir}
+        return cluster
     except BaseException:
         if local is not None:
             local.close()
@@ -120,6 +122,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         # These save the state that a model's workers hold in this process.
         self._around_snapshot = contextlib.nullcontext
         self._before_close: Callable[[], None] = lambda: None
+        self._connect_options: dict[str, Any] = {}
         self.address = address
         _open.add(self)
 

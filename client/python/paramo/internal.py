@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from paramo import _core
-from paramo.cluster import Cluster
+from paramo.cluster import Cluster, connect
 from paramo.connection import Ack
 from paramo.dense import Dense
 from paramo.errors import FailedPrecondition, NotFound, ParamoError
@@ -58,6 +58,11 @@ class Link:
             yield
         finally:
             self._cluster._job = job
+
+    def connect_again(self) -> Cluster:
+        """Opens a connection whose requests are not among this one's stats."""
+        options = self._cluster._connect_options
+        return connect(self._cluster.address, keep_memory=False, **options)
 
     def on_write(self, settle: Callable[[], None]) -> None:
         """Installs the function that `settle` calls."""

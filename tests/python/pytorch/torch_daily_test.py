@@ -7,6 +7,7 @@ import threading
 import paramo
 import pytest
 from support.jobs import run_workers
+from support.waiting import wait_until
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
@@ -136,6 +137,25 @@ def test_a_new_run_is_refused_while_another_is_alive(
         run.train(BATCHES[:2])
         run_workers(address, 1, intrude)
         run.train(BATCHES[2:]).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["servers", "replicate"])
+def test_heartbeats_are_not_among_the_programs_requests(
+    start, client, cluster, name, monkeypatch
+):
+    def version():
+        return (
+            paramo.Records(cluster, f"{name}.model")
+            .get(["alive"])["alive"]
+            .version
+        )
+
+    monkeypatch.setattr(presence, "BEAT_SECONDS", 0.01)
+    with (run := start(None)).optimizer:
+        run.train(BATCHES[:1])
+        before, first = client.stats, version()
+        wait_until(lambda: version() > first + 2)
+        assert client.stats == before
 
 
 def test_a_reset_under_the_default_name_spares_another_process(

@@ -26,6 +26,7 @@ BEAT_SECONDS = 1.0
 SILENCE_SECONDS = 5.0  # also longer than the default lease of a job
 _PEER_SECONDS = 1800.0  # for the peers of this process to close their run too
 _POLL_SECONDS = 0.1
+_JOIN_SECONDS = 2.0
 
 _attended: set[tuple[str, str | None]] = set()  # scopes and labels, if finished
 
@@ -40,6 +41,8 @@ class Presence:
         self._lock, self._stopped = threading.Lock(), threading.Event()
         self._version = 0  # of the last heartbeat
         self._scope_at_start = ""
+        self._thread: threading.Thread | None = None
+        self._apart: Records | None = None  # on the heartbeats' connection
         self._leads: Callable[[], int] = lambda: 0
 
     def claim(self, prepare: Callable[[], None]) -> None:
@@ -79,18 +82,20 @@ class Presence:
     def start(self, leads: Callable[[], int]) -> None:
         """Writes heartbeats while `leads` returns the number of workers."""
         self._scope_at_start, self._leads = self._scope(), leads
-        self.beat()
-        thread = threading.Thread(
+        self._beat(self._records)
+        self._thread = threading.Thread(
             target=_keep_beating,
             args=(weakref.ref(self), self._stopped),
             name="paramo-presence",
             daemon=True,
         )
-        thread.start()
+        self._thread.start()
 
     def stop(self, has_ended: bool) -> None:
         """`has_ended`: the next run need not wait for the silence."""
         self._stopped.set()
+        if self._thread:  # closes its connection, unless the servers are silent
+            self._thread.join(_JOIN_SECONDS)
         if has_ended:
             with self._lock, contextlib.suppress(ParamoError):
                 version, self._version = self._version, 0
@@ -100,13 +105,25 @@ class Presence:
     def note_finish(self) -> None:
         _attended.add((self._scope(), self._label))
 
-    def beat(self) -> None:
+    def beat_apart(self, cleanup: contextlib.ExitStack) -> None:
+        """Uses a connection of its own, so that the program's `stats` count
+        only the program's requests. `cleanup` closes it."""
+        with contextlib.suppress(ParamoError):
+            if self._apart is None and self._leads():
+                cluster = cleanup.enter_context(self._link.connect_again())
+                self._apart = Records(cluster, self._store.table)
+            if self._apart:
+                self._beat(self._apart)
+
+    def _beat(self, records: Records) -> None:
         with self._lock, contextlib.suppress(ParamoError):
             workers = not self._stopped.is_set() and self._leads()
             if workers and self._scope() == self._scope_at_start:
-                found, version = self._read()
+                found, version = self._read(records)
                 if found.get("run") == self._label:
-                    self._version = self._commit(version, workers=workers)
+                    changes = {ALIVE: self._encode(workers=workers)}
+                    expect = {ALIVE: version}
+                    self._version = records.commit(changes, expect) or 0
 
     def _await_end(self, hint: str) -> int | None:
         """Returns the record's version, or None if it names this run."""
@@ -155,9 +172,12 @@ class Presence:
             hint=hint,
         )
 
-    def _read(self) -> tuple[dict[str, Any], int]:
+    def _read(
+        self, records: Records | None = None
+    ) -> tuple[dict[str, Any], int]:
         """Ignores a record that a copy or a restore has brought along."""
-        if (found := self._records.get([ALIVE]).get(ALIVE)) is None:
+        found = (records or self._records).get([ALIVE]).get(ALIVE)
+        if found is None:
             return {}, 0
         fields = json.loads(found.value)
         is_here = fields.get("scope") == self._scope()
@@ -181,6 +201,7 @@ def _process() -> str:
 
 def _keep_beating(ref: weakref.ref[Presence], stopped: threading.Event) -> None:
     """Does not keep a run alive that the program has dropped."""
-    while not stopped.wait(BEAT_SECONDS) and (presence := ref()):
-        presence.beat()
-        del presence
+    with contextlib.ExitStack() as cleanup:
+        while not stopped.wait(BEAT_SECONDS) and (presence := ref()):
+            presence.beat_apart(cleanup)
+            del presence
