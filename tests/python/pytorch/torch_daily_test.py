@@ -227,6 +227,24 @@ def test_a_new_run_keeps_the_offsets_of_a_stream(start):
     assert_weights(day(start("tuesday", seed=1), 24).model, BATCHES)
 
 
+def test_a_restart_warns_of_a_partition_that_has_disappeared(start):
+    def day(label, partitions, until=None):
+        def read(_, offset):
+            return ((x, x + 1) for x in range(offset, 8))
+
+        stream = remote.Stream(partitions, read, 4, follow=False)
+        with (run := start(label)).optimizer as optimizer:
+            for ids in optimizer.batches(stream):
+                if run.train([ids]).optimizer.run_steps == until:
+                    raise ZeroDivisionError
+
+    day("monday", ["a"])
+    with pytest.raises(ZeroDivisionError):
+        day("tuesday", ["b", "c"], until=1)
+    with pytest.warns(remote.DifferenceWarning, match="1 partition.* 'b', dis"):
+        day("tuesday", ["c"])
+
+
 def test_a_run_without_steps_stays_unfinished(start):
     finished(start("monday"), BATCHES[:2])
     with pytest.warns(remote.DifferenceWarning, match="run_steps"):

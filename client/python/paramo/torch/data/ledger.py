@@ -124,7 +124,7 @@ class Ledger:
         """Returns that of a new run, which keeps only a stream's offsets."""
         if self.data.get("kind") != "stream":
             return Ledger()
-        self.epoch = 0
+        self.epoch = self.cursor = 0
         for lane in self.lanes:
             lane.epoch = 0
         return self.released()

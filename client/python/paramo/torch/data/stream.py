@@ -176,7 +176,8 @@ class _Reader:
 
 class StreamSource:
     """A partition is a lane. While it is not listed, the lane's `state` counts
-    the partitions that have appeared since."""
+    the partitions that have appeared since. Without `follow`, the ledger's
+    `cursor` is 1 more than the last epoch that has begun."""
 
     break_ends_epoch = False
 
@@ -191,9 +192,13 @@ class StreamSource:
         me, epoch = turn.roster.me, turn.epoch
         ledger.epoch = epoch
         listed = self._stream._listed(must_be_fresh=not self._has_listed)
-        self._has_listed = True
+        is_first, self._has_listed = not self._has_listed, True
         if listed is not None:
+            if is_first and ledger.cursor > epoch and not self._stream.follow:
+                self._warn_of_unfinished(ledger, listed)
             self._follow(ledger, listed)
+            if listed and not self._stream.follow:
+                ledger.cursor = epoch + 1
         names = {lane.key for lane in ledger.lanes if lane.state is None}
         for lane in ledger.lanes:
             held = turn.held.get(lane.claim)
@@ -253,6 +258,17 @@ class StreamSource:
             return True
         self._due_at = 0.0
         return partition not in listed
+
+    @staticmethod
+    def _warn_of_unfinished(ledger: Ledger, listed: list[Partition]) -> None:
+        """Called when a worker joins an epoch that has begun."""
+        lanes = (x for x in ledger.lanes if x.epoch <= ledger.epoch)
+        if gone := {x.key for x in lanes if x.state is None} - set(listed):
+            warn(
+                f"{len(gone)} partition(s) of this epoch, such as "
+                f"{min(gone, key=str)!r}, disappeared before this worker "
+                "started, and may not have been read to their end"
+            )
 
     @staticmethod
     def _follow(ledger: Ledger, listed: list[Partition]) -> None:
