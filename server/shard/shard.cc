@@ -121,11 +121,9 @@ void Shard::Append(RecordKind kind, Rope payload, Durability durability,
                    unlogged);
 }
 
-SectionTask* Shard::TakeWaiting(Lsn lsn) {
-  if (waiting_.empty() || waiting_.front().lsn != lsn) return nullptr;
-  SectionTask* task = waiting_.front().task;
-  waiting_.pop_front();
-  return task;
+SectionTask* Shard::WaitingFor(Lsn lsn) const {
+  if (waiting_.empty() || waiting_[0].lsn != lsn) return nullptr;
+  return waiting_[0].task;
 }
 
 Refusal Shard::Fence(const SectionTask& task) const {

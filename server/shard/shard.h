@@ -337,7 +337,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   const ShardConfig& config() const { return replica_->config(); }
   Lsn applied() const { return state_.applied(); }
   Lsn appended() const { return replica_->last(); }
-  SectionTask* TakeWaiting(Lsn lsn);
+  SectionTask* WaitingFor(Lsn lsn) const;  // `lsn` is the next to apply
 
   // Ends a task: fills the reply's common fields and calls done.
   void Finish(SectionTask* task);

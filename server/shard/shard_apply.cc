@@ -26,9 +26,8 @@ bool Shard::HasRoomFor(const Record& record) const {
 }
 
 bool Shard::Ready(const Record& record) {
-  const bool ours = !waiting_.empty() && waiting_.front().lsn == record.lsn();
-  const absl::StatusOr<bool> ready = residency_.Ready(
-      record, ours ? waiting_.front().task : nullptr, replaying());
+  const absl::StatusOr<bool> ready =
+      residency_.Ready(record, WaitingFor(record.lsn()), replaying());
   if (ready.ok()) return *ready;
   replica_->Stop(absl::Status(
       ready.status().code(),
@@ -41,7 +40,7 @@ void Shard::Apply(const Record& record) {
   const Lsn lsn = record.header.lsn;
   state_.FinishRound();
   flush_.RecordApplied(LoggedBytes(record.header));
-  SectionTask* task = TakeWaiting(lsn);
+  SectionTask* task = WaitingFor(lsn);
   // Reading the clock for every record would show in small pushes. A
   // ClosedRound measures its own time.
   constexpr Lsn kTimedEvery = 17;
@@ -68,7 +67,9 @@ absl::Status Shard::ApplyAndResume(const Record& record, SectionTask* task) {
     FaultPoint("server.round.committed");
   }
   ReplicatedState::Changes changes;
+  // After an error the task is still waiting, so that StepDown refuses it.
   PARAMO_RETURN_IF_ERROR(state_.Apply(record, task, changes));
+  if (task != nullptr) waiting_.pop_front();
   if (own_push) FaultPoint("server.push.applied");
   if (task != nullptr) Finish(task);
   if (changes.push) Settle(*changes.push);

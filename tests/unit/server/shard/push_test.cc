@@ -94,6 +94,25 @@ TEST_F(PushTest, Rule2_1_ANumberIsNotSettledBeforeItsPushIsCommitted) {
   EXPECT_THAT(h_.Row(keys_[0]), Each(-1));
 }
 
+TEST_F(PushTest, APushWhoseRecordStopsTheReplicaIsAnswered) {
+  ShardHarness other;
+  other.Apply();
+  other.Push(Numbered(1), {keys_[0]}, {1, 1, 1});
+  // This record takes the number without the session's gate knowing of it, so
+  // the record of the next push cannot be applied.
+  h_.port().Hold();
+  h_.shard().PostToReplica([&](Replica& replica, absl::Duration now) {
+    replica.Append(RecordKind::kPush, other.port().log().back().payload,
+                   Durability::kWritten, now);
+  });
+  auto push = h_.Push(Numbered(1), {keys_[0]}, {1, 1, 1});
+  EXPECT_FALSE(push->done());
+  h_.port().Go();
+  EXPECT_EQ(h_.shard().replica().role(), Role::kStopped);
+  ASSERT_TRUE(push->done());
+  EXPECT_EQ(push->code(), absl::StatusCode::kUnavailable);
+}
+
 TEST_F(PushTest, EarlyPushIsHeldUntilTheGapFills) {
   auto second = h_.Push(Numbered(2), {keys_[0]}, {10, 10, 10});
   EXPECT_FALSE(second->done());
