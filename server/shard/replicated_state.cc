@@ -152,11 +152,7 @@ absl::Status ReplicatedState::ApplyPush(const Record& record, SectionTask* task,
     session->RecordParts(header.seq, push.reply.parts);
   }
   // A worker that has left ends no step, because a successor may have its rank.
-  // The end of a step belongs to the last part, and is rejected with it.
-  const bool ends_step = membership != nullptr && !membership->left &&
-                         header.end_of_clock() &&
-                         (push.parts.empty() || !push.parts.back().rejected());
-  if (ends_step) {
+  if (membership != nullptr && !membership->left && push.ends_step()) {
     membership->job->EndStep(membership->worker, header, outcome);
     changes.job = membership->job;
   }

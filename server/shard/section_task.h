@@ -89,6 +89,11 @@ struct SectionTask : StrandTask {
   mutable bool waits_for_workers = false;
 
   const wire::SectionHeader& header() const { return section.header; }
+  // The end of a step belongs to the last part, and is rejected with it.
+  bool ends_step() const {
+    return header().end_of_clock() &&
+           (parts.empty() || !parts.back().rejected());
+  }
   // Lets its rows be evicted, and other requests load theirs.
   void ReleaseRows() {
     for (TablePart& part : parts) part.pinned.reset();

@@ -275,6 +275,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   // shard_push.cc
   void Push(SectionTask* task);
   void HandleFresh(SectionTask* task, SessionGate* gate);
+  void AppendPush(SectionTask* task);
   void AnswerDuplicate(SectionTask* task, const Session& session);
   void TakeHeld(SessionId session);
   Refusal Validate(SectionTask& task);

@@ -99,6 +99,12 @@ void Shard::Settle(const wire::SectionHeader& header) {
 // Answers the pulls and closes the rounds that a record of `kind` has freed.
 void Shard::ResumeJob(ShardJob& job, RecordKind kind) {
   if (kind == RecordKind::kPush) {
+    if (job.closing()) {
+      // The close may commit with this push. The pulls behind the push must be
+      // parked by then, and no response should wait for the whole round.
+      RunBehind();
+      if (deferral_ == Deferral::kIfPullsWait) deferral_ = Deferral::kAlways;
+    }
     CloseCompleteRounds(job);
     AnswerParked(job);  // ssp: the slowest may have moved
     return;

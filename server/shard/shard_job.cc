@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdlib>
+#include <iterator>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -157,6 +158,17 @@ void ShardJob::EndStep(WorkerId worker, const wire::SectionHeader& header,
   }
   staleness_.Record(policy_->StalenessOf(header.clock));
   policy_->EndClock(worker, header.clock);
+  // The end of a clock also ends all earlier ones.
+  for (auto ends = expected_ends_.begin();
+       ends != expected_ends_.end() && ends->first <= header.clock;) {
+    ends->second.erase(worker);
+    ends = ends->second.empty() ? expected_ends_.erase(ends) : std::next(ends);
+  }
+}
+
+void ShardJob::ExpectEnd(WorkerId worker, WorkerClock clock) {
+  if (policy_->AdmitPush(worker, clock) != Admission::kAccumulate) return;
+  expected_ends_[clock].insert(worker);
 }
 
 absl::StatusOr<std::unique_ptr<ClosedRound>> ShardJob::CloseRound(Lsn lsn) {
@@ -177,7 +189,7 @@ absl::StatusOr<std::unique_ptr<ClosedRound>> ShardJob::CloseRound(Lsn lsn) {
 
 bool ShardJob::BeginCloseIfComplete() {
   if (closing_ || frozen_) return false;
-  if (draining() || policy_->CompleteRound().has_value()) return BeginClose();
+  if (draining() || IsRoundComplete()) return BeginClose();
   if (sync_.deadline_ms > 0 && deadline_ == absl::InfiniteDuration() &&
       policy_->RoundHasContributor()) {
     deadline_ = context_.clock.Now() + absl::Milliseconds(sync_.deadline_ms);
@@ -190,6 +202,13 @@ bool ShardJob::BeginCloseIfOverdue(absl::Duration now) {
   return deadline_ <= now && !closing_ && !frozen_ && BeginClose();
 }
 
+bool ShardJob::IsRoundComplete() const {
+  const auto ends = expected_ends_.find(policy_->open_round());
+  return ends == expected_ends_.end()
+             ? policy_->CompleteRound().has_value()
+             : policy_->RoundIsCompleteAfter(ends->second.size());
+}
+
 bool ShardJob::BeginClose() {
   closing_ = true;
   StopDeadline();
@@ -199,6 +218,7 @@ bool ShardJob::BeginClose() {
 void ShardJob::StepDown() {
   no_room_since_.reset();
   closing_ = false;
+  ForgetExpectedEnds();
   StopDeadline();
 }
 

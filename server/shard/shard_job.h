@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "absl/container/flat_hash_set.h"
 #include "absl/functional/function_ref.h"
 #include "common/clock/clock.h"
 #include "server/shard/cluster_view.h"
@@ -37,8 +38,8 @@ struct JobContext {
 };
 
 // Members, clocks and contributions are replicated: only applied records change
-// them. Deadlines and parked pulls exist on the primary alone. Threads: the
-// shard's strand.
+// them. Deadlines, expected ends and parked pulls exist on the primary alone.
+// Threads: the shard's strand.
 class ShardJob {
  public:
   ShardJob(const JobView& view, const JobContext& context);
@@ -72,8 +73,14 @@ class ShardJob {
   // Errors: DATA_LOSS  a contribution kept in a file is damaged
   absl::StatusOr<std::unique_ptr<ClosedRound>> CloseRound(Lsn lsn);
 
+  // Notes a push that is logged but not applied, and whose EndStep will follow
+  // before any change of members or tables.
+  void ExpectEnd(WorkerId worker, WorkerClock clock);
+  void ForgetExpectedEnds() { expected_ends_.clear(); }
+
   // The primary's decisions. After true, the caller appends the record that
-  // closes the open round. An incomplete round starts its deadline.
+  // closes the open round. Expected ends count, because their records precede
+  // that one. An incomplete round starts its deadline.
   bool BeginCloseIfComplete();
   bool BeginCloseIfOverdue(absl::Duration now);
   bool closing() const { return closing_; }
@@ -103,6 +110,7 @@ class ShardJob {
   absl::Status Restore(const v1::JobSyncState& proto);
 
  private:
+  bool IsRoundComplete() const;
   bool BeginClose();
   void StopDeadline();
   void NoteUnparked(const std::vector<SectionTask*>& pulls);
@@ -121,6 +129,9 @@ class ShardJob {
   bool frozen_ = false;
 
   bool closing_ = false;  // a close record is appended and not yet applied
+  // By clock, the members that the policy does not yet count as having ended
+  // it. No set is empty.
+  std::map<WorkerClock, absl::flat_hash_set<WorkerId>> expected_ends_;
   absl::Duration deadline_ = absl::InfiniteDuration();  // of the open round
   std::optional<absl::Duration> no_room_since_;
   std::multimap<WorkerClock, SectionTask*> parked_;

@@ -118,8 +118,9 @@ void Shard::Propose(RecordKind kind, std::string payload) {
   const Durability level = kind == RecordKind::kCatalogue
                                ? Durability::kSynced
                                : tables().control_level();
+  for (auto& [id, job] : jobs()) job->ForgetExpectedEnds();  // rule 5.7
+  proposed_ = appended() + 1;
   Append(kind, Rope::FromString(std::move(payload)), level);
-  proposed_ = appended();
 }
 
 // The bound is of a session that nobody has: below it, all are of before.

@@ -50,7 +50,8 @@ void Shard::Pull(SectionTask* task) {
 Lsn Shard::NeededLsn(const SectionTask& task) const {
   const wire::SectionHeader& header = task.header();
   const Lsn floor = header.has(wire::kFloorLsn) ? header.floor_lsn : 0;
-  return task.follows_push ? std::max(floor, appended()) : floor;
+  if (!task.follows_push || waiting_.empty()) return floor;
+  return std::max(floor, waiting_[waiting_.size() - 1].lsn);
 }
 
 // A push of the same request that waits for its rows, for a snapshot's cut, or

@@ -237,7 +237,20 @@ void Shard::HandleFresh(SectionTask* task, SessionGate* gate) {
   }
   header.shard = options_.id;
   if (!header.has(wire::kExamples)) header.examples = 1;
+  AppendPush(task);
+}
+
+// Rule 5.7: the close of a round follows the push that completes it at once.
+// A proposed record may change the members or tables before the push applies.
+void Shard::AppendPush(SectionTask* task) {
+  const wire::SectionHeader& header = task->header();
+  const JobMember* member = task->ends_step() && applied() >= proposed_
+                                ? jobs().MemberOf(header.session)
+                                : nullptr;
+  ShardJob* job = member != nullptr && !member->left ? member->job : nullptr;
+  if (job != nullptr) job->ExpectEnd(member->worker, header.clock);
   Append(RecordKind::kPush, EncodePush(*task), DurabilityOf(*task), task);
+  if (job != nullptr) CloseCompleteRounds(*job);
 }
 
 void Shard::AnswerDuplicate(SectionTask* task, const Session& session) {

@@ -77,8 +77,8 @@ class SyncPolicy {
   virtual void PassEmptyRounds(WorkerClock /*contributed*/) {}
   // Somebody has ended the open round: its deadline may close it.
   virtual bool RoundHasContributor() const { return false; }
-  // The open round is complete, or will be when one more member ends it.
-  virtual bool RoundIsNearlyComplete() const { return false; }
+  // The open round is complete, or will be when `ends` more members end it.
+  virtual bool RoundIsCompleteAfter(size_t /*ends*/) const { return false; }
 
   // Steps that all live members have finished, and that the fastest has.
   WorkerClock SlowestClock() const;

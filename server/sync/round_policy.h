@@ -27,7 +27,9 @@ class RoundPolicy final : public SyncPolicy {
   void CloseRound(WorkerClock round) override;
   void PassEmptyRounds(WorkerClock contributed) override;
   bool RoundHasContributor() const override { return ended_ > 0; }
-  bool RoundIsNearlyComplete() const override { return ended_ + 1 >= Needed(); }
+  bool RoundIsCompleteAfter(size_t ends) const override {
+    return ended_ + ends >= Needed();
+  }
 
   // Every contribution to a round is computed at the same values.
   WorkerClock StalenessOf(WorkerClock clock) const override {

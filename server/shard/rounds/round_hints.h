@@ -16,7 +16,7 @@ class RoundHints {
     size_t bytes = 0;
     bool closing = false;
     for (const auto& [id, job] : jobs) {
-      if (job->policy().RoundIsNearlyComplete()) bytes += job->rounds().bytes();
+      if (job->policy().RoundIsCompleteAfter(1)) bytes += job->rounds().bytes();
       closing = closing || job->closing();
     }
     due_bytes_.store(bytes, std::memory_order_relaxed);

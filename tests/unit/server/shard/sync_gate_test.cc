@@ -1,6 +1,9 @@
 // A bsp job on one shard: rounds, parked pulls, joins and deaths.
 #include <gmock/gmock.h>
 
+#include <algorithm>
+#include <array>
+
 #include "common/base/limits.h"
 #include "tests/unit/server/shard/shard_harness.h"
 
@@ -36,6 +39,11 @@ class SyncGateTest : public ::testing::Test {
     header.session_epoch = 1;
     header.clock = clock;
     return header;
+  }
+
+  int64_t LoggedCloses() {
+    return std::ranges::count(h_.port().log(), RecordKind::kRoundClose,
+                              &Record::kind);
   }
 
   ShardHarness h_{SyncKind::kBsp};
@@ -93,6 +101,78 @@ TEST_F(SyncGateTest, RoundIsAppliedWhenAllHaveEndedIt) {
   EXPECT_EQ(second->outcome(), Outcome::kAccumulated);
   EXPECT_THAT(h_.Row(key_), Each(-5));  // -(1/4 * 2 + 3/4 * 6)
   EXPECT_EQ(h_.counters().rounds.Value(), 1u);
+}
+
+TEST_F(SyncGateTest, Rule5_7_TheCloseFollowsPushesThatAreNotCommitted) {
+  h_.port().Hold();
+  auto first = h_.Push(Step(100, 0, 1), {key_}, {2, 2, 2});
+  auto second = h_.Push(Step(101, 0, 1), {key_}, {4, 4, 4});
+  EXPECT_EQ(LoggedCloses(), 1);
+  auto pull = h_.Pull(At(100, 1), {key_});
+  h_.port().TellAllBut(1);
+  EXPECT_TRUE(second->done());
+  EXPECT_FALSE(pull->done());
+  h_.port().Go();
+  EXPECT_THAT(pull->rows_out, Each(-3));
+  EXPECT_EQ(LoggedCloses(), 1);
+}
+
+TEST_F(SyncGateTest, Rule5_7_AWorkerCountsOnceAndOnlyWithAnAcceptedEnd) {
+  h_.port().Hold();
+  wire::SectionHeader half = Step(101, 0, 1);
+  half.flags = 0;
+  const std::array pushes = {
+      h_.Push(Step(100, 1, 1), {key_}, {2, 2, 2}),  // ends step 0 as well
+      h_.Push(Step(100, 0, 2), {key_}, {2, 2, 2}),
+      h_.Push(Step(100, 0, 3), {key_}, {2, 2, 2}),
+      h_.Push(half, {key_}, {4, 4, 4}),
+      h_.Push(Step(101, 0, 2), {key_}, {4, 4})};  // of the wrong width
+  for (size_t left = pushes.size(); left-- > 0;) h_.port().TellAllBut(left);
+  EXPECT_EQ(pushes.back()->code(), absl::StatusCode::kInvalidArgument);
+  EXPECT_EQ(LoggedCloses(), 0);
+}
+
+TEST_F(SyncGateTest, Rule5_7_TheNextCloseFollowsWhenTheFirstIsApplied) {
+  h_.port().Hold();
+  const std::array pushes = {h_.Push(Step(100, 0, 1), {key_}, {2, 2, 2}),
+                             h_.Push(Step(101, 0, 1), {key_}, {4, 4, 4}),
+                             h_.Push(Step(100, 1, 2), {key_}, {6, 6, 6}),
+                             h_.Push(Step(101, 1, 2), {key_}, {8, 8, 8})};
+  h_.port().TellAllBut(2);
+  EXPECT_FALSE(pushes[2]->done());
+  EXPECT_EQ(LoggedCloses(), 2);
+  h_.port().Go();
+  EXPECT_THAT(h_.Row(key_), Each(-3 - 7));
+}
+
+// A snapshot's cut delays the close until a join is in the log before it.
+TEST_F(SyncGateTest, Rule5_7_OnlyAppliedPushesCountWhileMembersChange) {
+  h_.port().Hold();
+  auto first = h_.Push(Step(100, 0, 1), {key_}, {2, 2, 2});
+  h_.shard().SetHold(std::make_shared<CutLimits>());
+  auto second = h_.Push(Step(101, 0, 1), {key_}, {4, 4, 4});
+  h_.Join(2, 102, kUndecidedRound);
+  h_.shard().SetHold(nullptr);
+  EXPECT_EQ(LoggedCloses(), 0);
+  h_.port().Go();
+  EXPECT_TRUE(second->done());
+  h_.Join(2, 102, /*first=*/0);
+  h_.Push(Step(102, 0, 1), {key_}, {6, 6, 6});
+  EXPECT_THAT(h_.Row(key_), Each(-4));
+}
+
+TEST_F(SyncGateTest, Rule5_7_ARoundThatCommitsWithItsPushIsFinishedLater) {
+  h_.Push(Step(100, 0, 1), {key_}, {2, 2, 2});
+  h_.port().Hold();
+  auto [push, pull] = h_.PushPull(Step(101, 0, 1), {key_}, {4, 4, 4});
+  const Lsn close = h_.shard().replica().last();
+  h_.shard().PostToReplica([close](Replica& replica, absl::Duration now) {
+    replica.OnLogged(close, Durability::kSynced, now);
+  });
+  EXPECT_TRUE(push->done());
+  EXPECT_THAT(pull->rows_out, Each(0));  // it ran between the two records
+  EXPECT_TRUE(h_.shard().ClaimUnfinishedRound());
+  EXPECT_THAT(h_.Row(key_), Each(-3));
 }
 
 TEST_F(SyncGateTest, PullWaitsForItsRoundAndHoldsNoReceivedBytes) {
