@@ -1,6 +1,5 @@
 #include "server/service/peers/peer_links.h"
 
-#include <algorithm>
 #include <cstring>
 #include <utility>
 
@@ -17,17 +16,6 @@ namespace paramo {
 namespace {
 
 constexpr char kMethod[] = "/paramo.v1.Data/Replicate";
-
-// Wire messages on the way to one server: one being written, one being read.
-constexpr int kInFlightMax = 4;
-// What is less than this waits for the answer to what is under way (as Nagle's
-// rule has it): a message costs some 50 us of both ends whatever is in it.
-// 64 KiB: 15 us of copying.
-constexpr size_t kSmallBytes = 64 << 10;
-
-// Of records in a wire message, if it is more than one. What comes behind waits
-// for kInFlightMax of them: 8 MiB, some 10 ms.
-constexpr size_t kRecordBytesMax = size_t{2} << 20;
 
 // An answer says that the message was taken, not that it was stored.
 constexpr absl::Duration kSendTimeout = absl::Seconds(2);
@@ -50,12 +38,6 @@ constexpr size_t kHeadBytesMax = 64;
 static_assert(kLogPayloadBytesMax + kPeerMessageOverheadBytes + kHeadBytesMax <=
               kMessageBytesMax);
 
-size_t BytesOf(const PeerMessage& message) {
-  size_t bytes = 128;
-  for (const SentRecord& sent : message.records) bytes += sent.record.bytes();
-  return bytes;
-}
-
 // Bytes [head, end), then those of `body`.
 Message WithHead(const uint8_t* head, const uint8_t* end, const Rope& body) {
   const size_t size = static_cast<size_t>(end - head);
@@ -64,16 +46,6 @@ Message WithHead(const uint8_t* head, const uint8_t* end, const Rope& body) {
   std::memcpy(message[0].data(), head, size);
   AppendRope(body, message);
   return message;
-}
-
-// Merges `message` into its shard's last one, so that the peer acknowledges
-// once. A few messages of other threads' shards may lie between the two.
-bool MergeIntoQueue(std::vector<PeerMessage>& queue, PeerMessage& message) {
-  for (size_t back = 1; back <= std::min<size_t>(queue.size(), 4); ++back) {
-    PeerMessage& queued = queue[queue.size() - back];
-    if (queued.shard == message.shard) return MergeAppends(queued, message);
-  }
-  return false;
 }
 
 }  // namespace
@@ -145,16 +117,8 @@ void PeerLinks::Send(const ReplicaId& to, PeerMessage message) {
   if (link == nullptr) return;
   {
     MutexLock lock(link->mu);
-    const size_t bytes = BytesOf(message);
     const bool is_ack = message.kind == PeerMessage::Kind::kAck;
-    // Every shard has a window of its own; all of them together have this one.
-    if (!is_ack && link->queue_bytes + bytes > kClientQueueBytesMax) return;
-    if (!is_ack && MergeIntoQueue(link->queue, message)) {
-      link->queue_bytes += bytes - BytesOf(PeerMessage());
-    } else {
-      link->queue_bytes += bytes;
-      (is_ack ? link->acks : link->queue).push_back(std::move(message));
-    }
+    link->queue.Add(std::move(message));
     if (is_ack && link->replying > 0) return;
   }
   if (!Together::Leave(link.get(), [this, link] { Pump(link); })) Pump(link);
@@ -173,63 +137,45 @@ std::vector<PeerMessage> PeerLinks::AcksDuring(
   }
   deliver();
   std::vector<PeerMessage> acks;
-  bool more;
   {
     MutexLock lock(link->mu);
     --link->replying;
-    Take(*link, link->acks, acks);
-    more = !link->acks.empty();
+    acks = link->queue.TakeAcks();
   }
-  if (more) Pump(link);
+  if (acks.size() == kPeerMessagesMax) Pump(link);  // more may be waiting
   return acks;
 }
 
-// Moves messages from one of the link's queues to those of a wire message, as
-// many as fit.
-void PeerLinks::Take(Link& link, std::vector<PeerMessage>& queue,
-                     std::vector<PeerMessage>& messages) {
-  size_t bytes = 0;
-  for (const PeerMessage& message : messages) bytes += BytesOf(message);
-  const size_t bytes_before = bytes;
-  size_t count = 0;
-  while (count < queue.size() && messages.size() + count < kPeerMessagesMax) {
-    const size_t more = BytesOf(queue[count]);
-    if (messages.size() + count > 0 && bytes + more > kRecordBytesMax) break;
-    bytes += more;
-    ++count;
+// One thread at a time sends, and also takes what others add meanwhile. Batches
+// that overtook each other would make the peer ask for its records again.
+void PeerLinks::Pump(const std::shared_ptr<Link>& link) {
+  for (bool is_sender = false;; is_sender = true) {
+    PeerQueue::Batch batch;
+    {
+      MutexLock lock(link->mu);
+      if (link->pumping && !is_sender) return;
+      batch = link->queue.TakeDue();
+      link->pumping = !batch.messages.empty();
+      if (!link->pumping) return;
+    }
+    SendBatch(link, batch);
   }
-  const auto end = queue.begin() + static_cast<ptrdiff_t>(count);
-  messages.insert(messages.end(), std::make_move_iterator(queue.begin()),
-                  std::make_move_iterator(end));
-  queue.erase(queue.begin(), end);
-  link.queue_bytes -= bytes - bytes_before;
 }
 
-void PeerLinks::Pump(const std::shared_ptr<Link>& link) {
-  std::vector<PeerMessage> messages;
-  {
-    MutexLock lock(link->mu);
-    const bool small = link->queue_bytes < kSmallBytes;
-    const bool idle = link->acks.empty() && link->queue.empty();
-    if (idle || link->in_flight >= (small ? 1 : kInFlightMax)) return;
-    Take(*link, link->acks, messages);
-    Take(*link, link->queue, messages);
-    ++link->in_flight;
-  }
+void PeerLinks::SendBatch(const std::shared_ptr<Link>& link,
+                          const PeerQueue::Batch& batch) {
   const uint64_t id = link->channel->NextId();
   link->channel->Send(
-      id, Encode(*link, id, kMessagesField, EncodePeerMessages(messages)),
-      kSendTimeout, [this, link](const absl::StatusOr<Rope>& reply) {
+      id, Encode(*link, id, kMessagesField, EncodePeerMessages(batch.messages)),
+      kSendTimeout,
+      [this, link,
+       bytes = batch.record_bytes](const absl::StatusOr<Rope>& reply) {
         if (absl::IsCancelled(reply.status())) return;
         {
           MutexLock lock(link->mu);
-          --link->in_flight;
+          link->queue.OnAnswered(bytes);
           // What waited is repeated when the peer answers.
-          if (!reply.ok()) {
-            link->acks.clear();
-            link->queue.clear();
-            link->queue_bytes = 0;
-          }
+          if (!reply.ok()) link->queue.Clear();
         }
         Pump(link);
         if (reply.ok()) on_reply_(link->to, *reply);

@@ -16,6 +16,7 @@
 #include "common/base/mutex.h"
 #include "common/transport/client/data_client.h"
 #include "server/replication/message.h"
+#include "server/service/peers/peer_queue.h"
 #include "server/service/requests/data_service.h"
 
 namespace paramo {
@@ -64,20 +65,15 @@ class PeerLinks {
     ReplicaId to;
     std::unique_ptr<DataChannel> channel;
     Mutex mu;
-    // Acknowledgements go before records: pushes there wait for them, and who
-    // gives none is taken for dead.
-    std::vector<PeerMessage> acks ABSL_GUARDED_BY(mu);
-    std::vector<PeerMessage> queue ABSL_GUARDED_BY(mu);
-    size_t queue_bytes ABSL_GUARDED_BY(mu) = 0;
-    int in_flight ABSL_GUARDED_BY(mu) = 0;
+    PeerQueue queue ABSL_GUARDED_BY(mu);
+    bool pumping ABSL_GUARDED_BY(mu) = false;  // a thread is sending batches
     int replying ABSL_GUARDED_BY(mu) = 0;  // replies that will take all acks
   };
 
   std::shared_ptr<Link> LinkTo(const ReplicaId& to);
   void Pump(const std::shared_ptr<Link>& link);
-  static void Take(Link& link, std::vector<PeerMessage>& queue,
-                   std::vector<PeerMessage>& messages)
-      ABSL_EXCLUSIVE_LOCKS_REQUIRED(link.mu);
+  void SendBatch(const std::shared_ptr<Link>& link,
+                 const PeerQueue::Batch& batch);
   // A PeerRequest whose field `field` is `body`.
   Message Encode(const Link& link, uint64_t id, int field,
                  const Rope& body) const;

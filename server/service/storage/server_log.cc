@@ -7,6 +7,7 @@
 
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/base/together.h"
 #include "server/shard/shard.h"
 
 namespace paramo {
@@ -84,23 +85,36 @@ absl::Status ServerLog::failure() const {
 void ServerLog::Tell() {
   pthread_setname_np(pthread_self(), "commit");
   for (;;) {
-    ShardId shard;
-    std::vector<Progress> progress;
+    size_t count;
     {
       MutexLock lock(mu_);
       while (ready_.empty() && !stopping_) wake_.Wait(mu_);
       if (ready_.empty()) return;
-      shard = ready_.front();
-      ready_.pop_front();
-      news_[shard].telling = true;
-      progress = std::exchange(news_[shard].progress, {});
+      count = ready_.size();
     }
-    TellShard(shard, std::move(progress));
-    MutexLock lock(mu_);
-    news_[shard].telling = false;
-    told_.NotifyAll();
-    if (!news_[shard].progress.empty()) ready_.push_back(shard);
+    const Together together;  // one message per peer for all acknowledgements
+    while (count > 0 && TellNext()) --count;
   }
+}
+
+// Returns false if other threads have taken all the shards with news.
+bool ServerLog::TellNext() {
+  ShardId shard;
+  std::vector<Progress> progress;
+  {
+    MutexLock lock(mu_);
+    if (ready_.empty()) return false;
+    shard = ready_.front();
+    ready_.pop_front();
+    news_[shard].telling = true;
+    progress = std::exchange(news_[shard].progress, {});
+  }
+  TellShard(shard, std::move(progress));
+  MutexLock lock(mu_);
+  news_[shard].telling = false;
+  told_.NotifyAll();
+  if (!news_[shard].progress.empty()) ready_.push_back(shard);
+  return true;
 }
 
 void ServerLog::TellShard(ShardId shard, std::vector<Progress> progress) {

@@ -68,6 +68,7 @@ class ServerLog final : public LogListener {
   };
 
   void Tell();
+  bool TellNext();
   void TellShard(ShardId shard, std::vector<Progress> progress);
 
   const std::function<void(absl::Status)> on_failed_;
