@@ -1,6 +1,7 @@
 #include "client/collective/mesh.h"
 
 #include <algorithm>
+#include <bit>
 #include <deque>
 #include <utility>
 
@@ -103,10 +104,14 @@ absl::StatusOr<Mesh> Mesh::Connect(const Topology& topology,
   for (uint32_t other = 0; other < size; ++other) {
     PARAMO_RETURN_IF_ERROR(add(other, Hello::kPair, mesh.peers[other]));
   }
-  const uint32_t previous = (rank + size - 1) % size;
-  PARAMO_RETURN_IF_ERROR(
-      add((rank + 1) % size, Hello::kRing + rank, mesh.next));
-  PARAMO_RETURN_IF_ERROR(add(previous, Hello::kRing + previous, mesh.previous));
+  mesh.doubles = topology.doubles && size > 1;
+  mesh.hops.resize(mesh.doubles ? std::bit_width(size - 1) : 1);
+  for (size_t i = 0; i < mesh.hops.size(); ++i) {
+    const uint32_t to = (rank + (1U << i)) % size;
+    const uint32_t from = (rank + size - (1U << i)) % size;
+    PARAMO_RETURN_IF_ERROR(add(to, Hello::kRing + rank, mesh.hops[i].to));
+    PARAMO_RETURN_IF_ERROR(add(from, Hello::kRing + from, mesh.hops[i].from));
+  }
   PARAMO_RETURN_IF_ERROR(AcceptAll(endpoint, std::move(expected), waiter));
   return mesh;
 }

@@ -15,11 +15,18 @@ struct Topology {
   uint64_t token = 0;  // the same on all ranks, and unique to the generation
   uint32_t rank = 0;
   std::vector<std::string> addresses;  // by rank
+  bool doubles = true;  // false if a member is of 0.4.0 or earlier
 };
 
-// The ring has links of its own, so that a rank that has entered a collective
-// does not disturb a neighbour's send or receive.
+// Collectives have links of their own, so that a rank that has entered one does
+// not disturb a neighbour's send or receive.
 struct Mesh {
+  // The links to a rank further along the ring, and from one as far back.
+  struct Hop {
+    link::Peer to;
+    link::Peer from;
+  };
+
   // Every rank calls this. Connections from other generations are dropped.
   // Errors: ABORTED  a peer is unreachable; those of Waiter::Wait
   static absl::StatusOr<Mesh> Connect(const Topology& topology,
@@ -28,8 +35,10 @@ struct Mesh {
 
   uint32_t rank = 0;
   std::vector<link::Peer> peers;  // by rank; no link at this rank's index
-  link::Peer next;                // no links in a group of one
-  link::Peer previous;
+  // Hop i spans 2^i ranks, so hop 0 is the ring. It has no links in a group of
+  // one, and is the only hop unless `doubles`.
+  std::vector<Hop> hops;
+  bool doubles = false;  // as in Topology, but false in a group of one
 };
 
 }  // namespace paramo::collective

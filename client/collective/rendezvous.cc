@@ -34,6 +34,7 @@ Request FirstRequest(const GroupOptions& options, const std::string& address) {
   spec.set_joins_snapshots(options.joins_snapshots);
   request.mutable_member()->set_id(MakeRandomId());
   request.mutable_member()->set_address(address);
+  request.mutable_member()->set_doubles(true);
   request.set_order(options.rank.value_or(UINT32_MAX));
   request.set_step(options.step);
   request.set_takes_over(options.takes_over);
@@ -112,6 +113,7 @@ absl::StatusOr<Assignment> Rendezvous::TakeAssignment() {
     if (peer.id() == request_.member().id())
       topology.rank = topology.addresses.size();
     topology.addresses.push_back(peer.address());
+    topology.doubles &= peer.doubles();
   }
   if (std::max(topology.rank, generation.source()) >=
       topology.addresses.size()) {

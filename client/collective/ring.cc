@@ -18,6 +18,7 @@ constexpr size_t kChunkBytes = 256 << 10;
 // Chunks that a rank sends before it needs one from its predecessor. 1 MiB
 // covers 10 Gbit/s at a latency of 0.8 ms.
 constexpr size_t kChunksInFlight = 4;
+static_assert(kOfferPayloadBytes <= kChunkBytes);
 
 // Cuts a buffer into one segment per rank, and segments into chunks.
 struct Layout {
@@ -70,6 +71,37 @@ link::TransferPlan PlanSteps(const Layout& layout, size_t first, size_t steps,
   return plan;
 }
 
+// Reduces one segment of the payloads with the operations of Ring::Reduce, so
+// that both give the same bits. The order of two operands decides between zeros
+// of either sign and between NaNs, and a rank that works in place swaps them.
+void ReduceSegment(std::span<const Offer> offers, const Layout& layout,
+                   size_t segment, std::span<std::byte> result,
+                   std::span<std::byte> spare) {
+  const Operation& call = offers[0].call;
+  const std::span<std::byte> part = layout.Chunk(result, segment, 0);
+  if (part.empty()) return;
+  const Elements total(part.data(), part.size() / layout.element_bytes,
+                       call.input_type);
+  for (size_t step = 1; step <= layout.ranks; ++step) {
+    const Offer& offer = offers[(segment + step) % layout.ranks];
+    const auto own = layout.Chunk(offer.payload, segment, 0);
+    if (step == 1) {
+      std::ranges::copy(own, part.begin());
+    } else if (offer.in_place) {
+      std::ranges::copy(part, spare.begin());
+      std::ranges::copy(own, part.begin());
+      Accumulate(call.op, total, spare.data());
+    } else {
+      Accumulate(call.op, total, own.data());
+    }
+  }
+  if (call.op == ReduceOp::kMean) Divide(total, layout.ranks);
+}
+
+bool HasPayload(const Operation& call, size_t rank) {
+  return call.kind != Kind::kBroadcast || call.rank == rank;
+}
+
 }  // namespace
 
 absl::Status Ring::Run(const Operation& call, const void* input, void* output) {
@@ -86,15 +118,61 @@ absl::Status Ring::Run(const Operation& call, const void* input, void* output) {
 
 absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
                                                 Bytes input, void* output) {
-  PARAMO_ASSIGN_OR_RETURN(const Bytes all,
-                          Gather(std::as_bytes(std::span(&call, 1))));
+  const bool is_valid = CheckArguments(call, size()).ok();
+  const bool is_small = mesh_.doubles && input.size() <= kOfferPayloadBytes;
+  Offer own = {call, call.kind == Kind::kAllReduce && output == input.data()};
+  if (is_valid && is_small && HasPayload(call, mesh_.rank)) own.payload = input;
+  PARAMO_ASSIGN_OR_RETURN(const std::vector<Offer> offers, GatherOffers(own));
   std::vector<Operation> calls(size());
-  std::memcpy(calls.data(), all.data(), all.size());
+  std::ranges::transform(offers, calls.begin(), &Offer::call);
   PARAMO_RETURN_IF_ERROR(CheckCollective(calls));
+  if (is_small) return Combine(offers);
   if (call.kind == Kind::kBroadcast) return Broadcast(input, call.rank);
   if (size() == 1) return input;
   return call.kind == Kind::kAllGather ? Gather(input)
                                        : Reduce(call, input, output);
+}
+
+absl::StatusOr<std::vector<Offer>> Ring::GatherOffers(const Offer& own) {
+  if (mesh_.doubles) return exchange_.Gather(own, mesh_, waiter_, bytes_sent_);
+  // Members of 0.4.0 and earlier pass only the calls, around the ring.
+  PARAMO_ASSIGN_OR_RETURN(const Bytes all,
+                          Gather(std::as_bytes(std::span(&own.call, 1))));
+  std::vector<Offer> offers(size());
+  for (size_t rank = 0; rank < size(); ++rank) {
+    std::memcpy(&offers[rank].call, &all[rank * sizeof(Operation)],
+                sizeof(Operation));
+  }
+  return offers;
+}
+
+// Computes the result of matching calls from their payloads.
+absl::StatusOr<Ring::Bytes> Ring::Combine(std::span<const Offer> offers) {
+  const Operation& call = offers[0].call;
+  const Layout layout = {size(), call.input_count,
+                         ElementBytes(call.input_type)};
+  const size_t bytes = layout.Begin(size());
+  for (size_t rank = 0; rank < size(); ++rank) {
+    if (offers[rank].payload.size() == (HasPayload(call, rank) ? bytes : 0))
+      continue;
+    return absl::InternalError(
+        absl::StrCat("the payload of rank ", rank, " does not fit its call"));
+  }
+  if (call.kind == Kind::kBroadcast)
+    return call.rank == mesh_.rank ? Bytes() : offers[call.rank].payload;
+  const std::span<std::byte> staging = Stage(size() * bytes);
+  if (call.kind == Kind::kAllGather) {
+    for (size_t rank = 0; rank < size(); ++rank)
+      std::ranges::copy(offers[rank].payload, staging.data() + rank * bytes);
+    return staging;
+  }
+  const std::span<std::byte> result = staging.first(bytes);
+  const bool scatter = call.kind == Kind::kReduceScatter;
+  for (size_t segment = 0; segment < size(); ++segment) {
+    if (scatter && segment != mesh_.rank) continue;
+    ReduceSegment(offers, layout, segment, result, staging.subspan(bytes));
+  }
+  return scatter ? layout.Chunk(result, mesh_.rank, 0) : result;
 }
 
 absl::StatusOr<Ring::Bytes> Ring::RunPair(const Operation& call, Bytes input) {
@@ -123,8 +201,7 @@ absl::StatusOr<Ring::Bytes> Ring::Gather(Bytes input) {
   std::ranges::copy(input, staging.data() + mesh_.rank * input.size());
   const Layout layout = {size(), staging.size(), 1};
   PARAMO_RETURN_IF_ERROR(
-      Transfer(PlanSteps(layout, mesh_.rank, size() - 1, staging, staging),
-               mesh_.next, mesh_.previous));
+      Circulate(PlanSteps(layout, mesh_.rank, size() - 1, staging, staging)));
   return staging;
 }
 
@@ -166,8 +243,7 @@ absl::StatusOr<Ring::Bytes> Ring::Reduce(const Operation& call, Bytes input,
     if (call.op == ReduceOp::kMean && steps[i] + 1 == reducing_steps)
       Divide(total, size());
   };
-  if (absl::Status status = Transfer(plan, mesh_.next, mesh_.previous);
-      !status.ok()) {
+  if (absl::Status status = Circulate(plan); !status.ok()) {
     undo.Restore();
     return status;
   }
@@ -186,7 +262,7 @@ absl::StatusOr<Ring::Bytes> Ring::Broadcast(Bytes input, uint32_t root) {
     plan.receives.push_back(layout.Chunk(staging, 0, chunk));
     if (forwards) plan.sends.push_back({plan.receives.back(), chunk + 1});
   }
-  PARAMO_RETURN_IF_ERROR(Transfer(plan, mesh_.next, mesh_.previous));
+  PARAMO_RETURN_IF_ERROR(Circulate(plan));
   return staging;
 }
 

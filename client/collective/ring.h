@@ -1,4 +1,5 @@
 // The collectives of one generation, as chunked and pipelined ring algorithms.
+// Small calls complete within the exchange of offers instead.
 // Source: Patarasuk and Yuan 2009. See docs/internals/collectives.md.
 #pragma once
 
@@ -10,6 +11,7 @@
 
 #include "absl/status/status.h"
 #include "client/collective/mesh.h"
+#include "client/collective/offers.h"
 #include "client/collective/operation.h"
 
 namespace paramo::collective {
@@ -32,6 +34,8 @@ class Ring {
   // These return the result, which is valid until the next call.
   absl::StatusOr<Bytes> RunCollective(const Operation& call, Bytes input,
                                       void* output);
+  absl::StatusOr<std::vector<Offer>> GatherOffers(const Offer& own);
+  absl::StatusOr<Bytes> Combine(std::span<const Offer> offers);
   absl::StatusOr<Bytes> RunPair(const Operation& call, Bytes input);
   absl::StatusOr<Bytes> Gather(Bytes input);
   absl::StatusOr<Bytes> Reduce(const Operation& call, Bytes input,
@@ -41,11 +45,15 @@ class Ring {
   std::span<std::byte> Stage(size_t bytes);
   absl::Status Transfer(const link::TransferPlan& plan, link::Peer& to,
                         link::Peer& from);
+  absl::Status Circulate(const link::TransferPlan& plan) {
+    return Transfer(plan, mesh_.hops[0].to, mesh_.hops[0].from);
+  }
   size_t size() const { return mesh_.peers.size(); }
 
   Mesh mesh_;
   link::Waiter& waiter_;
   uint64_t& bytes_sent_;
+  OfferExchange exchange_;
   std::vector<std::byte> staging_;
 };
 

@@ -1,5 +1,6 @@
-// The first byte selects the call of rank 0 of 2; the rest is what its peer
-// sends. Oracle: a failed call leaves the output unchanged.
+// The first byte selects the call of rank 0 of 2, and whether its peer is of
+// 0.4.0; the rest is what that peer sends. Oracle: a failed call leaves the
+// output unchanged.
 #include <algorithm>
 #include <memory>
 #include <vector>
@@ -32,10 +33,13 @@ class ReplayLink final : public link::Link {
   std::span<const std::byte> rest_;
 };
 
-void RunCall(Operation::Kind kind, std::span<const std::byte> stream) {
+void RunCall(Operation::Kind kind, bool doubles,
+             std::span<const std::byte> stream) {
   Mesh mesh;
   mesh.peers.resize(2);
-  for (link::Peer* peer : {&mesh.next, &mesh.previous, &mesh.peers[1]}) {
+  mesh.doubles = doubles;
+  Mesh::Hop& hop = mesh.hops.emplace_back();
+  for (link::Peer* peer : {&hop.to, &hop.from, &mesh.peers[1]}) {
     peer->link = std::make_unique<ReplayLink>(stream);
   }
   link::Waiter waiter(absl::ZeroDuration(), absl::OkStatus);
@@ -63,6 +67,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   if (size == 0) return 0;
   paramo::collective::RunCall(
       static_cast<paramo::collective::Operation::Kind>(data[0] % 6),
+      /*doubles=*/data[0] / 6 % 2 == 1,
       std::as_bytes(std::span(data + 1, size - 1)));
   return 0;
 }

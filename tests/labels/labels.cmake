@@ -7,7 +7,7 @@
 # tests/unit or tests/python that is named after an area.
 area(client client_core fuzz.wire_reply fuzz.records cluster.*ClientModel
   cluster.SimpleClient)
-area(collectives client_compression server_groups fuzz.ring)
+area(collectives client_collective client_compression server_groups fuzz.ring)
 area(commands client_cli e2e.Command e2e.Dev bad_input.Arguments
   bad_input.Config fuzz.table_flags)
 area(compat)

@@ -8,7 +8,7 @@ import pytest
 import paramo
 
 RANKS = 3
-SHAPE = (60, 5, 21)
+SHAPE = (90, 5, 21)
 
 
 def normal(*shape):
