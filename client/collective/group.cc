@@ -135,8 +135,6 @@ class RingCalls : public Interface {
   const GroupOptions& options_ = member_->options;
   Rendezvous& rendezvous_ = member_->rendezvous;
   link::Waiter waiter_;
-
- private:
   uint64_t call_bytes_ = 0;
   std::optional<Ring> ring_;  // absent after a failure
 };
@@ -162,6 +160,10 @@ class RingGroup final : public RingCalls<Group> {
  public:
   RingGroup(std::shared_ptr<Member> member, link::Endpoint endpoint)
       : RingCalls(std::move(member)), endpoint_(std::move(endpoint)) {}
+  // Peers that wait in NCCL would not notice the closed links.
+  ~RingGroup() override {
+    if (agreed()) rendezvous_.End("this member left between agreed calls");
+  }
 
   uint32_t rank() const override { return current_.topology.rank; }
   uint32_t size() const override { return current_.topology.addresses.size(); }
@@ -173,6 +175,11 @@ class RingGroup final : public RingCalls<Group> {
   Status status() const override {
     return ToStatus(rendezvous_.status(), options_.name);
   }
+
+  void set_agreed(bool agreed) override {
+    if (ring_) ring_->set_agreed(agreed);
+  }
+  bool agreed() const override { return ring_ && ring_->agreed(); }
 
   Result<std::unique_ptr<Collective>> Split(int32_t color) override {
     // The gather also shows that all ranks have accepted their earlier links.

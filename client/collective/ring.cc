@@ -120,6 +120,8 @@ absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
                                                 Bytes input, void* output) {
   const bool is_valid = CheckArguments(call, size()).ok();
   const bool is_small = mesh_.doubles && input.size() <= kOfferPayloadBytes;
+  if (agreed_ && is_valid && !is_small && call.kind == Kind::kAllReduce)
+    return Reduce(call, input, output);
   Offer own = {call, call.kind == Kind::kAllReduce && output == input.data()};
   if (is_valid && is_small && HasPayload(call, mesh_.rank)) own.payload = input;
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Offer> offers, GatherOffers(own));

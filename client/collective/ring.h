@@ -28,6 +28,10 @@ class Ring {
   // the ring must be destroyed.
   absl::Status Run(const Operation& call, const void* input, void* output);
 
+  // As in Group.
+  void set_agreed(bool agreed) { agreed_ = agreed && mesh_.doubles; }
+  bool agreed() const { return agreed_; }
+
  private:
   using Bytes = std::span<const std::byte>;
 
@@ -53,6 +57,7 @@ class Ring {
   Mesh mesh_;
   link::Waiter& waiter_;
   uint64_t& bytes_sent_;
+  bool agreed_ = false;
   OfferExchange exchange_;
   std::vector<std::byte> staging_;
 };

@@ -1,7 +1,9 @@
 // NCCL hangs or corrupts memory when the ranks' calls differ, so the ranks
-// compare their calls over the group's ring first:
+// compare their calls over the group's links first:
 //
 //   check and prepare | compare | NCCL, into scratch | confirm | copy to output
+//
+// Under Group::set_agreed, the caller compares and confirms its all-reduces.
 #include <algorithm>
 #include <cstring>
 #include <string>
@@ -117,13 +119,18 @@ class NcclCollective final : public Collective {
                       static_cast<ReduceOp>(call.op), call.peer);
     absl::Status ready = CheckArguments(operation, size());
     if (ready.ok()) ready = nccl_->Prepare(call);
-    if (!absl::IsInvalidArgument(ready)) {
+    const bool agreed = call.kind == NcclCall::kAllReduce && group_.agreed();
+    if (agreed || !absl::IsInvalidArgument(ready)) {
       PARAMO_RETURN_IF_ERROR(AbortOnError(ready));
     }
-    PARAMO_RETURN_IF_ERROR(
-        Agree(call, ready, DescribeForPeer(operation), Code::kInvalidArgument));
+    if (!agreed) {
+      PARAMO_RETURN_IF_ERROR(Agree(call, ready, DescribeForPeer(operation),
+                                   Code::kInvalidArgument));
+    }
     PARAMO_RETURN_IF_ERROR(AbortOnError(nccl_->Run(call, StartPolling())));
-    PARAMO_RETURN_IF_ERROR(Agree(call, ready, "finished", Code::kInternal));
+    if (!agreed) {
+      PARAMO_RETURN_IF_ERROR(Agree(call, ready, "finished", Code::kInternal));
+    }
     return AbortOnError(nccl_->Commit(call));
   }
 

@@ -190,6 +190,10 @@ void BindGroup(py::module_& module) {
            [](GroupHandle& self) { return self.group().incarnation(); })
       .def("bytes_sent",
            [](GroupHandle& self) { return self.group().bytes_sent(); })
+      .def("set_agreed",
+           [](GroupHandle& self, bool agreed) {
+             if (!self.left()) self.group().set_agreed(agreed);
+           })
       .def("snapshot_pending",
            [](GroupHandle& self) {
              return !self.left() && self.group().snapshot_pending();

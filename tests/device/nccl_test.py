@@ -173,6 +173,31 @@ def test_survivors_reconnect_after_a_rank_leaves(cuda, on_ranks):
     on_ranks(body)
 
 
+def test_agreed_all_reduces_send_nothing_over_the_group(cuda, on_ranks):
+    def body(group, nccl):
+        array, before = GpuArray(cuda, [1]), group.bytes_sent
+        group._set_agreed(True)
+        nccl.all_reduce(nccl.all_reduce(array))
+        assert group.bytes_sent == before
+        group.barrier()
+        assert array.get() == [group.size**2]
+        group._set_agreed(False)
+
+    on_ranks(body)
+
+
+def test_a_rank_that_leaves_releases_the_agreed_calls_of_others(cuda, on_ranks):
+    def body(group, nccl):
+        array = GpuArray(cuda, [1])
+        group._set_agreed(True)
+        if group.rank > 0:
+            with pytest.raises(paramo.Aborted):
+                nccl.all_reduce(array)
+            assert array.get() == [1]
+
+    on_ranks(body)
+
+
 def test_emulated_failure_at_any_call_shows_no_partial_result(cuda, on_ranks):
     def body(group, nccl):
         for call in itertools.count(1):

@@ -111,6 +111,16 @@ class Group : public Collective {
   // The same in all generations; differs from that of any other group that has
   // had this name.
   virtual uint64_t incarnation() const = 0;
+
+  // While this is set, AllReduce neither compares the ranks' calls first nor,
+  // on NCCL, confirms their success. All ranks set and clear it at the same
+  // points. They must know that their all-reduces match, and trust the results
+  // only after a later collective of another kind has succeeded on the group.
+  // Effects: none in a generation with one rank, or with a member of 0.4.0 or
+  //          earlier. A failure and Reform clear it. Leaving while it is set
+  //          ends the generation.
+  virtual void set_agreed(bool /*agreed*/) {}
+  virtual bool agreed() const { return false; }
 };
 
 }  // namespace sdk

@@ -248,6 +248,11 @@ class Group:
     def __exit__(self, *error: object) -> None:
         self.close()
 
+    def _set_agreed(self, agreed: bool) -> None:
+        """See `Group::set_agreed` in paramo/group.h."""
+        with self._use():
+            self._core.set_agreed(agreed)
+
     def _synchronize(self) -> bool:
         """Copies the source's whole state, or returns False and none of it."""
         with self._use():

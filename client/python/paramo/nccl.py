@@ -25,7 +25,7 @@ class Nccl:
     GPU, and makes it the thread's current one.
 
     A call blocks, and successive calls may come from different threads. Ranks
-    compare their arguments over the CPU ring before each call and confirm
+    compare their arguments over the group before each call and confirm
     success after it, so combine small arrays. The result goes through a scratch
     buffer of its size, so an aborted call leaves the output unchanged; only a
     GPU error in the final copy leaves it undefined.

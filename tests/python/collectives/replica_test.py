@@ -323,6 +323,44 @@ def test_reentrant_checkpoints_of_a_shared_layer(plain):
     assert_matches(states, model.state_dict())
 
 
+def test_buckets_are_compared_only_in_the_first_step_of_a_layout(plain):
+    model = nn.Sequential(*(nn.Linear(80, 80, bias=False) for _ in range(4)))
+
+    def loop(model, optimizer, member):
+        group, controls = member_of(optimizer).group, []
+        for buckets in (4, 4, 2, 2):
+            model[: 4 - buckets].requires_grad_(False)
+            before = group.bytes_sent
+            optimizer.zero_grad()
+            model(torch.full((80,), 1.0 + member)).sum().backward()
+            controls.append(group.bytes_sent - before - buckets * 80 * 80 * 4)
+            optimizer.step()
+        # A call's description takes 40 bytes.
+        assert [x - controls[1] for x in controls] == [4 * 40, 0, 2 * 40, 0]
+
+    assert_matches(plain(model, sgd, loop, bucket_bytes=1))
+
+
+def test_a_round_that_an_error_has_left_unfinished_is_repeated(plain):
+    model = nn.Linear(80, 80)
+
+    def loop(model, optimizer, member):
+        buckets = member_of(optimizer).buckets
+        for step in range(3):
+            optimizer.zero_grad()
+            if (step, member) == (1, 1):
+                buckets.reduce = lambda *_: 1 / 0
+                with pytest.raises(ZeroDivisionError):
+                    model(torch.ones(80)).sum().backward()
+                del buckets.reduce
+                optimizer.zero_grad()
+            model(torch.full((80,), 1.0 + member)).sum().backward()
+            assert model.weight.grad.eq(1.5).all()
+            optimizer.step()
+
+    assert_matches(plain(model, sgd, loop))
+
+
 def test_a_backward_pass_that_fails_can_be_repeated(pair):
     def loop(model, optimizer, scheduler, member):
         if member == 1:

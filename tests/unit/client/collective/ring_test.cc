@@ -127,6 +127,7 @@ void ExpectDepthOf32Ranks(bool doubles, int agreement, int lap) {
     for (size_t i = 0; i < all.size(); ++i) ASSERT_EQ(all[i], i / 32 + 1);
     EXPECT_EQ(rank.Hops(Kind::kAllReduce, small, small), agreement + 2 * lap);
     EXPECT_THAT(small, Each(32 * 33 / 2));
+    rank.ring.set_agreed(!doubles);  // has no effect with an earlier release
     std::vector<float> large(kOfferPayloadBytes / sizeof(float) + 1);
     EXPECT_EQ(rank.Hops(Kind::kAllReduce, large, large), agreement + 62);
     small[0] = static_cast<int32_t>(rank.index);
@@ -141,6 +142,27 @@ TEST(RingTest, SmallCallsOf32RanksTakeFiveHops) {
 
 TEST(RingTest, CallsGoAroundTheRingWithAnEarlierRelease) {
   ExpectDepthOf32Ranks(/*doubles=*/false, /*agreement=*/31, /*lap=*/31);
+}
+
+// A hybrid step has two rounds, each with a header and a trailer.
+TEST(RingTest, ControlDepthOfAStepDoesNotGrowWithItsBuckets) {
+  OnRanks(32, /*doubles=*/true, [](Rank rank) {
+    const std::vector<uint8_t> note(200);
+    std::vector<uint8_t> notes(32 * note.size());
+    for (const int buckets : {1, 8}) {
+      int control = rank.Hops(Kind::kAllGather, note, notes);
+      rank.ring.set_agreed(true);
+      for (int i = 0; i < buckets; ++i) {
+        std::vector<int32_t> bucket(kOfferPayloadBytes / 2, i);
+        control += rank.Hops(Kind::kAllReduce, bucket, bucket) - 2 * 31;
+        EXPECT_EQ(std::ranges::count(bucket, 32 * i), std::ssize(bucket));
+      }
+      rank.ring.set_agreed(false);
+      for (int i = 0; i < 3; ++i)
+        control += rank.Hops(Kind::kAllGather, note, notes);
+      EXPECT_EQ(control, 4 * 5);
+    }
+  });
 }
 
 // Sums of these depend on their order, and extremes on the order of operands.

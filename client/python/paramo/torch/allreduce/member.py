@@ -221,13 +221,15 @@ class Member:
     def announce(self, header: Header) -> Agenda:
         """Begins a round. Threads: any one."""
         while True:
-            rows = self.group.all_gather(header.pack())
+            rows = self._rounds.headers(header.pack())
             headers = [Header.unpack(row) for row in rows]
             if not any(x.is_current for x in headers):
                 self.group.abort()  # recovery chooses whose state counts
                 raise Aborted("no worker has the current state")
             agenda = Agenda(headers, self.group.rank, self._in_lockstep)
             if not agenda.misfits:
+                reduces = agenda.kind == Kind.GRADIENTS
+                self._rounds.begin(self.layout(agenda) if reduces else b"")
                 return agenda
             if agenda.rank not in agenda.misfits:
                 continue

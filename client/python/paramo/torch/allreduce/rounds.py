@@ -43,6 +43,23 @@ class Rounds:
         self._generation = self._commits = 0
         self._sealed_in = 0  # the generation of a trailer that was only sent
         self._trailer: Bytes = np.zeros(trailer_bytes, np.uint8)
+        self._begun: tuple[int, bytes] | None = None  # generation and layout
+        self._compared: tuple[int, bytes] | None = None
+
+    def headers(self, own: Bytes) -> Bytes:
+        """Raises Aborted if an error has left the last round unfinished."""
+        if self._begun and self._begun[0] == self.group.generation:
+            self.group.abort()  # the peers are still in that round
+        return np.asarray(self.group.all_gather(own))
+
+    def begin(self, layout: bytes) -> None:
+        """Starts a body whose all-reduces follow from `layout`, if it has one.
+
+        The members compare those calls only in the first such round of a
+        generation or a layout. Later, the header and the trailer suffice.
+        """
+        self._begun = self.group.generation, layout
+        self.group._set_agreed(self._begun == self._compared)
 
     def commit(self, own: bytes) -> Bytes:
         """Returns the bytewise maximum of all members' trailers."""
@@ -51,6 +68,10 @@ class Rounds:
         self._trailer = np.asarray(trailers.max(0))
         self._generation, self._sealed_in = self._sealed_in, 0
         self._commits += 1
+        self.group._set_agreed(False)
+        if self._begun and self._begun[1]:
+            self._compared = self._begun
+        self._begun = None
         return self._trailer
 
     def recover(self, steps: int, reform: bool = True) -> Bytes | None:
