@@ -8,6 +8,7 @@ import threading
 
 import pytest
 from support.local_cluster import PatientCluster
+from support.waiting import wait_until
 
 torch = pytest.importorskip("torch")
 
@@ -29,6 +30,7 @@ from torch.utils.checkpoint import checkpoint  # noqa: E402
 
 import paramo  # noqa: E402
 from paramo.torch import DifferenceWarning, attach, replicate  # noqa: E402
+from paramo.torch.step.steps import Flight  # noqa: E402
 
 torch.set_num_threads(1)
 both = pytest.mark.parametrize("hybrid", [False, True])
@@ -215,8 +217,17 @@ def test_uneven_loaders_end_each_epoch_with_one_state(pair, hybrid):
 
 
 @pytest.mark.parametrize("staleness", [0, 1])
-def test_hybrid_prefetches(pair, staleness):
+def test_hybrid_prefetches(pair, staleness, monkeypatch):
+    def hold_response(flight, acknowledge=Flight.acknowledge):
+        # The worker without a batch must end its step before the response.
+        wait_until(lambda: all(job.step > flight.clock for job in jobs))
+        return acknowledge(flight)
+
+    jobs = []
+    monkeypatch.setattr(Flight, "acknowledge", hold_response)
+
     def loop(model, optimizer, scheduler, member):
+        jobs.append(member_of(optimizer).job.job)
         loader = [batch_of(step, member) for step in range(4 + member)]
         ahead = optimizer.prefetch(loader, staleness=staleness)
         for batch in optimizer.batches(ahead):

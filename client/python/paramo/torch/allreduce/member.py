@@ -34,11 +34,14 @@ class Request(NamedTuple):
     checksum: int = 0
     data: bytes = b""
     is_outdated: bool = False  # its gradients belong to an earlier state
+    # Waits until its push has a response, and tells whether it has succeeded.
+    await_push: Callable[[], bool] = lambda: False
 
 
 class Outcome(NamedTuple):
     agenda: Agenda
     parts: list[Bytes]  # the `data` of `agenda.ranks`
+    has_push: bool  # of a STEP round: the push of some member has succeeded
 
 
 class Member:
@@ -71,7 +74,7 @@ class Member:
         self._in_lockstep = self._checks_weights = in_lockstep
         self._buffers = SharedBuffers(replica)
         self._parameters = len(buckets.trained())
-        # A trailer is `Buckets.held` and one byte for `has_overflow`.
+        # A trailer is `Buckets.held` and a byte for an overflow or a push.
         self._rounds = Rounds(group, self._parameters + 1)
         self._lead: Callable[[], None] | None = None  # until it has a state
         self.is_leader = False
@@ -128,8 +131,9 @@ class Member:
                 if agenda is None:
                     with self.seat.waiting(self._kind(request)):
                         agenda = self.announce(self.header(request))
+                has_push = request.await_push()
                 parts = self._exchange(agenda, request.data)
-                trailer = self._rounds.commit(self._trailer(agenda))
+                trailer = self._rounds.commit(self._trailer(agenda, has_push))
             except Aborted:
                 with self.seat.waiting(self._kind(request)):
                     trailer = self.recover()
@@ -140,7 +144,7 @@ class Member:
                 if request.kind == Kind.IDLE or (
                     agenda.kind == request.kind and agenda.rank in agenda.ranks
                 ):
-                    return Outcome(agenda, parts)
+                    return Outcome(agenda, parts, bool(trailer[-1]))
                 if agenda.rank in agenda.behind:
                     request = request._replace(weight=0.0, is_outdated=True)
             agenda = None
@@ -318,11 +322,12 @@ class Member:
         parts = self._rounds.gather(data, sizes)
         return [parts[rank] for rank in agenda.ranks]
 
-    def _trailer(self, agenda: Agenda) -> bytes:
+    def _trailer(self, agenda: Agenda, has_push: bool = False) -> bytes:
         if agenda.kind == Kind.GRADIENTS and agenda.share:
             has_overflow = bool(self.job and self.job.has_overflow())
             return self.buckets.held() + bytes([has_overflow])
-        return bytes(self._parameters + 1)
+        has_push &= agenda.kind == Kind.STEP
+        return bytes(self._parameters) + bytes([has_push])
 
     def _apply(
         self, agenda: Agenda, parts: list[Bytes], trailer: Bytes

@@ -150,8 +150,7 @@ class OnWorkers(Placement):
         return self.update.reduce(step)
 
     def agree(self, step: Step, flight: Flight) -> None:
-        step.is_refused = not flight.acknowledge()
-        self.update.agree(step, flight.rejection)
+        self.update.agree(step, flight)
 
     def apply(self, step: Step) -> bool:
         if step.updates:

@@ -13,7 +13,6 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo._core import fault_point
-from paramo.errors import ParamoError
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.loop_checks import LoopChecks
 from paramo.torch.allreduce.member import Request
@@ -24,9 +23,8 @@ from paramo.torch.run import interrupts
 from paramo.torch.run.placement import Step, average, weighted_mean
 from paramo.torch.run.state import RunState
 from paramo.torch.step.pipeline import Push
+from paramo.torch.step.steps import Flight
 from paramo.torch.tensor import samples
-
-_REFUSED = -1.0  # the weight in a STEP round of a refused push
 
 
 class Update:
@@ -86,15 +84,16 @@ class Update:
         counts = not member.tally.offered.is_void
         return Push(round(weight), bool(step.updates and weight), counts)
 
-    def agree(self, step: Step, rejection: ParamoError | None) -> None:
+    def agree(self, step: Step, flight: Flight) -> None:
         """Waits until all have pushed, and repairs steps that differ.
 
-        Args:
-            rejection: why this worker has pushed no gradient.
+        The header does not wait for the push. Its response may be held until
+        the peers without a batch have read that header and ended their step.
         """
+        pushed = functools.cache(flight.acknowledge)
         if self._team.size == 1:
-            step.reject(rejection)
-        elif rejection:  # the peers have pushed theirs, so the step goes on
+            step.reject(flight.rejection)
+        elif rejection := flight.rejection:  # the peers go on with the step
             step.warning = (
                 f"{rejection.message}, so the tables lack this worker's batch"
             )
@@ -102,16 +101,15 @@ class Update:
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = step.examples / weight if step.examples and weight else 0.0
-        ratio = _REFUSED if step.is_refused else ratio
-        outcome = self._team.perform(Request(Kind.STEP, False, ratio, checksum))
-        if outcome:
-            headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
-            headers = [x for x in headers if x.weight != _REFUSED]
+        request = Request(Kind.STEP, False, ratio, checksum, await_push=pushed)
+        outcome = self._team.perform(request)
+        step.is_refused = not pushed()
         if step.is_refused:
-            if outcome and headers:  # these peers take the step
+            if outcome and outcome.has_push:  # some peers take the step
                 self._member.fall_behind()
             self._backward.after_step()
         elif outcome:
+            headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
             if len({header.checksum for header in headers}) > 1:
                 self._backward.reduce()
                 self._check_gradients(step)
