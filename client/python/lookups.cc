@@ -2,10 +2,12 @@
 
 #include <pthread.h>
 
+#include <algorithm>
 #include <chrono>
 #include <cstdint>
 #include <cstring>
 #include <span>
+#include <string_view>
 #include <thread>
 #include <utility>
 
@@ -23,6 +25,22 @@ namespace {
 constexpr std::chrono::milliseconds kEarlyPullWait{100};
 
 constexpr size_t kLineFloats = 16;
+
+// The share of changed rows among so many has a standard error below 0.09.
+constexpr size_t kSampledRows = 32;
+
+// Returns the hashes of evenly spaced rows.
+std::vector<size_t> SampleRows(const PullPart& part) {
+  const size_t rows = part.keys.size();
+  std::vector<size_t> hashes(std::min(rows, kSampledRows));
+  for (size_t i = 0; i < hashes.size(); ++i) {
+    const size_t bytes = part.rows.size_bytes() / rows;
+    const char* row = reinterpret_cast<const char*>(part.rows.data()) +
+                      i * rows / hashes.size() * bytes;
+    hashes[i] = std::hash<std::string_view>()({row, bytes});
+  }
+  return hashes;
+}
 
 // Returns the concatenation of a span of each plan.
 template <typename T>
@@ -94,10 +112,13 @@ struct Lookups::State {
   }
 
   // Outside the job, so that it waits for no round.
-  void PullEarly(Cluster& cluster) {
+  void PullEarly(Cluster& cluster, std::vector<size_t> chosen) {
+    early_tables = std::move(chosen);
     rows = std::make_shared<RowBuffer>(floats);
-    std::vector<PullPart> parts = Parts();
-    for (PullPart& part : parts) part.Recording(versions);
+    std::vector<PullPart> all = Parts();
+    std::vector<PullPart> parts;
+    parts.reserve(early_tables.size());
+    for (size_t i : early_tables) parts.push_back(all[i].Recording(versions));
     auto done = std::make_shared<std::promise<bool>>();
     early = done->get_future();
     cluster.PullAsync(parts, {}).then(
@@ -113,6 +134,9 @@ struct Lookups::State {
   std::shared_ptr<RowBuffer> rows;  // of the latest pull
   RowVersions versions;             // of the early pull
   std::future<bool> early;          // whether it succeeded
+  std::vector<size_t> early_tables;
+  // For each of those, SampleRows before the latest pull if that is a refresh.
+  std::vector<std::vector<size_t>> samples;
 };
 
 Lookups::Lookups(ClusterHandle& cluster, const py::list& tables,
@@ -131,8 +155,16 @@ Lookups::Lookups(ClusterHandle& cluster, const py::list& tables,
   });
 }
 
-void Lookups::PullEarly(ClusterHandle& cluster) {
-  Start(cluster, /*on_thread=*/true, &State::PullEarly);
+void Lookups::PullEarly(ClusterHandle& cluster, const py::list& indices) {
+  std::vector<size_t> chosen;
+  for (const py::handle index : indices) {
+    if (chosen.emplace_back(index.cast<size_t>()) >= state_->tables.size()) {
+      throw py::index_error("there is no such table in these lookups");
+    }
+  }
+  Start(cluster, /*on_thread=*/true, [chosen](State& state, Cluster& open) {
+    state.PullEarly(open, chosen);
+  });
 }
 
 void Lookups::Start(ClusterHandle& cluster, bool on_thread,
@@ -173,11 +205,29 @@ std::shared_ptr<void> Lookups::AddParts(std::vector<PullPart>& parts) {
   }
   // An unfinished pull keeps its own buffer.
   if (!has_rows) state.rows = std::make_shared<RowBuffer>(state.floats);
-  for (PullPart& part : state.Parts()) {
-    if (has_rows) part.Refreshing(state.versions);
-    parts.push_back(std::move(part));
+  std::vector<PullPart> own = state.Parts();
+  state.samples.clear();
+  for (size_t i = 0; has_rows && i < state.early_tables.size(); ++i) {
+    PullPart& part = own[state.early_tables[i]];
+    state.samples.push_back(SampleRows(part.Refreshing(state.versions)));
   }
+  for (PullPart& part : own) parts.push_back(std::move(part));
   return state.rows;
+}
+
+py::list Lookups::Refetched() {
+  const State& state = Planned();
+  const std::vector<PullPart> parts = state.Parts();
+  py::list shares;
+  for (size_t i = 0; i < state.samples.size(); ++i) {
+    const std::vector<size_t> now = SampleRows(parts[state.early_tables[i]]);
+    double changed = 0;
+    for (size_t row = 0; row < now.size(); ++row) {
+      changed += now[row] != state.samples[i][row] ? 1 : 0;
+    }
+    shares.append(now.empty() ? 0 : changed / static_cast<double>(now.size()));
+  }
+  return shares;
 }
 
 py::tuple Lookups::Layout() {
@@ -206,6 +256,7 @@ void BindLookups(py::module_& module) {
       .def(py::init<ClusterHandle&, const py::list&, const py::list&, bool,
                     uint32_t>())
       .def("pull_early", &Lookups::PullEarly)
+      .def("refetched", &Lookups::Refetched)
       .def("layout", &Lookups::Layout)
       .def("inverse", &Lookups::Inverse);
   module.def("announce", &Announce);

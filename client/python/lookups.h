@@ -22,13 +22,14 @@ class Lookups {
   Lookups(ClusterHandle& cluster, const pybind11::list& tables,
           const pybind11::list& ids, bool on_thread, uint32_t keep);
 
-  // Starts the early pull on a thread.
-  void PullEarly(ClusterHandle& cluster);
+  // Starts the early pull of the tables with these indices on a thread.
+  void PullEarly(ClusterHandle& cluster, const pybind11::list& indices);
 
-  // Appends the parts of a pull of all rows, which is a refresh if the early
-  // pull has succeeded. The result must be kept until that pull is over.
+  // Appends the parts of a pull of all rows, which refreshes those of an early
+  // pull that has succeeded. The result must be kept until that pull is over.
   std::shared_ptr<void> AddParts(std::vector<PullPart>& parts);
 
+  pybind11::list Refetched();
   pybind11::tuple Layout();
   pybind11::bytearray Inverse();
 

@@ -67,7 +67,10 @@ class Lookups:
     Announces the keys unless `keep` is 0."""
     def __init__(self, cluster: Cluster, tables: list[Table], ids: list[Any],
                  on_thread: bool, keep: int) -> None: ...
-    def pull_early(self, cluster: Cluster) -> None: ...
+    def pull_early(self, cluster: Cluster, indices: list[int]) -> None: ...
+    def refetched(self) -> list[float]:
+        """For each of those tables, the share of sampled rows that the last
+        pull has changed. Empty if it could not use the early pull."""
     def layout(self) -> tuple[list[tuple[KeyPlan, int]], bytearray, Any]:
         """Each plan with its number of keys, all keys as uint64, and the last
         pull's buffer of float32 rows."""

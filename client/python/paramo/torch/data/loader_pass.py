@@ -15,7 +15,7 @@ from torch import Tensor
 from paramo.torch.messages import warn
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import tree_leaves
-from paramo.torch.step.key_sources import tensors_of
+from paramo.torch.step.batch_tensors import tensors_of
 
 # These bound the time for a batch's checksums, which are stored.
 _TENSORS_MAX, _VALUES_MAX = 32, 256

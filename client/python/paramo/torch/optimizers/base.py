@@ -136,11 +136,12 @@ class RunOptimizer(torch.optim.Optimizer):
         evicted rows, it reads and announces two more batches, unless the
         loader is an iterator, such as a generator.
 
-        It learns from the first batch which tensor, row or columns each table
-        gets, checks the keys at every lookup, and pulls as usual if they
-        differ. With `keys`, only the named tables are prefetched; return their
-        ids in the model's order, with repetitions. Of several optimizers, call
-        it on the one that steps last.
+        It learns from the first batch which tensor, row, columns or feature of
+        a `KeyedJaggedTensor` each table gets, also in nested containers and
+        dataclasses. It checks the keys at every lookup, pulls as usual if they
+        differ, and reports a table that it keeps missing. With `keys`, only the
+        named tables are prefetched; return their ids in the model's order, with
+        repetitions. Of several optimizers, call it on the one that steps last.
 
         The loader is read ahead, and `break` discards those batches unless
         `batches` keeps the position. One that overwrites its last batch is read

@@ -8,13 +8,15 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from paramo.torch.messages import invalid, warn
-from paramo.torch.step import key_sources
+from paramo.torch.messages import invalid
+from paramo.torch.step import batch_tensors, key_sources
+from paramo.torch.step.batch_tensors import Named
 from paramo.torch.step.inputs import check_keys, host_integers
 from paramo.torch.step.key_sources import Constant, KeySource
 from paramo.torch.step.lookup import Wanted
+from paramo.torch.step.misses import Misses
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import jagged, transfer
+from paramo.torch.tensor import jagged
 
 # The inputs of a batch's lookups, by embedding module.
 KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
@@ -22,9 +24,6 @@ KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
 Sources = dict[tuple[Rows, int], KeySource]
 
 KEYS_HINT = "pass keys=lambda batch: {embedding module: tensor of its ids}"
-
-# A table whose keys were mispredicted so often in a row is pulled on demand.
-_MISSES_MAX = 4
 
 
 class KeyPredictor:
@@ -35,12 +34,15 @@ class KeyPredictor:
     def __init__(self, keys: KeysOf | None) -> None:
         self._keys, self.takes_lists = keys, False
         self._batch: Any = None  # the current one
-        self._tensors: list[Tensor] | None = None  # its own, on the host
+        self._tensors: Named | None = None  # its own, on the host
         # Those of the current batch's lookups so far, and of an earlier batch.
         self._sources: Sources = {}
         self._earlier: Sources = {}
-        self._missed: set[Rows] = set()  # mispredicted in the current batch
-        self._misses: dict[Rows, int] = {}  # batches in a row
+        self.misses = Misses(
+            "keys= returns other ids than the model passes"
+            if keys
+            else f"If the model computes its keys, {KEYS_HINT}"
+        )
 
     @property
     def sources(self) -> Sources:
@@ -48,25 +50,8 @@ class KeyPredictor:
         return self._sources or self._earlier
 
     def begin(self, batch: Any, last_was_predicted: bool) -> None:
-        if last_was_predicted:
-            self._misses = {
-                rows: count
-                for rows, count in self._misses.items()
-                if count >= _MISSES_MAX or rows in self._missed
-            }
-        for rows in self._missed:
-            self._misses[rows] = self._misses.get(rows, 0) + 1
-            if self._misses[rows] == _MISSES_MAX:
-                advice = (
-                    "keys= returns other ids than the model passes"
-                    if self._keys
-                    else f"If the model computes its keys, {KEYS_HINT}"
-                )
-                warn(
-                    f"prefetch cannot predict the keys of {rows.name}, so "
-                    f"each step waits for them. {advice}"
-                )
-        self._batch, self._tensors, self._missed = batch, None, set()
+        self.misses.end_batch(last_was_predicted)
+        self._batch, self._tensors = batch, None
         self._earlier, self._sources = self.sources, {}
 
     def predict(self, batch: Any) -> list[tuple[KeySource | None, Wanted]]:
@@ -80,15 +65,17 @@ class KeyPredictor:
     def note(self, rows: Rows, source: KeySource) -> None:
         self._sources[rows, id(source)] = source
 
-    def note_miss(self, wanted: Wanted, was_predicted: bool) -> None:
+    def learn(self, wanted: Wanted) -> None:
+        """Takes a lookup of the current batch that was not predicted."""
         rows, ids = wanted.rows, torch.from_numpy(wanted.ids)
-        if was_predicted:
-            self._missed.add(rows)
-        if self._misses.get(rows, 0) >= _MISSES_MAX or self._keys is not None:
+        if self._keys is not None:
+            return
+        if self.misses.is_hopeless(rows):  # it is pulled on demand
+            earlier = self._earlier.items()
+            self._earlier = {x: y for x, y in earlier if x[0] is not rows}
             return
         if (tensors := self._tensors) is None:
-            found = list(key_sources.tensors_of(self._batch))
-            tensors = self._tensors = transfer.download_all(found)
+            tensors = self._tensors = batch_tensors.on_host(self._batch)
         known = (
             source
             for (of, _), source in self._earlier.items()
@@ -105,7 +92,7 @@ class KeyPredictor:
                 for rows, ids in _named_inputs(self._keys(each)):
                     yield rows, None, ids
             return
-        tensors = list(key_sources.tensors_of(batch))
+        tensors = batch_tensors.named_tensors(batch)
         for (rows, _), source in self.sources.items():
             if (keys := source.keys(tensors)) is not None:
                 yield rows, source, keys

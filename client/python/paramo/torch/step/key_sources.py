@@ -6,53 +6,35 @@ passes, so a wrong prediction costs a round trip and never changes a result.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from typing import NamedTuple
 
-import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
-from paramo.torch.tensor import jagged
-from paramo.torch.tensor.deferred import Deferred
+from paramo.torch.step.batch_tensors import FEATURES, Named, Path
 
-_DEPTH_MAX = 5
 _CANDIDATES_MAX = 256  # of one dimension of one tensor
 
 
-def tensors_of(batch: Any, depth: int = 0) -> Iterator[Tensor]:
-    """Yields the tensors in nested containers and in objects' attributes."""
-    if isinstance(batch, Deferred):  # an output that the model stored there
-        return
-    if isinstance(batch, Tensor):
-        batch = jagged.flat(batch)
-        if batch.layout == torch.strided and not batch.is_complex():
-            yield batch.detach()
-    elif isinstance(batch, np.ndarray):
-        if batch.dtype.kind in "iuf" and batch.dtype.isnative:
-            yield torch.from_numpy(np.require(batch, requirements=["C", "W"]))
-    elif depth < _DEPTH_MAX and not isinstance(batch, (str, bytes, nn.Module)):
-        items = (list(batch.values()) if isinstance(batch, Mapping)
-                 else batch if isinstance(batch, Sequence)
-                 else list(getattr(batch, "__dict__", {}).values()))
-        for item in items:
-            if not isinstance(item, (int, float, str)):
-                yield from tensors_of(item, depth + 1)
-
-
 class Slice(NamedTuple):
-    """One of a batch's tensors, or a range of one of its dimensions."""
+    """One of a batch's tensors, or a range of one of its dimensions.
 
-    tensor: int
+    If the batches name their tensors differently, `place` identifies it: its
+    index among the batch's tensors, and their number.
+    """
+
+    path: Path
+    place: tuple[int, int]
     dim: int | None = None
     start: int = 0
     width: int = 0
 
-    def keys(self, tensors: Sequence[Tensor]) -> Tensor | None:
-        if self.tensor >= len(tensors):
-            return None
-        tensor = tensors[self.tensor]
-        if self.dim is None:
+    def keys(self, tensors: Named) -> Tensor | None:
+        tensor = tensors.get(self.path)
+        if tensor is None and len(tensors) == self.place[1]:
+            tensor = list(tensors.values())[self.place[0]]
+        if tensor is None or self.dim is None:
             return tensor
         if (self.dim >= tensor.dim()
                 or self.start + self.width > tensor.shape[self.dim]):
@@ -65,32 +47,34 @@ class Constant(NamedTuple):
 
     ids: Tensor
 
-    def keys(self, tensors: Sequence[Tensor]) -> Tensor | None:
+    def keys(self, tensors: Named) -> Tensor | None:
         return self.ids
 
 
 KeySource = Slice | Constant
 
 
-def predicts(source: KeySource, tensors: Sequence[Tensor], ids: Tensor) -> bool:
+def predicts(source: KeySource, tensors: Named, ids: Tensor) -> bool:
     keys = source.keys(tensors)
     return (keys is not None and keys.numel() == ids.numel()
             and keys.reshape(-1).long().equal(
                 ids.reshape(-1).to(keys.device, torch.long)))
 
 
-def find(tensors: Sequence[Tensor], ids: Tensor) -> Slice | None:
+def find(tensors: Named, ids: Tensor) -> Slice | None:
     """Returns the first slice that equals `ids`, whatever its shape."""
-    return next((source for index, tensor in enumerate(tensors)
-                 for source in _candidates(index, tensor, ids)
+    return next((source for index, path in enumerate(tensors)
+                 for source in _candidates(Slice(path, (index, len(tensors))),
+                                           tensors[path], ids)
                  if predicts(source, tensors, ids)), None)
 
 
-def _candidates(index: int, tensor: Tensor, ids: Tensor) -> Iterator[Slice]:
+def _candidates(whole: Slice, tensor: Tensor, ids: Tensor) -> Iterator[Slice]:
     count = ids.numel()
     if tensor.numel() == count:
-        yield Slice(index)
-    if tensor.numel() <= count or not count:
+        yield whole
+    # A few ids may occur by chance in a longer feature before their own.
+    if tensor.numel() <= count or not count or FEATURES in whole.path:
         return
     first = int(ids.reshape(-1)[0])
     for dim, size in enumerate(tensor.shape):
@@ -101,4 +85,4 @@ def _candidates(index: int, tensor: Tensor, ids: Tensor) -> Iterator[Slice]:
                             for at in range(tensor.dim()))]
         starts = (line.long() == first).nonzero().reshape(-1)
         for start in starts[:_CANDIDATES_MAX].tolist():
-            yield Slice(index, dim, start, width)
+            yield Slice(whole.path, whole.place, dim, start, width)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -34,6 +34,10 @@ class Lookups:
     Args:
         on_thread: plans them in the background.
         keep: if not 0, announces the keys as `Cluster.announce` does.
+
+    Attributes:
+        refetched: for each table of the early pull, about what share of its
+            rows the later pull transfers. It is 1 until they have arrived.
     """
 
     def __init__(
@@ -44,6 +48,8 @@ class Lookups:
         keep: int = 0,
     ) -> None:
         self.wanted, self.arrived = wanted, False
+        self.refetched: dict[Rows, float] = {}
+        self._early: list[Rows] = []
         self._core = _core.Lookups(
             Link(cluster).native,
             [x.table._core for x in wanted],
@@ -52,11 +58,14 @@ class Lookups:
             keep,
         )
 
-    def pull_early(self, cluster: Cluster) -> None:
+    def pull_early(self, cluster: Cluster, skipped: Container[Rows]) -> None:
         """Pulls the rows in the background, so that the pull of `part`
         transfers only those that have changed since."""
-        if self.wanted:
-            self._core.pull_early(Link(cluster).native)
+        tables = enumerate(x.rows for x in self.wanted)
+        if chosen := {i: rows for i, rows in tables if rows not in skipped}:
+            self._early = list(chosen.values())
+            self.refetched = dict.fromkeys(self._early, 1.0)
+            self._core.pull_early(Link(cluster).native, list(chosen))
 
     def part(self) -> Any:
         """Returns its share of one pull. Call `receive` after that pull."""
@@ -80,6 +89,9 @@ class Lookups:
         return members
 
     def receive(self) -> None:
+        if self._early and not self.arrived:
+            shares = self._core.refetched()
+            self.refetched.update(zip(self._early, shares, strict=False))
         for lookup in () if self.arrived else self.members:
             if lookup.rows.local.staged or lookup.rows.local.padding:
                 lookup.rows.overlay(lookup.keys, lookup.values)

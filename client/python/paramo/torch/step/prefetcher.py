@@ -15,6 +15,7 @@ from paramo.cluster import Cluster
 from paramo.internal import Link, fed_shards
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
+from paramo.torch.step.early_pulls import EarlyPulls
 from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
 from paramo.torch.step.key_sources import KeySource
@@ -125,7 +126,8 @@ class Prefetcher:
     """One pass over a loader; see `DistributedOptimizer.prefetch`.
 
     While the loop computes a batch, a thread plans the next one's lookups and
-    pulls their rows. The step then fetches the rows that have changed since.
+    pulls their rows. The step then fetches the rows that have changed since,
+    and those of the tables that `EarlyPulls` has left out.
     `ReadOrder` may leave the reading to the step, or to the loop itself.
 
     Every planned batch is announced to the servers. If they report evicted
@@ -138,6 +140,7 @@ class Prefetcher:
         self.predictor, self.order = KeyPredictor(keys), ReadOrder(loader)
         self.is_inner = False  # `batches` reads it, and not the reverse
         self._cluster, self._steps = cluster, steps
+        self._early = EarlyPulls(cluster)
         self._loader: Iterator[Any] | None = iter(loader)
         self._save = getattr(loader, "state_dict", None)
         self._error: Exception | None = None  # of the loader
@@ -162,6 +165,7 @@ class Prefetcher:
                 self._begin(self._coming.popleft())
                 self._start_early()
                 steps.receive(self._current.step)
+                self._finish_early(self._current)
                 yield self._current.value
         finally:
             # A generator that was left early may be finalized after its
@@ -206,6 +210,7 @@ class Prefetcher:
                 continue
             if (batch.step or not batch.prediction
                     or not batch.prediction.is_current(self.predictor)):
+                self._finish_early(batch)
                 batch.prediction = self._predict(batch)
             batch.step, batch.is_near = step, True
             lookups.append(batch.prediction.lookups)
@@ -223,9 +228,13 @@ class Prefetcher:
                     and ids.tobytes() == wanted.ids.tobytes()):
                 if source is not None:
                     self.predictor.note(wanted.rows, source)
+                self.predictor.misses.note_hit(wanted.rows)
                 return lookups.members[index]
-        if learns:
-            self.predictor.note_miss(wanted, was_predicted=bool(offers))
+        if len(wanted.ids):  # an empty lookup equals any empty tensor
+            self.predictor.misses.note_miss(wanted.rows,
+                                            learns and bool(offers))
+            if learns:
+                self.predictor.learn(wanted)
         return None
 
     def invalidate(self) -> None:
@@ -252,7 +261,7 @@ class Prefetcher:
                     and batch.prediction.is_current(self.predictor)):
                 batch.prediction = self._predict(batch, on_thread=True)
             if not self.staleness:
-                batch.prediction.lookups.pull_early(self._cluster)
+                self._early.start(batch.prediction.lookups)
         far = self._near + FAR_BATCHES
         if (self.order.allows_far(far)
                 and _core.announcing_helps(Link(self._cluster).native)):
@@ -260,6 +269,10 @@ class Prefetcher:
                 # The batch's own turn raises an error of `keys=` again.
                 with contextlib.suppress(Exception):
                     batch.prediction = self._predict(batch, on_thread=True)
+
+    def _finish_early(self, batch: _Batch) -> None:
+        if batch.prediction:
+            self._early.finish(batch.prediction.lookups)
 
     @property
     def _near(self) -> int:

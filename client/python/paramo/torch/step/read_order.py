@@ -18,8 +18,7 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import warn
-from paramo.torch.step import key_sources
-from paramo.torch.tensor import transfer
+from paramo.torch.step import batch_tensors
 
 # Batches that are read only to announce their keys.
 FAR_BATCHES = 2
@@ -122,7 +121,7 @@ def _generator_states() -> list[Any]:
 
 
 def _contents(batch: Any) -> list[bytes]:
-    tensors = transfer.download_all(list(key_sources.tensors_of(batch)))
+    tensors = batch_tensors.on_host(batch).values()
     return [
         (x.float() if x.is_floating_point() else x).numpy().tobytes()
         for x in tensors
