@@ -35,8 +35,9 @@ by_handle: weakref.WeakValueDictionary[int, Rows] = (
 
 def all_rows() -> list[Rows]:
     """Returns the live tables; other threads may add some meanwhile."""
-    return [rows for ref in by_handle.valuerefs()
-            if (rows := ref()) and not rows.cluster.closed]
+    found = [rows for ref in by_handle.valuerefs() if (rows := ref())]
+    closed = {x for x in {rows.cluster for rows in found} if x.closed}
+    return [rows for rows in found if rows.cluster not in closed]
 
 
 class Staged(NamedTuple):
