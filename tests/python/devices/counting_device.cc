@@ -28,7 +28,7 @@ constexpr c10::DeviceType kType = c10::DeviceType::PrivateUse1;
 const Device kDevice(kType, 0);
 
 // PyTorch's backends are global, and so is their state.
-std::atomic<int64_t> uploads, downloads, waits;
+std::atomic<int64_t> uploads, downloads, waits, operators;
 
 // Fills new memory with NaN, so that reading it shows in the results.
 class Allocator final : public c10::Allocator {
@@ -214,11 +214,22 @@ bool ReadsData(const std::string& name, c10::ArrayRef<c10::IValue> arguments) {
   return kAlways.contains(name);
 }
 
+// Whether CUDA launches a kernel, which it does not to allocate or to view.
+bool Computes(const c10::FunctionSchema& schema) {
+  const std::string& name = schema.name();
+  const c10::AliasInfo* alias =
+      schema.returns().empty() ? nullptr : schema.returns()[0].alias_info();
+  return (alias == nullptr || alias->isWrite()) &&
+         !name.starts_with("aten::empty") && name != "aten::set_" &&
+         name != "aten::resize_";
+}
+
 void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   const std::string& name = op.schema().name();
   const size_t count = op.schema().arguments().size();
   const size_t first = stack->size() - count;
   if (ReadsData(name, torch::jit::last(*stack, count))) Wait();
+  operators += Computes(op.schema());
   Operands operands;
   for (size_t i = first; i < stack->size(); ++i) {
     c10::IValue& value = (*stack)[i];
@@ -254,6 +265,8 @@ Tensor CopyFrom(const Tensor& from, const Tensor& to, bool non_blocking) {
     } else {
       Wait();
     }
+  } else {
+    ++operators;
   }
   operands.ToHost(to).copy_(source);
   return to;
@@ -303,6 +316,9 @@ TORCH_LIBRARY_IMPL(aten, PrivateUse1, library) {
   library.impl("_copy_from", &CopyFrom);
   library.impl("record_stream", &RecordStream);
   library.impl("_has_compatible_shallow_copy_type", &SharesTensorType);
+  // CUDA has one kernel for it; other backends copy tensor by tensor.
+  library.impl("split_with_sizes_copy.out",
+               torch::CppFunction::makeFromBoxedFunction<&RunOnCpu>());
   // PyTorch would run these through their `out` variants, and some then warn.
   auto& dispatcher = c10::Dispatcher::singleton();
   for (const c10::OperatorName& name : dispatcher.getAllOpNames()) {
@@ -322,4 +338,5 @@ extern "C" void ReadCounts(int64_t* counts) {
   counts[0] = uploads;
   counts[1] = downloads;
   counts[2] = waits;
+  counts[3] = operators;
 }

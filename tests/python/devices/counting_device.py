@@ -23,22 +23,27 @@ torch = pytest.importorskip("torch")
 
 @dataclasses.dataclass
 class Counts:
-    """A blocking copy is also a wait, as are `item()` and `equal()`."""
+    """A blocking copy is also a wait, as are `item()` and `equal()`.
+
+    `operators` are those that compute or copy on the device, without views and
+    allocations. Comparisons of two `Counts` leave them out.
+    """
 
     uploads: int = 0
     downloads: int = 0
     waits: int = 0
+    operators: int = dataclasses.field(default=0, compare=False)
 
 
 @contextlib.contextmanager
 def counting():
     """Yields the `Counts` of all threads, which are set when the block ends."""
     counts = Counts()
-    before, after = (ctypes.c_int64 * 3)(), (ctypes.c_int64 * 3)()
+    before, after = (ctypes.c_int64 * 4)(), (ctypes.c_int64 * 4)()
     _library.ReadCounts(before)
     yield counts
     _library.ReadCounts(after)
-    counts.uploads, counts.downloads, counts.waits = (
+    counts.uploads, counts.downloads, counts.waits, counts.operators = (
         y - x for x, y in zip(before, after, strict=True)
     )
 

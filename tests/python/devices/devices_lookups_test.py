@@ -7,7 +7,13 @@ import paramo
 torch = pytest.importorskip("torch")
 
 from counting_device import DEVICE, counting, needs_counts  # noqa: E402
-from support.lookup_models import Tables, batches, train, weights_of  # noqa: E402
+from support.lookup_models import (  # noqa: E402
+    Tables,
+    batches,
+    train,
+    train_repeated,
+    weights_of,
+)
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
@@ -64,6 +70,39 @@ def test_copies_and_waits_do_not_grow_with_tables(client, name, loop):
         return counts
 
     assert count(1) == count(3)
+
+
+@pytest.mark.parametrize("uses_all", [False, True])
+def test_calls_give_the_same_bits_however_they_are_pulled(uses_all):
+    plain, alone, *others = train_repeated(uses_all, DEVICE)
+    torch.testing.assert_close(alone, plain)
+    torch.testing.assert_close(others, [alone, alone], rtol=0, atol=0)
+
+
+@needs_counts
+@pytest.mark.parametrize("mode", [None, "sum", "mean"])
+def test_operators_do_not_grow_with_tables_of_equal_width(client, name, mode):
+    """Only a call itself has operators: it copies its ids, and puts NaN into
+    its output."""
+
+    def count(tables):
+        model = nn.ModuleList(
+            nn.EmbeddingBag(9, 4, mode=mode) if mode else nn.Embedding(9, 4)
+            for _ in range(tables)
+        ).to(DEVICE)
+        ids = torch.tensor([[1, 2], [2, 8]]).to(DEVICE)
+        with remote.distribute(
+            model, sgd(model), client, name=f"{name}-{tables}", tables=["*"]
+        ) as optimizer:
+            with counting() as calls:
+                outputs = [table(ids) for table in (*model, *model)]
+            with counting() as rest:
+                torch.cat(outputs).square().sum().backward()
+                optimizer.step()
+        assert calls.operators == 2 * len(outputs)
+        return rest.operators
+
+    assert 0 < count(1) == count(5)
 
 
 @needs_counts

@@ -56,6 +56,13 @@ def test_blocking_copies_and_reads_count_as_waits():
 
 
 @needs_counts
+def test_views_and_allocations_are_not_operators():
+    with counting() as counts:
+        torch.empty(4, device=DEVICE).view(2, 2)[0].fill_(1).clone().neg()
+    assert counts.operators == 3
+
+
+@needs_counts
 def test_non_blocking_copies_complete_at_the_next_wait():
     host = torch.ones(2, device=DEVICE).to("cpu", non_blocking=True)
     assert host.isnan().all()

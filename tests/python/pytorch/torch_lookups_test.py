@@ -17,7 +17,14 @@ from paramo import _core
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
-from support.lookup_models import ROWS, Tables, batches, train, weights_of  # noqa: E402
+from support.lookup_models import (  # noqa: E402
+    ROWS,
+    Tables,
+    batches,
+    train,
+    train_repeated,
+    weights_of,
+)
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
@@ -196,6 +203,38 @@ def test_a_step_fetches_exactly_the_changed_rows(client, cluster, name, sync):
             after = client.stats
             rows.append((after["bytes_received"] - before) // (4 * dim))
     assert rows == [10, 4, 4, 4, 4, 0]
+
+
+def test_the_calls_of_a_table_pull_and_route_each_key_once(client, name):
+    dim, ids = 4096, torch.arange(10)
+    model = nn.Embedding(10, dim)
+    with distributed(model, client, name) as optimizer:
+        before = client.stats
+        history, target, negatives = model(ids[:8]), model(ids[7]), model(ids)
+        (history.sum() + target.sum() + negatives.sum()).backward()
+        assert model.weight.grad[:, 0].tolist() == [2] * 7 + [3, 1, 1]
+        optimizer.step()
+        counts = {k: client.stats[k] - v for k, v in before.items()}
+    assert counts["bytes_received"] // (4 * dim) == 10
+    assert counts["keys_routed"] == 8 + 1 + 10  # the push reuses the plan
+
+
+@pytest.mark.parametrize("uses_all", [False, True])
+def test_calls_give_the_same_bits_however_they_are_pulled(uses_all):
+    plain, alone, *others = train_repeated(uses_all, "cpu")
+    torch.testing.assert_close(alone, plain)
+    assert_same_bits(others, [alone, alone])
+
+
+def test_ids_after_the_last_bag_get_no_gradient(client, name):
+    model = nn.EmbeddingBag(6, 1, mode="sum", include_last_offset=True)
+    ids, rows = torch.arange(6), model.weight.detach().clone()
+    with distributed(model, client, name):
+        short = model(ids, torch.tensor([0, 2]), ids + 1.0)
+        whole = model(ids[3:], torch.tensor([0, 3]), ids[3:] + 1.0)
+        torch.testing.assert_close(short[0], rows[0] + 2 * rows[1])
+        (short + whole).backward()
+        assert model.weight.grad[:, 0].tolist() == [1, 2, 0, 4, 5, 6]
 
 
 def test_a_row_that_is_deleted_after_its_early_pull_is_gone(client, name):

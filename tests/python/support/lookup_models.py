@@ -1,9 +1,13 @@
 """A model with every kind of lookup, and a loop that trains it."""
 
+import contextlib
 import threading
 
 import torch
 from torch import nn
+
+import paramo.torch
+from support.local_cluster import PatientCluster
 
 ROWS, BATCH, DIM, KINDS = 300, 32, 4, 6
 _SEEDING = threading.Lock()  # workers are threads, and share the generator
@@ -49,6 +53,31 @@ class Tables(nn.Module):
         return (self.top(joined) - sum(again).mean() - 1).square().mean()
 
 
+class Repeated(Tables):
+    """Calls each table three times. Only `uses_all` trains the last call."""
+
+    def __init__(self, uses_all):
+        super().__init__()
+        self.uses_all = uses_all
+
+    def forward(self, ids):
+        outputs = []
+        for call in range(3):
+            flat = [ids[(call + i) % KINDS].flatten() for i in range(5)]
+            rows, mean, top, weighted, ended = self.sets[0]
+            outputs += [
+                rows(flat[0].view(BATCH, 2)).view(BATCH, 2 * DIM),
+                mean(flat[1].view(BATCH, 2)),
+                top(flat[2].view(BATCH, 2)),
+                weighted(flat[3], self.starts[:-1], self.weights),
+                ended(flat[4], self.starts),
+            ]
+        first, second = torch.cat(outputs[:5], 1), torch.cat(outputs[5:10], 1)
+        if self.uses_all:
+            second = second + torch.cat(outputs[10:], 1)
+        return (self.top(first * second.sin()) - 1).square().mean()
+
+
 def batches(count, seed=1):
     """Skewed ids, so that consecutive batches share some rows."""
     generator = torch.Generator().manual_seed(seed)
@@ -68,6 +97,46 @@ def train(model, optimizer, loader, accumulate=1, before_step=lambda _: None):
             optimizer.step()
             optimizer.zero_grad()
     return torch.stack(losses).cpu()
+
+
+def train_repeated(uses_all, device):
+    """Returns the results of plain PyTorch, and of three ways to pull.
+
+    With several shards, the order of the keys would depend on a table's id.
+    """
+    with (
+        PatientCluster(servers=1, shards=1) as local,
+        paramo.connect(local) as client,
+    ):
+        return _train_repeated(client, uses_all, device)
+
+
+def _train_repeated(client, uses_all, device):
+    results = []
+    for way in ("pytorch", "each call", "together", "prefetch"):
+        model, data = Repeated(uses_all), batches(4)
+        model.to("cpu" if way == "pytorch" else device)
+        optimizer = torch.optim.Adagrad(model.parameters(), 0.05, eps=1e-3)
+        with contextlib.ExitStack() as stack:
+            if way != "pytorch":
+                optimizer = stack.enter_context(
+                    paramo.torch.distribute(
+                        model,
+                        optimizer,
+                        client,
+                        name="repeated",
+                        existing="reset",
+                        defer=way != "each call",
+                    )
+                )
+            data = optimizer.prefetch(data) if way == "prefetch" else data
+
+            def clip(_, model=model):
+                nn.utils.clip_grad_norm_(model.parameters(), 0.1)
+
+            losses = train(model, optimizer, data, before_step=clip)
+            results.append((losses, weights_of(model)))
+    return results
 
 
 def weights_of(model):

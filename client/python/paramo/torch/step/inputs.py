@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import numpy as np
 import numpy.typing as npt
@@ -15,8 +15,6 @@ from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import transfer
 
 Integers = npt.NDArray[np.int64]
-
-_MODES = {None: 0, "sum": 1, "mean": 2, "max": 3}  # Bags::Mode
 
 
 def check_keys(rows: Rows, ids: Tensor) -> None:
@@ -53,8 +51,10 @@ class Bags:
         shape: of the output, without the width of a row.
         unread: the ids and any offsets, until `read` gets their host copies.
         ids, offsets: flat, on the host, once they are read.
-        device_offsets: for ids on a device.
+        used: how many of those ids precede the end of the last bag.
         weights: float32, on the ids' device.
+        learns_weights: those need a gradient.
+        uploaded: the indices and offsets for that gradient, on a device.
 
     Raises:
         ValueError, RuntimeError, IndexError: as PyTorch does for these
@@ -63,9 +63,11 @@ class Bags:
 
     ids: Integers
     offsets: Integers | None = None
-    device_offsets: Tensor | None = None
+    used: int
     weights: Tensor | None = None
+    learns_weights = False
     unread: Sequence[Tensor] = ()
+    uploaded: Sequence[Tensor] = ()
 
     def __init__(
         self,
@@ -86,6 +88,7 @@ class Bags:
         if mode is not None:
             self.shape = (self._count(offsets, weights),)
         if weights is not None:
+            self.learns_weights = weights.requires_grad
             self.weights = weights.detach().to(
                 self.device, torch.float32, copy=True
             )
@@ -94,12 +97,12 @@ class Bags:
         elif offsets is None:
             self.unread = [ids.clone()]
         else:
-            self.device_offsets = offsets.to(self.device, torch.long, copy=True)
-            self.unread = [ids.clone(), self.device_offsets]
+            self.unread = [ids.clone(), offsets.to(self.device, copy=True)]
 
     def read(self, ids: Tensor, offsets: Tensor | None = None) -> None:
         """Copies and checks these host tensors."""
         self.ids, self.unread = _integers(ids), ()
+        self.used = len(self.ids)
         if offsets is not None:
             starts = self.offsets = _integers(offsets)
             if len(starts) and (
@@ -108,19 +111,18 @@ class Bags:
                 or np.count_nonzero(starts[1:] < starts[:-1])
             ):
                 self._refuse(offsets, self.weights)
+            if self.has_last or not len(starts):
+                self.used = int(starts[-1]) if len(starts) else 0
         if count := self.rows.count:
             self._check_range(count)
 
-    def native(self) -> Any:
-        """Returns the `_Bags` of paramo/_core.pyi."""
-        weights, padding = self.weights, self.padding_idx
-        return (
-            _MODES[self.mode],
-            self.shape[0] if self.mode else 0,
-            self.offsets,
-            None if weights is None else weights.numpy().ravel(),
-            None if padding is None else padding % 2**64,
-        )
+    def starts(self) -> Integers:
+        """Returns where each output's ids start."""
+        if self.mode is None:
+            return np.arange(len(self.ids), dtype=np.int64)
+        if self.offsets is None:
+            return np.arange(self.shape[0], dtype=np.int64) * self.ids_shape[1]
+        return self.offsets[: self.shape[0]]
 
     def _count(self, offsets: Tensor | None, weights: Tensor | None) -> int:
         shape = self.ids_shape

@@ -7,7 +7,7 @@ node runs after all of them, and sums the gradients of all tables.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, cast
 
 import torch
@@ -15,10 +15,10 @@ from torch import Tensor
 from torch.autograd.function import once_differentiable
 
 from paramo.torch import private
-from paramo.torch.step import averaging, pooling
+from paramo.torch.step import averaging, device_pooling, pooling
+from paramo.torch.step.calls import Pooling
 from paramo.torch.step.inputs import Bags
 from paramo.torch.step.lookup import Lookup
-from paramo.torch.step.pooling import Pooling
 from paramo.torch.table import accumulate
 from paramo.torch.tensor import transfer
 
@@ -60,8 +60,8 @@ class Output:
             None if bags.is_cpu else transfer.current_stream(bags.device)
         )
 
-    def use(self, lookup: Lookup) -> None:
-        self.result = Pooling(lookup, self.bags, self.dtype)
+    def use(self, lookup: Lookup, first: int = 0) -> None:
+        self.result = Pooling(lookup, first, self.bags, self.dtype)
 
     def pooling(self) -> Pooling:
         if self.result is None and self.pull is not None:
@@ -130,7 +130,9 @@ class _HandOver(torch.autograd.Function):
             task = private.backward_pass_id()
             ctx.handed.setdefault(task, []).append((output, grad))
             return None, None, None
-        [(lookup, sums)] = grads = _sum([(output, grad)])
+        [(lookup, sums)] = grads = pooling.sum_gradients(
+            [(output.pooling(), grad)]
+        )
         if (result := weight.for_autograd(lookup.keys, sums)) is None:
             output.receive(grads)
         else:
@@ -151,12 +153,13 @@ class _Sum(torch.autograd.Function):
     def backward(ctx: Any, _: Any) -> None:
         ctx.has_run = True
         grads = ctx.handed.pop(private.backward_pass_id(), [])
-        shares: dict[Receiver, Gradients] = {}
+        shares: dict[Receiver, list[tuple[Pooling, Tensor]]] = {}
+        for output, grad in reversed(grads):  # in the order of the calls
+            share = shares.setdefault(output.receive, [])
+            share.append((output.pooling(), grad))
         with torch.no_grad(), transfer.between(x.stream for x, _ in grads):
-            for (output, _), sums in zip(grads, _sum(grads), strict=True):
-                shares.setdefault(output.receive, []).append(sums)
             for receive, share in shares.items():
-                receive(share)
+                receive(pooling.sum_gradients(share))
 
 
 class _Weigh(torch.autograd.Function):
@@ -171,11 +174,5 @@ class _Weigh(torch.autograd.Function):
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor, Tensor, None]:
-        own = pooling.weight_gradient(ctx.output.pooling(), grad)
+        own = device_pooling.weight_gradient(ctx.output.pooling(), grad)
         return grad, own.to(*ctx.like), None
-
-
-def _sum(grads: Sequence[tuple[Output, Tensor]]) -> Gradients:
-    given = [(output.pooling(), grad) for output, grad in grads]
-    sums = pooling.sum_gradients(given)
-    return [(x[0].lookup, own) for x, own in zip(given, sums, strict=True)]

@@ -216,11 +216,11 @@ class Prefetcher:
             lookups.append(batch.prediction.lookups)
         return lookups
 
-    def take(self, wanted: Wanted, learns: bool) -> Lookup | None:
+    def take(self, wanted: Wanted, learns: bool) -> tuple[Lookup, int] | None:
         """Returns the current batch's lookup of these ids, if it has one."""
         prediction = self._current.prediction if self._current.step else None
-        offers = prediction.offers.get(wanted.rows, ()) if prediction else ()
-        for source, index in offers:
+        offers = prediction.offers.get(wanted.rows, []) if prediction else []
+        for at, (source, index) in enumerate(offers):
             assert prediction is not None
             lookups = prediction.lookups
             _, table, ids = lookups.wanted[index]
@@ -229,7 +229,8 @@ class Prefetcher:
                 if source is not None:
                     self.predictor.note(wanted.rows, source)
                 self.predictor.misses.note_hit(wanted.rows)
-                return lookups.members[index]
+                offers.append(offers.pop(at))  # an equal call takes its own
+                return lookups.members[index], lookups.starts[index]
         if len(wanted.ids):  # an empty lookup equals any empty tensor
             self.predictor.misses.note_miss(wanted.rows,
                                             learns and bool(offers))

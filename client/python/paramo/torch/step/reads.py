@@ -15,9 +15,9 @@ from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.internal import Link
 from paramo.torch.step import inputs, pooling
+from paramo.torch.step.calls import Pooling
 from paramo.torch.step.lookup import Lookup, Lookups, Wanted
 from paramo.torch.step.output import Graph, Output
-from paramo.torch.step.pooling import Pooling
 from paramo.torch.tensor import raw_access, transfer
 from paramo.torch.tensor.deferred import Deferred, Joinable
 
@@ -28,7 +28,8 @@ _WAITING_MAX = 1024
 class Source(Protocol):
     """Has lookups that were pulled ahead."""
 
-    def take(self, wanted: Wanted, learns: bool) -> Lookup | None: ...
+    def take(self, wanted: Wanted, learns: bool) -> tuple[Lookup, int] | None:
+        """Returns a lookup that has these ids, and where they start."""
 
     def invalidate(self) -> None: ...
 
@@ -166,7 +167,7 @@ class Reads:
             elif output.result is None:
                 wanted = Wanted(bags.rows, output.table, bags.ids)
                 if found := source and source.take(wanted, output.has_graph):
-                    output.use(found)
+                    output.use(*found)
                 else:
                     missing[output] = wanted
         while missing:
@@ -186,8 +187,8 @@ def _pull(outputs: dict[Output, Wanted]) -> None:
     lookups = Lookups(cluster, wanted)
     Link(cluster).pull([lookups.part()])
     lookups.receive()
-    for output, lookup in zip(outputs, lookups.members, strict=True):
-        output.use(lookup)
+    for index, output in enumerate(outputs):
+        output.use(lookups.members[index], lookups.starts[index])
 
 
 def _replaced(name: str) -> NotFound:
