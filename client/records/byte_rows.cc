@@ -4,6 +4,7 @@
 #include <chrono>
 #include <cstring>
 #include <memory>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "client/core/core.h"
@@ -71,14 +72,17 @@ Status ForEachBatch(std::span<const String> strings,
 
 }  // namespace
 
-Status ByteRows::Write(std::span<const BytesToWrite> strings) const {
+Status ByteRows::Write(std::span<const BytesToWrite> strings,
+                       const std::function<void()>& meanwhile) const {
   return ForEachBatch(strings, cancelled_, [&](auto& buffer, auto& parts) {
     for (size_t i = 0; i < parts.size(); ++i) {
       PackBytes(parts[i], buffer->row(i));
     }
     PushPart part(table_, buffer->keys, buffer->floats);
     part.AsAssign();
-    return Await(cluster_.PushAsync({&part, 1}), buffer, cancelled_).status();
+    auto pushed = cluster_.PushAsync({&part, 1});
+    if (meanwhile != nullptr) meanwhile();
+    return Await(std::move(pushed), buffer, cancelled_).status();
   });
 }
 

@@ -36,8 +36,9 @@ class ByteRows {
 
   const TableInfo& info() const { return table_.info(); }
 
-  // Batches are written in order.
-  Status Write(std::span<const BytesToWrite> strings) const;
+  // Batches are written in order. `meanwhile` runs while each is in flight.
+  Status Write(std::span<const BytesToWrite> strings,
+               const std::function<void()>& meanwhile = nullptr) const;
   // Writes one row unless it exists. Only a read tells which writer won.
   Status WriteIfAbsent(uint64_t key, std::string_view row) const;
 

@@ -78,12 +78,8 @@ Result<std::optional<Directory>> ReadDirectory(const ByteRows& rows,
 }  // namespace
 
 Result<std::shared_ptr<const Head>> CommitLog::FetchHead(const ByteRows& rows) {
-  std::shared_ptr<const Head> last;
-  {
-    MutexLock lock(mu_);
-    last = last_;
-  }
-  if (last == nullptr || last->table != rows.info().id) {
+  std::shared_ptr<const Head> last = LastHead(rows);
+  if (last == nullptr) {
     last = std::make_shared<Head>(Head{rows.info().id, {}, {}});
   }
   for (uint64_t known = last->commit.number, unreadable = 0;;) {
@@ -103,23 +99,36 @@ Result<std::shared_ptr<const Head>> CommitLog::FetchHead(const ByteRows& rows) {
   }
 }
 
+std::shared_ptr<const Head> CommitLog::LastHead(const ByteRows& rows) {
+  MutexLock lock(mu_);
+  return last_ != nullptr && last_->table == rows.info().id ? last_ : nullptr;
+}
+
 Result<bool> CommitLog::TryAppend(const ByteRows& rows,
                                   std::shared_ptr<const Head> next) {
   const CommitRow& commit = next->commit;
   PARAMO_RETURN_IF_ERROR(
       rows.WriteIfAbsent(commit.number, EncodeCommit(commit)));
-  PARAMO_ASSIGN_OR_RETURN(auto witness, ReadLast(rows, {commit.number}));
-  if (!IsMarker(commit.number)) {
-    // Once the marker exists, the row may have been deleted before or after the
-    // write, and only the marker knows the winner (invariant 3).
-    PARAMO_ASSIGN_OR_RETURN(auto marker,
-                            ReadLast(rows, {MarkerOf(EpochOf(commit.number))}));
-    if (marker.has_value()) witness = std::move(marker);
+  const auto names_it = [&](const std::optional<CommitRow>& row) {
+    return row.has_value() &&
+           row->ids[commit.ids.size() - 1] == commit.ids.back();
+  };
+  // Once the marker exists, the row may have been deleted before or after the
+  // write, and only the marker knows the winner (invariant 3). Its absence
+  // after the write proves that no row had been deleted (invariant 2).
+  const uint64_t marker = MarkerOf(EpochOf(commit.number));
+  std::vector<uint64_t> numbers = {commit.number};
+  if (marker != commit.number) numbers.push_back(marker);
+  PARAMO_ASSIGN_OR_RETURN(auto witness, ReadLast(rows, numbers));
+  if (!names_it(witness)) {
+    // A sweep may have come between the reads of the marker and of the row.
+    PARAMO_ASSIGN_OR_RETURN(auto closed, ReadLast(rows, {marker}));
+    if (closed.has_value()) witness = std::move(closed);
   }
   if (!witness.has_value()) {
     return rows.Damaged(absl::StrCat("commit ", commit.number));
   }
-  const bool won = witness->ids[commit.ids.size() - 1] == commit.ids.back();
+  const bool won = names_it(witness);
   if (won) Remember(std::move(next));
   return won;
 }
@@ -127,6 +136,13 @@ Result<bool> CommitLog::TryAppend(const ByteRows& rows,
 void CommitLog::Remember(std::shared_ptr<const Head> head) {
   MutexLock lock(mu_);
   last_.swap(head);
+}
+
+Result<bool> SeemsNewest(const ByteRows& rows, const CommitRow& commit) {
+  PARAMO_ASSIGN_OR_RETURN(const auto last,
+                          ReadLast(rows, {commit.number, commit.number + 1}));
+  return last.has_value() && last->number == commit.number &&
+         last->ids == commit.ids;
 }
 
 CommitRow NextCommit(const CommitRow& previous, uint64_t id,

@@ -32,6 +32,9 @@ class CommitLog {
   // cache and the callers share it.
   Result<std::shared_ptr<const Head>> FetchHead(const ByteRows& rows);
 
+  // Returns the last head that this object has seen in the table, or null.
+  std::shared_ptr<const Head> LastHead(const ByteRows& rows);
+
   // Tries to make `next` the successor of the commit that it was derived from.
   // Returns false if another commit took its number.
   Result<bool> TryAppend(const ByteRows& rows,
@@ -43,6 +46,10 @@ class CommitLog {
   Mutex mu_;
   std::shared_ptr<const Head> last_ ABSL_GUARDED_BY(mu_);
 };
+
+// Returns whether the row of `commit` exists and that of its successor does
+// not. That is only a hint that it is the head; TryAppend decides.
+Result<bool> SeemsNewest(const ByteRows& rows, const CommitRow& commit);
 
 // Returns the successor of `previous` with the given id and directory.
 CommitRow NextCommit(const CommitRow& previous, uint64_t id,

@@ -15,6 +15,10 @@ namespace {
 
 constexpr int kCommitAttemptsMax = 1000;
 constexpr int kBackoffStepsMax = 8;
+// Of values that may be written in vain, because the head was outdated.
+constexpr uint64_t kGuessedBytesMax = uint64_t{1} << 20;
+// Of one commit. They expire in 128 commits: 128 x 32 x 1 KiB = 4 MiB.
+constexpr uint64_t kRowsLeftToSweepMax = 32;
 
 }  // namespace
 
@@ -27,6 +31,12 @@ bool Satisfies(const Directory& directory, const RecordVersions& expect) {
 }
 
 Result<bool> Transaction::Run(const RecordVersions& expect) {
+  if (const auto last = log_.LastHead(rows_);
+      last != nullptr && IsWorthTrying(*last, expect)) {
+    PARAMO_ASSIGN_OR_RETURN(const bool won,
+                            TryCommit(*last, Source::kRemembered));
+    if (won) return true;
+  }
   BitGen jitter(id_);
   for (int attempt = 0; attempt < kCommitAttemptsMax; ++attempt) {
     PARAMO_ASSIGN_OR_RETURN(const auto head, log_.FetchHead(rows_));
@@ -35,8 +45,7 @@ Result<bool> Transaction::Run(const RecordVersions& expect) {
       return false;
     }
     if (changes_.empty()) return true;
-    PARAMO_RETURN_IF_ERROR(StageValues(EpochOf(head->commit.number + 1)));
-    PARAMO_ASSIGN_OR_RETURN(const bool won, TryCommit(*head));
+    PARAMO_ASSIGN_OR_RETURN(const bool won, TryCommit(*head, Source::kFetched));
     if (won) return true;
     absl::SleepFor(absl::Milliseconds(std::min(attempt, kBackoffStepsMax)) *
                    jitter.Uniform());
@@ -49,7 +58,16 @@ Result<bool> Transaction::Run(const RecordVersions& expect) {
       "commit again");
 }
 
-Status Transaction::StageValues(uint64_t epoch) {
+bool Transaction::IsWorthTrying(const Head& remembered,
+                                const RecordVersions& expect) const {
+  uint64_t bytes = 0;
+  for (const auto& [name, value] : changes_) bytes += value.value_or("").size();
+  return !changes_.empty() && bytes <= kGuessedBytesMax &&
+         remembered.directory.size() + changes_.size() <= kRecordsMax &&
+         Satisfies(remembered.directory, expect);
+}
+
+std::vector<BytesToWrite> Transaction::StageValues(uint64_t epoch) {
   if (last_epoch_.has_value() && epoch <= *last_epoch_) return {};
   // A slow writer among fast ones takes a longer lease each time it expires.
   const uint64_t lease =
@@ -67,10 +85,12 @@ Status Transaction::StageValues(uint64_t epoch) {
     writes.push_back({key, *value});
     key += RowsFor(value->size());
   }
-  return rows_.Write(writes);
+  return writes;
 }
 
-Result<bool> Transaction::TryCommit(const Head& head) {
+Result<bool> Transaction::TryCommit(const Head& head, Source source) {
+  const uint64_t epoch = EpochOf(head.commit.number + 1);
+  std::vector<BytesToWrite> writes = StageValues(epoch);
   const auto next = std::make_shared<Head>();
   next->table = rows_.info().id;
   next->directory = head.directory;
@@ -84,13 +104,22 @@ Result<bool> Transaction::TryCommit(const Head& head) {
                                " records; the limit is ", kRecordsMax));
   }
   const std::string bytes = EncodeDirectory(next->directory);
-  const Extent directory = {
-      MakeChunkKey(EpochOf(head.commit.number + 1), MakeRandomId()),
-      bytes.size(), Checksum(bytes)};
-  const BytesToWrite write = {directory.key, bytes};
-  PARAMO_RETURN_IF_ERROR(rows_.Write({&write, 1}));
+  const Extent directory = {MakeChunkKey(epoch, MakeRandomId()), bytes.size(),
+                            Checksum(bytes)};
+  writes.push_back({directory.key, bytes});
+  // The append alone would not notice that an operator has accepted the loss of
+  // the remembered commit.
+  bool is_head = source == Source::kFetched;
+  PARAMO_RETURN_IF_ERROR(rows_.Write(writes, [&] {
+    if (source == Source::kFetched) return;
+    const Result<bool> newest = SeemsNewest(rows_, head.commit);
+    is_head = newest.ok() && *newest;  // FetchHead meets an error again
+  }));
   next->commit = NextCommit(head.commit, id_, directory);
-  PARAMO_ASSIGN_OR_RETURN(const bool won, log_.TryAppend(rows_, next));
+  bool won = false;
+  if (is_head) {
+    PARAMO_ASSIGN_OR_RETURN(won, log_.TryAppend(rows_, next));
+  }
   if (won) {
     CleanUp(head, *next);
   } else {
@@ -113,6 +142,9 @@ void Transaction::CleanUp(const Head& previous, const Head& committed) {
     const auto old = previous.directory.find(name);
     if (old != previous.directory.end()) replaced.push_back(old->second.value);
   }
+  uint64_t count = 0;
+  for (const Extent& extent : replaced) count += RowsFor(extent.size);
+  if (count <= kRowsLeftToSweepMax) replaced.clear();
   if (rows_.Delete(replaced).ok() && IsMarker(committed.commit.number)) {
     (void)Sweep(rows_, log_, committed);
   }

@@ -1,10 +1,12 @@
 // One call of Records::Commit on one table:
 //
-//   read the head -> write the values -> write the directory -> append
-//         ^                                                       |
-//         +------------- another commit came first ---------------+
+//   read the head -> write the values and the directory -> append
+//         ^                                                  |
+//         +----------- another commit came first ------------+
 //
-// It then deletes the chunks that it replaced.
+// A small commit first tries the head that the log remembers, and checks that
+// during the write. A commit deletes the chunks that it replaced, unless they
+// are so few that they can wait for a sweep.
 #pragma once
 
 #include <cstdint>
@@ -29,9 +31,14 @@ class Transaction {
   Result<bool> Run(const RecordVersions& expect);
 
  private:
-  // Writes the values unless they are written and may be committed in `epoch`.
-  Status StageValues(uint64_t epoch);
-  Result<bool> TryCommit(const Head& head);
+  enum class Source { kFetched, kRemembered };
+
+  bool IsWorthTrying(const Head& remembered,
+                     const RecordVersions& expect) const;
+  // Returns no writes if the values are written and may be committed in
+  // `epoch`.
+  std::vector<BytesToWrite> StageValues(uint64_t epoch);
+  Result<bool> TryCommit(const Head& head, Source source);
   void DiscardValues();
   void CleanUp(const Head& previous, const Head& committed);
 

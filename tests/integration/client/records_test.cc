@@ -91,7 +91,8 @@ TEST_F(RecordsTest, TheChunksOfAWriterThatDiedAreSwept) {
   ASSERT_GT(CountRows(), 8000U);
 
   CommitOften(2 * kEpochCommits - 1);
-  EXPECT_EQ(CountRows(), 4U);  // two markers, the directory and "other"
+  // Two markers, the directory, and each "other" of the last epoch.
+  EXPECT_EQ(CountRows(), 3U + kEpochCommits);
   EXPECT_EQ(store_.List()->size(), 1U);
 }
 
@@ -116,7 +117,8 @@ TEST_F(RecordsTest, ASlowWriterRewritesChunksThatWereSwept) {
 }
 
 TEST_F(RecordsTest, AReaderWhoseChunksAreDeletedReadsTheNewerCommit) {
-  ASSERT_TRUE(store_.Commit({{"a", "1"}, {"b", "1"}, {"c", "1"}}).ok());
+  const std::string old(40 * records::kRowBytes, '1');  // not left to a sweep
+  ASSERT_TRUE(store_.Commit({{"a", old}, {"b", "1"}, {"c", "1"}}).ok());
   std::map<std::string, std::string> values;
   const auto replace_once = [&](const std::string& name, size_t size) {
     if (values.empty()) {

@@ -31,7 +31,7 @@ def balances(store):
 
 
 def encode(balance):
-    return str(balance).encode().ljust(2 * ROW_BYTES)
+    return str(balance).encode().ljust(16 * ROW_BYTES)  # too large for a sweep
 
 
 def transfer(store, source, target):
@@ -125,6 +125,34 @@ def test_each_changed_row_is_reported(cluster, name):
         with pytest.raises(paramo.DataLoss, match=f"{part} is damaged"):
             paramo.Records(cluster, name).get(["a"])
         table.assign([key], row)
+
+
+def test_a_small_commit_writes_twice_and_is_swept_later(cluster, name):
+    store = paramo.Records(cluster, name)
+    store.commit({"a": b""})
+    before = cluster.stats
+    store.commit({"a": b"1"})
+    for kind in ("pushes", "pulls"):
+        assert cluster.stats[kind] - before[kind] == 2
+    for _ in range(126):
+        store.commit({"a": b"1"})
+    # Two markers, the directory, and the values of the last epoch.
+    assert len(keys_of(cluster, name)) == 2 + 1 + 64
+
+
+def test_a_commit_does_not_build_on_an_outdated_or_lost_one(cluster, name):
+    store, other = (paramo.Records(cluster, name) for _ in range(2))
+    first = store.commit({"a": b"1"})
+    other.commit({"a": b"2", "b": b"2"})
+    assert store.commit({"a": b"3"}, {"a": first}) is None
+    other.commit({"c": b"4"})
+    store.commit({"lost": b"5"})
+    assert list(other.list()) == ["a", "b", "c", "lost"]
+
+    cluster.table(name).delete([4])
+    paramo.Records(cluster, name).commit({"d": b"6"})
+    store.commit({"e": b"7"})
+    assert list(other.list()) == ["a", "b", "c", "d", "e"]
 
 
 def test_a_closed_cluster_refuses_calls(address, name):
@@ -232,5 +260,5 @@ def test_concurrent_transfers_are_exact_when_a_server_dies(tmp_path):
                 expected[target] += 1
             assert balances(store) == expected
             # 211 commits leave 3 markers and 19 rows of the open epoch; a
-            # stalled writer may add one. The values have 12, the directory 1.
-            assert 35 <= len(keys_of(cluster, "bank")) <= 35 + len(plans)
+            # stalled writer may add one. The values have 96, the directory 1.
+            assert 119 <= len(keys_of(cluster, "bank")) <= 119 + len(plans)
